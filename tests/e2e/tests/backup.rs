@@ -153,6 +153,11 @@ fn a_backup_of_a_cluster_has_everything_that_was_acknowledged() {
     back_up_under_load(3);
 }
 
+#[test]
+fn a_backup_has_the_ranges_that_only_other_nodes_store() {
+    back_up_under_load(5);
+}
+
 fn back_up_under_load(nodes: usize) {
     let broker = Broker::builder()
         .setting("SessionInboxSize", 1_000_000)

@@ -1,7 +1,7 @@
 //! A backup: all ranges of a node at one moment, as bytes from which another, empty node can start.
 //!
 //! ```text
-//! Node::back_up -> Source   reads one snapshot, a piece for each request
+//! Node::back_up -> Source   reads snapshots (`part`), also of other nodes (`exports`), a piece for each request
 //!                    |  bytes (`format`), over a link or into a file
 //!                  Reader   checks the length and checksum of each piece
 //!                    |
@@ -14,7 +14,9 @@
 //! ranges anew.
 
 mod contents;
+pub(crate) mod exports;
 mod format;
+pub(crate) mod part;
 mod restore;
 mod source;
 
@@ -24,6 +26,6 @@ mod tests;
 pub use contents::{Contents, Rows};
 pub(crate) use format::check_parts;
 pub use format::{FORMAT_VERSION, Header, Next, Piece, RangeHeader, ReadError, Reader, Totals};
+pub(crate) use part::{LocalPart, Service};
 pub use restore::{RestoreError, restore};
-pub(crate) use source::Service;
 pub use source::Source;

@@ -100,12 +100,12 @@ pub enum OpenError {
     )]
     Shared,
     /// This node has only a part of the cluster's data.
-    #[error(
-        "this node stores only a part of the cluster's data, so it cannot make a backup of it; clusters of up to three nodes can be backed up"
-    )]
+    #[error("this node stores only a part of the cluster's data")]
     NotHere,
     /// The replicas on this node do not have everything that was acknowledged.
-    #[error("the data on this node is not up to date, and the other nodes do not answer: {0}")]
+    #[error(
+        "this node does not have all of the latest data, and the other nodes do not answer or run an older version: {0}"
+    )]
     Behind(QueryError),
     /// The operating system refused to start a thread.
     #[error("a thread could not be started: {0}")]

@@ -24,6 +24,7 @@ pub fn check_records(bytes: &[u8]) {
     streams::check_row(&bytes);
     wire::check_headers(&bytes);
     frames::check(&bytes);
+    backup::exports::check(&bytes);
 }
 
 /// Checks the encoding of backups; `bytes` holds their parts without checksums.

@@ -1,12 +1,12 @@
 //! Ranges that several nodes share: opens the replicas of this node, and gives services a client that reaches the
 //! leaders wherever they are.
 
+mod backup;
 mod caught_up;
 mod client;
 mod first;
 mod routed;
 
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::{Duration, Instant};
@@ -17,7 +17,6 @@ use bifrust_rpc::Rpc;
 use bifrust_storage::Store;
 use tokio::runtime::Handle;
 
-use crate::backup::{Service, Source};
 use crate::balance::Rules;
 use crate::balance::load::Placement;
 use crate::counts::{Counters, Counts};
@@ -26,7 +25,6 @@ use crate::{
     RpcLinks, RuleBook, Server, Wire,
 };
 
-use caught_up::wait_until_caught_up;
 pub(crate) use client::{Client, Leaders};
 pub use first::{adopt, found, has_ranges};
 use routed::Routed;
@@ -70,14 +68,10 @@ struct Owner {
 
 /// A service with ranges on this node.
 struct Hosting {
-    service: Service,
     /// Stops its threads.
     stop: Box<dyn Fn() + Send>,
-    /// Waits until the replicas on this node have everything that was acknowledged.
-    catch_up: Box<dyn Fn() -> CatchUp + Send>,
+    ranges: Arc<dyn backup::Ranges>,
 }
-
-type CatchUp = Pin<Box<dyn Future<Output = Result<(), OpenError>> + Send>>;
 
 /// How long a stop waits until other nodes lead the ranges of this one, and the pause between two checks.
 const HAND_OVER_FOR: Duration = Duration::from_millis(500);
@@ -186,13 +180,11 @@ impl Node {
         (others.rpc).register(C::LINK, 0, Arc::new(server.clone()));
         let peers = Arc::new(others.cluster.landscape().clone());
         let router = Router::new(C::LINK, others.rpc.clone(), peers);
-        let (stopped, asked, driver) = (server.clone(), router.clone(), owner.driver.clone());
+        others.runtime.spawn(server.clone().expire_exports());
+        let stopped = server.clone();
         owner.services().push(Hosting {
-            service: Service::of::<C>(),
             stop: Box::new(move || stopped.stop()),
-            catch_up: Box::new(move || {
-                Box::pin(wait_until_caught_up(asked.clone(), driver.clone()))
-            }),
+            ranges: Arc::new(router.clone()),
         });
         let leaders = Routed {
             router,
@@ -200,23 +192,6 @@ impl Node {
             runtime: others.runtime.clone(),
         };
         Ok(Client::new(leaders, owner.counters.clone()))
-    }
-
-    /// Starts a backup of all ranges. Blocks until the replicas on this node have everything that was acknowledged
-    /// before the call.
-    pub(crate) fn back_up(
-        &self,
-        program: &str,
-        users: Option<String>,
-    ) -> Result<Source, OpenError> {
-        let owner = &*self.owner;
-        let (waits, services): (Vec<_>, Vec<_>) = (owner.services().iter())
-            .map(|hosted| ((hosted.catch_up)(), hosted.service))
-            .unzip();
-        for wait in waits {
-            owner.others.runtime.block_on(wait)?;
-        }
-        Source::begin(&owner.store, &owner.clock, &services, program, users)
     }
 
     pub(crate) fn set_draining(&self, is_draining: bool) {

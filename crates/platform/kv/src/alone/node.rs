@@ -9,7 +9,7 @@ use crate::alone::client::{Client, Shared, Target};
 use crate::alone::range::Range;
 use crate::alone::seat::Seat;
 use crate::alone::worker::{Bell, Worker};
-use crate::backup::{Service, Source};
+use crate::backup::{LocalPart, Service, Source};
 use crate::counts::{Counters, Counts};
 use crate::descriptor::Descriptor;
 use crate::queue::Queue;
@@ -107,7 +107,8 @@ impl Node {
     ) -> Result<Source, OpenError> {
         let owner = &*self.owner;
         let services = owner.hosting().services.clone();
-        Source::begin(&owner.store, &owner.clock, &services, program, users)
+        let parts = LocalPart::all(owner.store.snapshot(), &services)?;
+        Source::begin(&owner.store, &owner.clock, parts, program, users)
     }
 
     /// The clock for the timestamps in commands.

@@ -9,6 +9,7 @@
 
 pub(crate) mod attempts;
 mod commands;
+mod export;
 pub(crate) mod frames;
 pub(crate) mod leaders;
 mod scan;
@@ -207,19 +208,12 @@ pub(crate) fn query_error(why: Failure) -> QueryError {
 }
 
 impl Inner {
-    async fn ask(
-        &self,
-        method: Method,
-        query: Bytes,
-        lane: TenantNumber,
-        key: &[u8],
-        deadline: Instant,
-    ) -> Result<(Bytes, Option<Bounds>), Failure> {
+    fn outgoing(&self, method: Method, payload: Bytes, lane: TenantNumber, key: &[u8]) -> Outgoing {
         let header = RequestHeader {
             lane,
             key: Bytes::copy_from_slice(key),
         };
-        let outgoing = Outgoing {
+        Outgoing {
             target: Target {
                 service: self.service,
                 instance: 0,
@@ -230,9 +224,20 @@ impl Inner {
             lane: 0,
             body: Body {
                 header: header.encode(),
-                payload: query,
+                payload,
             },
-        };
+        }
+    }
+
+    async fn ask(
+        &self,
+        method: Method,
+        query: Bytes,
+        lane: TenantNumber,
+        key: &[u8],
+        deadline: Instant,
+    ) -> Result<(Bytes, Option<Bounds>), Failure> {
+        let outgoing = self.outgoing(method, query, lane, key);
         let mut attempts = Attempts::new(self.leaders().leader(key), deadline);
         if method == Method::Call {
             attempts = attempts.with_patience(deadline.saturating_duration_since(Instant::now()));

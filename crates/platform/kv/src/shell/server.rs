@@ -1,12 +1,13 @@
 //! Answers the requests of routers for the replicas of a service on this node.
 
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use bifrust_model::{NodeId, NodeRef};
 use bifrust_rpc::{Body, Reply, Request, Service, Status};
 use bifrust_storage::{Read, Store};
 use bytes::Bytes;
 
+use crate::backup::exports::Exports;
 use crate::rows::bounds::Within;
 use crate::sender;
 use crate::shell::reader::{Job, QueryJob, Readers};
@@ -16,6 +17,8 @@ use crate::{
     Bounds, Config, Coprocessor, Core, Driver, ExecuteError, Handle, OpenError, QueryError,
     RangeId, Then, Wire,
 };
+
+mod export;
 
 /// Answers a question of another node to the service itself: the range, the node that asks, the question, and
 /// the callback for the answer. It must not block.
@@ -34,6 +37,7 @@ struct Inner<C: Coprocessor> {
     /// Ranges by first key.
     local_ranges: RwLock<Vec<LocalRange<C>>>,
     calls: OnceLock<CallHandler>,
+    exports: Mutex<Exports>,
 }
 
 /// A range on this node.
@@ -84,6 +88,7 @@ where
             store,
             local_ranges: RwLock::default(),
             calls: OnceLock::new(),
+            exports: Mutex::new(Exports::new()),
         };
         Ok(Self {
             inner: Arc::new(inner),
@@ -360,6 +365,10 @@ where
         if method == Method::Execute {
             return self.execute(request.body.payload, reply);
         }
+        if method == Method::ExportedPage {
+            let done = Box::new(move |answer: Answer| answer.give(reply));
+            return self.read_exported(request.peer.id, request.body.payload, done);
+        }
         let Ok(ask) = RequestHeader::decode(request.body.header) else {
             return reply.fail(Status::MALFORMED, Body::default());
         };
@@ -374,6 +383,9 @@ where
             // A copy: a slice would keep the link's whole read buffer in memory until the answer.
             let question = Bytes::copy_from_slice(&request.body.payload);
             return (self.inner).call(local, &ask.key, request.peer, question, done);
+        }
+        if method == Method::Export {
+            return self.export(local, &ask.key, request.peer.id, request.body.payload, done);
         }
         if method == Method::Position {
             return self.tell_position(local, &ask.key, done);

@@ -24,6 +24,10 @@ pub(crate) enum Method {
     /// Asks how far the range of a key has come. The payload of the answer is the range's id and the index of the last
     /// entry that its leader has applied.
     Position,
+    /// Asks the leader of a key's range to keep a snapshot of it for a backup (`backup/exports.rs`).
+    Export,
+    /// Asks the node that keeps such a snapshot for a page of it.
+    ExportedPage,
 }
 
 impl Method {
@@ -34,6 +38,8 @@ impl Method {
             Self::Find => 3,
             Self::Call => 4,
             Self::Position => 5,
+            Self::Export => 6,
+            Self::ExportedPage => 7,
         }
     }
 
@@ -44,6 +50,8 @@ impl Method {
             Self::Find,
             Self::Call,
             Self::Position,
+            Self::Export,
+            Self::ExportedPage,
         ];
         all.into_iter().find(|method| method.number() == number)
     }
