@@ -92,12 +92,20 @@ impl Brokers {
         restarts.any(|restart| restart.node == node && restart.drains.contains(&now))
     }
 
-    /// Ends one connection after the other.
+    /// Ends one connection after the other. A node without any returns its leases shortly before it stops.
     fn drain(&mut self, world: &mut World, node: usize) {
         if !self.is_draining(node, world.now()) {
             return;
         }
+        let soon = world.now() + 2 * NEXT_CLIENT;
+        let stops_soon = !self.is_draining(node, soon) && soon < world.plan().calm;
         let program = self.program_on(node);
+        if let Some(program) = program
+            .as_ref()
+            .filter(|one| stops_soon && one.connections.is_empty())
+        {
+            program.dist.return_leases(Box::new(|()| ()));
+        }
         let next: Option<(Running, u32)> =
             program.and_then(|program| Some((program.running, program.next_to_move()?)));
         if let Some((running, number)) = next {

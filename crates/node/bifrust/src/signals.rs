@@ -65,6 +65,11 @@ impl Wishes {
         }
     }
 
+    /// Whether there is a request to stop.
+    pub(crate) fn has_stop(&self) -> bool {
+        self.lock().end.is_some()
+    }
+
     /// Whether there is a request to stop, or a SIGHUP, which a program without settings takes as one.
     pub(crate) fn has_end(&self) -> bool {
         let waiting = self.lock();

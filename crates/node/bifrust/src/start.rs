@@ -1,6 +1,7 @@
 //! `bifrust start`.
 
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ const GRACE: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<ExitCode> {
     keep_pages_small();
+    // Asked now: after an upgrade has replaced the file, the system names the deleted one.
+    let program = std::env::current_exe();
     let loaded = arguments.node.sources()?.load()?;
     logging::start(&loaded.config.log)?;
     let wishes = signals::of_server().context("could not register signal handlers")?;
@@ -65,7 +68,18 @@ pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<ExitCode> {
     let ended = serve(&node, &wishes, arguments);
     log_end(ended);
     tracing::info!(within = ?stop_within, "stopping");
+    let must_restart = ended == Some(Ended::Failed) && node.must_restart();
     let code = stop(node, stop_within);
+    if must_restart && !wishes.has_stop() {
+        // The process keeps its id, so that service managers notice nothing.
+        let error = match program {
+            Ok(program) => Command::new(program)
+                .args(std::env::args_os().skip(1))
+                .exec(),
+            Err(error) => error,
+        };
+        return Err(error).context("could not restart this node; start it again");
+    }
     Ok(code_of_end(ended, code))
 }
 

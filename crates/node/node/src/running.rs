@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
 use bifrust_api::{BackupSlot, ClusterSlot, Health, IntakeSlot, MeterRegistry, Readiness};
-use bifrust_dist::Deliverer;
+use bifrust_dist::{Deliverer, Dist};
 use bifrust_inbox::{Inbox, WillSender};
 use bifrust_kv::Timekeeper;
 use bifrust_model::{NodeRef, Settings, TenantName};
@@ -25,6 +25,9 @@ use crate::sharing::{self, Runtime};
 /// Part of the stop's time limit that is reserved for the steps after all clients are disconnected.
 const AFTER_CLIENTS: Duration = Duration::from_secs(1);
 
+/// How long a node that stops waits for the others to take back its leases.
+const LEASES_RETURNED_WITHIN: Duration = Duration::from_millis(300);
+
 /// A running or partly started node. Dropping it stops it.
 pub struct RunningNode {
     pub(crate) health: Health,
@@ -39,7 +42,7 @@ pub struct RunningNode {
     cluster: Option<Part>,
     /// Runs what waits for other nodes, if they share their data with this one.
     pub(crate) sharing: Option<Runtime>,
-    when_ended: Arc<WhenEnded>,
+    pub(crate) when_ended: Arc<WhenEnded>,
     settings: Arc<ConfigSettings>,
     parts: Arc<Parts>,
     stop_within: Duration,
@@ -52,6 +55,7 @@ struct Parts {
     store: OnceLock<Store>,
     ranges: OnceLock<bifrust_kv::Node>,
     registry: OnceLock<Registry>,
+    dist: OnceLock<Dist>,
     inbox: OnceLock<Inbox>,
     durable: OnceLock<Arc<Bridge<dyn Deliverer>>>,
     wills: OnceLock<Arc<Bridge<dyn WillSender>>>,
@@ -102,6 +106,10 @@ impl RunningNode {
 
     pub(crate) fn set_registry(&self, registry: Registry) {
         set(&self.parts.registry, registry);
+    }
+
+    pub(crate) fn set_dist(&self, dist: Dist) {
+        set(&self.parts.dist, dist);
     }
 
     pub(crate) fn set_inbox(&self, inbox: Inbox) {
@@ -165,6 +173,12 @@ impl RunningNode {
     /// the node.
     pub fn when_ended(&self, told: impl FnOnce(Ended) + Send + 'static) {
         self.when_ended.call(Box::new(told));
+    }
+
+    /// Whether the node has ended with [`Ended::Failed`] only because its cluster could not reach it for ten minutes.
+    /// The caller should stop it and start it again; `bifrust start` does that.
+    pub fn must_restart(&self) -> bool {
+        self.parts.dist.get().is_some_and(Dist::is_given_up)
     }
 
     /// The first bound address of this transport.
@@ -273,6 +287,11 @@ impl RunningNode {
         // No new work arrives from here on; the services finish theirs from the top layer down.
         if let Some(inbox) = self.parts.inbox.get() {
             inbox.stop();
+        }
+        if let Some(dist) = self.parts.dist.get().filter(|_| self.sharing.is_some()) {
+            let (tell, told) = mpsc::channel();
+            dist.return_leases(Box::new(move |()| tell.send(()).unwrap_or_default()));
+            let _ = told.recv_timeout(LEASES_RETURNED_WITHIN); // Otherwise they end by themselves.
         }
         if let Some(timekeeper) = self.timekeeper.take() {
             timekeeper.stop();

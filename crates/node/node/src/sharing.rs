@@ -40,6 +40,8 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 
+use crate::cluster::{Ended, WhenEnded};
+
 pub(crate) use data::{Data, SERVICES, keep_own_data, wait_for_cluster, wait_for_ranges};
 pub(crate) use drain::{Drainer, Offer};
 use messages::MEMBERS_WANTED;
@@ -104,6 +106,7 @@ pub(crate) struct Services {
     pub(crate) inbox: Inbox,
     pub(crate) dict: Dict,
     pub(crate) clock: Clock,
+    pub(crate) when_ended: Arc<WhenEnded>,
 }
 
 /// The thread that runs what waits for other nodes.
@@ -173,7 +176,10 @@ impl Sharing {
         let _entered = runtime.enter();
         let _ = self.runtime.set(runtime.clone());
         services.dist.share(self.clone());
-        runtime.spawn(renew_leases(services.dist.clone()));
+        runtime.spawn(renew_leases(
+            services.dist.clone(),
+            services.when_ended.clone(),
+        ));
         let (cluster, clock) = (self.cluster.clone(), services.clock.clone());
         runtime.spawn(self.reach.clone().follow(cluster, clock));
         services.inbox.share(self.node, self.clone());
@@ -280,12 +286,21 @@ impl Sharing {
     }
 }
 
-async fn renew_leases(dist: Dist) {
+/// Renews this node's leases, and ends the node if the others have given it up.
+async fn renew_leases(dist: Dist, when_ended: Arc<WhenEnded>) {
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut when_ended = Some(when_ended);
     loop {
         ticks.tick().await;
         dist.renew_leases();
+        if let Some(when_ended) = when_ended.take_if(|_| dist.is_given_up()) {
+            tracing::warn!(
+                "this node has to restart: the others could not reach it for too long, and have removed the \
+                 subscriptions of its transient sessions"
+            );
+            when_ended.tell(Ended::Failed);
+        }
     }
 }
 
@@ -307,13 +322,13 @@ async fn follow(sharing: Weak<Sharing>) {
                 sharing.handle_topology();
             }
             Ok(Err(_)) => return,
-            Err(_) if sharing.absent.has_ended(Instant::now()) => {
-                sharing.close_channels();
-                if let Some(services) = sharing.services.get() {
-                    services.inbox.look_for_lost();
-                }
-            }
             Err(_) => {}
+        }
+        if sharing.absent.has_ended(Instant::now()) {
+            sharing.close_channels();
+            if let Some(services) = sharing.services.get() {
+                services.inbox.look_for_lost();
+            }
         }
     }
 }

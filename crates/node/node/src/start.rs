@@ -108,6 +108,7 @@ fn open(
     node.set_registry(registry.clone());
     let dist = Dist::open_with(&ranges, this, &dist_config(&config), &*meters)
         .map_err(StartError::service("dist"))?;
+    node.set_dist(dist.clone());
     let retain = Retain::open(&ranges, &*meters).map_err(StartError::service("retain"))?;
     clock.resume_after(retain.latest_stamp().max(dist.latest_stamp()));
     let dict = Dict::new();
@@ -135,6 +136,7 @@ fn open(
             inbox: inbox.clone(),
             dict: dict.clone(),
             clock: clock.clone(),
+            when_ended: node.when_ended.clone(),
         };
         let rpc = part.rpc().clone();
         others.connect(connected, rpc, meters.clone(), &runtime.handle);
@@ -383,7 +385,10 @@ fn kv_config(config: &Config) -> bifrust_kv::Config {
 fn dist_config(config: &Config) -> bifrust_dist::Config {
     let (matches, gaps) = (config.memory.matches, config.memory.gaps);
     let routes = matches / 9 * 5;
-    bifrust_dist::Config::within(size(routes), size(matches - routes), size(gaps))
+    bifrust_dist::Config {
+        give_up_after: sharing::rules().replace_after,
+        ..bifrust_dist::Config::within(size(routes), size(matches - routes), size(gaps))
+    }
 }
 
 fn inbox_config(config: &Config) -> bifrust_inbox::Config {

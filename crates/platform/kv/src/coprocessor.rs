@@ -36,6 +36,9 @@ pub trait Coprocessor: Send + 'static {
     /// The keyspaces that hold the service's rows. No other service writes there.
     const KEYSPACES: &'static [Keyspace];
 
+    /// The keyspaces whose rows a new leader passes to [`Coprocessor::count`].
+    const COUNTED: &'static [Keyspace] = &[];
+
     /// Applies a command. The result may depend on the rows and the command alone: no clock, no
     /// random source. Caches are allowed if they derive from rows only.
     ///
@@ -70,7 +73,8 @@ pub trait Coprocessor: Send + 'static {
 
     /// Called when this replica becomes the leader, before it applies a command of its term, and
     /// again on a new coprocessor when the range was split. A range with one voter calls it when it
-    /// opens. It rebuilds what the leader's effects depend on.
+    /// opens. It rebuilds what the leader's effects depend on. All ranges of the node wait meanwhile, so
+    /// reading many rows is left to [`Coprocessor::count`].
     fn lead(
         &mut self,
         read: &dyn Read,
@@ -78,6 +82,23 @@ pub trait Coprocessor: Send + 'static {
     ) -> Result<(), StorageError> {
         let _ = (read, effects);
         Ok(())
+    }
+
+    /// Takes a page of the rows as they were at [`Coprocessor::lead`]. In a cluster, commands are applied
+    /// between two pages; without one, all pages come first.
+    fn count(
+        &self,
+        ks: Keyspace,
+        rows: Vec<(Bytes, Bytes)>,
+        effects: &mut Vec<Self::Effect>,
+    ) -> Result<(), StorageError> {
+        let _ = (ks, rows, effects);
+        Ok(())
+    }
+
+    /// The last effect of a leadership in a cluster: this replica no longer leads, or the range was split.
+    fn resigned() -> Option<Self::Effect> {
+        None
     }
 
     /// Whether the row describes a live connection. Backups leave such rows out, because a node

@@ -18,6 +18,7 @@
 //! | `core` | all replicas of a node: one batch and one sync for all; splits by size, recovery without a majority |
 //! | `queue` | commands on their way in, where tenants take turns, and effects on their way out |
 //! | `rows` | the rows that a command sees, and the rows that ranges keep for themselves: log, descriptor, progress |
+//! | `census` | reads the rows of a range page by page when a node begins to lead it |
 //! | `stream` | how the commands of a node keep their order on the way to a range, each applied at most once |
 //! | `sender` | the sending side of streams: the commands of a node to all ranges of a service |
 //! | `search` | which node to ask for the leader of a range, and when |
@@ -57,6 +58,7 @@
 mod alone;
 pub mod backup;
 pub mod balance;
+mod census;
 mod clock;
 mod config;
 mod coprocessor;
@@ -85,6 +87,7 @@ mod wire;
 pub use balance::balancer::Balancer;
 pub use balance::load::{Hosted, Placement, Shares, hosting_row};
 pub use balance::rulebook::RuleBook;
+pub use census::Subtotals;
 pub use clock::{Clock, Clocks};
 pub use config::{Config, Replication};
 pub use coprocessor::{Ack, Coprocessor, Then};

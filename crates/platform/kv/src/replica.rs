@@ -25,6 +25,7 @@ mod frame;
 mod handle;
 mod incoming;
 mod install;
+mod leadership;
 mod members;
 mod open;
 mod outgoing;
@@ -40,6 +41,7 @@ pub(crate) use outgoing::RowRecord;
 
 use incoming::Incoming;
 use install::Resume;
+use leadership::Leadership;
 use members::Exclusion;
 use outgoing::Outgoing;
 use perform::Unsynced;
@@ -240,6 +242,7 @@ pub(crate) struct Replica<C: Coprocessor> {
     streams: Streams,
     /// The term for which the coprocessor was told to lead.
     led_term: u64,
+    leadership: Leadership,
     /// The progress row as it was last written.
     progress: Progress,
     /// Promises that wait for a sync, oldest first.
@@ -301,6 +304,7 @@ impl<C: Coprocessor> Replica<C> {
             && self.applied.term == self.group.state().term;
         let has_more = self.group.has_ready()
             || leads_next
+            || self.has_news_of_leadership()
             || self.is_obsolete
             || self.has_gathered()
             || !self.messages.is_empty()
@@ -388,6 +392,9 @@ impl<C: Coprocessor> Driven for Replica<C> {
 
     fn turn(&mut self, number: u64, disk: &dyn Disk, out: &mut Output) -> Result<Turn, Stopped> {
         let read = disk.read();
+        if !self.is_leading() || self.is_obsolete {
+            self.resign();
+        }
         if self.is_obsolete {
             return self.delete(read, out);
         }
@@ -398,7 +405,7 @@ impl<C: Coprocessor> Driven for Replica<C> {
         if self.stage(read, out)? {
             return Ok(Turn::More);
         }
-        self.lead(read, out)?;
+        self.lead(disk, out)?;
         self.propose();
         self.end_change();
         self.confirm_reads();
@@ -487,6 +494,7 @@ impl<C: Coprocessor> Driven for Replica<C> {
         self.handle.close();
         self.proposed.clear();
         self.refuse_arrivals(crate::ExecuteError::Stopping);
+        self.resign();
     }
 
     fn status(&self) -> Status {

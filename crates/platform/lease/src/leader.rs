@@ -143,6 +143,11 @@ impl<S: Span> Leader<S> {
         self.advance(now, effects);
     }
 
+    /// The nodes that may use the range.
+    pub fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
     /// A split was applied: the range has these keys now.
     pub fn handle_split(&mut self, span: S) {
         self.span = span;

@@ -1,10 +1,10 @@
 //! The service's API for other crates: change routes, match topics, publish.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bifrust_kv::fault::{Fault, planted};
-use bifrust_kv::{Ack, Clock, ExecuteError, Node, Stamped, Tombstones};
+use bifrust_kv::{Ack, Bounds, Clock, ExecuteError, Node, Stamped, Subtotals, Tombstones};
 use bifrust_model::{Hlc, NodeRef, TenantNumber, TopicFilter};
 use bifrust_plugin_api::{Counter, Meter, Meters};
 use bifrust_storage::KEY_BYTES_MAX;
@@ -23,7 +23,7 @@ use crate::schema::live_route::SHARDS_MAX;
 use crate::schema::route_key::{self, ReceiverKey};
 use crate::share::attendances::Attendances;
 use crate::share::{Loads, Taken};
-use crate::store::{Answer, Effect, EndedQuery, Query, Routes};
+use crate::store::{Effect, Routes};
 use crate::{
     Config, Deliverer, MatchError, Matched, OpenError, Pick, Publication, PublishError, Receiver,
     RouteError, Then,
@@ -32,11 +32,11 @@ use crate::{
 mod groups;
 mod leases;
 mod matching;
+mod sweep;
 #[cfg(test)]
 mod tests;
 
-/// Routes read per step of the sweep.
-const SWEEP_ROWS: usize = 10_000;
+use sweep::Sweep;
 
 /// Queue lane of the service's own commands, which belong to no tenant.
 const OWN_LANE: TenantNumber = TenantNumber(0);
@@ -65,6 +65,7 @@ struct Inner {
     others: OnceLock<Arc<dyn OtherNodes>>,
     leading: Arc<Leading>,
     holding: Holding,
+    is_given_up: AtomicBool,
 }
 
 struct Deliverers {
@@ -86,7 +87,11 @@ impl Dist {
         config: &Config,
         meters: &dyn Meters,
     ) -> Result<Self, OpenError> {
-        let routes = meters.gauge(Meter::new("bifrust_dist_routes", "Routes stored."));
+        let routes = meters.gauge(Meter::new(
+            "bifrust_dist_routes",
+            "Routes stored. In a cluster, add up all nodes.",
+        ));
+        let routes_of = Subtotals::default();
         let removals = Arc::new(Tombstones::default());
         let noted = removals.clone();
         let latest = Arc::new(AtomicU64::new(0));
@@ -95,7 +100,7 @@ impl Dist {
             latest: latest.clone(),
         };
         let is_shared = node.is_shared();
-        let leading = Arc::new(Leading::new(node.clock().clone()));
+        let leading = Arc::new(Leading::new(node.clock().clone(), config.give_up_after));
         let leader = leading.clone();
         let make = move || {
             if is_shared {
@@ -104,7 +109,7 @@ impl Dist {
                 Routes::default()
             }
         };
-        // On a node of its own the effects of `lead` arrive before `host` returns, so the first stamp is
+        // On a node of its own all rows are counted before `host` returns, so the first stamp is
         // later than those of all rows.
         let range = node.host(make, move |range, effects| {
             let mut changes: Vec<(u64, Vec<Bytes>)> = Vec::new();
@@ -118,7 +123,12 @@ impl Dist {
                         leader.begin(range, keys, roster, recent);
                     }
                     Effect::Roster(command) => leader.handle_roster(range, command),
-                    Effect::Routes(change) => routes.add(change),
+                    Effect::Routes(change) => routes.add(routes_of.add(range, change)),
+                    Effect::LiveOn(node) => leader.handle_routes_of(range, node),
+                    Effect::Resigned => {
+                        routes.add(routes_of.remove(range));
+                        leader.resign(range);
+                    }
                     Effect::Removed(removal) => noted.add(removal),
                     Effect::Latest(stamp) => {
                         latest.fetch_max(stamp.0, Ordering::Relaxed);
@@ -152,7 +162,13 @@ impl Dist {
             config,
             meters,
         );
-        dist.sweep(Bytes::new());
+        let earlier_starts = Sweep {
+            dist: dist.clone(),
+            node: this.id,
+            before: this.incarnation,
+            keys: Bounds::default(),
+        };
+        earlier_starts.start();
         Ok(dist)
     }
 
@@ -186,6 +202,7 @@ impl Dist {
             others: OnceLock::new(),
             leading,
             holding,
+            is_given_up: AtomicBool::new(false),
         }))
     }
 
@@ -401,57 +418,6 @@ impl Dist {
             Some(deliverers) => &*deliverers.durable,
             None => &Unbound,
         }
-    }
-
-    /// Removes live routes of earlier incarnations of this node, step by step from key `from` on.
-    /// Until then messages are also sent to these incarnations, which costs a little and is
-    /// harmless.
-    fn sweep(&self, from: Bytes) {
-        let query = Query::Ended(EndedQuery {
-            node: self.0.this.id,
-            before: self.0.this.incarnation,
-            from: from.clone(),
-            rows_max: SWEEP_ROWS,
-        });
-        let dist = self.clone();
-        let go_on = move |answer| match answer {
-            Ok((Answer::Ended { keys, next }, end)) => dist.sweep_found(keys, next.or(end)),
-            Ok(_) => tracing::error!(
-                "the search for routes of connections from before this start got an answer of the wrong type"
-            ),
-            Err(error) => {
-                tracing::warn!(%error, "could not search for routes of connections from before this start")
-            }
-        };
-        self.0.range.ask_range(&from, query, Box::new(go_on));
-    }
-
-    fn sweep_found(&self, keys: Vec<Bytes>, next: Option<Bytes>) {
-        let Some(first) = keys.first().cloned() else {
-            if let Some(next) = next {
-                self.sweep(next);
-            }
-            return;
-        };
-        let (dist, swept) = (self.clone(), keys.clone());
-        let go_on = move |result| {
-            if let Err(error) = result {
-                let error: ExecuteError = error;
-                tracing::warn!(
-                    %error,
-                    "could not delete routes of connections from before this start; they stay until the next start"
-                );
-                return;
-            }
-            dist.0.indexes.removed(swept);
-            if let Some(next) = next {
-                dist.sweep(next);
-            }
-        };
-        let command = Command::Sweep { keys };
-        self.0
-            .range
-            .change(OWN_LANE, &first, command, Ack::Applied, Box::new(go_on));
     }
 }
 

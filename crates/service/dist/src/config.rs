@@ -1,6 +1,7 @@
-//! Memory bounds of the service.
+//! Bounds of the service.
 
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
 /// Bounds of the routes in memory, the match cache, and the remembered gaps between routes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +19,9 @@ pub struct Config {
     /// Maximum size of the remembered gaps between routes, 1 MiB to 64 MiB. Each takes about 160
     /// bytes. More of them save reads for new topics that match no filter.
     pub gaps_bytes_max: usize,
+    /// How long another node must be down before the routes to its live sessions are removed. Until then a new leader
+    /// of routes waits three seconds for the node's lease to end.
+    pub give_up_after: Duration,
 }
 
 impl Config {
@@ -29,6 +33,7 @@ impl Config {
             cache_entries_max: positive(cache_bytes / ENTRY_BYTES),
             cache_bytes_max: positive(cache_bytes),
             gaps_bytes_max: gaps_bytes,
+            give_up_after: Duration::from_secs(600),
         }
     }
 }

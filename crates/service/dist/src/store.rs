@@ -6,8 +6,8 @@ use bifrust_kv::stream::Span;
 use bifrust_kv::{Bounds, Coprocessor, Rows, Stamped, prefix_end};
 use bifrust_lease::{Recent, Roster, RosterCommand};
 use bifrust_model::record::RecordError;
-use bifrust_model::{Hlc, Incarnation, NodeId, SubscriptionOptions, TenantNumber};
-use bifrust_storage::{Direction, Keyspace, Read, StorageError};
+use bifrust_model::{Hlc, Incarnation, NodeId, NodeRef, SubscriptionOptions, TenantNumber};
+use bifrust_storage::{Keyspace, Read, StorageError};
 use bytes::Bytes;
 use bytestring::ByteString;
 
@@ -15,10 +15,10 @@ use crate::leases::encode_change;
 use crate::schema::command::Command;
 use crate::schema::inbox_route::InboxRoute;
 use crate::schema::live_route::LiveRoute;
-use crate::schema::removal::Removal;
 use crate::schema::reply::Reply;
 use crate::schema::route_key::{self, ReceiverKey};
 
+mod census;
 mod matching;
 mod members;
 mod nodes;
@@ -31,8 +31,8 @@ mod targets;
 mod tests;
 
 pub(crate) use matching::{Gap, targets};
-pub(crate) use nodes::FIRST_ROSTER;
 use nodes::NODES;
+pub(crate) use nodes::roster_key;
 use removed::REMOVED;
 pub(crate) use targets::{Gathered, Targets};
 
@@ -88,8 +88,12 @@ pub(crate) enum Effect {
     Roster(RosterCommand),
     /// The route of a session was removed. The record of this removal is to be deleted later.
     Removed(Stamped),
-    /// The latest stamp in all rows.
+    /// The latest stamp in a page of rows.
     Latest(Hlc),
+    /// A page of rows has routes to live sessions of this node.
+    LiveOn(NodeRef),
+    /// This node no longer leads the range.
+    Resigned,
 }
 
 /// Queries to the range.
@@ -170,6 +174,7 @@ impl Coprocessor for Routes {
     const NAME: &'static str = "dist";
     const LINK: u16 = 17;
     const KEYSPACES: &'static [Keyspace] = &[ROUTES, REMOVED, NODES];
+    const COUNTED: &'static [Keyspace] = &[ROUTES, REMOVED];
 
     fn apply(&mut self, rows: &mut Rows<'_>, command: Command, effects: &mut Vec<Effect>) -> Reply {
         let (change, key) = match command {
@@ -265,24 +270,7 @@ impl Coprocessor for Routes {
         }
     }
 
-    /// Reads every row once, before the first command. Counts the routes, and finds the remembered
-    /// removals and the latest stamp. Fails if a row is damaged or was written by a newer version.
     fn lead(&mut self, read: &dyn Read, effects: &mut Vec<Effect>) -> Result<(), StorageError> {
-        let (mut routes, mut latest) = (0, Hlc::default());
-        let all = Bound::Unbounded;
-        for row in read.range(ROUTES, all, all, Direction::Forward) {
-            let (key, value) = row?;
-            routes += 1;
-            latest = latest.max(stamp_of(&key, value)?);
-        }
-        for row in read.range(REMOVED, all, all, Direction::Forward) {
-            let (key, value) = row?;
-            let Removal(stamp) = Removal::decode(value).map_err(|error| damaged(&key, &error))?;
-            latest = latest.max(stamp);
-            let key = Bytes::copy_from_slice(&key);
-            effects.push(Effect::Removed(Stamped { key, stamp }));
-        }
-        effects.extend([Effect::Routes(routes), Effect::Latest(latest)]);
         if let Some(changes) = &self.changes
             && let Some(recent) = &changes.recent
         {
@@ -292,8 +280,25 @@ impl Coprocessor for Routes {
         Ok(())
     }
 
-    /// Backups leave out routes of live sessions. Only the node that made these routes removes them,
-    /// so on another node they would stay forever.
+    fn count(
+        &self,
+        ks: Keyspace,
+        rows: Vec<(Bytes, Bytes)>,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), StorageError> {
+        if ks == ROUTES {
+            census::routes(rows, effects)
+        } else {
+            census::removals(rows, effects)
+        }
+    }
+
+    fn resigned() -> Option<Effect> {
+        Some(Effect::Resigned)
+    }
+
+    /// Backups leave out routes of live sessions. A restored node does not know the nodes that made them,
+    /// so they would stay forever.
     fn is_of_connection(ks: Keyspace, key: &[u8]) -> bool {
         if ks == NODES {
             return true;
@@ -317,24 +322,13 @@ impl Coprocessor for Routes {
     }
 }
 
-fn stamp_of(key: &[u8], value: Bytes) -> Result<Hlc, StorageError> {
-    let stamp = match route_key::decode(key).map(|key| key.receiver) {
-        Some(ReceiverKey::Live(_)) => LiveRoute::decode(value).map(|route| route.latest()),
-        Some(ReceiverKey::Inbox { .. } | ReceiverKey::Member(_)) => {
-            InboxRoute::decode(value).map(|route| route.stamp)
-        }
-        None => Err(RecordError::Invalid("route key")),
-    };
-    stamp.map_err(|error| damaged(key, &error))
-}
-
 /// The error for a row that cannot be decoded.
 fn damaged(key: &[u8], error: &RecordError) -> StorageError {
     StorageError::Engine(format!("route {}: {error}", key.escape_ascii()))
 }
 
-/// The decoded value of a row, if there is one. `lead` has decoded all rows before the first
-/// command, so a failure now means that the disk damaged the row. The command then writes a new
+/// The decoded value of a row, if there is one. Each leader decodes all rows and stops at one of a newer
+/// version, so a failure here means that the disk damaged the row. The command then writes a new
 /// value.
 fn read_row<T>(
     rows: &Rows<'_>,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use bifrust_kv::fault::{Fault, planted};
-use bifrust_kv::{Ack, Client, Node, Stamped, Tombstones};
+use bifrust_kv::{Ack, Client, Node, Stamped, Subtotals, Tombstones};
 use bifrust_model::{Hlc, Message, Tenant, TenantNumber, TopicFilter};
 use bifrust_plugin_api::{Meter, Meters};
 use bifrust_storage::KEY_BYTES_MAX;
@@ -53,23 +53,30 @@ impl Retain {
     pub(crate) fn open_unswept(node: &Node, meters: &dyn Meters) -> Result<Self, OpenError> {
         let topics = meters.gauge(Meter::new(
             "bifrust_retain_topics",
-            "Topics with a retained message.",
+            "Topics with a retained message. In a cluster, add up all nodes.",
         ));
         let clears = Arc::new(Tombstones::default());
         let latest = Arc::new(AtomicU64::new(0));
         let expiring = Arc::new(AtomicI64::new(0));
         let (noted, seen, counted) = (clears.clone(), latest.clone(), expiring.clone());
+        let (topics_of, expiring_of) = (Subtotals::default(), Subtotals::default());
         let range = node.host(
             || Last,
-            move |_, effects| {
+            move |range, effects| {
                 for effect in effects {
                     match effect {
-                        Effect::Topics(change) => topics.add(change),
+                        Effect::Topics(change) => topics.add(topics_of.add(range, change)),
                         Effect::Expiring(change) => {
-                            counted.fetch_add(change, Ordering::Relaxed);
+                            counted.fetch_add(expiring_of.add(range, change), Ordering::Relaxed);
                         }
                         Effect::Cleared(clear) => noted.add(clear),
-                        Effect::Latest(stamp) => seen.store(stamp.0, Ordering::Release),
+                        Effect::Latest(stamp) => {
+                            seen.fetch_max(stamp.0, Ordering::Release);
+                        }
+                        Effect::Resigned => {
+                            topics.add(topics_of.remove(range));
+                            counted.fetch_add(expiring_of.remove(range), Ordering::Relaxed);
+                        }
                     }
                 }
             },
@@ -77,7 +84,7 @@ impl Retain {
         Ok(Self(Arc::new(Inner {
             range,
             clears,
-            // The effects of `lead` arrived before `host` returned.
+            // Without a cluster, all rows were counted before `host` returned.
             latest: Hlc(latest.load(Ordering::Acquire)),
             sweeper: Sweeper::new(expiring),
         })))

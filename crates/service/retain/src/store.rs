@@ -1,13 +1,11 @@
 //! The deterministic part of the service: applies commands to messages and answers queries.
 
-use std::ops::Bound;
-
 use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::stream::Span;
 use bifrust_kv::{Coprocessor, Rows, Stamped};
 use bifrust_model::record::RecordError;
 use bifrust_model::{Hlc, Message, TenantNumber, TopicFilter};
-use bifrust_storage::{Direction, Keyspace, Read, StorageError};
+use bifrust_storage::{Keyspace, Read, StorageError};
 use bytes::Bytes;
 
 use crate::PageLimit;
@@ -26,7 +24,7 @@ mod tests;
 /// Keyspace of the body rows, which hold the messages.
 pub const BODY: Keyspace = Keyspace("retain");
 
-/// Keyspace of the meta rows. Commands and [`Coprocessor::lead`] read these instead of whole
+/// Keyspace of the meta rows. Commands and [`Coprocessor::count`] read these instead of whole
 /// messages.
 const META: Keyspace = Keyspace("retain_meta");
 
@@ -43,8 +41,10 @@ pub(crate) enum Effect {
     Expiring(i64),
     /// A topic was cleared. The record of this is to be deleted later.
     Cleared(Stamped),
-    /// The latest stamp in all rows.
+    /// The latest stamp in a page of rows.
     Latest(Hlc),
+    /// This node no longer leads the range.
+    Resigned,
 }
 
 /// Queries to the range.
@@ -91,6 +91,7 @@ impl Coprocessor for Last {
     const NAME: &'static str = "retain";
     const LINK: u16 = 18;
     const KEYSPACES: &'static [Keyspace] = &[BODY, META];
+    const COUNTED: &'static [Keyspace] = &[META];
 
     fn apply(&mut self, rows: &mut Rows<'_>, command: Command, effects: &mut Vec<Effect>) -> Reply {
         let change = match command {
@@ -130,14 +131,16 @@ impl Coprocessor for Last {
         key.to_vec()
     }
 
-    /// Reads every meta row once, before the first command. Counts the topics, and finds the
-    /// records of clears and the latest stamp. Fails if a row is damaged or was written by a newer
-    /// version.
-    fn lead(&mut self, read: &dyn Read, effects: &mut Vec<Effect>) -> Result<(), StorageError> {
+    /// Counts the topics, and finds the records of clears and the latest stamp. Fails if a row is damaged
+    /// or was written by a newer version.
+    fn count(
+        &self,
+        _: Keyspace,
+        rows: Vec<(Bytes, Bytes)>,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), StorageError> {
         let (mut topics, mut expiring, mut latest) = (0, 0, Hlc::default());
-        let all = Bound::Unbounded;
-        for row in read.range(META, all, all, Direction::Forward) {
-            let (key, value) = row?;
+        for (key, value) in rows {
             let meta = Meta::decode(value).map_err(|error| damaged(&key, &error))?;
             latest = latest.max(meta.stamp);
             if meta.is_cleared {
@@ -155,6 +158,10 @@ impl Coprocessor for Last {
             Effect::Latest(latest),
         ]);
         Ok(())
+    }
+
+    fn resigned() -> Option<Effect> {
+        Some(Effect::Resigned)
     }
 
     fn span(command: &Command) -> Option<Span> {

@@ -131,6 +131,13 @@ impl Broker {
         process.signal_one(Signal::CONT);
     }
 
+    /// Stops one of its nodes with SIGSTOP while `meanwhile` runs, then waits until it has restarted by itself.
+    pub fn pause_until_restart(&mut self, node: usize, meanwhile: impl FnOnce()) {
+        fs::remove_file(self.process(node).ready_file()).expect("the node was ready");
+        self.pause(node, |_| meanwhile());
+        self.process(node).wait_ready();
+    }
+
     fn process(&mut self, node: usize) -> &mut Self {
         match node.checked_sub(1) {
             Some(other) => &mut self.others[other],
@@ -207,6 +214,9 @@ impl Broker {
             disk.attach(&mut command);
         }
         command.envs(self.builder.env.iter().map(|(name, value)| (name, value)));
+        if self.starts == 0 && binary::first().is_some() {
+            command.env_remove("BIFRUST__LISTEN__ADVERTISE"); // The earlier program may refuse this key.
+        }
         self.child = Some(command.spawn().expect("the broker is started"));
         self.starts += 1;
     }

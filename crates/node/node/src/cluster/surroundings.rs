@@ -18,7 +18,7 @@ pub enum Ended {
     Left,
     /// An operator evicted this node.
     Evicted,
-    /// The node's disk or socket failed.
+    /// The node's disk or socket failed, or it [must restart](crate::RunningNode::must_restart).
     Failed,
 }
 
@@ -38,7 +38,7 @@ impl WhenEnded {
         self.change(|state| state.told = Some(told));
     }
 
-    pub(super) fn tell(&self, ended: Ended) {
+    pub(crate) fn tell(&self, ended: Ended) {
         self.change(|state| state.ended = state.ended.or(Some(ended)));
     }
 

@@ -30,18 +30,15 @@ struct State {
     /// Nodes that have sessions but were never seen, and since when this is known. They ended before this one started,
     /// or have just started themselves and cannot reach it yet.
     unseen: HashMap<NodeRef, Instant>,
-    /// Whether connections of some of them do not count as lost yet.
-    is_waiting: bool,
+    /// Time of the last call of [`Absent::has_ended`].
+    checked: Option<Instant>,
 }
 
 impl Absent {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             started: now,
-            state: Mutex::new(State {
-                is_waiting: true, // Sessions may belong to nodes that are never seen.
-                ..State::default()
-            }),
+            state: Mutex::default(),
         }
     }
 
@@ -56,12 +53,11 @@ impl Absent {
             present,
             away,
             unseen,
-            is_waiting,
+            ..
         } = &mut *state;
         let before = std::mem::replace(present, nodes.iter().copied().collect());
         for (node, address) in before {
             if !present.contains_key(&node) {
-                *is_waiting = true;
                 away.insert(node, (address, now));
             }
         }
@@ -119,7 +115,6 @@ impl Absent {
                 Some(since) => *since,
                 None if state.unseen.len() < UNSEEN_MAX => {
                     state.unseen.insert(*node, now);
-                    state.is_waiting = true;
                     now
                 }
                 None => return true,
@@ -128,14 +123,14 @@ impl Absent {
         now.saturating_duration_since(since) >= GRACE
     }
 
-    /// Whether the time of grace of some node has just ended.
+    /// Whether the time of grace of some node has ended since the last call.
     pub(super) fn has_ended(&self, now: Instant) -> bool {
         let mut state = self.lock();
+        let checked = state.checked.replace(now).unwrap_or(self.started);
         let away = state.away.values().map(|(_, since)| since);
-        let begun = away.chain(state.unseen.values()).max().copied();
-        let begun = begun.unwrap_or(self.started);
-        let is_over = now.saturating_duration_since(begun) >= GRACE;
-        is_over && std::mem::take(&mut state.is_waiting)
+        // From the start on, sessions may belong to nodes that are never seen.
+        let mut begun = away.chain(state.unseen.values()).chain([&self.started]);
+        begun.any(|since| checked < *since + GRACE && *since + GRACE <= now)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -169,6 +164,7 @@ mod tests {
         };
         let (first, second) = (node(1, 1), node(2, 1));
         assert!(present(0, &[first, second]).is_empty());
+        assert!(absent.has_ended(at(15)));
         present(100, &[first]);
         assert!(!absent.is_gone(at(114), &second) && !absent.has_ended(at(114)));
         assert_eq!(absent.known(at(114)).len(), 2);
@@ -203,6 +199,7 @@ mod tests {
         absent.handle_present(at(100), &[]);
         let (before, restarted) = (node(2, 1), node(2, 2));
         assert!(!absent.is_gone(at(130), &restarted) && absent.is_gone(at(130), &before));
+        assert!(absent.has_ended(at(130)), "that of the earlier start");
         assert!(!absent.is_gone(at(144), &restarted) && !absent.has_ended(at(144)));
         assert!(absent.has_ended(at(145)) && absent.is_gone(at(145), &restarted));
     }

@@ -7,6 +7,7 @@ use bifrust_storage::{Read, StorageError, WriteBatch};
 use bytes::Bytes;
 
 use crate::alone::log::Log;
+use crate::census::Census;
 use crate::descriptor::RangeId;
 use crate::queue::lane::Usage;
 use crate::queue::proposal::{Proposal, Replies};
@@ -84,6 +85,7 @@ impl<C: Coprocessor> Range<C> {
     pub(crate) fn lead(&mut self, read: &dyn Read) -> Result<Vec<C::Effect>, StorageError> {
         let mut effects = Vec::new();
         self.coprocessor.lead(read, &mut effects)?;
+        Census::of_all(&self.coprocessor, read, &mut effects)?;
         Ok(effects)
     }
 

@@ -11,6 +11,7 @@ use crate::stream::{Mark, Span, StreamId};
 use crate::testing::toy::{TOY, Text, Toy, all_keyspaces};
 use crate::{ExecuteError, Handle, RAFT_LOG};
 
+mod census;
 mod recovery;
 mod size;
 mod sleep;

@@ -1,31 +1,14 @@
 //! Applies committed entries: they become rows, replies and effects.
 
-use bifrust_storage::{Read, StorageError};
+use bifrust_storage::Read;
 
 use super::{Output, Replica, Stopped};
 use crate::group::{Entry, Position};
 use crate::queue::proposal::Replies;
-use crate::rows::bounds::Within;
 use crate::rows::log;
 use crate::{Coprocessor, Rows, Wire, stream};
 
 impl<C: Coprocessor> Replica<C> {
-    /// Tells the coprocessor that it leads, once the rows include all entries of earlier terms.
-    pub(super) fn lead(&mut self, read: &dyn Read, out: &mut Output) -> Result<(), StorageError> {
-        let term = self.group.state().term;
-        if self.group.leads() && self.led_term != term && self.applied.term == term {
-            let mut effects = Vec::new();
-            let bounds = &self.descriptor.bounds;
-            self.coprocessor.handle_position(self.applied.index, bounds);
-            self.coprocessor
-                .lead(&Within { read, bounds }, &mut effects)?;
-            self.led_term = term;
-            let outbox = self.outbox.clone();
-            out.then.push(Box::new(move || outbox.at_once(effects)));
-        }
-        Ok(())
-    }
-
     /// Applies committed entries. The callers receive their replies once the rows can be read.
     pub(super) fn apply(
         &mut self,

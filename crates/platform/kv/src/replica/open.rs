@@ -7,6 +7,7 @@ use bifrust_model::NodeId;
 use bifrust_storage::Read;
 
 use super::handle::Handle;
+use super::leadership::Leadership;
 use super::reads::Reads;
 use super::sleep::Sleep;
 use super::{Replica, install};
@@ -64,6 +65,7 @@ impl<C: Coprocessor> Replica<C> {
             reads: Reads::default(),
             sleep: Sleep::default(),
             led_term: 0,
+            leadership: Leadership::None,
             progress,
             unsynced: VecDeque::new(),
             messages: Vec::new(),

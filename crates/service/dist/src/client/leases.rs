@@ -1,17 +1,20 @@
 //! Keeps this node's leases on the routes, and the routes in memory up to date.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bifrust_kv::{Ack, ExecuteError, RangeId};
-use bifrust_lease::{BootTime, Holder, HolderEffect};
+use bifrust_lease::{BootTime, Holder, HolderEffect, RosterCommand};
 use bifrust_model::record::RecordError;
-use bifrust_model::{NodeRef, Qos};
+use bifrust_model::{Incarnation, NodeRef, Qos};
 use bytes::Bytes;
 
-use super::{Dist, Inner, OWN_LANE};
+use super::{Dist, Inner, OWN_LANE, Sweep};
 use crate::leases::{Answered, Keys, Question, Step, Told, decode_change};
 use crate::schema::command::Command;
 use crate::schema::route_key;
+use crate::store::roster_key;
+use crate::{Then, share_done};
 
 impl Dist {
     /// Whether [`Self::matched`] may be used for a message of this QoS. A node that shares its routes needs leases
@@ -35,12 +38,46 @@ impl Dist {
             let command = Command::Roster(command);
             (inner.range).change(OWN_LANE, &key, command, Ack::Applied, Box::new(done));
         }
+        for (node, keys) in inner.leading.take_given_up() {
+            let sweep = Sweep {
+                dist: self.clone(),
+                node: node.id,
+                before: Incarnation(node.incarnation.0.saturating_add(1)),
+                keys,
+            };
+            sweep.start();
+        }
+        if inner.holding.has_ended() {
+            return;
+        }
         if let Some(key) = inner.holding.unknown_key() {
             inner.ask(&key, Question::WhichRange);
         }
         inner.hold(None, |holder, now, effects| {
             holder.handle_tick(now, effects);
         });
+    }
+
+    /// Gives back the leases of a node that stops and has closed its clients, so that no SUBACK waits for their end.
+    /// `done` runs when all ranges have answered.
+    pub fn return_leases(&self, done: Then<()>) {
+        let inner = &self.0;
+        let ranges = inner.holding.end();
+        if ranges.is_empty() {
+            return done(());
+        }
+        let dones = share_done(Box::new(move |_| done(())), ranges.len());
+        for (keys, done) in ranges.iter().zip(dones) {
+            let command = Command::Roster(RosterCommand::Remove(inner.this));
+            let done = Box::new(move |_| done(Ok(()))); // After a failure, the lease ends by itself.
+            (inner.range).change(OWN_LANE, &roster_key(keys), command, Ack::Applied, done);
+        }
+    }
+
+    /// Whether other nodes could not reach this one for so long that they have removed the routes to its live sessions.
+    /// It then has to start again.
+    pub fn is_given_up(&self) -> bool {
+        self.0.is_given_up.load(Ordering::Relaxed)
     }
 
     /// Handles what another node, or this one, sent with [`OtherNodes::send`](crate::OtherNodes::send).
@@ -108,6 +145,11 @@ impl Inner {
     fn handle_answer(self: &Arc<Self>, answer: Bytes) {
         match Answered::decode(answer) {
             Ok(Answered::Range { range, keys }) => self.holding.handle_range(range, keys),
+            Ok(Answered::GivenUp { .. }) if self.holding.has_ended() => {} // It has returned its leases.
+            Ok(Answered::GivenUp { .. }) => {
+                self.holding.end();
+                self.is_given_up.store(true, Ordering::Relaxed);
+            }
             Ok(Answered::Lease {
                 range,
                 leader,

@@ -14,6 +14,7 @@ use bifrust_plugin_api::{Counter, Gauge, Histogram, NoMeters};
 use bifrust_storage::{Direction, Keyspace, Store};
 
 use super::*;
+use crate::store::{Answer, Query};
 use crate::store::{Gap, Targets};
 use crate::{LiveMember, MemberId};
 
@@ -364,7 +365,7 @@ impl Held {
 
     fn dist(self: &Arc<Self>) -> Dist {
         let clock = Clock::new();
-        let leading = Arc::new(Leading::new(clock.clone()));
+        let leading = Arc::new(Leading::new(clock.clone(), Config::default().give_up_after));
         let stamps = Stamps {
             clock,
             latest: Arc::default(),

@@ -38,6 +38,8 @@ struct State {
     holder: Holder<RangeId, Keys>,
     /// The known ranges by first key. They do not overlap.
     ranges: BTreeMap<Bytes, (RangeId, Bounds)>,
+    /// Whether this node has stopped using leases for good.
+    has_ended: bool,
 }
 
 impl Holding {
@@ -49,6 +51,7 @@ impl Holding {
             state: Mutex::new(State {
                 holder: Holder::new(Terms::default()),
                 ranges: BTreeMap::new(),
+                has_ended: false,
             }),
         }
     }
@@ -66,6 +69,22 @@ impl Holding {
                     || planted(Fault::LeasesNeverEnd)
             }
         }
+    }
+
+    /// Stops using leases for good. Returns the keys of the known ranges.
+    pub(crate) fn end(&self) -> Vec<Bounds> {
+        let mut state = self.lock();
+        state.has_ended = true;
+        self.until_ms.store(0, Ordering::Release);
+        state
+            .ranges
+            .values()
+            .map(|(_, keys)| keys.clone())
+            .collect()
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.lock().has_ended
     }
 
     /// The first key whose range is not known.
@@ -156,7 +175,7 @@ impl State {
 
     /// See [`Holding::until_ms`]: all ranges count.
     fn until_ms(&self) -> u64 {
-        if self.unknown_key().is_some() {
+        if self.has_ended || self.unknown_key().is_some() {
             return 0;
         }
         let until = |(range, keys): &(RangeId, Bounds)| {

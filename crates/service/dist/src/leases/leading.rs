@@ -15,13 +15,12 @@ use bytes::Bytes;
 use super::wire::{Answered, Told};
 use super::{Keys, OtherNodes, now};
 use crate::Then;
-use crate::store::FIRST_ROSTER;
+use crate::store::roster_key;
 
 type Effects = Vec<LeaderEffect<Keys>>;
 
-/// How long a node must be down before it is removed from a roster. It gets no lease until it is restarted then. A new
-/// leader waits up to three seconds for nodes that are down and not removed yet.
-const GRACE: Duration = Duration::from_secs(600);
+/// A longer time between two ticks means that this node stood still, and knows nothing about the others meanwhile.
+const STANDSTILL: Duration = Duration::from_secs(10);
 
 /// A change of a range's roster, and the key under which it is stored.
 pub(crate) type Proposal = (Bytes, RosterCommand);
@@ -30,6 +29,8 @@ pub(crate) type Proposal = (Bytes, RosterCommand);
 /// committed, and the next leader grants no lease without it.
 pub(crate) struct Leading {
     clock: Clock,
+    /// How long a node must be down before it is removed from a roster.
+    grace: Duration,
     others: OnceLock<Arc<dyn OtherNodes>>,
     ranges: Mutex<BTreeMap<RangeId, Led>>,
 }
@@ -44,14 +45,20 @@ struct Led {
     /// Callbacks that wait for the changes up to a log position.
     waiting: Vec<(u64, Then<()>)>,
     proposals: Vec<RosterCommand>,
-    /// Nodes that were told in the log.
-    refused: Vec<NodeRef>,
+    /// Nodes that are off the roster and may still have routes, and whether their removal has begun.
+    given_up: BTreeMap<NodeRef, bool>,
+    ticked: BootTime,
+    has_resigned: bool,
 }
 
+/// The node gets no lease, because it is off the roster for good.
+struct Refused;
+
 impl Leading {
-    pub(crate) fn new(clock: Clock) -> Self {
+    pub(crate) fn new(clock: Clock, grace: Duration) -> Self {
         Self {
             clock,
+            grace,
             others: OnceLock::new(),
             ranges: Mutex::default(),
         }
@@ -69,7 +76,7 @@ impl Leading {
         } else {
             roster
         };
-        let (span, terms) = (Keys(keys.clone()), Terms::default().with_grace(GRACE));
+        let (span, terms) = (Keys(keys.clone()), Terms::default().with_grace(self.grace));
         let leader = Leader::new(now(&self.clock), terms, span, roster, recent);
         let mut ranges = self.lock();
         let waiting = ranges.remove(&range).map(|before| before.waiting);
@@ -80,9 +87,29 @@ impl Leading {
             answered: 0,
             waiting: waiting.unwrap_or_default(),
             proposals: Vec::new(),
-            refused: Vec::new(),
+            given_up: BTreeMap::new(),
+            ticked: now(&self.clock),
+            has_resigned: false,
         };
         ranges.insert(range, led);
+    }
+
+    /// This node no longer leads a range, and so no longer decides about its roster.
+    pub(crate) fn resign(&self, range: RangeId) {
+        if let Some(led) = self.lock().get_mut(&range) {
+            led.has_resigned = true;
+        }
+    }
+
+    /// A range may have routes to live sessions of this node.
+    pub(crate) fn handle_routes_of(&self, range: RangeId, node: NodeRef) {
+        if let Some(led) = self.lock().get_mut(&range)
+            && led.leader.roster().was_removed(&node)
+        {
+            // The sweep for an incarnation includes the earlier ones.
+            (led.given_up).retain(|other, _| other.id != node.id || *other >= node);
+            led.given_up.entry(node).or_default();
+        }
     }
 
     /// The log entry at `position` has changed routes.
@@ -100,6 +127,9 @@ impl Leading {
         self.handle(range, |leader, now, effects| {
             leader.handle_roster(now, command, effects);
         });
+        if let RosterCommand::Remove(node) = command {
+            self.handle_routes_of(range, node);
+        }
     }
 
     /// A node has all changes up to a log position.
@@ -119,7 +149,7 @@ impl Leading {
     }
 
     /// A node asks for a lease. A quorum has confirmed since then that this node, `here`, leads. Returns the encoded
-    /// lease; nothing if there is none now.
+    /// answer; nothing if there is none now.
     pub(crate) fn renew(
         &self,
         range: RangeId,
@@ -137,15 +167,22 @@ impl Leading {
                 }
             }
         });
-        grant.map_or_else(Bytes::new, |grant| {
-            let leader = here;
-            Answered::Lease {
-                range,
-                leader,
-                grant,
+        match grant {
+            Some(Ok(grant)) => {
+                let leader = here;
+                Answered::Lease {
+                    range,
+                    leader,
+                    grant,
+                }
+                .encode()
             }
-            .encode()
-        })
+            Some(Err(Refused)) => self.lock().get(&range).map_or_else(Bytes::new, |led| {
+                let keys = led.keys.clone();
+                Answered::GivenUp { range, keys }.encode()
+            }),
+            None => Bytes::new(),
+        }
     }
 
     /// Calls `done` when every node with a lease on the range has all changes so far.
@@ -164,36 +201,48 @@ impl Leading {
 
     /// Time has passed. Returns changes of rosters, which are to be written.
     pub(crate) fn tick(&self) -> Vec<Proposal> {
-        let ranges: Vec<_> = self.lock().keys().copied().collect();
+        let time = now(&self.clock);
+        let has_stood_still = |(range, led): (&RangeId, &mut Led)| {
+            let before = std::mem::replace(&mut led.ticked, time);
+            (*range, time > before + STANDSTILL)
+        };
+        let ranges: Vec<_> = self.lock().iter_mut().map(has_stood_still).collect();
         if let Some(others) = self.others.get() {
-            for range in ranges {
+            for (range, has_stood_still) in ranges {
                 self.handle(range, |leader, now, effects| {
-                    leader.handle_tick(now, |node| others.is_up(node), effects);
+                    leader.handle_tick(now, |node| has_stood_still || others.is_up(node), effects);
                 });
             }
         }
         let mut proposals = Vec::new();
         for led in self.lock().values_mut() {
-            let key = if led.keys.start.is_empty() {
-                Bytes::from_static(FIRST_ROSTER)
-            } else {
-                led.keys.start.clone()
-            };
-            proposals.extend(
-                led.proposals
-                    .drain(..)
-                    .map(|command| (key.clone(), command)),
-            );
+            let commands = led.proposals.drain(..);
+            // A former leader may be cut off: to it, all healthy nodes are down.
+            let commands = commands.filter(|_| !led.has_resigned);
+            proposals.extend(commands.map(|command| (roster_key(&led.keys), command)));
         }
         proposals
     }
 
-    /// Passes an event to the leader and carries out its effects. Returns the lease that it grants.
+    /// Returns the nodes that were given up since the last call, each with the keys among which it may have routes.
+    pub(crate) fn take_given_up(&self) -> Vec<(NodeRef, Bounds)> {
+        let mut found = Vec::new();
+        for led in self.lock().values_mut() {
+            for (node, is_taken) in &mut led.given_up {
+                if !std::mem::replace(is_taken, true) {
+                    found.push((*node, led.keys.clone()));
+                }
+            }
+        }
+        found
+    }
+
+    /// Passes an event to the leader and carries out its effects. Returns its answer to a renewal.
     fn handle(
         &self,
         range: RangeId,
         event: impl FnOnce(&mut Leader<Keys>, BootTime, &mut Effects),
-    ) -> Option<Grant<Keys>> {
+    ) -> Option<Result<Grant<Keys>, Refused>> {
         let mut ranges = self.lock();
         let led = ranges.get_mut(&range)?;
         let mut effects = Vec::new();
@@ -201,7 +250,7 @@ impl Leading {
         let (mut granted, mut notices, mut answered) = (None, Vec::new(), Vec::new());
         for effect in effects {
             match effect {
-                LeaderEffect::Grant(_, grant) => granted = Some(grant),
+                LeaderEffect::Grant(_, grant) => granted = Some(Ok(grant)),
                 LeaderEffect::Notify(node, notice) => notices.push((node, notice)),
                 LeaderEffect::Answer(position) => {
                     led.answered = led.answered.max(position);
@@ -217,11 +266,7 @@ impl Leading {
                         led.proposals.push(command);
                     }
                 }
-                LeaderEffect::Refuse(node) if led.refused.contains(&node) => {}
-                LeaderEffect::Refuse(node) => {
-                    led.refused.push(node);
-                    tracing::warn!(node = %node.id, "a node could not be reached for too long and may not keep subscription routes in memory any more; it reads them from the range for each message, which is slower, until it is restarted");
-                }
+                LeaderEffect::Refuse(_) => granted = Some(Err(Refused)),
                 LeaderEffect::Ask(_) => {} // `renew` has answered it.
             }
         }

@@ -1,6 +1,7 @@
 use std::cell::RefCell;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bifrust_kv::RangeId;
 use bifrust_kv::testing::SetClocks;
@@ -10,6 +11,8 @@ use bifrust_model::{Incarnation, NodeId, Qos};
 use super::*;
 
 const RANGE: RangeId = RangeId(2);
+
+const GRACE: Duration = Duration::from_secs(60);
 
 const LEADER: NodeRef = node(1);
 const HOLDER: NodeRef = node(2);
@@ -33,7 +36,7 @@ impl OtherNodes for Mail {
     fn tell_all(&self, _: Bytes) {}
 
     fn is_up(&self, _: &NodeRef) -> bool {
-        true
+        false
     }
 }
 
@@ -53,7 +56,7 @@ impl Bed {
         clocks.pass(10_000);
         let clock = Clock::over(clocks.clone());
         let (sender, mail) = channel();
-        let leading = Leading::new(clock.clone());
+        let leading = Leading::new(clock.clone(), GRACE);
         leading.share(Arc::new(Mail(Mutex::new(sender))));
         let mut roster = Roster::default();
         roster.apply(RosterCommand::Enter(HOLDER));
@@ -116,6 +119,15 @@ impl Bed {
                 }
             }
         }
+    }
+
+    /// Lets seconds pass, with a tick after each. Returns the proposed changes of the roster.
+    fn tick_for(&self, seconds: u64) -> Vec<RosterCommand> {
+        let proposals = (0..seconds).flat_map(|_| {
+            self.clocks.pass(1_000);
+            self.leading.tick()
+        });
+        proposals.map(|(_, command)| command).collect()
     }
 
     /// Waits until all nodes with a lease have the changes; the receiver gets a message then.
@@ -240,4 +252,57 @@ fn the_lease_on_a_range_that_was_split_does_not_cover_the_keys_that_have_left_it
     assert!(!bed.holding.covers(Qos::AtMostOnce));
     bed.holding.handle_told(RANGE, &left);
     assert_eq!(bed.holding.unknown_key(), left.end);
+}
+
+#[test]
+fn a_node_that_is_down_for_long_loses_its_routes_and_is_told() {
+    let bed = Bed::new();
+    bed.leading.handle_routes_of(RANGE, HOLDER);
+    assert_eq!(bed.tick_for(GRACE.as_secs()), []);
+    assert_eq!(bed.leading.take_given_up(), []);
+    let removal = RosterCommand::Remove(HOLDER);
+    assert_eq!(bed.tick_for(1), [removal]);
+    bed.leading.handle_roster(RANGE, removal);
+    assert_eq!(bed.leading.take_given_up(), [(HOLDER, Bounds::default())]);
+    bed.leading.handle_routes_of(RANGE, HOLDER);
+    assert_eq!(bed.leading.take_given_up(), []);
+    let answer = Answered::decode(bed.leading.renew(RANGE, LEADER, HOLDER, Renewal(1)));
+    assert!(matches!(answer, Ok(Answered::GivenUp { .. })), "{answer:?}");
+}
+
+#[test]
+fn a_new_leader_removes_the_routes_that_the_former_one_left() {
+    let bed = Bed::new();
+    let mut roster = Roster::default();
+    roster.apply(RosterCommand::Enter(HOLDER));
+    roster.apply(RosterCommand::Remove(HOLDER));
+    (bed.leading).begin(RANGE, Bounds::default(), roster, Recent::new(8));
+    assert_eq!(bed.leading.take_given_up(), []);
+    bed.leading.handle_routes_of(RANGE, HOLDER);
+    bed.leading.handle_routes_of(RANGE, node(3)); // It has just started, and is not on the roster yet.
+    assert_eq!(bed.leading.take_given_up(), [(HOLDER, Bounds::default())]);
+}
+
+#[test]
+fn a_former_leader_gives_up_no_node() {
+    let bed = Bed::new();
+    bed.leading.resign(RANGE);
+    assert_eq!(bed.tick_for(2 * GRACE.as_secs()), []);
+}
+
+#[test]
+fn time_in_which_the_leader_stood_still_counts_against_no_node() {
+    let bed = Bed::new();
+    bed.tick_for(1);
+    bed.clocks.pass(2_000 * GRACE.as_secs());
+    assert_eq!(bed.tick_for(GRACE.as_secs()), []);
+}
+
+#[test]
+fn a_lease_that_arrives_after_the_others_were_returned_is_not_used() {
+    let bed = Bed::new();
+    assert_eq!(bed.holding.end(), [Bounds::default()]);
+    bed.renew();
+    bed.deliver();
+    assert!(!bed.holding.covers(Qos::AtMostOnce));
 }

@@ -34,6 +34,8 @@ pub(crate) enum Answered {
         leader: NodeRef,
         grant: Grant<Keys>,
     },
+    /// To [`Question::Lease`]: the asking node is off the roster, and its routes are removed.
+    GivenUp { range: RangeId, keys: Bounds },
 }
 
 /// A message without an answer.
@@ -62,6 +64,8 @@ struct AnsweredRecord {
     keys: KeysRecord,
     #[prost(message, optional, tag = "3")]
     lease: Option<LeaseRecord>,
+    #[prost(bool, tag = "4")]
+    is_given_up: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -156,10 +160,11 @@ impl Question {
 impl Answered {
     pub(crate) fn encode(&self) -> Bytes {
         let record = match self {
-            Self::Range { range, keys } => AnsweredRecord {
+            Self::Range { range, keys } | Self::GivenUp { range, keys } => AnsweredRecord {
                 range: range.0,
                 keys: KeysRecord::new(keys),
                 lease: None,
+                is_given_up: matches!(self, Self::GivenUp { .. }),
             },
             Self::Lease {
                 range,
@@ -174,6 +179,7 @@ impl Answered {
                     leader: Bytes::copy_from_slice(&leader.id.0.to_be_bytes()),
                     incarnation: leader.incarnation.0,
                 }),
+                is_given_up: false,
             },
         };
         record::encode(VERSION, &record)
@@ -182,6 +188,9 @@ impl Answered {
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, RecordError> {
         let record: AnsweredRecord = record::decode(bytes, VERSION)?;
         let (range, keys) = (RangeId(record.range), record.keys.keys());
+        if record.is_given_up {
+            return Ok(Self::GivenUp { range, keys });
+        }
         let Some(lease) = record.lease else {
             return Ok(Self::Range { range, keys });
         };

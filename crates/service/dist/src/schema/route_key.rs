@@ -40,6 +40,15 @@ pub(crate) enum ReceiverKey {
 }
 
 impl ReceiverKey {
+    /// The node with whose process the route ends; `None` for persistent sessions.
+    pub(crate) fn node(&self) -> Option<NodeRef> {
+        match self {
+            Self::Live(node) => Some(*node),
+            Self::Member(session) => Some(session.node),
+            Self::Inbox { .. } => None,
+        }
+    }
+
     /// The part of the key for this receiver.
     pub(crate) fn of(receiver: &Receiver) -> Self {
         match receiver {

@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use bifrust_kv::Rows;
+use bifrust_kv::{Bounds, Rows};
 use bifrust_lease::{Roster, RosterCommand};
 use bifrust_storage::{Direction, Keyspace, Read, StorageError};
 use bytes::Bytes;
@@ -13,9 +13,18 @@ use super::damaged;
 pub(super) const NODES: Keyspace = Keyspace("dist_nodes");
 
 /// Key of the first range's roster. That of any other range has the first key of the range.
-pub(crate) const FIRST_ROSTER: &[u8] = &[0; 8];
+const FIRST_ROSTER: &[u8] = &[0; 8];
 
 const ALL: Bound<&[u8]> = Bound::Unbounded;
+
+/// Key of the roster of the range with these keys.
+pub(crate) fn roster_key(keys: &Bounds) -> Bytes {
+    if keys.start.is_empty() {
+        Bytes::from_static(FIRST_ROSTER)
+    } else {
+        keys.start.clone()
+    }
+}
 
 /// Reads the roster of the range.
 pub(super) fn roster(read: &dyn Read) -> Result<Roster, StorageError> {

@@ -7,7 +7,7 @@ use bifrust_storage::{Direction, Read, StorageError};
 use bytes::Bytes;
 
 use super::{Answer, EndedQuery, ROUTES};
-use crate::schema::route_key::{self, ReceiverKey};
+use crate::schema::route_key;
 
 /// Reads up to `rows_max` rows.
 pub(super) fn find_ended(read: &dyn Read, query: &EndedQuery) -> Result<Answer, StorageError> {
@@ -20,10 +20,8 @@ pub(super) fn find_ended(read: &dyn Read, query: &EndedQuery) -> Result<Answer, 
             let next = Some(Bytes::copy_from_slice(&key));
             return Ok(Answer::Ended { keys, next });
         }
-        let node = match route_key::decode(&key).map(|key| key.receiver) {
-            Some(ReceiverKey::Live(node)) => node,
-            Some(ReceiverKey::Member(session)) => session.node,
-            Some(ReceiverKey::Inbox { .. }) | None => continue,
+        let Some(node) = route_key::decode(&key).and_then(|key| key.receiver.node()) else {
+            continue;
         };
         let is_ended = node.id == query.node && node.incarnation < query.before;
         if is_ended || planted(Fault::RunningNodesSwept) {

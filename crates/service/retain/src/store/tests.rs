@@ -1,8 +1,11 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use std::ops::Bound;
+
 use bifrust_kv::testing::Bed;
 use bifrust_model::{ClientId, Qos, Topic};
+use bifrust_storage::Direction;
 use proptest::prelude::*;
 
 use super::*;

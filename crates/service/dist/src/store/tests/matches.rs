@@ -7,6 +7,8 @@ use bifrust_kv::Bounds;
 use bifrust_kv::testing::within;
 use proptest::prelude::*;
 
+use bifrust_storage::Direction;
+
 use super::*;
 use crate::MemberId;
 
