@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_api::Health;
 use bifrust_channel::{ChannelTerms, Channels, Lane, Parcel, Setup, Waiter};
-use bifrust_cluster::Cluster;
+use bifrust_cluster::{Cluster, Departure, MemberStanding};
 use bifrust_dist::Dist;
 use bifrust_inbox::Inbox;
 use bifrust_kv::Clock;
@@ -37,7 +37,7 @@ use bifrust_registry::Registry;
 use bifrust_rpc::Rpc;
 use bifrust_session_dict::{Claims, ConnectionRef, Dict};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use crate::cluster::{Ended, WhenEnded};
@@ -94,6 +94,8 @@ pub(crate) struct Sharing {
     reach: Arc<Reach>,
     /// Nodes that missed messages for persistent sessions and are being told to read their queues.
     behind: Mutex<HashSet<NodeRef>>,
+    /// Nodes that have said that they stop. No answer of theirs is worth waiting for.
+    left: watch::Sender<Vec<NodeRef>>,
     servers: drain::Own,
     own: Weak<Self>,
 }
@@ -150,6 +152,7 @@ impl Sharing {
             absent: absent::Absent::new(Instant::now()),
             reach: Reach::new(health.clone()),
             behind: Mutex::default(),
+            left: watch::Sender::default(),
             servers: drain::Own::default(),
             node,
             cluster,
@@ -277,6 +280,16 @@ impl Sharing {
         }
     }
 
+    async fn note_left(&self) {
+        if let Ok((status, _)) = self.cluster.status().await {
+            let members = status.members.iter();
+            let left =
+                members.filter(|one| one.standing == MemberStanding::Departed(Departure::Left));
+            self.left
+                .send_replace(left.map(|one| one.host.node).collect());
+        }
+    }
+
     /// Closes the channels to nodes whose connections are lost.
     fn close_channels(&self) {
         let nodes: Vec<_> = self.others().into_iter().map(|(node, _)| node).collect();
@@ -320,6 +333,7 @@ async fn follow(sharing: Weak<Sharing>) {
             Ok(Ok(())) => {
                 topology.borrow_and_update();
                 sharing.handle_topology();
+                sharing.note_left().await;
             }
             Ok(Err(_)) => return,
             Err(_) => {}

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bifrust_channel::{Arrivals, Lane, Outcome, Parcel, Waiter};
-use bifrust_dist::share_done;
 use bifrust_model::{Hlc, NodeRef, TenantNumber};
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
 use super::{Sharing, Then};
 
@@ -51,21 +51,30 @@ impl Sharing {
         self.send(Lane::Control, to, [(parcel, done)]);
     }
 
-    /// Sends a message to all other nodes. `done` runs when each has handled it, or cannot be reached.
+    /// Sends a message to all other nodes. `done` runs when each has handled it, has left, or cannot be reached.
     pub(super) fn ask_all(&self, kind: u8, message: &[u8], done: Then<()>) {
-        let others = self.others();
-        let dones = share_done(Box::new(move |_| done(())), others.len());
+        let Some(runtime) = self.runtime.get() else {
+            return done(());
+        };
         let until = Some(Instant::now() + ASK_FOR);
-        for (other, done) in others.into_iter().zip(dones) {
-            let message = Bytes::copy_from_slice(message);
-            self.ask(
-                other,
-                kind,
-                message,
-                until,
-                Box::new(move |()| done(Ok(()))),
-            );
-        }
+        let message = Bytes::copy_from_slice(message);
+        let ask = |other: (NodeRef, SocketAddr)| {
+            let (tell, told) = oneshot::channel();
+            let tell = Box::new(move |()| tell.send(()).unwrap_or_default());
+            self.ask(other, kind, message.clone(), until, tell);
+            (other.0, told)
+        };
+        let answers: Vec<_> = self.others().into_iter().map(ask).collect();
+        let mut left = self.left.subscribe();
+        runtime.spawn(async move {
+            for (node, answer) in answers {
+                tokio::select! {
+                    _ = answer => {}
+                    _ = left.wait_for(|left| left.contains(&node)) => {}
+                }
+            }
+            done(());
+        });
     }
 
     /// Sends a message until the other node has handled it, the cluster cannot reach that node, or `until` has passed.
