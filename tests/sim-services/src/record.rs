@@ -7,7 +7,7 @@
 //! | UNSUBACK takes effect | a message that was published after an UNSUBACK does not arrive (C2) |
 //! | exactly once | no persistent session gets a QoS 2 message twice (C5), and no session gets any message twice that neither its publisher nor the broker has repeated |
 //! | messages reach nodes that answer | messages for transient sessions on other nodes are dropped only while there are faults (C1) |
-//! | order is kept | a subscriber gets the messages of a publisher to a topic in order, if each was sent once (C6) |
+//! | order is kept | a subscriber gets the messages of a publisher to a topic in order; a transient one or a member of a group, if each was sent once (C6) |
 //! | one member gets it | of each group, one member gets an acknowledged message; another one only gets a QoS 1 message that its publisher has repeated (C1, C5) |
 //! | ordered groups keep the member | the messages of a publisher go to the same member while none joins, leaves, connects or disconnects (C6) |
 //! | sessions stay | a client finds its session on every node (C4, C9) |
@@ -328,11 +328,14 @@ impl Record {
                 return Err(("acknowledged messages arrive", what));
             }
         }
-        for ((client, ..), messages) in &self.orders {
+        for ((client, _, _, filter, _), messages) in &self.orders {
             let is_plain = |message: &&Published| {
                 let sent = &self.messages[message];
                 let is_once = sent.attempts == 1 && !sent.has_waited;
-                is_once && sent.outcome == Some(Outcome::Acknowledged)
+                let is_stored = matches!(filter, Filter::Topic(_))
+                    && !is_transient(*client)
+                    && sent.due.contains(client);
+                (is_once || is_stored) && sent.outcome == Some(Outcome::Acknowledged)
             };
             let plain: Vec<_> = messages.iter().filter(is_plain).collect();
             if let Some(pair) = plain.windows(2).find(|pair| pair[0] > pair[1]) {

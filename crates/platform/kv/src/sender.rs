@@ -29,12 +29,14 @@ use crate::stream::{Mark, Span, StreamId};
 use crate::{Bounds, ExecuteError, RangeId};
 
 mod division;
+mod expiry;
 mod finder;
 mod window;
 
 pub use division::Divide;
 use division::Division;
 pub(crate) use division::divide_commands_of;
+use expiry::Expiry;
 use finder::Finder;
 use window::Window;
 
@@ -410,9 +412,9 @@ impl<R> Sender<R> {
             return;
         }
         let mut next = None;
-        let mut expired = self.finder.expire(now, &mut next);
+        let mut expired = self.finder.expire(Expiry::new(now, &mut next));
         for window in self.windows.values_mut().filter(|one| !one.is_empty()) {
-            expired.extend(window.expire(now, &mut next));
+            expired.extend(window.expire(Expiry::new(now, &mut next)));
         }
         self.next_expiry = next.map(|next| next.max(now + EXPIRY_PAUSE));
         for (command, why) in expired {

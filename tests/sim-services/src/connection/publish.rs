@@ -138,6 +138,19 @@ impl Brokers {
         if let Some((_, outcome)) = unanswered.find(|(one, _)| one.message == publish.message) {
             *outcome = Some(done);
         }
+        let is_told =
+            done.is_ok() || (done == Err(PublishError::Refused) && publish.qos == Qos::AtLeastOnce);
+        if !is_told && !is_transient(connection.client) {
+            // The client repeats it, and those behind it.
+            for (one, outcome) in &mut connection.unanswered {
+                let mut waiting = connection.waiting.iter();
+                let at = waiting.position(|waiting| waiting.publish.message == one.message);
+                if let Some(at) = at.filter(|_| one.message > publish.message) {
+                    connection.waiting.remove(at);
+                    *outcome = Some(Err(PublishError::Unknown));
+                }
+            }
+        }
         // If it has failed, it does not hold up the others.
         (connection.waiting).retain(|one| one.publish.message != publish.message);
         self.answer_publishes(world, running, number);

@@ -218,6 +218,7 @@ impl Shard {
             picks: None,
             is_rematched: false,
             is_dropped: false,
+            is_withheld: false,
         });
         let is_full = session.inbound.len() >= PIPELINE_MAX;
         if is_asked || is_full {

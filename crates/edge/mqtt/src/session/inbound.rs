@@ -45,6 +45,8 @@ pub(crate) struct Waiting {
     pub(crate) is_rematched: bool,
     /// Whether the publish was refused. It is skipped when its turn comes.
     pub(crate) is_dropped: bool,
+    /// Whether the client has to repeat it, behind an earlier publish that has failed.
+    pub(crate) is_withheld: bool,
 }
 
 impl Waiting {
@@ -117,6 +119,13 @@ impl Inbound {
     pub(crate) fn is_asking(&self) -> bool {
         let newest = self.waiting.back();
         newest.is_some_and(|waiting| waiting.stage == Stage::Access)
+    }
+
+    /// Keeps the QoS 1 and 2 publishes behind the one with this token from being routed.
+    pub(crate) fn withhold_behind(&mut self, token: u64) {
+        for waiting in self.waiting.iter_mut() {
+            waiting.is_withheld |= waiting.token > Some(token);
+        }
     }
 
     /// The first publish and its number.

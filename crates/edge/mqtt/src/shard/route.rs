@@ -327,6 +327,10 @@ impl Shard {
         // No acknowledgement: the client will repeat the publish on a new connection, with the same
         // packet identifier.
         session.acks.give_up(token);
+        if session.durable.is_some() {
+            // It repeats the later ones too, which must not overtake this one (guarantee C6).
+            session.inbound.withhold_behind(token);
+        }
         self.pause(seat, Pause::Unknown);
         self.leave_if_done(seat);
     }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use bifrust_model::NodeId;
 use bytes::Bytes;
 
-use super::Command;
+use super::{Command, Expiry};
 use crate::ExecuteError;
 use crate::search::{Next, Refused, Search};
 
@@ -77,18 +77,11 @@ impl Finder {
         std::mem::take(&mut self.commands)
     }
 
-    /// Removes the commands whose deadline has passed; no node has received them. Lowers `next` to
-    /// the next deadline.
-    pub(super) fn expire(
-        &mut self,
-        now: Instant,
-        next: &mut Option<Instant>,
-    ) -> Vec<(Command, ExecuteError)> {
+    /// Removes the commands that are given up; no node has received them.
+    pub(super) fn expire(&mut self, mut expiry: Expiry<'_>) -> Vec<(Command, ExecuteError)> {
         let all = std::mem::take(&mut self.commands).into_iter();
-        let (expired, rest): (VecDeque<_>, _) = all.partition(|command| command.deadline <= now);
+        let (expired, rest): (VecDeque<_>, _) = all.partition(|one| expiry.is_over(one, false));
         self.commands = rest;
-        let deadlines = self.commands.iter().map(|command| command.deadline);
-        *next = next.iter().copied().chain(deadlines).min();
         let expired = expired.into_iter();
         expired
             .map(|command| (command, ExecuteError::NotLeader))

@@ -218,7 +218,7 @@ fn a_command_given_up_at_its_deadline_is_skipped_and_never_applied_late() {
     let (mut node, mut range) = (Node::new(), Range::new(""));
     node.submit(0, 1, "a", 2);
     node.turn(RANGE, "");
-    node.submit(1, 1, "a", 60);
+    node.submit(1, 2, "a", 60);
     node.turn(RANGE, "");
     let late = node.frames.pop_front().unwrap();
     node.pass(3);
@@ -229,6 +229,26 @@ fn a_command_given_up_at_its_deadline_is_skipped_and_never_applied_late() {
     assert_eq!(range.applied, ["1"]);
     range.take(&late);
     assert_eq!(range.applied, ["1"]);
+}
+
+#[test]
+fn later_commands_of_a_tenant_do_not_overtake_one_that_was_given_up() {
+    let (mut node, mut range) = (Node::new(), Range::new(""));
+    node.submit(0, 1, "a", 2);
+    node.turn(RANGE, "");
+    node.frames.clear();
+    node.submit(1, 1, "a", 60);
+    node.submit(2, 2, "a", 60);
+    node.turn(RANGE, "");
+    node.pass(3);
+    assert_eq!(
+        node.answers,
+        [0, 1].map(|token| (token, Err(ExecuteError::Unknown)))
+    );
+    while !node.frames.is_empty() {
+        node.answer(|frame| range.take(frame));
+    }
+    assert_eq!(range.applied, ["2"]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bifrust_model::NodeId;
 use bytes::Bytes;
 
-use super::{Command, Found, Frame};
+use super::{Command, Expiry, Found, Frame};
 use crate::fault::{Fault, planted};
 use crate::queue::lane::Lanes;
 use crate::search::{Next, Refused, Search};
@@ -329,22 +329,11 @@ impl Window {
         lost
     }
 
-    /// Removes the commands whose deadline has passed. Lowers `next` to the next deadline.
-    pub(super) fn expire(
-        &mut self,
-        now: Instant,
-        next: &mut Option<Instant>,
-    ) -> Vec<(Command, ExecuteError)> {
-        let mut is_over = |command: &Command| {
-            let is_over = command.deadline <= now;
-            if !is_over {
-                *next = Some(next.map_or(command.deadline, |next| next.min(command.deadline)));
-            }
-            is_over
-        };
+    /// Removes the commands that are given up.
+    pub(super) fn expire(&mut self, mut expiry: Expiry<'_>) -> Vec<(Command, ExecuteError)> {
         let mut expired = Vec::new();
         for slot in std::mem::take(&mut self.slots) {
-            if !is_over(&slot.command) {
+            if !expiry.is_over(&slot.command, slot.number <= self.applied) {
                 self.slots.push_back(slot);
                 continue;
             }
@@ -358,7 +347,10 @@ impl Window {
             };
             expired.push((slot.command, why));
         }
-        let waited = self.waiting.extract(is_over).into_iter();
+        let waited = self
+            .waiting
+            .extract(|one| expiry.is_over(one, false))
+            .into_iter();
         expired.extend(waited.map(|command| (command, ExecuteError::NotLeader)));
         expired
     }

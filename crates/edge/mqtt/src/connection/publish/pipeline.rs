@@ -368,6 +368,13 @@ impl Shard {
                 session.inbound.pop();
                 continue;
             }
+            if head.is_withheld {
+                if let Some(waiting) = session.inbound.pop() {
+                    self.hand_over_orphan(seat, &waiting);
+                    self.give_up(seat, waiting.token);
+                }
+                continue;
+            }
             // Routes may have changed while the publish waited for earlier ones (guarantee C2).
             let is_stale = head.matched.as_ref().is_none_or(|found| found.is_stale());
             if is_stale && !head.is_rematched && !self.match_head(seat) {
