@@ -15,6 +15,7 @@
 
 mod checker;
 mod group;
+pub mod nonstop;
 mod publisher;
 mod retainer;
 mod subscriber;
@@ -34,7 +35,7 @@ use bifrust_fault::{LossyDisk, Mode};
 use fastrand::Rng;
 use tempfile::TempDir;
 
-use crate::broker::{Broker, run_cli};
+use crate::broker::{Broker, Builder, run_cli};
 use crate::client::Client;
 use crate::network::Network;
 use crate::nodes;
@@ -103,6 +104,48 @@ pub struct Plan {
     pub network: Option<Arc<Network>>,
 }
 
+impl Plan {
+    /// A plan for three nodes, with `BIFRUST_NODE_KILLS` rounds if that is set. For [`Loss::Connection`] it moves the
+    /// thread to a new network, or skips the test; `root` is its `CARGO_TARGET_TMPDIR`.
+    pub fn of_cluster(root: &str, killed: usize, loss: Loss, rounds: u64) -> Option<Self> {
+        const NODES: usize = 3;
+        let number = |name, default: u64| {
+            std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
+        };
+        let network = if loss == Loss::Connection {
+            let network = Network::or_skip(root, NODES + 1, "clients of a node that is cut off")?;
+            network.enter(NODES);
+            Some(Arc::new(network))
+        } else {
+            None
+        };
+        Some(Self {
+            nodes: NODES,
+            killed,
+            rounds: number("BIFRUST_NODE_KILLS", rounds) as u32,
+            seed: number("BIFRUST_CHAOS_SEED", 20_261_222),
+            loss,
+            in_doubt: InDoubt::AskedAgain,
+            env: Vec::new(),
+            network,
+        })
+    }
+
+    fn builder(&self, home: &Path) -> Builder {
+        let mut builder = Broker::builder()
+            .nodes(self.nodes)
+            .setting("SessionInboxSize", 1_000_000)
+            .setting("SessionInboxBytes", 1_u64 << 32);
+        for (name, value) in &self.env {
+            builder = builder.env(name, value);
+        }
+        match &self.network {
+            Some(network) => builder.on(network).strict().config(anonymous(home)),
+            None => builder,
+        }
+    }
+}
+
 /// The results of a run.
 #[derive(Debug, Default)]
 pub struct Report {
@@ -121,10 +164,6 @@ pub struct Report {
     /// The longest time from start to ready, without the time that the broker waited for a core:
     /// other brokers and clients of the tests share them.
     pub slowest_restart: Duration,
-    /// The longest time that each publisher waited for an acknowledgement in each round.
-    pub publishers_waited: Vec<Duration>,
-    /// The same for the client that subscribes and unsubscribes.
-    pub subscriber_waited: Vec<Duration>,
     /// Broken guarantees.
     pub violations: Vec<String>,
 }
@@ -182,7 +221,8 @@ impl Kill {
                 let all = 0..=broker.others().len();
                 let others: Vec<_> = all.filter(|node| !self.nodes.contains(node)).collect();
                 let network = self.network.as_ref().expect("a network");
-                network.split(&[&self.nodes, &others]);
+                let groups: Vec<_> = self.nodes.chunks(1).chain([&others[..]]).collect();
+                network.split(&groups);
                 broker.avoid_nodes(&self.nodes);
             }
             Loss::Stopped => broker.stop_nodes(&self.nodes, false),
@@ -346,22 +386,13 @@ pub fn run(plan: &Plan) -> Report {
     let mut random = Rng::with_seed(plan.seed);
     let mut report = Report::default();
     let home = TempDir::with_prefix("bifrust-chaos-").expect("a folder");
-    let mut builder = Broker::builder()
-        .nodes(plan.nodes)
-        .setting("SessionInboxSize", 1_000_000)
-        .setting("SessionInboxBytes", 1_u64 << 32);
-    for (name, value) in &plan.env {
-        builder = builder.env(name, value);
-    }
+    let mut builder = plan.builder(home.path());
     let disk = (plan.loss == Loss::Unsynced).then(|| {
         let disk = LossyDisk::new(home.path().join("data"), home.path().join("undo"));
         Arc::new(disk.expect("the preloaded library builds"))
     });
     if let Some(disk) = &disk {
         builder = builder.disk(Arc::clone(disk));
-    }
-    if let Some(network) = &plan.network {
-        builder = builder.on(network).strict().config(anonymous(home.path()));
     }
     let mut broker = builder.start();
     let mut cast = Cast::new(plan.seed);
@@ -372,9 +403,6 @@ pub fn run(plan: &Plan) -> Report {
             nodes::wait_for_voters(&broker);
         }
         let topics = cast.work(&mut broker, &kill, random.u64(50..4000), round);
-        let waited = cast.publishers.iter().map(|publisher| publisher.waited);
-        report.publishers_waited.extend(waited);
-        report.subscriber_waited.push(cast.toggler.waited);
         if let Some(disk) = &disk {
             let mode = [Mode::All, Mode::Prefix, Mode::Pages][round as usize % 3];
             let lost = disk

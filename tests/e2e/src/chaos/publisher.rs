@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use fastrand::Rng;
 
@@ -31,16 +31,14 @@ struct Flight {
     is_received: bool,
 }
 
-/// One publisher.
+/// One publisher. It ignores failed writes: the next read shows the end of the connection.
 pub(super) struct Publisher {
     number: u32,
-    connect: Connect,
+    pub(super) connect: Connect,
     random: Rng,
     next: u64,
     flights: VecDeque<Flight>,
     sent: Vec<(u64, u8)>,
-    /// Longest time between two acknowledgements of this round.
-    pub(super) waited: Duration,
 }
 
 impl Publisher {
@@ -52,7 +50,6 @@ impl Publisher {
             next: 0,
             flights: VecDeque::new(),
             sent: Vec::new(),
-            waited: Duration::ZERO,
         }
     }
 
@@ -65,25 +62,11 @@ impl Publisher {
     ) {
         let mut client = Client::connect(address, &self.connect);
         report(&client, connected);
-        self.waited = Duration::ZERO;
-        let mut acknowledged = Instant::now();
         loop {
-            while self.flights.len() < WINDOW {
-                let publish = self.make();
-                let bytes = publish.encode(client.version());
-                self.flights.push_back(Flight {
-                    publish,
-                    is_received: false,
-                });
-                if client.try_send(&bytes).is_err() {
-                    return;
-                }
-            }
+            self.fill(&mut client, WINDOW);
             match client.poll(Instant::now() + DRAIN_WITHIN) {
                 Received::Packet(Packet::Ack(ack)) => {
                     progress.fetch_add(1, Ordering::Relaxed);
-                    self.waited = self.waited.max(acknowledged.elapsed());
-                    acknowledged = Instant::now();
                     if self.handle(&mut client, &ack).is_err() {
                         return;
                     }
@@ -95,6 +78,34 @@ impl Publisher {
                 other => panic!("publisher {}: {other:?}", self.number),
             }
         }
+    }
+
+    /// Publishes until this number of messages is in flight.
+    pub(super) fn fill(&mut self, client: &mut Client, window: usize) {
+        while self.flights.len() < window {
+            let publish = self.make();
+            let _ = client.try_send(&publish.encode(client.version()));
+            self.flights.push_back(Flight {
+                publish,
+                is_received: false,
+            });
+        }
+    }
+
+    /// Repeats everything in flight on a new connection.
+    pub(super) fn resend(&self, client: &mut Client) {
+        for flight in &self.flights {
+            let bytes = if flight.is_received {
+                wire::ack(AckKind::Pubrel, flight.publish.id)
+            } else {
+                flight.publish.clone().dup().encode(client.version())
+            };
+            let _ = client.try_send(&bytes);
+        }
+    }
+
+    pub(super) fn has_flights(&self) -> bool {
+        !self.flights.is_empty()
     }
 
     fn make(&mut self) -> Publish {
@@ -111,8 +122,8 @@ impl Publisher {
             .id(id)
     }
 
-    /// Handles an acknowledgement; returns `Err` if the connection has ended.
-    fn handle(&mut self, client: &mut Client, ack: &Ack) -> Result<(), String> {
+    /// Handles an acknowledgement; returns `Err` if it is a refusal or makes no sense.
+    pub(super) fn handle(&mut self, client: &mut Client, ack: &Ack) -> Result<(), String> {
         // 0x92 in PUBCOMP is no error after a resume: the release was applied, and its answer was
         // lost.
         if ack.code >= 0x80 && !(ack.kind == AckKind::Pubcomp && ack.code == 0x92) {
@@ -132,9 +143,7 @@ impl Publisher {
             AckKind::Pubrec => {
                 self.flights[place].is_received = true;
                 let pubrel = wire::ack(AckKind::Pubrel, ack.id);
-                client
-                    .try_send(&pubrel)
-                    .map_err(|error| error.to_string())?;
+                let _ = client.try_send(&pubrel);
             }
             AckKind::Pubrel => return Err("a PUBREL to a publisher".to_owned()),
         }
@@ -144,14 +153,7 @@ impl Publisher {
     /// Resumes the session and completes everything in flight (MQTT-4.4.0-1).
     pub(super) fn finish(&mut self, broker: &Broker, found: &mut Vec<String>) {
         let mut client = resume(broker, &self.connect, found);
-        for flight in &self.flights {
-            let bytes = if flight.is_received {
-                wire::ack(AckKind::Pubrel, flight.publish.id)
-            } else {
-                flight.publish.clone().dup().encode(client.version())
-            };
-            client.send(&bytes);
-        }
+        self.resend(&mut client);
         let deadline = Instant::now() + DRAIN_WITHIN;
         while !self.flights.is_empty() {
             match client.poll(deadline) {

@@ -41,7 +41,7 @@ pub(super) struct Subscriber {
     pub(super) name: String,
     pub(super) granted: u8,
     pub(super) violations: Vec<String>,
-    connect: Connect,
+    pub(super) connect: Connect,
     habit: Habit,
     random: Rng,
     /// QoS 2 identifiers between PUBREC and PUBREL: a PUBLISH with one of them is a repetition.
@@ -130,21 +130,28 @@ impl Subscriber {
     /// Handles one packet, if one arrives; returns `false` once the connection has ended.
     pub(super) fn turn(&mut self, client: &mut Client, deadline: Instant) -> bool {
         match client.poll(deadline) {
-            Received::Packet(Packet::Publish(publish)) => self.take_publish(client, &publish),
-            Received::Packet(Packet::Ack(Ack {
+            Received::Packet(packet) => self.take_packet(client, packet),
+            Received::TimedOut => true,
+            Received::Closed => false,
+        }
+    }
+
+    /// Returns `false` if the connection has ended.
+    pub(super) fn take_packet(&mut self, client: &mut Client, packet: Packet) -> bool {
+        match packet {
+            Packet::Publish(publish) => self.take_publish(client, &publish),
+            Packet::Ack(Ack {
                 kind: AckKind::Pubrel,
                 id,
                 ..
-            })) => {
+            }) => {
                 self.half.remove(&id);
                 client.try_send(&wire::ack(AckKind::Pubcomp, id)).is_ok()
             }
-            Received::TimedOut => true,
-            Received::Closed
-            | Received::Packet(Packet::Disconnect {
+            Packet::Disconnect {
                 code: 0x8B | 0x9C, ..
-            }) => false,
-            Received::Packet(other) => {
+            } => false,
+            other => {
                 self.violations
                     .push(format!("{}: unasked {other:?}", self.name));
                 false

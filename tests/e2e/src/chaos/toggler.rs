@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use fastrand::Rng;
 
@@ -28,8 +28,6 @@ pub(super) struct Toggler {
     toggles: [Toggle; FILTERS],
     next_id: u16,
     checks: u32,
-    /// Longest time between two acknowledgements of this round.
-    pub(super) waited: Duration,
 }
 
 impl Toggler {
@@ -40,7 +38,6 @@ impl Toggler {
             toggles: [Toggle::default(); FILTERS],
             next_id: 0,
             checks: 0,
-            waited: Duration::ZERO,
         }
     }
 
@@ -59,8 +56,6 @@ impl Toggler {
     ) {
         let mut client = Client::connect(address, &self.connect);
         report(&client, connected);
-        self.waited = Duration::ZERO;
-        let mut acknowledged = Instant::now();
         let version = client.version();
         loop {
             while self
@@ -95,8 +90,6 @@ impl Toggler {
                 ) => {
                     assert!(codes.iter().all(|code| *code < 0x80), "toggler: {codes:?}");
                     progress.fetch_add(1, Ordering::Relaxed);
-                    self.waited = self.waited.max(acknowledged.elapsed());
-                    acknowledged = Instant::now();
                     self.settle(id);
                 }
                 // Probes of the last check, whose acknowledgements were lost by the kill.

@@ -1,0 +1,163 @@
+//! Nodes fail and return while clients never stop: each connects to another node by itself, and repeats what had no
+//! answer. Measures how long they wait, and checks all messages at the end.
+
+mod roaming;
+mod roles;
+
+use std::fmt;
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use tempfile::TempDir;
+
+use super::group::Group;
+use super::publisher::Publisher;
+use super::subscriber::{Habit, Subscriber};
+use super::{Kill, Loss, Plan, checker};
+use crate::broker::Broker;
+use crate::nodes::wait_for_voters;
+use crate::wire::Version;
+
+use roaming::{Nodes, Seen, roam};
+use roles::{Changer, Role};
+
+/// Time from one fault to the next, unless the nodes need longer to have three copies again.
+const FAULT_EVERY: Duration = Duration::from_secs(15);
+
+/// The longest wait of each client in each round.
+#[derive(Debug, Default)]
+pub struct Waits(Vec<Duration>);
+
+impl Waits {
+    /// The time that this percentage of the waits does not exceed.
+    pub fn percentile(&self, percent: usize) -> Duration {
+        let mut waits = self.0.clone();
+        waits.sort_unstable();
+        waits[(waits.len() * percent).div_ceil(100) - 1]
+    }
+}
+
+impl fmt::Display for Waits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [median, most, all] = [50, 99, 100].map(|percent| self.percentile(percent));
+        write!(f, "median {median:.2?}, 99 % {most:.2?}, longest {all:.2?}")
+    }
+}
+
+/// The results of a run. Waits include reconnects, but not the time on a node that stands still or is cut off: how
+/// long a client stays there depends on its keep alive.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// Number of acknowledged publishes.
+    pub acknowledged: u64,
+    /// From a PUBLISH to its PUBACK or PUBCOMP.
+    pub publishes: Waits,
+    /// From a SUBSCRIBE or UNSUBSCRIBE to its acknowledgement.
+    pub subscribes: Waits,
+    /// Between two packets for a subscriber.
+    pub deliveries: Waits,
+    /// MQTT 5 connections that the broker ended with the address of another node.
+    pub redirected: u64,
+    /// MQTT 5 connections that it ended otherwise.
+    pub closed: u64,
+    /// Broken guarantees.
+    pub violations: Vec<String>,
+}
+
+/// Runs a plan. Nodes that are drained have their turns in order; otherwise chance decides.
+pub fn run(plan: &Plan) -> Report {
+    let home = TempDir::with_prefix("bifrust-chaos-").expect("a folder");
+    let mut broker = plan.builder(home.path()).start();
+    wait_for_voters(&broker);
+    let version = |number: usize| [Version::V5, Version::V3][number % 2];
+    let publisher = |number| Publisher::new(number as u32, version(number), plan.seed);
+    let mut publishers: Vec<_> = (0..2 * plan.nodes).map(publisher).collect();
+    let subscriber = |number| {
+        let name = format!("subscriber {number}");
+        let subscriber = Subscriber::new(&name, version(number), 2, Habit::Online, plan.seed);
+        subscriber.set_up(&broker, &["chaos/q1/+", "chaos/q2/+"]);
+        subscriber
+    };
+    let mut subscribers: Vec<_> = (0..plan.nodes).map(subscriber).collect();
+    let mut changers: Vec<_> = (0..plan.nodes).map(Changer::new).collect();
+    let mut group = Group::new(plan.seed);
+    group.set_up(&broker);
+
+    let nodes = Nodes::new(plan.nodes);
+    nodes.serve(&broker);
+    let mut report = Report::default();
+    [report.publishes, report.subscribes, report.deliveries, _] = thread::scope(|scope| {
+        let clients = [
+            spawn(scope, &nodes, &mut publishers),
+            spawn(scope, &nodes, &mut changers),
+            spawn(scope, &nodes, &mut subscribers),
+            spawn(scope, &nodes, &mut group.members),
+        ];
+        let faults = scope.spawn(|| fail(plan, &mut broker, &nodes)).join();
+        nodes.is_over.store(true, Ordering::Relaxed);
+        faults.expect("all nodes come back");
+        clients.map(|clients| {
+            let seen = clients.into_iter().map(|one| one.join().expect("a client"));
+            let waits = seen.flat_map(|seen| {
+                report.redirected += seen.redirected;
+                report.closed += seen.closed;
+                seen.waits.into_values()
+            });
+            Waits(waits.collect())
+        })
+    });
+
+    let expected: Vec<_> = publishers.iter().map(Publisher::expected).collect();
+    report.acknowledged = publishers.iter_mut().map(Publisher::settle).sum();
+    for mut subscriber in subscribers {
+        subscriber.finish(&broker, &expected);
+        let log = subscriber.take();
+        let outcome = checker::check(&subscriber.name, 2, log, &expected, false);
+        report.violations.extend(outcome.violations);
+        report.violations.extend(subscriber.violations);
+    }
+    report.violations.extend(group.finish(&broker, &expected));
+    report
+}
+
+/// Starts a thread for each client.
+fn spawn<'scope>(
+    scope: &'scope thread::Scope<'scope, '_>,
+    nodes: &'scope Nodes,
+    clients: &'scope mut [impl Role + Send],
+) -> Vec<thread::ScopedJoinHandle<'scope, Seen>> {
+    let clients = clients.iter_mut().enumerate();
+    let spawn = |(number, role)| scope.spawn(move || roam(nodes, number, role));
+    clients.map(spawn).collect()
+}
+
+fn fail(plan: &Plan, broker: &mut Broker, nodes: &Nodes) {
+    let mut random = Rng::with_seed(plan.seed);
+    let mut due = Instant::now();
+    for round in 0..plan.rounds {
+        // Clients need a moment to return to their nodes.
+        let pause = due.saturating_duration_since(Instant::now());
+        thread::sleep(pause.max(Duration::from_secs(1)));
+        due = Instant::now() + FAULT_EVERY;
+        let mut kill = Kill::new(plan, &mut random);
+        if plan.loss == Loss::Drained {
+            kill.nodes = vec![round as usize % plan.nodes];
+        }
+        nodes.begin_fault(round, &kill);
+        kill.begin(broker);
+        // An upgrade starts the new program at once. The earlier one may not return its leases, so SUBACK waits for
+        // that start, or for 3 s.
+        let is_upgrade =
+            std::env::var_os("BIFRUST_FIRST_BIN").is_some() && (round as usize) < plan.nodes;
+        if !is_upgrade {
+            thread::sleep(Duration::from_secs(3) + kill.longer);
+        }
+        nodes.end_fault();
+        kill.end(broker).expect("the nodes start");
+        nodes.serve(broker);
+        wait_for_voters(broker);
+    }
+    thread::sleep(Duration::from_secs(1));
+}

@@ -1,0 +1,200 @@
+//! A client that finds another node when it loses its own, and returns when that one serves again.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::roles::Role;
+use crate::broker::Broker;
+use crate::carrier::Carrier;
+use crate::chaos::Kill;
+use crate::client::{Client, PATIENCE, Received};
+use crate::wire::{Packet, Property, Version};
+
+/// Pause before a client connects again, and between two checks of its node.
+const STEP: Duration = Duration::from_millis(50);
+
+/// The nodes, as the thread that makes them fail knows them.
+pub(super) struct Nodes {
+    state: Mutex<State>,
+    pub(super) is_over: AtomicBool,
+}
+
+#[derive(Clone, Default)]
+struct State {
+    /// `None` for a node that has failed, as a load balancer would know.
+    addresses: Vec<Option<SocketAddr>>,
+    round: u32,
+    /// Since when the failed nodes stand still or are cut off.
+    silent_since: Option<Instant>,
+    lacks_majority: bool,
+}
+
+impl Nodes {
+    pub(super) fn new(nodes: usize) -> Self {
+        let state = Mutex::new(State {
+            addresses: vec![None; nodes],
+            ..State::default()
+        });
+        let is_over = AtomicBool::new(false);
+        Self { state, is_over }
+    }
+
+    pub(super) fn begin_fault(&self, round: u32, kill: &Kill) {
+        let mut state = self.state();
+        for node in &kill.nodes {
+            state.addresses[*node] = None;
+        }
+        state.round = round;
+        state.lacks_majority = !kill.leaves_majority;
+        state.silent_since = (kill.leaves_majority && kill.loss.keeps_process()).then(Instant::now);
+    }
+
+    /// The nodes are about to start, or to reach each other again.
+    pub(super) fn end_fault(&self) {
+        self.state().lacks_majority = false;
+    }
+
+    /// All nodes accept clients.
+    pub(super) fn serve(&self, broker: &Broker) {
+        for (node, address) in self.state().addresses.iter_mut().enumerate() {
+            *address = Some(broker.tcp_of(node));
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no thread panics with the lock")
+    }
+}
+
+/// What a client has seen.
+#[derive(Default)]
+pub(super) struct Seen {
+    /// Its longest wait in each round.
+    pub(super) waits: BTreeMap<u32, Duration>,
+    pub(super) redirected: u64,
+    pub(super) closed: u64,
+}
+
+struct Roamer<'a, R> {
+    nodes: &'a Nodes,
+    role: &'a mut R,
+    home: usize,
+    waits_since: Instant,
+    has_session: bool,
+    seen: Seen,
+}
+
+/// Plays a role until the run is over and the role has all answers.
+pub(super) fn roam(nodes: &Nodes, number: usize, role: &mut impl Role) -> Seen {
+    let count = nodes.state().addresses.len();
+    let mut roamer = Roamer {
+        nodes,
+        role,
+        home: number % count,
+        waits_since: Instant::now(),
+        has_session: false,
+        seen: Seen::default(),
+    };
+    let mut node = roamer.home;
+    while !roamer.is_done() {
+        node = roamer.visit(node).unwrap_or((node + 1) % count);
+        thread::sleep(STEP);
+    }
+    roamer.seen
+}
+
+impl<R: Role> Roamer<'_, R> {
+    fn is_done(&self) -> bool {
+        self.nodes.is_over.load(Ordering::Relaxed) && !self.role.has_requests()
+    }
+
+    /// Notes for how long the client has waited. Returns the state of the nodes.
+    fn note_wait(&mut self) -> State {
+        let state = self.nodes.state().clone();
+        if state.lacks_majority {
+            self.waits_since = Instant::now();
+        }
+        let longest = self.seen.waits.entry(state.round).or_default();
+        *longest = self.waits_since.elapsed().max(*longest);
+        let name = &self.role.connect().client_id;
+        assert!(
+            *longest < PATIENCE,
+            "{name} gets no answer in round {}",
+            state.round
+        );
+        state
+    }
+
+    /// One connection. Returns the node for the next one, if it matters. Failed writes show as its end.
+    fn visit(&mut self, node: usize) -> Option<usize> {
+        let address = self.note_wait().addresses[node]?;
+        let connect = self.role.connect().clone();
+        let transport = Carrier::under_test().try_dial(address).ok()?;
+        let mut client = Client::over(transport, connect.version);
+        let _ = client.try_send(&connect.encode());
+        let keep_alive = Duration::from_millis(fastrand::u64(500..12_000));
+        let mut is_accepted = false;
+        while !self.is_done() {
+            let received = client.poll(Instant::now() + STEP);
+            let state = self.note_wait();
+            let is_counted = u64::from(is_accepted && connect.version == Version::V5);
+            match received {
+                Received::Packet(Packet::Connack {
+                    code: 0,
+                    is_present,
+                    ..
+                }) => {
+                    assert!(
+                        is_present || !self.has_session,
+                        "{connect:?} lost its session"
+                    );
+                    (is_accepted, self.has_session) = (true, true);
+                    self.role.resume(&mut client);
+                }
+                Received::Packet(Packet::Disconnect {
+                    code: 0x9C,
+                    properties,
+                }) => {
+                    self.seen.redirected += 1;
+                    let is_named = |one: SocketAddr| {
+                        properties
+                            .0
+                            .contains(&Property::ServerReference(one.to_string()))
+                    };
+                    let named = (state.addresses.iter()).position(|one| one.is_some_and(is_named));
+                    return Some(named.expect("the address of a node that serves"));
+                }
+                Received::Closed
+                | Received::Packet(Packet::Connack { .. } | Packet::Disconnect { .. }) => {
+                    self.seen.closed += is_counted;
+                    return None;
+                }
+                Received::Packet(packet) => {
+                    self.role.handle(&mut client, packet);
+                    if !self.role.has_requests() && !self.is_done() {
+                        self.role.request(&mut client);
+                        self.waits_since = Instant::now();
+                    }
+                }
+                Received::TimedOut => {}
+            }
+            if let Some(since) = state
+                .silent_since
+                .filter(|_| state.addresses[node].is_none())
+            {
+                self.waits_since = Instant::now();
+                if since.elapsed() > keep_alive {
+                    return None;
+                }
+            }
+            if is_accepted && node != self.home && state.addresses[self.home].is_some() {
+                return Some(self.home);
+            }
+        }
+        None
+    }
+}
