@@ -87,6 +87,8 @@ pub(crate) struct Checks {
     known: BTreeMap<(usize, RangeId), u64>,
     /// Index of the entry at which the rows of a replica were last compared, by node.
     looked: BTreeMap<(usize, RangeId), u64>,
+    /// The status with which a replica was last checked, by node.
+    checked: BTreeMap<(usize, RangeId), Status>,
     /// Term and commit index of leading replicas, by node.
     leading: BTreeMap<(usize, RangeId), (u64, u64)>,
     /// The rows of replicas are compared only after one in this many entries, because that takes time; 0: after each.
@@ -125,6 +127,11 @@ impl Checks {
             }
         }
         Ok(())
+    }
+
+    /// Whether a replica has another status than at the last call. Otherwise its checks would find nothing new.
+    pub(crate) fn has_changed(&mut self, node: usize, range: RangeId, status: Status) -> bool {
+        self.checked.insert((node, range), status) != Some(status)
     }
 
     /// Checks a replica.
@@ -173,10 +180,13 @@ impl Checks {
         let now = (status.term, status.commit);
         let before = self.leading.insert(at, now);
         let has_moved = before.is_some_and(|before| before.0 == now.0 && before.1 < now.1);
+        if !has_moved {
+            return Ok(());
+        }
         let term = view
             .row(status.commit)
             .map_or(status.term, |row| term(&row));
-        if has_moved && term != status.term {
+        if term != status.term {
             let what = format!(
                 "node {} leads term {} of range {} and commits entry {} of term {term} by itself",
                 view.node, status.term, view.range.0, status.commit
@@ -222,6 +232,7 @@ impl Checks {
     pub(crate) fn stopped(&mut self, node: usize) {
         self.known.retain(|at, _| at.0 != node);
         self.looked.retain(|at, _| at.0 != node);
+        self.checked.retain(|at, _| at.0 != node);
         self.owners.stopped(node);
     }
 
@@ -229,6 +240,7 @@ impl Checks {
     pub(crate) fn left(&mut self, node: usize, service: Kind, range: RangeId) {
         self.known.remove(&(node, range));
         self.looked.remove(&(node, range));
+        self.checked.remove(&(node, range));
         self.owners.left(node, service, range);
     }
 

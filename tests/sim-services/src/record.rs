@@ -69,6 +69,8 @@ struct Sent {
     attempts: u32,
     /// Whether it was acknowledged while it waited for a node that stood still. Others may have overtaken it.
     has_waited: bool,
+    /// Whether the broker has refused an attempt. A client that missed the answer repeats it behind later messages.
+    was_refused: bool,
     outcome: Option<Outcome>,
     /// Clients that must get it.
     due: BTreeSet<u8>,
@@ -197,6 +199,7 @@ impl Record {
             until: None,
             attempts: 1,
             has_waited: false,
+            was_refused: false,
             outcome: None,
             due: self.with(filter, Interest::Held),
             barred: self.with(filter, Interest::None),
@@ -231,6 +234,13 @@ impl Record {
         match sent.got.iter().chain(of_groups).next() {
             Some(client) if sent.attempts == 1 => Err(refused(message, *client)),
             _ => Ok(()),
+        }
+    }
+
+    /// The broker has refused a message; its client may never hear that.
+    pub(crate) fn refuse_attempt(&mut self, message: Published) {
+        if let Some(sent) = self.messages.get_mut(&message) {
+            sent.was_refused = true;
         }
     }
 
@@ -334,6 +344,7 @@ impl Record {
                 let is_once = sent.attempts == 1 && !sent.has_waited;
                 let is_stored = matches!(filter, Filter::Topic(_))
                     && !is_transient(*client)
+                    && !sent.was_refused
                     && sent.due.contains(client);
                 (is_once || is_stored) && sent.outcome == Some(Outcome::Acknowledged)
             };

@@ -247,9 +247,16 @@ impl World {
             return Ok(());
         };
         let reigns = self.checks.reigns();
+        let mut asleep = Vec::new();
         for &(range, service) in &self.ranges {
             let (core, read) = (&life.core, found.disk.read());
-            if let (Some(status), Some(bounds)) = (core.status(range), core.bounds(range)) {
+            let Some(status) = core.status(range) else {
+                continue;
+            };
+            asleep.extend(status.is_asleep.then_some(range));
+            if self.checks.has_changed(node, range, status)
+                && let Some(bounds) = core.bounds(range)
+            {
                 let view = View {
                     node,
                     service,
@@ -262,8 +269,8 @@ impl World {
                 self.checks.owners.note(&view)?;
             }
         }
-        for at in 0..self.ranges.len() {
-            self.look_at_sleeper(node, self.ranges[at].0)?;
+        for range in asleep {
+            self.look_at_sleeper(node, range)?;
         }
         let are_short = self
             .present

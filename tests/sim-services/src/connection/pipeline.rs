@@ -100,7 +100,12 @@ impl Brokers {
             Ok(matched) => matched,
             Err(error) => {
                 let publish = waiting.publish;
-                return self.published(world, running, number, publish, Err(error.into()));
+                let error = if error == MatchError::NoLeader {
+                    PublishError::Unknown
+                } else {
+                    error.into()
+                };
+                return self.published(world, running, number, publish, Err(error));
             }
         };
         let (Some(picks), Some(publication)) = (&mut waiting.picks, &waiting.publication) else {

@@ -127,6 +127,9 @@ impl Brokers {
         publish: Publish,
         done: Result<(), PublishError>,
     ) -> Result<(), Broken> {
+        if done == Err(PublishError::Refused) {
+            self.record.refuse_attempt(publish.message);
+        }
         let Some(connection) = self.connection(running, number) else {
             return Ok(());
         };
