@@ -32,7 +32,9 @@ fn build(root: &Path, target: &Path, broker: &Path) -> anyhow::Result<bool> {
     let (program, real) = (target.join("debug").join("bifrust"), folder.join("real"));
     let has_real = fs::rename(&program, &real).is_ok();
     let mut build = cargo(root);
-    build.args(["build", "-p", "bifrust", "--features", "planted-faults"]);
+    // With the whole workspace and any one test, dependencies have the features with which the tests were built.
+    build.args(["build", "--workspace", "--test", "table"]);
+    build.args(["--bin", "bifrust", "--features", "bifrust/planted-faults"]);
     let is_built = run(&mut build)?;
     if is_built {
         fs::rename(&program, broker).with_context(|| program.display().to_string())?;

@@ -22,7 +22,7 @@ use report::Outcome;
 
 pub(crate) const HELP: &str = "\
   cargo xtask fuzz [--seconds N] [--planted | --keep] [TARGET...]
-                       fuzzes every parser of outside bytes for N seconds (default 20);
+                       fuzzes every parser of outside bytes for N seconds (default 20; 0 only builds);
                        --planted: parsers with a planted bug, which the fuzzer must find;
                        --keep: adds the inputs that earlier runs found to fuzz/grown";
 
@@ -66,6 +66,9 @@ pub(crate) fn run(root: &Path, arguments: &[String]) -> anyhow::Result<Vec<Strin
         for target in &options.targets {
             keep(root, &folder, &program, target)?;
         }
+        return Ok(Vec::new());
+    }
+    if options.seconds == 0 {
         return Ok(Vec::new());
     }
     let problems = Mutex::new(Vec::new());
