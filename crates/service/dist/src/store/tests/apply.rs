@@ -112,7 +112,6 @@ fn removals_are_remembered_until_they_are_forgotten_by_their_stamp() {
         bed.reopen(),
         [
             Effect::Removed(removal("a", "c", 30)),
-            Effect::Routes(0),
             Effect::Latest(Hlc(30)),
         ]
     );
