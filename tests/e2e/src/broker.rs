@@ -369,9 +369,10 @@ impl Broker {
         found.map_or(0.0, |(_, value)| value.parse().expect("a number"))
     }
 
-    /// Waits until a metric has this value on each node.
+    /// Waits until a metric has this value on each node that serves clients.
     pub fn wait_metric_of_each(&self, name: &str, value: f64) {
-        self.wait_metric(name, value * (1 + self.others.len()) as f64);
+        let others = self.others.iter().filter(|one| !one.builder.is_store);
+        self.wait_metric(name, value * (1 + others.count()) as f64);
     }
 
     /// Waits until a metric has this value.
