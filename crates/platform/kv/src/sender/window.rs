@@ -96,6 +96,9 @@ impl Window {
     /// The next frame and the node that gets it, if there is something to send and no pause.
     pub(super) fn send(&mut self, now: Instant, nodes: &[NodeId]) -> Option<(NodeId, Frame)> {
         self.fill();
+        if !self.slots.is_empty() {
+            self.search.handle_waiting(now);
+        }
         if self.paused_until.is_some_and(|until| now < until) {
             return None;
         }
