@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bifrust_dist::{Attendance, PublishError};
 use bifrust_inbox::{Cause, SessionRef};
-use bifrust_kv::Then;
+use bifrust_kv::{Chain, Then};
 use bifrust_model::{ClientId, Message, Qos, Subscription, Topic, TopicFilter};
 use bifrust_mqtt::sim::Outbound;
 use bifrust_session_dict::ConnectionRef;
@@ -61,6 +61,10 @@ pub(crate) struct Connection {
     waiting: VecDeque<Waiting>,
     /// The publishes without an acknowledgement, in order, and their outcomes.
     unanswered: VecDeque<(Publish, Option<Result<(), PublishError>>)>,
+    /// Of the publishes of a persistent session.
+    chain: Option<Chain>,
+    /// Whether a publish stays unanswered. No more packets are read then.
+    is_paused: bool,
     /// QoS 2 publishes that were routed and not released.
     routed: BTreeSet<u16>,
     /// Why the connection has ended.
@@ -117,7 +121,7 @@ impl Brokers {
         else {
             return Ok(());
         };
-        if connection.leaving.is_some() {
+        if connection.leaving.is_some() || connection.is_paused {
             return Ok(());
         }
         let (client, session) = (connection.client, session.clone());

@@ -75,12 +75,7 @@ impl Brokers {
         };
         let requests = &mut program.requests;
         match want {
-            Want::Execute {
-                tenant,
-                keys,
-                command,
-                done,
-            } => {
+            Want::Execute { command, done } => {
                 let sending = requests.sending.entry(service).or_insert_with(|| {
                     let sender = Sender::new(requests.rng.u64(..), COMMANDS_MAX, BYTES_MAX);
                     Sending {
@@ -96,13 +91,7 @@ impl Brokers {
                 sending.submitted += 1;
                 let token = sending.submitted;
                 sending.callers.insert(token, done);
-                sending.sender.submit(Command {
-                    token,
-                    tenant,
-                    keys,
-                    bytes: command,
-                    deadline,
-                });
+                sending.sender.submit(Command { token, ..command });
                 self.run_sender(world, running, service);
             }
             Want::Ask {

@@ -207,6 +207,7 @@ fn store(services: &Services, tenant: &Arc<Tenant>, message: Message, last: Arc<
         tenant: tenant.clone(),
         message: message.clone(),
         key: None,
+        chain: None,
     });
     let done = move |result: Result<_, _>| {
         if let Err(error) = result {

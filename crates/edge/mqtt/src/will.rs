@@ -164,6 +164,7 @@ fn publish(
         tenant: tenant.clone(),
         message,
         key: Some(key),
+        chain: None,
     });
     let told = services.clone();
     services.dist.publish(

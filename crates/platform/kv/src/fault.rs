@@ -88,6 +88,8 @@ pub enum Fault {
     InsertsUndivided,
     /// All parts of a command wait until the ranges of all its keys are known.
     PartsTogether,
+    /// When a message is given up for some of its sessions, later ones of its publisher are still stored for these.
+    ChainsUnbroken,
     /// A message is acknowledged before the node that stores it has confirmed that.
     InsertsUnconfirmed,
     /// What a range says about topics without routes is believed for the keys of the next range too.
@@ -160,7 +162,7 @@ impl Fault {
     ];
 
     /// Those of services on several nodes, which the simulation of ranges cannot notice.
-    pub const OF_SERVICES: [Self; 21] = [
+    pub const OF_SERVICES: [Self; 22] = [
         Self::SubackUnannounced,
         Self::LeasesForgotten,
         Self::LeasesNeverEnd,
@@ -171,6 +173,7 @@ impl Fault {
         Self::WillsUnclaimed,
         Self::InsertsUndivided,
         Self::PartsTogether,
+        Self::ChainsUnbroken,
         Self::InsertsUnconfirmed,
         Self::GapsUnbounded,
         Self::PushesForgotten,

@@ -100,6 +100,7 @@ pub use replica::{Disk, Handle, Status};
 pub use rows::bounds::Bounds;
 pub use rows::tombstones::{Stamped, Tombstones};
 pub use rows::{Iter, Rows, next_key, prefix_end};
+pub use sender::Chain;
 pub use service::{Client, InRange, Node};
 pub use shared::{OtherNodes, adopt, found, has_ranges};
 pub use shell::driver::{Driver, Links};

@@ -28,11 +28,13 @@ use crate::queue::lane::{Room, Usage};
 use crate::stream::{Mark, Span, StreamId};
 use crate::{Bounds, ExecuteError, RangeId};
 
+mod chain;
 mod division;
 mod expiry;
 mod finder;
 mod window;
 
+pub use chain::Chain;
 pub use division::Divide;
 use division::Division;
 pub(crate) use division::divide_commands_of;
@@ -65,9 +67,35 @@ pub struct Command {
     pub bytes: Bytes,
     /// When its caller gives up. It is never sent afterwards.
     pub deadline: Instant,
+    /// Set if later commands must fail when this one is given up.
+    pub chain: Option<Chain>,
 }
 
 impl Command {
+    /// A command without a chain. Its driver sets the token.
+    pub fn new(tenant: TenantNumber, keys: Span, bytes: Bytes, deadline: Instant) -> Self {
+        Self {
+            token: 0,
+            tenant,
+            keys,
+            bytes,
+            deadline,
+            chain: None,
+        }
+    }
+
+    fn is_chain_broken(&self) -> bool {
+        self.chain.as_ref().is_some_and(Chain::is_broken)
+    }
+
+    fn break_chain(&self) {
+        if let Some(chain) = &self.chain
+            && !planted(Fault::ChainsUnbroken)
+        {
+            chain.break_off();
+        }
+    }
+
     fn size(&self) -> usize {
         self.bytes.len() + self.keys.first.len() + self.keys.last.len() + OVERHEAD_BYTES
     }
@@ -198,8 +226,12 @@ impl<R> Sender<R> {
         }
     }
 
-    /// Takes a command. Its answer is `Busy` if there is no room for it.
+    /// Takes a command. Its answer is `Busy` if there is no room for it, and `NotLeader` if its chain is broken.
     pub fn submit(&mut self, command: Command) {
+        if command.is_chain_broken() {
+            let failed = Effect::Answer(command.token, Err(ExecuteError::NotLeader));
+            return self.effects.push(failed);
+        }
         if !self.room.take(command.tenant, command.size()) {
             let refused = Effect::Answer(command.token, Err(ExecuteError::Busy));
             return self.effects.push(refused);
@@ -356,8 +388,8 @@ impl<R> Sender<R> {
         let Some(window) = self.windows.get_mut(&range) else {
             return;
         };
-        for command in window.begin_again(stream) {
-            self.refuse(&command, ExecuteError::Unknown);
+        for (command, why) in window.begin_again(stream) {
+            self.refuse(&command, why);
         }
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::backup::Source;
 use crate::testing::host::Host;
 use crate::{
-    Ack, CallHandler, Clock, Config, Coprocessor, Counts, ExecuteError, OpenError, OtherNodes,
+    Ack, CallHandler, Chain, Clock, Config, Coprocessor, Counts, ExecuteError, OpenError, OtherNodes,
     QueryError, RangeId, Then, Wire, alone, shared,
 };
 
@@ -167,9 +167,24 @@ where
         ack: Ack,
         done: Then<Result<C::Reply, ExecuteError>>,
     ) {
+        self.execute_in(None, lane, key, command, ack, done);
+    }
+
+    /// Like [`Client::execute`], for a command that may belong to a chain. A node without a cluster gives up no
+    /// command, so its chains never break.
+    #[inline]
+    pub fn execute_in(
+        &self,
+        chain: Option<&Chain>,
+        lane: TenantNumber,
+        key: &[u8],
+        command: C::Command,
+        ack: Ack,
+        done: Then<Result<C::Reply, ExecuteError>>,
+    ) {
         match &self.0 {
             Path::Alone(client) => client.execute(lane, key, command, ack, done),
-            Path::Shared(client) => client.execute(lane, key, command, done),
+            Path::Shared(client) => client.execute(lane, key, command, chain, done),
         }
     }
 

@@ -44,6 +44,9 @@ pub struct Publication {
     pub message: Message,
     /// Set if receivers have to recognise repetitions of this message.
     pub key: Option<RoutingKey>,
+    /// Set if the publisher repeats this message and all later ones when it gets no acknowledgement. Later ones are then
+    /// not stored after this one was given up, because they would overtake it (guarantee C6).
+    pub chain: Option<bifrust_kv::Chain>,
 }
 
 /// Delivers messages to one kind of sessions: live or persistent.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bifrust_inbox::{Cause, InboxError, Open, Opened, SessionRef, Will};
+use bifrust_kv::Chain;
 use bifrust_model::{ClientInfo, Protocol, Qos, SessionKey};
 use bifrust_mqtt::sim::Outbound;
 use bifrust_session_dict::Claim;
@@ -44,6 +45,8 @@ impl Brokers {
             arrived: VecDeque::new(),
             waiting: VecDeque::new(),
             unanswered: VecDeque::new(),
+            chain: (!is_transient(client)).then(Chain::default),
+            is_paused: false,
             routed: BTreeSet::new(),
             leaving: None,
             is_detaching: false,

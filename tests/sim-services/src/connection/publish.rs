@@ -68,6 +68,8 @@ impl Brokers {
     /// Stores the retained copy, if the message has one, then routes the message.
     fn prepare(&mut self, running: Running, number: u32, publish: Publish, id: Option<&InboundId>) {
         let tenant = self.tenant.clone();
+        let connection = self.connection(running, number);
+        let chain = connection.and_then(|connection| connection.chain.clone());
         let Some(program) = self.program(running) else {
             return;
         };
@@ -83,6 +85,7 @@ impl Brokers {
             tenant: tenant.clone(),
             message,
             key: id.map(|id| id.key),
+            chain,
         };
         let picks = id.map(|id| KeyedPicks::resume(id.picks.clone()));
         let Some(place) = publish.place else {
@@ -143,6 +146,7 @@ impl Brokers {
         }
         let is_told =
             done.is_ok() || (done == Err(PublishError::Refused) && publish.qos == Qos::AtLeastOnce);
+        connection.is_paused |= !is_told;
         if !is_told && !is_transient(connection.client) {
             // The client repeats it, and those behind it.
             for (one, outcome) in &mut connection.unanswered {
@@ -244,6 +248,7 @@ impl Brokers {
                 tenant,
                 message: will.message,
                 key: Some(key),
+                chain: None,
             };
             let sent = Box::new(move |sent: Result<(), _>| done(sent.is_ok()));
             program.dist.publish(Arc::new(publication), sent);

@@ -162,6 +162,9 @@ impl Shard {
         let Some(session) = self.session(seat) else {
             return;
         };
+        // Only persistent sessions repeat their publishes, and only those that are acknowledged.
+        let durable = session.durable.as_mut().filter(|_| token.is_some());
+        let chain = durable.map(|durable| durable.chain.get_or_insert_default().clone());
         let publication = Publication {
             tenant: session.tenant.clone(),
             message: Message {
@@ -179,6 +182,7 @@ impl Shard {
                 publisher: session.client.client.clone(),
             },
             key: None,
+            chain,
         };
         if !is_asked && is_unkeepable(&publication.message, token) {
             return self.refuse_durable(seat, token, packet_id, &publication.message);

@@ -70,6 +70,7 @@ fn read_member(tenant: &Arc<Tenant>, mut body: Bytes) -> Option<(LiveMember, Sha
         tenant: tenant.clone(),
         message: publish.message,
         key: None,
+        chain: None,
     });
     let shared = Shared {
         publication,
@@ -114,6 +115,7 @@ impl Mailboxes {
                 tenant: tenant.clone(),
                 message: publish.message,
                 key: None,
+                chain: None,
             });
             for (shard, mails) in by_shard.iter_mut().enumerate() {
                 if publish.shards >> shard & 1 == 1 {

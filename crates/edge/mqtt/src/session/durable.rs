@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use bifrust_inbox::{Delivery, SessionRef, Settle};
+use bifrust_kv::Chain;
 
 use super::charge::Loan;
 
@@ -38,6 +39,8 @@ pub(crate) struct Durable {
     pub(crate) session: SessionRef,
     /// Distinguishes successive sessions with the same client identifier.
     pub(crate) incarnation: u64,
+    /// Of the publishes of this connection, from the first one on.
+    pub(crate) chain: Option<Chain>,
     ready: VecDeque<Delivery>,
     loan: Loan,
     /// Sequence number of the first entry that is not loaded.
@@ -56,6 +59,7 @@ impl Durable {
         Self {
             session,
             incarnation,
+            chain: None,
             ready: VecDeque::new(),
             loan,
             next,

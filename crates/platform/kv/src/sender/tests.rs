@@ -70,6 +70,8 @@ fn divide(bytes: &Bytes, at: &Bytes) -> Option<[(Span, Bytes); 2]> {
 struct Node {
     sender: Sender<usize>,
     now: Instant,
+    /// The chain of the next commands.
+    chain: Option<Chain>,
     frames: VecDeque<Frame>,
     answers: Vec<(u64, Result<usize, ExecuteError>)>,
 }
@@ -79,6 +81,7 @@ impl Node {
         Self {
             sender: Sender::new(1, 10_000, 1 << 20).dividing(Arc::new(divide)),
             now: Instant::now(),
+            chain: None,
             frames: VecDeque::new(),
             answers: Vec::new(),
         }
@@ -92,6 +95,7 @@ impl Node {
             keys: Span::of(key.into()),
             bytes: token.to_string().into(),
             deadline: self.now + Duration::from_secs(seconds),
+            chain: self.chain.clone(),
         });
     }
 
@@ -104,6 +108,7 @@ impl Node {
             keys,
             bytes,
             deadline: self.now + Duration::from_secs(60),
+chain: self.chain.clone(),
         });
     }
 
@@ -232,19 +237,27 @@ fn a_command_given_up_at_its_deadline_is_skipped_and_never_applied_late() {
 }
 
 #[test]
-fn later_commands_of_a_tenant_do_not_overtake_one_that_was_given_up() {
+fn later_commands_of_a_chain_do_not_overtake_one_that_was_given_up() {
     let (mut node, mut range) = (Node::new(), Range::new(""));
+    let chain = Some(Chain::default());
+    node.chain = chain.clone();
     node.submit(0, 1, "a", 2);
     node.turn(RANGE, "");
     node.frames.clear();
     node.submit(1, 1, "a", 60);
-    node.submit(2, 2, "a", 60);
+    node.chain = Some(Chain::default());
+    node.submit(2, 1, "a", 60);
     node.turn(RANGE, "");
     node.pass(3);
     assert_eq!(
         node.answers,
         [0, 1].map(|token| (token, Err(ExecuteError::Unknown)))
     );
+    // Its caller has not heard of the failure yet.
+    node.chain = chain;
+    node.submit(3, 1, "a", 60);
+    node.turn(RANGE, "");
+    assert_eq!(node.answers[2], (3, Err(ExecuteError::NotLeader)));
     while !node.frames.is_empty() {
         node.answer(|frame| range.take(frame));
     }
@@ -318,6 +331,29 @@ fn commands_with_keys_in_two_ranges_are_divided_in_place() {
     assert_eq!(node.answers.len(), 8, "each caller gets one answer");
     assert!(node.answers.iter().all(|(_, outcome)| outcome.is_ok()));
     assert_eq!(node.sender.room.used().items, 0);
+}
+
+#[test]
+fn a_chain_breaks_if_its_command_may_have_been_applied_in_a_forgotten_stream() {
+    let (mut node, mut range) = (Node::new(), Range::new(""));
+    node.submit(0, 1, "a", 60);
+    node.turn(RANGE, "");
+    node.answer(|frame| range.take(frame));
+    node.chain = Some(Chain::default());
+    node.submit(1, 1, "a", 60);
+    node.turn(RANGE, "");
+    node.answer(|_| Answer::lost());
+    range.streams = Range::new("").streams;
+    node.submit(2, 1, "a", 60);
+    node.pass(3);
+    while !node.frames.is_empty() {
+        node.answer(|frame| range.take(frame));
+    }
+    assert_eq!(range.applied, ["0"]);
+    assert_eq!(
+        node.answers[1..],
+        [1, 2].map(|token| (token, Err(ExecuteError::Unknown)))
+    );
 }
 
 #[test]

@@ -311,15 +311,16 @@ impl Window {
         taken
     }
 
-    /// Continues with another stream. Returns the commands that may have been applied in the old
-    /// one.
-    pub(super) fn begin_again(&mut self, stream: StreamId) -> Vec<Command> {
+    /// Continues with another stream. Returns the commands that are given up: those that may have been applied in the
+    /// old stream, and the rest of their chains.
+    pub(super) fn begin_again(&mut self, stream: StreamId) -> Vec<(Command, ExecuteError)> {
         let mut lost = Vec::new();
         (self.stream, self.last, self.applied) = (stream, 0, 0);
         for slot in std::mem::take(&mut self.slots) {
-            if slot.copies > 0 {
+            if slot.copies > 0 || slot.command.is_chain_broken() {
                 self.bytes -= slot.command.size();
-                lost.push(slot.command);
+                slot.command.break_chain();
+                lost.push((slot.command, ExecuteError::Unknown));
                 continue;
             }
             self.last += 1;
@@ -329,6 +330,8 @@ impl Window {
                 ..slot
             });
         }
+        let behind = self.waiting.extract(Command::is_chain_broken).into_iter();
+        lost.extend(behind.map(|command| (command, ExecuteError::NotLeader)));
         lost
     }
 

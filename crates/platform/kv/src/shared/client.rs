@@ -7,6 +7,7 @@ use bifrust_model::TenantNumber;
 use bytes::Bytes;
 
 use crate::counts::Counters;
+use crate::sender::{Chain, Command};
 use crate::service::InRange;
 use crate::stream::Span;
 use crate::{Bounds, CallHandler, Coprocessor, ExecuteError, QueryError, Then, Wire};
@@ -23,14 +24,7 @@ pub(crate) trait Leaders<C: Coprocessor>: Send + Sync {
     fn now(&self) -> Instant;
 
     /// Like [`Router::submit`](crate::Router::submit), for an encoded command.
-    fn submit(
-        &self,
-        tenant: TenantNumber,
-        keys: Span,
-        command: Bytes,
-        deadline: Instant,
-        done: Then<Result<C::Reply, ExecuteError>>,
-    );
+    fn submit(&self, command: Command, done: Then<Result<C::Reply, ExecuteError>>);
 
     /// Queries the range of a key. `done` also gets the bounds of the range, if they could be decoded.
     #[allow(clippy::type_complexity)]
@@ -85,11 +79,13 @@ where
         lane: TenantNumber,
         key: &[u8],
         command: C::Command,
+        chain: Option<&Chain>,
         done: Then<Result<C::Reply, ExecuteError>>,
     ) {
         let keys = C::span(&command).unwrap_or_else(|| Span::of(Bytes::copy_from_slice(key)));
-        let (bytes, deadline) = (command.encode(), self.leaders.now() + PATIENCE);
-        let (leaders, again) = (self.leaders.clone(), (keys.clone(), bytes.clone()));
+        let mut encoded = Command::new(lane, keys, command.encode(), self.leaders.now() + PATIENCE);
+        let (leaders, again) = (self.leaders.clone(), encoded.clone());
+        encoded.chain = chain.cloned();
         let counters = self.counters.clone();
         let replied = move |result| {
             if !matches!(result, Err(ExecuteError::AppliedBefore)) {
@@ -101,10 +97,10 @@ where
             match C::constant_reply(&command) {
                 Some(reply) => done(Ok(reply)),
                 // Applied again, the command changes nothing, and has the same reply.
-                None => leaders.submit(lane, again.0, again.1, deadline, done),
+                None => leaders.submit(again, done),
             }
         };
-        (self.leaders).submit(lane, keys, bytes, deadline, Box::new(replied));
+        self.leaders.submit(encoded, Box::new(replied));
     }
 
     pub(crate) fn query_range(

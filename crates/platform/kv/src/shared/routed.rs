@@ -2,12 +2,11 @@
 
 use std::time::Instant;
 
-use bifrust_model::TenantNumber;
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
 use super::client::Leaders;
-use crate::stream::Span;
+use crate::sender::Command;
 use crate::{
     Bounds, CallHandler, Coprocessor, ExecuteError, QueryError, Router, Server, Then, Wire, lane_of,
 };
@@ -26,16 +25,8 @@ where
         Instant::now()
     }
 
-    fn submit(
-        &self,
-        tenant: TenantNumber,
-        keys: Span,
-        command: Bytes,
-        deadline: Instant,
-        done: Then<Result<C::Reply, ExecuteError>>,
-    ) {
-        self.router
-            .submit_encoded(tenant, keys, command, deadline, done);
+    fn submit(&self, command: Command, done: Then<Result<C::Reply, ExecuteError>>) {
+        self.router.submit_encoded(command, done);
     }
 
     fn query(

@@ -23,6 +23,7 @@ use bifrust_rpc::{Body, CallError, Node, Outgoing, Priority, Rpc, Status, Target
 use bytes::{Buf as _, Bytes};
 
 use crate::sender::divide_commands_of;
+use crate::sender::Command;
 use crate::stream::Span;
 use crate::{Bounds, Coprocessor, ExecuteError, Peers, QueryError, RangeId, Then, Wire};
 
@@ -102,19 +103,16 @@ where
         deadline: Instant,
         done: Then<Result<C::Reply, ExecuteError>>,
     ) {
-        self.submit_encoded(tenant, keys, command.encode(), deadline, done);
+        self.submit_encoded(Command::new(tenant, keys, command.encode(), deadline), done);
     }
 
     /// The same for an encoded command.
     pub(crate) fn submit_encoded(
         &self,
-        tenant: TenantNumber,
-        keys: Span,
-        command: Bytes,
-        deadline: Instant,
+        command: Command,
         done: Then<Result<C::Reply, ExecuteError>>,
     ) {
-        self.commands.submit(tenant, keys, command, deadline, done);
+        self.commands.submit(command, done);
     }
 
     /// Like [`Router::submit`] for a command that touches one key, as a future.

@@ -10,12 +10,12 @@ use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use bifrust_model::{NodeId, NodeRef, TenantNumber};
+use bifrust_model::{NodeId, NodeRef};
 use bifrust_storage::{Read, Store};
 use bytes::Bytes;
 
 use super::{Answered, within};
-use crate::sender::{Answer, Divide, divide_commands_of};
+use crate::sender::{Answer, Command, Divide, divide_commands_of};
 use crate::shared::{Client, Leaders};
 use crate::shell::router::wire::Failure;
 use crate::stream::{Mark, Span};
@@ -62,12 +62,8 @@ pub struct Request {
 pub enum Want {
     /// Apply a command.
     Execute {
-        /// Whose turn it takes.
-        tenant: TenantNumber,
-        /// The keys that it touches.
-        keys: Span,
-        /// The encoded command.
-        command: Bytes,
+        /// The command, without a token.
+        command: Command,
         /// Takes the encoded reply.
         done: Then<Result<Bytes, ExecuteError>>,
     },
@@ -362,26 +358,13 @@ where
         (self.host.now)()
     }
 
-    fn submit(
-        &self,
-        tenant: TenantNumber,
-        keys: Span,
-        command: Bytes,
-        deadline: Instant,
-        done: Then<Result<C::Reply, ExecuteError>>,
-    ) {
+    fn submit(&self, command: Command, done: Then<Result<C::Reply, ExecuteError>>) {
         let replied = move |reply: Result<Bytes, _>| {
             let decode = |reply| C::Reply::decode(reply).map_err(|_| ExecuteError::Unknown);
             done(reply.and_then(decode));
         };
         let done = Box::new(replied);
-        let want = Want::Execute {
-            tenant,
-            keys,
-            command,
-            done,
-        };
-        self.request(deadline, want);
+        self.request(command.deadline, Want::Execute { command, done });
     }
 
     fn query(

@@ -118,7 +118,8 @@ impl Inbox {
                 bounds,
                 targets: part,
             });
-            (self.inner.client).execute(tenant, first.as_bytes(), command, ack, answer);
+            let chain = publication.chain.as_ref();
+            (self.inner.client).execute_in(chain, tenant, first.as_bytes(), command, ack, answer);
         }
     }
 

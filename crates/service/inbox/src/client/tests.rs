@@ -375,6 +375,7 @@ impl Bed {
             tenant: self.tenant.clone(),
             message,
             key,
+            chain: None,
         });
         let matched = Arc::new(Matched::new(smallvec::SmallVec::new(), targets));
         wait(|done| {

@@ -78,6 +78,7 @@ impl Chores {
                 tenant: tenant.clone(),
                 message: Message::clone(&message),
                 key: None,
+                chain: None,
             });
             let (hub, tenant, filter) = (hub.clone(), tenant.clone(), group.clone());
             let passed = Box::new(move |passed: Result<bool, InboxError>| {

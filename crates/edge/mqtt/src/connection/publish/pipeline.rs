@@ -371,7 +371,9 @@ impl Shard {
             if head.is_withheld {
                 if let Some(waiting) = session.inbound.pop() {
                     self.hand_over_orphan(seat, &waiting);
-                    self.give_up(seat, waiting.token);
+                    let Message { qos, topic, .. } = &waiting.publication.message;
+                    let (token, id) = (waiting.token, waiting.packet_id);
+                    self.publish_undone(seat, token, id, *qos, Some(topic), false);
                 }
                 continue;
             }

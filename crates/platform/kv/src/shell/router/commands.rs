@@ -13,7 +13,6 @@ use bytes::Bytes;
 use super::frames;
 use super::wire::{AnswerHeader, Method, RequestHeader};
 use crate::sender::{Answer, Command, Divide, Effect, Found, Frame, Sender};
-use crate::stream::Span;
 use crate::{ExecuteError, Peers, Then, Wire};
 
 /// Commands that may wait or be under way, and their bytes; a single tenant may fill half of it.
@@ -82,22 +81,12 @@ impl<R: Wire> Commands<R> {
 
     pub(super) fn submit(
         &self,
-        tenant: TenantNumber,
-        keys: Span,
-        bytes: Bytes,
-        deadline: Instant,
+        command: Command,
         done: Then<Result<R, ExecuteError>>,
     ) {
-        if bytes.len() > crate::COMMAND_BYTES_MAX {
+        if command.bytes.len() > crate::COMMAND_BYTES_MAX {
             return done(Err(ExecuteError::TooLarge));
         }
-        let command = Command {
-            token: 0,
-            tenant,
-            keys,
-            bytes,
-            deadline,
-        };
         self.put(Mail::Submit(command, done));
     }
 

@@ -71,6 +71,7 @@ fn publication(text: &str) -> Arc<Publication> {
         tenant: Arc::new(tenant),
         message,
         key: None,
+        chain: None,
     })
 }
 

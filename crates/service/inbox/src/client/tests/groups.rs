@@ -31,6 +31,7 @@ fn a_session_takes_a_copy_for_itself_and_one_for_each_of_its_groups_once() {
         tenant: bed.tenant.clone(),
         message: message("m", 2),
         key: Some(begun.key),
+        chain: None,
     });
     let picks = [0, 1].map(|group| Pick { group, member: 0 });
     for _ in 0..2 {
@@ -103,6 +104,7 @@ fn an_ended_session_passes_on_what_its_groups_gave_it() {
             tenant: bed.tenant.clone(),
             message: message(text, level),
             key: None,
+            chain: None,
         });
         let picks = [Pick {
             group: 0,

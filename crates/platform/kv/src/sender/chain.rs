@@ -1,0 +1,21 @@
+//! Ties commands together that must not overtake a failed one.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Commands that their caller repeats in order if one of them gets no reply; cheap to clone.
+///
+/// The sender breaks the chain when it gives up one of them. From then on it sends no command of the chain. The caller
+/// cannot do this itself: it hears of a divided command only when all parts have an outcome, and may submit more meanwhile.
+#[derive(Clone, Debug, Default)]
+pub struct Chain(Arc<AtomicBool>);
+
+impl Chain {
+    pub(super) fn is_broken(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn break_off(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
