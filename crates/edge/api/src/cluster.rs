@@ -174,6 +174,8 @@ struct Shown {
     node: String,
     /// Number of nodes that can fail at present, whichever they are, without making data unavailable.
     may_fail: usize,
+    /// The cluster version: the lowest protocol version of the members that share data; null if none does.
+    version: Option<u16>,
     /// Number of clients of the responding node; null while it starts.
     clients: Option<usize>,
     /// All known nodes by id.
@@ -244,6 +246,7 @@ impl Shown {
             waiting: (status.waiting.as_ref().map(ToString::to_string)).or(waiting),
             node: status.own.node.id.to_string(),
             may_fail: hosted.may_fail,
+            version: status.version(),
             clients: None,
             nodes,
             refused,
@@ -408,5 +411,27 @@ mod tests {
         assert_eq!(states, ["suspect", "alive", "evicted"]);
         assert_eq!(shown.node, shown.nodes[1].id);
         assert_eq!(shown.cluster.unwrap(), format!("{:032x}", 7));
+        assert_eq!(shown.version, None);
+    }
+
+    #[test]
+    fn the_cluster_version_is_that_of_the_oldest_node_that_may_come_back() {
+        let with = |id, protocol| Host {
+            protocol,
+            ..host(id)
+        };
+        let members = [
+            (with(1, PROTOCOL_VERSION), MemberStanding::Alive),
+            (with(2, 2), MemberStanding::Departed(Departure::Evicted)),
+            (with(3, 3), MemberStanding::Down),
+        ];
+        let status = Status {
+            own: with(4, 4),
+            cluster: ClusterId::new(7),
+            waiting: None,
+            members: (members.map(|(host, standing)| MemberStatus { host, standing })).into(),
+        };
+        let shown = Shown::new(&status, None, &[], Vec::new(), &Hosted::default());
+        assert_eq!(shown.version, Some(3));
     }
 }

@@ -37,6 +37,18 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
 }
 
+impl Status {
+    /// The cluster version: the lowest protocol version of the nodes that share data, `None` if none does. Nodes that
+    /// are down or have left count, because they may come back with the same program.
+    pub fn version(&self) -> Option<u16> {
+        let evicted = MemberStanding::Departed(Departure::Evicted);
+        let members = (self.members.iter()).filter(|member| member.standing != evicted);
+        let hosts = members.map(|member| &member.host).chain([&self.own]);
+        let sharing = hosts.filter(|host| host.shares_data());
+        sharing.map(|host| host.protocol).min()
+    }
+}
+
 impl Core {
     /// The state of this node and its cluster, for operators.
     pub fn status(&self) -> Status {
