@@ -95,7 +95,7 @@ impl Publisher {
                 keys: Span::of(key(session)),
                 bytes: insert.encode(),
                 deadline: self.instant(now + Duration::from_millis(rng.u64(500..12_000))),
-chain: None,
+                chain: None,
             });
             self.open += 1;
             self.messages.push(Message {

@@ -18,6 +18,7 @@ use crate::operation::{Restart, restarts};
 use crate::program::Program;
 use crate::record::Record;
 use crate::tally::Tally;
+use crate::tenants::Numbers;
 
 /// Number of clients.
 pub(crate) const CLIENTS: u8 = 12;
@@ -92,6 +93,7 @@ pub(crate) struct Brokers {
     pub(crate) links: Links,
     pub(crate) clients: Vec<Client>,
     pub(crate) record: Record,
+    pub(crate) numbers: Numbers,
     pub(crate) tally: Arc<Mutex<Tally>>,
 }
 
@@ -117,6 +119,7 @@ impl Brokers {
             links: Links::default(),
             clients: (0..CLIENTS).map(Client::new).collect(),
             record: Record::default(),
+            numbers: Numbers::default(),
             tally,
         }
     }
@@ -220,6 +223,8 @@ impl Guest for Brokers {
     fn settle(&mut self, world: &mut World) -> Result<(), Broken> {
         if self.scheduled == 0 {
             self.schedule_restarts(world);
+            self.meet_tenants(world, 0);
+            self.intrude(world, u32::MAX);
             for client in 0..CLIENTS {
                 let first = Duration::from_millis(1_500 + 20 * u64::from(client));
                 self.after(world, first, By::Client, move |brokers, world| {
@@ -281,6 +286,7 @@ impl Guest for Brokers {
         let steady = self.record.check_ordered(since, plan.quiet - BUSY_END)?;
         self.count(|tally| {
             tally.steady = steady;
+            tally.tenants = self.numbers.count();
             tally.messages = self.record.acknowledged();
         });
         Ok(())

@@ -42,7 +42,7 @@ pub(crate) struct Client {
     link: Option<Link>,
     /// Number of connections so far.
     connections: u32,
-    has_session: bool,
+    pub(crate) has_session: bool,
     published: u32,
     /// Publishes without their last acknowledgement, in order.
     open: VecDeque<Outgoing>,

@@ -8,6 +8,7 @@ mod pipeline;
 mod publish;
 mod retained;
 mod routes;
+mod stranger;
 mod subscribe;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -21,6 +21,7 @@ mod program;
 mod record;
 mod requests;
 mod tally;
+mod tenants;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, Once, PoisonError};
@@ -73,7 +74,7 @@ pub fn seeds_for(fault: bifrust_kv::fault::Fault) -> impl Iterator<Item = u64> {
         Fault::PicksForgotten | Fault::OrderedGroupsMixed | Fault::SecondCopiesRefused
     );
     (0..).filter(move |seed| {
-        if fault == Fault::PartsTogether {
+        if matches!(fault, Fault::PartsTogether | Fault::ChainsUnbroken) {
             has_bursts(*seed)
         } else if matches!(fault, Fault::ReleasedUnstored | Fault::RostersUnstored) {
             operation::is_operated(*seed)
@@ -88,7 +89,7 @@ pub fn seeds_for(fault: bifrust_kv::fault::Fault) -> impl Iterator<Item = u64> {
 /// The plan of a seed: faults as in the simulation of ranges, and some that only services notice.
 pub fn plan(seed: u64) -> Plan {
     let mut plan = Plan::from_seed(seed);
-    plan.services = vec![Kind::Dist, Kind::Inbox, Kind::Retain];
+    plan.services = vec![Kind::Registry, Kind::Dist, Kind::Inbox, Kind::Retain];
     plan.scale = 10;
     if has_bursts(seed) {
         plan.operator = Operator::SplittingMore;
@@ -119,7 +120,7 @@ pub fn plan(seed: u64) -> Plan {
         return plan;
     }
     add(last, 500, Fault::Delay(Duration::from_millis(100)));
-    for number in 0..4 {
+    for number in 1..5 {
         add(
             last + Duration::from_millis(rng.u64(0..600)),
             0,

@@ -13,6 +13,7 @@ use bifrust_kv::{Clock, Clocks, OpenError};
 use bifrust_model::{Hlc, Incarnation, NodeId, NodeRef, Tenant};
 use bifrust_mqtt::sim::{Keeper, LiveFilters};
 use bifrust_plugin_api::NoMeters;
+use bifrust_registry::Registry;
 use bifrust_session_dict::{Claims, Dict};
 use bifrust_sim_kv::Running;
 use bifrust_storage::Store;
@@ -40,6 +41,7 @@ pub(crate) struct Program {
     pub(crate) node: NodeRef,
     pub(crate) host: Host,
     pub(crate) clock: Clock,
+    pub(crate) registry: Registry,
     pub(crate) dist: Dist,
     pub(crate) service: Service,
     pub(crate) keeper: Keeper,
@@ -77,6 +79,7 @@ impl Program {
         });
         let ranges = host.node();
         let damaged = |error: &dyn std::fmt::Display| OpenError::Damaged(error.to_string());
+        let registry = bifrust_registry::sim::open(&ranges).map_err(|error| damaged(&error))?;
         let dist = Dist::open(&ranges, node, &NoMeters).map_err(|error| damaged(&error))?;
         let service = Service::open(&ranges, dist.clone(), tenant);
         let service = service.map_err(|error| damaged(&error))?;
@@ -114,6 +117,7 @@ impl Program {
             node,
             host,
             clock,
+            registry,
             dist,
             service,
             keeper,

@@ -6,11 +6,13 @@
 //! | refused messages do not arrive | no subscriber gets a message that was refused (C1) |
 //! | UNSUBACK takes effect | a message that was published after an UNSUBACK does not arrive (C2) |
 //! | exactly once | no persistent session gets a QoS 2 message twice (C5), and no session gets any message twice that neither its publisher nor the broker has repeated |
-//! | messages reach nodes that answer | messages for transient sessions on other nodes are dropped only while there are faults (C1) |
+//! | messages reach nodes that answer | messages for transient sessions on other nodes are dropped only while there are faults, and each drop is reported (C1, C7) |
 //! | order is kept | a subscriber gets the messages of a publisher to a topic in order; a transient one or a member of a group, if each was sent once (C6) |
 //! | one member gets it | of each group, one member gets an acknowledged message; another one only gets a QoS 1 message that its publisher has repeated (C1, C5) |
 //! | ordered groups keep the member | the messages of a publisher go to the same member while none joins, leaves, connects or disconnects (C6) |
 //! | sessions stay | a client finds its session on every node (C4, C9) |
+//! | sessions belong to their users | another user never gets a stored session, whatever fails meanwhile (C4, C8) |
+//! | a tenant has one number | all nodes give a tenant the same number, and no other tenant has it |
 //! | a will is sent by one node | while a node that has sent a will runs, no other node sends it, unless it has not reached that for 15 s |
 //! | a will is sent once | a will that is sent again has the same key, by which sessions know it |
 //! | retained messages arrive | a subscriber that asks for retained messages gets the last one of each topic, or a newer one (C3) |

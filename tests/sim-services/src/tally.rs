@@ -22,6 +22,10 @@ pub struct Tally {
     pub connects: u64,
     /// Wills that were sent.
     pub wills: u64,
+    /// Tenants that got a number.
+    pub tenants: u64,
+    /// Connections that were refused because their session belongs to another user.
+    pub strangers: u64,
     /// Terms that had a leader, beyond the first of each range.
     pub leader_changes: u64,
     /// Ranges that split off from others.
@@ -71,6 +75,8 @@ impl Histogram {
         self.all.steady += seen.steady;
         self.all.connects += seen.connects;
         self.all.wills += seen.wills;
+        self.all.tenants += seen.tenants;
+        self.all.strangers += seen.strangers;
         self.all.crashes += seen.crashes;
         self.with_leader_change += u64::from(seen.leader_changes > 0);
         self.with_split += u64::from(seen.splits > 0);
@@ -82,6 +88,8 @@ impl Seen for Histogram {
         let has_all = self.all.wills > 0
             && self.all.retained > 0
             && self.all.steady > 0
+            && self.all.tenants > 0
+            && self.all.strangers > 0
             && self.with_leader_change > 0;
         self.seeds > 0 && self.idle * 20 <= self.seeds && has_all
     }
@@ -95,6 +103,7 @@ impl fmt::Display for Histogram {
             f,
             "per seed: {} acknowledged messages, {} deliveries ({} retained, {} of groups), {} connections, {} wills, {} crashes\n\
              {} messages per seed that ordered groups had to give to the same member as the one before\n\
+             {} new tenants and {} refused connections of another user per seed\n\
              {} of {} seeds had too few messages, {} a change of leaders, {} a split",
             each(self.all.messages),
             each(self.all.deliveries),
@@ -104,6 +113,8 @@ impl fmt::Display for Histogram {
             each(self.all.wills),
             each(self.all.crashes),
             each(self.all.steady),
+            each(self.all.tenants),
+            each(self.all.strangers),
             self.idle,
             self.seeds,
             self.with_leader_change,

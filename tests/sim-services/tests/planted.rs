@@ -55,6 +55,11 @@ fn wills_that_two_nodes_send_are_found() {
 }
 
 #[test]
+fn messages_that_overtake_one_that_was_given_up_are_found() {
+    assert!(is_found(Fault::ChainsUnbroken));
+}
+
+#[test]
 fn inserts_that_reach_one_of_two_ranges_are_found() {
     assert!(is_found(Fault::InsertsUndivided));
 }

@@ -128,7 +128,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                     keys: Span::of(Bytes::copy_from_slice(&insert.session.to_be_bytes())),
                     bytes: insert.encode(),
                     deadline: now + Duration::from_secs(10),
-chain: None,
+                    chain: None,
                 });
             }
             while frame.is_none() {

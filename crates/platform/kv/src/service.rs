@@ -7,8 +7,8 @@ use bytes::Bytes;
 use crate::backup::Source;
 use crate::testing::host::Host;
 use crate::{
-    Ack, CallHandler, Chain, Clock, Config, Coprocessor, Counts, ExecuteError, OpenError, OtherNodes,
-    QueryError, RangeId, Then, Wire, alone, shared,
+    Ack, CallHandler, Chain, Clock, Config, Coprocessor, Counts, ExecuteError, OpenError,
+    OtherNodes, QueryError, RangeId, Then, Wire, alone, shared,
 };
 
 /// The ranges of a node, until [`Node::stop`] is called or the last clone is dropped. Cheap to clone.

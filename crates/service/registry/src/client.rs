@@ -38,6 +38,20 @@ impl Registry {
         settings: Arc<dyn SettingsSource>,
         config: &Config,
     ) -> Result<Self, OpenError> {
+        let registry = Self::host(node, settings, config)?;
+        if node.is_shared() {
+            crate::follow::spawn(registry.range.clone(), Arc::downgrade(&registry.tenants))
+                .map_err(bifrust_kv::OpenError::from)?;
+        }
+        Ok(registry)
+    }
+
+    /// Opens the registry without the thread that looks for tenants of other nodes.
+    pub(crate) fn host(
+        node: &Node,
+        settings: Arc<dyn SettingsSource>,
+        config: &Config,
+    ) -> Result<Self, OpenError> {
         let tenants = Arc::new(Tenants::new(settings));
         let known = tenants.clone();
         // The effects of `lead`, which are all tenants, arrive before `host` returns.
@@ -49,10 +63,6 @@ impl Registry {
                 }
             },
         )?;
-        if node.is_shared() {
-            crate::follow::spawn(range.clone(), Arc::downgrade(&tenants))
-                .map_err(bifrust_kv::OpenError::from)?;
-        }
         Ok(Self {
             tenants,
             range,

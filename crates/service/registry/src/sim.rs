@@ -1,14 +1,18 @@
 //! The registry for simulated clients: a number for each tenant.
 
-use bifrust_kv::Wire as _;
+use std::sync::Arc;
+
 use bifrust_kv::testing::Simulated;
+use bifrust_kv::{Node, Wire as _};
 use bifrust_model::TenantName;
+use bifrust_plugin_api::DefaultSettings;
 use bifrust_storage::{Read, StorageError};
 use bytes::Bytes;
 
 use crate::schema::command::Command;
 use crate::schema::tenant;
 use crate::store::{Names, Numbered, REGISTRY, damaged};
+use crate::{Config, OpenError, Registry};
 
 impl Simulated for Names {
     fn begin() -> Self {
@@ -21,6 +25,13 @@ impl Simulated for Names {
             Numbered::Full | Numbered::Damaged => None,
         }
     }
+}
+
+/// Opens the service on a simulated node. It has no thread, so it knows only the tenants that it was asked for, or
+/// that were added while it led their range.
+pub fn open(node: &Node) -> Result<Registry, OpenError> {
+    let settings = Arc::new(DefaultSettings::default());
+    Registry::host(node, settings, &Config::default())
 }
 
 /// The coprocessor.

@@ -108,7 +108,7 @@ impl Node {
             keys,
             bytes,
             deadline: self.now + Duration::from_secs(60),
-chain: self.chain.clone(),
+            chain: self.chain.clone(),
         });
     }
 

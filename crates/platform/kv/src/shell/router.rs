@@ -22,8 +22,8 @@ use bifrust_model::{NodeId, TenantNumber};
 use bifrust_rpc::{Body, CallError, Node, Outgoing, Priority, Rpc, Status, Target};
 use bytes::{Buf as _, Bytes};
 
-use crate::sender::divide_commands_of;
 use crate::sender::Command;
+use crate::sender::divide_commands_of;
 use crate::stream::Span;
 use crate::{Bounds, Coprocessor, ExecuteError, Peers, QueryError, RangeId, Then, Wire};
 

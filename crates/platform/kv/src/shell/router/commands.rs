@@ -79,11 +79,7 @@ impl<R: Wire> Commands<R> {
         })
     }
 
-    pub(super) fn submit(
-        &self,
-        command: Command,
-        done: Then<Result<R, ExecuteError>>,
-    ) {
+    pub(super) fn submit(&self, command: Command, done: Then<Result<R, ExecuteError>>) {
         if command.bytes.len() > crate::COMMAND_BYTES_MAX {
             return done(Err(ExecuteError::TooLarge));
         }

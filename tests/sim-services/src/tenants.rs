@@ -1,0 +1,70 @@
+//! Clients of new tenants: several nodes ask the registry for the number of the same tenant at once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bifrust_model::{Tenant, TenantName, TenantNumber};
+use bifrust_sim_kv::{Broken, World};
+
+use crate::brokers::{Brokers, By};
+
+/// Time between two new tenants.
+const NEW_EVERY: Duration = Duration::from_secs(3);
+
+/// The numbers that nodes were given, by tenant.
+#[derive(Default)]
+pub(crate) struct Numbers(BTreeMap<u64, TenantNumber>);
+
+impl Numbers {
+    fn note(&mut self, tenant: u64, number: TenantNumber) -> Result<(), Broken> {
+        let known = *self.0.entry(tenant).or_insert(number);
+        let is_taken = (self.0.iter()).any(|other| *other.0 != tenant && *other.1 == number);
+        if known != number || is_taken {
+            let what = format!("tenant {tenant} has {number:?}: {:?}", self.0);
+            return Err(("a tenant has one number", what));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.0.len() as u64
+    }
+}
+
+impl Brokers {
+    /// Two nodes meet a new tenant, and one an earlier tenant. Then the next round is scheduled.
+    pub(crate) fn meet_tenants(&mut self, world: &mut World, new: u64) {
+        let earlier = world.random().u64(0..=new);
+        for tenant in [new, new, earlier] {
+            let nodes = world.node_ids().len();
+            let node = world.random().usize(0..nodes);
+            self.after(world, Duration::ZERO, By::Node(node), move |brokers, _| {
+                brokers.meet_tenant(node, tenant);
+                Ok(())
+            });
+        }
+        if world.now() < world.plan().quiet {
+            self.after(world, NEW_EVERY, By::Client, move |brokers, world| {
+                brokers.meet_tenants(world, new + 1);
+                Ok(())
+            });
+        }
+    }
+
+    fn meet_tenant(&mut self, node: usize, tenant: u64) {
+        let Some(program) = self.program_on(node) else {
+            return;
+        };
+        let name = TenantName::new(&format!("tenant-{tenant}")).expect("a tenant's name");
+        let outbox = program.outbox.clone();
+        let found = move |found: Result<Arc<Tenant>, _>| {
+            if let Ok(found) = found {
+                outbox.push(0, move |brokers, _| {
+                    brokers.numbers.note(tenant, found.number)
+                });
+            }
+        };
+        program.registry.tenant(&name, Box::new(found));
+    }
+}
