@@ -212,6 +212,7 @@ impl Bench {
                 publisher: client.session.client.clone(),
             },
             key: None,
+            chain: None,
         });
         let tell = self.tell.clone();
         let done = move |result: Result<(), _>| {

@@ -26,6 +26,7 @@ fn publishes(tenant: TenantNumber, n: usize) -> Vec<Mail> {
             publisher: ClientId::new("p").unwrap(),
         },
         key: None,
+        chain: None,
     });
     (0..n).map(|_| Mail::Publish(publication.clone())).collect()
 }

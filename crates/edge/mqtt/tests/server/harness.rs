@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use bifrust_dist::Dist;
+use bifrust_dist::{Dist, PublishError};
 use bifrust_inbox::Inbox;
 use bifrust_kv::{Clock, Node};
 use bifrust_model::{EventKind, Incarnation, NodeId, NodeRef, Settings};
@@ -338,10 +338,10 @@ impl Broker {
         }
     }
 
-    /// Makes the oldest waiting publish durable.
-    pub(crate) fn finish_held(&self) {
+    /// Gives the oldest waiting publish this outcome.
+    pub(crate) fn finish_held(&self, outcome: Result<(), PublishError>) {
         let done = self.held.lock().unwrap().pop_front();
-        done.unwrap()(Ok(()));
+        done.unwrap()(outcome);
     }
 }
 

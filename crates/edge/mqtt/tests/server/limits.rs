@@ -86,7 +86,7 @@ fn an_older_client_is_read_no_further_than_the_receive_maximum() {
         // The shard has had time for more if it took more.
         other.expect_nothing();
         assert_eq!(broker.held(), in_flight, "{id}");
-        broker.finish_held();
+        broker.finish_held(Ok(()));
         assert_eq!(client.read(), Packet::Puback(ack(id)));
     }
 }

@@ -1,6 +1,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bifrust_dist::PublishError;
+use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Packet, Qos, ReasonCode, Version};
 
 use crate::client::{ack, staying};
@@ -163,4 +165,24 @@ fn a_refusal_waits_until_its_identifier_is_free_on_disk() {
         panic!("an answer though the identifier is not free");
     };
     assert_eq!(disconnect.reason, ReasonCode::SERVER_BUSY);
+}
+
+/// The client repeats both messages, so the second one must not arrive yet (guarantee C6).
+#[test]
+fn a_publish_behind_an_unanswered_one_is_withheld_and_reported() {
+    let broker = Broker::giving_up_after(Duration::from_secs(3));
+    let (mut reader, _) = broker.connect(staying(Version::V5, "reader"));
+    reader.subscribe("#", Qos::AtLeastOnce);
+    let (mut writer, _) = broker.connect(staying(Version::V5, "slow"));
+    writer.publish("held", Qos::AtLeastOnce, 1, "first");
+    broker.await_held(1);
+    let closed = broker.gate.clone().try_acquire_owned().unwrap();
+    writer.publish("later", Qos::AtLeastOnce, 2, "second");
+    broker.await_asked(2);
+    broker.finish_held(Err(PublishError::Unknown));
+    broker.await_event(EventKind::Qos1DistError, 1);
+    drop(closed);
+    broker.await_event(EventKind::Qos1DistError, 2);
+    assert_eq!(writer.read_end(), Some(ReasonCode::SERVER_BUSY));
+    reader.expect_nothing();
 }
