@@ -72,8 +72,8 @@ struct Range {
     leaders: BTreeMap<u64, usize>,
     /// Hashes of entries by index and term.
     entries: HashMap<(u64, u64), u64>,
-    /// Hashes and terms of committed entries by index.
-    committed: BTreeMap<u64, (u64, u64)>,
+    /// Hashes and terms of committed entries by index, and the term in which each was committed.
+    committed: BTreeMap<u64, ((u64, u64), u64)>,
     /// The keys of the range, and a hash of its rows after all commands up to an index.
     applied: HashMap<u64, (Bounds, u64)>,
 }
@@ -216,7 +216,8 @@ impl Checks {
                 continue; // the entry came with a snapshot, or was removed at once
             };
             let found = (xxh3_64(&row), term(&row));
-            let expected = *range.committed.entry(index).or_insert(found);
+            let first = range.committed.entry(index);
+            let (expected, _) = *first.or_insert((found, view.status.term));
             if found != expected {
                 let what = format!(
                     "entry {index} of range {} is of term {} on node {}, elsewhere of {}",
@@ -259,11 +260,14 @@ impl Checks {
 impl Range {
     /// Checks that a leader has all entries that were committed before its term. It is enough to
     /// check the last one: the others follow by log matching.
+    ///
+    /// The entry's own term does not count. A node that stood still may get the votes of an old term after a later
+    /// leader has committed entries from before that term.
     fn complete(&self, view: &View<'_>) -> Result<(), Broken> {
         let status = view.status;
         let mut committed = self.committed.iter().rev();
-        let last = committed.find(|(_, (_, term))| *term < status.term);
-        let Some((&index, &(hash, _))) = last else {
+        let last = committed.find(|(_, (_, committed_in))| *committed_in < status.term);
+        let Some((&index, &((hash, _), _))) = last else {
             return Ok(());
         };
         let is_there = view.row(index).map(|row| xxh3_64(&row) == hash);
