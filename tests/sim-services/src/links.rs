@@ -38,6 +38,8 @@ pub(crate) enum Message {
     Owned(Bytes),
     /// A connection has to release its session.
     Kick(Bytes),
+    /// Asks whether a connection still wants its session.
+    Check(Bytes),
     /// The other node may have missed messages for its persistent sessions.
     Missed,
 }

@@ -181,6 +181,10 @@ impl Program {
                 self.inbox().change_leader();
             }
             Message::Owned(bytes) => self.dict.restore_owned(bytes),
+            Message::Check(bytes) => {
+                let decoded = self.ends.claims.handle_check(bytes);
+                decoded.expect("another node has encoded it");
+            }
             Message::Kick(bytes) => {
                 let decoded = self.ends.claims.handle_kick(bytes);
                 decoded.expect("another node has encoded it");

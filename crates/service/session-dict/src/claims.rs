@@ -23,6 +23,10 @@ const RELEASES_MAX: u32 = 6;
 const CLAIM_FOR: Duration = Duration::from_secs(30);
 const CLAIM_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
+/// Pause before a claim that was refused because of its user is made a second time. Meanwhile the node that decides
+/// checks whether the owner still exists.
+const CONFIRM_AFTER: Duration = Duration::from_millis(200);
+
 /// Size in bytes from which the sessions of this node continue in another message.
 const MESSAGE_BYTES: usize = 64 << 10;
 
@@ -56,6 +60,27 @@ struct Claimed {
     /// The encoded question, for a node that begins to decide about sessions.
     question: Bytes,
     is_granted: bool,
+}
+
+/// When a claim is made again.
+#[derive(Clone, Copy)]
+struct Attempts {
+    /// Until when it is repeated without a decision.
+    until: Instant,
+    was_refused: bool,
+}
+
+impl Attempts {
+    /// The pause before the next attempt, if this answer is not final.
+    fn next(&mut self, answer: Claim, now: Instant) -> Option<Duration> {
+        match answer {
+            Claim::Undecided if now < self.until => Some(CLAIM_AGAIN_AFTER),
+            Claim::OtherUser if !std::mem::replace(&mut self.was_refused, true) => {
+                Some(CONFIRM_AFTER)
+            }
+            _ => None,
+        }
+    }
 }
 
 impl Claims {
@@ -107,7 +132,13 @@ impl Claims {
     }
 
     /// Asks the node that decides about a session, again if that has changed meanwhile.
-    fn ask_for(&self, key: SessionKey, question: Bytes, claimant: Claimant, until: Instant) {
+    fn ask_for(
+        &self,
+        key: SessionKey,
+        question: Bytes,
+        claimant: Claimant,
+        mut attempts: Attempts,
+    ) {
         let Some(node) = self.node() else {
             self.lock().remove(&claimant.connection);
             return (claimant.done)(Claim::Undecided);
@@ -119,12 +150,11 @@ impl Claims {
             let claim = claim.unwrap_or(Claim::Undecided);
             let is_wanted = claims.lock().contains_key(&connection);
             if let Some(node) = claims.node()
-                && claim == Claim::Undecided
                 && is_wanted
-                && node.now() < until
+                && let Some(pause) = attempts.next(claim, node.now())
             {
-                let ask = Box::new(move || claims.ask_for(of, again, claimant, until));
-                return node.after(CLAIM_AGAIN_AFTER, ask);
+                let ask = Box::new(move || claims.ask_for(of, again, claimant, attempts));
+                return node.after(pause, ask);
             }
             if !claims.handle_answer(connection, claim) {
                 // Another node may have decided about the release than about the claim.
@@ -137,21 +167,33 @@ impl Claims {
 
     /// Another node asks a connection of this node to release its session.
     pub fn handle_kick(&self, question: Bytes) -> Result<(), RecordError> {
-        let (Question::Claim {
-            key, connection, ..
-        }
-        | Question::Release { key, connection }) = Question::decode(question)?;
+        let (key, connection) = subject(question)?;
         self.kick_here(&key, connection);
         Ok(())
     }
 
+    /// Another node asks whether a connection of this node still wants its session.
+    pub fn handle_check(&self, question: Bytes) -> Result<(), RecordError> {
+        let (key, connection) = subject(question)?;
+        self.check_here(&key, connection);
+        Ok(())
+    }
+
+    /// Releases the session again if the connection has no claim. Returns whether it has one.
+    pub fn check_here(&self, key: &SessionKey, connection: ConnectionRef) -> bool {
+        let has_claim = self.has(&connection);
+        if !has_claim {
+            // The node that decides has not heard of the release, or has learned of the claim later.
+            self.give_up(key.clone(), connection, RELEASES_MAX);
+        }
+        has_claim
+    }
+
     /// Asks a connection of this node to release its session.
     pub fn kick_here(&self, key: &SessionKey, connection: ConnectionRef) {
-        if !self.has(&connection) {
-            // The node that decides has not heard of the release, or has learned of the claim later.
-            return self.give_up(key.clone(), connection, RELEASES_MAX);
-        }
-        if let Some(node) = self.node() {
+        if self.check_here(key, connection)
+            && let Some(node) = self.node()
+        {
             node.kick(key, connection);
         }
     }
@@ -191,6 +233,15 @@ impl Claims {
     }
 }
 
+/// The session and the connection that an encoded question is about.
+fn subject(question: Bytes) -> Result<(SessionKey, ConnectionRef), RecordError> {
+    let (Question::Claim {
+        key, connection, ..
+    }
+    | Question::Release { key, connection }) = Question::decode(question)?;
+    Ok((key, connection))
+}
+
 impl Home for Claims {
     fn claim(&self, key: SessionKey, user: Option<Arc<str>>, claimant: Claimant) {
         let connection = claimant.connection;
@@ -207,8 +258,12 @@ impl Home for Claims {
             is_granted: false,
         };
         self.lock().insert(connection, claimed);
-        let until = self.node().map_or_else(Instant::now, |node| node.now());
-        self.ask_for(key, question, claimant, until + CLAIM_FOR);
+        let now = self.node().map_or_else(Instant::now, |node| node.now());
+        let attempts = Attempts {
+            until: now + CLAIM_FOR,
+            was_refused: false,
+        };
+        self.ask_for(key, question, claimant, attempts);
     }
 
     fn release(&self, key: &SessionKey, me: ConnectionRef) {

@@ -22,4 +22,10 @@ pub trait Connections: Send + Sync {
     ///
     /// Returns false if the node of the connection has ended, so that the connection will not release its session.
     fn kick(&self, key: &SessionKey, connection: ConnectionRef) -> bool;
+
+    /// Asks the node of a connection to release the session again if the connection has ended. Returns like
+    /// [`Connections::kick`]. On a node without a cluster no release is lost, so there is nothing to ask.
+    fn check(&self, _key: &SessionKey, _connection: ConnectionRef) -> bool {
+        true
+    }
 }

@@ -116,6 +116,12 @@ impl Claimant {
 /// What to do after the lock is released.
 enum Turn {
     Answer(Then<Claim>, Claim),
+    /// The owner has another user, if it still exists: its claim may have arrived after its release. It is not kicked, so
+    /// only a check would end such an entry.
+    Refuse {
+        owner: ConnectionRef,
+        done: Then<Claim>,
+    },
     Kick {
         owner: ConnectionRef,
         superseded: Option<Box<Claimant>>,
@@ -297,6 +303,13 @@ impl Dict {
     fn end(&self, key: &SessionKey, turn: Turn) {
         match turn {
             Turn::Answer(done, claim) => done(claim),
+            Turn::Refuse { owner, done } => {
+                let connections = self.0.connections.get();
+                if connections.is_some_and(|connections| !connections.check(key, owner)) {
+                    self.release_here(key, owner);
+                }
+                done(Claim::OtherUser);
+            }
             Turn::Kick { owner, superseded } => {
                 if let Some(claimant) = superseded {
                     (claimant.done)(Claim::Superseded);
@@ -386,7 +399,8 @@ fn enter(
         Entry::Occupied(occupied) => occupied.into_mut(),
     };
     if entry.user != user {
-        return Turn::Answer(claimant.done, Claim::OtherUser);
+        let (owner, done) = (entry.connection, claimant.done);
+        return Turn::Refuse { owner, done };
     }
     if entry.connection == claimant.connection {
         return Turn::Answer(claimant.done, Claim::Granted { took_over: false });

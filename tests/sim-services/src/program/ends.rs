@@ -94,10 +94,31 @@ impl bifrust_inbox::OtherNodes for Ends {
 
 impl Connections for Ends {
     fn kick(&self, key: &SessionKey, connection: ConnectionRef) -> bool {
-        if connection.node == node_ref(self.running) {
-            self.claims.kick_here(key, connection);
-            return true;
+        if connection.node != node_ref(self.running) {
+            return self.tell_owner("kicks", Message::Kick, key, connection);
         }
+        self.claims.kick_here(key, connection);
+        true
+    }
+
+    fn check(&self, key: &SessionKey, connection: ConnectionRef) -> bool {
+        if connection.node != node_ref(self.running) {
+            return self.tell_owner("checks", Message::Check, key, connection);
+        }
+        self.claims.check_here(key, connection);
+        true
+    }
+}
+
+impl Ends {
+    /// Sends a message about a connection to its node. Returns false if that node has ended.
+    fn tell_owner(
+        &self,
+        verb: &'static str,
+        message: fn(Bytes) -> Message,
+        key: &SessionKey,
+        connection: ConnectionRef,
+    ) -> bool {
         if !bifrust_inbox::OtherNodes::is_live(self, connection.node) {
             return false;
         }
@@ -107,9 +128,8 @@ impl Connections for Ends {
         };
         let (running, subject) = (self.running, connection.generation.into());
         self.outbox.push(subject, move |brokers, world| {
-            world.report(format!("node {} kicks {connection:?}", running.node));
-            let kick = Message::Kick(question.encode());
-            brokers.tell(world, running, connection.node, kick);
+            world.report(format!("node {} {verb} {connection:?}", running.node));
+            brokers.tell(world, running, connection.node, message(question.encode()));
             Ok(())
         });
         true

@@ -24,6 +24,8 @@ const OWNED: u8 = 6;
 pub(super) const STAMP: u8 = 7;
 /// The other node may have missed messages for its persistent sessions.
 pub(super) const MISSED: u8 = 8;
+/// Another user was refused because of a connection. If that has ended, its node releases the session again.
+pub(super) const CHECK: u8 = 9;
 
 /// First byte of a parcel with messages for persistent sessions. Live publishes never begin with it.
 pub(super) const PUSHES: u8 = 0x80;
@@ -154,6 +156,11 @@ impl Arrivals for Sharing {
             KICK => {
                 if let Err(error) = self.claims.handle_kick(body) {
                     tracing::error!(node = %from.id, %error, "could not decode another node's request to close the older connection of a session");
+                }
+            }
+            CHECK => {
+                if let Err(error) = self.claims.handle_check(body) {
+                    tracing::error!(node = %from.id, %error, "could not decode another node's question whether a connection still exists");
                 }
             }
             LEADS => {

@@ -9,7 +9,7 @@ use bifrust_mqtt::Figures;
 use bifrust_session_dict::{ConnectionRef, Connections, Question, Surroundings};
 use bytes::Bytes;
 
-use super::messages::{KICK, LEADS, MEMBERS, PUSHES, ROUTES, STAMP};
+use super::messages::{CHECK, KICK, LEADS, MEMBERS, PUSHES, ROUTES, STAMP};
 use super::{Sharing, Then};
 
 impl bifrust_mqtt::OtherNodes for Sharing {
@@ -141,19 +141,35 @@ impl bifrust_inbox::OtherNodes for Sharing {
 
 impl Connections for Sharing {
     fn kick(&self, key: &SessionKey, connection: ConnectionRef) -> bool {
-        if connection.node == self.node {
-            self.claims.kick_here(key, connection);
-        } else if !bifrust_inbox::OtherNodes::is_live(self, connection.node) {
-            return false;
-        } else if let Some(address) = self.address(connection.node) {
-            let to = (connection.node, address);
+        if connection.node != self.node {
+            return self.tell_owner(KICK, key, connection);
+        }
+        self.claims.kick_here(key, connection);
+        true
+    }
+
+    fn check(&self, key: &SessionKey, connection: ConnectionRef) -> bool {
+        if connection.node != self.node {
+            return self.tell_owner(CHECK, key, connection);
+        }
+        self.claims.check_here(key, connection);
+        true
+    }
+}
+
+impl Sharing {
+    /// Sends a message about a connection to its node. Returns false if that node has ended.
+    fn tell_owner(&self, kind: u8, key: &SessionKey, connection: ConnectionRef) -> bool {
+        let is_live = bifrust_inbox::OtherNodes::is_live(self, connection.node);
+        if is_live && let Some(address) = self.address(connection.node) {
             let question = Question::Release {
                 key: key.clone(),
                 connection,
             };
-            self.control(to, KICK, &question.encode(), Box::new(|_| ()));
+            let to = (connection.node, address);
+            self.control(to, kind, &question.encode(), Box::new(|_| ()));
         }
-        true
+        is_live
     }
 }
 

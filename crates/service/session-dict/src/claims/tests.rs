@@ -45,8 +45,8 @@ fn connection(node: u128) -> ConnectionRef {
     }
 }
 
-/// The connections that are closed when the one of a node is kicked, while the one of node 1 has a session.
-fn closed_by_kick(node: u128) -> Vec<ConnectionRef> {
+/// A node whose connection has claimed a session.
+fn with_claim() -> (Claims, Arc<Node>, SessionKey) {
     let (claims, surroundings) = (Claims::default(), Arc::new(Node::default()));
     let own: Arc<dyn Surroundings> = surroundings.clone();
     claims.connect(Arc::downgrade(&own));
@@ -56,6 +56,12 @@ fn closed_by_kick(node: u128) -> Vec<ConnectionRef> {
     };
     let claimant = Claimant::new(connection(1), Hlc(1), Box::new(|_| ()));
     claims.claim(key.clone(), None, claimant);
+    (claims, surroundings, key)
+}
+
+/// The connections that are closed when the one of a node is kicked, while the one of node 1 has a session.
+fn closed_by_kick(node: u128) -> Vec<ConnectionRef> {
+    let (claims, surroundings, key) = with_claim();
     claims.kick_here(&key, connection(node));
     let asked = surroundings.asked.lock().unwrap();
     let is_release = |question: &&Question| matches!(question, Question::Release { connection: given_up, .. } if *given_up == connection(node));
@@ -73,4 +79,33 @@ fn a_kick_closes_no_connection_in_the_same_slot_of_another_node() {
     let closed = closed_by_kick(2);
     ARE_NODES_IGNORED.set(false);
     assert_eq!(closed, [connection(2)]);
+}
+
+#[test]
+fn a_check_releases_only_sessions_of_connections_that_have_ended() {
+    let (claims, surroundings, key) = with_claim();
+    assert!(claims.check_here(&key, connection(1)));
+    assert_eq!(surroundings.asked.lock().unwrap().len(), 1, "the claim");
+    let ended = ConnectionRef {
+        generation: 2,
+        ..connection(1)
+    };
+    let release = Question::Release {
+        key,
+        connection: ended,
+    };
+    claims.handle_check(release.encode()).unwrap();
+    assert_eq!(surroundings.asked.lock().unwrap()[1..], [release]);
+    assert!(surroundings.kicked.lock().unwrap().is_empty());
+}
+
+#[test]
+fn a_claim_is_refused_because_of_its_user_only_the_second_time() {
+    let now = Instant::now();
+    let mut attempts = Attempts {
+        until: now + CLAIM_FOR,
+        was_refused: false,
+    };
+    assert_eq!(attempts.next(Claim::OtherUser, now), Some(CONFIRM_AFTER));
+    assert_eq!(attempts.next(Claim::OtherUser, now), None);
 }

@@ -18,6 +18,10 @@ impl Connections for Kicks {
         self.0.lock().unwrap().push(connection);
         connection.slot < ENDED
     }
+
+    fn check(&self, _: &SessionKey, connection: ConnectionRef) -> bool {
+        connection.slot < ENDED
+    }
 }
 
 struct Bed {
@@ -227,6 +231,17 @@ fn claims_of_another_user_are_refused_without_effect() {
     assert_eq!(bed.claims(), [(2, TAKEN_OVER)]);
     bed.claim(5, Some("b"));
     assert_eq!(bed.claims(), [(5, Claim::OtherUser)]);
+}
+
+#[test]
+fn an_owner_that_is_gone_keeps_another_user_out_only_once() {
+    let bed = Bed::new();
+    bed.claim(ENDED, Some("a"));
+    bed.claims();
+    bed.claim(1, Some("b"));
+    bed.claim(1, Some("b"));
+    let granted = Claim::Granted { took_over: false };
+    assert_eq!(bed.claims(), [(1, Claim::OtherUser), (1, granted)]);
 }
 
 #[test]
