@@ -351,7 +351,8 @@ fn message_expiry_counts_down_in_the_queue() {
     };
     writer.publish(&publish(1));
     writer.publish(&publish(1000));
-    thread::sleep(Duration::from_millis(2100)); // the passing of time is what is tested
+    // The passing of time is what is tested. The clocks of several nodes differ by up to 0.8 s.
+    thread::sleep(Duration::from_secs(3));
     let mut reader = broker.connect(&keep);
     let got = reader.receive();
     assert_eq!(got.text(), "1000", "MQTT-3.3.2-5: the expired one is gone");

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use super::Builder;
 use crate::{nodes, peer, relay};
 
-/// How far the wall clocks of neighbouring nodes differ, in milliseconds.
+/// How far the wall clocks of nodes are ahead or behind, in milliseconds.
 const SKEW_MS: i64 = 400;
 
 /// Size above which the ranges of the nodes are split, in bytes, so that tests split some.
@@ -86,7 +86,7 @@ pub(super) fn nodes_of(builder: Builder) -> Vec<Builder> {
             (&reached_at[..1], None)
         };
         let mut node = (builder.clone()).env("BIFRUST_TEST_SPLIT_BYTES", SPLIT_BYTES.to_string());
-        let clock = SkewedClock::new((index as i64 - 1) * SKEW_MS).expect("a C compiler");
+        let clock = SkewedClock::new((index as i64 % 3 - 1) * SKEW_MS).expect("a C compiler");
         node.env.extend(
             (clock.clock.environment().into_iter()).map(|(name, value)| (name.to_owned(), value)),
         );
