@@ -186,3 +186,21 @@ fn a_publish_behind_an_unanswered_one_is_withheld_and_reported() {
     assert_eq!(writer.read_end(), Some(ReasonCode::SERVER_BUSY));
     reader.expect_nothing();
 }
+
+/// Chains keep the order of repeated messages in a cluster (guarantee C6).
+#[test]
+fn only_publishes_of_persistent_sessions_belong_to_a_chain() {
+    let broker = Broker::start();
+    let (mut reader, _) = broker.connect(staying(Version::V5, "reader"));
+    reader.subscribe("chained", Qos::AtLeastOnce);
+    let persistent = broker.connect(staying(Version::V5, "persistent")).0;
+    let transient = broker.client(Version::V5, "transient");
+    let reasons = [persistent, transient].map(|mut writer| {
+        writer.publish("chained", Qos::AtLeastOnce, 1, "x");
+        match writer.read() {
+            Packet::Puback(ack) => ack.reason,
+            other => panic!("{other:?} instead of PUBACK"),
+        }
+    });
+    assert_eq!(reasons, [ReasonCode::SUCCESS, ReasonCode::QUOTA_EXCEEDED]);
+}

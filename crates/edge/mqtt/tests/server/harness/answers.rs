@@ -109,7 +109,8 @@ impl SettingsSource for Changing {
 pub(super) type Held = Arc<Mutex<VecDeque<Then<Result<(), PublishError>>>>>;
 
 /// Persistent sessions refuse messages of the topic `refused`, and all messages while `is_full`.
-/// Messages of the topic `held` become durable when the test says so.
+/// Messages of the topic `held` become durable when the test says so. Those of the topic `chained`
+/// are refused unless they belong to a chain.
 pub(super) struct Refusing {
     pub(super) held: Held,
     pub(super) inbox: Arc<dyn Deliverer>,
@@ -126,6 +127,7 @@ impl Deliverer for Refusing {
     ) {
         match publication.message.topic.as_str() {
             "refused" => done(Err(PublishError::Refused)),
+            "chained" if publication.chain.is_none() => done(Err(PublishError::Refused)),
             "held" => self.held.lock().unwrap().push_back(done),
             _ if !self.admits() => done(Err(PublishError::Refused)),
             _ => self.inbox.deliver(publication, matched, picks, done),
