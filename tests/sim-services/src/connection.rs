@@ -62,7 +62,7 @@ pub(crate) struct Connection {
     waiting: VecDeque<Waiting>,
     /// The publishes without an acknowledgement, in order, and their outcomes.
     unanswered: VecDeque<(Publish, Option<Result<(), PublishError>>)>,
-    /// Of the publishes of a persistent session.
+    /// The chain of its publishes, if the session is persistent.
     chain: Option<Chain>,
     /// Whether a publish stays unanswered. No more packets are read then.
     is_paused: bool,

@@ -162,7 +162,7 @@ impl Shard {
         let Some(session) = self.session(seat) else {
             return;
         };
-        // Only persistent sessions repeat their publishes, and only those that are acknowledged.
+        // Only clients with persistent sessions repeat publishes, and only those of QoS 1 and 2.
         let durable = session.durable.as_mut().filter(|_| token.is_some());
         let chain = durable.map(|durable| durable.chain.get_or_insert_default().clone());
         let publication = Publication {

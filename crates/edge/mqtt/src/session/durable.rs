@@ -39,7 +39,7 @@ pub(crate) struct Durable {
     pub(crate) session: SessionRef,
     /// Distinguishes successive sessions with the same client identifier.
     pub(crate) incarnation: u64,
-    /// Of the publishes of this connection, from the first one on.
+    /// The chain of this connection's publishes; the first one of QoS 1 or 2 creates it.
     pub(crate) chain: Option<Chain>,
     ready: VecDeque<Delivery>,
     loan: Loan,

@@ -5,8 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Commands that their caller repeats in order if one of them gets no reply; cheap to clone.
 ///
-/// The sender breaks the chain when it gives up one of them. From then on it sends no command of the chain. The caller
-/// cannot do this itself: it hears of a divided command only when all parts have an outcome, and may submit more meanwhile.
+/// The sender breaks the chain when it gives up one of them. The chain's other commands to the same range fail with it,
+/// and so do all that are submitted later. Those that wait for other ranges may still be applied.
+///
+/// The caller cannot do this itself: it hears of a divided command only when all parts have an outcome, and may submit
+/// more meanwhile.
 #[derive(Clone, Debug, Default)]
 pub struct Chain(Arc<AtomicBool>);
 
