@@ -21,6 +21,7 @@ mod follow;
 #[doc(hidden)]
 pub mod fuzz;
 mod lease;
+mod quota;
 mod schema;
 #[doc(hidden)]
 pub mod sim;
@@ -32,6 +33,7 @@ pub use client::Registry;
 pub use config::Config;
 pub use error::{OpenError, RegistryError};
 pub use lease::{AlwaysHeld, NodeLease};
+pub use quota::{Limits, Quota, Unit, UnknownQuota};
 
 use bifrust_model::record::RecordError;
 use bifrust_model::{TenantName, TenantNumber};
