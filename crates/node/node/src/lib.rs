@@ -17,6 +17,7 @@ mod certificates;
 mod cluster;
 pub mod config;
 mod error;
+mod management;
 pub mod memory;
 mod restore;
 mod running;

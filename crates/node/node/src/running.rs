@@ -20,6 +20,7 @@ use crate::bridge::Bridge;
 use crate::certificates::Watch;
 use crate::cluster::{Around, ClusterError, Ended, Part, WhenEnded};
 use crate::config::{Config, Transport};
+use crate::management::Management;
 use crate::sharing::{self, Runtime};
 
 /// Part of the stop's time limit that is reserved for the steps after all clients are disconnected.
@@ -42,6 +43,7 @@ pub struct RunningNode {
     cluster: Option<Part>,
     /// Runs what waits for other nodes, if they share their data with this one.
     pub(crate) sharing: Option<Runtime>,
+    pub(crate) management: Option<Management>,
     pub(crate) when_ended: Arc<WhenEnded>,
     settings: Arc<ConfigSettings>,
     parts: Arc<Parts>,
@@ -81,6 +83,7 @@ impl RunningNode {
             intake_slot: IntakeSlot::default(),
             cluster: None,
             sharing: None,
+            management: None,
             when_ended: Arc::default(),
             settings,
             parts: Arc::default(),
@@ -274,6 +277,7 @@ impl RunningNode {
         let started = Instant::now();
         self.health.set(Readiness::Stopping);
         self.certificates = None;
+        self.management = None;
         self.backup_slot.end();
         self.intake_slot.end();
         if let Some(sys) = self.sys.take() {

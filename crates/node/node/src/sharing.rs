@@ -111,7 +111,7 @@ pub(crate) struct Services {
     pub(crate) when_ended: Arc<WhenEnded>,
 }
 
-/// The thread that runs what waits for other nodes.
+/// A thread that runs what waits for other nodes.
 pub(crate) struct Runtime {
     pub(crate) handle: Handle,
     stop: Option<oneshot::Sender<()>>,
@@ -119,14 +119,14 @@ pub(crate) struct Runtime {
 }
 
 impl Runtime {
-    pub(crate) fn start() -> std::io::Result<Self> {
+    pub(crate) fn start(name: &str) -> std::io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new()
-            .name("sharing".to_owned())
+            .name(name.to_owned())
             .spawn(move || drop(runtime.block_on(stopped)))?;
         Ok(Self {
             handle,

@@ -28,6 +28,7 @@ use crate::certificates::Certificates;
 use crate::cluster::Ended;
 use crate::config::{self, Config, Transport};
 use crate::error::StartError;
+use crate::management::Management;
 use crate::running::RunningNode;
 use crate::sharing::{self, Data, Drainer, Offer, SERVICES, Sharing};
 use crate::tenant;
@@ -141,6 +142,8 @@ fn open(
         let rpc = part.rpc().clone();
         others.connect(connected, rpc, meters.clone(), &runtime.handle);
     }
+    let management = Management::start(this.id, part).map_err(StartError::service("management"))?;
+    node.management = Some(management);
     let drain = Drain::default();
     let services = Services {
         auth,
@@ -249,7 +252,7 @@ fn open_shared(
     this: NodeRef,
     data: Data,
 ) -> Result<(bifrust_kv::Node, bool), StartError> {
-    let runtime = sharing::Runtime::start().map_err(StartError::service("kv"))?;
+    let runtime = sharing::Runtime::start("sharing").map_err(StartError::service("kv"))?;
     let Some(part) = node.part() else {
         unreachable!("only nodes of a cluster share their ranges");
     };
