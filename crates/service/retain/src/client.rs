@@ -17,6 +17,7 @@ use crate::store::{Effect, Found, Last, Query, Scan, prefix};
 use crate::sweeper::{self, Sweeper};
 use crate::{Cursor, OpenError, Page, PageLimit, RetainError, Then};
 
+mod remove;
 #[cfg(test)]
 mod tests;
 

@@ -58,6 +58,13 @@ pub(crate) enum Query {
         from: Option<Bytes>,
         now_ms: u64,
     },
+    /// Finds the messages of a tenant with a stamp before `before`. Nodes of protocol version 2 cannot answer it.
+    Older {
+        tenant: TenantNumber,
+        /// Where the page begins.
+        from: Bytes,
+        before: Hlc,
+    },
 }
 
 /// The filter of a scan, and the page to read.
@@ -75,7 +82,7 @@ pub(crate) struct Scan {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) messages: Vec<Message>,
-    /// Expired messages, which the caller should remove.
+    /// Messages that the caller should remove: expired ones, or those that `Query::Older` asked for.
     pub(crate) expired: Vec<Stamped>,
     /// The key from which to continue; `None` after the last page of the range.
     pub(crate) next: Option<Bytes>,
@@ -123,6 +130,11 @@ impl Coprocessor for Last {
         match query {
             Query::Scan(query) => scan::page(read, &query),
             Query::Expired { from, now_ms } => sweep::page(read, from.as_deref(), now_ms),
+            Query::Older {
+                tenant,
+                from,
+                before,
+            } => sweep::older(read, tenant, &from, before),
         }
     }
 

@@ -173,3 +173,46 @@ fn a_topic_too_long_for_a_key_is_refused() {
     let stored = wait(|done| bed.retain.store(&bed.tenant, &fine, done));
     assert!(matches!(stored, Err(RetainError::Refused(_))));
 }
+
+#[test]
+fn removal_takes_the_old_messages_of_one_tenant_across_pages() {
+    let bed = Bed::new();
+    let other = Arc::new(Tenant {
+        number: TenantNumber(2),
+        name: TenantName::new("other").unwrap(),
+        settings: Default::default(),
+    });
+    let foreign = message("a/1", "x", Hlc::from_millis(1_000));
+    wait(|done| bed.retain.store(&other, &foreign, done)).unwrap();
+    for n in 0..1_100 {
+        bed.store(&format!("a/{n}"), "x", Hlc::from_millis(1_000));
+        bed.store(&format!("b/{n}"), "x", Hlc::from_millis(1_000));
+    }
+    bed.store("$old", "x", Hlc::from_millis(1_000));
+    bed.store("a/new", "x", Hlc::from_millis(4_000));
+    bed.store("$ahead", "x", Hlc::from_millis(6_000));
+    let remove = |filter: Option<&str>, seconds| {
+        let filter = filter.map(|filter| TopicFilter::new(filter.to_owned().into()).unwrap());
+        let (tenant, age) = (bed.tenant.number, std::time::Duration::from_secs(seconds));
+        wait(|done| bed.retain.remove(tenant, filter, age, 5_000, done)).unwrap()
+    };
+    assert_eq!(remove(Some("a/#"), 2), 1_100);
+    assert_eq!(remove(None, 2), 1_101);
+    assert_eq!(bed.page("#", None, 10, 5_000).messages.len(), 1);
+    assert_eq!(remove(None, 0), 2);
+    assert_eq!(bed.topics.value(), 1, "the other tenant keeps its message");
+}
+
+#[test]
+fn a_scan_continues_only_at_a_position_within_its_filter() {
+    let bed = Bed::new();
+    bed.store("a/1", "x", Hlc(1));
+    bed.store("a/2", "x", Hlc(2));
+    let next = bed.page("a/#", None, 1, 0).next.unwrap();
+    let at = |filter: &'static str| {
+        let filter = TopicFilter::new(filter.into()).unwrap();
+        Cursor::at(bed.tenant.number, &filter, next.position())
+    };
+    assert_eq!(at("a/#"), Some(next.clone()));
+    assert_eq!(at("b/#"), None);
+}

@@ -2,7 +2,7 @@
 
 use bifrust_kv::Wire;
 use bifrust_model::record::{self, RecordError};
-use bifrust_model::{TenantNumber, TopicFilter};
+use bifrust_model::{Hlc, TenantNumber, TopicFilter};
 use bytes::Bytes;
 
 use crate::PageLimit;
@@ -26,11 +26,14 @@ struct Record {
     messages_max: u64,
     #[prost(uint64, tag = "7")]
     bytes_max: u64,
+    #[prost(fixed64, tag = "8")]
+    before: u64,
 }
 
 // Kinds on the wire; their numbers must not change.
 const SCAN: u32 = 1;
 const EXPIRED: u32 = 2;
+const OLDER: u32 = 3;
 
 impl Wire for Query {
     fn encode(&self) -> Bytes {
@@ -43,11 +46,23 @@ impl Wire for Query {
                 filter: scan.filter.as_str().to_owned(),
                 messages_max: scan.limit.messages as u64,
                 bytes_max: scan.limit.bytes as u64,
+                ..Record::default()
             },
             Self::Expired { from, now_ms } => Record {
                 kind: EXPIRED,
                 from: from.clone(),
                 now_ms: *now_ms,
+                ..Record::default()
+            },
+            Self::Older {
+                tenant,
+                from,
+                before,
+            } => Record {
+                kind: OLDER,
+                tenant: tenant.0,
+                from: Some(from.clone()),
+                before: before.0,
                 ..Record::default()
             },
         };
@@ -61,6 +76,11 @@ impl Wire for Query {
             EXPIRED => Ok(Self::Expired {
                 from: record.from,
                 now_ms: record.now_ms,
+            }),
+            OLDER => Ok(Self::Older {
+                tenant: TenantNumber(record.tenant),
+                from: record.from.unwrap_or_default(),
+                before: Hlc(record.before),
             }),
             _ => Err(RecordError::Invalid("query kind")),
         }
@@ -113,6 +133,11 @@ mod tests {
             expired.prop_map(|(from, now_ms)| Query::Expired {
                 from: from.map(Bytes::from),
                 now_ms,
+            }),
+            any::<(u64, Vec<u8>, u64)>().prop_map(|(tenant, from, before)| Query::Older {
+                tenant: TenantNumber(tenant),
+                from: from.into(),
+                before: Hlc(before),
             }),
         ]
     }
