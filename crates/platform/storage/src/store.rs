@@ -8,7 +8,7 @@ use std::{
     io, mem,
     path::PathBuf,
     sync::{
-        Arc, Condvar, Mutex, MutexGuard, PoisonError,
+        Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread::{self, JoinHandle, ThreadId},
@@ -74,6 +74,8 @@ struct Shared {
     /// Only set under the lock of the queue.
     closed: AtomicBool,
     on_fatal: FatalHandler,
+    /// Gets the duration of each sync.
+    on_sync: OnceLock<Box<dyn Fn(Duration) + Send + Sync>>,
     /// The last field, so that the folder is unlocked after the engine was closed.
     _lock: Option<FolderLock>,
 }
@@ -216,6 +218,12 @@ impl Store {
         self.owner.shared.admits.load(Ordering::Relaxed)
     }
 
+    /// Passes the duration of each later sync to `observer`, on the writer thread. Only the first
+    /// call has an effect.
+    pub fn time_syncs(&self, observer: impl Fn(Duration) + Send + Sync + 'static) {
+        let _ = self.owner.shared.on_sync.set(Box::new(observer));
+    }
+
     /// The manifest when the store was opened; zeros for a store in memory.
     pub fn manifest(&self) -> &Manifest {
         &self.owner.manifest
@@ -307,6 +315,7 @@ impl Shared {
             failed: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             on_fatal,
+            on_sync: OnceLock::new(),
             _lock: None,
         }
     }

@@ -87,11 +87,15 @@ impl Writer {
             return false;
         }
         if round.needs_sync {
-            self.synced_at = Some(Instant::now());
+            let started = Instant::now();
+            self.synced_at = Some(started);
             if let Err(error) = self.shared.engine.sync() {
                 drop(round.done);
                 self.shared.fail(&format!("a sync failed: {error}"));
                 return false;
+            }
+            if let Some(on_sync) = self.shared.on_sync.get() {
+                on_sync(started.elapsed());
             }
             self.shared.release(round.bytes);
         }
