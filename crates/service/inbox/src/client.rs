@@ -2,11 +2,14 @@
 
 mod attach;
 mod deliver;
+mod end;
 mod inbound;
+mod listing;
 mod queue;
 mod restore;
 mod subscribe;
 
+pub use listing::SubscriptionPage;
 pub use restore::Lookup;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,6 +35,10 @@ use crate::{Config, InboxError, OtherNodes, Owner, WillSender};
 /// Longest client identifier of a persistent session, in bytes. The tenants' setting allows at most
 /// half of this.
 const CLIENT_BYTES_MAX: usize = 16 * 1024;
+
+/// Longest topic filter that can be stored, in bytes. The tenants' setting allows at most half of
+/// this.
+const FILTER_BYTES_MAX: usize = 32 * 1024;
 
 /// Persistent sessions, and the wills of all clients. Clones are cheap.
 #[derive(Clone)]

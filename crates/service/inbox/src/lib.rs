@@ -27,16 +27,18 @@ mod session;
 #[doc(hidden)]
 pub mod sim;
 mod store;
+mod stored;
 mod will;
 
 pub use bifrust_kv::Then;
-pub use client::{Inbox, Lookup, OpenError};
+pub use client::{Inbox, Lookup, OpenError, SubscriptionPage};
 pub use config::Config;
 pub use delivery::{Delivery, Fetched, Owner, PageLimit, Push, Queued, Source, packet_id};
 pub use error::InboxError;
 pub use latest::last_attached;
 pub use server::OtherNodes;
 pub use session::{Cause, Detach, InboundId, Open, Opened, SessionRef, Settle, Subscribed};
+pub use stored::{EndedSessions, PendingWills, QueueSize, SessionPage, Sessions, StoredSession};
 pub use will::{Will, WillSender};
 
 /// The keyspaces that the storage engine has to open for this service.

@@ -10,6 +10,7 @@ mod head;
 mod heads;
 mod inbound;
 mod insert;
+mod listing;
 mod query;
 mod queue;
 mod settle;
@@ -35,9 +36,9 @@ use crate::Delivery;
 use crate::schema::{BODY, DEADLINE, META, SUB};
 
 pub(crate) use command::{
-    Attach, Attached, BeginInbound, Bounds, ClaimWill, Command, ConfirmRoutes, Detach, EndRetained,
-    Expire, Insert, InsertRetained, Keyed, ReleaseInbound, ReleaseWill, Reply, Settle, StorePicks,
-    Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
+    Attach, Attached, BeginInbound, Bounds, ClaimWill, Command, ConfirmRoutes, Detach, End,
+    EndRetained, Expire, Insert, InsertRetained, Keyed, ReleaseInbound, ReleaseWill, Reply, Settle,
+    StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
 };
 pub(crate) use query::{Answer, Due, Page, Query, RouteChange, answer};
 pub(crate) use wire::{Pushed, decode_pushes, encode_pushes};
@@ -119,6 +120,8 @@ pub(crate) enum EndCause {
     CleanStart,
     /// The session expiry was 0, and the node of the connection ended.
     ConnectionLost,
+    /// An operator ended the session.
+    Operator,
 }
 
 /// The data that events and counters need about a message deleted with its session.
@@ -183,8 +186,23 @@ impl Coprocessor for Store {
         match command {
             Command::Attach(command) => attach::apply(heads, rows, *command, effects),
             Command::Detach(command) => detach::apply(heads, rows, &command, effects),
-            Command::Subscribe(command) => subscribe::add(heads, rows, &command),
-            Command::Unsubscribe(command) => subscribe::remove(heads, rows, &command),
+            Command::Subscribe(command) => {
+                let head = heads.owned(rows, &command.session, command.epoch);
+                subscribe::add(head, rows, &command)
+            }
+            Command::SubscribeStored(command) => {
+                let head = heads.left(rows, &command.session, command.epoch);
+                subscribe::add(head, rows, &command)
+            }
+            Command::Unsubscribe(command) => {
+                let head = heads.owned(rows, &command.session, command.epoch);
+                subscribe::remove(head, rows, &command)
+            }
+            Command::UnsubscribeStored(command) => {
+                let head = heads.left(rows, &command.session, command.epoch);
+                subscribe::remove(head, rows, &command)
+            }
+            Command::End(command) => end::apply(heads, rows, &command, effects),
             Command::ConfirmRoutes(command) => subscribe::confirm(heads, rows, &command),
             Command::EndRetained(command) => subscribe::end_retained(heads, rows, &command),
             Command::Insert(command) => insert::apply(heads, rows, command, effects),
@@ -270,6 +288,7 @@ impl Coprocessor for Store {
         match command {
             Command::Attach(attach) => !attach.clean_start && attach.will.is_none(),
             Command::Subscribe(_)
+            | Command::SubscribeStored(_)
             | Command::EndRetained(_)
             | Command::Insert(_)
             | Command::InsertRetained(_)
@@ -277,6 +296,8 @@ impl Coprocessor for Store {
             | Command::StorePicks(_) => false,
             Command::Detach(_)
             | Command::Unsubscribe(_)
+            | Command::UnsubscribeStored(_)
+            | Command::End(_)
             | Command::ConfirmRoutes(_)
             | Command::Settle(_)
             | Command::ReleaseInbound(_)

@@ -6,15 +6,11 @@ use bifrust_dist::RouteError;
 use bifrust_kv::{ExecuteError, Then};
 use bifrust_model::{Hlc, SessionKey, Subscription, TopicFilter};
 
-use super::{Inbox, refusal};
+use super::{FILTER_BYTES_MAX, Inbox, refusal};
 use crate::gather::{Start, gather};
 use crate::server::{AsOf, Chore, RouteEnd};
 use crate::store::{self, Command, ConfirmRoutes, Reply};
-use crate::{InboxError, SessionRef, Subscribed};
-
-/// Longest topic filter that can be stored, in bytes. The tenants' setting allows at most half of
-/// this.
-const FILTER_BYTES_MAX: usize = 32 * 1024;
+use crate::{InboxError, SessionRef, StoredSession, Subscribed};
 
 impl Inbox {
     /// Adds or replaces subscriptions, up to `max_filters` per session. Every publish after `done`
@@ -26,12 +22,38 @@ impl Inbox {
         max_filters: u32,
         done: Then<Result<Vec<Subscribed>, InboxError>>,
     ) {
+        match self.change_of(session) {
+            Some(change) => self.add(change, subscriptions, max_filters, done),
+            None => done(Err(InboxError::Fenced)),
+        }
+    }
+
+    /// Like [`Self::subscribe`], for a session without a connection. Its client gets the retained messages when it
+    /// returns. Fails with [`InboxError::Fenced`] if it has returned since the session was read. The caller must check
+    /// that the cluster has version 3.
+    pub fn subscribe_stored(
+        &self,
+        session: &StoredSession,
+        subscriptions: Vec<Subscription>,
+        max_filters: u32,
+        done: Then<Result<Vec<Subscribed>, InboxError>>,
+    ) {
+        self.add(Change::stored(session), subscriptions, max_filters, done);
+    }
+
+    fn add(
+        &self,
+        change: Change,
+        subscriptions: Vec<Subscription>,
+        max_filters: u32,
+        done: Then<Result<Vec<Subscribed>, InboxError>>,
+    ) {
         let is_too_long =
             |subscription: &Subscription| subscription.filter.as_str().len() > FILTER_BYTES_MAX;
         if subscriptions.iter().any(is_too_long) {
             return done(Err(InboxError::Refused));
         }
-        self.change(session, done, move |inbox, change, done| {
+        self.change(change, done, move |inbox, change, done| {
             inbox.store(change, subscriptions, max_filters, done);
         });
     }
@@ -44,29 +66,46 @@ impl Inbox {
         filters: Vec<TopicFilter>,
         done: Then<Result<Vec<bool>, InboxError>>,
     ) {
-        self.change(session, done, move |inbox, change, done| {
+        let Some(change) = self.change_of(session) else {
+            return done(Err(InboxError::Fenced));
+        };
+        self.change(change, done, move |inbox, change, done| {
             inbox.end_subscriptions(change, filters, done);
         });
+    }
+
+    /// Like [`Self::unsubscribe`], under the conditions of [`Self::subscribe_stored`].
+    pub fn unsubscribe_stored(
+        &self,
+        session: &StoredSession,
+        filters: Vec<TopicFilter>,
+        done: Then<Result<Vec<bool>, InboxError>>,
+    ) {
+        self.change(Change::stored(session), done, move |inbox, change, done| {
+            inbox.end_subscriptions(change, filters, done);
+        });
+    }
+
+    /// `None` if the connection does not own the session.
+    fn change_of(&self, session: &SessionRef) -> Option<Change> {
+        let key = session.key();
+        let standing = self.hub().online.standing(&key, session.epoch)?;
+        Some(Change {
+            end: RouteEnd::of(&key, standing.incarnation),
+            session: key,
+            epoch: session.epoch,
+            is_connected: true,
+        })
     }
 
     /// Runs a change after all earlier changes of the same session have ended.
     fn change<T: 'static>(
         &self,
-        session: &SessionRef,
+        change: Change,
         done: Then<Result<T, InboxError>>,
         run: impl FnOnce(Self, Change, Then<Result<T, InboxError>>) + Send + 'static,
     ) {
-        let key = session.key();
-        let Some(standing) = self.hub().online.standing(&key, session.epoch) else {
-            return done(Err(InboxError::Fenced));
-        };
-        let end = RouteEnd::of(&key, standing.incarnation);
-        let change = Change {
-            session: key,
-            epoch: session.epoch,
-            end: end.clone(),
-        };
-        let inbox = self.clone();
+        let (inbox, end) = (self.clone(), change.end.clone());
         self.inner.mender.turns.take(end, move |turn| {
             let done = Box::new(move |result| {
                 done(result);
@@ -84,7 +123,12 @@ impl Inbox {
         done: Then<Result<Vec<Subscribed>, InboxError>>,
     ) {
         let stamp = self.hub().clock.stamp();
-        let command = Command::Subscribe(store::Subscribe {
+        let kind = if change.is_connected {
+            Command::Subscribe
+        } else {
+            Command::SubscribeStored
+        };
+        let command = kind(store::Subscribe {
             session: change.session.clone(),
             epoch: change.epoch,
             stamp,
@@ -174,7 +218,12 @@ impl Inbox {
         done: Then<Result<Vec<bool>, InboxError>>,
     ) {
         let stamp = self.hub().clock.stamp();
-        let command = Command::Unsubscribe(store::Unsubscribe {
+        let kind = if change.is_connected {
+            Command::Unsubscribe
+        } else {
+            Command::UnsubscribeStored
+        };
+        let command = kind(store::Unsubscribe {
             session: change.session.clone(),
             epoch: change.epoch,
             stamp,
@@ -277,6 +326,19 @@ struct Change {
     session: SessionKey,
     epoch: u64,
     end: RouteEnd,
+    /// Whether the connection with this epoch makes the change. Otherwise it must have ended.
+    is_connected: bool,
+}
+
+impl Change {
+    fn stored(session: &StoredSession) -> Self {
+        Self {
+            session: session.key.clone(),
+            epoch: session.epoch,
+            end: RouteEnd::of(&session.key, session.incarnation),
+            is_connected: false,
+        }
+    }
 }
 
 /// The result of changing the rows.

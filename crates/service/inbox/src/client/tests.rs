@@ -2,6 +2,7 @@ mod delivery;
 mod ends;
 mod groups;
 mod sessions;
+mod stored;
 mod subscriptions;
 mod wills;
 

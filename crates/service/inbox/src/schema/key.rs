@@ -85,6 +85,11 @@ impl Prefix {
         &self.0
     }
 
+    /// The lowest key that is higher than all keys of the session.
+    pub(crate) fn after(&self) -> Vec<u8> {
+        [&self.0[..self.0.len() - 1], &[1]].concat()
+    }
+
     pub(crate) fn meta(&self) -> Bytes {
         let mut key = self.key(1);
         key.put_u8(kind::META);

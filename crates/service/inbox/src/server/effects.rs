@@ -149,6 +149,7 @@ impl Hub {
                 EndCause::Expired => "its client did not come back within the session expiry",
                 EndCause::CleanStart => "its client connected with Clean Start",
                 EndCause::ConnectionLost => "its connection was lost and its session expiry is 0",
+                EndCause::Operator => "an operator ended it",
             };
             self.event(kind, session).detail(format!(
                 "session {:?} has ended with {queued} messages in its queue: {cause}",

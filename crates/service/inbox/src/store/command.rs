@@ -31,6 +31,11 @@ pub(crate) enum Command {
     ReleaseWill(ReleaseWill),
     Sweep(Sweep),
     Tidy(Tidy),
+    /// For a session whose connection with this epoch has ended. Needs cluster version 3.
+    SubscribeStored(Subscribe),
+    /// Like `SubscribeStored`.
+    UnsubscribeStored(Unsubscribe),
+    End(End),
 }
 
 /// Gives a session to a connection.
@@ -211,6 +216,14 @@ pub(crate) struct StorePicks {
 /// Ends the session if it has expired.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Expire {
+    pub(crate) session: SessionKey,
+    pub(crate) epoch: u64,
+    pub(crate) stamp: Hlc,
+}
+
+/// Ends a session whose connection with this epoch has ended. Needs cluster version 3.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct End {
     pub(crate) session: SessionKey,
     pub(crate) epoch: u64,
     pub(crate) stamp: Hlc,

@@ -3,10 +3,26 @@
 use bifrust_kv::Rows;
 use bifrust_model::{Hlc, SessionKey};
 
+use super::command::End;
 use super::heads::Heads;
 use super::will::{self, Release};
-use super::{Effect, EndCause};
+use super::{Effect, EndCause, Reply};
 use crate::schema::{DEADLINE, MARK, META};
+
+/// Ends a session at an operator's request, unless its client has returned.
+pub(super) fn apply(
+    heads: &mut Heads,
+    rows: &mut Rows<'_>,
+    command: &End,
+    effects: &mut Vec<Effect>,
+) -> Reply {
+    if heads.left(rows, &command.session, command.epoch).is_none() {
+        return Reply::Fenced;
+    }
+    let cause = Some(EndCause::Operator);
+    end(heads, rows, &command.session, command.stamp, cause, effects);
+    Reply::Done
+}
 
 /// Ends an existing session. Its remaining rows do not affect a new session, because their keys have
 /// another incarnation; so the same command may create one. `cause` is `None` if the connection

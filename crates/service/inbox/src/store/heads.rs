@@ -104,6 +104,17 @@ impl Heads {
         (is_latest && head.meta.owner.is_some()).then_some(head)
     }
 
+    /// The session, if the connection with this epoch was its last one and has ended.
+    pub(crate) fn left(
+        &mut self,
+        rows: &Rows<'_>,
+        session: &SessionKey,
+        epoch: u64,
+    ) -> Option<&mut Head> {
+        let head = self.get(rows, session)?;
+        (head.meta.epoch == epoch && head.meta.owner.is_none()).then_some(head)
+    }
+
     /// Like [`Self::find`], for an owned key.
     pub(crate) fn get(&mut self, rows: &Rows<'_>, session: &SessionKey) -> Option<&mut Head> {
         let named = Named {

@@ -8,11 +8,12 @@ use bifrust_model::{ClientId, Expiry, NodeRef, Qos, SessionKey, Subscription, To
 use bifrust_storage::{Direction, Read, StorageError};
 use bytes::Bytes;
 
+use super::listing;
 use crate::schema::{
     BODY, DEADLINE, DeadlineKey, Entry, META, Prefix, SUB, SessionDeadline, SubscriptionRow,
     WillDeadline, WillRow, number_at_end, parse_deadline,
 };
-use crate::{Delivery, PageLimit, Will};
+use crate::{Delivery, PageLimit, QueueSize, SessionPage, Will};
 
 /// Queries to the range.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +48,17 @@ pub(crate) enum Query {
     Will { session: SessionKey, epoch: u64 },
     /// Reads deadlines, from the given key on.
     Deadlines { from: Option<Bytes>, limit: usize },
+    /// Reads sessions whose keys start with `prefix`, from the given key on.
+    Sessions {
+        prefix: Bytes,
+        from: Bytes,
+        limit: usize,
+    },
+    /// Counts the messages in a session's queue.
+    QueueSize {
+        session: SessionKey,
+        incarnation: u64,
+    },
 }
 
 /// The part of a session's queue to read.
@@ -93,6 +105,8 @@ pub(crate) enum Answer {
         /// The key from which to continue; `None` after the last page of the range.
         next: Option<Bytes>,
     },
+    Sessions(SessionPage),
+    QueueSize(QueueSize),
 }
 
 /// The latest change of a session's subscriptions, confirmed or not.
@@ -161,6 +175,15 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             Ok(Answer::Will(Some((will, deadline.owner))))
         }
         Query::Deadlines { from, limit } => deadlines(read, from, limit),
+        Query::Sessions {
+            prefix,
+            from,
+            limit,
+        } => listing::sessions(read, &prefix, &from, limit).map(Answer::Sessions),
+        Query::QueueSize {
+            session,
+            incarnation,
+        } => listing::queue_size(read, &session, incarnation).map(Answer::QueueSize),
     }
 }
 
@@ -336,11 +359,11 @@ fn deadlines(read: &dyn Read, from: Option<Bytes>, limit: usize) -> Result<Answe
     Ok(Answer::Deadlines { found, next })
 }
 
-fn readable<T>(read: Result<T, RecordError>) -> Result<T, StorageError> {
+pub(super) fn readable<T>(read: Result<T, RecordError>) -> Result<T, StorageError> {
     read.map_err(unreadable)
 }
 
-fn unreadable(error: RecordError) -> StorageError {
+pub(super) fn unreadable(error: RecordError) -> StorageError {
     StorageError::Engine(format!(
         "a stored row of a persistent session is damaged: {error}"
     ))

@@ -12,10 +12,9 @@ use super::heads::Heads;
 use crate::Subscribed;
 use crate::schema::{SUB, SubscriptionRow};
 
-/// Adds or replaces subscriptions.
-pub(super) fn add(heads: &mut Heads, rows: &mut Rows<'_>, command: &Subscribe) -> Reply {
-    let owned = heads.owned(rows, &command.session, command.epoch);
-    let Some(head) = owned else {
+/// Adds or replaces subscriptions. `head` is `None` if the command may not change the session.
+pub(super) fn add(head: Option<&mut Head>, rows: &mut Rows<'_>, command: &Subscribe) -> Reply {
+    let Some(head) = head else {
         return Reply::Fenced;
     };
     if command.stamp.0 < head.deadline.changed_at {
@@ -61,9 +60,8 @@ pub(super) fn add(heads: &mut Heads, rows: &mut Rows<'_>, command: &Subscribe) -
 }
 
 /// Ends subscriptions. The caller removes their routes next.
-pub(super) fn remove(heads: &mut Heads, rows: &mut Rows<'_>, command: &Unsubscribe) -> Reply {
-    let owned = heads.owned(rows, &command.session, command.epoch);
-    let Some(head) = owned else {
+pub(super) fn remove(head: Option<&mut Head>, rows: &mut Rows<'_>, command: &Unsubscribe) -> Reply {
+    let Some(head) = head else {
         return Reply::Fenced;
     };
     if command.stamp.0 < head.deadline.changed_at {

@@ -8,6 +8,7 @@ use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
 use crate::schema::{Entry, Reader, SessionDeadline, WillDeadline, message_len};
 use crate::store::query::{Answer, Due, RouteChange};
+use crate::{QueueSize, SessionPage, StoredSession};
 
 const VERSION: u8 = 1;
 
@@ -68,6 +69,8 @@ by_kind! {
         6 => Publishers(publishers)
         7 => Will(will)
         8 => Deadlines { found, next }
+        9 => Sessions(page)
+        10 => QueueSize(size)
     }
     Due, "kind of deadline" {
         1 => Session(deadline)
@@ -81,6 +84,9 @@ in_order! {
     Entry { header, message }
     SessionDeadline { epoch, incarnation, owner, due_ms, is_unrouted, changed_at }
     WillDeadline { owner, due, delay_seconds }
+    SessionPage { sessions, last }
+    StoredSession { key, user, incarnation, epoch, owner, node, connected_at, expiry_seconds, expires_ms, queued }
+    QueueSize { messages, qos0_messages, bytes }
 }
 
 #[cfg(test)]

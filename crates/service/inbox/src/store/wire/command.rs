@@ -9,9 +9,9 @@ use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
 use crate::schema::{Body, Reader, put_bytes};
 use crate::store::command::{
-    Attach, BeginInbound, Bounds, ClaimWill, Command, ConfirmRoutes, Detach, EndRetained, Expire,
-    Insert, InsertRetained, Keyed, ReleaseInbound, ReleaseWill, Settle, StorePicks, Subscribe,
-    Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
+    Attach, BeginInbound, Bounds, ClaimWill, Command, ConfirmRoutes, Detach, End, EndRetained,
+    Expire, Insert, InsertRetained, Keyed, ReleaseInbound, ReleaseWill, Settle, StorePicks,
+    Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
 };
 
 const VERSION: u8 = 1;
@@ -74,6 +74,9 @@ by_kind! {
         16 => EndRetained(end)
         17 => ClaimWill(claim)
         18 => ReleaseWill(release)
+        19 => SubscribeStored(subscribe)
+        20 => UnsubscribeStored(unsubscribe)
+        21 => End(end)
     }
 }
 
@@ -94,6 +97,7 @@ in_order! {
     ReleaseInbound { session, epoch, stamp, packet_id }
     StorePicks { session, epoch, packet_id, generation, picks }
     Expire { session, epoch, stamp }
+    End { session, epoch, stamp }
     WillSent { session, epoch }
     ClaimWill { session, epoch, node, ended }
     ReleaseWill { session, stamp, user, away }

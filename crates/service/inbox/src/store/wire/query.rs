@@ -35,6 +35,8 @@ by_kind! {
         6 => Publishers { session, incarnation, after, limit }
         7 => Will { session, epoch }
         8 => Deadlines { from, limit }
+        9 => Sessions { prefix, from, limit }
+        10 => QueueSize { session, incarnation }
     }
 }
 
@@ -52,7 +54,7 @@ mod tests {
 
     fn any_query() -> impl Strategy<Value = Query> {
         (
-            0u8..8,
+            0u8..10,
             any_session(),
             any::<[u64; 5]>(),
             any::<[usize; 2]>(),
@@ -98,6 +100,15 @@ mod tests {
                         session,
                         epoch: incarnation,
                     },
+                    7 => Query::Sessions {
+                        prefix: key.unwrap_or_default().into(),
+                        from: from.to_be_bytes().to_vec().into(),
+                        limit,
+                    },
+                    8 => Query::QueueSize {
+                        session,
+                        incarnation,
+                    },
                     _ => Query::Deadlines {
                         from: key.map(Bytes::from),
                         limit,
@@ -113,7 +124,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_answered(kind in 0u8..11, bytes: Vec<u8>) {
+        fn any_bytes_are_answered(kind in 0u8..13, bytes: Vec<u8>) {
             let bytes = [&[VERSION, kind][..], &bytes].concat();
             let _ = Query::decode(bytes.into()); // no panic
         }

@@ -94,6 +94,31 @@ fn any_deadlines() -> impl Strategy<Value = Answer> {
     })
 }
 
+fn any_sessions() -> impl Strategy<Value = Answer> {
+    let parts = (
+        any_session(),
+        any_node(),
+        any::<([u64; 4], u32, Option<u64>)>(),
+    );
+    let session =
+        parts.prop_map(
+            |(key, node, (numbers, expiry_seconds, expires_ms))| StoredSession {
+                user: expires_ms.map(|number| number.to_string().into()),
+                key,
+                incarnation: numbers[0],
+                epoch: numbers[1],
+                owner: None,
+                node,
+                connected_at: Hlc(numbers[2]),
+                expiry_seconds,
+                expires_ms,
+                queued: numbers[3],
+            },
+        );
+    (vec(session, 0..4), proptest::option::of(any_session()))
+        .prop_map(|(sessions, last)| Answer::Sessions(SessionPage { sessions, last }))
+}
+
 fn any_small() -> impl Strategy<Value = Answer> {
     let sessions = vec(any_session(), 0..4);
     (0u8..3, any::<bool>(), any::<[u64; 2]>(), sessions).prop_map(
@@ -121,6 +146,10 @@ proptest! {
             any_shared(),
             any_deadlines(),
             any_small(),
+            any_sessions(),
+            any::<[u64; 3]>().prop_map(|[messages, qos0_messages, bytes]| {
+                Answer::QueueSize(QueueSize { messages, qos0_messages, bytes })
+            }),
             proptest::option::of(any_will())
                 .prop_map(|will| Answer::Will(will.map(|will| (will, None)))),
         ],
@@ -129,7 +158,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_answered(kind in 0u8..11, bytes: Vec<u8>) {
+    fn any_bytes_are_answered(kind in 0u8..13, bytes: Vec<u8>) {
         let bytes = [&[VERSION, kind][..], &bytes].concat();
         let _ = Answer::decode(bytes.into()); // no panic
     }

@@ -94,7 +94,7 @@ fn any_insert() -> impl Strategy<Value = Command> {
 
 fn any_small() -> impl Strategy<Value = Command> {
     (
-        0u8..14,
+        0u8..17,
         any_session(),
         any::<[u64; 2]>(),
         any::<u16>(),
@@ -137,6 +137,24 @@ fn any_small() -> impl Strategy<Value = Command> {
                         session,
                         epoch,
                         stamp,
+                    }),
+                    14 => Command::End(End {
+                        session,
+                        epoch,
+                        stamp,
+                    }),
+                    15 => Command::UnsubscribeStored(Unsubscribe {
+                        session,
+                        epoch,
+                        stamp,
+                        filters,
+                    }),
+                    16 => Command::SubscribeStored(Subscribe {
+                        session,
+                        epoch,
+                        stamp,
+                        subscriptions: Vec::new(),
+                        max_filters: limit,
                     }),
                     4 => Command::WillSent(WillSent { session, epoch }),
                     11 => Command::ClaimWill(ClaimWill {
@@ -258,7 +276,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_answered(kind in 0u8..20, bytes: Vec<u8>) {
+    fn any_bytes_are_answered(kind in 0u8..23, bytes: Vec<u8>) {
         let bytes = [&[VERSION, kind][..], &bytes].concat();
         let _ = Command::decode(bytes.into()); // no panic
     }

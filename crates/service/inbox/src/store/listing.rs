@@ -1,0 +1,115 @@
+//! Answers the queries of operators: lists of sessions, and the size of a queue.
+
+use std::ops::Bound;
+
+use bifrust_kv::prefix_end;
+use bifrust_model::record::RecordError;
+use bifrust_model::{Qos, SessionKey};
+use bifrust_storage::{Direction, Read, StorageError};
+
+use super::query::{readable, unreadable};
+use crate::schema::{
+    BODY, Cursor, DEADLINE, DeadlineKey, Entry, META, Meta, Prefix, number_at_end, parse_deadline,
+};
+use crate::{QueueSize, SessionPage, StoredSession};
+
+/// Maximum number of deadline rows read for one page. Rows of wills and of ended sessions lie between those of sessions.
+const ROWS_MAX: usize = 8192;
+
+/// A page ends when its client identifiers and user names have this many bytes.
+const TEXT_BYTES_MAX: usize = 256 << 10;
+
+/// Reads up to `limit` sessions whose keys start with `prefix`, from the key `from` on.
+pub(super) fn sessions(
+    read: &dyn Read,
+    prefix: &[u8],
+    from: &[u8],
+    limit: usize,
+) -> Result<SessionPage, StorageError> {
+    let mut page = SessionPage::default();
+    if !from.starts_with(prefix) {
+        return Ok(page);
+    }
+    let end = prefix_end(prefix);
+    let end = end.as_ref().map(Vec::as_slice);
+    // Each session has one deadline row, which comes before the other deadline rows of its client.
+    let rows = read.range(DEADLINE, Bound::Included(from), end, Direction::Forward);
+    let mut text_bytes = 0;
+    for (count, row) in (1..).zip(rows) {
+        let (key, what) = parse_deadline(&row?.0)
+            .ok_or_else(|| unreadable(RecordError::Invalid("deadline key")))?;
+        if what == DeadlineKey::Session
+            && let Some(session) = session(read, &key)?
+        {
+            text_bytes += key.client.as_str().len() + session.user.as_deref().map_or(0, str::len);
+            page.sessions.push(session);
+        }
+        if page.sessions.len() >= limit || count >= ROWS_MAX || text_bytes >= TEXT_BYTES_MAX {
+            page.last = Some(key);
+            break;
+        }
+    }
+    Ok(page)
+}
+
+fn session(read: &dyn Read, key: &SessionKey) -> Result<Option<StoredSession>, StorageError> {
+    let prefix = Prefix::new(key);
+    let Some(meta) = read.get(META, &prefix.meta())? else {
+        return Ok(None);
+    };
+    let meta = readable(Meta::decode(meta))?;
+    let queued = match meta.owner {
+        Some(_) => 0,
+        None => queue_span(read, &prefix, meta.incarnation)?,
+    };
+    Ok(Some(StoredSession {
+        key: key.clone(),
+        user: meta.user,
+        incarnation: meta.incarnation,
+        epoch: meta.epoch,
+        owner: meta.owner,
+        node: meta.node,
+        connected_at: meta.attached_at,
+        expiry_seconds: meta.expiry_seconds,
+        expires_ms: meta.expires_ms,
+        queued,
+    }))
+}
+
+/// The lowest number that an entry can have. A scan from there skips the deleted rows of settled entries.
+fn first_seq(read: &dyn Read, prefix: &Prefix, incarnation: u64) -> Result<u64, StorageError> {
+    let cursor = read.get(META, &prefix.cursor(incarnation))?;
+    let cursor = cursor.map(|row| readable(Cursor::decode(row)));
+    Ok(cursor.transpose()?.unwrap_or_else(Cursor::start).first_seq)
+}
+
+fn queue_span(read: &dyn Read, prefix: &Prefix, incarnation: u64) -> Result<u64, StorageError> {
+    let range = prefix.entries_from(incarnation, first_seq(read, prefix, incarnation)?);
+    let outermost = |direction| -> Result<Option<u64>, StorageError> {
+        let mut rows = read.range(BODY, range.start(), range.end(), direction);
+        let row = rows.next().transpose()?;
+        Ok(row.and_then(|(key, _)| number_at_end(&key)))
+    };
+    let Some(first) = outermost(Direction::Forward)? else {
+        return Ok(0);
+    };
+    let last = outermost(Direction::Backward)?.unwrap_or(first);
+    Ok(last.saturating_sub(first) + 1)
+}
+
+pub(super) fn queue_size(
+    read: &dyn Read,
+    session: &SessionKey,
+    incarnation: u64,
+) -> Result<QueueSize, StorageError> {
+    let prefix = Prefix::new(session);
+    let range = prefix.entries_from(incarnation, first_seq(read, &prefix, incarnation)?);
+    let mut size = QueueSize::default();
+    for row in read.range(BODY, range.start(), range.end(), Direction::Forward) {
+        let (_, entry) = row?;
+        size.messages += 1;
+        size.qos0_messages += u64::from(Entry::peek_qos(&entry) == Some(Qos::AtMostOnce));
+        size.bytes += entry.len() as u64;
+    }
+    Ok(size)
+}
