@@ -4,7 +4,7 @@
 //! The task of a connection owns only the index of its slot. When it wakes, the shard
 //! reads ([`read`]), handles packets ([`connect`], [`publish`], [`subscribe`], [`unsubscribe`],
 //! [`answer`]), ends the connection ([`close`]) and releases its session ([`leave`]). [`review`]
-//! applies changed rules to connected clients.
+//! applies changed rules to connected clients, and [`operator`] what operators ask for.
 
 mod answer;
 mod close;
@@ -13,10 +13,11 @@ mod enhanced;
 mod explain;
 pub(crate) mod filters;
 mod leave;
+mod operator;
 pub(crate) mod publish;
 mod read;
 pub(crate) mod review;
-mod subscribe;
+pub(crate) mod subscribe;
 mod unsubscribe;
 
 use std::cell::RefCell;

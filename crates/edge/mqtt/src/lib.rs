@@ -25,6 +25,7 @@ pub mod fuzz;
 mod line_limit;
 mod listener;
 mod mailbox;
+mod management;
 mod metrics;
 mod network;
 mod others;
@@ -48,6 +49,9 @@ pub use config::{
 pub use drain::Drain;
 pub use error::StartError;
 pub use mailbox::Mailboxes;
+pub use management::{
+    ConnectedClient, Kick, Selection, Stopping, SubscriptionChange, SubscriptionOutcome,
+};
 pub use network::{Network, NetworkError};
 pub use others::{LiveSessions, OtherNodes};
 pub use server::{Bound, Server, start};

@@ -124,6 +124,13 @@ impl Session {
         }
     }
 
+    /// Since when the oldest acknowledgement, or the change that an operator asked for, has been waiting.
+    pub(crate) fn waits_since_ms(&self) -> Option<u64> {
+        let request = self.filter_request.as_ref();
+        let operator = request.and_then(|request| request.operator_since_ms());
+        self.acks.oldest_ms().into_iter().chain(operator).min()
+    }
+
     /// Reports the session's load to publishers, if it is a member of a shared subscription.
     pub(crate) fn note_load(&self) {
         if let Some(shares) = &self.shares {

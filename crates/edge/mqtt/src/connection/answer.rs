@@ -291,7 +291,7 @@ impl Shard {
         connection.is_publish_timed = true;
         let since = connection
             .session()
-            .and_then(|session| session.acks.oldest_ms())
+            .and_then(|session| session.waits_since_ms())
             .unwrap_or(now_ms);
         let due_ms = since + timeout + self.standstill.since(since);
         self.wheel.arm(due_ms, seat, Timer::Publish);
@@ -306,7 +306,7 @@ impl Shard {
         connection.is_publish_timed = false;
         let oldest = connection
             .session()
-            .and_then(|session| session.acks.oldest_ms());
+            .and_then(|session| session.waits_since_ms());
         match oldest {
             Some(since) if since + timeout + self.standstill.since(since) <= now_ms => {
                 self.end(

@@ -13,6 +13,7 @@ use super::leave::Leaving;
 use super::{Pauses, Phase, protocol_error};
 use crate::fault::{Fault, planted};
 use crate::mailbox::{Completion, Seat};
+use crate::management::Kick;
 use crate::shard::Shard;
 use crate::shard::timer::Timer;
 
@@ -153,6 +154,25 @@ impl Ending {
         Self {
             reference: reference.map(Into::into),
             ..Self::of(EventKind::ServerRedirected, reason, detail)
+        }
+    }
+
+    pub(crate) fn by_operator(kick: &Kick) -> Self {
+        let redirect = kick.redirect.as_ref();
+        let reason = match redirect {
+            None => ReasonCode::ADMINISTRATIVE_ACTION,
+            Some(redirect) if redirect.is_permanent => ReasonCode::SERVER_MOVED,
+            Some(_) => ReasonCode::USE_ANOTHER_SERVER,
+        };
+        let detail = if kick.ends_session {
+            "an operator ended the session"
+        } else {
+            "an operator disconnected the client"
+        };
+        Self {
+            reference: redirect.and_then(Redirect::told_reference).map(Into::into),
+            expiry_seconds: kick.ends_session.then_some(0),
+            ..Self::of(EventKind::Kicked, reason, detail)
         }
     }
 
@@ -392,6 +412,12 @@ impl Shard {
             Phase::Closing(closing) => Some(closing),
             _ => None,
         }
+    }
+
+    /// Whether the connection has ended and has not released its session yet.
+    pub(crate) fn is_leaving(&mut self, seat: Seat) -> bool {
+        let closing = self.closing(seat);
+        closing.is_some_and(|closing| closing.leaving.is_some() || closing.release.is_some())
     }
 
     /// Frees the slot once the socket is closed and every service has answered.

@@ -6,11 +6,14 @@ use bifrust_inbox::InboxError;
 use bifrust_model::{EventKind, Hlc, SubscriptionOptions, TopicFilter};
 use bifrust_mqtt_codec::{PacketId, ReasonCode};
 use bifrust_plugin_api::{Access, Action, Answer};
+use tokio::sync::oneshot;
 
+use super::operator::outcome;
 use super::subscribe::granted;
 use super::{Ending, Pause};
 use crate::fault::{Fault, planted};
 use crate::mailbox::{Completion, Seat};
+use crate::management::SubscriptionOutcome;
 use crate::session::acks::AckKind;
 use crate::shard::Shard;
 use crate::subscriptions::RouteStep;
@@ -23,12 +26,35 @@ pub(super) enum Operation {
 
 /// A SUBSCRIBE or UNSUBSCRIBE that is being processed.
 pub(crate) struct FilterRequest {
-    pub(super) token: u64,
+    pub(super) asker: Asker,
     operation: Operation,
     pub(super) items: Vec<Item>,
     /// Number of outstanding answers: first about permissions, then about routes.
     pub(super) waiting: usize,
 }
+
+impl FilterRequest {
+    pub(crate) fn operator_since_ms(&self) -> Option<u64> {
+        match self.asker {
+            Asker::Client { .. } => None,
+            Asker::Operator { since_ms, .. } => Some(since_ms),
+        }
+    }
+}
+
+/// Who gets the answer to a request.
+pub(super) enum Asker {
+    /// The client, by the acknowledgement with this token.
+    Client { token: u64 },
+    /// An operator. The client gets no packet.
+    Operator {
+        since_ms: u64,
+        tell: oneshot::Sender<SubscriptionOutcome>,
+    },
+}
+
+/// The detail of the event for a change that an operator asked for.
+pub(crate) const BY_OPERATOR: &str = "answered the request of an operator";
 
 /// One filter of the packet.
 pub(super) struct Item {
@@ -102,7 +128,7 @@ impl Shard {
         items: Vec<Item>,
         max: usize,
     ) {
-        let (edge, now_ms) = (self.edge.clone(), self.now_ms);
+        let now_ms = self.now_ms;
         let Some(session) = self.session(seat) else {
             return;
         };
@@ -111,7 +137,6 @@ impl Shard {
             Operation::Unsubscribe => AckKind::Unsuback(Vec::new()),
         };
         let token = session.acks.wait(packet_id.get(), answer, now_ms);
-        let client = session.client.clone();
         let count = items.len();
         if count > max {
             self.emit(seat, operation.too_large(), |event| {
@@ -120,6 +145,21 @@ impl Shard {
                 ))
             });
         }
+        self.check_filters(seat, Asker::Client { token }, operation, items);
+    }
+
+    /// Stops reading from the client, and asks for the permission of each filter.
+    pub(super) fn check_filters(
+        &mut self,
+        seat: Seat,
+        asker: Asker,
+        operation: Operation,
+        items: Vec<Item>,
+    ) {
+        let edge = self.edge.clone();
+        let Some(client) = self.session(seat).map(|session| session.client.clone()) else {
+            return;
+        };
         self.pause(seat, Pause::Filters);
         let (mut known, mut later) = (Vec::new(), Vec::new());
         for (at, item) in items.iter().enumerate() {
@@ -133,7 +173,7 @@ impl Shard {
         }
         if let Some(session) = self.session(seat) {
             session.filter_request = Some(Box::new(FilterRequest {
-                token,
+                asker,
                 operation,
                 items,
                 waiting: later.len(),
@@ -286,9 +326,11 @@ impl Shard {
             event.detail(error.to_string())
         });
         let is_v5 = (self.connection(seat)).is_some_and(|connection| connection.is_v5());
-        let operation = self.filter_request(seat).map(|request| request.operation);
         // An UNSUBACK of v3 has no reason codes: it can only report success for all filters.
-        let can_be_told = is_v5 || operation == Some(Operation::Subscribe);
+        let can_be_told = is_v5
+            || self.filter_request(seat).is_some_and(|request| {
+                request.operation == Operation::Subscribe || request.operator_since_ms().is_some()
+            });
         match error {
             InboxError::Fenced | InboxError::OtherUser => self.end(seat, Ending::taken_over()),
             InboxError::Refused if can_be_told => {
@@ -336,7 +378,14 @@ impl Shard {
             Operation::Subscribe => (AckKind::Suback(reasons), EventKind::SubAcked),
             Operation::Unsubscribe => (AckKind::Unsuback(reasons), EventKind::UnsubAcked),
         };
-        session.acks.ready_with(request.token, kind);
+        let is_operator = request.operator_since_ms().is_some();
+        match request.asker {
+            Asker::Client { token } => session.acks.ready_with(token, kind),
+            Asker::Operator { tell, .. } => {
+                // The operator may no longer wait.
+                let _ = tell.send(outcome(request.operation, &request.items));
+            }
+        }
         for item in &request.items {
             if item.reason == Some(ReasonCode::TOPIC_FILTER_INVALID) {
                 let reason = ReasonCode::TOPIC_FILTER_INVALID.0;
@@ -347,6 +396,9 @@ impl Shard {
         }
         let count = request.items.len();
         self.emit(seat, event, |event| {
+            if is_operator {
+                return event.detail(BY_OPERATOR);
+            }
             event.detail(format!("answered a request with {count} topic filters"))
         });
         self.release_acks(seat);

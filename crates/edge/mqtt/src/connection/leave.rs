@@ -8,6 +8,7 @@ use bifrust_model::{ClientInfo, EventKind};
 use bifrust_mqtt_codec::{Disconnect, DisconnectProperties, Packet, ReasonCode};
 
 use super::Ending;
+use super::filters::Asker;
 use crate::mailbox::Seat;
 use crate::metrics::Drop;
 use crate::session::Session;
@@ -61,8 +62,10 @@ impl Shard {
         }
         session.queue = Default::default();
         session.scans = None;
-        if let Some(request) = session.filter_request.take() {
-            session.acks.give_up(request.token);
+        if let Some(request) = session.filter_request.take()
+            && let Asker::Client { token } = request.asker
+        {
+            session.acks.give_up(token);
         }
         let (cause, expiry_seconds) = (ending.cause, ending.expiry_seconds);
         if let Some(closing) = self.closing(seat) {

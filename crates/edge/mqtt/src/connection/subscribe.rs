@@ -187,24 +187,28 @@ fn judge(
         }
         // The no-local option was set for a v3 bridge, which did not ask for it.
         options.no_local = false;
-        if !settings.shared_subscription_enabled {
-            return Ok(Item::refused(
-                ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED,
-            ));
-        }
     }
-    if settings.topic_limits().check(filter.plain()).is_err() {
-        return Ok(Item::refused(ReasonCode::TOPIC_FILTER_INVALID));
+    Ok(match refusal_of(&filter, &options, settings) {
+        Some(reason) => Item::refused(reason),
+        None => Item::open(filter, options),
+    })
+}
+
+/// Why the tenant's settings do not allow a subscription; `None` if they do.
+pub(crate) fn refusal_of(
+    filter: &TopicFilter,
+    options: &SubscriptionOptions,
+    settings: &Settings,
+) -> Option<ReasonCode> {
+    if filter.is_shared() && !settings.shared_subscription_enabled {
+        Some(ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED)
+    } else if settings.topic_limits().check(filter.plain()).is_err() {
+        Some(ReasonCode::TOPIC_FILTER_INVALID)
+    } else if filter.has_wildcard() && !settings.wildcard_subscription_enabled {
+        Some(ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED)
+    } else if options.id.is_some() && !settings.subscription_identifier_enabled {
+        Some(ReasonCode::SUBSCRIPTION_IDENTIFIERS_NOT_SUPPORTED)
+    } else {
+        None
     }
-    if filter.has_wildcard() && !settings.wildcard_subscription_enabled {
-        return Ok(Item::refused(
-            ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED,
-        ));
-    }
-    if options.id.is_some() && !settings.subscription_identifier_enabled {
-        return Ok(Item::refused(
-            ReasonCode::SUBSCRIPTION_IDENTIFIERS_NOT_SUPPORTED,
-        ));
-    }
-    Ok(Item::open(filter, options))
 }

@@ -15,6 +15,7 @@ use bifrust_session_dict::Claim;
 
 use crate::connection::publish::Orphan;
 use crate::session::share::Shared;
+use crate::shard::Shard;
 use crate::shard::share::seat_of;
 
 /// An accepted connection.
@@ -92,6 +93,8 @@ pub(crate) enum Mail {
         filter: usize,
         result: Result<(), RouteError>,
     },
+    /// Runs a function on the shard, for an operator.
+    Visit(Box<dyn FnOnce(&mut Shard) + Send>),
     /// Only wakes the shard.
     Nothing,
     /// Closes all connections, at the latest at the deadline.

@@ -150,7 +150,7 @@ impl Queue {
         waiting.map_or(0, |waiting| waiting.places.len() - waiting.gone)
     }
 
-    fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.0.as_ref().map_or(0, |waiting| waiting.bytes)
     }
 }

@@ -62,6 +62,7 @@ pub(super) async fn take_mail(shard: Rc<RefCell<Shard>>) {
             }
             match mail {
                 Mail::Arrived(arrival) => arrive(&shard, arrival),
+                Mail::Visit(run) => visit(shard.clone(), run),
                 Mail::Stop { deadline } => stop_by = Some(deadline),
                 mail => shard.borrow_mut().handle_mail(mail),
             }
@@ -82,6 +83,18 @@ pub(super) async fn take_mail(shard: Rc<RefCell<Shard>>) {
             return;
         }
     }
+}
+
+/// Runs the function after the connections have had a turn, so that a series of visits cannot keep them waiting.
+fn visit(shard: Rc<RefCell<Shard>>, run: Box<dyn FnOnce(&mut Shard) + Send>) {
+    tokio::task::spawn_local(async move {
+        tokio::task::yield_now().await;
+        let mut shard = shard.borrow_mut();
+        shard.refresh_clock();
+        run(&mut shard);
+        shard.end_doomed();
+        shard.wake_flusher();
+    });
 }
 
 fn arrive(shared: &Rc<RefCell<Shard>>, arrival: Arrival) {
@@ -193,7 +206,11 @@ impl Shard {
                 result,
             } => self.routed(tenant, filter, &result),
             // These are handled when they are taken from the mailbox.
-            Mail::Publish(_) | Mail::Share(_) | Mail::Arrived(_) | Mail::Stop { .. } => {}
+            Mail::Publish(_)
+            | Mail::Share(_)
+            | Mail::Arrived(_)
+            | Mail::Visit(_)
+            | Mail::Stop { .. } => {}
             Mail::Nothing => {}
         }
     }
