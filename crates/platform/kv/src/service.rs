@@ -8,7 +8,7 @@ use crate::backup::Source;
 use crate::testing::host::Host;
 use crate::{
     Ack, CallHandler, Chain, Clock, Config, Coprocessor, Counts, ExecuteError, OpenError,
-    OtherNodes, QueryError, RangeId, Then, Wire, alone, shared,
+    OtherNodes, Placement, QueryError, RangeId, Then, Wire, alone, shared,
 };
 
 /// The ranges of a node, until [`Node::stop`] is called or the last clone is dropped. Cheap to clone.
@@ -127,6 +127,14 @@ impl Node {
     pub fn set_draining(&self, is_draining: bool) {
         if let Ranges::Shared(node) = &self.0 {
             node.set_draining(is_draining);
+        }
+    }
+
+    /// Changes which ranges the node should store. `None`: those of [`OtherNodes::placement`]. Has no effect on
+    /// ranges that no other node has.
+    pub fn set_placement(&self, placement: Option<Placement>) {
+        if let Ranges::Shared(node) = &self.0 {
+            node.set_placement(placement);
         }
     }
 

@@ -64,6 +64,7 @@ struct Owner {
     /// The balancer, which ends when this is dropped.
     balancer: Mutex<Option<tokio::task::JoinHandle<()>>>,
     is_draining: Arc<AtomicBool>,
+    placement: tokio::sync::watch::Sender<Placement>,
 }
 
 /// A service with ranges on this node.
@@ -132,9 +133,10 @@ impl Node {
             others.rules,
         )?;
         let is_draining = Arc::new(AtomicBool::new(false));
+        let placement = tokio::sync::watch::Sender::new(others.placement.clone());
         let balancer = Balancer::new(id, cluster, driver.clone())
             .drained_while(is_draining.clone())
-            .storing(others.placement.clone());
+            .storing(placement.subscribe());
         let balancer = others.runtime.spawn(balancer.run(Arc::new(book)));
         if let Some(every) = others.leads_for {
             let cluster = others.cluster.clone();
@@ -153,6 +155,7 @@ impl Node {
                 services: Mutex::default(),
                 balancer: Mutex::new(Some(balancer)),
                 is_draining,
+                placement,
             }),
         })
     }
@@ -196,6 +199,11 @@ impl Node {
 
     pub(crate) fn set_draining(&self, is_draining: bool) {
         (self.owner.is_draining).store(is_draining, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_placement(&self, placement: Option<Placement>) {
+        let placement = placement.unwrap_or_else(|| self.owner.others.placement.clone());
+        self.owner.placement.send_replace(placement);
     }
 
     pub(crate) fn counts(&self) -> Counts {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_cluster::{Cluster, Snapshot};
 use bifrust_model::NodeId;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use crate::balance::load::{Load, Placement};
@@ -39,7 +39,7 @@ pub struct Balancer {
     cluster: Cluster,
     driver: Driver,
     is_draining: Arc<AtomicBool>,
-    placement: Placement,
+    placement: watch::Receiver<Placement>,
     published: Option<Load>,
     history: History,
 }
@@ -52,7 +52,7 @@ impl Balancer {
             cluster,
             driver,
             is_draining: Arc::default(),
-            placement: Placement::All,
+            placement: watch::channel(Placement::All).1,
             published: None,
             history: History::default(),
         }
@@ -67,7 +67,7 @@ impl Balancer {
 
     /// The ranges that the node should store. Its other replicas move to other nodes.
     #[must_use]
-    pub fn storing(mut self, placement: Placement) -> Self {
+    pub fn storing(mut self, placement: watch::Receiver<Placement>) -> Self {
         self.placement = placement;
         self
     }
@@ -86,11 +86,12 @@ impl Balancer {
                 return;
             };
             let seen = self.cluster.landscape().load();
+            let placement = self.placement.borrow().clone();
             let own = Load {
                 is_draining: self.is_draining.load(Ordering::Relaxed),
-                has_no_store: self.placement == Placement::None,
-                only: match &self.placement {
-                    Placement::Only(services) => services.clone(),
+                has_no_store: placement == Placement::None,
+                only: match placement {
+                    Placement::Only(services) => services,
                     Placement::All | Placement::None => Vec::new(),
                 },
                 ..Load::new(&ranges, &seen)
