@@ -13,6 +13,7 @@ mod enhanced;
 mod explain;
 pub(crate) mod filters;
 mod leave;
+pub(crate) mod observe;
 mod operator;
 pub(crate) mod publish;
 mod read;

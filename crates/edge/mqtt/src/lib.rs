@@ -16,6 +16,7 @@
 mod barrier;
 mod config;
 mod connection;
+mod diagnosis;
 mod drain;
 mod error;
 mod fault;
@@ -29,6 +30,7 @@ mod management;
 mod metrics;
 mod network;
 mod others;
+mod publisher;
 mod refusals;
 mod retained;
 mod server;
@@ -46,6 +48,7 @@ mod will;
 pub use config::{
     CertificateTenant, Config, Listener, ListenerKind, Proxies, TcpKeepAlive, WebSocketRules,
 };
+pub use diagnosis::{Diagnosis, Entry, Step, TooManyTraces, Trace, TracePage, Trouble, Watch};
 pub use drain::Drain;
 pub use error::StartError;
 pub use mailbox::Mailboxes;
@@ -54,6 +57,7 @@ pub use management::{
 };
 pub use network::{Network, NetworkError};
 pub use others::{LiveSessions, OtherNodes};
+pub use publisher::{Draft, Publisher, Unpublished};
 pub use server::{Bound, Server, start};
 pub use services::Services;
 pub use sys::{Figures, SysConfig, SysTopics};

@@ -104,7 +104,7 @@ impl Mailboxes {
     }
 
     /// Runs a function on a shard's thread.
-    async fn visit<T: Send + 'static>(
+    pub(crate) async fn visit<T: Send + 'static>(
         &self,
         shard: usize,
         run: impl FnOnce(&mut Shard) -> T + Send + 'static,

@@ -112,11 +112,7 @@ pub fn start(
     let edge = Arc::new(Edge {
         listeners: config.listeners.iter().cloned().map(Arc::new).collect(),
         config,
-        keeper: Keeper {
-            dist: services.dist.clone(),
-            retain: services.retain.clone(),
-            clock: services.clock.clone(),
-        },
+        keeper: Keeper::of(&services),
         services,
         mailboxes: mailboxes.clone(),
         copies: Barrier::default(),

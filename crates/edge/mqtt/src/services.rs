@@ -10,7 +10,7 @@ use bifrust_registry::{NodeLease, Registry};
 use bifrust_retain::Retain;
 use bifrust_session_dict::Dict;
 
-use crate::{Drain, OtherNodes};
+use crate::{Diagnosis, Drain, OtherNodes};
 
 /// Handles of all services.
 #[derive(Clone)]
@@ -35,6 +35,8 @@ pub struct Services {
     pub clock: bifrust_kv::Clock,
     /// Where events are reported.
     pub events: Events,
+    /// Traces, and the history of recent trouble.
+    pub diagnosis: Diagnosis,
     /// Where metrics are registered.
     pub meters: Arc<dyn Meters>,
     /// This node and its current incarnation.

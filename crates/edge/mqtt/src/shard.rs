@@ -12,7 +12,7 @@ mod standstill;
 pub(crate) mod timer;
 pub(crate) mod turns;
 
-use std::cell::RefCell;
+use std::cell::{LazyCell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -28,8 +28,10 @@ use bytes::BytesMut;
 use slab::Slab;
 use tokio::task::LocalSet;
 
+use crate::connection::observe::{Exchanges, is_trouble, subject};
 use crate::connection::review::Reviews;
 use crate::connection::{Connection, Ending, Pause, Phase};
+use crate::diagnosis::Entry;
 use crate::drain::Moving;
 use crate::mailbox::{Completion, Mail, Seat, Then};
 use crate::metrics::Metrics;
@@ -124,6 +126,9 @@ pub(crate) struct Shard {
     /// When [`Self::tick`] ran last.
     ticked_ms: u64,
     pub(crate) standstill: Standstill,
+    /// Whether a trace runs on this node.
+    pub(crate) is_tracing: bool,
+    pub(crate) exchanges: Exchanges,
     pub(crate) is_stopping: bool,
 }
 
@@ -206,6 +211,8 @@ impl Shard {
             now_ms: 0,
             ticked_ms: 0,
             standstill: Standstill::default(),
+            is_tracing: false,
+            exchanges: Exchanges::default(),
             is_stopping: false,
         }
     }
@@ -380,6 +387,7 @@ impl Shard {
         self.follow_auth();
         self.follow_balancer();
         self.follow_drain();
+        self.follow_traces();
         self.end_doomed();
         self.resume_publishers();
         self.metrics.publish();
@@ -489,17 +497,22 @@ impl Shard {
         }
     }
 
-    /// Emits an event about a connected client.
+    /// Emits an event about a connected client. Trouble also goes into the node's history.
     pub(crate) fn emit(&mut self, seat: Seat, kind: EventKind, more: impl FnOnce(Event) -> Event) {
         let edge = self.edge.clone();
         let client = self.publisher(seat).map(|session| &session.client);
-        edge.services.events.emit(kind, || {
+        let event = LazyCell::new(|| {
             let event = Event::new(kind, edge.services.clock.event_stamp());
             more(match client {
                 Some(client) => event.client(client),
                 None => event,
             })
         });
+        edge.services.events.emit(kind, || event.clone());
+        if let Some(client) = client.filter(|_| is_trouble(kind)) {
+            let entry = || Entry::of_event(&event);
+            (edge.services.diagnosis).record_sample(subject(client, None), kind, entry);
+        }
     }
 
     /// Emits an event about a client whose session is not available.

@@ -8,6 +8,8 @@ use bifrust_model::{Event, EventKind, Tenant};
 use bifrust_plugin_api::{Access, Action, Answer};
 use tokio::sync::mpsc;
 
+use crate::connection::observe::subject;
+use crate::diagnosis::Entry;
 use crate::mailbox::Then;
 use crate::services::Services;
 
@@ -112,16 +114,18 @@ fn decide(
     let is_allowed = match access {
         Ok(is_allowed) => is_allowed,
         Err(error) => {
-            services.events.emit(EventKind::AccessControlError, || {
-                event(services, EventKind::AccessControlError, &will).detail(error.to_string())
-            });
+            report(
+                services,
+                EventKind::AccessControlError,
+                &will,
+                &error.to_string(),
+            );
             bypass
         }
     };
     if !is_allowed {
-        services.events.emit(EventKind::PubActionDisallow, || {
-            event(services, EventKind::PubActionDisallow, &will)
-        });
+        let why = "no permission to publish the will to this topic";
+        report(services, EventKind::PubActionDisallow, &will, why);
         done(true);
         return;
     }
@@ -144,9 +148,12 @@ fn decide(
         Box::new(move |result| match result {
             Ok(_) => publish(&services, &tenant, (will, key), message, done),
             Err(error) => {
-                services.events.emit(EventKind::WillDistError, || {
-                    event(&services, EventKind::WillDistError, &will).detail(error.to_string())
-                });
+                report(
+                    &services,
+                    EventKind::WillDistError,
+                    &will,
+                    &error.to_string(),
+                );
                 done(false);
             }
         }),
@@ -170,18 +177,29 @@ fn publish(
     services.dist.publish(
         publication,
         Box::new(move |result| {
-            let kind = match &result {
-                Ok(()) => EventKind::WillDisted,
-                Err(_) => EventKind::WillDistError,
-            };
-            told.events.emit(kind, || event(&told, kind, &will));
+            match &result {
+                Ok(()) => report(&told, EventKind::WillDisted, &will, ""),
+                Err(error) => report(&told, EventKind::WillDistError, &will, &error.to_string()),
+            }
             done(result.is_ok());
         }),
     );
 }
 
-fn event(services: &Services, kind: EventKind, will: &Will) -> Event {
-    Event::new(kind, services.clock.event_stamp())
-        .client(&will.client)
-        .topic(&will.message.topic)
+/// Emits an event about a will, and passes it to the node's diagnosis.
+fn report(services: &Services, kind: EventKind, will: &Will, detail: &str) {
+    let event = || {
+        Event::new(kind, services.clock.event_stamp())
+            .client(&will.client)
+            .topic(&will.message.topic)
+            .detail(detail)
+    };
+    services.events.emit(kind, event);
+    let subject = subject(&will.client, Some(will.message.topic.as_str()));
+    let entry = || Entry::of_event(&event());
+    if kind == EventKind::WillDisted {
+        (services.diagnosis).trace(subject, || entry().with_message(&will.message));
+    } else {
+        services.diagnosis.record_sample(subject, kind, entry);
+    }
 }

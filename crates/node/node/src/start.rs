@@ -11,7 +11,8 @@ use bifrust_inbox::Inbox;
 use bifrust_kv::{Clock, Placement, Timekeeper};
 use bifrust_model::{Incarnation, NodeId, NodeRef};
 use bifrust_mqtt::{
-    Drain, ListenerKind, LiveSessions, Mailboxes, OtherNodes, Services, SysConfig, SysTopics,
+    Diagnosis, Drain, ListenerKind, LiveSessions, Mailboxes, OtherNodes, Services, SysConfig,
+    SysTopics,
 };
 use bifrust_plugin_api::{Auth, Events, Meter, Meters, NoRedirect, Unlimited};
 use bifrust_providers::{
@@ -145,6 +146,8 @@ fn open(
     let management = Management::start(this.id, part).map_err(StartError::service("management"))?;
     node.management = Some(management);
     let drain = Drain::default();
+    let diagnosis = Diagnosis::new(registry.clone(), clock.clone());
+    inbox.observe_losses(diagnosis.loss_observer());
     let services = Services {
         auth,
         balancer: Arc::new(NoRedirect),
@@ -156,6 +159,7 @@ fn open(
         retain,
         clock,
         events,
+        diagnosis,
         meters,
         node: this,
         others: others.clone().map(|others| others as Arc<dyn OtherNodes>),

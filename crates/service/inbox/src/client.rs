@@ -113,6 +113,7 @@ impl Inbox {
         config: Config,
     ) -> Result<(Self, Chores), OpenError> {
         let hub = Arc::new(Hub {
+            losses: OnceLock::new(),
             online: Online::new(),
             presence: Presence::new(node.is_shared()),
             timer: Timer::new(clock.clone(), &config),
@@ -170,6 +171,11 @@ impl Inbox {
     pub fn bind(&self, owner: Arc<dyn Owner>, wills: Arc<dyn WillSender>) {
         let _ = self.inner.hub.owner.set(owner);
         let _ = self.inner.wills.set(wills);
+    }
+
+    /// Sets who is told what sessions lose. Only the first call has an effect.
+    pub fn observe_losses(&self, observer: crate::LossObserver) {
+        let _ = self.inner.hub.losses.set(observer);
     }
 
     /// Sets this node, and how the nodes are reached that share the sessions with it. To be called before

@@ -189,9 +189,15 @@ impl Shard {
                 session.inbound.answered();
             }
             has_sent = true;
-            match short(&answer, is_v5, client_packet_max) {
-                Some((bytes, len)) => connection.out.tail.put_slice(&bytes[..len]),
-                None => self.send_answer(seat, answer),
+            let short = short(&answer, is_v5, client_packet_max);
+            if let Some((bytes, len)) = short {
+                connection.out.tail.put_slice(&bytes[..len]);
+            }
+            if self.is_tracing {
+                self.trace_answer(seat, &answer);
+            }
+            if short.is_none() {
+                self.send_answer(seat, answer);
             }
         }
         if has_sent {

@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use super::operator::outcome;
 use super::subscribe::granted;
 use super::{Ending, Pause};
+use crate::diagnosis::Step;
 use crate::fault::{Fault, planted};
 use crate::mailbox::{Completion, Seat};
 use crate::management::SubscriptionOutcome;
@@ -387,6 +388,13 @@ impl Shard {
             }
         }
         for item in &request.items {
+            if self.is_tracing {
+                let step = match request.operation {
+                    Operation::Subscribe => Step::Subscribed,
+                    Operation::Unsubscribe => Step::Unsubscribed,
+                };
+                self.trace_filter(seat, step, item.filter.as_ref(), item.reason);
+            }
             if item.reason == Some(ReasonCode::TOPIC_FILTER_INVALID) {
                 let reason = ReasonCode::TOPIC_FILTER_INVALID.0;
                 self.emit(seat, EventKind::InvalidTopicFilter, |event| {

@@ -41,6 +41,7 @@ impl Shard {
                 None => event,
             }
         });
+        self.record_end(&session.client, ending);
         let expiry = ending.expiry_seconds.unwrap_or(session.expiry_seconds);
         if expiry == 0 {
             self.emit_client(&session.client, EventKind::MqttSessionStop, |event| event);
@@ -112,11 +113,11 @@ impl Shard {
             return;
         }
         self.metrics.dropped(Drop::Disconnected);
+        let why = "the client's connection ended before the message was sent";
         self.emit_client(client, dropped_kind(item.qos), |event| {
-            event
-                .topic(&item.body.topic)
-                .detail("the client's connection ended before the message was sent")
+            event.topic(&item.body.topic).detail(why)
         });
+        self.record_drop(client, &item.body, why);
     }
 
     /// Releases a leaving session once all its publishes have been delivered. Returns false before

@@ -28,8 +28,10 @@ use crate::session::aliases::Meaning;
 use crate::session::inbound::{Seen, Stage, Waiting};
 use crate::shard::{DURABLE_MAX, Shard};
 
-pub(super) use judge::{is_bridge_state, is_reserved};
+pub(super) use judge::is_bridge_state;
+pub(crate) use judge::is_reserved;
 pub(crate) use picks::Orphan;
+pub(crate) use pipeline::retained_kind;
 
 /// Maximum number of publishes in the pipeline; reading stops at this number.
 const PIPELINE_MAX: usize = 256;

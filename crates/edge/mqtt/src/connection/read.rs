@@ -380,6 +380,9 @@ impl Shard {
     }
 
     fn handle_packet(&mut self, seat: Seat, packet: Packet) -> Result<(), Ending> {
+        if self.is_tracing {
+            self.trace_packet(seat, &packet);
+        }
         match packet {
             Packet::Publish(publish) => self.handle_publish(seat, publish),
             Packet::Puback(ack) => self.handle_puback(seat, &ack),

@@ -7,6 +7,8 @@ use bifrust_kv::Clock;
 use bifrust_model::{Hlc, Message, Tenant};
 use bifrust_retain::{Retain, RetainError, Then};
 
+use crate::Services;
+
 /// Stores retained messages, and keeps the clock of this node up with theirs.
 #[derive(Clone)]
 pub struct Keeper {
@@ -19,6 +21,14 @@ pub struct Keeper {
 }
 
 impl Keeper {
+    pub(crate) fn of(services: &Services) -> Self {
+        Self {
+            dist: services.dist.clone(),
+            retain: services.retain.clone(),
+            clock: services.clock.clone(),
+        }
+    }
+
     /// Stores `message` as its topic's retained message. `done` gets its stamp.
     ///
     /// A node that stood still, or lost its links, may have missed that the clocks of other nodes were advanced before a

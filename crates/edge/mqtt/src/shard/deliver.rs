@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bifrust_dist::Publication;
-use bifrust_model::{EventKind, Expiry, Message, Qos};
+use bifrust_model::{Event, EventKind, Expiry, Message, Qos};
 use bifrust_mqtt_codec::{
     PacketId, PublishHead, PublishTemplate, ReasonCode, Version, encode_publish,
 };
@@ -27,6 +27,8 @@ pub(crate) const OUT_MAX: usize = 64 << 10;
 
 /// Payloads above this size in bytes are not copied into the socket's buffer.
 const COPY_MAX: usize = 8 << 10;
+
+const QUEUE_FULL: &str = "the session's queue is full";
 
 /// Why a message was not written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -229,6 +231,9 @@ impl Shard {
             }
             self.metrics.sent(qos);
             self.mark_dirty(slot);
+            if self.is_tracing {
+                self.trace_delivery(slot, message, (qos, retain, false), id);
+            }
         } else {
             self.oversize(slot, message, qos);
         }
@@ -255,24 +260,25 @@ impl Shard {
         let offered = session.queue.offer(item, charge, &settings);
         drop(settings);
         let seat = Seat { slot, generation };
+        let describe = |event: Event| event.topic(&topic).detail(QUEUE_FULL);
         match offered {
             Offered::Taken => self.mark_dirty(slot),
             Offered::Dropped(count) | Offered::Refused(count) => {
                 for _ in 0..count {
                     self.metrics.dropped(Drop::Full);
-                    self.emit(seat, dropped_kind(qos), |event| event.topic(&topic));
+                    self.emit(seat, dropped_kind(qos), describe);
                 }
                 self.mark_dirty(slot);
             }
             Offered::Overflow => {
                 self.metrics.dropped(Drop::Full);
-                self.emit(seat, dropped_kind(qos), |event| event.topic(&topic));
+                self.emit(seat, dropped_kind(qos), describe);
                 self.doom(
                     seat,
                     Ending::of(
                         EventKind::Overflowed,
                         ReasonCode::QUOTA_EXCEEDED,
-                        "the session's queue is full",
+                        QUEUE_FULL,
                     ),
                 );
             }
@@ -363,6 +369,7 @@ impl Shard {
             Err(_) if dup => Some(0),
             Err(unsent) => {
                 self.metrics.dropped(Drop::Expired);
+                self.record_expired(slot, message);
                 return Err(unsent);
             }
         };
@@ -396,6 +403,9 @@ impl Shard {
             Ok(()) => {
                 self.metrics.sent(qos);
                 self.mark_dirty(slot);
+                if self.is_tracing {
+                    self.trace_delivery(slot, message, (qos, retain, dup), id);
+                }
             }
             Err(_) => self.oversize(slot, message, qos),
         }

@@ -12,6 +12,7 @@ use bifrust_mqtt_codec::PacketId;
 
 use super::Shard;
 use super::deliver::{OUT_MAX, dropped_kind};
+use crate::diagnosis::{Entry, Subject};
 use crate::mailbox::{Handoff, Mail, Seat};
 use crate::metrics::Drop;
 use crate::session::Session;
@@ -342,12 +343,20 @@ impl Shard {
         let services = &self.edge.services;
         let publication = &shared.publication;
         let kind = dropped_kind(publication.message.qos);
-        services.events.emit(kind, || {
+        let (tenant, topic) = (&publication.tenant.name, &publication.message.topic);
+        let event = || {
             Event::new(kind, services.clock.event_stamp())
-                .tenant(&publication.tenant.name)
-                .topic(&publication.message.topic)
+                .tenant(tenant)
+                .topic(topic)
                 .detail(format!("{}: {detail}", shared.filter))
-        });
+        };
+        services.events.emit(kind, event);
+        let subject = Subject {
+            tenant,
+            client: None,
+            topic: Some(topic.as_str()),
+        };
+        (services.diagnosis).record_sample(subject, kind, || Entry::of_event(&event()));
     }
 
     /// Adds a filter of a transient session. Returns the filter's index and the next step for its

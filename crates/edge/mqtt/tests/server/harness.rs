@@ -199,6 +199,7 @@ impl Broker {
             }),
             balancer,
             quotas: Arc::new(Unlimited),
+            diagnosis: bifrust_mqtt::Diagnosis::new(registry.clone(), clock.clone()),
             registry: registry.clone(),
             dict: dict.clone(),
             dist: dist.clone(),

@@ -151,6 +151,17 @@ impl Inbox {
         };
         let left_out = matched - served;
         counter.add(left_out as u64);
+        if let Some(observe) = self.hub().losses.get() {
+            observe(crate::Loss {
+                tenant: &publication.tenant.name,
+                client: None,
+                kind,
+                topic: Some(publication.message.topic.as_str()),
+                why: format_args!(
+                    "{left_out} persistent sessions did not get it: {setting} is {bound}"
+                ),
+            });
+        }
         reporting.events.emit(kind, || {
             Event::new(kind, self.hub().clock.event_stamp())
                 .tenant(&publication.tenant.name)

@@ -1,5 +1,6 @@
 //! Acts on the effects of commands once they are durable: pushes to connections, timers, events.
 
+use std::fmt::Arguments;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -14,7 +15,7 @@ use super::others::{Away, OtherNodes};
 use super::{Chore, Online, Presence, Tenants, Timer};
 use crate::metrics::Metrics;
 use crate::store::{Discarded, Effect, EndCause};
-use crate::{Delivery, Owner, Push};
+use crate::{Delivery, Loss, LossObserver, Owner, Push};
 
 /// Where events and metrics are reported.
 pub(crate) struct Reporting {
@@ -32,6 +33,8 @@ pub(crate) struct Hub {
     pub(crate) tenants: Arc<dyn Tenants>,
     /// Receives pushes. Set once, before the first session gets a connection.
     pub(crate) owner: OnceLock<Arc<dyn Owner>>,
+    /// Is told what sessions lose.
+    pub(crate) losses: OnceLock<LossObserver>,
     /// This node and its incarnation. Set by the first connect, or before if other nodes share the sessions.
     pub(crate) node: OnceLock<NodeRef>,
     /// The nodes that share the sessions with this one.
@@ -144,13 +147,19 @@ impl Hub {
     /// Reports the end of a session that has no connection which could report it.
     fn ended(&self, session: &SessionKey, cause: EndCause, queued: u32) {
         let kind = EventKind::MqttSessionStop;
+        let cause = match cause {
+            EndCause::Expired => "its client did not come back within the session expiry",
+            EndCause::CleanStart => "its client connected with Clean Start",
+            EndCause::ConnectionLost => "its connection was lost and its session expiry is 0",
+            EndCause::Operator => "an operator ended it",
+        };
+        self.lost(
+            session,
+            kind,
+            None,
+            format_args!("the session ended with {queued} messages in its queue: {cause}"),
+        );
         self.reporting.events.emit(kind, || {
-            let cause = match cause {
-                EndCause::Expired => "its client did not come back within the session expiry",
-                EndCause::CleanStart => "its client connected with Clean Start",
-                EndCause::ConnectionLost => "its connection was lost and its session expiry is 0",
-                EndCause::Operator => "an operator ended it",
-            };
             self.event(kind, session).detail(format!(
                 "session {:?} has ended with {queued} messages in its queue: {cause}",
                 session.client
@@ -179,6 +188,20 @@ impl Hub {
         }
     }
 
+    fn lost(&self, session: &SessionKey, kind: EventKind, topic: Option<&str>, why: Arguments<'_>) {
+        if let Some(observe) = self.losses.get()
+            && let Some(tenant) = self.tenants.tenant(session.tenant)
+        {
+            observe(Loss {
+                tenant: &tenant.name,
+                client: Some(&session.client),
+                kind,
+                topic,
+                why,
+            });
+        }
+    }
+
     /// Creates an event with the tenant of the session.
     fn event(&self, kind: EventKind, session: &SessionKey) -> Event {
         let mut event = Event::new(kind, self.clock.event_stamp());
@@ -188,14 +211,20 @@ impl Hub {
 
     fn overflowed(&self, session: &SessionKey, qos: Qos, message: Option<&Message>) {
         self.reporting.metrics.overflowed(qos);
+        let what = match message {
+            Some(_) => "refused the newest",
+            None => "removed its oldest",
+        };
+        let (level, topic) = (qos.level(), message.map(|it| it.topic.as_str()));
+        self.lost(
+            session,
+            EventKind::Overflowed,
+            topic,
+            format_args!("the session's queue is full and {what} QoS {level} message"),
+        );
         self.reporting.events.emit(EventKind::Overflowed, || {
-            let what = match message {
-                Some(_) => "refused the newest",
-                None => "removed its oldest",
-            };
             let mut event = self.event(EventKind::Overflowed, session);
             event.topic = message.map(|message| message.topic.clone());
-            let level = qos.level();
             event.detail(format!(
                 "the queue of session {:?} is full and {what} QoS {level} message",
                 session.client

@@ -86,6 +86,9 @@ impl Shard {
             self.send_pubrel(seat, packet_id(seq), ReasonCode::SUCCESS);
         }
         self.emit_client(&client, EventKind::ClientConnected, |event| event);
+        if self.is_tracing {
+            self.trace_connected(seat, opened.session_present);
+        }
         if !opened.session_present {
             self.emit_client(&client, EventKind::MqttSessionStart, |event| event);
         }

@@ -10,6 +10,7 @@ use bifrust_mqtt_codec::{
 use bytestring::ByteString;
 
 use crate::connection::{Ending, Phase, model_protocol};
+use crate::diagnosis::{Entry, Step};
 use crate::mailbox::Seat;
 use crate::refusals::Sender;
 use crate::shard::Shard;
@@ -157,6 +158,18 @@ impl Shard {
             event.client = applicant.info().map(Arc::new);
             event
         });
+        if let Some(tenant) = &applicant.tenant {
+            let entry = Entry {
+                event: Some(refused.event),
+                client: Some(applicant.client_id.to_string()),
+                user: applicant.user.as_deref().map(Into::into),
+                peer: applicant.peer,
+                reason: Some(refused.reason.0),
+                detail: refused.detail.clone(),
+                ..Entry::new(Step::Refused)
+            };
+            edge.services.diagnosis.record(tenant, entry);
+        }
         let sender = Sender {
             tenant: applicant.tenant.as_ref().map_or("", TenantName::as_str),
             user: applicant.user.as_deref().unwrap_or_default(),

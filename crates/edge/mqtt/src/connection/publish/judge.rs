@@ -174,7 +174,7 @@ fn topic_of(
 }
 
 /// Whether the topic is reserved for the server.
-pub(in crate::connection) fn is_reserved(name: &str) -> bool {
+pub(crate) fn is_reserved(name: &str) -> bool {
     name.starts_with('$')
         && ["$SYS/", "$share/", "$oshare/", "$events/"]
             .iter()

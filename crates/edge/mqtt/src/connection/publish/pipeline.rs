@@ -424,7 +424,7 @@ pub(crate) fn is_refusal(error: &InboxError) -> bool {
     !matches!(error, InboxError::Unknown)
 }
 
-fn retained_kind(is_cleared: bool) -> EventKind {
+pub(crate) fn retained_kind(is_cleared: bool) -> EventKind {
     if is_cleared {
         EventKind::RetainMsgCleared
     } else {

@@ -1,0 +1,23 @@
+//! What persistent sessions lose, for the node's diagnosis. Events report the same, but name no client.
+
+use std::fmt::Arguments;
+
+use bifrust_model::{ClientId, EventKind, TenantName};
+
+/// A message that a session did not get, or a session that ended without a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Loss<'a> {
+    /// The tenant of the session.
+    pub tenant: &'a TenantName,
+    /// The client of the session; `None` if the loss concerns several.
+    pub client: Option<&'a ClientId>,
+    /// The kind of the event that reports it.
+    pub kind: EventKind,
+    /// The topic of the message, if it is known.
+    pub topic: Option<&'a str>,
+    /// What happened, as a sentence.
+    pub why: Arguments<'a>,
+}
+
+/// Is told of each loss. It must be quick: a full queue causes one with each message.
+pub type LossObserver = Box<dyn Fn(Loss<'_>) + Send + Sync>;
