@@ -287,10 +287,17 @@ impl Broker {
 
     /// Address of the MQTT listener of one of its nodes.
     pub fn tcp_of(&self, node: usize) -> SocketAddr {
-        let node = node
-            .checked_sub(1)
-            .map_or(self, |other| &self.others[other]);
-        node.addresses().tcp
+        self.node(node).addresses().tcp
+    }
+
+    /// Address of the HTTP port of one of its nodes.
+    pub fn api_of(&self, node: usize) -> SocketAddr {
+        self.node(node).api()
+    }
+
+    fn node(&self, node: usize) -> &Self {
+        let other = node.checked_sub(1);
+        other.map_or(self, |other| &self.others[other])
     }
 
     /// The nodes that run, in turn, so that each connection of a test is on another one.

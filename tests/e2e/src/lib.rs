@@ -13,6 +13,7 @@
 //! codec is detected. Tests do not sleep to synchronise: they wait for a packet, a closed socket,
 //! an ended process or a file, always with a deadline.
 
+pub mod api;
 pub mod authority;
 pub mod broker;
 pub mod carrier;
@@ -28,6 +29,7 @@ pub mod secure;
 pub mod websocket;
 pub mod wire;
 
+pub use api::Api;
 pub use broker::Broker;
 pub use carrier::Carrier;
 pub use client::{Client, Received};

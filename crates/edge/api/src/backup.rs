@@ -16,18 +16,17 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use axum::Router;
-use axum::extract::connect_info::ConnectInfo;
-use axum::extract::{Path, State};
+use axum::extract::State;
 use axum::http::{StatusCode, header};
-use axum::middleware;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, post};
 use bifrust_kv::backup::Source;
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use utoipa_axum::routes;
 
-use crate::local::{Peer, Refused, only_from_here};
+use crate::extract::Path;
+use crate::problem::Problem;
+use crate::v1::Routes;
 
 /// Time without requests after which a backup is given up. Until then, its snapshot keeps the disk
 /// space of deleted data in use.
@@ -99,7 +98,7 @@ impl Drop for UnderWay {
 struct Ask {
     id: String,
     wish: Wish,
-    answer: oneshot::Sender<Result<Bytes, Refused>>,
+    answer: oneshot::Sender<Result<Bytes, Problem>>,
 }
 
 enum Wish {
@@ -107,31 +106,31 @@ enum Wish {
     End,
 }
 
-const GONE: Refused = Refused::new(
+const GONE: Problem = Problem::fixed(
     StatusCode::GONE,
     "this backup has ended: no data was requested for a minute, or the node was stopped; start a \
      new one",
 );
 
-const FAILED: Refused = Refused::new(
+const FAILED: Problem = Problem::fixed(
     StatusCode::INTERNAL_SERVER_ERROR,
     "the node cannot read its data; its log says more",
 );
 
-pub(crate) fn routes(slot: BackupSlot) -> Router {
-    Router::new()
-        .route("/backup", post(begin))
-        .route("/backup/{id}/{number}", get(piece))
-        .route("/backup/{id}", delete(end))
-        .layer(middleware::from_fn(only_from_here))
-        .with_state(slot)
+pub(crate) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(begin_backup))
+        .routes(routes!(get_backup_piece))
+        .routes(routes!(end_backup))
 }
 
-async fn begin(
-    State(slot): State<BackupSlot>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-) -> Result<Response, Refused> {
-    let take = slot.0.take.get().cloned().ok_or(Refused::new(
+/// Begin a backup
+///
+/// Answers with the header of the backup, which contains its id. `bifrust backup` uses these operations.
+#[utoipa::path(post, path = "/v1/backup", tag = "backup", security(("key" = ["admin"])),
+    responses((status = 200, description = "The header", content(("application/octet-stream")))))]
+pub(crate) async fn begin_backup(State(slot): State<BackupSlot>) -> Result<Response, Problem> {
+    let take = slot.0.take.get().cloned().ok_or(Problem::fixed(
         StatusCode::SERVICE_UNAVAILABLE,
         "the node is starting",
     ))?;
@@ -139,7 +138,7 @@ async fn begin(
     {
         let mut under_way = slot.under_way();
         if under_way.as_ref().is_some_and(|one| !one.is_over()) {
-            return Err(Refused::new(
+            return Err(Problem::fixed(
                 StatusCode::CONFLICT,
                 "another backup is running, and only one can run at a time; an interrupted one \
                  ends after a minute",
@@ -152,7 +151,7 @@ async fn begin(
             was_ended: was_ended.clone(),
             patience: PATIENCE,
         };
-        let serve = move || serve(&*take, peer, tell, &asked);
+        let serve = move || serve(&*take, tell, &asked);
         let thread = thread::Builder::new().name("backup".to_owned());
         let thread = thread.spawn(serve).map_err(|error| {
             tracing::error!(%error, "cannot start the thread for a backup");
@@ -167,22 +166,33 @@ async fn begin(
     told.await.unwrap_or(Err(FAILED)).map(octets)
 }
 
-async fn piece(
+/// Read a piece of a backup
+///
+/// Pieces are read in order. The last one is the end mark of the backup.
+#[utoipa::path(get, path = "/v1/backup/{id}/{number}", tag = "backup", security(("key" = ["admin"])),
+    params(("id" = String, Path, description = "The id of the backup."),
+        ("number" = u64, Path, description = "The number of the piece.")),
+    responses((status = 200, description = "The piece", content(("application/octet-stream")))))]
+pub(crate) async fn get_backup_piece(
     State(slot): State<BackupSlot>,
     Path((id, number)): Path<(String, u64)>,
-) -> Result<Response, Refused> {
+) -> Result<Response, Problem> {
     ask(&slot, id, Wish::Piece(number)).await.map(octets)
 }
 
-async fn end(
+/// End a backup
+#[utoipa::path(delete, path = "/v1/backup/{id}", tag = "backup", security(("key" = ["admin"])),
+    params(("id" = String, Path, description = "The id of the backup.")),
+    responses((status = 204, description = "The backup has ended")))]
+pub(crate) async fn end_backup(
     State(slot): State<BackupSlot>,
     Path(id): Path<String>,
-) -> Result<StatusCode, Refused> {
+) -> Result<StatusCode, Problem> {
     ask(&slot, id, Wish::End).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn ask(slot: &BackupSlot, id: String, wish: Wish) -> Result<Bytes, Refused> {
+async fn ask(slot: &BackupSlot, id: String, wish: Wish) -> Result<Bytes, Problem> {
     let (answer, answered) = oneshot::channel();
     let ask = Ask { id, wish, answer };
     let asking = slot.under_way().as_ref().and_then(|one| one.ask.clone());
@@ -203,25 +213,12 @@ struct Asked {
 }
 
 /// Runs a backup on its thread.
-fn serve(
-    take: &TakeBackup,
-    peer: Peer,
-    began: oneshot::Sender<Result<Bytes, Refused>>,
-    asked: &Asked,
-) {
-    let taken = if peer.is_our_user() {
-        take().map_err(|error| {
-            tracing::error!(%error, "cannot start a backup");
-            let why = format!("the backup cannot start: {error}");
-            Refused(StatusCode::INTERNAL_SERVER_ERROR, why.into())
-        })
-    } else {
-        Err(Refused::new(
-            StatusCode::FORBIDDEN,
-            "a backup contains the messages of all clients: only the user that the node runs as, and root, may \
-             take one",
-        ))
-    };
+fn serve(take: &TakeBackup, began: oneshot::Sender<Result<Bytes, Problem>>, asked: &Asked) {
+    let taken = take().map_err(|error| {
+        tracing::error!(%error, "cannot start a backup");
+        let why = format!("the backup cannot start: {error}");
+        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, why)
+    });
     let mut source = match taken {
         Ok(source) => source,
         Err(refused) => {
@@ -272,12 +269,12 @@ impl Asked {
     }
 }
 
-fn piece_of(source: &mut Source, number: u64) -> Result<Bytes, Refused> {
+fn piece_of(source: &mut Source, number: u64) -> Result<Bytes, Problem> {
     let piece = source.piece(number).map_err(|error| {
         tracing::error!(%error, "cannot continue a backup");
         FAILED
     })?;
-    piece.ok_or(Refused::new(
+    piece.ok_or(Problem::fixed(
         StatusCode::NOT_FOUND,
         "this piece of the backup is not available: only the latest piece and the next one are",
     ))

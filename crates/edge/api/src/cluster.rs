@@ -1,21 +1,21 @@
-//! Shows and changes the cluster, for programs on this machine only.
+//! Shows and changes the cluster.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use axum::Json;
-use axum::Router;
-use axum::extract::{Path, State};
+use axum::extract::State;
 use axum::http::StatusCode;
-use axum::middleware;
-use axum::routing::{delete, get, post};
 use bifrust_cluster::{Cluster, Departure, EvictError, Host, MemberStanding, NodeId, Status};
 use bifrust_kv::Hosted;
 use serde::Serialize;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
 
-use crate::local::{Refused, only_from_here, only_our_user};
+use crate::extract::{Json, Path};
+use crate::problem::Problem;
+use crate::v1::Routes;
 
 /// How long `GET /cluster` shows a refused link. Nodes without a cluster try again every 5 s.
 const REFUSED_FOR: Duration = Duration::from_secs(30);
@@ -92,10 +92,10 @@ impl ClusterSlot {
         let _ = self.0.drains.set(Box::new(drains)); // as said above
     }
 
-    fn drains(&self) -> Result<&dyn Drains, Refused> {
+    fn drains(&self) -> Result<&dyn Drains, Problem> {
         self.cluster()?;
         let drains = self.0.drains.get().map(|drains| &**drains);
-        drains.ok_or(Refused::new(
+        drains.ok_or(Problem::fixed(
             StatusCode::CONFLICT,
             "this node has not started yet, or shares its data with no other",
         ))
@@ -130,13 +130,13 @@ impl ClusterSlot {
         refused
     }
 
-    fn cluster(&self) -> Result<Cluster, Refused> {
+    fn cluster(&self) -> Result<Cluster, Problem> {
         match self.0.membership.get() {
-            None => Err(Refused::new(
+            None => Err(Problem::fixed(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "the node is starting",
             )),
-            Some(None) => Err(Refused::new(
+            Some(None) => Err(Problem::fixed(
                 StatusCode::NOT_FOUND,
                 "this node is in no cluster: its config has no cluster.bind",
             )),
@@ -145,27 +145,25 @@ impl ClusterSlot {
     }
 }
 
-pub(crate) fn routes(slot: ClusterSlot) -> Router {
-    Router::new()
-        .route("/cluster/drain/{clients_per_second}", post(drain))
-        .route("/cluster/resume", post(resume))
-        .route("/cluster/leave", post(leave))
-        .route("/cluster/share", post(share))
-        .route("/cluster/nodes/{node}", delete(evict))
-        .route_layer(middleware::from_fn(only_our_user))
-        .route("/cluster", get(status))
-        .layer(middleware::from_fn(only_from_here))
-        .with_state(slot)
+pub(crate) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(get_cluster))
+        .routes(routes!(drain_node))
+        .routes(routes!(resume_node))
+        .routes(routes!(share_data))
+        .routes(routes!(leave_cluster))
+        .routes(routes!(evict_node))
 }
 
-const GONE: Refused = Refused::new(
+const GONE: Problem = Problem::fixed(
     StatusCode::GONE,
     "this node takes no part in its cluster any more, and stops",
 );
 
-/// The response to `GET /cluster`.
-#[derive(Debug, Serialize)]
-struct Shown {
+/// A cluster, as one of its nodes sees it.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Cluster)]
+pub(crate) struct Shown {
     /// The cluster's id, 32 hex digits; null before the cluster exists.
     cluster: Option<String>,
     /// Why the cluster does not exist yet, or why the node serves no clients yet.
@@ -184,17 +182,21 @@ struct Shown {
     refused: Vec<ShownRefusal>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = RefusedLink)]
 struct ShownRefusal {
+    #[schema(value_type = String)]
     address: SocketAddr,
     reason: String,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Node)]
 struct ShownNode {
     id: String,
     /// The number of the node's start.
     incarnation: u64,
+    #[schema(value_type = String)]
     address: SocketAddr,
     /// `alive`, `suspect`, `down`, `left` or `evicted`.
     state: &'static str,
@@ -264,7 +266,12 @@ fn name(standing: MemberStanding) -> &'static str {
     }
 }
 
-async fn status(State(slot): State<ClusterSlot>) -> Result<Json<Shown>, Refused> {
+/// Show the cluster as this node sees it
+///
+/// Answers 404 if the node has no cluster.
+#[utoipa::path(get, path = "/v1/cluster", tag = "cluster", security(("key" = ["viewer"])),
+    responses((status = 200, description = "The cluster", body = Shown)))]
+pub(crate) async fn get_cluster(State(slot): State<ClusterSlot>) -> Result<Json<Shown>, Problem> {
     let cluster = slot.cluster()?;
     let (status, _) = cluster.status().await.map_err(|_| GONE)?;
     let hosted = Hosted::of(&cluster.landscape().load());
@@ -280,52 +287,74 @@ async fn status(State(slot): State<ClusterSlot>) -> Result<Json<Shown>, Refused>
     Ok(Json(Shown { clients, ..shown }))
 }
 
-async fn drain(
+/// Move the clients and leaderships of this node to other nodes
+///
+/// The node accepts no clients until it is resumed or restarted.
+#[utoipa::path(post, path = "/v1/cluster/drain/{rate}", tag = "cluster", security(("key" = ["operator"])),
+    params(("rate" = u32, Path, minimum = 1, description = "Clients to move per second.")),
+    responses((status = 204, description = "The drain has begun")))]
+pub(crate) async fn drain_node(
     State(slot): State<ClusterSlot>,
     Path(clients_per_second): Path<NonZeroU32>,
-) -> Result<StatusCode, Refused> {
+) -> Result<StatusCode, Problem> {
     let begun = slot.drains()?.begin(clients_per_second);
-    begun.map_err(|why| Refused(StatusCode::CONFLICT, why.into()))?;
+    begun.map_err(|why| Problem::new(StatusCode::CONFLICT, why))?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn resume(State(slot): State<ClusterSlot>) -> Result<StatusCode, Refused> {
+/// Let this node accept clients again
+#[utoipa::path(post, path = "/v1/cluster/resume", tag = "cluster", security(("key" = ["operator"])),
+    responses((status = 204, description = "The node accepts clients")))]
+pub(crate) async fn resume_node(State(slot): State<ClusterSlot>) -> Result<StatusCode, Problem> {
     slot.drains()?.end();
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn share(State(slot): State<ClusterSlot>) -> Result<StatusCode, Refused> {
+/// Make this node share its own data with the cluster from its next start on
+#[utoipa::path(post, path = "/v1/cluster/share", tag = "cluster", security(("key" = ["admin"])),
+    responses((status = 204, description = "The node must be restarted")))]
+pub(crate) async fn share_data(State(slot): State<ClusterSlot>) -> Result<StatusCode, Problem> {
     slot.cluster()?;
-    let share = slot.0.share.get().ok_or(Refused::new(
+    let share = slot.0.share.get().ok_or(Problem::fixed(
         StatusCode::CONFLICT,
         "this node shares its data already",
     ))?;
-    share().map_err(|why| Refused(StatusCode::CONFLICT, why.into()))?;
+    share().map_err(|why| Problem::new(StatusCode::CONFLICT, why))?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn leave(State(slot): State<ClusterSlot>) -> Result<StatusCode, Refused> {
+/// Make this node leave its cluster and stop
+#[utoipa::path(post, path = "/v1/cluster/leave", tag = "cluster", security(("key" = ["admin"])),
+    responses((status = 204, description = "The node is stopping")))]
+pub(crate) async fn leave_cluster(State(slot): State<ClusterSlot>) -> Result<StatusCode, Problem> {
     slot.cluster()?.leave().await.map_err(|_| GONE)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn evict(
+/// Evict another node
+///
+/// It stops if it still runs, and the others no longer wait for it.
+#[utoipa::path(delete, path = "/v1/cluster/nodes/{node}", tag = "cluster", security(("key" = ["admin"])),
+    params(("node" = String, Path, pattern = "^[0-9a-f]{32}$", description = "The id of the node.")),
+    responses((status = 204, description = "The node was evicted")))]
+pub(crate) async fn evict_node(
     State(slot): State<ClusterSlot>,
     Path(node): Path<String>,
-) -> Result<StatusCode, Refused> {
+) -> Result<StatusCode, Problem> {
     let cluster = slot.cluster()?;
     let is_id = node.len() == 32 && node.bytes().all(|byte| byte.is_ascii_hexdigit());
     let id = u128::from_str_radix(&node, 16).ok().filter(|_| is_id);
-    let id = id.ok_or(Refused::new(
+    let id = id.ok_or(Problem::fixed(
         StatusCode::BAD_REQUEST,
         "a node's id has 32 hex digits; GET /cluster lists them",
     ))?;
     match cluster.evict(NodeId(id)).await.map_err(|_| GONE)? {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
-        Err(EvictError::Unknown) => {
-            Err(Refused::new(StatusCode::NOT_FOUND, "no such node is known"))
-        }
-        Err(EvictError::Own) => Err(Refused::new(
+        Err(EvictError::Unknown) => Err(Problem::fixed(
+            StatusCode::NOT_FOUND,
+            "no such node is known",
+        )),
+        Err(EvictError::Own) => Err(Problem::fixed(
             StatusCode::CONFLICT,
             "a node cannot evict itself; use `bifrust cluster leave`",
         )),

@@ -12,18 +12,20 @@
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use axum::extract::connect_info::ConnectInfo;
-use axum::extract::{Path, Request, State};
+use axum::body;
+use axum::extract::{Request, State};
 use axum::http::StatusCode;
-use axum::routing::{post, put};
-use axum::{Json, Router, body, middleware};
 use bifrust_model::TenantName;
 use bifrust_storage::Id;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::task;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
 
-use crate::local::{Peer, Refused, only_from_here};
+use crate::extract::{Json, Path};
+use crate::problem::Problem;
+use crate::v1::Routes;
 
 /// Time without requests after which a restore is given up.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -35,7 +37,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const PIECE_BYTES_MAX: usize = 300 * 1024 * 1024;
 
 /// What a restore has done.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct Restored {
     /// Sessions that were restored.
@@ -94,13 +96,13 @@ impl IntakeError {
     }
 }
 
-impl From<IntakeError> for Refused {
+impl From<IntakeError> for Problem {
     fn from(error: IntakeError) -> Self {
         let status = match error {
             IntakeError::Invalid(_) => StatusCode::BAD_REQUEST,
             IntakeError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
-        Self(status, error.to_string().into())
+        Self::new(status, error.to_string())
     }
 }
 
@@ -171,10 +173,10 @@ impl IntakeSlot {
     }
 
     /// Fails if another restore is running.
-    fn check_free(&self) -> Result<MutexGuard<'_, Option<Arc<UnderWay>>>, Refused> {
+    fn check_free(&self) -> Result<MutexGuard<'_, Option<Arc<UnderWay>>>, Problem> {
         let under_way = lock(&self.0.under_way);
         if under_way.as_ref().is_some_and(|one| !one.is_over()) {
-            return Err(Refused::new(
+            return Err(Problem::fixed(
                 StatusCode::CONFLICT,
                 "another restore is running, and only one can run at a time; an interrupted one ends after 15 s",
             ));
@@ -182,7 +184,7 @@ impl IntakeSlot {
         Ok(under_way)
     }
 
-    fn find(&self, id: &str) -> Result<Arc<UnderWay>, Refused> {
+    fn find(&self, id: &str) -> Result<Arc<UnderWay>, Problem> {
         let under_way = lock(&self.0.under_way);
         under_way.clone().filter(|one| one.id == id).ok_or(GONE)
     }
@@ -196,7 +198,7 @@ impl UnderWay {
             .is_ok_and(|state| state.intake.is_none())
     }
 
-    fn store(&self, number: u64, piece: Bytes) -> Result<Restored, Refused> {
+    fn store(&self, number: u64, piece: Bytes) -> Result<Restored, Problem> {
         let mut state = lock(&self.state);
         let latest = state.latest.0;
         if number == latest {
@@ -206,7 +208,7 @@ impl UnderWay {
             return Err(GONE);
         };
         if number != latest + 1 {
-            return Err(Refused::new(
+            return Err(Problem::fixed(
                 StatusCode::CONFLICT,
                 "a piece of the backup is missing before this one",
             ));
@@ -238,55 +240,48 @@ impl UnderWay {
     }
 }
 
-const GONE: Refused = Refused::new(
+const GONE: Problem = Problem::fixed(
     StatusCode::GONE,
     "this restore has ended: no data came for 15 s, or the node was stopped; start it again",
 );
 
-const FAILED: Refused = Refused::new(
+const FAILED: Problem = Problem::fixed(
     StatusCode::INTERNAL_SERVER_ERROR,
     "the node has failed to restore the tenant; its log says more",
 );
 
-pub(crate) fn routes(slot: IntakeSlot) -> Router {
-    Router::new()
-        .route("/restore/{tenant}", post(begin))
-        .route("/restore/{id}/{number}", put(store))
-        .layer(middleware::from_fn(only_from_here))
-        .with_state(slot)
+pub(crate) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(begin_restore))
+        .routes(routes!(put_restore_piece))
 }
 
-#[derive(Serialize)]
-struct Began {
+#[derive(Serialize, ToSchema)]
+#[schema(as = BegunRestore)]
+pub(crate) struct Began {
     id: String,
 }
 
-async fn begin(
+/// Begin to restore a tenant
+///
+/// `bifrust restore --tenant` uses these operations.
+#[utoipa::path(post, path = "/v1/restore/{tenant}", tag = "backup", security(("key" = ["admin", "unscoped"])),
+    responses((status = 200, description = "The restore has begun", body = Began)))]
+pub(crate) async fn begin_restore(
     State(slot): State<IntakeSlot>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
     Path(tenant): Path<String>,
-) -> Result<Json<Began>, Refused> {
-    let begun = task::spawn_blocking(move || begin_for(&slot, peer, &tenant)).await;
+) -> Result<Json<Began>, Problem> {
+    let begun = task::spawn_blocking(move || begin_for(&slot, &tenant)).await;
     let (under_way, slot) = begun.unwrap_or(Err(FAILED))?;
     let id = under_way.id.clone();
     task::spawn(give_up_on(under_way, slot));
     Ok(Json(Began { id }))
 }
 
-fn begin_for(
-    slot: &IntakeSlot,
-    peer: Peer,
-    tenant: &str,
-) -> Result<(Arc<UnderWay>, IntakeSlot), Refused> {
-    if !peer.is_our_user() {
-        return Err(Refused::new(
-            StatusCode::FORBIDDEN,
-            "a restore changes what clients receive: only the user that the node runs as, and root, may start one",
-        ));
-    }
+fn begin_for(slot: &IntakeSlot, tenant: &str) -> Result<(Arc<UnderWay>, IntakeSlot), Problem> {
     let tenant = TenantName::new(tenant);
     let tenant = tenant.map_err(|error| IntakeError::Invalid(error.to_string()))?;
-    let begin = slot.0.begin.get().ok_or(Refused::new(
+    let begin = slot.0.begin.get().ok_or(Problem::fixed(
         StatusCode::SERVICE_UNAVAILABLE,
         "the node is starting",
     ))?;
@@ -312,17 +307,25 @@ fn begin_for(
     Ok((begun, slot.clone()))
 }
 
-async fn store(
+/// Store a piece of a tenant's backup
+///
+/// An empty piece completes the restore.
+#[utoipa::path(put, path = "/v1/restore/{id}/{number}", tag = "backup", security(("key" = ["admin"])),
+    params(("id" = String, Path, description = "The id of the restore."),
+        ("number" = u64, Path, description = "The number of the piece.")),
+    request_body(content(("application/octet-stream"))),
+    responses((status = 200, description = "What was restored so far", body = Restored)))]
+pub(crate) async fn put_restore_piece(
     State(slot): State<IntakeSlot>,
     Path((id, number)): Path<(String, u64)>,
     request: Request,
-) -> Result<Json<Restored>, Refused> {
+) -> Result<Json<Restored>, Problem> {
     // The body is only read for a client that knows the id.
     let under_way = slot.find(&id)?;
     let piece = body::to_bytes(request.into_body(), PIECE_BYTES_MAX).await;
     let piece = piece.map_err(|error| {
         let why = format!("a piece of the backup has not come whole: {error}");
-        Refused(StatusCode::BAD_REQUEST, why.into())
+        Problem::new(StatusCode::BAD_REQUEST, why)
     })?;
     let stored = task::spawn_blocking(move || under_way.store(number, piece)).await;
     stored.unwrap_or(Err(FAILED)).map(Json)

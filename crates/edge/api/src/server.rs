@@ -2,27 +2,33 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use axum::Router;
-use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::extract::{DefaultBodyLimit, FromRef, State};
+use axum::http::{StatusCode, Uri, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
+use axum::{Router, middleware};
+use bifrust_mqtt::Tls;
 use bifrust_plugin_api::Events;
+use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::backup::{self, BackupSlot};
-use crate::cluster::{self, ClusterSlot};
+use crate::backup::BackupSlot;
+use crate::broker::BrokerSlot;
+use crate::cluster::ClusterSlot;
+use crate::guard::{self, Audit, Guard, Rules};
 use crate::health::{Health, Readiness};
-use crate::intake::{self, IntakeSlot};
-use crate::listener::Bounded;
-use crate::local::Peer;
+use crate::intake::IntakeSlot;
+use crate::listener::{self, Bounded, Peer, Source};
+use crate::problem::Problem;
 use crate::process::Process;
 use crate::registry::MeterRegistry;
-use crate::text;
+use crate::{compat, legacy, openapi, socket, text, v1};
 
 /// Maximum time for running requests when the server stops.
 const STOP_WITHIN: Duration = Duration::from_secs(1);
@@ -33,6 +39,8 @@ BifRust
 /healthz   the process lives
 /readyz    clients are served
 /metrics   Prometheus text
+/docs      the management API under /v1, for people
+/openapi.json   the same as an OpenAPI document
 /cluster   nodes of the cluster; answers only this machine
 /backup    all stored data, for `bifrust backup`; answers only this machine
 /restore   takes a tenant's data, for `bifrust restore --tenant`; answers only this machine
@@ -42,6 +50,12 @@ BifRust
 pub struct Config {
     /// The address to listen on; port 0 takes any free port.
     pub address: SocketAddr,
+    /// Who may use the management API.
+    pub access: Access,
+    /// Makes the port speak HTTPS only.
+    pub tls: Option<Tls>,
+    /// The services, once they run.
+    pub broker: BrokerSlot,
     /// The metrics to show.
     pub meters: Arc<MeterRegistry>,
     /// The source of the event counts.
@@ -58,12 +72,63 @@ pub struct Config {
     pub before_scrape: Box<dyn Fn() + Send + Sync>,
 }
 
+/// Limits and records of the management API.
+#[derive(Clone, Debug)]
+pub struct Access {
+    /// Host names that requests may use, besides addresses and `localhost`.
+    pub hosts: Vec<String>,
+    /// Maximum number of requests per second of one key, or of all keys of one tenant.
+    pub requests_per_second: u32,
+    /// The file that gets the audit log as JSON lines.
+    pub audit_file: Option<PathBuf>,
+    /// Whether the node's own user needs no key on the loopback interface, as on the Unix socket.
+    pub is_dev: bool,
+}
+
+/// The state of all handlers.
+#[derive(Clone)]
+pub(crate) struct Shared(Arc<Config>);
+
+impl std::ops::Deref for Shared {
+    type Target = Config;
+
+    fn deref(&self) -> &Config {
+        &self.0
+    }
+}
+
+impl FromRef<Shared> for ClusterSlot {
+    fn from_ref(shared: &Shared) -> Self {
+        shared.cluster.clone()
+    }
+}
+
+impl FromRef<Shared> for BackupSlot {
+    fn from_ref(shared: &Shared) -> Self {
+        shared.backup.clone()
+    }
+}
+
+impl FromRef<Shared> for IntakeSlot {
+    fn from_ref(shared: &Shared) -> Self {
+        shared.intake.clone()
+    }
+}
+
 /// Why the server could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// Another process listens on the address.
     #[error("API address {0} is in use")]
     AddressInUse(SocketAddr),
+    /// The audit log cannot be written.
+    #[error("api.audit_file {} cannot be written: {cause}", path.display())]
+    AuditFile {
+        /// The configured file.
+        path: PathBuf,
+        /// The error.
+        cause: io::Error,
+    },
     /// Another error of the operating system.
     #[error("API address {address}: {cause}")]
     Io {
@@ -96,6 +161,14 @@ impl Server {
         let listener = TcpListener::bind(asked).map_err(io)?;
         listener.set_nonblocking(true).map_err(io)?;
         let address = listener.local_addr().map_err(io)?;
+        let socket = socket::bind(address).inspect_err(|error| {
+            tracing::warn!(%error, "could not open the Unix socket for local commands; they need an API key");
+        });
+        let file = config.access.audit_file.as_deref();
+        let audit = Audit::start(file).map_err(|cause| StartError::AuditFile {
+            path: file.map(PathBuf::from).unwrap_or_default(),
+            cause,
+        })?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -104,7 +177,12 @@ impl Server {
         let thread = std::thread::Builder::new()
             .name("api".to_owned())
             .spawn(move || {
-                runtime.block_on(serve(listener, config, stopped));
+                let tls = config.tls.clone();
+                let router = router(Shared(Arc::new(config)), audit);
+                let served = runtime.block_on(serve(listener, tls, socket.ok(), router, stopped));
+                if let Err(error) = served {
+                    tracing::error!(%error, "the API port cannot be set up, so it does not answer");
+                }
                 runtime.shutdown_timeout(STOP_WITHIN);
             })
             .map_err(io)?;
@@ -139,35 +217,54 @@ impl Drop for Server {
     }
 }
 
-async fn serve(listener: TcpListener, config: Config, stopped: oneshot::Receiver<()>) {
-    let listener = match tokio::net::TcpListener::from_std(listener) {
-        Ok(listener) => Bounded::new(listener),
-        Err(error) => {
-            tracing::error!(%error, "the API port cannot be set up, so it does not answer");
-            return;
-        }
-    };
-    let cluster = cluster::routes(config.cluster.clone());
-    let backup = backup::routes(config.backup.clone());
-    let intake = intake::routes(config.intake.clone());
-    let router = Router::new()
-        .route("/", get(|| async { ENDPOINTS }))
-        .route("/healthz", get(|| async { "ok\n" }))
-        .route("/readyz", get(ready))
-        .route("/metrics", get(metrics))
-        .with_state(Arc::new(config))
-        .merge(cluster)
-        .merge(backup)
-        .merge(intake);
-    let router = router.into_make_service_with_connect_info::<Peer>();
-    let serve = axum::serve(listener, router);
-    tokio::select! {
-        _ = serve => {}
-        _ = stopped => {}
+async fn serve(
+    listener: TcpListener,
+    tls: Option<Tls>,
+    socket: Option<UnixListener>,
+    router: Router,
+    stopped: oneshot::Receiver<()>,
+) -> io::Result<()> {
+    let port = Source::Tcp(tokio::net::TcpListener::from_std(listener)?, tls);
+    let socket = socket.map(tokio::net::UnixListener::from_std).transpose()?;
+    for source in [port].into_iter().chain(socket.map(Source::Socket)) {
+        let service = (router.clone()).into_make_service_with_connect_info::<Peer>();
+        tokio::spawn(axum::serve(Bounded::new(source), service).into_future());
     }
+    let _ = stopped.await; // Dropping the sender is the signal.
+    Ok(())
 }
 
-async fn ready(State(config): State<Arc<Config>>) -> impl IntoResponse {
+fn router(shared: Shared, audit: Audit) -> Router {
+    let (operations, declared) = v1::routes().split_for_parts();
+    let document = openapi::complete(&declared);
+    let guard = Guard::new(&shared, Rules::from_document(&document), audit);
+    let operations = operations
+        .route_layer(DefaultBodyLimit::max(v1::BODY_BYTES_MAX))
+        .route_layer(middleware::from_fn_with_state(guard, guard::check));
+    let json = [(header::CONTENT_TYPE, "application/json")];
+    Router::new()
+        .route("/", get(ENDPOINTS))
+        .route("/healthz", get("ok\n"))
+        .route("/readyz", get(ready))
+        .route("/metrics", get(metrics))
+        .route(
+            "/openapi.json",
+            get((json, Bytes::from(document.to_string()))),
+        )
+        .merge(legacy::routes())
+        .merge(operations)
+        .fallback(unknown)
+        .layer(middleware::from_fn(compat::as_in_bifromq))
+        .layer(middleware::from_fn(listener::close_when_old))
+        .with_state(shared)
+}
+
+async fn unknown(uri: Uri) -> Problem {
+    let path = uri.path();
+    Problem::not_found(format!("{path} is no operation; /docs lists them"))
+}
+
+async fn ready(State(config): State<Shared>) -> impl IntoResponse {
     match config.health.readiness() {
         Readiness::Ready => (StatusCode::OK, "ready\n"),
         Readiness::Starting => (StatusCode::SERVICE_UNAVAILABLE, "starting\n"),
@@ -180,7 +277,7 @@ async fn ready(State(config): State<Arc<Config>>) -> impl IntoResponse {
     }
 }
 
-async fn metrics(State(config): State<Arc<Config>>) -> impl IntoResponse {
+async fn metrics(State(config): State<Shared>) -> impl IntoResponse {
     (config.before_scrape)();
     let text = text::render(&config.meters, &config.events, Process::read());
     let format = "text/plain; version=0.0.4; charset=utf-8";
@@ -197,19 +294,36 @@ mod tests {
     use super::*;
     use crate::listener::CONNECTIONS_MAX;
 
+    fn config() -> Config {
+        Config {
+            address: ([127, 0, 0, 1], 0).into(),
+            access: Access {
+                hosts: Vec::new(),
+                requests_per_second: 1,
+                audit_file: None,
+                is_dev: false,
+            },
+            tls: None,
+            broker: BrokerSlot::default(),
+            meters: Arc::default(),
+            events: Events::new(Vec::new()),
+            health: Health::new(),
+            cluster: ClusterSlot::default(),
+            backup: BackupSlot::default(),
+            intake: IntakeSlot::default(),
+            before_scrape: Box::new(|| {}),
+        }
+    }
+
     fn start() -> (Server, Health, Arc<MeterRegistry>) {
         let meters = Arc::new(MeterRegistry::new());
         let health = Health::new();
         let gauge = meters.gauge(Meter::new("bifrust_scrapes", "Scrapes."));
         let server = Server::start(Config {
-            address: ([127, 0, 0, 1], 0).into(),
             meters: meters.clone(),
-            events: Events::new(Vec::new()),
             health: health.clone(),
-            cluster: ClusterSlot::default(),
-            backup: BackupSlot::default(),
-            intake: IntakeSlot::default(),
             before_scrape: Box::new(move || gauge.add(1)),
+            ..config()
         })
         .unwrap();
         (server, health, meters)
@@ -288,14 +402,8 @@ mod tests {
     fn the_cluster_is_not_steered_by_web_pages_nor_where_there_is_none() {
         let cluster = ClusterSlot::default();
         let server = Server::start(Config {
-            address: ([127, 0, 0, 1], 0).into(),
-            meters: Arc::default(),
-            events: Events::new(Vec::new()),
-            health: Health::new(),
             cluster: cluster.clone(),
-            backup: BackupSlot::default(),
-            intake: IntakeSlot::default(),
-            before_scrape: Box::new(|| {}),
+            ..config()
         })
         .unwrap();
         let leave = |header| request(server.address(), "POST /cluster/leave", header);
@@ -312,13 +420,7 @@ mod tests {
         let (server, _, _) = start();
         let second = Server::start(Config {
             address: server.address(),
-            meters: Arc::default(),
-            events: Events::new(Vec::new()),
-            health: Health::new(),
-            cluster: ClusterSlot::default(),
-            backup: BackupSlot::default(),
-            intake: IntakeSlot::default(),
-            before_scrape: Box::new(|| {}),
+            ..config()
         });
         assert!(matches!(second, Err(StartError::AddressInUse(_))));
     }

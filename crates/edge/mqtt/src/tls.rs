@@ -74,7 +74,8 @@ impl Tls {
         Ok(())
     }
 
-    pub(crate) fn config(&self) -> Arc<ServerConfig> {
+    /// The settings for one handshake.
+    pub fn config(&self) -> Arc<ServerConfig> {
         self.shared.config.load_full()
     }
 }

@@ -5,6 +5,9 @@ use std::sync::Arc;
 use bifrust_model::{ClientInfo, TenantName};
 use bifrust_plugin_api::{Access, Action, Answer, Auth, AuthAnswer, AuthRequest, Granted};
 
+/// The tenant of clients that name none, in development mode.
+pub const DEV_TENANT: &str = "dev";
+
 /// Accepts every client. A user name `TENANT/USER` chooses the tenant; all other clients, including
 /// those without a user name, are in the tenant `dev`. For loopback only.
 #[derive(Debug)]
@@ -15,7 +18,7 @@ pub struct DevAuth {
 impl Default for DevAuth {
     fn default() -> Self {
         Self {
-            tenant: TenantName::new("dev").expect("the literal follows the pattern"),
+            tenant: TenantName::new(DEV_TENANT).expect("the literal follows the pattern"),
         }
     }
 }

@@ -22,7 +22,7 @@ mod text_file;
 mod user_file;
 
 pub use bifrust_model::{TenantAndUser, tenant_of};
-pub use dev::DevAuth;
+pub use dev::{DEV_TENANT, DevAuth};
 pub use event_log::EventLog;
 pub use password::{PasswordAuth, PasswordConfig, hash_password, is_password};
 pub use rules::{AccessRule, AccessRuleError};

@@ -1,6 +1,6 @@
 //! The command line.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
@@ -8,6 +8,7 @@ use bifrust_model::TenantName;
 use bifrust_node::config::{Flags, Sources};
 use clap::{Args, Parser, Subcommand};
 
+use crate::manage::{self, Remote};
 use crate::{bench, publish, subscribe};
 
 /// BifRust: a multi-tenant MQTT broker
@@ -57,7 +58,7 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    /// Show and change the cluster of a node that runs on this machine
+    /// Show and change the cluster of a running node
     Cluster(ClusterArguments),
     /// Back up all data of a running node into one file
     ///
@@ -81,6 +82,11 @@ pub(crate) enum Command {
     ///
     /// Exit codes: 2 config, 3 data folder locked.
     Restore(RestoreArguments),
+    /// Save and choose the addresses and keys of clusters
+    Context {
+        #[command(subcommand)]
+        command: manage::context::Command,
+    },
     /// Check whether a node can run well on this machine
     ///
     /// Checks the config, the data folder, how long the disk needs to sync, the ports, the clock, the limit of open
@@ -163,7 +169,7 @@ pub(crate) struct NodeArguments {
     /// PEM file with the certificate's private key
     #[arg(long, value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
-    /// Address for health and metrics, or off [default: 127.0.0.1:8091]
+    /// Address for the management API, health and metrics, or off [default: 127.0.0.1:8091]
     #[arg(long, value_name = "ADDR:PORT")]
     pub(crate) api: Option<String>,
     /// Accept all clients, on loopback addresses only; a user name TENANT/USER chooses the tenant,
@@ -315,14 +321,8 @@ pub(crate) enum ConfigCommand {
 
 `[cluster]` in the config lets a node take part: `bifrust config keys` explains its keys.")]
 pub(crate) struct ClusterArguments {
-    /// HTTP port of the node
-    #[arg(
-        long,
-        value_name = "ADDR:PORT",
-        default_value = "127.0.0.1:8091",
-        global = true
-    )]
-    pub(crate) api: SocketAddr,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
     #[command(subcommand)]
     pub(crate) command: ClusterCommand,
 }
@@ -414,12 +414,12 @@ pub(crate) struct BackupArguments {
     /// limit]
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rate: Option<u32>,
-    /// HTTP port of the node
-    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:8091")]
-    pub(crate) api: SocketAddr,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
 }
 
 #[derive(Args, Debug)]
+#[command(group = clap::ArgGroup::new("node").args(["api", "api_key_file", "cafile", "context"]).multiple(true).requires("tenant"))]
 #[command(after_help = "Examples:
   bifrust restore --from monday.bifrust --data /var/lib/bifrust
   bifrust restore --from monday.bifrust --config /etc/bifrust/bifrust.toml
@@ -433,20 +433,14 @@ pub(crate) struct RestoreArguments {
     /// messages
     #[arg(long, value_name = "NAME", value_parser = TenantName::new, conflicts_with_all = ["config", "data"])]
     pub(crate) tenant: Option<TenantName>,
-    /// HTTP port of the running node
-    #[arg(
-        long,
-        value_name = "ADDR:PORT",
-        default_value = "127.0.0.1:8091",
-        requires = "tenant"
-    )]
-    pub(crate) api: SocketAddr,
     /// Config file of the new node, by default as for `bifrust start`
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Data folder of the new node, created if missing [default: that of the config, as for `bifrust start`]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
 }
 
 impl RestoreArguments {

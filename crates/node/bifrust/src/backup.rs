@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bifrust_kv::backup::{Next, Reader, Totals};
+use ureq::http::Method;
 
-use crate::api::Api;
 use crate::arguments::BackupArguments;
+use crate::manage::Client;
 
 /// Time between two progress lines.
 pub(crate) const TOLD_EVERY: Duration = Duration::from_secs(5);
@@ -26,14 +27,14 @@ const MIB: u64 = 1024 * 1024;
 
 pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<ExitCode> {
     let mut target = Target::open(&arguments.to)?;
-    let node = Api::at(arguments.api);
-    let head = node.post_for_bytes("backup")?;
+    let node = arguments.remote.client()?.or_legacy();
+    let head = node.bytes(Method::POST, "backup", &[])?;
     let mut reader = Reader::begin(&mut &head[..])?;
     let path = format!("backup/{}", reader.header().id);
     let copied = target
         .write(&head)
         .and_then(|()| copy(&node, &path, &mut reader, &mut target, arguments.rate));
-    let _ = node.delete(&path); // if this fails, the node gives up after a minute
+    let _ = node.delete(&path, &[]); // if this fails, the node gives up after a minute
     let totals = copied?;
     target.finish()?;
     eprintln!(
@@ -46,7 +47,7 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<ExitCode> {
 }
 
 fn copy(
-    node: &Api,
+    node: &Client,
     path: &str,
     reader: &mut Reader,
     target: &mut Target,
@@ -56,7 +57,7 @@ fn copy(
     let mut told = began;
     let mut written = 0;
     for number in 1_u64.. {
-        let piece = node.get_bytes(&format!("{path}/{number}"))?;
+        let piece = node.bytes(Method::GET, &format!("{path}/{number}"), &[])?;
         let next = reader.read(&mut &piece[..])?;
         target.write(&piece)?;
         if let Next::End(totals) = next {

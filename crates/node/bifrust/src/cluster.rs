@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail};
 use serde::Deserialize;
 
-use crate::api::Api;
 use crate::arguments::{ClusterArguments, ClusterCommand};
+use crate::manage::Client;
 
 pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
-    let node = Api::at(arguments.api);
+    let node = arguments.remote.client()?.or_legacy();
     let told = match &arguments.command {
-        ClusterCommand::Status { json: true } => format!("{}\n", node.get("cluster")?),
+        ClusterCommand::Status { json: true } => format!("{}\n", node.get("cluster", &[])?),
         ClusterCommand::Status { json: false } => status(&node)?.in_words(),
         ClusterCommand::Drain { rate } => {
             drain(&node, *rate)?;
@@ -24,17 +24,17 @@ pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
                 .to_owned()
         }
         ClusterCommand::Resume => {
-            node.post("cluster/resume")?;
+            node.post("cluster/resume", None)?;
             "this node accepts clients\n".to_owned()
         }
         ClusterCommand::Leave => {
-            node.post("cluster/leave")?;
+            node.post("cluster/leave", None)?;
             "the node has left its cluster and is stopping; if it is started again, it joins \
              again\n"
                 .to_owned()
         }
         ClusterCommand::Share => {
-            node.post("cluster/share")?;
+            node.post("cluster/share", None)?;
             "this node shares its data with the cluster from its next start on: restart it, then let the others \
              join it as docs/cluster.md describes\n"
                 .to_owned()
@@ -42,7 +42,7 @@ pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
         ClusterCommand::Evict { node: named } => {
             let cluster = status(&node)?;
             let id = cluster.meant(named)?;
-            node.delete(&format!("cluster/nodes/{id}"))?;
+            node.delete(&format!("cluster/nodes/{id}"), &[])?;
             format!(
                 "node {id} was removed from the cluster; if it is started again, it joins again\n"
             )
@@ -52,8 +52,8 @@ pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn status(node: &Api) -> anyhow::Result<Cluster> {
-    serde_json::from_value(node.get("cluster")?).context("could not read the node's answer")
+fn status(node: &Client) -> anyhow::Result<Cluster> {
+    serde_json::from_value(node.get("cluster", &[])?).context("could not read the node's answer")
 }
 
 /// Time between two looks at a node that is being drained.
@@ -63,8 +63,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const OTHERS_WITHIN: Duration = Duration::from_secs(15);
 
 /// Returns when the node can be stopped.
-fn drain(node: &Api, rate: NonZeroU32) -> anyhow::Result<()> {
-    node.post(&format!("cluster/drain/{rate}"))?;
+fn drain(node: &Client, rate: NonZeroU32) -> anyhow::Result<()> {
+    node.post(&format!("cluster/drain/{rate}"), None)?;
     let (mut has_begun, mut told, mut done_since) = (false, None, None);
     loop {
         let cluster = status(node)?;

@@ -1,6 +1,6 @@
 //! Where a broker is and how bytes travel there: what `pub`, `sub` and `bench` have in common.
 
-mod tls;
+pub(crate) mod tls;
 
 use std::path::PathBuf;
 use std::sync::Once;

@@ -25,6 +25,7 @@ pub(crate) fn start(log: &Log) -> anyhow::Result<()> {
     let filter = Targets::new()
         .with_default(level)
         .with_target("bifrust::event", events)
+        .with_target("bifrust::audit", LevelFilter::INFO)
         .with_target("fjall", engine)
         .with_target("lsm_tree", engine);
     let lines = tracing_subscriber::fmt::layer()

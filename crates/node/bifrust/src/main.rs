@@ -4,6 +4,7 @@
 //! main -> arguments -> start    node::start, signals, ready file
 //!                   -> user     the users file
 //!                   -> publish, subscribe    over `client`, blocking sockets
+//!                   -> manage   tenants, clients and messages of a running node
 //!                   -> cluster  asks a running node
 //!                   -> backup   copies what a running node has stored
 //!                   -> restore  `node::restore` into an empty folder
@@ -13,7 +14,6 @@
 //!                   -> bench    load on any broker
 //! ```
 
-mod api;
 mod arguments;
 mod backup;
 mod bench;
@@ -26,6 +26,8 @@ mod doctor;
 mod endpoint;
 mod exit;
 mod logging;
+#[allow(dead_code, unused_imports)]
+mod manage;
 mod password;
 mod publish;
 mod ready_file;
@@ -58,6 +60,7 @@ fn main() -> ExitCode {
             Some(tenant) => restore_tenant::run(&arguments, tenant),
             None => restore::run(&arguments),
         },
+        Command::Context { command } => manage::context::run(&command),
         Command::Doctor(arguments) => doctor::run(&arguments),
         Command::Demo {
             command: DemoCommand::Cluster(arguments),

@@ -8,8 +8,8 @@ use std::time::Instant;
 use anyhow::{Context as _, bail};
 use bifrust_model::TenantName;
 use bifrust_node::{RestoredTenant, SelectError, Selection};
+use ureq::http::Method;
 
-use crate::api::Api;
 use crate::arguments::RestoreArguments;
 use crate::backup::{TOLD_EVERY, in_words};
 
@@ -28,15 +28,16 @@ pub(crate) fn run(arguments: &RestoreArguments, tenant: &TenantName) -> anyhow::
     });
     let selection = selection.with_context(|| name.clone())?;
 
-    let node = Api::at(arguments.api);
-    let begun = node.post(&format!("restore/{tenant}"))?;
+    let node = arguments.remote.client()?.or_legacy();
+    let begun = node.post(&format!("restore/{tenant}"), None)?;
     let id = begun["id"]
         .as_str()
         .context("could not read the node's answer")?;
     let mut number = 0_u64;
     let mut send = |piece: &[u8]| -> anyhow::Result<RestoredTenant> {
         number += 1;
-        let answer = node.put_bytes(&format!("restore/{id}/{number}"), piece);
+        let answer = node.bytes(Method::PUT, &format!("restore/{id}/{number}"), piece);
+        let answer = answer.and_then(|bytes| node.json(&bytes));
         let answer =
             answer.context("the tenant is only restored in part; run the command again")?;
         serde_json::from_value(answer).context("could not read the node's answer")

@@ -55,7 +55,8 @@ pub fn check_certificates(config: &Config) -> Result<(), CertificateError> {
 /// lists warnings for the operator.
 pub fn certificate_warnings(config: &Config) -> Result<Vec<String>, CertificateError> {
     let mut lists = HashSet::new();
-    for files in config.listeners.iter().filter_map(|l| l.tls.as_ref()) {
+    let of_listeners = config.listeners.iter().filter_map(|l| l.tls.as_ref());
+    for files in of_listeners.chain(&config.api_tls) {
         let (material, own) = read(files)?;
         Tls::new(ListenerKind::Tls, &material).map_err(unusable(files))?;
         lists.extend(own);

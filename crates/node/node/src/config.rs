@@ -9,6 +9,7 @@
 //! Every layer is checked against one list of known keys (`keys`). All mistakes are reported
 //! together, each with its place, its key and the correct form.
 
+mod api;
 mod assemble;
 mod cluster;
 mod document;
@@ -59,6 +60,10 @@ pub struct Config {
     pub tcp_keep_alive: Option<TcpKeepAlive>,
     /// Address of the HTTP port; `None` for no HTTP port.
     pub api: Option<SocketAddr>,
+    /// Who may use the management API on the HTTP port.
+    pub api_access: bifrust_api::Access,
+    /// The certificate of the HTTP port; `None` for plain HTTP.
+    pub api_tls: Option<TlsFiles>,
     /// Cluster settings; `None` for a node that runs alone.
     pub cluster: Option<Cluster>,
     /// Logging.

@@ -68,7 +68,10 @@ impl StartError {
         use crate::cluster::ClusterError::{File, Links};
         matches!(
             self,
-            Self::Users(_) | Self::Certificates(_) | Self::Cluster(File { .. } | Links(_))
+            Self::Users(_)
+                | Self::Certificates(_)
+                | Self::Api(bifrust_api::StartError::AuditFile { .. })
+                | Self::Cluster(File { .. } | Links(_))
         )
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bifrust_api::{Health, MeterRegistry, Readiness};
+use bifrust_api::{Broker, BrokerSlot, Health, MeterRegistry, Readiness};
 use bifrust_dist::Dist;
 use bifrust_inbox::Inbox;
 use bifrust_kv::{Clock, Placement, Timekeeper};
@@ -68,7 +68,9 @@ fn open(
 ) -> Result<(), StartError> {
     let meters = Arc::new(MeterRegistry::new());
     let events = Events::new(vec![Box::new(EventLog)]);
-    node.api = open_api(&config, &meters, &events, node)?;
+    let mut certificates = Certificates::default();
+    let broker = BrokerSlot::default();
+    node.api = open_api(&config, &meters, &events, node, &broker, &mut certificates)?;
     let auth: Arc<dyn Auth> = if config.is_dev {
         Arc::new(DevAuth::default())
     } else {
@@ -77,7 +79,6 @@ fn open(
         passwords
     };
 
-    let mut certificates = Certificates::default();
     let listeners = config
         .listeners
         .iter()
@@ -211,7 +212,16 @@ fn open(
         let started = SysTopics::start(services.clone(), sys);
         node.sys = Some(started.map_err(StartError::service("$SYS"))?);
     }
-    let server = bifrust_mqtt::start(mqtt_config(&config, listeners), services, mailboxes.clone())?;
+    let server = bifrust_mqtt::start(
+        mqtt_config(&config, listeners),
+        services.clone(),
+        mailboxes.clone(),
+    )?;
+    broker.set(Broker {
+        services,
+        mailboxes: mailboxes.clone(),
+        ranges: ranges.clone(),
+    });
     if let Some(others) = &others {
         others.offer(&offers(&config, &server));
         node.cluster_slot.set_drains(Drainer {
@@ -287,6 +297,8 @@ fn open_api(
     meters: &Arc<MeterRegistry>,
     events: &Events,
     node: &RunningNode,
+    broker: &BrokerSlot,
+    certificates: &mut Certificates,
 ) -> Result<Option<bifrust_api::Server>, StartError> {
     let Some(address) = config.api else {
         return Ok(None);
@@ -294,8 +306,13 @@ fn open_api(
     let version = Meter::new("bifrust_build_info", "The version that runs.")
         .label("version", env!("CARGO_PKG_VERSION"));
     meters.gauge(version).set(1);
+    // WebSocket listeners negotiate HTTP/1.1, as this port must.
+    let tls = (config.api_tls.as_ref()).map(|files| certificates.open(ListenerKind::Wss, files));
     let server = bifrust_api::Server::start(bifrust_api::Config {
         address,
+        access: config.api_access.clone(),
+        tls: tls.transpose()?,
+        broker: broker.clone(),
         meters: meters.clone(),
         events: events.clone(),
         health: Health::clone(&node.health),

@@ -25,13 +25,13 @@ const SYSTEM_AUTHORITIES: [&str; 3] = [
 
 /// TLS settings that all connections to one host share.
 #[derive(Clone)]
-pub(super) struct Config {
+pub(crate) struct Config {
     shared: Arc<ClientConfig>,
     host: ServerName<'static>,
 }
 
 impl Config {
-    pub(super) fn read(
+    pub(crate) fn read(
         host: &str,
         alpn: &str,
         authorities: Option<&Path>,
@@ -68,7 +68,7 @@ impl Config {
         })
     }
 
-    pub(super) fn connection(&self) -> anyhow::Result<ClientConnection> {
+    pub(crate) fn connection(&self) -> anyhow::Result<ClientConnection> {
         let mut connection = ClientConnection::new(self.shared.clone(), self.host.clone())?;
         connection.set_buffer_limit(None);
         Ok(connection)

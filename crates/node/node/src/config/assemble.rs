@@ -82,6 +82,8 @@ impl Assembly<'_> {
             advertised,
             tcp_keep_alive: tcp_keep_alive(values),
             api: values.address("api.address", (Ipv4Addr::LOCALHOST, API_PORT).into()),
+            api_access: self.api_access(is_dev),
+            api_tls: self.api_tls(),
             cluster: self.cluster(),
             log: Log {
                 format: match &*values.text_or("log.format", || "text".to_owned()) {
@@ -204,12 +206,7 @@ impl Assembly<'_> {
                 );
             }
         }
-        if let Some(api) = config.api.filter(|api| !api.ip().is_loopback()) {
-            self.warn(
-                "api.address",
-                format!("{api} is open to the network, without passwords or TLS"),
-            );
-        }
+        self.warn_of_open_api(config);
     }
 
     fn tenants(&mut self, all: &Settings) -> HashMap<TenantName, Settings> {

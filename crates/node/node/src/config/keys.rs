@@ -142,7 +142,36 @@ pub(super) fn known() -> Vec<Key> {
             Tenant,
             "the tenant of its clients",
         ),
-        ("api.address", AddressOrOff, "health and metrics over HTTP"),
+        (
+            "api.address",
+            AddressOrOff,
+            "the HTTP port: management API, health and metrics",
+        ),
+        (
+            "api.cert",
+            Path,
+            "PEM file with a certificate and its chain; the port then speaks only HTTPS",
+        ),
+        (
+            "api.key",
+            Path,
+            "PEM file with the private key of that certificate",
+        ),
+        (
+            "api.hosts",
+            Takes::Hosts,
+            "host names under which the management API answers, besides addresses and localhost",
+        ),
+        (
+            "api.requests_per_second",
+            Number(1..=1_000_000),
+            "maximum rate of one API key on this node; the keys of a tenant share it",
+        ),
+        (
+            "api.audit_file",
+            Path,
+            "file that gets a JSON line for each change and each denied request",
+        ),
         (
             "cluster.bind",
             AddressOrOff,

@@ -45,6 +45,8 @@ pub(super) enum Takes {
     AuthMethods,
     /// Addresses of other nodes, in the same form.
     Nodes,
+    /// Host names, in the same form.
+    Hosts,
     /// Roles of a node, in the same form.
     Roles,
     /// A text that is never displayed.
@@ -100,6 +102,7 @@ impl fmt::Display for Takes {
             Self::Nodes => {
                 f.write_str("a list of nodes, as [\"10.0.0.2:8092\", \"nodes.example:8092\"]")
             }
+            Self::Hosts => f.write_str("a list of host names, as [\"mqtt.example.com\"]"),
             Self::Roles => f.write_str(
                 "a list of \"mqtt\", \"store\", \"sessions\", \"retained\" and \"routes\"",
             ),
@@ -137,7 +140,12 @@ impl Takes {
     pub(super) fn is_list(&self) -> bool {
         matches!(
             self,
-            Self::Networks | Self::Origins | Self::AuthMethods | Self::Nodes | Self::Roles
+            Self::Networks
+                | Self::Origins
+                | Self::AuthMethods
+                | Self::Nodes
+                | Self::Hosts
+                | Self::Roles
         )
     }
 
@@ -204,7 +212,13 @@ impl Takes {
                 None => taken(),
                 Some(origin) => Err(format!("{origin:?} is not an origin; expected {self}")),
             },
-            Self::Nodes if text.is_empty() => taken(),
+            Self::Nodes | Self::Hosts if text.is_empty() => taken(),
+            Self::Hosts => match text.split(',').map(str::trim).find(|host| !is_host(host)) {
+                None => taken(),
+                Some(host) => Err(format!(
+                    "{host:?} is not a host name without a port; expected {self}"
+                )),
+            },
             Self::Nodes => match text.split(',').map(str::trim).find(|node| !is_node(node)) {
                 None => taken(),
                 Some(node) => Err(format!("{node:?} has no port or no host; expected {self}")),

@@ -1,0 +1,129 @@
+//! Parts of a request for handlers. Unlike axum's extractors of the same names, these fail with a [`Problem`].
+
+use std::sync::Arc;
+
+use axum::extract::{FromRequest, FromRequestParts, Request};
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Response};
+use bifrust_model::TenantName;
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::broker::Broker;
+use crate::guard::Caller;
+use crate::health::Readiness;
+use crate::problem::Problem;
+use crate::server::Shared;
+
+/// The services of the node; 503 while it starts or stops.
+pub(crate) struct Running(pub(crate) Arc<Broker>);
+
+impl Running {
+    pub(crate) fn of(shared: &Shared) -> Result<Self, Problem> {
+        if shared.health.readiness() == Readiness::Stopping {
+            return Err(Problem::unavailable(
+                "this node is stopping; ask another one",
+            ));
+        }
+        let broker = shared.broker.get().map(Self);
+        broker.ok_or_else(|| Problem::unavailable("the node is starting"))
+    }
+}
+
+impl FromRequestParts<Shared> for Running {
+    type Rejection = Problem;
+
+    async fn from_request_parts(_: &mut Parts, shared: &Shared) -> Result<Self, Problem> {
+        Self::of(shared)
+    }
+}
+
+/// The tenant that the request names: `{tenant}` in the path, or the header `tenant_id` of BifroMQ's operations. The
+/// guard has checked the name and the caller's scope. The tenant may not exist.
+#[derive(Clone)]
+pub(crate) struct OfTenant(pub(crate) TenantName);
+
+impl FromRequestParts<Shared> for OfTenant {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Shared) -> Result<Self, Problem> {
+        let tenant = parts.extensions.get().cloned();
+        tenant.ok_or_else(|| Problem::invalid("the request names no tenant"))
+    }
+}
+
+impl FromRequestParts<Shared> for Caller {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Shared) -> Result<Self, Problem> {
+        let caller = parts.extensions.get().cloned();
+        caller.ok_or_else(|| Problem::forbidden("the request is not authenticated"))
+    }
+}
+
+/// Parameters in the path.
+pub(crate) struct Path<T>(pub(crate) T);
+
+impl<T: DeserializeOwned + Send> FromRequestParts<Shared> for Path<T> {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Problem> {
+        match axum::extract::Path::from_request_parts(parts, shared).await {
+            Ok(path) => Ok(Self(path.0)),
+            Err(error) => Err(Problem::invalid(error.body_text())),
+        }
+    }
+}
+
+/// Parameters in the query. A handler can have several of these. The guard refuses parameters that the OpenAPI document
+/// does not list.
+pub(crate) struct Query<T>(pub(crate) T);
+
+impl<T: DeserializeOwned> FromRequestParts<Shared> for Query<T> {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Shared) -> Result<Self, Problem> {
+        match axum::extract::Query::try_from_uri(&parts.uri) {
+            Ok(query) => Ok(Self(query.0)),
+            Err(error) => Err(Problem::invalid(error.body_text())),
+        }
+    }
+}
+
+/// The bytes of a request's body, at most [`crate::v1::BODY_BYTES_MAX`] unless the route sets another limit.
+pub(crate) struct Body(pub(crate) Bytes);
+
+impl FromRequest<Shared> for Body {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, shared: &Shared) -> Result<Self, Problem> {
+        match Bytes::from_request(request, shared).await {
+            Ok(bytes) => Ok(Self(bytes)),
+            Err(error) => Err(Problem::new(error.status(), error.body_text())),
+        }
+    }
+}
+
+/// A JSON body of a request or response. The request's `Content-Type` does not matter, so that `curl -d` works, and an
+/// empty body counts as `{}`.
+pub(crate) struct Json<T>(pub(crate) T);
+
+impl<T: DeserializeOwned> FromRequest<Shared> for Json<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, shared: &Shared) -> Result<Self, Problem> {
+        let Body(bytes) = Body::from_request(request, shared).await?;
+        let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+        match axum::Json::from_bytes(if text.is_empty() { b"{}" } else { text }) {
+            Ok(json) => Ok(Self(json.0)),
+            Err(error) => Err(Problem::invalid(error.body_text())),
+        }
+    }
+}
+
+impl<T: Serialize> IntoResponse for Json<T> {
+    fn into_response(self) -> Response {
+        axum::Json(self.0).into_response()
+    }
+}

@@ -1,0 +1,308 @@
+//! Decides whether a request may reach its operation.
+//!
+//! ```text
+//! Host -> who is the caller -> rate limit -> role and tenant -> query -> operation -> audit log
+//! ```
+
+mod audit;
+mod rate;
+mod rule;
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use axum::extract::connect_info::ConnectInfo;
+use axum::extract::{FromRequestParts as _, MatchedPath, RawPathParams, Request, State};
+use axum::http::request::Parts;
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use bifrust_model::TenantName;
+use bifrust_plugin_api::{Counter, Meter, Meters};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+pub(crate) use self::audit::Audit;
+use self::audit::Record;
+use self::rate::Rates;
+pub(crate) use self::rule::{Rule, Rules};
+use crate::extract::{OfTenant, Running};
+use crate::listener::Peer;
+use crate::problem::Problem;
+use crate::server::Shared;
+use crate::v1::keys;
+
+/// Requests without valid credentials that one address may send per second. Each is a line in the audit log.
+const FAILURES_PER_SECOND: u32 = 10;
+
+/// What a caller may do. Each role includes the ones before it: a `viewer` reads everything except payloads and
+/// secrets; an `operator` also acts on clients, sessions and messages; an `admin` also changes tenants, users and keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Role {
+    Viewer,
+    Operator,
+    Admin,
+}
+
+impl Role {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Viewer => "viewer",
+            Self::Operator => "operator",
+            Self::Admin => "admin",
+        }
+    }
+}
+
+/// An authenticated caller. Handlers can take it as an extractor.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    /// The name of the API key, or `uid:N`.
+    pub(crate) name: String,
+    pub(crate) role: Role,
+    /// The only tenant that the caller may manage.
+    pub(crate) tenant: Option<TenantName>,
+}
+
+/// What shares a rate limit.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Account {
+    /// All keys of a tenant, because its admin can make more of them.
+    Tenant(TenantName),
+    Key(String),
+}
+
+/// The rules and the state of the guard.
+pub(crate) struct Guard {
+    shared: Shared,
+    rules: Rules,
+    audit: Audit,
+    requests: Mutex<Rates<Account>>,
+    failures: Mutex<Rates<Option<IpAddr>>>,
+    outcomes: Outcomes,
+}
+
+impl Guard {
+    pub(crate) fn new(shared: &Shared, rules: Rules, audit: Audit) -> Arc<Self> {
+        Arc::new(Self {
+            rules,
+            audit,
+            requests: Mutex::new(Rates::new(shared.access.requests_per_second)),
+            failures: Mutex::new(Rates::new(FAILURES_PER_SECOND)),
+            outcomes: Outcomes::new(&*shared.meters),
+            shared: shared.clone(),
+        })
+    }
+
+    /// The caller of a request, within its rate limit.
+    async fn admit(&self, peer: Peer, headers: &HeaderMap) -> Result<Caller, Problem> {
+        let caller = match self.check_host(peer, headers) {
+            Ok(()) => self.identify(peer, headers).await,
+            Err(problem) => Err(problem),
+        };
+        let now = Instant::now();
+        let caller = caller.map_err(|problem| {
+            let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+            if problem.status.is_server_error() || failures.take(peer.ip(), now) {
+                problem
+            } else {
+                Problem::fixed(
+                    StatusCode::TOO_MANY_REQUESTS,
+                    "this address has sent too many requests without a valid API key",
+                )
+            }
+        })?;
+        if !headers.contains_key(header::AUTHORIZATION) {
+            return Ok(caller); // Local commands have no limit.
+        }
+        let account = match &caller.tenant {
+            Some(tenant) => Account::Tenant(tenant.clone()),
+            None => Account::Key(caller.name.clone()),
+        };
+        let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        if requests.take(account, now) {
+            return Ok(caller);
+        }
+        let limit = self.shared.access.requests_per_second;
+        let why = format!(
+            "more than {limit} requests per second; send fewer, or raise api.requests_per_second"
+        );
+        Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, why))
+    }
+
+    /// Refuses unknown host names. A web page could otherwise reach this port through a name that its owner points to
+    /// this machine (DNS rebinding).
+    fn check_host(&self, peer: Peer, headers: &HeaderMap) -> Result<(), Problem> {
+        let host = headers.get(header::HOST).map(|host| host.as_bytes());
+        let host = host.and_then(|host| Authority::try_from(host).ok());
+        let host = host.as_ref().map_or("", Authority::host);
+        let is_address = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+        let named = self.shared.access.hosts.iter().map(String::as_str);
+        let is_named = |name: &str| name.eq_ignore_ascii_case(host.trim_end_matches('.'));
+        if peer.ip().is_none() || is_address || named.chain(["localhost"]).any(is_named) {
+            return Ok(());
+        }
+        let why = format!("this node does not serve the host name {host:?}; add it to api.hosts");
+        Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, why))
+    }
+
+    async fn identify(&self, peer: Peer, headers: &HeaderMap) -> Result<Caller, Problem> {
+        let unknown = |why| Problem::fixed(StatusCode::UNAUTHORIZED, why);
+        if let Some(credentials) = headers.get(header::AUTHORIZATION) {
+            let credentials = credentials.to_str().unwrap_or_default();
+            let bearer = credentials.split_once(' ');
+            let bearer = bearer.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+            let (_, secret) =
+                bearer.ok_or_else(|| unknown("the Authorization header must be `Bearer KEY`"))?;
+            let Running(broker) = Running::of(&self.shared)?;
+            let caller = keys::find(&broker, secret.trim());
+            return caller.ok_or_else(|| unknown("this API key is unknown, deleted or expired"));
+        }
+        // A proxy on this machine may run as the node's user, so its TCP connections prove nothing.
+        let is_local = peer.ip().is_none()
+            || (self.shared.access.is_dev && peer.is_local() && !is_from_web_page(headers));
+        let user = if is_local {
+            peer.our_user().await
+        } else {
+            None
+        };
+        match user {
+            Some(user) => Ok(Caller {
+                name: format!("uid:{user}"),
+                role: Role::Admin,
+                tenant: None,
+            }),
+            None => Err(unknown(
+                "send an API key as `Authorization: Bearer KEY`; to get one, run `bifrust key create` on the node's \
+                 machine, as root or as the node's user",
+            )),
+        }
+    }
+
+    /// Checks the request against the rule of its operation, and passes the tenant and the caller to the handler.
+    async fn authorise(&self, caller: &Caller, parts: &mut Parts) -> Result<(), Problem> {
+        let path = parts.extensions.get::<MatchedPath>().cloned();
+        let path = path.as_ref().map_or("", MatchedPath::as_str);
+        let rule = self.rules.of(&parts.method, path)?;
+        rule.check_role(caller)?;
+        let tenant = named_tenant(rule, parts).await?;
+        rule.check_scope(caller, tenant.as_ref())?;
+        rule.check_query(&parts.uri)?;
+        parts.extensions.insert(caller.clone());
+        if let Some(tenant) = tenant {
+            parts.extensions.insert(OfTenant(tenant));
+        }
+        Ok(())
+    }
+
+    async fn serve(&self, peer: Peer, request: Request, next: Next) -> Response {
+        let (mut parts, body) = request.into_parts();
+        let mut record = Record::of(peer, &parts);
+        // Reserved first, so that no change happens without its record.
+        let place = self.audit.reserve();
+        let allowed = async {
+            let caller = self.admit(peer, &parts.headers).await?;
+            record.set_caller(&caller);
+            self.authorise(&caller, &mut parts).await?;
+            match &place {
+                Err(problem) if !parts.method.is_safe() => Err(problem.clone()),
+                _ => Ok(()),
+            }
+        };
+        let allowed = allowed.await;
+        let is_change = allowed.is_ok() && !parts.method.is_safe();
+        let response = match allowed {
+            Ok(()) => next.run(Request::from_parts(parts, body)).await,
+            Err(problem) => problem.into_response(),
+        };
+        if is_change || is_denial(response.status()) {
+            record.set_response(&response);
+            Audit::write(record, place.ok().flatten());
+        }
+        self.outcomes.of(response.status()).add(1);
+        response
+    }
+}
+
+/// The middleware in front of all operations.
+pub(crate) async fn check(
+    State(guard): State<Arc<Guard>>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let failed = guard.outcomes.failed.clone();
+    // In its own task, so that an operation is completed and recorded even if the caller disconnects.
+    let served = tokio::spawn(async move { guard.serve(peer, request, next).await });
+    served.await.unwrap_or_else(|_| {
+        failed.add(1);
+        let why = "the operation failed unexpectedly; the node's log has the reason";
+        Problem::fixed(StatusCode::INTERNAL_SERVER_ERROR, why).into_response()
+    })
+}
+
+/// Whether a browser sent the request for a page, and not for an address that its user typed.
+fn is_from_web_page(headers: &HeaderMap) -> bool {
+    let site = headers.get("sec-fetch-site");
+    headers.contains_key(header::ORIGIN) || site.is_some_and(|site| site != "none")
+}
+
+fn is_denial(status: StatusCode) -> bool {
+    matches!(
+        status,
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::MISDIRECTED_REQUEST
+    )
+}
+
+async fn named_tenant(rule: &Rule, parts: &mut Parts) -> Result<Option<TenantName>, Problem> {
+    let name = if rule.has_tenant_header {
+        let name = parts.headers.get("tenant_id");
+        let name = name.ok_or_else(|| Problem::invalid("the header tenant_id is missing"))?;
+        Some(String::from_utf8_lossy(name.as_bytes()).into_owned())
+    } else {
+        let all = RawPathParams::from_request_parts(parts, &()).await;
+        let all = all.map_err(|error| Problem::invalid(error.body_text()))?;
+        let tenant = all.iter().find(|(key, _)| *key == "tenant");
+        tenant.map(|(_, name)| name.to_owned())
+    };
+    let tenant = name.as_deref().map(TenantName::new).transpose();
+    tenant.map_err(|error| Problem::invalid(error.to_string()))
+}
+
+/// Counts requests by their outcome.
+struct Outcomes {
+    done: Counter,
+    invalid: Counter,
+    denied: Counter,
+    limited: Counter,
+    failed: Counter,
+}
+
+impl Outcomes {
+    fn new(meters: &dyn Meters) -> Self {
+        let counter = |outcome| {
+            let meter = Meter::new("bifrust_api_requests", "Requests to the management API.");
+            meters.counter(meter.label("outcome", outcome))
+        };
+        Self {
+            done: counter("done"),
+            invalid: counter("invalid"),
+            denied: counter("denied"),
+            limited: counter("limited"),
+            failed: counter("failed"),
+        }
+    }
+
+    fn of(&self, status: StatusCode) -> &Counter {
+        match status {
+            StatusCode::TOO_MANY_REQUESTS => &self.limited,
+            status if is_denial(status) => &self.denied,
+            status if status.is_client_error() => &self.invalid,
+            status if status.is_server_error() => &self.failed,
+            _ => &self.done,
+        }
+    }
+}

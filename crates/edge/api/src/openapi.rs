@@ -1,0 +1,104 @@
+//! The OpenAPI document: what the handlers declare, completed with what holds for all operations.
+
+use serde_json::{Value, json};
+use utoipa::PartialSchema as _;
+
+use crate::guard::Rule;
+use crate::{compat, problem};
+
+/// The methods that operations have, in the order in which they are listed.
+const METHODS: [&str; 5] = ["get", "post", "put", "patch", "delete"];
+
+const DESCRIPTION: &str = "\
+Manages a BifRust node and its cluster. Any node answers for the whole cluster, unless an operation says \"this node\".
+
+Send an API key as `Authorization: Bearer KEY`. `bifrust key create` makes one. Each operation names the lowest role \
+that may call it: viewer, operator or admin. Errors are problem documents (RFC 9457); under `/bifromq` they are plain \
+text.";
+
+/// Path, method and description of each operation.
+pub(crate) fn operations(document: &Value) -> impl Iterator<Item = (&str, &str, &Value)> {
+    let paths = document["paths"].as_object().into_iter().flatten();
+    paths.flat_map(|(path, item)| {
+        let present = move |method| Some((path.as_str(), method, item.get(method)?));
+        METHODS.into_iter().filter_map(present)
+    })
+}
+
+pub(crate) fn complete(declared: &utoipa::openapi::OpenApi) -> Value {
+    let mut document = json!(declared);
+    document["info"] = json!({
+        "title": "BifRust",
+        "version": env!("CARGO_PKG_VERSION"),
+        "description": DESCRIPTION,
+        "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
+    });
+    let components = &mut document["components"];
+    components["securitySchemes"]["key"] = json!({
+        "type": "http",
+        "scheme": "bearer",
+        "description": "An API key. The first entry of an operation's requirement is the lowest role. A key of one \
+            tenant may call the operations that name its tenant, except those marked `unscoped`, and those marked \
+            `filtered`.",
+    });
+    components["schemas"]["Problem"] = json!(problem::Document::schema());
+    let paths = document["paths"].as_object_mut().into_iter().flatten();
+    for (path, item) in paths {
+        for method in METHODS {
+            if let Some(operation) = item.get_mut(method) {
+                complete_operation(path, operation);
+            }
+        }
+    }
+    document
+}
+
+fn complete_operation(path: &str, operation: &mut Value) {
+    if path.contains("{tenant}") {
+        let tenant = json!({
+            "name": "tenant", "in": "path", "required": true, "description": "The name of the tenant.",
+            "schema": {"type": "string", "pattern": "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$"},
+            "example": bifrust_model::DEFAULT_TENANT,
+        });
+        let declared = operation["parameters"].as_array().into_iter().flatten();
+        let others = declared.filter(|it| it["name"] != "tenant" || it["in"] != "path");
+        operation["parameters"] = [&tenant].into_iter().chain(others).cloned().collect();
+    }
+    let content = if path.starts_with(compat::PREFIX) {
+        json!({"text/plain": {"schema": {"type": "string"}}})
+    } else {
+        json!({problem::MEDIA_TYPE: {"schema": {"$ref": "#/components/schemas/Problem"}}})
+    };
+    let responses = &mut operation["responses"];
+    responses["default"] = json!({"description": "An error"});
+    for (status, response) in responses.as_object_mut().into_iter().flatten() {
+        if !status.starts_with('2') && response.get("content").is_none() {
+            response["content"] = content.clone();
+        }
+    }
+    let rule = Rule::of(path, operation).map(|rule| rule.in_words());
+    let parts = [operation["description"].as_str(), rule.as_deref()];
+    let parts: Vec<_> = parts.into_iter().flatten().collect();
+    operation["description"] = parts.join("\n\n").into();
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    #[test]
+    fn every_operation_has_a_role_a_summary_a_tag_and_its_own_id() {
+        let document = complete(crate::v1::routes().get_openapi());
+        assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
+        let mut ids = HashSet::new();
+        for (path, method, operation) in operations(&document) {
+            assert!(Rule::of(path, operation).is_some(), "{method} {path}");
+            assert!(operation["summary"].is_string(), "{method} {path}");
+            assert!(operation["tags"][0].is_string(), "{method} {path}");
+            assert!(ids.insert(&operation["operationId"]), "{method} {path}");
+        }
+        assert!(ids.len() > 10);
+    }
+}

@@ -1,0 +1,160 @@
+//! Asks the kernel which user owns a TCP socket on this machine.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::{fs, io};
+
+use netlink_packet_core::{NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload};
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
+use netlink_packet_sock_diag::{AF_INET, AF_INET6, IPPROTO_TCP, SockDiagMessage};
+use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
+
+/// The user id that owns the socket that listens at exactly this address.
+pub(crate) fn of_listener(address: SocketAddr) -> Option<u32> {
+    let no_peer: IpAddr = match address {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    of_connection(address, SocketAddr::new(no_peer, 0))
+}
+
+/// The user id that owns the socket at `from` that is connected to `to`. Where the kernel cannot be asked for one
+/// socket, as in some sandboxes, this reads the table of all of them, which can take 100 ms and more.
+pub(crate) fn of_connection(from: SocketAddr, to: SocketAddr) -> Option<u32> {
+    ask_kernel(canonical(from), canonical(to)).unwrap_or_else(|_| {
+        let read = |path| fs::read_to_string(path).unwrap_or_default();
+        let mut tables = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().map(read);
+        tables.find_map(|table| user_of(&table, from, to))
+    })
+}
+
+fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
+}
+
+/// Looks up one socket with `sock_diag(7)`. A kernel without that module answers as for an unknown socket, so both are
+/// errors.
+fn ask_kernel(from: SocketAddr, to: SocketAddr) -> io::Result<Option<u32>> {
+    let request = InetRequest {
+        family: if from.is_ipv4() { AF_INET } else { AF_INET6 },
+        protocol: IPPROTO_TCP,
+        extensions: ExtensionFlags::empty(),
+        states: StateFlags::all(),
+        socket_id: SocketId {
+            source_port: from.port(),
+            destination_port: to.port(),
+            source_address: from.ip(),
+            destination_address: to.ip(),
+            interface_id: 0,
+            cookie: [0xff; 8], // any
+        },
+    };
+    let mut header = NetlinkHeader::default();
+    header.flags = NLM_F_REQUEST;
+    let mut message = NetlinkMessage::new(header, SockDiagMessage::InetRequest(request).into());
+    message.finalize();
+    let mut bytes = vec![0; message.buffer_len()];
+    message.serialize(&mut bytes);
+    let (family, protocol) = (AddressFamily::NETLINK, Some(netlink::SOCK_DIAG));
+    let kernel = net::socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC, protocol)?;
+    net::send(&kernel, &bytes, SendFlags::empty())?;
+    // The kernel has queued its answer before `send` returns.
+    let mut answer = [0; 4096];
+    let (length, _) = net::recv(&kernel, &mut answer, RecvFlags::DONTWAIT)?;
+    let answer = NetlinkMessage::deserialize(&answer[..length]).map_err(io::Error::other)?;
+    let NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(found)) = answer.payload else {
+        return Err(io::ErrorKind::NotFound.into());
+    };
+    // Without such a connection, the kernel answers with a socket that listens on the port.
+    let (found, id) = (&found.header, &found.header.socket_id);
+    let is_it = canonical((id.source_address, id.source_port).into()) == from
+        && canonical((id.destination_address, id.destination_port).into()) == to;
+    // A socket that its process has closed has the inode 0 and is listed as root's.
+    Ok((is_it && found.inode != 0).then_some(found.uid))
+}
+
+/// The user id that owns the socket at `from` that is connected to `to`, according to a table in
+/// `/proc/net`. A socket that its process has closed has the inode 0 and is listed as root's, so
+/// its owner is unknown.
+fn user_of(table: &str, from: SocketAddr, to: SocketAddr) -> Option<u32> {
+    let ends = [in_table(from), in_table(to)];
+    let mut lines = table.lines().skip(1).map(str::split_ascii_whitespace);
+    lines.find_map(|mut fields| {
+        let is_it = fields
+            .nth(1)
+            .is_some_and(|end| ends[0].iter().any(|it| it == end))
+            && fields
+                .next()
+                .is_some_and(|end| ends[1].iter().any(|it| it == end));
+        // The columns for state, queues, timer and retransmissions come before the user.
+        let user = fields.nth(4).filter(|_| is_it)?;
+        let inode = fields.nth(1)?;
+        (inode != "0").then(|| user.parse().ok()).flatten()
+    })
+}
+
+/// The address in the format of these tables: 32-bit words in the machine's byte order, in hex.
+/// IPv4 addresses can belong to IPv4 and IPv6 sockets.
+fn in_table(address: SocketAddr) -> Vec<String> {
+    let written = |octets: &[u8]| -> String {
+        let words = octets.chunks_exact(4);
+        let words = words.map(|word| u32::from_ne_bytes([word[0], word[1], word[2], word[3]]));
+        let words: String = words.map(|word| format!("{word:08X}")).collect();
+        format!("{words}:{:04X}", address.port())
+    };
+    match address.ip().to_canonical() {
+        IpAddr::V4(ip) => vec![
+            written(&ip.octets()),
+            written(&ip.to_ipv6_mapped().octets()),
+        ],
+        IpAddr::V6(ip) => vec![written(&ip.octets())],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn the_system_knows_whose_socket_it_is() {
+        let own = Some(rustix::process::geteuid().as_raw());
+        for (address, host) in [
+            ("127.0.0.1:0", "127.0.0.1"),
+            ("[::1]:0", "::1"),
+            ("[::]:0", "127.0.0.1"),
+        ] {
+            let Ok(listener) = TcpListener::bind(address) else {
+                continue; // no IPv6 here
+            };
+            let bound = listener.local_addr().unwrap();
+            assert_eq!(of_listener(bound), own, "{address}");
+            let client = TcpStream::connect((host, bound.port())).unwrap();
+            let (stream, remote) = listener.accept().unwrap();
+            let local = stream.local_addr().unwrap();
+            assert_eq!(of_connection(remote, local), own, "{address}");
+            // The listener must not pass for a connection from its port.
+            assert_eq!(of_connection(local, local), None, "{address}");
+            drop(client);
+            assert_eq!(of_connection(remote, local), None, "{address}");
+        }
+    }
+
+    #[cfg(target_endian = "little")]
+    #[test]
+    fn a_line_names_the_user() {
+        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
+            0: 0100007F:1F9B 0100007F:C000 01 00000000:00000000 00:00000000 00000000     7        0 1 1\n\
+            1: 0100007F:C000 0100007F:1F9B 01 00000000:00000000 00:00000000 00000000  1000        0 2 1\n\
+            2: 0100007F:C001 0100007F:1F9B 04 00000000:00000000 00:00000000 00000000     0        0 0 1\n";
+        let (client, server) = (
+            ([127, 0, 0, 1], 0xC000).into(),
+            ([127, 0, 0, 1], 0x1F9B).into(),
+        );
+        assert_eq!(user_of(table, client, server), Some(1000));
+        assert_eq!(user_of(table, server, client), Some(7));
+        assert_eq!(user_of(table, client, client), None);
+        let closed = ([127, 0, 0, 1], 0xC001).into();
+        assert_eq!(user_of(table, closed, server), None);
+    }
+}

@@ -1,0 +1,268 @@
+//! Sends requests to the management API.
+
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+use ureq::http::{Method, Request, StatusCode, header};
+
+use super::wire::{self, Target};
+
+/// Maximum time for one answer. Reading a large part of a slow disk takes longest.
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+
+/// Maximum size of one answer. A part of a backup is as large as its largest row.
+const ANSWER_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+
+/// Number of attempts for a request that can be repeated, if its connection breaks or the node limits the rate.
+const TRIES: u32 = 3;
+
+/// Number of items that a request for a page asks for.
+const PAGE: usize = 1000;
+
+/// Characters that are encoded in paths and queries.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+
+/// Encodes a name as one segment of a path, or as a value in a query.
+pub(crate) fn segment(name: &str) -> String {
+    utf8_percent_encode(name, ENCODED).to_string()
+}
+
+/// Query parameters; those without a value are left out.
+pub(crate) type Query<'a> = &'a [(&'a str, Option<&'a str>)];
+
+/// The node has answered with an error.
+#[derive(Debug)]
+pub(crate) struct Refusal {
+    pub(crate) status: StatusCode,
+    detail: String,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.detail)
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+/// The API of one node. Paths are relative to `/v1/`. An answer without a body is `Value::Null`.
+pub(crate) struct Client {
+    target: Target,
+    key: Option<String>,
+    prefix: &'static str,
+    agent: ureq::Agent,
+}
+
+impl Client {
+    pub(super) fn new(target: Target, key: Option<String>) -> anyhow::Result<Self> {
+        let config = ureq::Agent::config_builder()
+            .timeout_global(Some(ANSWER_WITHIN))
+            .http_status_as_error(false)
+            .max_redirects(0)
+            // The node closes connections that are idle for 5 s.
+            .max_idle_age(Duration::from_secs(2))
+            .proxy(None)
+            .build();
+        Ok(Self {
+            agent: wire::agent(config, &target, key.is_none())?,
+            target,
+            key,
+            prefix: "v1/",
+        })
+    }
+
+    /// For `cluster`, `backup` and `restore`: without a key or the Unix socket, these use the routes of version 0.1.0.
+    /// So they still work with older nodes, and every user of the machine can see the cluster.
+    pub(crate) fn or_legacy(mut self) -> Self {
+        if self.key.is_none() && self.target.connect_locally().is_none() {
+            self.prefix = "";
+        }
+        self
+    }
+
+    pub(crate) fn get(&self, path: &str, query: Query<'_>) -> anyhow::Result<Value> {
+        self.send(Method::GET, path, query, None)
+    }
+
+    pub(crate) fn post(&self, path: &str, body: Option<&Value>) -> anyhow::Result<Value> {
+        self.send(Method::POST, path, &[], body)
+    }
+
+    pub(crate) fn delete(&self, path: &str, query: Query<'_>) -> anyhow::Result<Value> {
+        self.send(Method::DELETE, path, query, None)
+    }
+
+    /// Any request with JSON in both directions.
+    pub(crate) fn send(
+        &self,
+        method: Method,
+        path: &str,
+        query: Query<'_>,
+        body: Option<&Value>,
+    ) -> anyhow::Result<Value> {
+        let given = query
+            .iter()
+            .filter_map(|(name, value)| Some((name, (*value)?)));
+        let pairs: Vec<_> = given
+            .map(|(name, value)| format!("{name}={}", segment(value)))
+            .collect();
+        let path = if pairs.is_empty() {
+            path.to_owned()
+        } else {
+            format!("{path}?{}", pairs.join("&"))
+        };
+        let body = body.map(Value::to_string).unwrap_or_default();
+        let is_repeatable = method == Method::GET;
+        let answer = self.exchange(
+            &method,
+            &path,
+            ("application/json", body.as_bytes()),
+            is_repeatable,
+        )?;
+        self.json(&answer)
+    }
+
+    /// The items of a list, read page by page: all of them, or the first `limit`.
+    pub(crate) fn list(
+        &self,
+        path: &str,
+        query: Query<'_>,
+        limit: Option<usize>,
+    ) -> anyhow::Result<Vec<Value>> {
+        let mut items = Vec::new();
+        self.pages(path, query, limit, |page| {
+            items.extend(page["items"].as_array().into_iter().flatten().cloned());
+        })?;
+        Ok(items)
+    }
+
+    /// Like [`Self::list`], for callers that need other members of the pages too.
+    pub(crate) fn pages(
+        &self,
+        path: &str,
+        query: Query<'_>,
+        limit: Option<usize>,
+        mut take: impl FnMut(&Value),
+    ) -> anyhow::Result<()> {
+        let (mut wanted, mut after) = (limit.unwrap_or(usize::MAX), None::<String>);
+        while wanted > 0 {
+            let size = wanted.min(PAGE).to_string();
+            let paging = [("limit", Some(&size[..])), ("after", after.as_deref())];
+            let page = self.get(path, &[query, &paging].concat())?;
+            let items = page["items"].as_array().with_context(|| self.stranger())?;
+            wanted = wanted.saturating_sub(items.len());
+            take(&page);
+            after = page["next"].as_str().map(str::to_owned);
+            if after.is_none() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// A request whose bodies are not JSON. All but POST are repeated if the connection breaks.
+    pub(crate) fn bytes(&self, method: Method, path: &str, body: &[u8]) -> anyhow::Result<Vec<u8>> {
+        let body = ("application/octet-stream", body);
+        self.exchange(&method, path, body, method != Method::POST)
+    }
+
+    /// Parses the body of an answer.
+    pub(crate) fn json(&self, bytes: &[u8]) -> anyhow::Result<Value> {
+        if bytes.is_empty() {
+            Ok(Value::Null)
+        } else {
+            serde_json::from_slice(bytes).with_context(|| self.stranger())
+        }
+    }
+
+    fn exchange(
+        &self,
+        method: &Method,
+        path: &str,
+        body: (&str, &[u8]),
+        is_repeatable: bool,
+    ) -> anyhow::Result<Vec<u8>> {
+        let mut tries = 0;
+        loop {
+            tries += 1;
+            match self.attempt(method, path, body) {
+                Ok((StatusCode::TOO_MANY_REQUESTS, _)) if tries < TRIES => {
+                    std::thread::sleep(Duration::from_secs(1));
+                }
+                Ok((status, bytes)) => return self.accepted(status, bytes),
+                Err(ureq::Error::Io(error))
+                    if is_repeatable && tries < TRIES && !wire::is_timeout(&error) => {}
+                Err(error) => return Err(self.unreachable(error)),
+            }
+        }
+    }
+
+    fn attempt(
+        &self,
+        method: &Method,
+        path: &str,
+        (media_type, body): (&str, &[u8]),
+    ) -> Result<(StatusCode, Vec<u8>), ureq::Error> {
+        // `wire` adds TLS, so the scheme is the same for all targets.
+        let url = format!("http://{}/{}{path}", self.target.authority(), self.prefix);
+        let mut request = Request::builder().method(method).uri(url);
+        if let Some(key) = &self.key {
+            request = request.header(header::AUTHORIZATION, format!("Bearer {key}"));
+        }
+        let mut answer = if matches!(*method, Method::GET | Method::DELETE) && body.is_empty() {
+            self.agent.run(request.body(())?)?
+        } else {
+            let request = request.header(header::CONTENT_TYPE, media_type);
+            self.agent.run(request.body(body)?)?
+        };
+        let body = answer.body_mut().with_config();
+        let bytes = body.limit(ANSWER_BYTES_MAX).read_to_vec()?;
+        Ok((answer.status(), bytes))
+    }
+
+    /// The body of a successful answer; any other becomes a [`Refusal`].
+    fn accepted(&self, status: StatusCode, bytes: Vec<u8>) -> anyhow::Result<Vec<u8>> {
+        if status.is_success() {
+            return Ok(bytes);
+        }
+        let problem = self.json(&bytes)?;
+        let node = self.target.authority();
+        let detail = match problem["detail"]
+            .as_str()
+            .or_else(|| problem["error"].as_str())
+        {
+            _ if status == StatusCode::UNAUTHORIZED && self.key.is_none() => format!(
+                "the node at {node} needs an API key: use --api-key-file, BIFRUST_API_KEY or a context; or run this \
+                 command on its machine, as root or as the node's user"
+            ),
+            Some(detail) => detail.to_owned(),
+            None if status == StatusCode::NOT_FOUND => {
+                format!(
+                    "the node at {node} does not have this operation; it may run an older version"
+                )
+            }
+            None => format!("the node at {node} answers {status}"),
+        };
+        bail!(Refusal { status, detail })
+    }
+
+    fn stranger(&self) -> String {
+        let node = self.target.authority();
+        format!("{node} answers, but not like a node of this version")
+    }
+
+    fn unreachable(&self, error: ureq::Error) -> anyhow::Error {
+        let node = self.target.authority();
+        let refused = matches!(&error, ureq::Error::Io(error) if error.kind() == std::io::ErrorKind::ConnectionRefused);
+        anyhow!(error).context(if refused {
+            format!("no node answers at {node}; name its HTTP port with --api ADDR:PORT")
+        } else if self.target.has_tls {
+            format!("no node answers at {node} with TLS; --cafile names the authority of its certificate")
+        } else {
+            format!("no node answers at {node}; if its HTTP port has TLS, use --api https://{node}")
+        })
+    }
+}

@@ -1,0 +1,171 @@
+//! `bifrust context`: saved addresses and keys of clusters.
+
+use std::collections::BTreeMap;
+use std::fs::{self, OpenOptions};
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, anyhow};
+use clap::Subcommand;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::remote::{checked_address, given_key, read_text, variable};
+use super::{Column, Output};
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum Command {
+    /// Save the address and key of a cluster under a name, or replace them
+    Add {
+        /// Name of the context
+        name: String,
+        /// HTTP port of a node, as HOST:PORT or https://HOST:PORT
+        #[arg(long, value_name = "ADDR:PORT", value_parser = checked_address)]
+        api: String,
+        /// File with the API key, which is copied; BIFRUST_API_KEY may hold the key instead
+        #[arg(long, value_name = "FILE")]
+        api_key_file: Option<PathBuf>,
+        /// PEM file with the authorities that may have signed the node's certificate
+        #[arg(long, value_name = "FILE")]
+        cafile: Option<PathBuf>,
+    },
+    /// Choose the context of all commands that name none
+    Use {
+        /// Name of the context; without one, commands ask the node on this machine
+        name: Option<String>,
+    },
+    /// List the contexts, without their keys
+    List(Output),
+    /// Remove a context
+    Remove {
+        /// Name of the context
+        name: String,
+    },
+}
+
+/// How to reach one cluster.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Context {
+    pub(super) api: String,
+    pub(super) key: Option<String>,
+    pub(super) cafile: Option<PathBuf>,
+}
+
+/// The content of the file.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Contexts {
+    current: Option<String>,
+    contexts: BTreeMap<String, Context>,
+}
+
+fn file() -> Option<PathBuf> {
+    let in_home = || Some(PathBuf::from(variable("HOME")?).join(".config"));
+    let folder = variable("XDG_CONFIG_HOME")
+        .map(PathBuf::from)
+        .or_else(in_home);
+    Some(folder?.join("bifrust/contexts.toml"))
+}
+
+impl Contexts {
+    pub(super) fn read() -> anyhow::Result<Self> {
+        let Some(path) = file().filter(|path| path.exists()) else {
+            return Ok(Self::default());
+        };
+        let text = read_text(&path)?;
+        // Not the whole error, which quotes a line that may hold a key.
+        toml::from_str(&text).map_err(|error| {
+            let before = text.get(..error.span().map_or(0, |span| span.start));
+            let line = before.unwrap_or_default().matches('\n').count() + 1;
+            anyhow!("{}:{line}: {}", path.display(), error.message())
+        })
+    }
+
+    /// Replaces the file, which only its owner may read.
+    fn write(&self) -> anyhow::Result<()> {
+        let path =
+            file().context("contexts are saved below HOME or XDG_CONFIG_HOME; set one of them")?;
+        let text = toml::to_string(self)?;
+        let new = path.with_extension(format!("{}.new", std::process::id()));
+        let write = || {
+            path.parent().map(fs::create_dir_all).transpose()?;
+            let mut file = OpenOptions::new()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(&new)?;
+            file.write_all(text.as_bytes())?;
+            file.sync_all()?;
+            fs::rename(&new, &path)
+        };
+        write().with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    pub(super) fn named(&self, name: &str) -> anyhow::Result<&Context> {
+        let found = self.contexts.get(name);
+        found.with_context(|| {
+            format!("there is no context {name:?}; `bifrust context list` shows them")
+        })
+    }
+
+    pub(super) fn current(&self) -> anyhow::Result<Option<&Context>> {
+        self.current
+            .as_deref()
+            .map(|name| self.named(name))
+            .transpose()
+    }
+
+    fn list(&self, output: &Output) -> anyhow::Result<()> {
+        let row = |(name, context): (&String, &Context)| {
+            json!({
+                "name": name, "api": context.api, "has_key": context.key.is_some(), "cafile": context.cafile,
+                "is_current": self.current.as_ref() == Some(name),
+            })
+        };
+        let columns: &[Column] = &[
+            ("NAME", "name"),
+            ("API", "api"),
+            ("KEY", "has_key"),
+            ("CURRENT", "is_current"),
+        ];
+        output.table(
+            &self.contexts.iter().map(row).collect::<Vec<_>>(),
+            columns,
+            "no contexts",
+        )
+    }
+}
+
+pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
+    let mut all = Contexts::read()?;
+    match command {
+        Command::List(output) => return all.list(output).map(|()| ExitCode::SUCCESS),
+        Command::Add {
+            name,
+            api,
+            api_key_file,
+            cafile,
+        } => {
+            let context = Context {
+                api: api.clone(),
+                key: given_key(api_key_file.as_deref())?,
+                cafile: cafile.as_ref().map(std::path::absolute).transpose()?,
+            };
+            all.contexts.insert(name.clone(), context);
+        }
+        Command::Use { name } => {
+            all.current.clone_from(name);
+            all.current()?;
+        }
+        Command::Remove { name } => {
+            all.named(name)?;
+            all.contexts.remove(name);
+            all.current.take_if(|current| current == name);
+        }
+    }
+    all.write()?;
+    Ok(ExitCode::SUCCESS)
+}

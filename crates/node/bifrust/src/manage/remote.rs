@@ -1,0 +1,110 @@
+//! Which node a command asks, and with which key.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+
+use super::client::Client;
+use super::context::{Context, Contexts};
+use super::wire::Target;
+
+/// The HTTP port of a node with the default config.
+const LOCAL: &str = "127.0.0.1:8091";
+
+/// The flags that choose a node.
+#[derive(Args, Debug, Default)]
+#[command(next_help_heading = "Connection to the node")]
+pub(crate) struct Remote {
+    /// HTTP port of the node, as HOST:PORT or https://HOST:PORT [default: BIFRUST_API, else that of the current
+    /// context, else 127.0.0.1:8091]
+    #[arg(long, value_name = "ADDR:PORT", global = true, value_parser = checked_address)]
+    api: Option<String>,
+    /// File with an API key; BIFRUST_API_KEY may hold the key instead. On the node's machine, root and the node's user
+    /// need none
+    #[arg(long, value_name = "FILE", global = true)]
+    api_key_file: Option<PathBuf>,
+    /// PEM file with the authorities that may have signed the node's certificate [default: those of the system]
+    #[arg(long, value_name = "FILE", global = true)]
+    cafile: Option<PathBuf>,
+    /// Use the address and key that `bifrust context add` saved under this name [default: BIFRUST_CONTEXT]
+    #[arg(long, value_name = "NAME", global = true, conflicts_with = "api")]
+    context: Option<String>,
+}
+
+pub(super) fn checked_address(text: &str) -> Result<String, String> {
+    let checked = Target::parse(text).map(|_| text.to_owned());
+    checked.map_err(|error| error.to_string())
+}
+
+/// An empty variable counts as not set, because compose files pass unset variables as empty ones.
+pub(super) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// The key in the file, else the one in the environment.
+pub(super) fn given_key(file: Option<&Path>) -> anyhow::Result<Option<String>> {
+    let (text, source) = match (file, variable("BIFRUST_API_KEY")) {
+        (Some(path), _) => (read_text(path)?, path.display().to_string()),
+        (None, Some(key)) => (key, "BIFRUST_API_KEY".to_owned()),
+        (None, None) => return Ok(None),
+    };
+    let key = text.trim();
+    ensure!(
+        !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_graphic()),
+        "{source} must contain only the API key that `bifrust key create` printed"
+    );
+    Ok(Some(key.to_owned()))
+}
+
+pub(super) fn read_text(path: &Path) -> anyhow::Result<String> {
+    let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let text = bifrust_providers::decode_text(bytes);
+    text.map_err(|error| anyhow::anyhow!("{}:{}: {}", path.display(), error.line, error.message))
+}
+
+impl Remote {
+    /// Whether one of the flags was given.
+    pub(crate) fn is_given(&self) -> bool {
+        self.api.is_some()
+            || self.api_key_file.is_some()
+            || self.cafile.is_some()
+            || self.context.is_some()
+    }
+
+    /// The client of the chosen node. It connects with its first request.
+    pub(crate) fn client(&self) -> anyhow::Result<Client> {
+        let chosen = self.chosen()?;
+        let mut target = Target::parse(&chosen.api)
+            .with_context(|| format!("{:?} is not the address of a node", chosen.api))?;
+        target.cafile = self.cafile.clone().or(chosen.cafile);
+        target.has_tls |= target.cafile.is_some();
+        // The key of a context wins over the environment, whose key may be meant for another cluster.
+        let key = match (&self.api_key_file, chosen.key) {
+            (None, Some(key)) => Some(key),
+            (file, _) => given_key(file.as_deref())?,
+        };
+        Client::new(target, key)
+    }
+
+    /// Flags win over the environment, and that wins over the current context. The key of a context is only ever sent
+    /// to the address of that context.
+    fn chosen(&self) -> anyhow::Result<Context> {
+        let at = |api: String| Context {
+            api,
+            key: None,
+            cafile: None,
+        };
+        if let Some(api) = &self.api {
+            return Ok(at(api.clone()));
+        }
+        if let Some(name) = self.context.clone().or_else(|| variable("BIFRUST_CONTEXT")) {
+            return Contexts::read()?.named(&name).cloned();
+        }
+        if let Some(api) = variable("BIFRUST_API") {
+            return Ok(at(api));
+        }
+        let current = Contexts::read()?.current()?.cloned();
+        Ok(current.unwrap_or_else(|| at(LOCAL.to_owned())))
+    }
+}

@@ -1,0 +1,60 @@
+//! The section `[api]`.
+
+use std::path::PathBuf;
+
+use super::assemble::Assembly;
+use super::{Config, IdentityFiles, TlsFiles};
+
+/// The default of `api.requests_per_second`.
+const REQUESTS_PER_SECOND: u64 = 1000;
+
+impl Assembly<'_> {
+    pub(super) fn api_access(&self, is_dev: bool) -> bifrust_api::Access {
+        let hosts = self.values.text("api.hosts").unwrap_or_default().split(',');
+        let hosts = hosts.map(str::trim).filter(|host| !host.is_empty());
+        let rate = (self.values).number("api.requests_per_second", REQUESTS_PER_SECOND);
+        bifrust_api::Access {
+            hosts: hosts.map(str::to_owned).collect(),
+            requests_per_second: u32::try_from(rate).unwrap_or(u32::MAX),
+            audit_file: self.values.text("api.audit_file").map(PathBuf::from),
+            is_dev,
+        }
+    }
+
+    pub(super) fn api_tls(&mut self) -> Option<TlsFiles> {
+        let file = |key| self.values.text(key).map(PathBuf::from);
+        let (given, missing) = match (file("api.cert"), file("api.key")) {
+            (None, None) => return None,
+            (Some(_), None) => ("api.cert", "api.key"),
+            (None, Some(_)) => ("api.key", "api.cert"),
+            (Some(cert), Some(key)) => {
+                return Some(TlsFiles {
+                    default: IdentityFiles { cert, key },
+                    hosts: Vec::new(),
+                    clients: None,
+                    is_tls13_only: false,
+                });
+            }
+        };
+        if !self.has_problem(missing) {
+            self.tell(
+                given,
+                format!("TLS needs a certificate and its key; add {missing}"),
+            );
+        }
+        None
+    }
+
+    pub(super) fn warn_of_open_api(&mut self, config: &Config) {
+        let open = config.api.filter(|api| !api.ip().is_loopback());
+        if let (Some(api), None) = (open, &config.api_tls) {
+            self.warn(
+                "api.address",
+                format!(
+                    "{api} is open to the network without TLS, so others can read API keys on their way; set \
+                     api.cert and api.key"
+                ),
+            );
+        }
+    }
+}
