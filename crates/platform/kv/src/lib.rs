@@ -80,6 +80,7 @@ mod service;
 mod shared;
 mod shell;
 pub mod stream;
+mod summary;
 pub mod testing;
 mod timekeeper;
 mod wire;
@@ -108,6 +109,7 @@ pub use shell::links::{LinkCounts, Peers, REPLICAS_SERVICE, RpcLinks};
 pub use shell::recovery::{Scope, recover};
 pub use shell::router::{Router, Scanned};
 pub use shell::server::{CallHandler, Server};
+pub use summary::RangeSummary;
 pub use timekeeper::Timekeeper;
 pub use wire::Wire;
 

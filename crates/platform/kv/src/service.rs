@@ -8,7 +8,7 @@ use crate::backup::Source;
 use crate::testing::host::Host;
 use crate::{
     Ack, CallHandler, Chain, Clock, Config, Coprocessor, Counts, ExecuteError, OpenError,
-    OtherNodes, Placement, QueryError, RangeId, Then, Wire, alone, shared,
+    OtherNodes, Placement, QueryError, RangeId, RangeSummary, Then, Wire, alone, shared,
 };
 
 /// The ranges of a node, until [`Node::stop`] is called or the last clone is dropped. Cheap to clone.
@@ -135,6 +135,16 @@ impl Node {
     pub fn set_placement(&self, placement: Option<Placement>) {
         if let Ranges::Shared(node) = &self.0 {
             node.set_placement(placement);
+        }
+    }
+
+    /// Passes the ranges with a replica on this node to `done`, which must not block. A node that has stopped may drop
+    /// it instead.
+    pub fn ranges(&self, done: Then<Vec<RangeSummary>>) {
+        match &self.0 {
+            Ranges::Alone(node) => done(node.ranges()),
+            Ranges::Shared(node) => node.ranges(done),
+            Ranges::Simulated(_) => done(Vec::new()),
         }
     }
 

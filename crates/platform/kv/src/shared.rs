@@ -20,6 +20,7 @@ use tokio::runtime::Handle;
 use crate::balance::Rules;
 use crate::balance::load::Placement;
 use crate::counts::{Counters, Counts};
+use crate::summary::RangeSummary;
 use crate::{
     Balancer, Clock, Config, Coprocessor, Core, Driver, OpenError, RangeId, Replica, Role, Router,
     RpcLinks, RuleBook, Server, Wire,
@@ -204,6 +205,16 @@ impl Node {
     pub(crate) fn set_placement(&self, placement: Option<Placement>) {
         let placement = placement.unwrap_or_else(|| self.owner.others.placement.clone());
         self.owner.placement.send_replace(placement);
+    }
+
+    pub(crate) fn ranges(&self, done: crate::Then<Vec<RangeSummary>>) {
+        let summarise = |core: &Core| {
+            core.survey()
+                .into_iter()
+                .map(RangeSummary::shared)
+                .collect()
+        };
+        self.owner.driver.call(move |core| done(summarise(core)));
     }
 
     pub(crate) fn counts(&self) -> Counts {

@@ -18,6 +18,7 @@ use crate::queue::lane::Usage;
 use crate::queue::outbox::Outbox;
 use crate::rows::meta;
 use crate::shell::reader::Readers;
+use crate::summary::RangeSummary;
 use crate::{Clock, Config, Coprocessor, OpenError};
 
 /// Runs ranges until [`Node::stop`] is called or the last clone is dropped. Cheap to clone.
@@ -39,6 +40,7 @@ struct Owner {
 #[derive(Default)]
 struct Hosting {
     services: Vec<Service>,
+    ranges: Vec<RangeSummary>,
     is_stopped: bool,
 }
 
@@ -89,6 +91,7 @@ impl Node {
         outbox.at_once(range.lead(&*owner.store.snapshot())?);
         let worker = &owner.workers[hosting.services.len() % owner.workers.len()];
         hosting.services.push(Service::of::<C>());
+        (hosting.ranges).push(RangeSummary::alone(C::NAME, &descriptor));
         let target = owner.seat(worker, descriptor, range, outbox);
         Ok(Client::new(Shared {
             ranges: vec![target],
@@ -109,6 +112,10 @@ impl Node {
         let services = owner.hosting().services.clone();
         let parts = LocalPart::all(owner.store.snapshot(), &services)?;
         Source::begin(&owner.store, &owner.clock, parts, program, users)
+    }
+
+    pub(crate) fn ranges(&self) -> Vec<RangeSummary> {
+        self.owner.hosting().ranges.clone()
     }
 
     /// The clock for the timestamps in commands.
