@@ -4,14 +4,16 @@ use std::sync::{Arc, OnceLock};
 
 use bifrust_mqtt::{Mailboxes, Services};
 
+use crate::nodes::Nodes;
+
 /// Handles of a node's services.
 pub struct Broker {
     /// The services that connections use.
     pub services: Services,
     /// The way to the connections of this node.
     pub mailboxes: Arc<Mailboxes>,
-    /// The ranges of all services.
-    pub ranges: bifrust_kv::Node,
+    /// Requests to the nodes of the cluster.
+    pub nodes: Nodes,
 }
 
 /// The [`Broker`], set once the node has started. Clones share it.

@@ -130,7 +130,7 @@ impl ClusterSlot {
         refused
     }
 
-    fn cluster(&self) -> Result<Cluster, Problem> {
+    pub(crate) fn cluster(&self) -> Result<Cluster, Problem> {
         match self.0.membership.get() {
             None => Err(Problem::fixed(
                 StatusCode::SERVICE_UNAVAILABLE,

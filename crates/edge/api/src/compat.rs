@@ -3,6 +3,9 @@
 //! Parameters are request headers. The guard takes the tenant from `tenant_id`, if the operation lists that header.
 //! [`as_in_bifromq`] turns a [`Problem`] into BifroMQ's form of errors, so handlers return problems like those of `/v1`.
 
+mod cluster;
+mod unsupported;
+
 use axum::extract::Request;
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::middleware::Next;
@@ -19,6 +22,8 @@ const REQUEST_ID: HeaderName = HeaderName::from_static("req_id");
 
 pub(crate) fn routes() -> Routes {
     Routes::new()
+        .merge(cluster::routes())
+        .merge(unsupported::routes())
 }
 
 /// Returns `req_id` in the response, and sends errors as plain text.

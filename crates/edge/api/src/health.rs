@@ -18,6 +18,18 @@ pub enum Readiness {
     Draining,
 }
 
+impl Readiness {
+    pub(crate) fn in_words(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Starting => "starting",
+            Self::Stopping => "stopping",
+            Self::Draining => "draining",
+            Self::CutOff => "cut off from the other nodes",
+        }
+    }
+}
+
 /// The node sets this state and the HTTP port reports it. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Health(Arc<State>);

@@ -13,6 +13,7 @@ mod backup;
 mod broker;
 mod cluster;
 mod compat;
+mod docs;
 #[allow(dead_code)]
 mod extract;
 mod guard;
@@ -29,6 +30,7 @@ mod process;
 mod registry;
 mod server;
 mod socket;
+mod survey;
 mod text;
 mod v1;
 
@@ -41,3 +43,4 @@ pub use nodes::{Answers, NODE_MESSAGE_BYTES_MAX, NoAnswer, NodeLinks, NodeReques
 pub use registry::MeterRegistry;
 pub use server::{Access, Config, Server, StartError};
 pub use socket::connect_locally;
+pub use survey::serve_survey;

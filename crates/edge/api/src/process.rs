@@ -19,6 +19,13 @@ pub(crate) struct Process {
     max_fds: u64,
 }
 
+/// The resident memory of this process.
+pub(crate) fn resident_bytes() -> Option<u64> {
+    let statm = fs::read_to_string("/proc/self/statm").ok()?;
+    let pages: u64 = statm.split_whitespace().nth(1)?.parse().ok()?;
+    Some(pages * rustix::param::page_size() as u64)
+}
+
 impl Process {
     /// Reads the values from `/proc`; `None` if it does not exist.
     pub(crate) fn read() -> Option<Self> {
@@ -26,11 +33,9 @@ impl Process {
         // The name of the command may contain spaces and ends at the last parenthesis.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
-        let statm = fs::read_to_string("/proc/self/statm").ok()?;
-        let pages: u64 = statm.split_whitespace().nth(1)?.parse().ok()?;
         Some(Self {
             cpu_seconds: (number(11)? + number(12)?) as f64 / TICKS_PER_SECOND,
-            resident_bytes: pages * rustix::param::page_size() as u64,
+            resident_bytes: resident_bytes()?,
             threads: number(17)?,
             open_fds: fs::read_dir("/proc/self/fd").ok()?.count() as u64,
             max_fds: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use axum::extract::{DefaultBodyLimit, FromRef, State};
 use axum::http::{StatusCode, Uri, header};
-use axum::response::IntoResponse;
+use axum::response::{Html, IntoResponse};
 use axum::routing::get;
 use axum::{Router, middleware};
 use bifrust_mqtt::Tls;
@@ -28,7 +28,7 @@ use crate::listener::{self, Bounded, Peer, Source};
 use crate::problem::Problem;
 use crate::process::Process;
 use crate::registry::MeterRegistry;
-use crate::{compat, legacy, openapi, socket, text, v1};
+use crate::{compat, docs, legacy, openapi, socket, text, v1};
 
 /// Maximum time for running requests when the server stops.
 const STOP_WITHIN: Duration = Duration::from_secs(1);
@@ -149,7 +149,7 @@ pub struct Server {
 
 impl Server {
     /// Starts the server.
-    pub fn start(config: Config) -> Result<Self, StartError> {
+    pub fn start(mut config: Config) -> Result<Self, StartError> {
         let asked = config.address;
         let io = |cause: io::Error| match cause.kind() {
             io::ErrorKind::AddrInUse => StartError::AddressInUse(asked),
@@ -161,6 +161,7 @@ impl Server {
         let listener = TcpListener::bind(asked).map_err(io)?;
         listener.set_nonblocking(true).map_err(io)?;
         let address = listener.local_addr().map_err(io)?;
+        config.address = address;
         let socket = socket::bind(address).inspect_err(|error| {
             tracing::warn!(%error, "could not open the Unix socket for local commands; they need an API key");
         });
@@ -251,6 +252,7 @@ fn router(shared: Shared, audit: Audit) -> Router {
             "/openapi.json",
             get((json, Bytes::from(document.to_string()))),
         )
+        .route("/docs", get(Html(Bytes::from(docs::page(&document)))))
         .merge(legacy::routes())
         .merge(operations)
         .fallback(unknown)
@@ -265,16 +267,20 @@ async fn unknown(uri: Uri) -> Problem {
 }
 
 async fn ready(State(config): State<Shared>) -> impl IntoResponse {
-    match config.health.readiness() {
-        Readiness::Ready => (StatusCode::OK, "ready\n"),
-        Readiness::Starting => (StatusCode::SERVICE_UNAVAILABLE, "starting\n"),
-        Readiness::Stopping => (StatusCode::SERVICE_UNAVAILABLE, "stopping\n"),
-        Readiness::Draining => (StatusCode::SERVICE_UNAVAILABLE, "draining\n"),
-        Readiness::CutOff => (
-            StatusCode::SERVICE_UNAVAILABLE,
-            "cut off from the other nodes\n",
+    let readiness = config.health.readiness();
+    let status = if readiness == Readiness::Ready {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    };
+    (
+        status,
+        format!(
+            "{}
+",
+            readiness.in_words()
         ),
-    }
+    )
 }
 
 async fn metrics(State(config): State<Shared>) -> impl IntoResponse {

@@ -18,6 +18,7 @@ mod caller;
 pub(crate) mod keys;
 #[allow(dead_code)]
 mod page;
+mod topology;
 
 use utoipa_axum::router::OpenApiRouter;
 
@@ -38,6 +39,7 @@ pub(crate) fn routes() -> Routes {
         cluster::routes(),
         compat::routes(),
         intake::routes(),
+        topology::routes(),
     ];
     topics.into_iter().fold(Routes::new(), Routes::merge)
 }

@@ -42,6 +42,10 @@ pub(crate) enum Command {
     ///
     /// Exit codes: 2 config, 3 data folder locked, 4 port taken, 5 evicted from the cluster.
     Start(StartArguments),
+    /// Show whether the nodes are ready, with their versions, connections and memory
+    ///
+    /// Exit code 1 if a node is not ready or does not answer; with --ranges, if a range has no leader.
+    Status(manage::status::Arguments),
     /// Publish messages
     #[command(disable_help_flag = true)]
     Pub(Box<publish::Arguments>),
@@ -103,6 +107,20 @@ pub(crate) enum Command {
     /// Put load on a broker and measure it
     #[command(disable_help_flag = true)]
     Bench(Box<BenchArguments>),
+    /// Print the script that makes a shell complete commands and flags
+    #[command(after_help = "Examples:
+  bifrust completion bash > /usr/share/bash-completion/completions/bifrust
+  source <(bifrust completion zsh)")]
+    Completion {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command
+    Man {
+        /// Folder for the pages, such as /usr/local/share/man/man1; created if missing
+        #[arg(long, value_name = "DIR")]
+        to: PathBuf,
+    },
 }
 
 /// The arguments of the load, with `--help` alone, because -h is the host.

@@ -28,6 +28,7 @@ mod exit;
 mod logging;
 #[allow(dead_code, unused_imports)]
 mod manage;
+mod manual;
 mod password;
 mod publish;
 mod ready_file;
@@ -61,6 +62,9 @@ fn main() -> ExitCode {
             None => restore::run(&arguments),
         },
         Command::Context { command } => manage::context::run(&command),
+        Command::Status(arguments) => manage::status::run(&arguments),
+        Command::Completion { shell } => manual::completion(shell),
+        Command::Man { to } => manual::pages(&to),
         Command::Doctor(arguments) => doctor::run(&arguments),
         Command::Demo {
             command: DemoCommand::Cluster(arguments),

@@ -9,6 +9,7 @@ mod client;
 pub(crate) mod context;
 mod output;
 mod remote;
+pub(crate) mod status;
 mod wire;
 
 use clap::Args;

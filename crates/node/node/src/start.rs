@@ -145,6 +145,13 @@ fn open(
         others.connect(connected, rpc, meters.clone(), &runtime.handle);
     }
     let management = Management::start(this.id, part).map_err(StartError::service("management"))?;
+    let nodes = management.nodes.clone();
+    bifrust_api::serve_survey(
+        &nodes,
+        node.health.clone(),
+        mailboxes.clone(),
+        ranges.clone(),
+    );
     node.management = Some(management);
     let drain = Drain::default();
     let diagnosis = Diagnosis::new(registry.clone(), clock.clone());
@@ -220,7 +227,7 @@ fn open(
     broker.set(Broker {
         services,
         mailboxes: mailboxes.clone(),
-        ranges: ranges.clone(),
+        nodes,
     });
     if let Some(others) = &others {
         others.offer(&offers(&config, &server));

@@ -1,0 +1,121 @@
+//! What each node tells the others about itself: its state and its ranges.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bifrust_kv::{RangeSummary, Role};
+use bifrust_mqtt::Mailboxes;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use utoipa::ToSchema;
+
+use crate::health::Health;
+use crate::nodes::{NodeRequest, Nodes};
+use crate::process;
+
+/// Asks a node for its [`NodeState`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AskState;
+
+impl NodeRequest for AskState {
+    const NAME: &'static str = "node.state";
+    type Answer = NodeState;
+}
+
+/// What a node reports about itself.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct NodeState {
+    /// `starting`, `ready`, `draining`, `cut off from the other nodes` or `stopping`.
+    readiness: String,
+    /// The version of its program.
+    version: String,
+    /// The id of its process.
+    pub(crate) pid: u32,
+    /// When it started.
+    #[schema(format = DateTime)]
+    started_at: String,
+    /// Number of open client connections.
+    connections: usize,
+    /// Resident memory of its process.
+    memory_bytes: Option<u64>,
+}
+
+/// Asks a node for the ranges of which it has a replica.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AskRanges;
+
+impl NodeRequest for AskRanges {
+    const NAME: &'static str = "node.ranges";
+    type Answer = Vec<Range>;
+}
+
+/// The rows of one service between two keys.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Range {
+    /// The id of the range, 16 hex digits.
+    pub(crate) id: String,
+    /// `registry`, `dist` (routes), `inbox` (sessions) or `retain` (retained messages).
+    pub(crate) service: String,
+    /// Its first key in hex; empty for the first range of a service.
+    pub(crate) start: String,
+    /// The first key after it in hex; null for the last range of a service.
+    pub(crate) end: Option<String>,
+    /// The node that orders its changes; null during an election.
+    pub(crate) leader: Option<String>,
+    /// Rises with each election.
+    pub(crate) term: u64,
+    /// Nodes whose replica counts for the majority.
+    pub(crate) voters: Vec<String>,
+    /// Nodes whose replica does not count yet, or no longer.
+    pub(crate) learners: Vec<String>,
+    /// Upper bound of its size; null if it was not measured.
+    bytes: Option<u64>,
+}
+
+impl Range {
+    fn of(range: RangeSummary) -> Self {
+        let hex = |key: &[u8]| key.iter().map(|byte| format!("{byte:02x}")).collect();
+        let nodes = |votes: bool| {
+            let replicas = range.replicas.iter();
+            let chosen = replicas.filter(|one| (one.role != Role::Learner) == votes);
+            chosen.map(|one| one.node.to_string()).collect()
+        };
+        Self {
+            id: format!("{:016x}", range.id.0),
+            service: range.service.to_owned(),
+            start: hex(&range.bounds.start),
+            end: range.bounds.end.as_deref().map(hex),
+            leader: range.leader.map(|node| node.to_string()),
+            term: range.term,
+            voters: nodes(true),
+            learners: nodes(false),
+            bytes: range.bytes,
+        }
+    }
+}
+
+/// Makes this node answer questions about its state and its ranges.
+pub fn serve_survey(
+    nodes: &Nodes,
+    health: Health,
+    mailboxes: Arc<Mailboxes>,
+    ranges: bifrust_kv::Node,
+) {
+    let started_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+    nodes.serve(move |AskState| {
+        std::future::ready(NodeState {
+            readiness: health.readiness().in_words().to_owned(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            pid: std::process::id(),
+            started_at: started_at.clone(),
+            connections: mailboxes.connections(),
+            memory_bytes: process::resident_bytes(),
+        })
+    });
+    nodes.serve(move |AskRanges| {
+        let (tell, told) = oneshot::channel();
+        ranges.ranges(Box::new(move |all| drop(tell.send(all))));
+        // A node that has stopped has no ranges.
+        async { told.await.into_iter().flatten().map(Range::of).collect() }
+    });
+}

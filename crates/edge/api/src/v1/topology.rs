@@ -1,0 +1,89 @@
+//! The nodes and ranges of the cluster.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+use super::Routes;
+use crate::extract::{Json, Running};
+use crate::survey::{AskRanges, AskState, NodeState, Range};
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(list_nodes))
+        .routes(routes!(list_ranges))
+}
+
+#[derive(Serialize, ToSchema)]
+struct NodeList {
+    /// By id.
+    items: Vec<NodeReport>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct NodeReport {
+    id: String,
+    /// Whether this node has answered the request.
+    is_this_node: bool,
+    /// Null if the node did not answer.
+    state: Option<NodeState>,
+    /// Why the node did not answer.
+    error: Option<String>,
+}
+
+/// List the nodes with their readiness, version, connections and memory
+///
+/// Each node is asked. A node without a cluster lists itself. `GET /v1/cluster` shows the membership.
+#[utoipa::path(get, path = "/v1/nodes", tag = "cluster", security(("key" = ["viewer"])),
+    responses((status = 200, description = "The nodes", body = NodeList)))]
+async fn list_nodes(Running(broker): Running) -> Json<NodeList> {
+    let answers = broker.nodes.ask_all(&AskState).await;
+    let answered = (answers.answered.into_iter()).map(|(id, state)| (id, Some(state), None));
+    let missing = (answers.missing.into_iter()).map(|(id, why)| (id, None, Some(why.to_string())));
+    let report = |(id, state, error): (bifrust_model::NodeId, _, _)| NodeReport {
+        id: id.to_string(),
+        is_this_node: id == broker.nodes.own(),
+        state,
+        error,
+    };
+    let mut items: Vec<_> = answered.chain(missing).map(report).collect();
+    items.sort_by(|a, b| a.id.cmp(&b.id));
+    Json(NodeList { items })
+}
+
+#[derive(Serialize, ToSchema)]
+struct RangeList {
+    /// By service and first key.
+    items: Vec<Range>,
+    /// Nodes that did not answer. A range is missing only if all its replicas are on these nodes.
+    missing_nodes: Vec<String>,
+}
+
+/// List the ranges with their leaders and replicas
+///
+/// A node without a cluster has one range per service.
+#[utoipa::path(get, path = "/v1/ranges", tag = "cluster", security(("key" = ["viewer"])),
+    responses((status = 200, description = "The ranges", body = RangeList)))]
+async fn list_ranges(Running(broker): Running) -> Json<RangeList> {
+    let answers = broker.nodes.ask_all(&AskRanges).await;
+    // Of the replicas of a range, the leader of the latest term knows best.
+    let mut best = BTreeMap::new();
+    for (node, ranges) in answers.answered {
+        for range in ranges {
+            let rank = (range.term, range.leader == Some(node.to_string()));
+            let key = (range.service.clone(), range.id.clone());
+            if best.get(&key).is_none_or(|(known, _)| *known < rank) {
+                best.insert(key, (rank, range));
+            }
+        }
+    }
+    let mut items: Vec<_> = best.into_values().map(|(_, range)| range).collect();
+    items.sort_by(|a, b| (&a.service, &a.start).cmp(&(&b.service, &b.start)));
+    let missing = answers.missing.iter().map(|(node, _)| node.to_string());
+    Json(RangeList {
+        items,
+        missing_nodes: missing.collect(),
+    })
+}
