@@ -1,33 +1,45 @@
 //! The service's API for other crates: find tenants, give them numbers, refresh settings.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::mpsc::SyncSender;
 
 use bifrust_kv::{Ack, Client, Node};
 use bifrust_model::{Tenant, TenantName, TenantNumber};
 use bifrust_plugin_api::SettingsSource;
 
+use crate::follow::{Follower, Waiter};
+use crate::items::Items;
 use crate::schema::command::Command;
 use crate::schema::tenant;
-use crate::store::{Known, Names, Numbered};
+use crate::store::{Effect, Known, Names, Reply};
 use crate::tenants::Tenants;
-use crate::{Config, OpenError, RegistryError, Then};
+use crate::{Config, OpenError, PROTOCOL, RegistryError, Then};
+
+pub(crate) mod declare;
 
 #[cfg(test)]
 mod tests;
 
-/// Queue lane for numbering tenants. A new tenant has no number yet, and thus no lane of its own.
+/// Queue lane for the registry's commands. A new tenant has no number yet, and thus no lane of its own.
 const OWN_LANE: TenantNumber = TenantNumber(0);
 
-/// All tenants and their settings. Clones share them.
+/// All tenants and what operators have declared. Clones share them.
 #[derive(Clone)]
 pub struct Registry {
     tenants: Arc<Tenants>,
+    items: Arc<Items>,
     range: Client<Names>,
-    tenants_max: u64,
+    /// `None` in simulations, which have no threads.
+    follower: Option<SyncSender<Waiter>>,
+    is_leader: Arc<AtomicBool>,
+    cluster_version: Arc<AtomicU16>,
+    config: Config,
 }
 
 impl Registry {
-    /// Opens the registry with default bounds and loads all tenants into memory.
+    /// Opens the registry with default bounds and loads it into memory. A node of a cluster has all of it only after
+    /// [`Self::catch_up`].
     pub fn open(node: &Node, settings: Arc<dyn SettingsSource>) -> Result<Self, OpenError> {
         Self::open_with(node, settings, &Config::default())
     }
@@ -38,35 +50,46 @@ impl Registry {
         settings: Arc<dyn SettingsSource>,
         config: &Config,
     ) -> Result<Self, OpenError> {
-        let registry = Self::host(node, settings, config)?;
-        if node.is_shared() {
-            crate::follow::spawn(registry.range.clone(), Arc::downgrade(&registry.tenants))
-                .map_err(bifrust_kv::OpenError::from)?;
+        let mut registry = Self::host(node, settings, config)?;
+        let (tenants, items) = (registry.tenants.clone(), registry.items.clone());
+        let mut follower = Follower::new(registry.range.clone(), tenants, items);
+        if !node.is_shared() {
+            follower.catch_up()?;
         }
+        registry.follower = Some(follower.spawn().map_err(bifrust_kv::OpenError::from)?);
         Ok(registry)
     }
 
-    /// Opens the registry without the thread that looks for tenants of other nodes.
+    /// Opens the registry without the thread that follows the range.
     pub(crate) fn host(
         node: &Node,
         settings: Arc<dyn SettingsSource>,
         config: &Config,
     ) -> Result<Self, OpenError> {
         let tenants = Arc::new(Tenants::new(settings));
-        let known = tenants.clone();
+        let is_leader = Arc::new(AtomicBool::new(false));
+        let (known, leads) = (tenants.clone(), is_leader.clone());
         // The effects of `lead`, which are all tenants, arrive before `host` returns.
         let range = node.host(
             || Names,
             move |_, effects| {
                 for effect in effects {
-                    known.add(effect);
+                    match effect {
+                        Effect::Known(tenant) => drop(known.add(tenant)),
+                        Effect::Leads(is_leader) => leads.store(is_leader, Ordering::Relaxed),
+                    }
                 }
             },
         )?;
+        let cluster_version = if node.is_shared() { 0 } else { PROTOCOL };
         Ok(Self {
             tenants,
+            items: Arc::default(),
             range,
-            tenants_max: config.tenants_max.get(),
+            follower: None,
+            is_leader,
+            cluster_version: Arc::new(cluster_version.into()),
+            config: config.clone(),
         })
     }
 
@@ -76,7 +99,7 @@ impl Registry {
             return done(Ok(tenant));
         }
         let tenants = self.tenants.clone();
-        let tenants_max = self.tenants_max;
+        let tenants_max = self.config.tenants_max.get();
         let command = Command::NumberTenant {
             name: name.clone(),
             tenants_max,
@@ -85,9 +108,11 @@ impl Registry {
         let key = tenant::key(&name);
         let done = Box::new(move |reply: Result<_, bifrust_kv::ExecuteError>| {
             done(match reply {
-                Ok(Numbered::Number(number)) => Ok(tenants.add(Known { name, number })),
-                Ok(Numbered::Full) => Err(RegistryError::Full { max: tenants_max }),
-                Ok(Numbered::Damaged) => Err(RegistryError::Damaged),
+                Ok(Reply::Number(number)) => tenants
+                    .add(Known { name, number })
+                    .ok_or(RegistryError::Unknown),
+                Ok(Reply::Full) => Err(RegistryError::Full { max: tenants_max }),
+                Ok(_) => Err(RegistryError::Damaged),
                 Err(error) => Err(error.into()),
             });
         });
@@ -100,7 +125,7 @@ impl Registry {
         self.tenants.by_name(name)
     }
 
-    /// The tenant with this number. Takes no lock and never waits.
+    /// The tenant with this number, also while its deletion is unfinished. Takes no lock and never waits.
     pub fn by_number(&self, number: TenantNumber) -> Option<Arc<Tenant>> {
         self.tenants.by_number(number)
     }
@@ -111,9 +136,30 @@ impl Registry {
         self.tenants.refresh();
     }
 
-    /// Increases with each refresh. Compare it to notice that values derived from settings are
-    /// outdated.
+    /// Increases when the settings of any tenant may have changed. Compare it to notice that values derived from
+    /// settings are outdated.
     pub fn settings_version(&self) -> u64 {
-        self.tenants.version()
+        self.tenants.versions.settings.load(Ordering::Acquire)
+    }
+
+    /// Whether a client may name only tenants that exist.
+    pub fn must_exist(&self) -> bool {
+        self.config.must_exist
+    }
+
+    /// Whether this node leads the registry's range, as far as it knows.
+    pub fn is_leader(&self) -> bool {
+        self.is_leader.load(Ordering::Relaxed)
+    }
+
+    /// The lowest protocol version among the nodes that share the ranges; 0 until it is set. Commands that older
+    /// programs cannot read need [`PROTOCOL`].
+    pub fn cluster_version(&self) -> u16 {
+        self.cluster_version.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Self::cluster_version`].
+    pub fn set_cluster_version(&self, version: u16) {
+        self.cluster_version.store(version, Ordering::Relaxed);
     }
 }

@@ -1,67 +1,218 @@
-//! Learns of tenants that other nodes have added. Only the node that leads the range has their effects.
+//! Keeps a node's copy of the registry up to date. The node asks the range for the latest revision, and then for the
+//! items that changed since its own. At start, and if the history no longer goes back that far, it reads everything.
 
-use std::sync::{Weak, mpsc};
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::thread;
 use std::time::Duration;
 
-use bifrust_kv::Client;
-use bytes::Bytes;
+use bifrust_kv::{Client, QueryError, Then};
+use bifrust_model::TenantNumber;
 
+use crate::items::Items;
+use crate::schema::item::{CLUSTER, Id};
 use crate::schema::tenant;
-use crate::store::{Answer, Names, Query};
+use crate::store::{Answer, Known, Names, Query, Row};
 use crate::tenants::Tenants;
+use crate::{Item, Kind, Standing};
 
-/// Pause between two looks for new tenants. A tenant has to be known on all nodes within a second.
+/// Interval between two queries in a cluster. A change has to be in effect on all nodes within a second.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Tenants read at once.
-const PAGE: u32 = 1_000;
+const PAGE: u32 = 4_000;
 
-/// Starts the thread that looks for new tenants. It ends soon after the registry was dropped.
-pub(crate) fn spawn(range: Client<Names>, tenants: Weak<Tenants>) -> std::io::Result<()> {
-    let look = move || {
-        let mut known = 0;
-        while let Some(tenants) = tenants.upgrade() {
-            if let Some(Answer::Last(last)) = ask(&range, Query::Last)
-                && last > known
-                && read_all(&range, &tenants)
-            {
-                known = last;
-            }
-            drop(tenants);
-            thread::sleep(LOOK_EVERY);
-        }
-    };
-    thread::Builder::new()
-        .name("tenants".to_owned())
-        .spawn(look)?;
-    Ok(())
+/// Maximum number of callers that wait for the follower.
+const WAITING_MAX: usize = 1_024;
+
+/// A caller that waits until the copy has everything that was acknowledged before its call. It gets whether that
+/// succeeded.
+pub(crate) type Waiter = Then<bool>;
+
+pub(crate) struct Follower {
+    range: Client<Names>,
+    tenants: Arc<Tenants>,
+    items: Arc<Items>,
+    /// The revision of the copy.
+    revision: u64,
+    /// The last number at the time when all names were read.
+    last: u64,
 }
 
-fn read_all(range: &Client<Names>, tenants: &Tenants) -> bool {
-    let mut after = None;
-    loop {
-        let Some(Answer::Page {
-            tenants: found,
-            next,
-        }) = ask(range, Query::Page { after, limit: PAGE })
-        else {
-            return false;
-        };
-        for known in found {
-            tenants.add(known);
+impl Follower {
+    pub(crate) fn new(range: Client<Names>, tenants: Arc<Tenants>, items: Arc<Items>) -> Self {
+        Self {
+            range,
+            tenants,
+            items,
+            revision: 0,
+            last: 0,
         }
-        if next.is_none() {
-            return true;
-        }
-        after = next;
     }
-}
 
-/// The answer to a query; `None` if there is none at the moment.
-fn ask(range: &Client<Names>, query: Query) -> Option<Answer> {
-    let (tell, told) = mpsc::channel();
-    let key = Bytes::copy_from_slice(&tenant::PREFIX);
-    range.query(&key, query, Box::new(move |answer| drop(tell.send(answer))));
-    told.recv().ok()?.ok()
+    /// Starts the thread. It ends when the returned sender is dropped.
+    pub(crate) fn spawn(mut self) -> std::io::Result<SyncSender<Waiter>> {
+        let (sender, waiters) = mpsc::sync_channel::<Waiter>(WAITING_MAX);
+        // Without a cluster, each change comes with a waiter.
+        let pause = if self.range.is_shared() {
+            LOOK_EVERY
+        } else {
+            Duration::MAX
+        };
+        let follow = move || {
+            loop {
+                let first = waiters.recv_timeout(pause);
+                if matches!(first, Err(RecvTimeoutError::Disconnected)) {
+                    return;
+                }
+                let more = waiters.try_iter().take(WAITING_MAX);
+                let waiting: Vec<_> = first.into_iter().chain(more).collect();
+                let is_current = self.catch_up().is_ok();
+                waiting.into_iter().for_each(|done| done(is_current));
+            }
+        };
+        (thread::Builder::new().name("tenants".to_owned())).spawn(follow)?;
+        Ok(sender)
+    }
+
+    pub(crate) fn catch_up(&mut self) -> Result<(), QueryError> {
+        let Answer::Last { last, revision } = self.ask(Query::Last)? else {
+            return Err(QueryError::Failed);
+        };
+        if revision == 0 {
+            // There is no history yet. A node without a cluster has all tenants from the effects of the range.
+            if last > self.last && self.range.is_shared() {
+                self.read_names(|known| drop(self.tenants.add(known)))?;
+                self.last = last;
+            }
+            return Ok(());
+        }
+        if self.revision == 0 || self.revision > revision {
+            return self.read_all(last, revision);
+        }
+        while self.revision < revision {
+            let rows = match self.ask(Query::Changes(self.revision))? {
+                Answer::Items(rows) if !rows.is_empty() => rows,
+                _ => return self.read_all(last, revision),
+            };
+            self.revision += rows.len() as u64;
+            for row in rows {
+                let owner = row.0.owner;
+                let is_tenant = row.0.kind == Kind::Tenant;
+                if is_tenant && row.1.is_none() {
+                    // From here on, a late report cannot add the tenant again.
+                    self.tenants.set_followed(owner.0);
+                }
+                self.take(row);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads everything. What changes meanwhile has a revision after `revision`, and is read again later.
+    fn read_all(&mut self, last: u64, revision: u64) -> Result<(), QueryError> {
+        let (mut tenants, mut items) = (HashSet::new(), HashSet::new());
+        self.read_names(|known| {
+            tenants.insert(known.number);
+            if self.free_name(&known) {
+                self.tenants.add(known);
+            }
+        })?;
+        let mut after = None;
+        loop {
+            let Answer::Items(rows) = self.ask(Query::Items(after))? else {
+                return Err(QueryError::Failed);
+            };
+            let Some((id, _)) = rows.last() else {
+                break;
+            };
+            after = Some(id.key());
+            for row in rows {
+                if row.0.kind == Kind::Tenant {
+                    tenants.insert(row.0.owner);
+                } else {
+                    items.insert(row.0.clone());
+                }
+                self.take(row);
+            }
+        }
+        self.tenants.set_followed(last);
+        let gone = self.tenants.others(&tenants, last).into_iter();
+        for id in gone.map(Id::tenant).chain(self.items.others(&items)) {
+            self.take((id, None));
+        }
+        (self.last, self.revision) = (last, revision);
+        Ok(())
+    }
+
+    fn read_names(&self, mut take: impl FnMut(Known)) -> Result<(), QueryError> {
+        let mut after = None;
+        loop {
+            let Answer::Page { tenants, next } = self.ask(Query::Page { after, limit: PAGE })?
+            else {
+                return Err(QueryError::Failed);
+            };
+            tenants.into_iter().for_each(&mut take);
+            if next.is_none() {
+                return Ok(());
+            }
+            after = next;
+        }
+    }
+
+    /// Brings one item of the copy up to date.
+    fn take(&self, (id, stored): Row) {
+        let number = id.owner;
+        let Some(stored) = stored else {
+            if id.kind != Kind::Tenant {
+                return self.items.remove(&id);
+            }
+            self.delete(number);
+            return self.tenants.remove(number);
+        };
+        match (stored.item, stored.tenant) {
+            (Item::Tenant(state), Some(name)) => {
+                let known = Known { name, number };
+                if !stored.is_deleted && self.free_name(&known) {
+                    self.tenants.set(known, state);
+                } else {
+                    self.tenants.delete(known);
+                    self.items.remove_all_of(number);
+                }
+            }
+            (Item::Tenant(_), None) => {}
+            (item, tenant) => {
+                if number == CLUSTER || self.tenants.standing(number) != Standing::Deleted {
+                    self.items.put(id, tenant, item);
+                }
+            }
+        }
+    }
+
+    /// Of two tenants with the same name, the one with the lower number was deleted. Returns false if that is `known`.
+    fn free_name(&self, known: &Known) -> bool {
+        let Some(holder) = self.tenants.by_name(&known.name) else {
+            return true;
+        };
+        if holder.number < known.number {
+            self.delete(holder.number);
+        }
+        holder.number <= known.number
+    }
+
+    fn delete(&self, number: TenantNumber) {
+        if let Some(tenant) = self.tenants.by_number(number) {
+            let name = tenant.name.clone();
+            self.tenants.delete(Known { name, number });
+            self.items.remove_all_of(number);
+        }
+    }
+
+    fn ask(&self, query: Query) -> Result<Answer, QueryError> {
+        let (tell, told) = mpsc::channel();
+        let done = Box::new(move |answer| drop(tell.send(answer)));
+        self.range.query(&tenant::PREFIX, query, done);
+        told.recv().unwrap_or(Err(QueryError::Stopping))
+    }
 }

@@ -1,26 +1,32 @@
-//! Tenants with their numbers and settings, and whether this node may accept clients.
+//! Tenants with their numbers, what operators declare (settings, quotas, users, API keys, placement rules), and
+//! whether this node may accept clients.
 //!
 //! ```text
 //! connection --tenant(name)--> known? --yes--> Arc<Tenant>, no lock
 //!                                |no
 //!                                v
-//!                     range "registry": next number, durable --effect--> maps of all tenants
-//! SettingsSource --refresh_settings--> snapshot inside each Tenant
+//! API --change(..)--> range "registry": durable rows, and a history of their changes
+//!                                |
+//!                                v  thread "tenants" of each node
+//!                     the node's copy in memory --> settings inside each Tenant, Watcher
 //! ```
 //!
-//! Row keys are a kind byte and a name. Keys of all services begin with a tenant's number.
-//! Therefore a number is stored durably before its first use, and is never given to another tenant.
+//! Keys of all services begin with a tenant's number. Therefore a number is stored durably before its first use, and is
+//! never given to another tenant, not even to a later one of the same name.
 //!
-//! This crate never reads a row to find a tenant, does not interpret settings, and never removes a
-//! tenant.
+//! This crate never reads a row to find a tenant, does not check passwords or rules, and does not remove the sessions
+//! and messages of a deleted tenant.
 
 mod client;
 mod config;
+mod declared;
 mod error;
 mod follow;
 #[doc(hidden)]
 pub mod fuzz;
+mod items;
 mod lease;
+mod overrides;
 mod quota;
 mod schema;
 #[doc(hidden)]
@@ -30,14 +36,25 @@ mod tenants;
 
 pub use bifrust_kv::Then;
 pub use client::Registry;
+pub use client::declare::{CHANGES_MAX, ITEM_BYTES_MAX};
 pub use config::Config;
-pub use error::{OpenError, RegistryError};
+pub use declared::{
+    ApiKey, Change, Item, Kind, NAME_BYTES_MAX, Placement, Role, Target, TenantState, User,
+};
+pub use error::{ChangeError, OpenError, RegistryError};
+pub use items::Watcher;
 pub use lease::{AlwaysHeld, NodeLease};
+pub use overrides::{OverrideError, Overrides};
 pub use quota::{Limits, Quota, Unit, UnknownQuota};
+pub use tenants::Standing;
 
 use bifrust_model::record::RecordError;
 use bifrust_model::{TenantName, TenantNumber};
 use bytes::Bytes;
+
+/// The protocol version that this program announces if it shares its data. Programs of version 2 share data with it,
+/// but cannot read its commands for declared changes.
+pub const PROTOCOL: u16 = 3;
 
 /// The keyspaces that the storage engine has to open for this service.
 pub fn keyspaces() -> &'static [bifrust_storage::Keyspace] {

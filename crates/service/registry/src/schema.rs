@@ -1,8 +1,10 @@
 //! Formats of rows, log entries, and messages between nodes, with one file per kind of record. Keys
-//! are a kind byte and a name.
+//! begin with a kind byte.
 
 mod answer;
 pub(crate) mod command;
+pub(crate) mod history;
+pub(crate) mod item;
 mod query;
 mod reply;
 pub(crate) mod sequence;
@@ -11,3 +13,6 @@ pub(crate) mod tenant;
 /// Kind bytes, the first byte of each key.
 const TENANT: u8 = 1;
 const SEQUENCE: u8 = 2;
+const ITEM: u8 = 3;
+const HISTORY: u8 = 4;
+const SIZE: u8 = 5;

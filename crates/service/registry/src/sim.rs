@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::schema::command::Command;
 use crate::schema::tenant;
-use crate::store::{Names, Numbered, REGISTRY, damaged};
+use crate::store::{Names, REGISTRY, Reply, damaged};
 use crate::{Config, OpenError, Registry};
 
 impl Simulated for Names {
@@ -19,10 +19,10 @@ impl Simulated for Names {
         Self
     }
 
-    fn reply_numbers(reply: Numbered) -> Option<[u64; 2]> {
+    fn reply_numbers(reply: Reply) -> Option<[u64; 2]> {
         match reply {
-            Numbered::Number(number) => Some([number.0, 0]),
-            Numbered::Full | Numbered::Damaged => None,
+            Reply::Number(number) => Some([number.0, 0]),
+            _ => None,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The deterministic part of the service: gives numbers to tenants and answers queries.
+//! The deterministic part of the service: gives numbers to tenants, applies declared changes and answers queries.
 
 use bifrust_kv::{Coprocessor, Rows};
 use bifrust_model::record::RecordError;
@@ -6,9 +6,12 @@ use bifrust_model::{TenantName, TenantNumber};
 use bifrust_storage::{Keyspace, Read, StorageError};
 use bytes::Bytes;
 
+use self::declare::Draft;
 use crate::schema::command::Command;
-use crate::schema::{sequence, tenant};
+use crate::schema::item::{Id, Stored};
 
+mod changes;
+mod declare;
 mod page;
 
 #[cfg(test)]
@@ -28,24 +31,55 @@ pub(crate) struct Known {
     pub(crate) number: TenantNumber,
 }
 
-/// The reply to [`Command::NumberTenant`].
+/// What the leader of the range learns from it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    /// A tenant exists.
+    Known(Known),
+    /// This node starts or stops to lead the range.
+    Leads(bool),
+}
+
+/// The reply to a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Numbered {
+pub(crate) enum Reply {
     /// The tenant has this number.
     Number(TenantNumber),
     /// The tenant got no number, because the maximum number of tenants is reached.
     Full,
     /// A row could not be decoded. The log has the cause.
     Damaged,
+    /// The command is applied.
+    Done,
+    /// The deleted tenant has more rows.
+    More,
+    /// No change was made, because of the one at this index.
+    Refused { index: u32, why: Refusal },
 }
 
-/// Queries to the range, by which a node that does not lead it learns of all tenants: it asks for
-/// the last number, and reads all pages if that has changed since it last asked. Tenants that are
-/// added while it reads get higher numbers, so it notices them when it asks again.
+/// Why a change is refused. The numbers are sent between nodes and must not change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    Conflict = 1,
+    NoTenant = 2,
+    TooManyTenants = 3,
+    TooManyDeletions = 4,
+    TenantFull = 5,
+    RegistryFull = 6,
+}
+
+/// An item; `None` if it was removed.
+pub(crate) type Row = (Id, Option<Stored>);
+
+/// Queries to the range, by which a node [follows](crate::follow) it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Query {
-    /// Asks for the last number that was given to a tenant.
+    /// Asks for the last number that was given to a tenant, and the latest revision.
     Last,
+    /// Reads the items that the next revisions after this one changed.
+    Changes(u64),
+    /// Reads the next items after this key.
+    Items(Option<Bytes>),
     /// Reads tenants in the order of their names.
     Page {
         /// The last key that the previous page read.
@@ -58,8 +92,16 @@ pub(crate) enum Query {
 /// Answers to queries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// The last number that was given to a tenant; 0 if there are no tenants.
-    Last(u64),
+    Last {
+        /// The last number that was given to a tenant; 0 if there are no tenants.
+        last: u64,
+        /// 0 before the first declared change, and from older programs.
+        revision: u64,
+    },
+    /// Some items.
+    Items(Vec<Row>),
+    /// The history no longer has the revision.
+    Forgotten,
     /// Some tenants, in the order of their names.
     Page {
         tenants: Vec<Known>,
@@ -70,8 +112,8 @@ pub(crate) enum Answer {
 
 impl Coprocessor for Names {
     type Command = Command;
-    type Reply = Numbered;
-    type Effect = Known;
+    type Reply = Reply;
+    type Effect = Effect;
     type Query = Query;
     type Answer = Answer;
 
@@ -79,26 +121,21 @@ impl Coprocessor for Names {
     const LINK: u16 = 16;
     const KEYSPACES: &'static [Keyspace] = &[REGISTRY];
 
-    fn apply(
-        &mut self,
-        rows: &mut Rows<'_>,
-        command: Command,
-        effects: &mut Vec<Known>,
-    ) -> Numbered {
-        let Command::NumberTenant { name, tenants_max } = command;
-        match number_tenant(rows, name, tenants_max, effects) {
-            Ok(number) => Numbered::Number(number),
-            Err(Failure::Full) => Numbered::Full,
-            Err(Failure::Record(error)) => {
-                tracing::error!(%error, "could not decode a row of the tenant registry");
-                Numbered::Damaged
-            }
-        }
+    fn apply(&mut self, rows: &mut Rows<'_>, command: Command, effects: &mut Vec<Effect>) -> Reply {
+        apply(rows, command, effects).unwrap_or_else(|error| {
+            tracing::error!(%error, "could not decode a row of the tenant registry");
+            Reply::Damaged
+        })
     }
 
     fn query(read: &dyn Read, query: Query) -> Result<Answer, StorageError> {
         match query {
-            Query::Last => page::last_number(read).map(Answer::Last),
+            Query::Last => Ok(Answer::Last {
+                last: page::last_number(read)?,
+                revision: changes::revision(read)?,
+            }),
+            Query::Changes(after) => changes::since(read, after),
+            Query::Items(after) => changes::items(read, after.as_deref()),
             Query::Page { after, limit } => {
                 let (tenants, next) = page::page(read, after.as_deref(), limit)?;
                 Ok(Answer::Page { tenants, next })
@@ -111,49 +148,50 @@ impl Coprocessor for Names {
         Vec::new()
     }
 
-    /// Reads every row once, before the first command. Fails if a row is damaged or was written by
+    /// Reads the row of every tenant once, before the first command. Fails if one is damaged or was written by
     /// a newer version.
-    fn lead(&mut self, read: &dyn Read, effects: &mut Vec<Known>) -> Result<(), StorageError> {
-        effects.extend(page::all(read)?);
+    fn lead(&mut self, read: &dyn Read, effects: &mut Vec<Effect>) -> Result<(), StorageError> {
+        effects.extend(page::all(read)?.into_iter().map(Effect::Known));
+        effects.push(Effect::Leads(true));
         page::last_number(read)?;
         Ok(())
     }
-}
 
-/// Why a tenant got no number.
-enum Failure {
-    Full,
-    Record(RecordError),
-}
+    fn resigned() -> Option<Effect> {
+        Some(Effect::Leads(false))
+    }
 
-impl From<RecordError> for Failure {
-    fn from(error: RecordError) -> Self {
-        Self::Record(error)
+    /// A late copy of a change could undo a later one.
+    fn may_repeat(command: &Command) -> bool {
+        !matches!(command, Command::Declare { .. })
+    }
+
+    /// An operator can delete a tenant, or remove a user or key, while the disk is nearly full.
+    fn frees_space(command: &Command) -> bool {
+        match command {
+            Command::Declare { changes, .. } => changes.iter().all(|it| it.after.is_none()),
+            Command::FinishDeletion(_) => true,
+            Command::NumberTenant { .. } => false,
+        }
     }
 }
 
-fn number_tenant(
+fn apply(
     rows: &mut Rows<'_>,
-    name: TenantName,
-    tenants_max: u64,
-    effects: &mut Vec<Known>,
-) -> Result<TenantNumber, Failure> {
-    let key = tenant::key(&name);
-    if let Some(value) = rows.get(REGISTRY, &key) {
-        return Ok(tenant::decode(value)?);
+    command: Command,
+    effects: &mut Vec<Effect>,
+) -> Result<Reply, RecordError> {
+    match command {
+        Command::NumberTenant { name, tenants_max } => {
+            let Some((number, is_new)) = Draft::new(rows)?.number(&name, tenants_max)? else {
+                return Ok(Reply::Full);
+            };
+            effects.extend(is_new.then_some(Effect::Known(Known { name, number })));
+            Ok(Reply::Number(number))
+        }
+        Command::Declare { changes, bounds } => Draft::new(rows)?.declare(changes, bounds),
+        Command::FinishDeletion(number) => Draft::new(rows)?.finish_deletion(number),
     }
-    let last = match rows.get(REGISTRY, &sequence::key()) {
-        Some(value) => sequence::decode(value)?,
-        None => 0,
-    };
-    if last >= tenants_max {
-        return Err(Failure::Full);
-    }
-    let number = TenantNumber(last + 1);
-    rows.put(REGISTRY, sequence::key(), sequence::encode(number.0));
-    rows.put(REGISTRY, key, tenant::encode(number));
-    effects.push(Known { name, number });
-    Ok(number)
 }
 
 /// The error for a row that cannot be decoded.

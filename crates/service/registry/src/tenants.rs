@@ -1,23 +1,65 @@
 //! All tenants in memory, indexed by name and by number.
 
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ahash::RandomState;
 use arc_swap::ArcSwap;
-use bifrust_model::{Tenant, TenantName, TenantNumber};
+use bifrust_model::{Settings, Tenant, TenantName, TenantNumber};
 use bifrust_plugin_api::SettingsSource;
 
+use crate::TenantState;
 use crate::store::Known;
 
-type Map<K> = papaya::HashMap<K, Arc<Tenant>, RandomState>;
+type Map<K, V> = papaya::HashMap<K, V, RandomState>;
+
+/// Whether a tenant's clients are served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// They are.
+    Active,
+    /// Not until an operator resumes the tenant.
+    Suspended,
+    /// Never again.
+    Deleted,
+}
+
+/// Counters that increase after a change. Compare one to notice that derived values are outdated.
+#[derive(Default)]
+pub(crate) struct Versions {
+    pub(crate) settings: AtomicU64,
+    pub(crate) quotas: AtomicU64,
+    /// Increases when a tenant is suspended or deleted.
+    pub(crate) standings: AtomicU64,
+}
 
 pub(crate) struct Tenants {
-    by_number: Map<TenantNumber>,
-    by_name: Map<TenantName>,
+    /// Has deleted tenants until their data is removed, because the services look them up while they remove it.
+    by_number: Map<TenantNumber, Entry>,
+    by_name: Map<TenantName, Arc<Tenant>>,
+    /// Locked for each change of the maps. Lookups take no lock.
+    index: Mutex<Index>,
     source: Arc<dyn SettingsSource>,
-    /// Number of refreshes so far.
-    version: AtomicU64,
+    pub(crate) versions: Versions,
+}
+
+struct Entry {
+    tenant: Arc<Tenant>,
+    /// `None` stands for the default, which most tenants have.
+    state: Option<Arc<TenantState>>,
+    is_deleted: bool,
+}
+
+#[derive(Default)]
+struct Index {
+    /// The tenants that are not deleted.
+    names: BTreeMap<TenantName, TenantNumber>,
+    /// The deleted tenants in `by_number`.
+    deleted: BTreeSet<TenantNumber>,
+    /// The follower has seen all tenants up to this number. Those of them that are missing were deleted.
+    followed: u64,
 }
 
 impl Tenants {
@@ -25,8 +67,9 @@ impl Tenants {
         Self {
             by_number: Map::with_hasher(RandomState::new()),
             by_name: Map::with_hasher(RandomState::new()),
+            index: Mutex::default(),
             source,
-            version: AtomicU64::new(0),
+            versions: Versions::default(),
         }
     }
 
@@ -35,42 +78,174 @@ impl Tenants {
     }
 
     pub(crate) fn by_number(&self, number: TenantNumber) -> Option<Arc<Tenant>> {
-        self.by_number.pin().get(&number).cloned()
+        (self.by_number.pin().get(&number)).map(|entry| entry.tenant.clone())
     }
 
-    /// Adds a tenant. Concurrent calls for one number return the same [`Tenant`].
-    pub(crate) fn add(&self, known: Known) -> Arc<Tenant> {
-        let Known { name, number } = known;
+    /// `None` if the tenant has the default state, or is unknown.
+    pub(crate) fn state(&self, number: TenantNumber) -> Option<Arc<TenantState>> {
+        self.by_number.pin().get(&number)?.state.clone()
+    }
+
+    pub(crate) fn standing(&self, number: TenantNumber) -> Standing {
         let by_number = self.by_number.pin();
-        let tenant = by_number.get_or_insert_with(number, || {
-            let settings = ArcSwap::new(self.source.settings(&name));
-            Arc::new(Tenant {
-                number,
-                name: name.clone(),
-                settings,
-            })
-        });
-        self.by_name.pin().insert(name, tenant.clone());
-        // Load the settings again: a refresh may have run before the tenant was in the map, and
-        // missed it.
-        self.refresh_one(tenant);
-        tenant.clone()
+        let entry = by_number.get(&number).filter(|entry| !entry.is_deleted);
+        match entry.map(|entry| entry.state.as_deref()) {
+            None => Standing::Deleted,
+            Some(Some(state)) if state.is_suspended => Standing::Suspended,
+            Some(_) => Standing::Active,
+        }
+    }
+
+    /// The settings of a tenant without those of the registry.
+    pub(crate) fn settings_below(&self, name: &TenantName) -> Arc<Settings> {
+        self.source.settings(name)
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.lock().names.len()
+    }
+
+    /// Tenants in the order of their names.
+    pub(crate) fn page(&self, after: Option<&TenantName>, limit: usize) -> Vec<Arc<Tenant>> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let index = self.lock();
+        let names = index.names.range((start, Bound::Unbounded)).take(limit);
+        names.filter_map(|(name, _)| self.by_name(name)).collect()
+    }
+
+    /// Deleted tenants whose data may still exist.
+    pub(crate) fn deleted(&self) -> Vec<Arc<Tenant>> {
+        let index = self.lock();
+        (index.deleted.iter().filter_map(|n| self.by_number(*n))).collect()
+    }
+
+    /// Adds a tenant that the range has reported outside the history. Concurrent calls for one number return the same
+    /// [`Tenant`]. `None` if the report contradicts what is known: then one of the two is older than a deletion.
+    pub(crate) fn add(&self, known: Known) -> Option<Arc<Tenant>> {
+        let mut index = self.lock();
+        match index.names.get(&known.name) {
+            Some(number) if *number == known.number => self.by_number(known.number),
+            Some(_) => None,
+            None if known.number.0 <= index.followed || index.deleted.contains(&known.number) => {
+                None
+            }
+            None => Some(self.put(&mut index, known, None, false)),
+        }
+    }
+
+    /// Sets the state of a tenant that is not deleted, and adds it if it is new. No other tenant may have its name.
+    pub(crate) fn set(&self, known: Known, state: TenantState) {
+        let mut index = self.lock();
+        let before = self.state(known.number).unwrap_or_default();
+        let changed = [
+            (&self.versions.settings, state.settings != before.settings),
+            (&self.versions.quotas, state.quotas != before.quotas),
+            (
+                &self.versions.standings,
+                state.is_suspended && !before.is_suspended,
+            ),
+        ];
+        let state = (state != TenantState::default()).then(|| Arc::new(state));
+        self.put(&mut index, known, state, false);
+        // Versions increase last, so that readers of a new version also see the new state.
+        for (version, is_changed) in changed {
+            version.fetch_add(is_changed.into(), Ordering::Release);
+        }
+    }
+
+    /// Marks a tenant as deleted, which frees its name.
+    pub(crate) fn delete(&self, known: Known) {
+        self.put(&mut self.lock(), known, None, true);
+        self.versions.quotas.fetch_add(1, Ordering::Release);
+        self.versions.standings.fetch_add(1, Ordering::Release);
+    }
+
+    /// Forgets a tenant that is marked as deleted.
+    pub(crate) fn remove(&self, number: TenantNumber) {
+        let mut index = self.lock();
+        if index.deleted.remove(&number) {
+            self.by_number.pin().remove(&number);
+        }
+    }
+
+    /// Notes that the follower has seen all tenants up to this number.
+    pub(crate) fn set_followed(&self, last: u64) {
+        let mut index = self.lock();
+        index.followed = index.followed.max(last);
+    }
+
+    /// The tenants up to the number `last` that are not among `seen`.
+    pub(crate) fn others(&self, seen: &HashSet<TenantNumber>, last: u64) -> Vec<TenantNumber> {
+        let by_number = self.by_number.pin();
+        let numbers = by_number.keys().copied();
+        (numbers.filter(|number| number.0 <= last && !seen.contains(number))).collect()
     }
 
     /// Gives every tenant its current settings.
     pub(crate) fn refresh(&self) {
-        for tenant in self.by_number.pin().values() {
-            self.refresh_one(tenant);
+        // Waits for a tenant that is being added with the old settings.
+        drop(self.lock());
+        for number in self.by_number.pin().keys() {
+            let _index = self.lock();
+            if let Some(entry) = self.by_number.pin().get(number) {
+                let settings = self.settings(&entry.tenant.name, entry.state.as_deref());
+                entry.tenant.settings.store(settings);
+            }
         }
         // Increase the version last, so that readers of the new version also see the new settings.
-        self.version.fetch_add(1, Ordering::Release);
+        self.versions.settings.fetch_add(1, Ordering::Release);
     }
 
-    pub(crate) fn version(&self) -> u64 {
-        self.version.load(Ordering::Acquire)
+    fn put(
+        &self,
+        index: &mut Index,
+        Known { name, number }: Known,
+        state: Option<Arc<TenantState>>,
+        is_deleted: bool,
+    ) -> Arc<Tenant> {
+        let settings = self.settings(&name, state.as_deref());
+        let tenant = match self.by_number(number) {
+            Some(tenant) => {
+                tenant.settings.store(settings);
+                tenant
+            }
+            None => Arc::new(Tenant {
+                number,
+                name,
+                settings: ArcSwap::new(settings),
+            }),
+        };
+        let entry = Entry {
+            tenant: tenant.clone(),
+            state,
+            is_deleted,
+        };
+        self.by_number.pin().insert(number, entry);
+        let name = &tenant.name;
+        if !is_deleted {
+            index.deleted.remove(&number);
+            index.names.insert(name.clone(), number);
+            self.by_name.pin().insert(name.clone(), tenant.clone());
+            return tenant;
+        }
+        index.deleted.insert(number);
+        if index.names.get(name) == Some(&number) {
+            index.names.remove(name);
+            self.by_name.pin().remove(name);
+        }
+        tenant
     }
 
-    fn refresh_one(&self, tenant: &Tenant) {
-        tenant.settings.store(self.source.settings(&tenant.name));
+    /// Tenants without settings in the registry share those of the source.
+    fn settings(&self, name: &TenantName, state: Option<&TenantState>) -> Arc<Settings> {
+        let below = self.source.settings(name);
+        match state.filter(|state| !state.settings.is_empty()) {
+            Some(state) => Arc::new(state.settings.over(&below)),
+            None => below,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Index> {
+        self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

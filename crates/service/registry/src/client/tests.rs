@@ -10,6 +10,8 @@ use bifrust_storage::{Keyspace, Store};
 
 use super::*;
 
+mod follow;
+
 fn node() -> Node {
     let keyspaces: Vec<Keyspace> = [bifrust_kv::keyspaces(), crate::keyspaces()].concat();
     let store = Store::memory(&keyspaces);
@@ -72,6 +74,7 @@ fn tenants_over_the_limit_are_refused() {
     let node = node();
     let config = Config {
         tenants_max: NonZeroU64::MIN,
+        ..Config::default()
     };
     let settings = Arc::new(DefaultSettings::default());
     let registry = Registry::open_with(&node, settings, &config).unwrap();

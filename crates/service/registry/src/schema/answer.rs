@@ -5,8 +5,9 @@ use bifrust_model::TenantName;
 use bifrust_model::record::{self, RecordError};
 use bytes::Bytes;
 
+use super::item::{self, Id};
 use super::tenant;
-use crate::store::{Answer, Known};
+use crate::store::{Answer, Known, Row};
 
 const VERSION: u8 = 1;
 
@@ -20,6 +21,18 @@ struct Record {
     tenants: Vec<TenantRecord>,
     #[prost(bytes = "bytes", optional, tag = "4")]
     next: Option<Bytes>,
+    #[prost(uint64, tag = "5")]
+    revision: u64,
+    #[prost(message, repeated, tag = "6")]
+    items: Vec<RowRecord>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct RowRecord {
+    #[prost(bytes = "bytes", tag = "1")]
+    key: Bytes,
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    value: Option<Bytes>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -33,21 +46,32 @@ struct TenantRecord {
 // Kinds on the wire; their numbers must not change.
 const LAST: u32 = 1;
 const PAGE: u32 = 2;
+const ITEMS: u32 = 3;
+const FORGOTTEN: u32 = 4;
 
 impl Wire for Answer {
     fn encode(&self) -> Bytes {
         let record = match self {
-            Self::Last(last) => Record {
+            Self::Last { last, revision } => Record {
                 kind: LAST,
                 last: *last,
-                tenants: Vec::new(),
-                next: None,
+                revision: *revision,
+                ..Record::default()
             },
             Self::Page { tenants, next } => Record {
                 kind: PAGE,
-                last: 0,
                 tenants: tenants.iter().map(tenant_record).collect(),
                 next: next.clone(),
+                ..Record::default()
+            },
+            Self::Items(rows) => Record {
+                kind: ITEMS,
+                items: rows.iter().map(row_record).collect(),
+                ..Record::default()
+            },
+            Self::Forgotten => Record {
+                kind: FORGOTTEN,
+                ..Record::default()
             },
         };
         record::encode(VERSION, &record)
@@ -56,7 +80,14 @@ impl Wire for Answer {
     fn decode(bytes: Bytes) -> Result<Self, RecordError> {
         let record: Record = record::decode(bytes, VERSION)?;
         match record.kind {
-            LAST => Ok(Self::Last(record.last)),
+            LAST => Ok(Self::Last {
+                last: record.last,
+                revision: record.revision,
+            }),
+            ITEMS => (record.items.into_iter().map(row))
+                .collect::<Result<_, _>>()
+                .map(Self::Items),
+            FORGOTTEN => Ok(Self::Forgotten),
             PAGE => {
                 let tenants = record.tenants.into_iter().map(known);
                 Ok(Self::Page {
@@ -67,6 +98,18 @@ impl Wire for Answer {
             _ => Err(RecordError::Invalid("answer kind")),
         }
     }
+}
+
+fn row_record((id, stored): &Row) -> RowRecord {
+    RowRecord {
+        key: id.key(),
+        value: stored.as_ref().map(item::encode),
+    }
+}
+
+fn row(record: RowRecord) -> Result<Row, RecordError> {
+    let stored = record.value.map(item::decode).transpose()?;
+    Ok((Id::of_key(&record.key)?, stored))
 }
 
 fn tenant_record(known: &Known) -> TenantRecord {
@@ -101,8 +144,12 @@ mod tests {
     fn answers() -> impl Strategy<Value = Answer> {
         let tenants = prop::collection::vec(tenants(), 0..4);
         let page = (tenants, any::<Option<Vec<u8>>>());
+        let rows = (item::tests::rows(), any::<bool>())
+            .prop_map(|((id, stored), exists)| (id, exists.then_some(stored)));
         prop_oneof![
-            any::<u64>().prop_map(Answer::Last),
+            any::<(u64, u64)>().prop_map(|(last, revision)| Answer::Last { last, revision }),
+            prop::collection::vec(rows, 0..3).prop_map(Answer::Items),
+            Just(Answer::Forgotten),
             page.prop_map(|(tenants, next)| Answer::Page {
                 tenants,
                 next: next.map(Bytes::from),

@@ -1,17 +1,36 @@
 //! Commands as stored in the range's log.
 
 use bifrust_kv::Wire;
-use bifrust_model::TenantName;
 use bifrust_model::record::{self, RecordError};
+use bifrust_model::{TenantName, TenantNumber};
 use bytes::Bytes;
+
+use super::item::{self, ItemRecord};
+use super::tenant;
+use crate::{Change, Target};
 
 const VERSION: u8 = 1;
 
-/// A change of the registry.
+/// A change of the registry. All but `NumberTenant` need the cluster version [`crate::PROTOCOL`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     /// Gives the tenant a number, unless it has one or there are already `tenants_max` tenants.
     NumberTenant { name: TenantName, tenants_max: u64 },
+    /// Makes all of the changes, in their order, or none.
+    Declare {
+        changes: Vec<Change>,
+        bounds: Bounds,
+    },
+    /// Removes some rows of a deleted tenant, and after the last one the record of its deletion.
+    FinishDeletion(TenantNumber),
+}
+
+/// The bounds are in the command, so that all replicas use the same ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Bounds {
+    pub(crate) tenants_max: u64,
+    pub(crate) tenant_bytes_max: u64,
+    pub(crate) bytes_max: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -22,32 +41,106 @@ struct Record {
     name: String,
     #[prost(uint64, tag = "3")]
     tenants_max: u64,
+    #[prost(message, repeated, tag = "4")]
+    changes: Vec<ChangeRecord>,
+    #[prost(uint64, tag = "5")]
+    tenant_bytes_max: u64,
+    #[prost(uint64, tag = "6")]
+    bytes_max: u64,
+    #[prost(uint64, tag = "7")]
+    number: u64,
 }
 
+#[derive(Clone, PartialEq, prost::Message)]
+struct ChangeRecord {
+    #[prost(string, optional, tag = "1")]
+    tenant: Option<String>,
+    #[prost(uint32, tag = "2")]
+    kind: u32,
+    #[prost(string, tag = "3")]
+    name: String,
+    #[prost(message, optional, tag = "4")]
+    before: Option<ItemRecord>,
+    #[prost(message, optional, tag = "5")]
+    after: Option<ItemRecord>,
+}
+
+// Kinds on the wire; their numbers must not change.
 const NUMBER_TENANT: u32 = 1;
+const DECLARE: u32 = 2;
+const FINISH_DELETION: u32 = 3;
 
 impl Wire for Command {
     fn encode(&self) -> Bytes {
-        let Self::NumberTenant { name, tenants_max } = self;
-        let record = Record {
-            kind: NUMBER_TENANT,
-            name: name.as_str().to_owned(),
-            tenants_max: *tenants_max,
+        let record = match self {
+            Self::NumberTenant { name, tenants_max } => Record {
+                kind: NUMBER_TENANT,
+                name: name.as_str().to_owned(),
+                tenants_max: *tenants_max,
+                ..Record::default()
+            },
+            Self::Declare { changes, bounds } => Record {
+                kind: DECLARE,
+                changes: changes.iter().map(change_record).collect(),
+                tenants_max: bounds.tenants_max,
+                tenant_bytes_max: bounds.tenant_bytes_max,
+                bytes_max: bounds.bytes_max,
+                ..Record::default()
+            },
+            Self::FinishDeletion(number) => Record {
+                kind: FINISH_DELETION,
+                number: number.0,
+                ..Record::default()
+            },
         };
         record::encode(VERSION, &record)
     }
 
     fn decode(bytes: Bytes) -> Result<Self, RecordError> {
         let record: Record = record::decode(bytes, VERSION)?;
-        if record.kind != NUMBER_TENANT {
-            return Err(RecordError::Invalid("command kind"));
+        match record.kind {
+            NUMBER_TENANT => {
+                let name = TenantName::new(&record.name);
+                Ok(Self::NumberTenant {
+                    name: name.map_err(|_| RecordError::Invalid("tenant name"))?,
+                    tenants_max: record.tenants_max,
+                })
+            }
+            DECLARE => Ok(Self::Declare {
+                changes: (record.changes.into_iter().map(change)).collect::<Result<_, _>>()?,
+                bounds: Bounds {
+                    tenants_max: record.tenants_max,
+                    tenant_bytes_max: record.tenant_bytes_max,
+                    bytes_max: record.bytes_max,
+                },
+            }),
+            FINISH_DELETION => tenant::checked_number(record.number).map(Self::FinishDeletion),
+            _ => Err(RecordError::Invalid("command kind")),
         }
-        let name = TenantName::new(&record.name);
-        Ok(Self::NumberTenant {
-            name: name.map_err(|_| RecordError::Invalid("tenant name"))?,
-            tenants_max: record.tenants_max,
-        })
     }
+}
+
+fn change_record(change: &Change) -> ChangeRecord {
+    ChangeRecord {
+        tenant: change.target.tenant.as_ref().map(ToString::to_string),
+        kind: change.target.kind as u32,
+        name: change.target.name.clone(),
+        before: change.before.as_ref().map(Into::into),
+        after: change.after.as_ref().map(Into::into),
+    }
+}
+
+fn change(record: ChangeRecord) -> Result<Change, RecordError> {
+    let change = Change {
+        target: Target {
+            tenant: item::owner(record.tenant)?,
+            kind: item::kind(record.kind)?,
+            name: record.name,
+        },
+        before: record.before.map(TryInto::try_into).transpose()?,
+        after: record.after.map(TryInto::try_into).transpose()?,
+    };
+    (change.is_valid().then_some(change)).ok_or(RecordError::Invalid("change"))
 }
 
 #[cfg(test)]
@@ -55,12 +148,43 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::Kind;
+
+    fn names() -> impl Strategy<Value = TenantName> {
+        "[a-z][a-z._-]{0,9}".prop_map(|name| TenantName::new(&name).unwrap())
+    }
+
+    fn changes() -> impl Strategy<Value = Change> {
+        let parts = (names(), ".{1,5}", item::tests::items(), any::<[bool; 2]>());
+        parts.prop_map(|(tenant, name, item, [was, is])| Change {
+            target: match item.kind() {
+                Kind::Tenant => Target::tenant(&tenant),
+                Kind::Placement => Target::new(None, Kind::Placement, &name),
+                kind => Target::new(Some(&tenant), kind, &name),
+            },
+            before: was.then(|| item.clone()),
+            after: is.then_some(item),
+        })
+    }
+
+    fn commands() -> impl Strategy<Value = Command> {
+        let bounds = any::<[u64; 3]>().prop_map(|[a, b, c]| Bounds {
+            tenants_max: a,
+            tenant_bytes_max: b,
+            bytes_max: c,
+        });
+        prop_oneof![
+            (names(), any::<u64>())
+                .prop_map(|(name, tenants_max)| Command::NumberTenant { name, tenants_max }),
+            (prop::collection::vec(changes(), 0..3), bounds)
+                .prop_map(|(changes, bounds)| Command::Declare { changes, bounds }),
+            (1..u64::MAX).prop_map(|number| Command::FinishDeletion(TenantNumber(number))),
+        ]
+    }
 
     proptest! {
         #[test]
-        fn commands_read_back(name in "[a-z][a-z._-]{0,9}", tenants_max in any::<u64>()) {
-            let name = TenantName::new(&name).unwrap();
-            let command = Command::NumberTenant { name, tenants_max };
+        fn commands_read_back(command in commands()) {
             prop_assert_eq!(Command::decode(command.encode()).unwrap(), command);
         }
 

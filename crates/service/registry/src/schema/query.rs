@@ -16,24 +16,38 @@ struct Record {
     after: Option<Bytes>,
     #[prost(uint32, tag = "3")]
     limit: u32,
+    #[prost(uint64, tag = "4")]
+    revision: u64,
 }
 
 // Kinds on the wire; their numbers must not change.
 const LAST: u32 = 1;
 const PAGE: u32 = 2;
+const CHANGES: u32 = 3;
+const ITEMS: u32 = 4;
 
 impl Wire for Query {
     fn encode(&self) -> Bytes {
         let record = match self {
             Self::Last => Record {
                 kind: LAST,
-                after: None,
-                limit: 0,
+                ..Record::default()
             },
             Self::Page { after, limit } => Record {
                 kind: PAGE,
                 after: after.clone(),
                 limit: *limit,
+                ..Record::default()
+            },
+            Self::Changes(revision) => Record {
+                kind: CHANGES,
+                revision: *revision,
+                ..Record::default()
+            },
+            Self::Items(after) => Record {
+                kind: ITEMS,
+                after: after.clone(),
+                ..Record::default()
             },
         };
         record::encode(VERSION, &record)
@@ -47,6 +61,8 @@ impl Wire for Query {
                 after: record.after,
                 limit: record.limit,
             }),
+            CHANGES => Ok(Self::Changes(record.revision)),
+            ITEMS => Ok(Self::Items(record.after)),
             _ => Err(RecordError::Invalid("query kind")),
         }
     }
@@ -62,6 +78,8 @@ mod tests {
         let page = (any::<Option<Vec<u8>>>(), any::<u32>());
         prop_oneof![
             Just(Query::Last),
+            any::<u64>().prop_map(Query::Changes),
+            any::<Option<Vec<u8>>>().prop_map(|after| Query::Items(after.map(Bytes::from))),
             page.prop_map(|(after, limit)| Query::Page {
                 after: after.map(Bytes::from),
                 limit,

@@ -1,6 +1,9 @@
 use bifrust_kv::testing::Bed;
 
 use super::*;
+use crate::schema::sequence;
+
+mod declare;
 
 fn number(name: &str, tenants_max: u64) -> Command {
     Command::NumberTenant {
@@ -9,8 +12,8 @@ fn number(name: &str, tenants_max: u64) -> Command {
     }
 }
 
-fn given(number: u64) -> Numbered {
-    Numbered::Number(TenantNumber(number))
+fn given(number: u64) -> Reply {
+    Reply::Number(TenantNumber(number))
 }
 
 fn known(name: &str, number: u64) -> Known {
@@ -53,7 +56,7 @@ fn two_first_sights_in_one_batch_get_the_same_number() {
 fn the_limit_refuses_new_names_only() {
     let mut bed = Bed::new(Names);
     assert_eq!(bed.apply(number("a", 1)).0, given(1));
-    assert_eq!(bed.apply(number("b", 1)).0, Numbered::Full);
+    assert_eq!(bed.apply(number("b", 1)).0, Reply::Full);
     assert_eq!(bed.apply(number("a", 1)).0, given(1));
     assert_eq!(bed.apply(number("b", 2)).0, given(2));
 }
@@ -62,7 +65,11 @@ fn the_limit_refuses_new_names_only() {
 fn all_tenants_are_known_after_a_restart() {
     let mut bed = Bed::new(Names);
     bed.apply_batch([number("b", 9), number("a", 9)]);
-    assert_eq!(bed.reopen(), [known("a", 2), known("b", 1)]);
+    let tenants = [known("a", 2), known("b", 1)].map(Effect::Known);
+    assert_eq!(
+        bed.reopen(),
+        [&tenants[..], &[Effect::Leads(true)]].concat()
+    );
     assert_eq!(bed.apply(number("c", 9)).0, given(3));
 }
 
@@ -91,14 +98,20 @@ fn the_last_number_changes_with_each_new_tenant() {
     let mut bed = Bed::new(Names);
     for (name, last) in [("a", 1), ("b", 2), ("a", 2), ("c", 3)] {
         bed.apply(number(name, 9));
-        assert_eq!(bed.query(Query::Last), Answer::Last(last));
+        assert_eq!(bed.query(Query::Last), Answer::Last { last, revision: 0 });
     }
 }
 
 #[test]
 fn no_query_reads_more_than_a_page_or_another_kind_of_row() {
     let mut bed = Bed::new(Names);
-    assert_eq!(bed.query(Query::Last), Answer::Last(0));
+    assert_eq!(
+        bed.query(Query::Last),
+        Answer::Last {
+            last: 0,
+            revision: 0
+        }
+    );
     let count = page::TENANTS_MAX as u64 + 1;
     bed.apply_batch((0..count).map(|n| number(&format!("t{n}"), count)));
     let (tenants, next) = page(&bed, None, u32::MAX);

@@ -1,0 +1,213 @@
+//! Reads and changes what operators declare.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::TrySendError;
+
+use bifrust_kv::{Ack, ExecuteError};
+use bifrust_model::{Settings, Tenant, TenantName, TenantNumber};
+
+use super::OWN_LANE;
+use crate::schema::command::{Bounds, Command};
+use crate::schema::item::{self, CLUSTER, Id};
+use crate::schema::tenant;
+use crate::store::{Refusal, Reply};
+use crate::{
+    ApiKey, Change, ChangeError, Item, Kind, Limits, PROTOCOL, Registry, Standing, Target,
+    TenantState, Then, Watcher,
+};
+
+/// Maximum size of one item in bytes. A user of this size has about a thousand rules.
+pub const ITEM_BYTES_MAX: usize = 32 << 10;
+
+/// Maximum number of changes in one call of [`Registry::change`]. That many of the largest items fit into a command.
+pub const CHANGES_MAX: usize = 200;
+
+impl Change {
+    /// Checks what [`Registry::change`] refuses whatever the registry holds.
+    pub fn check(&self) -> Result<(), ChangeError> {
+        let mut items = self.before.iter().chain(&self.after);
+        if !self.is_valid() {
+            Err(ChangeError::Invalid)
+        } else if items.any(|item| item::size(item) > ITEM_BYTES_MAX) {
+            Err(ChangeError::TooLarge(self.target.clone()))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Registry {
+    /// Makes all of the changes or none. When `done` gets `Ok`, they are durable and in effect on this node.
+    pub fn change(&self, changes: Vec<Change>, done: Then<Result<(), ChangeError>>) {
+        if changes.len() > CHANGES_MAX {
+            return done(Err(ChangeError::Invalid));
+        }
+        if let Err(error) = changes.iter().try_for_each(Change::check) {
+            return done(Err(error));
+        }
+        let bounds = Bounds {
+            tenants_max: self.config.tenants_max.get(),
+            tenant_bytes_max: self.config.tenant_bytes_max,
+            bytes_max: self.config.bytes_max,
+        };
+        let targets: Vec<_> = changes.iter().map(|change| change.target.clone()).collect();
+        let replied = move |reply: Result<_, _>| {
+            done(reply.and_then(|reply| match reply {
+                Reply::Done => Ok(()),
+                Reply::Refused { index, why } => {
+                    let target = targets.into_iter().nth(index as usize);
+                    Err(target.map_or(ChangeError::Damaged, |it| refused(it, why, bounds)))
+                }
+                _ => Err(ChangeError::Damaged),
+            }));
+        };
+        self.execute(Command::Declare { changes, bounds }, Box::new(replied));
+    }
+
+    /// Deleted tenants whose sessions and messages may still exist.
+    pub fn unfinished_deletions(&self) -> Vec<Arc<Tenant>> {
+        self.tenants.deleted()
+    }
+
+    /// Removes some rows of a deleted tenant. Call this once its sessions and messages are gone, and again until `done`
+    /// gets true: then the deletion is finished.
+    pub fn finish_deletion(&self, tenant: TenantNumber, done: Then<Result<bool, ChangeError>>) {
+        let replied = move |reply: Result<_, _>| {
+            done(reply.and_then(|reply| match reply {
+                Reply::Done => Ok(true),
+                Reply::More => Ok(false),
+                _ => Err(ChangeError::Damaged),
+            }));
+        };
+        self.execute(Command::FinishDeletion(tenant), Box::new(replied));
+    }
+
+    /// Executes a command, and brings this node's copy up to date before it passes on the reply.
+    fn execute(&self, command: Command, done: Then<Result<Reply, ChangeError>>) {
+        if self.cluster_version() < PROTOCOL {
+            return done(Err(ChangeError::OlderNode));
+        }
+        let registry = self.clone();
+        let replied = move |reply: Result<Reply, ExecuteError>| match reply {
+            Err(error) if error.is_known_not_applied() => done(Err(ChangeError::Refused(error))),
+            reply => registry.catch_up(Box::new(move |is_current| {
+                let reply = reply.ok().filter(|_| is_current);
+                done(reply.ok_or(ChangeError::Unknown));
+            })),
+        };
+        let replied = Box::new(replied);
+        (self.range).execute(OWN_LANE, &tenant::PREFIX, command, Ack::Durable, replied);
+    }
+
+    /// Calls `done` with true when this node has all changes that any node acknowledged before this call; with false
+    /// if the range does not answer, or too many callers wait.
+    pub fn catch_up(&self, done: Then<bool>) {
+        let Some(follower) = &self.follower else {
+            return done(false);
+        };
+        if let Err(TrySendError::Full(done) | TrySendError::Disconnected(done)) =
+            follower.try_send(done)
+        {
+            done(false);
+        }
+    }
+
+    /// An item, as this node knows it.
+    pub fn get(&self, target: &Target) -> Option<Item> {
+        let id = self.id(target)?;
+        if id.kind != Kind::Tenant {
+            return self.items.get(&id);
+        }
+        Some(Item::Tenant(self.state(id.owner)))
+    }
+
+    /// Up to `limit` users, keys or placement rules with their names: those of the owner and kind of `after` whose names
+    /// follow its name. An empty name starts the list.
+    pub fn list(&self, after: &Target, limit: usize) -> Vec<(String, Item)> {
+        (self.id(after)).map_or_else(Vec::new, |after| self.items.page(&after, limit))
+    }
+
+    /// Up to `limit` tenants whose names follow `after`.
+    pub fn tenants(&self, after: Option<&TenantName>, limit: usize) -> Vec<Arc<Tenant>> {
+        self.tenants.page(after, limit)
+    }
+
+    /// Number of tenants.
+    pub fn tenant_count(&self) -> usize {
+        self.tenants.count()
+    }
+
+    /// The API key whose secret has this hash, expired or not.
+    pub fn key(&self, hash: &[u8; 32]) -> Option<(Target, ApiKey)> {
+        self.items.key(hash)
+    }
+
+    /// What an operator has set for a tenant.
+    pub fn state(&self, tenant: TenantNumber) -> TenantState {
+        Arc::unwrap_or_clone(self.tenants.state(tenant).unwrap_or_default())
+    }
+
+    /// The settings that a tenant has where the registry sets none.
+    pub fn settings_below(&self, tenant: &TenantName) -> Arc<Settings> {
+        self.tenants.settings_below(tenant)
+    }
+
+    /// Whether the tenant's clients are served. Takes no lock.
+    pub fn standing(&self, tenant: TenantNumber) -> Standing {
+        self.tenants.standing(tenant)
+    }
+
+    /// Increases when a tenant is suspended or deleted.
+    pub fn standings_version(&self) -> u64 {
+        self.tenants.versions.standings.load(Ordering::Acquire)
+    }
+
+    /// The limits of a tenant's quotas. Takes no lock, and allocates only if the tenant has limits.
+    pub fn limits(&self, tenant: TenantNumber) -> Limits {
+        (self.tenants.state(tenant)).map_or_else(Limits::default, |state| state.quotas.clone())
+    }
+
+    /// Increases when the limits of any tenant change.
+    pub fn limits_version(&self) -> u64 {
+        self.tenants.versions.quotas.load(Ordering::Acquire)
+    }
+
+    /// Tells `watcher` of all users, keys and placement rules, and from then on of their changes. There is one watcher.
+    pub fn watch(&self, watcher: Watcher) {
+        self.items.watch(watcher);
+    }
+
+    fn id(&self, target: &Target) -> Option<Id> {
+        Some(Id {
+            owner: match &target.tenant {
+                Some(name) => self.known(name)?.number,
+                None => CLUSTER,
+            },
+            kind: target.kind,
+            name: target.name.clone(),
+        })
+    }
+}
+
+fn refused(target: Target, why: Refusal, bounds: Bounds) -> ChangeError {
+    match why {
+        Refusal::Conflict => ChangeError::Conflict(target),
+        Refusal::NoTenant => ChangeError::NoTenant(target),
+        Refusal::TooManyTenants => ChangeError::TooManyTenants {
+            target,
+            max: bounds.tenants_max,
+        },
+        Refusal::TooManyDeletions => ChangeError::TooManyDeletions(target),
+        Refusal::TenantFull => ChangeError::Full {
+            target,
+            scope: "one tenant",
+            mib_max: bounds.tenant_bytes_max >> 20,
+        },
+        Refusal::RegistryFull => ChangeError::Full {
+            target,
+            scope: "all tenants",
+            mib_max: bounds.bytes_max >> 20,
+        },
+    }
+}

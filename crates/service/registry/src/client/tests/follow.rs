@@ -1,0 +1,142 @@
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::{Change, ChangeError, Item, Overrides, Quota, Standing, Target, TenantState, User};
+
+fn open(node: &Node) -> Registry {
+    Registry::open(node, Arc::new(DefaultSettings::default())).unwrap()
+}
+
+fn set(registry: &Registry, target: Target, after: Option<Item>) -> Result<(), ChangeError> {
+    let change = Change {
+        before: registry.get(&target),
+        target,
+        after,
+    };
+    wait(|done| registry.change(vec![change], done))
+}
+
+fn user(password: u8) -> Item {
+    Item::User(User {
+        password_hash: password.to_string(),
+        scram: None,
+        publish: None,
+        subscribe: None,
+    })
+}
+
+#[test]
+fn a_change_is_in_effect_when_it_is_answered() {
+    let node = node();
+    let registry = open(&node);
+    let tenant = find(&registry, "a").unwrap();
+    let versions = || {
+        [
+            registry.settings_version(),
+            registry.limits_version(),
+            registry.standings_version(),
+        ]
+    };
+    let before = versions();
+    let mut settings = Overrides::default();
+    settings.set("MaxInflight", &7.into()).unwrap();
+    let state = TenantState {
+        is_suspended: true,
+        settings,
+        quotas: [(Quota::TotalConnections, 3)].into_iter().collect(),
+    };
+    let target = Target::tenant(&tenant.name);
+    set(&registry, target, Some(Item::Tenant(state.clone()))).unwrap();
+    assert_eq!(versions(), before.map(|version| version + 1));
+    assert_eq!(registry.standing(tenant.number), Standing::Suspended);
+    assert_eq!(registry.limits(tenant.number), state.quotas);
+    registry.refresh_settings();
+    assert_eq!(tenant.settings.load().max_inflight, 7);
+    node.stop();
+}
+
+#[test]
+fn changes_wait_for_the_cluster_version() {
+    let node = node();
+    let registry = open(&node);
+    registry.set_cluster_version(PROTOCOL - 1);
+    let state = Some(Item::Tenant(TenantState::default()));
+    let refused = set(&registry, Target::tenant(&name("a")), state);
+    assert_eq!(refused, Err(ChangeError::OlderNode));
+    find(&registry, "a").unwrap();
+    node.stop();
+}
+
+#[test]
+fn a_late_report_does_not_bring_a_deleted_tenant_back() {
+    let node = node();
+    let registry = open(&node);
+    let number = find(&registry, "a").unwrap().number;
+    let name = name("a");
+    let report = || {
+        registry.tenants.add(Known {
+            name: name.clone(),
+            number,
+        })
+    };
+    set(&registry, Target::tenant(&name), None).unwrap();
+    assert!(report().is_none());
+    assert_eq!(
+        wait(|done| registry.finish_deletion(number, done)),
+        Ok(true)
+    );
+    assert!(report().is_none());
+    assert!(registry.by_number(number).is_none());
+    node.stop();
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// A second copy catches up now and then, by the history or by reading everything.
+    #[test]
+    fn a_node_that_was_away_gets_the_same_state(
+        steps in prop::collection::vec((0..8u8, "[ab]", "[uv]", 0..3u8), 0..40),
+    ) {
+        let node = node();
+        let registry = open(&node);
+        let tenants = Arc::new(Tenants::new(Arc::new(DefaultSettings::default())));
+        let items = Arc::new(Items::default());
+        let watched = Arc::new(Mutex::new(BTreeMap::new()));
+        let told = watched.clone();
+        items.watch(Box::new(move |target, item| {
+            told.lock().unwrap().insert(target.clone(), item.cloned());
+        }));
+        let follower = || Follower::new(registry.range.clone(), tenants.clone(), items.clone());
+        let mut away = follower();
+        set(&registry, Target::tenant(&name("c")), Some(Item::Tenant(TenantState::default()))).unwrap();
+        for (step, tenant, who, password) in steps {
+            let who = Target::user(&name(&tenant), &who);
+            match step {
+                0..=2 => {
+                    find(&registry, &tenant).unwrap();
+                    set(&registry, who, (password > 0).then(|| user(password))).unwrap();
+                }
+                3 | 4 => set(&registry, Target::tenant(&name(&tenant)), None).unwrap(),
+                5 => for deleted in registry.unfinished_deletions() {
+                    wait(|done| registry.finish_deletion(deleted.number, done)).unwrap();
+                },
+                6 => away = follower(),
+                _ => away.catch_up().unwrap(),
+            }
+        }
+        away.catch_up().unwrap();
+        let numbers = |all: Vec<Arc<Tenant>>| all.iter().map(|it| it.number).collect::<Vec<_>>();
+        prop_assert_eq!(numbers(tenants.page(None, 9)), numbers(registry.tenants(None, 9)));
+        prop_assert_eq!(numbers(tenants.deleted()), numbers(registry.unfinished_deletions()));
+        for (tenant, who) in [("a", "u"), ("a", "v"), ("b", "u"), ("b", "v")] {
+            let target = Target::user(&name(tenant), who);
+            let told = watched.lock().unwrap().get(&target).cloned().flatten();
+            prop_assert_eq!(told, registry.get(&target));
+        }
+        node.stop();
+    }
+}

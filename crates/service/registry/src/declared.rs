@@ -1,0 +1,187 @@
+//! What operators declare: the state of tenants, users, API keys and placement rules, and changes of them.
+
+use std::fmt;
+
+use bifrust_model::{NodeId, TenantName};
+
+use crate::{Limits, Overrides};
+
+/// What an operator has set for a tenant. A tenant that a client created has the default.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TenantState {
+    /// Whether the tenant's clients are refused. Its data is kept.
+    pub is_suspended: bool,
+    /// Settings that replace those of the config.
+    pub settings: Overrides,
+    /// Limits of quotas.
+    pub quotas: Limits,
+}
+
+/// A user of MQTT clients. The fields mean the same as in the users file. The registry does not check them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct User {
+    /// The argon2id hash of the password, as a PHC string.
+    pub password_hash: String,
+    /// The SCRAM verifier; `None` if the user has no enhanced authentication.
+    pub scram: Option<String>,
+    /// Topic filters that the user may publish to; `None` allows all topics.
+    pub publish: Option<Vec<String>>,
+    /// Topic filters that the user may subscribe to; `None` allows all topics.
+    pub subscribe: Option<Vec<String>>,
+}
+
+/// What an API key may do. Each role includes the ones before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    /// Reads.
+    Viewer,
+    /// Acts on clients, sessions and messages.
+    Operator,
+    /// Changes what the registry holds.
+    Admin,
+}
+
+/// A key for the HTTP API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ApiKey {
+    /// The hash of the secret. The secret itself is never stored.
+    pub hash: [u8; 32],
+    /// What the key may do.
+    pub role: Role,
+    /// When the key stops working, in seconds since 1970; `None` for never.
+    pub expires_at: Option<u64>,
+}
+
+/// A placement rule: the data that one node should store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Placement {
+    /// Roles with the names of `cluster.roles`, such as `store` or `sessions`. Empty: the node stores nothing.
+    pub roles: Vec<String>,
+}
+
+/// Anything that can be declared.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Item {
+    /// A tenant.
+    Tenant(TenantState),
+    /// A user of a tenant.
+    User(User),
+    /// An API key of a tenant or of the cluster.
+    Key(ApiKey),
+    /// The placement rule of a node.
+    Placement(Placement),
+}
+
+/// The kind of an [`Item`]. The numbers are stored and must not change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Kind {
+    /// [`Item::Tenant`].
+    Tenant = 1,
+    /// [`Item::User`].
+    User = 2,
+    /// [`Item::Key`].
+    Key = 3,
+    /// [`Item::Placement`].
+    Placement = 4,
+}
+
+impl Item {
+    /// The kind of the item.
+    pub fn kind(&self) -> Kind {
+        match self {
+            Self::Tenant(_) => Kind::Tenant,
+            Self::User(_) => Kind::User,
+            Self::Key(_) => Kind::Key,
+            Self::Placement(_) => Kind::Placement,
+        }
+    }
+}
+
+/// Says which item is meant.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Target {
+    /// The tenant that owns the item; `None` for the cluster.
+    pub tenant: Option<TenantName>,
+    /// The kind of the item.
+    pub kind: Kind,
+    /// The name of a user or key, or the id of a node. Empty for a tenant.
+    pub name: String,
+}
+
+impl Target {
+    /// A tenant.
+    pub fn tenant(tenant: &TenantName) -> Self {
+        Self::new(Some(tenant), Kind::Tenant, "")
+    }
+
+    /// A user of a tenant.
+    pub fn user(tenant: &TenantName, name: &str) -> Self {
+        Self::new(Some(tenant), Kind::User, name)
+    }
+
+    /// An API key of a tenant, or of the cluster.
+    pub fn key(tenant: Option<&TenantName>, name: &str) -> Self {
+        Self::new(tenant, Kind::Key, name)
+    }
+
+    /// The placement rule of a node.
+    pub fn placement(node: NodeId) -> Self {
+        Self::new(None, Kind::Placement, &node.to_string())
+    }
+
+    pub(crate) fn new(tenant: Option<&TenantName>, kind: Kind, name: &str) -> Self {
+        Self {
+            tenant: tenant.cloned(),
+            kind,
+            name: name.to_owned(),
+        }
+    }
+
+    /// Whether the kind has such an owner and such a name.
+    pub(crate) fn is_valid(&self) -> bool {
+        let has_owner = match self.kind {
+            Kind::Tenant | Kind::User => self.tenant.is_some(),
+            Kind::Key => true,
+            Kind::Placement => self.tenant.is_none(),
+        };
+        has_owner
+            && self.name.is_empty() == (self.kind == Kind::Tenant)
+            && self.name.len() <= NAME_BYTES_MAX
+    }
+}
+
+/// Maximum length of the name of a user or key, in bytes.
+pub const NAME_BYTES_MAX: usize = 1024;
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = self.name.escape_debug();
+        match (self.kind, &self.tenant) {
+            (Kind::Tenant, Some(tenant)) => write!(f, "tenant {tenant}"),
+            (Kind::User, Some(tenant)) => write!(f, "user {tenant}/{name}"),
+            (Kind::Key, Some(tenant)) => write!(f, "key {tenant}/{name}"),
+            (Kind::Key, None) => write!(f, "key {name}"),
+            (Kind::Placement, _) => write!(f, "placement rule of node {name}"),
+            (Kind::Tenant | Kind::User, None) => write!(f, "{name}"),
+        }
+    }
+}
+
+/// Creates, replaces or removes an item. The change is refused if the item is no longer as its author saw it, so
+/// that two authors cannot undo each other's changes unnoticed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The item.
+    pub target: Target,
+    /// The item as the author saw it; `None` if it did not exist.
+    pub before: Option<Item>,
+    /// The new item. `None` removes it, and with a tenant everything that the tenant owns.
+    pub after: Option<Item>,
+}
+
+impl Change {
+    pub(crate) fn is_valid(&self) -> bool {
+        let mut items = self.before.iter().chain(&self.after);
+        self.target.is_valid() && items.all(|item| item.kind() == self.target.kind)
+    }
+}

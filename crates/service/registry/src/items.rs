@@ -1,0 +1,127 @@
+//! The users, API keys and placement rules in memory.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::Bound;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bifrust_model::{TenantName, TenantNumber};
+
+use crate::schema::item::Id;
+use crate::{ApiKey, Item, Kind, Target};
+
+/// Is told of each user, key or placement rule that has changed; `None` if it was removed. It must not call the
+/// registry.
+pub type Watcher = Box<dyn Fn(&Target, Option<&Item>) + Send + Sync>;
+
+/// Only the follower changes the items. Connection shards never take this lock.
+#[derive(Default)]
+pub(crate) struct Items(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    all: BTreeMap<Id, Owned>,
+    keys: HashMap<[u8; 32], Id>,
+    watcher: Option<Watcher>,
+}
+
+struct Owned {
+    tenant: Option<TenantName>,
+    item: Item,
+}
+
+impl Owned {
+    fn target(&self, id: &Id) -> Target {
+        Target::new(self.tenant.as_ref(), id.kind, &id.name)
+    }
+}
+
+impl Items {
+    /// Sets the watcher, and tells it of all items.
+    pub(crate) fn watch(&self, watcher: Watcher) {
+        let mut state = self.lock();
+        for (id, owned) in &state.all {
+            watcher(&owned.target(id), Some(&owned.item));
+        }
+        state.watcher = Some(watcher);
+    }
+
+    pub(crate) fn get(&self, id: &Id) -> Option<Item> {
+        self.lock().all.get(id).map(|owned| owned.item.clone())
+    }
+
+    /// The items of the owner and kind of `after`, with later names.
+    pub(crate) fn page(&self, after: &Id, limit: usize) -> Vec<(String, Item)> {
+        let state = self.lock();
+        (state.all.range((Bound::Excluded(after), Bound::Unbounded)))
+            .take_while(|(id, _)| (id.owner, id.kind) == (after.owner, after.kind))
+            .take(limit)
+            .map(|(id, owned)| (id.name.clone(), owned.item.clone()))
+            .collect()
+    }
+
+    pub(crate) fn key(&self, hash: &[u8; 32]) -> Option<(Target, ApiKey)> {
+        let state = self.lock();
+        let (id, owned) = state.all.get_key_value(state.keys.get(hash)?)?;
+        match &owned.item {
+            Item::Key(key) => Some((owned.target(id), key.clone())),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn put(&self, id: Id, tenant: Option<TenantName>, item: Item) {
+        let mut state = self.lock();
+        if state.all.get(&id).is_some_and(|old| old.item == item) {
+            return;
+        }
+        state.take(&id);
+        if let Item::Key(key) = &item {
+            state.keys.insert(key.hash, id.clone());
+        }
+        let owned = Owned { tenant, item };
+        if let Some(watcher) = &state.watcher {
+            watcher(&owned.target(&id), Some(&owned.item));
+        }
+        state.all.insert(id, owned);
+    }
+
+    pub(crate) fn remove(&self, id: &Id) {
+        let mut state = self.lock();
+        if let (Some(owned), Some(watcher)) = (state.take(id), &state.watcher) {
+            watcher(&owned.target(id), None);
+        }
+    }
+
+    pub(crate) fn remove_all_of(&self, owner: TenantNumber) {
+        let first = || {
+            let state = self.lock();
+            let (id, _) = state.all.range(Id::tenant(owner)..).next()?;
+            (id.owner == owner).then(|| id.clone())
+        };
+        while let Some(id) = first() {
+            self.remove(&id);
+        }
+    }
+
+    /// The items that are not among `seen`.
+    pub(crate) fn others(&self, seen: &HashSet<Id>) -> Vec<Id> {
+        let state = self.lock();
+        (state.all.keys().filter(|id| !seen.contains(id)).cloned()).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn take(&mut self, id: &Id) -> Option<Owned> {
+        debug_assert_ne!(id.kind, Kind::Tenant);
+        let owned = self.all.remove(id)?;
+        if let Item::Key(key) = &owned.item
+            && self.keys.get(&key.hash) == Some(id)
+        {
+            self.keys.remove(&key.hash);
+        }
+        Some(owned)
+    }
+}

@@ -1,0 +1,168 @@
+//! The settings that the registry has for a tenant: the layer above the config.
+
+use std::sync::LazyLock;
+
+use bifrust_model::{KnownSetting, SettingTakes, Settings};
+use serde_json::Value;
+
+static KNOWN: LazyLock<Vec<KnownSetting>> = LazyLock::new(Settings::known);
+
+/// The value of a setting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum SettingValue {
+    Switch(bool),
+    Number(u64),
+    Word(String),
+}
+
+/// Some settings with valid values, in the order of their names.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Overrides(Vec<(&'static str, SettingValue)>);
+
+/// Why a setting cannot have a value.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum OverrideError {
+    /// No setting has the name.
+    #[error("{0:?} is not a setting; `bifrust config keys` lists all")]
+    Unknown(String),
+    /// The value has another type, or is out of range.
+    #[error("{name} must be {expected}")]
+    Value {
+        /// The name of the setting.
+        name: &'static str,
+        /// The values that the setting takes.
+        expected: String,
+    },
+}
+
+impl Overrides {
+    /// Sets a setting; `null` removes it. Case, `_` and `-` in the name do not matter.
+    pub fn set(&mut self, name: &str, value: &Value) -> Result<(), OverrideError> {
+        let known = find(name)?;
+        let value = match value {
+            Value::Null => None,
+            value => Some(checked(known, value)?),
+        };
+        self.0.retain(|(name, _)| *name != known.name);
+        self.0.extend(value.map(|value| (known.name, value)));
+        self.0.sort_unstable_by_key(|(name, _)| *name);
+        self.0.shrink_to_fit();
+        Ok(())
+    }
+
+    /// Whether no setting is set.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The settings with their values.
+    pub fn iter(&self) -> impl Iterator<Item = (&'static str, Value)> + '_ {
+        self.values().map(|(name, value)| (name, value.into()))
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = (&'static str, &SettingValue)> {
+        self.0.iter().map(|(name, value)| (*name, value))
+    }
+
+    /// These settings, and the others from `below`.
+    pub fn over(&self, below: &Settings) -> Settings {
+        let mut values = serde_json::to_value(below).expect("settings are plain values");
+        for (name, value) in self.iter() {
+            values[name] = value;
+        }
+        serde_json::from_value(values).expect("each value was checked when it was set")
+    }
+}
+
+impl From<&SettingValue> for Value {
+    fn from(value: &SettingValue) -> Self {
+        match value {
+            SettingValue::Switch(is_on) => (*is_on).into(),
+            SettingValue::Number(number) => (*number).into(),
+            SettingValue::Word(word) => word.as_str().into(),
+        }
+    }
+}
+
+fn find(name: &str) -> Result<&'static KnownSetting, OverrideError> {
+    let exact = KNOWN.iter().find(|known| known.name == name);
+    let similar = || {
+        let plain = name.replace(['_', '-'], "");
+        (KNOWN.iter()).find(|known| known.name.eq_ignore_ascii_case(&plain))
+    };
+    (exact.or_else(similar)).ok_or_else(|| OverrideError::Unknown(name.chars().take(80).collect()))
+}
+
+fn checked(known: &KnownSetting, value: &Value) -> Result<SettingValue, OverrideError> {
+    let word = |words: &[&str]| {
+        let word = value.as_str().filter(|word| words.contains(word));
+        word.map(|word| SettingValue::Word(word.to_owned()))
+    };
+    let taken = match &known.takes {
+        SettingTakes::Switch => value.as_bool().map(SettingValue::Switch),
+        SettingTakes::Limit(_) if value.is_string() => word(&["none"]),
+        SettingTakes::Number(range) | SettingTakes::Limit(range) => {
+            let number = value.as_u64().filter(|number| range.contains(number));
+            number.map(SettingValue::Number)
+        }
+        SettingTakes::Word(words) => word(words),
+    };
+    taken.ok_or_else(|| OverrideError::Value {
+        name: known.name,
+        expected: expected(&known.takes),
+    })
+}
+
+fn expected(takes: &SettingTakes) -> String {
+    match takes {
+        SettingTakes::Switch => "true or false".to_owned(),
+        SettingTakes::Number(range) => {
+            format!("a whole number from {} to {}", range.start(), range.end())
+        }
+        SettingTakes::Limit(range) => {
+            let number = expected(&SettingTakes::Number(range.clone()));
+            format!("{number}, or \"none\"")
+        }
+        SettingTakes::Word(words) => format!("one of {}", words.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_setting_takes_the_ends_of_its_range() {
+        for known in Settings::known() {
+            let values = match known.takes {
+                SettingTakes::Switch => vec![json!(true), json!(false)],
+                SettingTakes::Number(range) => vec![json!(range.start()), json!(range.end())],
+                SettingTakes::Limit(range) => vec![json!(range.end()), json!("none")],
+                SettingTakes::Word(words) => words.iter().map(|word| json!(word)).collect(),
+            };
+            for value in values {
+                let mut overrides = Overrides::default();
+                overrides.set(known.name, &value).unwrap();
+                let settings = overrides.over(&Settings::default());
+                assert_eq!(serde_json::to_value(settings).unwrap()[known.name], value);
+            }
+        }
+    }
+
+    #[test]
+    fn a_wrong_value_changes_nothing_and_null_removes() {
+        let mut overrides = Overrides::default();
+        overrides.set("max_inflight", &json!(7)).unwrap();
+        for wrong in [json!(0), json!(-1), json!(1.5), json!("7"), json!([7])] {
+            let error = overrides.set("MaxInflight", &wrong).unwrap_err();
+            let expected = "MaxInflight must be a whole number from 1 to 65535";
+            assert_eq!(error.to_string(), expected);
+        }
+        assert_eq!(overrides.over(&Settings::default()).max_inflight, 7);
+        assert!(overrides.set("MaxFlight", &Value::Null).is_err());
+        overrides.set("MaxInflight", &Value::Null).unwrap();
+        assert!(overrides.is_empty());
+    }
+}
