@@ -18,6 +18,7 @@ mod operator;
 pub(crate) mod publish;
 mod read;
 pub(crate) mod review;
+mod standing;
 pub(crate) mod subscribe;
 mod unsubscribe;
 

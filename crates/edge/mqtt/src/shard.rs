@@ -103,6 +103,8 @@ pub(crate) struct Shard {
     pub(crate) lookups: usize,
     /// The version of the tenants' settings that connections use.
     settings_version: u64,
+    /// The version of the standings of tenants at the last tick.
+    pub(crate) standings_version: u64,
     /// Progress of applying changed users and rules to connected clients.
     pub(crate) reviews: Reviews,
     /// Random seed for choosing members of groups.
@@ -198,6 +200,7 @@ impl Shard {
             store_bytes: 0,
             lookups: 0,
             settings_version: 0,
+            standings_version: 0,
             reviews: Reviews::default(),
             seed: fastrand::u64(..),
             moving: VecDeque::new(),
@@ -384,6 +387,7 @@ impl Shard {
             self.end_cut_off();
         }
         self.follow_settings();
+        self.follow_standings();
         self.follow_auth();
         self.follow_balancer();
         self.follow_drain();
@@ -408,15 +412,20 @@ impl Shard {
                 continue;
             };
             let rate = Rate::of(&session.tenant.settings.load()).map(Box::new);
-            if let Some(connection) = self.connection(seat) {
-                connection.rate = rate;
+            let Some(connection) = self.connection(seat) else {
+                continue;
+            };
+            // A change for another tenant must not give this connection a new budget.
+            if connection.rate.as_deref().map(Rate::limits) == rate.as_deref().map(Rate::limits) {
+                continue;
             }
+            connection.rate = rate;
             self.resume(seat, Pause::Rate);
             self.mark_dirty(seat.slot);
         }
     }
 
-    fn seats(&self) -> Vec<Seat> {
+    pub(crate) fn seats(&self) -> Vec<Seat> {
         let seats = self.connections.iter().filter_map(|(slot, connection)| {
             Some(Seat {
                 slot: u32::try_from(slot).ok()?,

@@ -1,10 +1,11 @@
-//! Authenticates users with passwords from a users file.
+//! Authenticates users with passwords from the users file and the registry.
 //!
 //! The watcher thread replaces the table of users when the file changes. Verified passwords are
 //! cached as keyed hashes until the user's stored hash changes; the key is random for each start
 //! and stays in memory. All other passwords wait in a limited queue for a few hashing threads.
 //! Checking the password of an unknown user takes as long as that of a known one.
 
+mod accounts;
 mod enhanced;
 mod pool;
 mod table;
@@ -17,7 +18,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use arc_swap::ArcSwap;
 use argon2::password_hash::PasswordHasher as _;
 use argon2::password_hash::phc::PasswordHash;
 use argon2::{Algorithm, Argon2, Params};
@@ -27,8 +27,9 @@ use bifrust_plugin_api::{
     ExchangeRequest, Granted, Refusal, Review,
 };
 
+use self::accounts::Accounts;
+pub use self::accounts::UserChange;
 use self::pool::{Job, Pool};
-use self::table::Table;
 use self::watch::Watch;
 use crate::tenant_of;
 use crate::user_file::{UserFile, UserFileError};
@@ -38,8 +39,6 @@ const MEMORY_KIB_MAX: u32 = 1 << 20;
 /// The user name of clients without credentials, if the listener accepts them.
 const ANONYMOUS: &str = "anonymous";
 const REFUSED: AuthAnswer = Ok(Err(Refusal::BadUserOrPassword));
-/// The version of the users that are read at the start.
-const FIRST_VERSION: u64 = 1;
 /// Maximum number of passes for one check.
 const PASSES_MAX: u32 = 100;
 
@@ -55,7 +54,7 @@ pub struct PasswordConfig {
     pub queue_max: usize,
 }
 
-/// Implements [`Auth`] with a users file.
+/// Implements [`Auth`] with a users file, and with the users that [`PasswordAuth::change_users`] gets.
 #[derive(Debug)]
 pub struct PasswordAuth {
     shared: Arc<Shared>,
@@ -66,8 +65,7 @@ pub struct PasswordAuth {
 #[derive(Debug)]
 struct Shared {
     file: UserFile,
-    table: ArcSwap<Table>,
-    version: AtomicU64,
+    accounts: Accounts,
     fingerprint: AtomicU64,
     cache_key: [u8; 32],
 }
@@ -86,12 +84,10 @@ impl PasswordAuth {
         let stamp = watch::stamp(file.path());
         let content = file.load()?.unwrap_or_default();
         watch::warn(&content);
-        let table = Table::new(&content.users, None, FIRST_VERSION);
         let shared = Arc::new(Shared {
             fingerprint: file.fingerprint(&content.users).into(),
             file,
-            table: ArcSwap::from_pointee(table),
-            version: AtomicU64::new(FIRST_VERSION),
+            accounts: Accounts::new(&content.users),
             cache_key,
         });
         let io = |cause| UserFileError::Io {
@@ -107,9 +103,19 @@ impl PasswordAuth {
         })
     }
 
-    /// Current number of users.
+    /// Current number of users in the file.
     pub fn user_count(&self) -> usize {
-        self.shared.table.load().len()
+        self.shared.accounts.file.load().len()
+    }
+
+    /// Whether the file or the registry has a user.
+    pub fn has_users(&self) -> bool {
+        !self.shared.accounts.is_empty()
+    }
+
+    /// Applies changes of the registry's users. Each hides the user of the same name in the file.
+    pub fn change_users(&self, changes: Vec<UserChange>) {
+        self.shared.accounts.change_registry(changes);
     }
 
     /// Equal on nodes with the same users, rules and password hashes.
@@ -151,13 +157,13 @@ impl PasswordAuth {
         Answer::Now(REFUSED)
     }
 
-    /// Finds a user that needs no password. The user must still be in the file, which contains its
+    /// Finds a user that needs no password. The user must still have an account, which contains its
     /// permissions.
     fn known(&self, name: &str, request: &AuthRequest) -> Result<Granted, Refusal> {
         let named = tenant_of(name, request.listener_tenant.as_ref());
         let named = named.ok_or(Refusal::NotAuthorized)?;
-        match self.shared.table.load().find(&named.tenant, named.user) {
-            Some(_) => Ok(Granted {
+        match self.shared.accounts.with(&named.tenant, named.user, |_| ()) {
+            Some(()) => Ok(Granted {
                 tenant: named.tenant,
                 user: Some(named.user.into()),
             }),
@@ -171,15 +177,15 @@ impl PasswordAuth {
         else {
             return Answer::Now(REFUSED);
         };
-        let table = self.shared.table.load();
+        let accounts = &self.shared.accounts;
         let named = tenant_of(user_name, request.listener_tenant.as_ref());
         let found = named
             .as_ref()
-            .and_then(|named| table.find(&named.tenant, named.user));
+            .and_then(|named| accounts.with(&named.tenant, named.user, Arc::clone));
         let (Some(named), Some(account)) = (&named, found) else {
             // Takes as long as checking a wrong password. Unknown users share a queue of their own,
             // since their names need not belong to a real tenant.
-            let job = Job::for_unknown_user(table.any_hash(), password.clone());
+            let job = Job::for_unknown_user(accounts.file.load().any_hash(), password.clone());
             return self.enqueue(job);
         };
         let granted = Granted {
@@ -190,12 +196,7 @@ impl PasswordAuth {
         if account.is_verified(&fingerprint) {
             return Answer::Now(Ok(Ok(granted)));
         }
-        self.enqueue(Job::new(
-            account.clone(),
-            password.clone(),
-            fingerprint,
-            granted,
-        ))
+        self.enqueue(Job::new(account, password.clone(), fingerprint, granted))
     }
 
     fn enqueue(&self, job: Job) -> Answer<AuthAnswer> {
@@ -228,24 +229,22 @@ impl Auth for PasswordAuth {
         let allowed = match action {
             // Clients may always remove their subscriptions.
             Action::Unsubscribe { .. } => true,
-            action => {
-                let table = self.shared.table.load();
-                let account = table.of(client);
-                account.is_some_and(|account| account.allows(client, action))
-            }
+            action => client.user.as_deref().is_some_and(|user| {
+                let accounts = &self.shared.accounts;
+                accounts.with(&client.tenant, user, |account| {
+                    account.allows(client, action)
+                }) == Some(true)
+            }),
         };
         Answer::Now(Ok(allowed))
     }
 
     fn version(&self) -> u64 {
-        self.shared.version.load(Ordering::Acquire)
+        self.shared.accounts.version()
     }
 
     fn review(&self, client: &Arc<ClientInfo>, version: u64) -> Review {
-        match self.shared.table.load().of(client) {
-            Some(account) => account.review(version),
-            None => Review::Revoked,
-        }
+        self.shared.accounts.review(client, version)
     }
 }
 

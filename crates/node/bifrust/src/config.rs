@@ -59,7 +59,7 @@ fn show(arguments: &NodeArguments) -> anyhow::Result<ExitCode> {
 
 fn keys() -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout().lock();
-    let own = |key: &Documented| !key.key.starts_with("tenants.");
+    let own = |key: &Documented| !key.key.starts_with("tenants.*");
     for key in documented().into_iter().filter(own) {
         let default = match &key.default {
             Some(default) => format!(" [{default}]"),

@@ -22,9 +22,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bifrust_api::ClusterSlot;
-use bifrust_cluster::{
-    Cluster, ClusterId, CoreConfig, Host, NodeRef, PROTOCOL_VERSION, SHARING_PROTOCOL,
-};
+use bifrust_cluster::{Cluster, ClusterId, CoreConfig, Host, NodeRef, PROTOCOL_VERSION};
 use bifrust_plugin_api::Meters;
 use bifrust_rpc::hello::{Identity, Versions};
 use bifrust_rpc::{Certificates, Limits, Rpc, Setup, SetupError};
@@ -256,7 +254,7 @@ async fn open(
         udp: advertised,
         rpc: advertised,
         protocol: if around.shares_data {
-            SHARING_PROTOCOL
+            bifrust_registry::PROTOCOL
         } else {
             PROTOCOL_VERSION
         },

@@ -37,6 +37,7 @@ use bifrust_model::{Settings, TenantName};
 pub use bifrust_mqtt::{CertificateTenant, Network, Proxies, TcpKeepAlive, WebSocketRules};
 pub use bifrust_plugin_api::AuthMethod;
 pub use bifrust_rpc::Encryption;
+pub(crate) use cluster::placement_of;
 
 pub use self::documented::{Documented, documented};
 pub use self::effective::Effective;
@@ -82,6 +83,8 @@ pub struct Config {
     pub settings: Settings,
     /// Settings of individual tenants.
     pub tenants: HashMap<TenantName, Settings>,
+    /// Whether clients of a tenant that does not exist are refused. Otherwise the first one creates it.
+    pub tenants_must_exist: bool,
     /// Development mode: anonymous clients, loopback only.
     pub is_dev: bool,
     /// `BIFRUST_TEST_NO_FSYNC=1`: nothing is synced, so a power failure loses acknowledged

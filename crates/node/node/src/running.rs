@@ -44,6 +44,8 @@ pub struct RunningNode {
     /// Runs what waits for other nodes, if they share their data with this one.
     pub(crate) sharing: Option<Runtime>,
     pub(crate) management: Option<Management>,
+    /// Runs the tasks of [`crate::registry`].
+    pub(crate) registry_tasks: Option<Runtime>,
     pub(crate) when_ended: Arc<WhenEnded>,
     settings: Arc<ConfigSettings>,
     parts: Arc<Parts>,
@@ -84,6 +86,7 @@ impl RunningNode {
             cluster: None,
             sharing: None,
             management: None,
+            registry_tasks: None,
             when_ended: Arc::default(),
             settings,
             parts: Arc::default(),
@@ -277,6 +280,7 @@ impl RunningNode {
         let started = Instant::now();
         self.health.set(Readiness::Stopping);
         self.certificates = None;
+        self.registry_tasks = None;
         self.management = None;
         self.backup_slot.end();
         self.intake_slot.end();

@@ -30,6 +30,7 @@ use crate::cluster::Ended;
 use crate::config::{self, Config, Transport};
 use crate::error::StartError;
 use crate::management::Management;
+use crate::registry::{self, Deletions};
 use crate::running::RunningNode;
 use crate::sharing::{self, Data, Drainer, Offer, SERVICES, Sharing};
 use crate::tenant;
@@ -109,6 +110,7 @@ fn open(
     let registry = Registry::open_with(&ranges, settings, &registry_config(&config))
         .map_err(StartError::service("registry"))?;
     node.set_registry(registry.clone());
+    registry::watch(&registry, node.passwords(), ranges.clone(), this.id);
     let dist = Dist::open_with(&ranges, this, &dist_config(&config), &*meters)
         .map_err(StartError::service("dist"))?;
     node.set_dist(dist.clone());
@@ -206,10 +208,30 @@ fn open(
     inbox.bind(mailboxes.clone(), wills);
     // Marks the sessions of the previous run as disconnected now, before any client connects.
     inbox.start();
+    let background =
+        sharing::Runtime::start("registry").map_err(StartError::service("registry"))?;
     if let Some(part) = node.part().filter(|_| shares) {
         let expect = config.cluster.as_ref().and_then(|cluster| cluster.expect);
         sharing::wait_for_ranges(part.cluster(), expect, is_creator, &node.cluster_slot);
+        let versions =
+            registry::follow_cluster_version(services.registry.clone(), part.cluster().clone());
+        background.handle.spawn(versions);
+        registry::wait_until_read(&services.registry);
     }
+    if node
+        .passwords()
+        .is_some_and(|passwords| !passwords.has_users())
+    {
+        warn_of_no_users(&config);
+    }
+    let deletions = Deletions {
+        registry: services.registry.clone(),
+        inbox: inbox.clone(),
+        retain: services.retain.clone(),
+        clock: services.clock.clone(),
+    };
+    background.handle.spawn(deletions.run());
+    node.registry_tasks = Some(background);
     let sys = config.sys.as_ref().map(|sys| SysConfig {
         tenant: sys.tenant.clone(),
         interval: Duration::from_secs(sys.interval_seconds),
@@ -337,15 +359,16 @@ fn open_users(config: &Config) -> Result<PasswordAuth, StartError> {
         threads: config.auth.threads,
         queue_max: config.auth.queue_max,
     })?;
-    if passwords.user_count() == 0 {
-        tracing::warn!(
-            "there is no user yet, every client is refused; add one with: bifrust user add --file \
-             {} --tenant {} --user NAME",
-            quoted(&config.auth.file),
-            bifrust_model::DEFAULT_TENANT
-        );
-    }
     Ok(passwords)
+}
+
+fn warn_of_no_users(config: &Config) {
+    tracing::warn!(
+        "there is no user yet, every client is refused; add one with: bifrust user add --file \
+         {} --tenant {} --user NAME",
+        quoted(&config.auth.file),
+        bifrust_model::DEFAULT_TENANT
+    );
 }
 
 /// Quotes a path for a shell.
@@ -437,6 +460,8 @@ fn registry_config(config: &Config) -> bifrust_registry::Config {
     let default = bifrust_registry::Config::default();
     bifrust_registry::Config {
         tenants_max: NonZeroU64::new(config.limits.max_tenants).unwrap_or(default.tenants_max),
+        must_exist: config.tenants_must_exist,
+        ..default
     }
 }
 

@@ -59,6 +59,11 @@ pub struct Placement {
     pub roles: Vec<String>,
 }
 
+impl Placement {
+    /// The roles that a rule can have.
+    pub const ROLES: [&str; 4] = ["store", "sessions", "retained", "routes"];
+}
+
 /// Anything that can be declared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {

@@ -77,6 +77,12 @@ impl Follower {
     }
 
     pub(crate) fn catch_up(&mut self) -> Result<(), QueryError> {
+        let result = self.read_changes();
+        self.items.tell_watcher();
+        result
+    }
+
+    fn read_changes(&mut self) -> Result<(), QueryError> {
         let Answer::Last { last, revision } = self.ask(Query::Last)? else {
             return Err(QueryError::Failed);
         };

@@ -9,19 +9,25 @@ use bifrust_model::{TenantName, TenantNumber};
 use crate::schema::item::Id;
 use crate::{ApiKey, Item, Kind, Target};
 
-/// Is told of each user, key or placement rule that has changed; `None` if it was removed. It must not call the
-/// registry.
-pub type Watcher = Box<dyn Fn(&Target, Option<&Item>) + Send + Sync>;
+/// Users, keys and placement rules that have changed, in the order of their changes; `None` if one was removed.
+pub type Changed = Vec<(Target, Option<Item>)>;
+
+/// Is told of changes, many at once.
+pub type Watcher = Box<dyn Fn(Changed) + Send>;
 
 /// Only the follower changes the items. Connection shards never take this lock.
 #[derive(Default)]
-pub(crate) struct Items(Mutex<State>);
+pub(crate) struct Items {
+    state: Mutex<State>,
+    watcher: Mutex<Option<Watcher>>,
+}
 
 #[derive(Default)]
 struct State {
     all: BTreeMap<Id, Owned>,
     keys: HashMap<[u8; 32], Id>,
-    watcher: Option<Watcher>,
+    /// What the watcher has not been told yet.
+    changed: Changed,
 }
 
 struct Owned {
@@ -38,11 +44,21 @@ impl Owned {
 impl Items {
     /// Sets the watcher, and tells it of all items.
     pub(crate) fn watch(&self, watcher: Watcher) {
+        let mut slot = self.watcher.lock().unwrap_or_else(PoisonError::into_inner);
         let mut state = self.lock();
-        for (id, owned) in &state.all {
-            watcher(&owned.target(id), Some(&owned.item));
+        state.changed.clear();
+        let all = state.all.iter();
+        let all = all.map(|(id, owned)| (owned.target(id), Some(owned.item.clone())));
+        slot.insert(watcher)(all.collect());
+    }
+
+    /// Tells the watcher what has changed since the last call.
+    pub(crate) fn tell_watcher(&self) {
+        let watcher = self.watcher.lock().unwrap_or_else(PoisonError::into_inner);
+        let changed = std::mem::take(&mut self.lock().changed);
+        if let Some(watcher) = watcher.as_ref().filter(|_| !changed.is_empty()) {
+            watcher(changed);
         }
-        state.watcher = Some(watcher);
     }
 
     pub(crate) fn get(&self, id: &Id) -> Option<Item> {
@@ -78,16 +94,14 @@ impl Items {
             state.keys.insert(key.hash, id.clone());
         }
         let owned = Owned { tenant, item };
-        if let Some(watcher) = &state.watcher {
-            watcher(&owned.target(&id), Some(&owned.item));
-        }
+        (state.changed).push((owned.target(&id), Some(owned.item.clone())));
         state.all.insert(id, owned);
     }
 
     pub(crate) fn remove(&self, id: &Id) {
         let mut state = self.lock();
-        if let (Some(owned), Some(watcher)) = (state.take(id), &state.watcher) {
-            watcher(&owned.target(id), None);
+        if let Some(owned) = state.take(id) {
+            state.changed.push((owned.target(id), None));
         }
     }
 
@@ -109,7 +123,7 @@ impl Items {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

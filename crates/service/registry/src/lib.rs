@@ -42,7 +42,7 @@ pub use declared::{
     ApiKey, Change, Item, Kind, NAME_BYTES_MAX, Placement, Role, Target, TenantState, User,
 };
 pub use error::{ChangeError, OpenError, RegistryError};
-pub use items::Watcher;
+pub use items::{Changed, Watcher};
 pub use lease::{AlwaysHeld, NodeLease};
 pub use overrides::{OverrideError, Overrides};
 pub use quota::{Limits, Quota, Unit, UnknownQuota};

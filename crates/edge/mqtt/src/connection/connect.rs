@@ -25,6 +25,7 @@ use opened::takes_connack;
 use refuse::Refused;
 
 use super::review::JudgedBy;
+use super::standing::objection;
 use super::{Ending, Exchange, Pause, Phase, model_protocol, model_qos, settings_of};
 use crate::fault::{Fault, planted};
 use crate::mailbox::{Completion, Seat};
@@ -274,6 +275,14 @@ impl Shard {
         if let Some(tenant) = edge.services.registry.known(&name) {
             return self.tenant_found(seat, Ok(tenant));
         }
+        if edge.services.registry.must_exist() {
+            let refused = Refused::new(
+                ReasonCode::NOT_AUTHORIZED,
+                EventKind::NotAuthorizedClient,
+                "the tenant does not exist",
+            );
+            return self.refuse_and_end(seat, &refused);
+        }
         let done = self.reply(seat, Completion::Tenant);
         edge.services.registry.tenant(&name, done);
     }
@@ -302,6 +311,10 @@ impl Shard {
                 return self.refuse_and_end(seat, &refused);
             }
         };
+        if let Some(why) = objection(edge.services.registry.standing(tenant.number)) {
+            let refused = Refused::new(ReasonCode::BANNED, EventKind::NotAuthorizedClient, why);
+            return self.refuse_and_end(seat, &refused);
+        }
         let settings = settings_of(&tenant);
         let connect = &connecting.connect;
         let client = Arc::new(ClientInfo {

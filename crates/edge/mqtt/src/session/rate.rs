@@ -59,6 +59,15 @@ impl Rate {
         (all != 0).then_some(rate)
     }
 
+    /// The limits, without what was used of them.
+    pub(crate) fn limits(&self) -> [u64; 3] {
+        [
+            self.publishes_per_second,
+            self.bytes_in_per_second,
+            self.bytes_out_per_second,
+        ]
+    }
+
     /// Counts a publish. Returns the time until which reading must pause, if necessary.
     pub(crate) fn published(&mut self, now_ms: u64) -> Option<u64> {
         self.publishes.spend(1, self.publishes_per_second, now_ms)

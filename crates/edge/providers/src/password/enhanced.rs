@@ -73,9 +73,10 @@ impl Shared {
     /// The user's verifier. Unknown users and users without a verifier get a challenge that always
     /// fails, so that clients cannot find out which users exist.
     fn verifier(&self, tenant: &TenantName, user: &str) -> ScramVerifier {
-        let table = self.table.load();
-        let account = table.find(tenant, user);
-        let verifier = account.and_then(|account| account.scram.clone());
+        let verifier = self
+            .accounts
+            .with(tenant, user, |account| account.scram.clone())
+            .flatten();
         verifier.unwrap_or_else(|| {
             ScramVerifier::of_unknown_user(&self.cache_key, tenant.as_str(), user)
         })

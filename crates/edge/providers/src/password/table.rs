@@ -1,4 +1,4 @@
-//! A snapshot of the current users.
+//! A snapshot of the users file.
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
@@ -53,36 +53,15 @@ impl Table {
     pub(super) fn new(users: &[User], before: Option<&Self>, version: u64) -> Self {
         let mut table = Self::default();
         for user in users {
-            // The file was validated before. If a user is invalid all the same, it is left out and
-            // so refused.
-            let (Ok(tenant), Ok(hash)) = (
-                TenantName::new(&user.tenant),
-                super::check_hash(&user.password),
-            ) else {
-                continue;
-            };
-            let (Ok(publish), Ok(subscribe)) = (rules(&user.publish), rules(&user.subscribe))
-            else {
-                continue;
-            };
-            let Ok(scram) = user.scram.as_deref().map(str::parse).transpose() else {
+            let Ok(tenant) = TenantName::new(&user.tenant) else {
                 continue;
             };
             let old = before.and_then(|before| before.find(&tenant, &user.name));
-            let same_password = old.filter(|old| old.text == user.password);
-            let same_rules = old.filter(|old| old.subscribe == subscribe);
-            table.any_hash.get_or_insert_with(|| hash.clone());
-            let account = Arc::new(Account {
-                tenant: tenant.clone(),
-                hash,
-                text: user.password.clone(),
-                verified: same_password.map_or_else(OnceLock::new, |old| old.verified.clone()),
-                scram,
-                publish,
-                subscribe,
-                password_since: same_password.map_or(version, |old| old.password_since),
-                subscribe_since: same_rules.map_or(version, |old| old.subscribe_since),
-            });
+            let Some(account) = Account::new(user, old.map(Arc::as_ref), version) else {
+                continue;
+            };
+            table.any_hash.get_or_insert_with(|| account.hash.clone());
+            let account = Arc::new(account);
             let names = table.tenants.entry(tenant).or_default();
             if names.insert(user.name.as_str().into(), account).is_none() {
                 table.len += 1;
@@ -93,11 +72,6 @@ impl Table {
 
     pub(super) fn find(&self, tenant: &TenantName, user: &str) -> Option<&Arc<Account>> {
         self.tenants.get(tenant)?.get(user)
-    }
-
-    /// The account of a connected client.
-    pub(super) fn of(&self, client: &ClientInfo) -> Option<&Arc<Account>> {
-        self.find(&client.tenant, client.user.as_deref()?)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -119,6 +93,25 @@ fn rules(texts: &Option<Vec<String>>) -> Result<Option<Vec<AccessRule>>, ()> {
 }
 
 impl Account {
+    /// The account that replaces `old` in this version. Users are checked before they are stored. One that is invalid
+    /// all the same gets no account, and so is refused.
+    pub(super) fn new(user: &User, old: Option<&Self>, version: u64) -> Option<Self> {
+        let subscribe = rules(&user.subscribe).ok()?;
+        let same_password = old.filter(|old| old.text == user.password);
+        let same_rules = old.filter(|old| old.subscribe == subscribe);
+        Some(Self {
+            tenant: TenantName::new(&user.tenant).ok()?,
+            hash: super::check_hash(&user.password).ok()?,
+            text: user.password.clone(),
+            verified: same_password.map_or_else(OnceLock::new, |old| old.verified.clone()),
+            scram: user.scram.as_deref().map(str::parse).transpose().ok()?,
+            publish: rules(&user.publish).ok()?,
+            subscribe,
+            password_since: same_password.map_or(version, |old| old.password_since),
+            subscribe_since: same_rules.map_or(version, |old| old.subscribe_since),
+        })
+    }
+
     /// Whether this password was verified before. The comparison takes constant time.
     pub(super) fn is_verified(&self, fingerprint: &blake3::Hash) -> bool {
         self.verified.get() == Some(fingerprint)

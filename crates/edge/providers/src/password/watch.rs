@@ -9,7 +9,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use super::Shared;
-use super::table::Table;
 use crate::user_file::UserFileContent;
 
 /// Interval between checks of the file, each of which is one `stat` call.
@@ -137,11 +136,8 @@ impl Shared {
         match self.file.load() {
             Ok(Some(content)) => {
                 warn(&content);
-                let version = self.version.load(Ordering::Acquire) + 1;
-                let table = Table::new(&content.users, Some(&self.table.load()), version);
-                let users = table.len();
-                self.table.store(Arc::new(table));
-                self.version.store(version, Ordering::Release);
+                self.accounts.replace_file(&content.users);
+                let users = content.users.len();
                 let fingerprint = self.file.fingerprint(&content.users);
                 self.fingerprint.store(fingerprint, Ordering::Relaxed);
                 tracing::info!(%path, users, "users reloaded");

@@ -126,6 +126,7 @@ impl Assembly<'_> {
             data,
             settings,
             tenants,
+            tenants_must_exist: values.switch("tenants.must_exist"),
             is_dev,
             is_unsynced_for_tests: self
                 .sources

@@ -22,6 +22,20 @@ pub(super) const STORES: [(&str, &str); 3] = [
 /// Default name that the operator's certificates are issued for.
 const CERTIFICATE_NAME: &str = "bifrust";
 
+/// The data that a node with these roles should store.
+pub(crate) fn placement_of(has_role: impl Fn(&str) -> bool) -> Placement {
+    if has_role("store") {
+        return Placement::All;
+    }
+    let services = STORES.iter().filter(|(role, _)| has_role(role));
+    let services: Vec<_> = services.map(|(_, service)| (*service).to_owned()).collect();
+    if services.is_empty() {
+        Placement::None
+    } else {
+        Placement::Only(services)
+    }
+}
+
 impl Assembly<'_> {
     pub(super) fn cluster(&mut self) -> Option<Cluster> {
         let values = self.values;
@@ -75,7 +89,7 @@ impl Assembly<'_> {
             times,
             encryption,
             certificates,
-            placement: self.placement(),
+            placement: placement_of(|role| self.has_role(role)),
         })
     }
 
@@ -83,20 +97,6 @@ impl Assembly<'_> {
     pub(super) fn has_role(&self, role: &str) -> bool {
         let roles = self.values.text("cluster.roles");
         roles.is_none_or(|roles| roles.split(',').any(|one| one.trim() == role))
-    }
-
-    /// The data that this node should store.
-    fn placement(&self) -> Placement {
-        if self.has_role("store") {
-            return Placement::All;
-        }
-        let services = STORES.iter().filter(|(role, _)| self.has_role(role));
-        let services: Vec<_> = services.map(|(_, service)| (*service).to_owned()).collect();
-        if services.is_empty() {
-            Placement::None
-        } else {
-            Placement::Only(services)
-        }
     }
 
     /// Reports keys of `[cluster]` without `cluster.bind`: they would have no effect, and the node

@@ -5,7 +5,7 @@ use std::path::Path;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
-use super::keys::Key;
+use super::keys::{Key, MUST_EXIST};
 use super::problem::{Place, Problem};
 use super::suggest;
 use super::takes::Takes;
@@ -56,7 +56,7 @@ impl Walk<'_> {
         for (name, value) in table {
             let at = name.span().start;
             let name = name.get_ref().as_ref();
-            let step = self.step(pattern, name);
+            let step = self.step(pattern, name, value.get_ref());
             self.entry(
                 value,
                 at,
@@ -67,9 +67,14 @@ impl Walk<'_> {
         }
     }
 
-    /// The name as it appears in patterns: a tenant's name becomes `*`.
-    fn step<'n>(&self, pattern: &str, name: &'n str) -> &'n str {
-        if pattern == "tenants." { "*" } else { name }
+    /// The name as it appears in patterns: a tenant's name becomes `*`. A table is a tenant, whatever its name.
+    fn step<'n>(&self, pattern: &str, name: &'n str, value: &DeValue<'_>) -> &'n str {
+        let is_key = MUST_EXIST.strip_prefix(pattern) == Some(name) && !value.is_table();
+        if pattern == "tenants." && !is_key {
+            "*"
+        } else {
+            name
+        }
     }
 
     fn entry(

@@ -94,13 +94,14 @@ fn value(
 /// Whether a node without this key admits more clients than one with it. If its variable is empty, the
 /// node must not start: the operator wanted a restriction that would be missing.
 fn restricts(key: &Key) -> bool {
-    const RESTRICTIONS: [&str; 8] = [
+    const RESTRICTIONS: [&str; 9] = [
         "allowed_origins",
         "auth",
         "certificate_tenant",
         "client_auth",
         "client_ca",
         "client_crl",
+        "must_exist",
         "tenant",
         "tls_ca",
     ];

@@ -8,6 +8,9 @@ use crate::memory;
 /// Maximum number of seconds that Linux accepts for TCP keep-alive times.
 const TCP_SECONDS_MAX: u64 = 32_767;
 
+/// The only key below `tenants` that is not the name of a tenant.
+pub(super) const MUST_EXIST: &str = "tenants.must_exist";
+
 /// A key. In its path, `[]` stands for each entry of a list and `*` for a tenant's name.
 #[derive(Clone, Debug)]
 pub(super) struct Key {
@@ -373,6 +376,9 @@ pub(super) fn known() -> Vec<Key> {
         }));
     }
     for prefix in ["settings", "tenants.*.settings"] {
+        if prefix != "settings" {
+            keys.push(Key { path: MUST_EXIST.to_owned(), takes: Switch, help: "whether clients of a tenant that does not exist are refused; otherwise the first one creates it" });
+        }
         keys.extend(Settings::known().into_iter().map(|setting| Key {
             path: format!("{prefix}.{}", setting.name),
             takes: match setting.takes {

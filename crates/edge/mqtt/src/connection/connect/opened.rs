@@ -102,6 +102,7 @@ impl Shard {
         // The rules may have changed while the client was away, and the users while it connected.
         self.judge_again(seat, opened.subscriptions);
         self.review(seat);
+        self.check_standing(seat);
         self.resume(seat, Pause::Connect);
         self.mark_dirty(seat.slot);
         if is_kicked {

@@ -107,9 +107,7 @@ proptest! {
         let items = Arc::new(Items::default());
         let watched = Arc::new(Mutex::new(BTreeMap::new()));
         let told = watched.clone();
-        items.watch(Box::new(move |target, item| {
-            told.lock().unwrap().insert(target.clone(), item.cloned());
-        }));
+        items.watch(Box::new(move |changed| told.lock().unwrap().extend(changed)));
         let follower = || Follower::new(registry.range.clone(), tenants.clone(), items.clone());
         let mut away = follower();
         set(&registry, Target::tenant(&name("c")), Some(Item::Tenant(TenantState::default()))).unwrap();

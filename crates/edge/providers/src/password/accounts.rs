@@ -1,0 +1,132 @@
+//! The users from both sources. A user in the registry hides the one of the same name in the users file.
+
+use std::hash::{Hash, Hasher};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use ahash::RandomState;
+use arc_swap::ArcSwap;
+use bifrust_model::{ClientInfo, TenantName};
+use bifrust_plugin_api::Review;
+
+use super::table::{Account, Table};
+use crate::user_file::User;
+
+/// The version of the users that are read at the start.
+const FIRST_VERSION: u64 = 1;
+
+/// A user of the registry has changed: its tenant and name, and the user unless it was removed.
+pub type UserChange = (TenantName, String, Option<User>);
+
+#[derive(Debug)]
+pub(super) struct Accounts {
+    pub(super) file: ArcSwap<Table>,
+    registry: papaya::HashMap<(TenantName, Box<str>), Entry, RandomState>,
+    /// Saves the lookup in `registry` for each publish while no user was ever there.
+    has_registry: AtomicBool,
+    version: AtomicU64,
+    /// Locked while the users of either source change.
+    changing: Mutex<()>,
+}
+
+#[derive(Debug)]
+enum Entry {
+    User(Arc<Account>),
+    /// The user was removed in this version, and the file has one of the same name. Clients that knew only the removed
+    /// user's password must not stay as that one.
+    Removed(u64),
+}
+
+/// A borrowed key of `registry`.
+struct Name<'a>(&'a TenantName, &'a str);
+
+impl Hash for Name<'_> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.0, self.1).hash(state);
+    }
+}
+
+impl papaya::Equivalent<(TenantName, Box<str>)> for Name<'_> {
+    fn equivalent(&self, (tenant, user): &(TenantName, Box<str>)) -> bool {
+        self.0 == tenant && self.1 == &**user
+    }
+}
+
+impl Accounts {
+    pub(super) fn new(file: &[User]) -> Self {
+        Self {
+            file: ArcSwap::from_pointee(Table::new(file, None, FIRST_VERSION)),
+            registry: papaya::HashMap::default(),
+            has_registry: AtomicBool::new(false),
+            version: AtomicU64::new(FIRST_VERSION),
+            changing: Mutex::new(()),
+        }
+    }
+
+    /// Increases with each change that may concern a connected client.
+    pub(super) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.file.load().len() == 0 && self.registry.is_empty()
+    }
+
+    /// Calls `look` with the user's account, if there is one.
+    #[inline]
+    pub(super) fn with<T>(
+        &self,
+        tenant: &TenantName,
+        user: &str,
+        look: impl FnOnce(&Arc<Account>) -> T,
+    ) -> Option<T> {
+        if self.has_registry.load(Ordering::Acquire)
+            && let Some(Entry::User(account)) = self.registry.pin().get(&Name(tenant, user))
+        {
+            return Some(look(account));
+        }
+        self.file.load().find(tenant, user).map(look)
+    }
+
+    /// What has changed for a client since this version.
+    pub(super) fn review(&self, client: &ClientInfo, version: u64) -> Review {
+        let Some(user) = client.user.as_deref() else {
+            return Review::Revoked;
+        };
+        let review = self.with(&client.tenant, user, |account| account.review(version));
+        match self.registry.pin().get(&Name(&client.tenant, user)) {
+            Some(Entry::Removed(since)) if *since > version => Review::Revoked,
+            _ => review.unwrap_or(Review::Revoked),
+        }
+    }
+
+    pub(super) fn replace_file(&self, users: &[User]) {
+        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let version = self.version() + 1;
+        let table = Table::new(users, Some(&self.file.load()), version);
+        self.file.store(Arc::new(table));
+        self.version.store(version, Ordering::Release);
+    }
+
+    pub(super) fn change_registry(&self, changes: Vec<UserChange>) {
+        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        // New users concern no connected client, so they start no review of all clients.
+        let exists = |(tenant, name, _): &UserChange| self.with(tenant, name, |_| ()).is_some();
+        let version = self.version() + u64::from(changes.iter().any(exists));
+        let (file, registry) = (self.file.load(), self.registry.pin());
+        for (tenant, name, user) in changes {
+            self.has_registry.store(true, Ordering::Release);
+            let old = self.with(&tenant, &name, Arc::clone);
+            let account = user.and_then(|user| Account::new(&user, old.as_deref(), version));
+            let key = (tenant, name.into_boxed_str());
+            match account {
+                Some(account) => drop(registry.insert(key, Entry::User(Arc::new(account)))),
+                None if file.find(&key.0, &key.1).is_some() => {
+                    registry.insert(key, Entry::Removed(version));
+                }
+                None => drop(registry.remove(&key)),
+            }
+        }
+        self.version.store(version, Ordering::Release);
+    }
+}

@@ -1,0 +1,88 @@
+//! Connects the registry to the rest of the node: passes on its users and placement rules, tells it the cluster
+//! version, and removes the data of deleted tenants.
+
+mod deletions;
+
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use bifrust_cluster::Cluster;
+use bifrust_model::NodeId;
+use bifrust_providers::{PasswordAuth, UserChange};
+use bifrust_registry::{Item, Kind, Registry, Target};
+
+pub(crate) use deletions::Deletions;
+
+use crate::config::placement_of;
+
+/// Interval between two looks at the versions of the other nodes, and between two attempts to read the registry.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Applies the registry's users, and the placement rule of this node, now and whenever they change. There are no
+/// `passwords` in development mode.
+pub(crate) fn watch(
+    registry: &Registry,
+    passwords: Option<Arc<PasswordAuth>>,
+    ranges: bifrust_kv::Node,
+    this: NodeId,
+) {
+    let own_rule = Target::placement(this);
+    registry.watch(Box::new(move |changed| {
+        for (_, rule) in changed.iter().filter(|(target, _)| *target == own_rule) {
+            ranges.set_placement(match rule {
+                Some(Item::Placement(rule)) => {
+                    Some(placement_of(|role| rule.roles.iter().any(|it| it == role)))
+                }
+                _ => None,
+            });
+        }
+        if let Some(passwords) = &passwords {
+            passwords.change_users(changed.into_iter().filter_map(user_change).collect());
+        }
+    }));
+}
+
+fn user_change((target, item): (Target, Option<Item>)) -> Option<UserChange> {
+    let tenant = target.tenant.filter(|_| target.kind == Kind::User)?;
+    let user = match item {
+        Some(Item::User(user)) => Some(bifrust_providers::User {
+            tenant: tenant.to_string(),
+            name: target.name.clone(),
+            password: user.password_hash,
+            scram: user.scram,
+            publish: user.publish,
+            subscribe: user.subscribe,
+        }),
+        _ => None,
+    };
+    Some((tenant, target.name, user))
+}
+
+/// Waits until this node of a cluster has read the registry. Before that, it would accept the clients of suspended
+/// tenants, and passwords that the registry has replaced.
+pub(crate) fn wait_until_read(registry: &Registry) {
+    loop {
+        let (tell, told) = mpsc::channel();
+        registry.catch_up(Box::new(move |is_read| {
+            tell.send(is_read).unwrap_or_default()
+        }));
+        if told.recv() == Ok(true) {
+            return;
+        }
+        tracing::warn!(
+            "this node serves no clients yet, because it cannot read the tenant registry"
+        );
+        std::thread::sleep(INTERVAL);
+    }
+}
+
+/// Keeps the registry's cluster version up to date, until the membership ends.
+pub(crate) async fn follow_cluster_version(registry: Registry, cluster: Cluster) {
+    let mut changes = tokio::time::interval(INTERVAL);
+    changes.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    while let Ok((status, _)) = cluster.status().await {
+        // A node without a cluster knows no other node yet, so its own version proves nothing.
+        registry.set_cluster_version(status.cluster.and_then(|_| status.version()).unwrap_or(0));
+        changes.tick().await;
+    }
+}

@@ -1,0 +1,97 @@
+//! Removes the sessions and retained messages of deleted tenants. The node that leads the registry's range does this.
+//! The registry keeps a record of each deletion until it is finished, so the work goes on after a crash.
+
+use std::collections::HashMap;
+use std::error::Error;
+use std::time::{Duration, Instant};
+
+use bifrust_inbox::{Inbox, PendingWills};
+use bifrust_kv::{Clock, Then};
+use bifrust_model::{Tenant, TenantNumber};
+use bifrust_registry::{PROTOCOL, Registry};
+use bifrust_retain::Retain;
+use tokio::sync::oneshot;
+
+/// Interval between two rounds. Within it, all nodes have disconnected the clients of a newly deleted tenant.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a tenant must have had no data before its deletion is finished. A node that is cut off may serve its
+/// clients for 8 s, and their wills are due after 15 s.
+const QUIET_FOR: Duration = Duration::from_secs(20);
+
+/// The services that have data of tenants.
+pub(crate) struct Deletions {
+    pub(crate) registry: Registry,
+    pub(crate) inbox: Inbox,
+    pub(crate) retain: Retain,
+    pub(crate) clock: Clock,
+}
+
+/// The next step of a deletion.
+#[derive(Clone, Copy)]
+enum Step {
+    Remove,
+    /// No data was found at this time.
+    Confirm(Instant),
+}
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+impl Deletions {
+    pub(crate) async fn run(self) {
+        let mut steps: HashMap<TenantNumber, Step> = HashMap::new();
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let before = std::mem::take(&mut steps);
+            if !self.registry.is_leader() || self.registry.cluster_version() < PROTOCOL {
+                continue;
+            }
+            for tenant in self.registry.unfinished_deletions() {
+                let next = match before.get(&tenant.number) {
+                    Some(step) => self.take(*step, &tenant).await,
+                    None => Ok(Step::Remove),
+                };
+                let next = next.unwrap_or_else(|error| {
+                    tracing::warn!(tenant = %tenant.name, %error, "could not remove the data of a deleted tenant; trying again");
+                    Step::Remove
+                });
+                steps.insert(tenant.number, next);
+            }
+        }
+    }
+
+    async fn take(&self, step: Step, tenant: &Tenant) -> Result<Step, Failure> {
+        if matches!(step, Step::Confirm(since) if since.elapsed() < QUIET_FOR) {
+            return Ok(step);
+        }
+        let number = tenant.number;
+        if self.remove_data(number).await? > 0 {
+            return Ok(Step::Remove);
+        }
+        if matches!(step, Step::Confirm(_)) {
+            while !ask(|done| self.registry.finish_deletion(number, done)).await? {}
+            tracing::info!(tenant = %tenant.name, "all data of the deleted tenant is removed");
+        }
+        Ok(Step::Confirm(Instant::now()))
+    }
+
+    /// Returns the number of sessions and retained messages that the tenant still had.
+    async fn remove_data(&self, tenant: TenantNumber) -> Result<u64, Failure> {
+        let (any_age, wills) = (Duration::ZERO, PendingWills::Discard);
+        let sessions =
+            ask(|done| self.inbox.end_idle_sessions(tenant, any_age, wills, done)).await?;
+        let now_ms = self.clock.now_ms();
+        let retained = ask(|done| self.retain.remove(tenant, None, any_age, now_ms, done)).await?;
+        Ok(sessions.ended + sessions.connected + retained)
+    }
+}
+
+async fn ask<T, E>(call: impl FnOnce(Then<Result<T, E>>)) -> Result<T, Failure>
+where
+    T: Send + 'static,
+    E: Error + Send + Sync + 'static,
+{
+    let (tell, told) = oneshot::channel();
+    call(Box::new(move |answer| drop(tell.send(answer))));
+    Ok(told.await??)
+}
