@@ -44,6 +44,19 @@ pub fn encoded(text: &str) -> String {
     text.bytes().map(encode).collect()
 }
 
+/// Method, path and description of each operation of an OpenAPI document.
+pub fn operations(document: &Value) -> Vec<(String, String, Value)> {
+    let mut all = Vec::new();
+    for (path, item) in document["paths"].as_object().expect("paths") {
+        for method in ["get", "post", "put", "patch", "delete"] {
+            if let Some(operation) = item.get(method) {
+                all.push((method.to_uppercase(), path.clone(), operation.clone()));
+            }
+        }
+    }
+    all
+}
+
 impl Api {
     /// The API of the broker's first node. [`Broker::api_of`] has the addresses of the others.
     pub fn of(broker: &Broker) -> Self {
@@ -161,6 +174,15 @@ impl Api {
             let joint = if path.contains('?') { '&' } else { '?' };
             url = format!("{path}{joint}after={}", encoded(next));
         }
+    }
+
+    /// Creates a key for one tenant or for all, and returns its secret.
+    #[track_caller]
+    pub fn create_key(&self, role: &str, tenant: Option<&str>) -> String {
+        let name = format!("{role}-{:x}", fastrand::u64(..));
+        let wanted = serde_json::json!({"name": name, "role": role, "tenant": tenant});
+        let key = self.post("/v1/keys", &wanted).ok();
+        key["secret"].as_str().expect("a secret").to_owned()
     }
 
     /// Runs `bifrust` with these arguments and this input, against this node.

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
 
-use bifrust_e2e::{Broker, Carrier, nodes};
+use bifrust_e2e::{Api, Broker, Carrier, api, nodes};
 use bifrust_model::EventKind;
 
 const CONFIG_HEAD: &str = "\
@@ -46,6 +46,15 @@ this key. Other tenants find nothing there.
 
 | Metric | Type | Labels | What it counts |
 |---|---|---|---|
+";
+
+const OPERATIONS_HEAD: &str = "\
+# Operations of the API
+
+<!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test reference -->
+
+Each operation with the lowest role that may call it, and whether a key of one tenant may call it for that tenant. `/docs` on a node's HTTP
+port has all parameters and types. [The API](api.md) explains keys, errors and paging, and how the operations under `/bifromq` differ from BifroMQ's.
 ";
 
 const EVENTS_HEAD: &str = "
@@ -118,6 +127,37 @@ fn the_page_of_metrics_and_events_is_up_to_date() {
         let _ = writeln!(page, "| `{}` | {} |", kind.name(), cell(kind.help()));
     }
     compare("docs/metrics.md", &page);
+}
+
+#[test]
+fn the_page_of_operations_is_up_to_date() {
+    let broker = Broker::builder().nodes(1).start();
+    let document = Api::of(&broker).get("/openapi.json").ok();
+    let mut by_tag = BTreeMap::<_, String>::new();
+    for (method, path, operation) in api::operations(&document) {
+        let text = |value: &serde_json::Value| cell(value.as_str().expect("a text"));
+        let description = text(&operation["description"]);
+        let scope = if description.ends_with("may not call it.") {
+            "no"
+        } else {
+            "yes"
+        };
+        let (role, summary) = (
+            text(&operation["security"][0]["key"][0]),
+            text(&operation["summary"]),
+        );
+        let tag = text(&operation["tags"][0]);
+        let rows = by_tag.entry((tag == "bifromq", tag)).or_default();
+        let _ = writeln!(rows, "| `{method} {path}` | {summary} | {role} | {scope} |");
+    }
+    let mut page = OPERATIONS_HEAD.to_owned();
+    for ((_, tag), rows) in by_tag {
+        let _ = write!(
+            page,
+            "\n## {tag}\n\n| Operation | What | Role | Key of a tenant |\n|---|---|---|---|\n{rows}"
+        );
+    }
+    compare("docs/api-operations.md", &page);
 }
 
 /// The label names of each metric.
