@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use bifrust_e2e::broker::run_command;
-use bifrust_e2e::{Api, Broker, Connect, Filter, Version, fetch};
+use bifrust_e2e::{Api, Broker, Connect, Version, fetch};
 
 #[test]
 fn no_generated_request_causes_a_server_error_or_an_undocumented_answer() {
@@ -24,7 +24,7 @@ fn no_generated_request_causes_a_server_error_or_an_undocumented_answer() {
     let api = Api::of(&broker);
     // The document's example for tenants is `default`.
     let mut client = broker.connect(&Connect::new(Version::V5, "0").user("default/0"));
-    client.subscribe(&[Filter::new("#", 0)]);
+    client.subscribe("#", 0);
     let key = api.create_key("admin", None);
 
     let mut command = Command::new(python.with_file_name("schemathesis"));
@@ -47,7 +47,6 @@ fn no_generated_request_causes_a_server_error_or_an_undocumented_answer() {
         "--exclude-by",
         "/responses/501/description == \"Not supported; the text names what to use instead\"",
     ]);
-    // Under `/v1/state`, a generated request can delete the key that the requests use.
     command.args(["--generation-database", "none", "--request-timeout", "60"]);
     match std::env::var("BIFRUST_API_EXAMPLES") {
         Ok(examples) => command.args(["--max-examples", &examples]),
