@@ -1,4 +1,4 @@
-//! Sends a backup of the running node to `bifrust backup` on this machine.
+//! Sends a backup of the running node to `bifrust backup`.
 //!
 //! ```text
 //! POST /backup --> thread "backup": one snapshot, one piece at a time

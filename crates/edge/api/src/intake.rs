@@ -1,4 +1,4 @@
-//! Takes over a tenant from a backup, which `bifrust restore --tenant` on this machine sends in pieces.
+//! Takes over a tenant from a backup, which `bifrust restore --tenant` sends in pieces.
 //!
 //! ```text
 //! POST /restore/{tenant} --> id

@@ -71,8 +71,8 @@ pub(crate) enum Command {
     /// certificates: keep copies of them yourself.
     ///
     /// The file appears only when it is complete, checked and synced; then it replaces an older file of that name. It
-    /// contains the messages of all users, so only its owner can read it, and only the user that the node runs as can
-    /// create it.
+    /// contains the messages of all users, so only its owner can read it. Only root, the user that the node runs as,
+    /// and API keys with the role admin can create it.
     Backup(BackupArguments),
     /// Fill the data folder of a new node from a backup
     ///
@@ -82,7 +82,8 @@ pub(crate) enum Command {
     /// The new node gets a new id and a new cluster. At its first start, all clients count as just disconnected.
     ///
     /// With `--tenant`, a node that runs takes over the sessions and retained messages of one tenant, and so does its
-    /// cluster. It keeps existing sessions and newer retained messages. Only root and the node's own user can do this.
+    /// cluster. It keeps existing sessions and newer retained messages. Only root, the node's own user and API keys with
+    /// the role admin can do this.
     ///
     /// Exit codes: 2 config, 3 data folder locked.
     Restore(RestoreArguments),
@@ -447,7 +448,7 @@ pub(crate) struct RestoreArguments {
     /// File that `bifrust backup` wrote, or - for stdin
     #[arg(long, value_name = "FILE")]
     pub(crate) from: PathBuf,
-    /// Restore only this tenant, into the node that runs on this machine and its cluster: its sessions and retained
+    /// Restore only this tenant, into a running node and its cluster: its sessions and retained
     /// messages
     #[arg(long, value_name = "NAME", value_parser = TenantName::new, conflicts_with_all = ["config", "data"])]
     pub(crate) tenant: Option<TenantName>,

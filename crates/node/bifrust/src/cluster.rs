@@ -1,4 +1,4 @@
-//! `bifrust cluster`: queries and commands for a running node on this machine.
+//! `bifrust cluster`: queries and commands for a running node.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
