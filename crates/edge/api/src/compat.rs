@@ -4,10 +4,11 @@
 //! [`as_in_bifromq`] turns a [`Problem`] into BifroMQ's form of errors, so handlers return problems like those of `/v1`.
 
 mod cluster;
+mod sessions;
 mod unsupported;
 
 use axum::extract::Request;
-use axum::http::{HeaderName, HeaderValue, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::middleware::Next;
 use axum::response::Response;
 
@@ -23,7 +24,21 @@ const REQUEST_ID: HeaderName = HeaderName::from_static("req_id");
 pub(crate) fn routes() -> Routes {
     Routes::new()
         .merge(cluster::routes())
+        .merge(sessions::routes())
         .merge(unsupported::routes())
+}
+
+/// The text of a header, if the request has it.
+fn optional<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
+    let text = headers
+        .get(name)
+        .map(|value| str::from_utf8(value.as_bytes()));
+    (text.transpose()).map_err(|_| Problem::invalid(format!("the header {name} is not UTF-8")))
+}
+
+fn required<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a str, Problem> {
+    optional(headers, name)?
+        .ok_or_else(|| Problem::invalid(format!("the header {name} is missing")))
 }
 
 /// Returns `req_id` in the response, and sends errors as plain text.

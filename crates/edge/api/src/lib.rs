@@ -11,6 +11,7 @@
 
 mod backup;
 mod broker;
+mod clients;
 mod cluster;
 mod compat;
 mod docs;
@@ -36,6 +37,7 @@ mod v1;
 
 pub use backup::BackupSlot;
 pub use broker::{Broker, BrokerSlot};
+pub use clients::serve_client_requests;
 pub use cluster::{ClusterSlot, Drains};
 pub use health::{Health, Readiness};
 pub use intake::{IntakeError, IntakeSlot, Restored, TenantIntake};

@@ -15,9 +15,11 @@
 //! comment is the operation's summary, and the rest its description.
 
 mod caller;
+mod clients;
 pub(crate) mod keys;
 #[allow(dead_code)]
 mod page;
+mod subscriptions;
 mod topology;
 
 use utoipa_axum::router::OpenApiRouter;
@@ -36,9 +38,11 @@ pub(crate) fn routes() -> Routes {
     let topics = [
         backup::routes(),
         caller::routes(),
+        clients::routes(),
         cluster::routes(),
         compat::routes(),
         intake::routes(),
+        subscriptions::routes(),
         topology::routes(),
     ];
     topics.into_iter().fold(Routes::new(), Routes::merge)

@@ -87,6 +87,10 @@ pub(crate) enum Command {
     ///
     /// Exit codes: 2 config, 3 data folder locked.
     Restore(RestoreArguments),
+    /// List, show and disconnect the clients of a running broker
+    Client(manage::clients::Arguments),
+    /// List, add and remove the subscriptions of clients
+    Subscription(manage::subscription::Arguments),
     /// Save and choose the addresses and keys of clusters
     Context {
         #[command(subcommand)]

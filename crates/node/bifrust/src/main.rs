@@ -61,6 +61,8 @@ fn main() -> ExitCode {
             Some(tenant) => restore_tenant::run(&arguments, tenant),
             None => restore::run(&arguments),
         },
+        Command::Client(arguments) => manage::clients::run(&arguments),
+        Command::Subscription(arguments) => manage::subscription::run(&arguments),
         Command::Context { command } => manage::context::run(&command),
         Command::Status(arguments) => manage::status::run(&arguments),
         Command::Completion { shell } => manual::completion(shell),

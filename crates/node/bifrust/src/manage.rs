@@ -6,10 +6,12 @@
 //! ```
 
 mod client;
+pub(crate) mod clients;
 pub(crate) mod context;
 mod output;
 mod remote;
 pub(crate) mod status;
+pub(crate) mod subscription;
 mod wire;
 
 use clap::Args;

@@ -246,6 +246,7 @@ fn open(
         services.clone(),
         mailboxes.clone(),
     )?;
+    bifrust_api::serve_client_requests(&nodes, &services, &mailboxes);
     broker.set(Broker {
         services,
         mailboxes: mailboxes.clone(),

@@ -14,6 +14,7 @@ use bifrust_model::NodeId;
 use serde_json::{Value, json};
 use utoipa_axum::routes;
 
+use super::required;
 use crate::broker::Broker;
 use crate::extract::{Json, Running};
 use crate::nodes::NoAnswer;
@@ -92,11 +93,6 @@ async fn members(shared: &Shared, broker: &Broker) -> Result<(String, Vec<Member
     });
     let id = status.cluster.map(|id| id.to_string()).unwrap_or_default();
     Ok((id, members.collect()))
-}
-
-fn required<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a str, Problem> {
-    let value = headers.get(name).and_then(|value| value.to_str().ok());
-    value.ok_or_else(|| Problem::invalid(format!("the header {name} is missing")))
 }
 
 fn check_service(headers: &HeaderMap) -> Result<(), Problem> {

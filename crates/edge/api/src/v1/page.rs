@@ -1,8 +1,10 @@
 //! Lists that are read in pages.
 
+use bifrust_model::NodeId;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use crate::nodes::NoAnswer;
 use crate::problem::Problem;
 
 /// Number of items of a page, if the request does not say.
@@ -24,7 +26,22 @@ pub(crate) struct Paging {
 
 impl Paging {
     pub(crate) fn limit(&self) -> Result<usize, Problem> {
-        match self.limit.unwrap_or(LIMIT) {
+        Self::check(self.limit)
+    }
+
+    /// `after`, as `parse` reads it.
+    pub(crate) fn position<T>(
+        &self,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<Option<T>, Problem> {
+        let wrong = || Problem::invalid("after must be the value of `next` in the previous page");
+        let after = self.after.as_deref();
+        after.map(|text| parse(text).ok_or_else(wrong)).transpose()
+    }
+
+    /// The number of items for this value of `limit`.
+    pub(crate) fn check(limit: Option<usize>) -> Result<usize, Problem> {
+        match limit.unwrap_or(LIMIT) {
             limit @ 1..=LIMIT_MAX => Ok(limit),
             limit => Err(Problem::invalid(format!(
                 "limit is {limit}; use 1 to {LIMIT_MAX}, and `after` for further pages"
@@ -40,4 +57,42 @@ pub(crate) struct Page<T> {
     pub(crate) items: Vec<T>,
     /// `after` for the next page; null on the last page.
     pub(crate) next: Option<String>,
+}
+
+/// A part of a list to which all nodes contribute.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct ClusterPage<T> {
+    /// The items. A page that is not the last one may have fewer than `limit`, even none.
+    items: Vec<T>,
+    /// `after` for the next page; null on the last page.
+    next: Option<String>,
+    /// The nodes that gave no answer. If there are any, the page is incomplete.
+    missing_nodes: Vec<MissingNode>,
+}
+
+/// A node whose part of an answer is missing.
+#[derive(Debug, Serialize, ToSchema)]
+struct MissingNode {
+    /// The id of the node.
+    node: String,
+    /// Why, for people: "is down or cannot be reached".
+    reason: String,
+}
+
+impl<T> ClusterPage<T> {
+    pub(crate) fn new(items: Vec<T>, next: Option<String>, missing: &[(NodeId, NoAnswer)]) -> Self {
+        let missing_nodes = missing.iter().map(|(node, why)| MissingNode {
+            node: node.to_string(),
+            reason: why.to_string(),
+        });
+        Self {
+            items,
+            next,
+            missing_nodes: missing_nodes.collect(),
+        }
+    }
+
+    pub(crate) fn empty() -> Self {
+        Self::new(Vec::new(), None, &[])
+    }
 }

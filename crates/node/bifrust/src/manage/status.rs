@@ -95,7 +95,7 @@ fn ranges(client: &Client, output: &Output) -> anyhow::Result<bool> {
 }
 
 /// Shortens the id of a node, or a list of them.
-fn shorten(ids: &mut Value) {
+pub(super) fn shorten(ids: &mut Value) {
     match ids {
         Value::String(id) => *id = id.chars().take(ID_DIGITS).collect(),
         Value::Array(ids) => ids.iter_mut().for_each(shorten),

@@ -1,0 +1,297 @@
+//! Finds, lists and steers the clients of the whole cluster, for `/v1` and for BifroMQ's operations.
+//!
+//! ```text
+//! connected clients, subscriptions of transient sessions   <- the shards of each node (`requests`)
+//! persistent sessions with their subscriptions and queues  <- the inbox service
+//! ```
+
+mod act;
+mod list;
+mod requests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bifrust_inbox::{InboxError, QueueSize, StoredSession, SubscriptionPage, Then, Will};
+use bifrust_kv::Clock;
+use bifrust_model::{ClientId, Hlc, NodeId, SessionKey, Tenant, TenantName, TopicFilter};
+use tokio::sync::oneshot;
+
+pub(crate) use self::act::{disconnect_all, end_idle_sessions};
+pub(crate) use self::list::{Listed, Position, list_clients, list_subscriptions, slow_subscribers};
+pub use self::requests::serve_client_requests;
+pub(crate) use self::requests::{Change, Connection, Filters, Kick, Outcome};
+use self::requests::{FindClient, FindOwner, Place, SubscriptionsOf};
+use crate::broker::Broker;
+use crate::nodes::{Answers, NoAnswer, NodeRequest};
+use crate::problem::Problem;
+
+/// Maximum time for an answer of the inbox service.
+const INBOX_WITHIN: Duration = Duration::from_secs(15);
+
+/// The client that a request names.
+pub(crate) struct Target<'a> {
+    broker: &'a Broker,
+    pub(crate) tenant: Arc<Tenant>,
+    key: SessionKey,
+    /// If set, a client of another user counts as absent. Anonymous clients have the empty name.
+    pub(crate) user: Option<String>,
+}
+
+/// What the cluster has of a client: a connection, a persistent session, or both.
+#[derive(Default)]
+pub(crate) struct Found {
+    pub(crate) connection: Option<Connection>,
+    pub(crate) stored: Option<StoredSession>,
+}
+
+impl Found {
+    fn user(&self) -> Option<&str> {
+        match &self.connection {
+            Some(connection) => connection.user.as_deref(),
+            None => self.stored.as_ref()?.user.as_deref(),
+        }
+    }
+}
+
+/// What is read about a single client only.
+pub(crate) struct Details {
+    pub(crate) will: Option<Will>,
+    /// `None` for a transient session.
+    pub(crate) stored_queue: Option<QueueSize>,
+}
+
+impl<'a> Target<'a> {
+    /// 404 if the tenant does not exist.
+    pub(crate) async fn new(
+        broker: &'a Broker,
+        tenant: &TenantName,
+        client: &str,
+    ) -> Result<Self, Problem> {
+        let client = client_id(client)?;
+        let Some(tenant) = known_tenant(broker, tenant).await? else {
+            return Err(absent(tenant, &client));
+        };
+        Ok(Self {
+            broker,
+            key: SessionKey {
+                tenant: tenant.number,
+                client,
+            },
+            tenant,
+            user: None,
+        })
+    }
+
+    /// 404 if the client has neither a connection nor a session.
+    pub(crate) async fn find(&self) -> Result<Found, Problem> {
+        let stored = self.stored().await;
+        let mut found = Found {
+            connection: None,
+            stored: stored.clone().unwrap_or_default(),
+        };
+        let owner = found.stored.as_ref().map(|stored| stored.owner);
+        if owner != Some(None) {
+            found.connection = self.connection(owner.flatten().map(Place::from)).await?;
+        }
+        match &found.connection {
+            None => drop(stored?),
+            Some(connection) if !connection.is_persistent => found.stored = None,
+            Some(_) => {}
+        }
+        let exists = found.connection.is_some() || found.stored.is_some();
+        let is_user = |user: &str| user == found.user().unwrap_or_default();
+        if exists && self.user.as_deref().is_none_or(is_user) {
+            Ok(found)
+        } else {
+            Err(absent(&self.tenant.name, &self.key.client))
+        }
+    }
+
+    async fn stored(&self) -> Result<Option<StoredSession>, Problem> {
+        let inbox = &self.broker.services.inbox;
+        read(|done| inbox.stored_session(&self.key, done)).await
+    }
+
+    /// Looks where the session's row or the directory of sessions says, and searches all nodes if that fails: the
+    /// directory is incomplete for a moment after a change of its leader.
+    async fn connection(&self, owner: Option<Place>) -> Result<Option<Connection>, Problem> {
+        let (tenant, client) = (self.key.tenant.0, self.key.client.to_string());
+        let nodes = &self.broker.nodes;
+        let places = match owner {
+            Some(owner) => vec![owner],
+            None => {
+                let client = client.clone();
+                let owners = nodes.ask_all(&FindOwner { tenant, client }).await.answered;
+                owners.into_iter().filter_map(|(_, owner)| owner).collect()
+            }
+        };
+        let mut request = FindClient {
+            tenant,
+            client,
+            place: None,
+        };
+        for place in places {
+            request.place = Some(place);
+            if let Ok(Some(connection)) = ask(self.broker, place.node(), &request).await {
+                return Ok(Some(connection));
+            }
+        }
+        if self.broker.services.others.is_none() {
+            return Ok(None); // The directory of a single node is complete.
+        }
+        request.place = None;
+        let Answers { answered, missing } = ask_all(self.broker, &request).await;
+        let found = answered.into_iter().filter_map(|(_, found)| found);
+        let newest = found.max_by_key(|connection| connection.epoch);
+        // A node that is down serves no clients.
+        match missing.iter().find(|(_, why)| *why != NoAnswer::Down) {
+            Some((node, why)) if newest.is_none() && owner.is_none() => Err(no_answer(*node, *why)),
+            _ => Ok(newest),
+        }
+    }
+
+    /// The persistent session of the client that was found, read again if it was not there at first.
+    async fn session_of(&self, found: &Found) -> Result<Option<StoredSession>, Problem> {
+        match (&found.stored, &found.connection) {
+            (None, Some(connection)) if connection.is_persistent => self.stored().await,
+            (stored, _) => Ok(stored.clone()),
+        }
+    }
+
+    pub(crate) async fn details(&self, found: &Found) -> Result<Details, Problem> {
+        let inbox = &self.broker.services.inbox;
+        let stored = self.session_of(found).await?;
+        let epoch = found.connection.as_ref().map(|connection| connection.epoch);
+        let epoch = epoch.or_else(|| Some(stored.as_ref()?.epoch));
+        let will = read(|done| inbox.will(&self.key, epoch.unwrap_or_default(), done)).await?;
+        let stored_queue = match &stored {
+            Some(stored) => Some(read(|done| inbox.queue_size(stored, done)).await?),
+            None => None,
+        };
+        Ok(Details { will, stored_queue })
+    }
+
+    /// Up to `limit` subscriptions of the client that was found, in the order of their filters.
+    pub(crate) async fn subscriptions(
+        &self,
+        found: &Found,
+        after: Option<TopicFilter>,
+        limit: usize,
+    ) -> Result<SubscriptionPage, Problem> {
+        if let Some(stored) = self.session_of(found).await? {
+            let inbox = &self.broker.services.inbox;
+            return read(|done| inbox.stored_subscriptions(&stored, after, limit, done)).await;
+        }
+        let Some(Connection { place, .. }) = found.connection else {
+            return Ok(SubscriptionPage::default());
+        };
+        let request = SubscriptionsOf {
+            place,
+            after: after.map(|filter| filter.to_string()),
+            limit,
+        };
+        let part = ask(self.broker, place.node(), &request).await?;
+        let all: Vec<_> = part.items.iter().filter_map(|it| it.decode()).collect();
+        let last = all.last().filter(|_| part.has_more);
+        let last = last.map(|last| last.filter.clone());
+        Ok((all, last))
+    }
+}
+
+impl Connection {
+    pub(crate) fn node(&self) -> NodeId {
+        self.place.node()
+    }
+}
+
+/// The tenant with this name, if it exists. Never creates one.
+pub(crate) async fn known_tenant(
+    broker: &Broker,
+    name: &TenantName,
+) -> Result<Option<Arc<Tenant>>, Problem> {
+    Ok(broker.services.registry.known(name))
+}
+
+pub(crate) fn client_id(text: &str) -> Result<ClientId, Problem> {
+    ClientId::new(text).map_err(|error| Problem::invalid(error.to_string()))
+}
+
+pub(crate) fn topic_filter(text: &str) -> Result<TopicFilter, Problem> {
+    TopicFilter::new(text.to_owned().into()).map_err(|error| Problem::invalid(error.to_string()))
+}
+
+/// Converts a time of the node's clock to milliseconds since 1970 by the wall clock.
+pub(crate) fn wall_ms(clock: &Clock, node_ms: u64) -> u64 {
+    let (wall, now) = (clock.wall_ms(), clock.now_ms());
+    // The clocks differ after a correction of the wall clock. Small differences come from reading them one after the
+    // other, and would make the same time look different in each answer.
+    if wall.abs_diff(now) < 1000 {
+        node_ms
+    } else {
+        node_ms.saturating_add(wall).saturating_sub(now)
+    }
+}
+
+/// Like [`wall_ms`], for the stamp that numbers a session or a connection.
+pub(crate) fn wall_ms_of(clock: &Clock, number: u64) -> u64 {
+    wall_ms(clock, Hlc(number).millis())
+}
+
+fn absent(tenant: &TenantName, client: &ClientId) -> Problem {
+    Problem::not_found(format!(
+        "the tenant {tenant} has no connected client and no stored session with the client id {client:?}"
+    ))
+}
+
+fn no_answer(node: NodeId, why: NoAnswer) -> Problem {
+    Problem::unavailable(format!("node {node} {why}"))
+}
+
+/// Asks one node; 503 if it gives no answer or is stopping.
+async fn ask<R, T>(broker: &Broker, node: NodeId, request: &R) -> Result<T, Problem>
+where
+    R: NodeRequest<Answer = Result<T, requests::Stopping>>,
+{
+    let answer = broker.nodes.ask(node, request).await;
+    let answer = answer.and_then(|answer| answer.map_err(|_| NoAnswer::Unsupported));
+    answer.map_err(|why| no_answer(node, why))
+}
+
+/// Asks all nodes. Those that are stopping count as missing.
+async fn ask_all<R, T>(broker: &Broker, request: &R) -> Answers<T>
+where
+    R: NodeRequest<Answer = Result<T, requests::Stopping>>,
+{
+    let all = broker.nodes.ask_all(request).await;
+    let (mut answered, mut missing) = (Vec::new(), all.missing);
+    for (node, answer) in all.answered {
+        match answer {
+            Ok(answer) => answered.push((node, answer)),
+            Err(_) => missing.push((node, NoAnswer::Unsupported)),
+        }
+    }
+    Answers { answered, missing }
+}
+
+/// Calls the inbox service. Without an answer in time, the outcome is unknown.
+async fn call<T: Send + 'static>(
+    within: Duration,
+    begin: impl FnOnce(Then<Result<T, InboxError>>),
+) -> Result<T, InboxError> {
+    let (tell, told) = oneshot::channel();
+    begin(Box::new(move |result| drop(tell.send(result))));
+    let answer = tokio::time::timeout(within, told).await;
+    (answer.ok().and_then(Result::ok)).unwrap_or(Err(InboxError::Unknown))
+}
+
+async fn read<T: Send + 'static>(
+    begin: impl FnOnce(Then<Result<T, InboxError>>),
+) -> Result<T, Problem> {
+    call(INBOX_WITHIN, begin).await.map_err(|_| {
+        Problem::unavailable(
+            "the stored sessions cannot be read now: the node that leads them is busy, cannot be reached, or runs an \
+             older program",
+        )
+    })
+}

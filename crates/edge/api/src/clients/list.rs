@@ -1,0 +1,251 @@
+//! Lists for the whole cluster. Each node and the inbox service give the beginning of their own sorted list. A page ends
+//! where the first of these ends, so paging never skips an entry that exists the whole time, and never repeats one.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bifrust_inbox::{Sessions, StoredSession};
+use bifrust_model::{ClientId, NodeId, SessionKey, Subscription, TenantNumber, TopicFilter};
+use futures_util::future::join_all;
+
+use super::requests::{ListClients, ListSlow, ListSubscriptions};
+use super::{Filters, Found, ask, ask_all, read};
+use crate::broker::Broker;
+use crate::nodes::{Answers, NoAnswer};
+use crate::problem::Problem;
+
+/// Maximum number of stored sessions that one request looks at. A page ends early if few of them match.
+const SESSIONS_MAX: usize = 8192;
+
+/// The same for a list of subscriptions, which needs a query for each session.
+const SUBSCRIBERS_MAX: usize = 512;
+
+/// Number of sessions whose subscriptions are read at once.
+const AT_ONCE: usize = 16;
+
+/// A page of a list.
+pub(crate) struct Listed<K, V> {
+    pub(crate) entries: Vec<(K, V)>,
+    /// The key after which the list goes on.
+    pub(crate) last: Option<K>,
+    /// The nodes whose entries are missing.
+    pub(crate) missing: Vec<(NodeId, NoAnswer)>,
+}
+
+/// A place among the subscriptions of a client.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Position {
+    Filter(TopicFilter),
+    End,
+}
+
+/// Merges the beginnings of sorted lists.
+struct Merged<K, V> {
+    entries: BTreeMap<K, V>,
+    /// The lowest key after which one of the lists goes on.
+    last: Option<K>,
+}
+
+impl<K: Ord + Clone, V> Merged<K, V> {
+    fn new() -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            last: None,
+        }
+    }
+
+    /// Records that one of the lists goes on after this key.
+    fn goes_on(&mut self, after: Option<K>) {
+        self.last = self.last.take().into_iter().chain(after).min();
+    }
+
+    fn page(self, limit: usize, missing: Vec<(NodeId, NoAnswer)>) -> Listed<K, V> {
+        let is_covered = |(key, _): &(K, V)| self.last.as_ref().is_none_or(|last| key <= last);
+        let mut entries: Vec<_> = self.entries.into_iter().take_while(is_covered).collect();
+        let mut last = self.last;
+        if entries.len() > limit {
+            entries.truncate(limit);
+            last = entries.last().map(|(key, _)| key.clone());
+        }
+        Listed {
+            entries,
+            last,
+            missing,
+        }
+    }
+}
+
+impl Filters {
+    fn sessions(&self) -> Sessions {
+        let of = |tenant| Sessions::Of(TenantNumber(tenant), self.prefix.clone());
+        self.tenant.map_or(Sessions::All, of)
+    }
+
+    fn has(&self, session: &StoredSession) -> bool {
+        (self.user.as_deref()).is_none_or(|user| Some(user) == session.user.as_deref())
+            && session.key.client.as_str().starts_with(&self.prefix)
+    }
+}
+
+/// Lists clients in the order of tenant numbers and client ids. `connected` selects those with or without a connection.
+/// `node` selects those that are connected to it.
+pub(crate) async fn list_clients(
+    broker: &Broker,
+    filters: Filters,
+    (connected, node): (Option<bool>, Option<NodeId>),
+    after: Option<SessionKey>,
+    limit: usize,
+) -> Result<Listed<SessionKey, Found>, Problem> {
+    let (mut merged, mut missing) = (Merged::<_, Found>::new(), Vec::new());
+    if connected != Some(true) && node.is_none() {
+        let (mut last, mut seen) = (after.clone(), 0);
+        loop {
+            let (inbox, which) = (&broker.services.inbox, filters.sessions());
+            let wanted = (limit + 1).max(seen);
+            let page = read(|done| inbox.stored_sessions(&which, last.as_ref(), wanted, done));
+            let page = page.await?;
+            for stored in page.sessions {
+                if filters.has(&stored) && (connected.is_none() || stored.owner.is_none()) {
+                    let found = merged.entries.entry(stored.key.clone()).or_default();
+                    found.stored = Some(stored);
+                }
+            }
+            (last, seen) = (page.last, seen + wanted);
+            if last.is_none() || merged.entries.len() > limit || seen >= SESSIONS_MAX {
+                break merged.goes_on(last);
+            }
+        }
+    }
+    if connected != Some(false) {
+        let request = ListClients {
+            filters,
+            after: after.map(|key| (key.tenant.0, key.client.to_string())),
+            limit,
+        };
+        let answered = match node {
+            Some(node) => vec![(node, ask(broker, node, &request).await?)],
+            None => {
+                let all = ask_all(broker, &request).await;
+                missing = all.missing;
+                all.answered
+            }
+        };
+        for (_, part) in answered {
+            let last = part.items.last().filter(|_| part.has_more);
+            merged.goes_on(last.and_then(|last| last.key()));
+            for connection in part.items {
+                let Some(key) = connection.key() else {
+                    continue;
+                };
+                // During a takeover, two nodes can have the client.
+                let known = &mut merged.entries.entry(key).or_default().connection;
+                if known.as_ref().is_none_or(|it| it.epoch < connection.epoch) {
+                    *known = Some(connection);
+                }
+            }
+        }
+    }
+    Ok(merged.page(limit, missing))
+}
+
+/// The connected clients with the most messages that wait to be sent, in that order.
+pub(crate) async fn slow_subscribers(
+    broker: &Broker,
+    filters: Filters,
+    limit: usize,
+) -> Listed<SessionKey, Found> {
+    let Answers { answered, missing } = ask_all(broker, &ListSlow { filters, limit }).await;
+    let mut all: Vec<_> = answered.into_iter().flat_map(|(_, it)| it.items).collect();
+    all.sort_by_key(|connection| Reverse(connection.queued_messages));
+    let entries = all.into_iter().take(limit).filter_map(|connection| {
+        let key = connection.key()?;
+        let connection = Some(connection);
+        let stored = None;
+        Some((key, Found { connection, stored }))
+    });
+    Listed {
+        entries: entries.collect(),
+        last: None,
+        missing,
+    }
+}
+
+/// Lists the subscriptions of a tenant, in the order of client ids and filters.
+pub(crate) async fn list_subscriptions(
+    broker: &Broker,
+    tenant: TenantNumber,
+    filters: Filters,
+    after: Option<(ClientId, Position)>,
+    limit: usize,
+) -> Result<Listed<(ClientId, Position), Subscription>, Problem> {
+    let after = after.map(|(client, position)| match position {
+        Position::Filter(filter) => (client, Some(filter)),
+        Position::End => (client, None),
+    });
+    let key = |(client, filter): &(ClientId, _)| {
+        let client = client.clone();
+        (SessionKey { tenant, client }, Option::clone(filter))
+    };
+    let mut merged = stored_subscriptions(broker, &filters, after.as_ref().map(key), limit).await?;
+    let request = ListSubscriptions {
+        filters,
+        after: after.map(|(client, last)| (client.to_string(), last.map(|it| it.to_string()))),
+        limit,
+    };
+    let Answers { answered, missing } = ask_all(broker, &request).await;
+    for (_, part) in answered {
+        let mut last = None;
+        for (client, encoded) in &part.items {
+            if let (Ok(client), Some(subscription)) = (ClientId::new(client), encoded.decode()) {
+                let key = (client, Position::Filter(subscription.filter.clone()));
+                last = Some(key.clone());
+                merged.entries.insert(key, subscription);
+            }
+        }
+        merged.goes_on(last.filter(|_| part.has_more));
+    }
+    Ok(merged.page(limit, missing))
+}
+
+/// The beginning of the list of the subscriptions of persistent sessions.
+async fn stored_subscriptions(
+    broker: &Broker,
+    filters: &Filters,
+    after: Option<(SessionKey, Option<TopicFilter>)>,
+    limit: usize,
+) -> Result<Merged<(ClientId, Position), Subscription>, Problem> {
+    let (inbox, which) = (&broker.services.inbox, filters.sessions());
+    // Each session with the filter after which its subscriptions are wanted.
+    let mut sessions = Vec::new();
+    if let Some((key, Some(filter))) = &after {
+        let begun = read(|done| inbox.stored_session(key, done)).await?;
+        sessions.extend(begun.map(|session| (session, Some(filter.clone()))));
+    }
+    let after = after.as_ref().map(|(key, _)| key);
+    let page = read(|done| inbox.stored_sessions(&which, after, SUBSCRIBERS_MAX, done)).await?;
+    sessions.extend(page.sessions.into_iter().map(|session| (session, None)));
+    sessions.retain(|(session, _)| filters.has(session));
+    let mut merged = Merged::new();
+    for chunk in sessions.chunks(AT_ONCE) {
+        let mut reads = Vec::new();
+        for (session, after) in chunk {
+            reads.push(read(|done| {
+                inbox.stored_subscriptions(session, after.clone(), limit + 1, done);
+            }));
+        }
+        for ((session, _), result) in chunk.iter().zip(join_all(reads).await) {
+            let (client, (subscriptions, last)) = (&session.key.client, result?);
+            for subscription in subscriptions {
+                let position = Position::Filter(subscription.filter.clone());
+                (merged.entries).insert((client.clone(), position), subscription);
+            }
+            if last.is_some() || merged.entries.len() > limit {
+                let position = last.map_or(Position::End, Position::Filter);
+                merged.goes_on(Some((client.clone(), position)));
+                return Ok(merged);
+            }
+        }
+    }
+    merged.goes_on(page.last.map(|key| (key.client, Position::End)));
+    Ok(merged)
+}

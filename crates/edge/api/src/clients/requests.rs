@@ -1,0 +1,400 @@
+//! The requests about connected clients that nodes send each other, and their handlers.
+
+use std::net::SocketAddr;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bifrust_kv::Clock;
+use bifrust_model::{
+    ClientId, Incarnation, NodeId, NodeRef, Protocol, SessionKey, Subscription,
+    SubscriptionOptions, TenantNumber, TopicFilter,
+};
+use bifrust_mqtt::{
+    ConnectedClient, ListenerKind, Mailboxes, Selection, Services, SubscriptionChange,
+    SubscriptionOutcome,
+};
+use bifrust_plugin_api::Redirect;
+use bifrust_session_dict::ConnectionRef;
+use serde::{Deserialize, Serialize};
+
+use super::wall_ms_of;
+use crate::nodes::{NODE_MESSAGE_BYTES_MAX, NodeRequest, Nodes};
+
+/// Maximum bytes of text in a part of a list. JSON needs up to six bytes for each, and the last item may exceed this.
+const TEXT_BYTES_MAX: usize = NODE_MESSAGE_BYTES_MAX / 16;
+
+/// The node is stopping.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Stopping;
+
+impl From<bifrust_mqtt::Stopping> for Stopping {
+    fn from(_: bifrust_mqtt::Stopping) -> Self {
+        Self
+    }
+}
+
+/// Where a connection is: node, incarnation, shard, slot and generation.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Place(u128, u64, u16, u32, u32);
+
+impl Place {
+    pub(super) fn node(self) -> NodeId {
+        NodeId(self.0)
+    }
+}
+
+impl From<ConnectionRef> for Place {
+    fn from(it: ConnectionRef) -> Self {
+        let node = it.node;
+        Self(
+            node.id.0,
+            node.incarnation.0,
+            it.shard,
+            it.slot,
+            it.generation,
+        )
+    }
+}
+
+impl From<Place> for ConnectionRef {
+    fn from(Place(id, incarnation, shard, slot, generation): Place) -> Self {
+        let node = NodeRef {
+            id: NodeId(id),
+            incarnation: Incarnation(incarnation),
+        };
+        Self {
+            node,
+            shard,
+            slot,
+            generation,
+        }
+    }
+}
+
+/// A [`ConnectedClient`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Connection {
+    pub(super) place: Place,
+    pub(super) tenant_number: u64,
+    pub(crate) tenant: String,
+    pub(crate) client: String,
+    pub(crate) user: Option<String>,
+    pub(crate) address: Option<SocketAddr>,
+    /// The protocol level in CONNECT: 3, 4 or 5.
+    pub(crate) level: u8,
+    /// The transport and the address, as a URL.
+    pub(crate) listener: String,
+    pub(crate) keep_alive: u16,
+    pub(crate) epoch: u64,
+    /// By the wall clock of its node.
+    pub(crate) connected_ms: u64,
+    pub(crate) expiry_seconds: u32,
+    pub(crate) is_persistent: bool,
+    pub(crate) queued_messages: u64,
+    pub(crate) queued_bytes: u64,
+    pub(crate) in_flight: u32,
+}
+
+impl Connection {
+    fn of(connected: ConnectedClient, clock: &Clock) -> Self {
+        let (client, (kind, address)) = (&connected.client, connected.listener);
+        let scheme = match kind {
+            ListenerKind::Tcp => "tcp",
+            ListenerKind::Tls => "tls",
+            ListenerKind::Ws => "ws",
+            ListenerKind::Wss => "wss",
+        };
+        Self {
+            place: connected.connection.into(),
+            tenant_number: connected.tenant.0,
+            tenant: client.tenant.to_string(),
+            client: client.client.to_string(),
+            user: client.user.as_deref().map(str::to_owned),
+            address: client.peer,
+            level: match client.protocol {
+                Protocol::V31 => 3,
+                Protocol::V311 => 4,
+                Protocol::V5 => 5,
+            },
+            listener: format!("{scheme}://{address}"),
+            keep_alive: connected.keep_alive,
+            epoch: connected.epoch,
+            connected_ms: wall_ms_of(clock, connected.epoch),
+            expiry_seconds: connected.expiry_seconds,
+            is_persistent: connected.is_persistent,
+            queued_messages: connected.queued_messages,
+            queued_bytes: connected.queued_bytes,
+            in_flight: connected.in_flight,
+        }
+    }
+
+    pub(super) fn key(&self) -> Option<SessionKey> {
+        key(self.tenant_number, &self.client)
+    }
+
+    fn text_bytes(&self) -> usize {
+        self.client.len() + self.user.as_ref().map_or(0, String::len)
+    }
+}
+
+/// A [`Subscription`]: the filter, the options as in SUBSCRIBE, and the identifier.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Encoded(String, u8, Option<NonZeroU32>);
+
+impl Encoded {
+    fn of(Subscription { filter, options }: &Subscription) -> Self {
+        Self(filter.to_string(), options.flags(), options.id)
+    }
+
+    pub(super) fn decode(&self) -> Option<Subscription> {
+        Some(Subscription {
+            filter: filter(self.0.clone())?,
+            options: SubscriptionOptions::from_flags(self.1, self.2)?,
+        })
+    }
+}
+
+/// A [`Selection`].
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Filters {
+    pub(crate) tenant: Option<u64>,
+    pub(crate) user: Option<String>,
+    pub(crate) prefix: String,
+}
+
+impl From<Filters> for Selection {
+    fn from(filters: Filters) -> Self {
+        Self {
+            tenant: filters.tenant.map(TenantNumber),
+            user: filters.user,
+            prefix: filters.prefix,
+        }
+    }
+}
+
+/// A [`bifrust_mqtt::Kick`].
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Kick {
+    /// Whether the redirect is permanent, and the server reference.
+    pub(crate) redirect: Option<(bool, Option<String>)>,
+    pub(crate) ends_session: bool,
+}
+
+impl From<Kick> for bifrust_mqtt::Kick {
+    fn from(kick: Kick) -> Self {
+        let redirect = |(is_permanent, reference)| Redirect {
+            is_permanent,
+            reference,
+        };
+        Self {
+            redirect: kick.redirect.map(redirect),
+            ends_session: kick.ends_session,
+        }
+    }
+}
+
+/// A [`SubscriptionChange`].
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Change {
+    Add(Encoded),
+    Remove(String),
+}
+
+impl Change {
+    pub(crate) fn add(subscription: &Subscription) -> Self {
+        Self::Add(Encoded::of(subscription))
+    }
+
+    pub(crate) fn remove(filter: &TopicFilter) -> Self {
+        Self::Remove(filter.to_string())
+    }
+
+    pub(super) fn decode(&self) -> Option<SubscriptionChange> {
+        Some(match self {
+            Self::Add(new) => SubscriptionChange::Add(new.decode()?),
+            Self::Remove(old) => SubscriptionChange::Remove(filter(old.clone())?),
+        })
+    }
+}
+
+/// The outcome of a [`Change`].
+pub(crate) type Outcome = SubscriptionOutcome;
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "SubscriptionOutcome")]
+enum OutcomeFormat {
+    Added,
+    Replaced,
+    Removed,
+    Absent,
+    Refused(u8),
+    Moved,
+    Unknown,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Changed(#[serde(with = "OutcomeFormat")] pub(super) Outcome);
+
+/// The beginning of a node's list.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Part<T> {
+    pub(super) items: Vec<T>,
+    pub(super) has_more: bool,
+}
+
+impl<T> Part<T> {
+    /// Takes up to `limit` items, and fewer if their texts are long.
+    fn of(all: impl Iterator<Item = T>, limit: usize, text_bytes: fn(&T) -> usize) -> Self {
+        let (mut all, mut items, mut bytes) = (all.peekable(), Vec::new(), 0);
+        while let Some(item) = all.next_if(|_| items.len() < limit && bytes < TEXT_BYTES_MAX) {
+            bytes += text_bytes(&item);
+            items.push(item);
+        }
+        let has_more = all.peek().is_some();
+        Self { items, has_more }
+    }
+}
+
+/// Defines requests: their fields, name, time limit in seconds and answer.
+macro_rules! requests {
+    ($($(#[$doc:meta])+ $request:ident { $($field:ident: $kind:ty),+ } = $name:literal, $seconds:literal, $answer:ty;)+) => {$(
+        $(#[$doc])+
+        #[derive(Serialize, Deserialize)]
+        pub(super) struct $request {
+            $(pub(super) $field: $kind),+
+        }
+
+        impl NodeRequest for $request {
+            const NAME: &'static str = $name;
+            const TIMEOUT: Duration = Duration::from_secs($seconds);
+            type Answer = $answer;
+        }
+    )+};
+}
+
+requests! {
+    /// The owner of a session in the node's directory. Only the node that leads the session's range is up to date.
+    FindOwner { tenant: u64, client: String } = "clients.owner", 2, Option<Place>;
+    /// A client at a place, or anywhere on the node.
+    FindClient { tenant: u64, client: String, place: Option<Place> }
+        = "clients.find", 5, Result<Option<Connection>, Stopping>;
+    /// Clients after a tenant's client.
+    ListClients { filters: Filters, after: Option<(u64, String)>, limit: usize }
+        = "clients.list", 10, Result<Part<Connection>, Stopping>;
+    /// The clients with the longest queues.
+    ListSlow { filters: Filters, limit: usize } = "clients.slow", 10, Result<Part<Connection>, Stopping>;
+    /// Subscriptions of transient sessions, after a client or after one of its filters.
+    ListSubscriptions { filters: Filters, after: Option<(String, Option<String>)>, limit: usize }
+        = "clients.subscriptions", 10, Result<Part<(String, Encoded)>, Stopping>;
+    /// Subscriptions of one transient session.
+    SubscriptionsOf { place: Place, after: Option<String>, limit: usize }
+        = "clients.subscriptions_of", 5, Result<Part<Encoded>, Stopping>;
+    /// Disconnects a client. The answer is false if the connection had ended.
+    KickClient { place: Place, kick: Kick } = "clients.kick", 20, Result<bool, Stopping>;
+    /// Disconnects clients, and counts them.
+    KickClients { filters: Filters, kick: Kick } = "clients.kick_all", 55, Result<u64, Stopping>;
+    /// Adds or removes a subscription of a connected client.
+    ChangeSubscription { place: Place, change: Change } = "clients.change", 20, Result<Changed, Stopping>;
+}
+
+fn key(tenant: u64, client: &str) -> Option<SessionKey> {
+    Some(SessionKey {
+        tenant: TenantNumber(tenant),
+        client: ClientId::new(client).ok()?,
+    })
+}
+
+fn filter(text: String) -> Option<TopicFilter> {
+    TopicFilter::new(text.into()).ok()
+}
+
+/// The connections of this node.
+#[derive(Clone)]
+struct Local {
+    mailboxes: Arc<Mailboxes>,
+    clock: Clock,
+}
+
+impl Local {
+    fn serve<R, F>(&self, nodes: &Nodes, handler: fn(Self, R) -> F)
+    where
+        R: NodeRequest,
+        F: Future<Output = R::Answer> + Send + 'static,
+    {
+        let local = self.clone();
+        nodes.serve(move |request| handler(local.clone(), request));
+    }
+
+    fn part(&self, clients: Vec<ConnectedClient>, limit: usize) -> Part<Connection> {
+        let all = (clients.into_iter()).map(|client| Connection::of(client, &self.clock));
+        Part::of(all, limit, Connection::text_bytes)
+    }
+}
+
+/// Lets this node answer requests about its clients.
+pub fn serve_client_requests(nodes: &Nodes, services: &Services, mailboxes: &Arc<Mailboxes>) {
+    let dict = services.dict.clone();
+    nodes.serve(move |request: FindOwner| {
+        let owner = key(request.tenant, &request.client).and_then(|key| dict.owner(&key));
+        std::future::ready(owner.map(Place::from))
+    });
+    let local = Local {
+        mailboxes: mailboxes.clone(),
+        clock: services.clock.clone(),
+    };
+    serve_reads(nodes, &local);
+    local.serve(nodes, |local, KickClient { place, kick }| async move {
+        Ok((local.mailboxes.kick_client(place.into(), kick.into())).await?)
+    });
+    local.serve(nodes, |local, KickClients { filters, kick }| async move {
+        Ok((local.mailboxes.kick_clients(filters.into(), kick.into())).await?)
+    });
+    local.serve(nodes, |local, request: ChangeSubscription| async move {
+        let Some(change) = request.change.decode() else {
+            return Ok(Changed(Outcome::Unknown));
+        };
+        let changed = (local.mailboxes).change_subscription(request.place.into(), change);
+        Ok(Changed(changed.await?))
+    });
+}
+
+/// Each list reads one item more than it returns, to know whether it goes on.
+fn serve_reads(nodes: &Nodes, local: &Local) {
+    local.serve(nodes, |local, request: FindClient| async move {
+        let Some(key) = key(request.tenant, &request.client) else {
+            return Ok(None);
+        };
+        let found = (local.mailboxes).find_client(key, request.place.map(Into::into));
+        Ok((found.await?).map(|client| Connection::of(client, &local.clock)))
+    });
+    local.serve(nodes, |local, request: ListClients| async move {
+        let (selection, limit) = (request.filters.into(), request.limit);
+        let after = (request.after).and_then(|(tenant, client)| key(tenant, &client));
+        let clients = local.mailboxes.list_clients(selection, after, limit + 1);
+        Ok(local.part(clients.await?, limit))
+    });
+    local.serve(nodes, |local, ListSlow { filters, limit }| async move {
+        let clients = local.mailboxes.slow_subscribers(filters.into(), limit);
+        Ok(local.part(clients.await?, limit))
+    });
+    local.serve(nodes, |local, request: ListSubscriptions| async move {
+        let (selection, limit) = (request.filters.into(), request.limit);
+        let after = (request.after)
+            .and_then(|(client, last)| Some((ClientId::new(&client).ok()?, last.and_then(filter))));
+        let all = (local.mailboxes).list_subscriptions(selection, after, limit + 1);
+        let all = all.await?.into_iter();
+        let all = all.map(|(client, it)| (client.to_string(), Encoded::of(&it)));
+        Ok(Part::of(all, limit, |(client, it)| {
+            client.len() + it.0.len()
+        }))
+    });
+    local.serve(nodes, |local, request: SubscriptionsOf| async move {
+        let (after, limit) = (request.after.and_then(filter), request.limit);
+        let all = (local.mailboxes).subscriptions_of(request.place.into(), after, limit + 1);
+        let all = all.await?;
+        Ok(Part::of(all.iter().map(Encoded::of), limit, |it| {
+            it.0.len()
+        }))
+    });
+}

@@ -1,0 +1,439 @@
+//! Connected clients and stored sessions.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use axum::http::StatusCode;
+use bifrust_model::{NodeId, SessionKey, TenantNumber};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+use super::Routes;
+use super::page::{ClusterPage, Paging};
+use super::subscriptions::Shown as Subscription;
+use crate::broker::Broker;
+use crate::clients::{
+    self, Filters, Found, Kick, Listed, Target, client_id, known_tenant, wall_ms, wall_ms_of,
+};
+use crate::extract::{Json, OfTenant, Path, Query, Running};
+use crate::problem::Problem;
+
+/// Maximum number of subscriptions in the details of a client.
+const SUBSCRIPTIONS_SHOWN: usize = 100;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(list_all_clients))
+        .routes(routes!(list_clients, end_idle_sessions))
+        .routes(routes!(get_client, end_session))
+        .routes(routes!(disconnect_client))
+        .routes(routes!(list_all_slow_subscribers))
+        .routes(routes!(list_slow_subscribers))
+}
+
+/// A client that has a connection, a persistent session, or both.
+#[derive(Default, Serialize, ToSchema)]
+struct Client {
+    tenant: String,
+    client_id: String,
+    /// Null for an anonymous client.
+    user: Option<String>,
+    /// A client whose node has failed counts as connected for 15 s, but has no `address`.
+    connected: bool,
+    /// Whether the session is stored.
+    persistent: bool,
+    /// The node that has the connection.
+    node: Option<String>,
+    /// The client's IP address and port.
+    address: Option<String>,
+    /// The transport and the configured address of the listener, such as `tls://0.0.0.0:8883`.
+    listener: Option<String>,
+    /// The MQTT version: `3.1`, `3.1.1` or `5.0`.
+    protocol: Option<&'static str>,
+    /// 0 means that the client has no keep alive.
+    keep_alive_seconds: Option<u16>,
+    /// When the latest connection began.
+    #[schema(format = DateTime)]
+    connected_at: String,
+    /// When the latest connection ended. Null while it lasts, and for a session that never expires.
+    #[schema(format = DateTime)]
+    disconnected_at: Option<String>,
+    /// How long the session outlives its connection. 4294967295 means forever.
+    session_expiry_seconds: u32,
+    /// When the session ends, unless its client returns.
+    #[schema(format = DateTime)]
+    expires_at: Option<String>,
+    /// Messages that wait to be sent. In lists, the number for a persistent session can include messages that were
+    /// acknowledged or dropped out of order.
+    queued_messages: u64,
+    /// Messages that are sent and not acknowledged yet.
+    in_flight_messages: u32,
+}
+
+impl Client {
+    /// `None` if the session's tenant is not known.
+    fn of(broker: &Broker, found: Found) -> Option<Self> {
+        if let Some(connection) = found.connection {
+            return Some(Self {
+                connected: true,
+                persistent: connection.is_persistent,
+                node: Some(connection.node().to_string()),
+                address: connection.address.map(|address| address.to_string()),
+                protocol: Some(match connection.level {
+                    3 => "3.1",
+                    4 => "3.1.1",
+                    _ => "5.0",
+                }),
+                keep_alive_seconds: Some(connection.keep_alive),
+                connected_at: time(connection.connected_ms),
+                session_expiry_seconds: connection.expiry_seconds,
+                queued_messages: connection.queued_messages,
+                in_flight_messages: connection.in_flight,
+                tenant: connection.tenant,
+                client_id: connection.client,
+                user: connection.user,
+                listener: Some(connection.listener),
+                ..Self::default()
+            });
+        }
+        let (stored, clock) = (found.stored?, &broker.services.clock);
+        let tenant = broker.services.registry.by_number(stored.key.tenant)?;
+        Some(Self {
+            tenant: tenant.name.to_string(),
+            client_id: stored.key.client.to_string(),
+            user: stored.user.as_deref().map(str::to_owned),
+            connected: stored.owner.is_some(),
+            persistent: true,
+            node: stored.owner.map(|owner| owner.node.id.to_string()),
+            connected_at: time(wall_ms_of(clock, stored.connected_at.0)),
+            disconnected_at: stored.disconnected_ms().map(|at| time(wall_ms(clock, at))),
+            session_expiry_seconds: stored.expiry_seconds,
+            expires_at: stored.expires_ms.map(|at| time(wall_ms(clock, at))),
+            queued_messages: stored.queued,
+            ..Self::default()
+        })
+    }
+}
+
+fn time(ms: u64) -> String {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
+}
+
+/// A client with its will, queue and subscriptions.
+#[derive(Serialize, ToSchema)]
+struct ClientDetails {
+    #[serde(flatten)]
+    client: Client,
+    /// The size of the queue. That of a persistent session includes its messages in flight.
+    queued_bytes: u64,
+    /// The will of the connection; after its end, while the will waits for its delay.
+    will: Option<ClientWill>,
+    /// The first 100 subscriptions.
+    subscriptions: Vec<Subscription>,
+    /// Whether the client has further subscriptions.
+    more_subscriptions: bool,
+}
+
+/// A will, without its payload.
+#[derive(Serialize, ToSchema)]
+struct ClientWill {
+    topic: String,
+    qos: u8,
+    retain: bool,
+    delay_seconds: u32,
+    payload_bytes: usize,
+}
+
+/// Selects clients by their user and id.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Whose {
+    /// Only clients of this user.
+    user: Option<String>,
+    /// Only clients whose id starts with this text.
+    prefix: Option<String>,
+}
+
+impl Whose {
+    pub(super) fn of(self, tenant: Option<TenantNumber>) -> Filters {
+        Filters {
+            tenant: tenant.map(|tenant| tenant.0),
+            user: self.user,
+            prefix: self.prefix.unwrap_or_default(),
+        }
+    }
+}
+
+/// Selects clients by their connection.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Where {
+    /// Only connected clients, or only stored sessions without a connection.
+    connected: Option<bool>,
+    /// Only clients that are connected to the node whose id starts with these digits.
+    #[param(pattern = "^[0-9a-fA-F]{1,32}$")]
+    node: Option<String>,
+}
+
+impl Where {
+    async fn parse(self, broker: &Broker) -> Result<(Option<bool>, Option<NodeId>), Problem> {
+        let Some(text) = self.node else {
+            return Ok((self.connected, None));
+        };
+        let (mut nodes, start) = (broker.nodes.ids().await, text.to_ascii_lowercase());
+        nodes.retain(|node| node.to_string().starts_with(&start));
+        match nodes[..] {
+            [node] if !text.is_empty() => Ok((self.connected, Some(node))),
+            [] => Err(Problem::not_found(format!(
+                "the id of no running node starts with {text:?}; `bifrust status` lists the nodes"
+            ))),
+            _ => Err(Problem::invalid("node needs more digits of the node's id")),
+        }
+    }
+}
+
+/// The client id in a path.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct Named {
+    /// The client id, percent-encoded: `a/b` is `a%2Fb`.
+    #[param(min_length = 1)]
+    pub(super) client_id: String,
+}
+
+/// The length of a list that has only one page.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Longest {
+    /// Maximum number of items.
+    #[param(minimum = 1, maximum = 1000, default = 100)]
+    limit: Option<usize>,
+}
+
+fn page(
+    broker: &Broker,
+    listed: Listed<SessionKey, Found>,
+    next: fn(SessionKey) -> String,
+) -> Json<ClusterPage<Client>> {
+    let found = listed.entries.into_iter().map(|(_, found)| found);
+    let items = found.filter_map(|found| Client::of(broker, found));
+    let next = listed.last.map(next);
+    Json(ClusterPage::new(items.collect(), next, &listed.missing))
+}
+
+/// List the clients of all tenants
+///
+/// Like the list of one tenant. The clients of a tenant stay together, and older tenants come first.
+#[utoipa::path(get, path = "/v1/clients", tag = "clients", security(("key" = ["viewer"])),
+    params(Whose, Where, Paging),
+    responses((status = 200, description = "A page of clients", body = ClusterPage<Client>)))]
+async fn list_all_clients(
+    Running(broker): Running,
+    Query(whose): Query<Whose>,
+    Query(place): Query<Where>,
+    Query(paging): Query<Paging>,
+) -> Result<Json<ClusterPage<Client>>, Problem> {
+    let parse = |text: &str| {
+        let (tenant, client) = text.split_once('/')?;
+        let (tenant, client) = (TenantNumber(tenant.parse().ok()?), client_id(client).ok()?);
+        Some(SessionKey { tenant, client })
+    };
+    let (limit, after) = (paging.limit()?, paging.position(parse)?);
+    let place = place.parse(&broker).await?;
+    let listed = clients::list_clients(&broker, whose.of(None), place, after, limit).await?;
+    let next = |key: SessionKey| format!("{}/{}", key.tenant.0, key.client);
+    Ok(page(&broker, listed, next))
+}
+
+/// List the clients of a tenant
+///
+/// Connected clients of all nodes and stored sessions, in the order of their ids. A client that exists while all pages
+/// are read is on exactly one of them.
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/clients", tag = "clients", security(("key" = ["viewer"])),
+    params(Whose, Where, Paging),
+    responses((status = 200, description = "A page of clients", body = ClusterPage<Client>)))]
+async fn list_clients(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Query(whose): Query<Whose>,
+    Query(place): Query<Where>,
+    Query(paging): Query<Paging>,
+) -> Result<Json<ClusterPage<Client>>, Problem> {
+    let (limit, after) = (paging.limit()?, paging.position(|it| client_id(it).ok())?);
+    let place = place.parse(&broker).await?;
+    let Some(tenant) = known_tenant(&broker, &tenant).await?.map(|it| it.number) else {
+        return Ok(Json(ClusterPage::empty()));
+    };
+    let after = after.map(|client| SessionKey { tenant, client });
+    let listed =
+        clients::list_clients(&broker, whose.of(Some(tenant)), place, after, limit).await?;
+    Ok(page(&broker, listed, |key| key.client.to_string()))
+}
+
+/// List the slow subscribers of all tenants
+#[utoipa::path(get, path = "/v1/slow-subscribers", tag = "clients", security(("key" = ["viewer"])),
+    params(Whose, Longest),
+    responses((status = 200, description = "The clients with the longest queues", body = ClusterPage<Client>)))]
+async fn list_all_slow_subscribers(
+    Running(broker): Running,
+    Query(whose): Query<Whose>,
+    Query(Longest { limit }): Query<Longest>,
+) -> Result<Json<ClusterPage<Client>>, Problem> {
+    let listed = clients::slow_subscribers(&broker, whose.of(None), Paging::check(limit)?).await;
+    Ok(page(&broker, listed, |_| String::new()))
+}
+
+/// List the slow subscribers of a tenant
+///
+/// The connected clients for which messages wait, those with the most first. The list has only one page.
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/slow-subscribers", tag = "clients", security(("key" = ["viewer"])),
+    params(Whose, Longest),
+    responses((status = 200, description = "The clients with the longest queues", body = ClusterPage<Client>)))]
+async fn list_slow_subscribers(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Query(whose): Query<Whose>,
+    Query(Longest { limit }): Query<Longest>,
+) -> Result<Json<ClusterPage<Client>>, Problem> {
+    let limit = Paging::check(limit)?;
+    let Some(tenant) = known_tenant(&broker, &tenant).await? else {
+        return Ok(Json(ClusterPage::empty()));
+    };
+    let listed = clients::slow_subscribers(&broker, whose.of(Some(tenant.number)), limit).await;
+    Ok(page(&broker, listed, |_| String::new()))
+}
+
+/// Show a client
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/clients/{client_id}", tag = "clients",
+    security(("key" = ["viewer"])), params(Named),
+    responses(
+        (status = 200, description = "The client", body = ClientDetails),
+        (status = 404, description = "The client has neither a connection nor a stored session")))]
+async fn get_client(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Path(named): Path<Named>,
+) -> Result<Json<ClientDetails>, Problem> {
+    let target = Target::new(&broker, &tenant, &named.client_id).await?;
+    let found = target.find().await?;
+    let details = target.details(&found).await?;
+    let shown = target.subscriptions(&found, None, SUBSCRIPTIONS_SHOWN);
+    let (subscriptions, last) = shown.await?;
+    let in_memory = found.connection.as_ref().map(|it| it.queued_bytes);
+    let mut client = Client::of(&broker, found)
+        .ok_or_else(|| Problem::not_found(format!("the tenant {tenant} has been deleted")))?;
+    let stored = details.stored_queue.unwrap_or_default();
+    if in_memory.is_none() {
+        client.queued_messages = stored.messages;
+    }
+    let show = |subscription| Subscription::of(&client.client_id, subscription);
+    Ok(Json(ClientDetails {
+        queued_bytes: stored.bytes + in_memory.unwrap_or(0),
+        will: details.will.map(|will| ClientWill {
+            topic: will.message.topic.to_string(),
+            qos: will.message.qos.level(),
+            retain: will.message.retain,
+            delay_seconds: will.delay_seconds,
+            payload_bytes: will.message.payload.len(),
+        }),
+        subscriptions: subscriptions.iter().map(show).collect(),
+        more_subscriptions: last.is_some(),
+        client,
+    }))
+}
+
+/// How to disconnect a client.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Disconnect {
+    /// The server that an MQTT 5 client should use instead (reason code 0x9C).
+    #[schema(min_length = 1, max_length = 65535)]
+    server_reference: Option<String>,
+    /// The client should use that server from now on (reason code 0x9D).
+    #[serde(default)]
+    permanent: bool,
+}
+
+/// Disconnect a client
+///
+/// An MQTT 5 client gets DISCONNECT with the reason code 0x98 (administrative action). Its will is sent as after a lost
+/// connection. A persistent session stays, and the client may connect again.
+#[utoipa::path(post, path = "/v1/tenants/{tenant}/clients/{client_id}/disconnect", tag = "clients",
+    security(("key" = ["operator"])), params(Named), request_body = Option<Disconnect>,
+    responses(
+        (status = 204, description = "The connection has ended"),
+        (status = 404, description = "The client has neither a connection nor a stored session"),
+        (status = 409, description = "The client has a stored session, but no connection")))]
+async fn disconnect_client(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Path(named): Path<Named>,
+    Json(how): Json<Option<Disconnect>>,
+) -> Result<StatusCode, Problem> {
+    let (reference, is_permanent) =
+        how.map_or((None, false), |it| (it.server_reference, it.permanent));
+    if is_permanent && reference.is_none() {
+        return Err(Problem::invalid("permanent needs a server_reference"));
+    }
+    let kick = Kick::to(reference.is_some().then_some(is_permanent), reference)?;
+    let target = Target::new(&broker, &tenant, &named.client_id).await?;
+    if target.disconnect(kick).await? {
+        return Ok(StatusCode::NO_CONTENT);
+    }
+    Err(Problem::conflict(format!(
+        "the client {:?} is not connected; it has a stored session, which you can end",
+        named.client_id
+    )))
+}
+
+/// End the session of a client
+///
+/// Disconnects the client if it is connected (0x98), and deletes its subscriptions and queued messages. Its will is sent
+/// at once, even if it has a delay.
+#[utoipa::path(delete, path = "/v1/tenants/{tenant}/clients/{client_id}", tag = "clients",
+    security(("key" = ["operator"])), params(Named),
+    responses(
+        (status = 204, description = "The session has ended durably"),
+        (status = 404, description = "The client has neither a connection nor a stored session"),
+        (status = 409, description = "The session has no connection, and a node has an older program")))]
+async fn end_session(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Path(named): Path<Named>,
+) -> Result<StatusCode, Problem> {
+    let target = Target::new(&broker, &tenant, &named.client_id).await?;
+    target.end_session().await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Which stored sessions to end.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Idle {
+    /// Minimum time without a connection. Sessions that never expire end only with 0.
+    idle_seconds: u64,
+}
+
+/// The result of ending idle sessions.
+#[derive(Serialize, ToSchema)]
+struct EndedSessions {
+    /// Number of sessions that have ended.
+    ended: u64,
+}
+
+/// End the stored sessions that have had no connection for some time
+///
+/// Connected clients are not affected.
+#[utoipa::path(delete, path = "/v1/tenants/{tenant}/clients", tag = "clients", security(("key" = ["operator"])),
+    params(Idle),
+    responses(
+        (status = 200, description = "The sessions have ended durably", body = EndedSessions),
+        (status = 409, description = "A node has an older program")))]
+async fn end_idle_sessions(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Query(Idle { idle_seconds }): Query<Idle>,
+) -> Result<Json<EndedSessions>, Problem> {
+    let ended = clients::end_idle_sessions(&broker, &tenant, idle_seconds).await?;
+    Ok(Json(EndedSessions { ended }))
+}

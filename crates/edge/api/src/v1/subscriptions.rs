@@ -1,0 +1,265 @@
+//! Subscriptions of connected clients and stored sessions.
+
+use std::num::NonZeroU32;
+
+use axum::http::StatusCode;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bifrust_model::{ClientId, Qos, RetainHandling, Subscription, SubscriptionOptions};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+use super::Routes;
+use super::clients::{Named, Whose};
+use super::page::{ClusterPage, Page, Paging};
+use crate::clients::{
+    self, Change, Outcome, Position, Target, client_id, known_tenant, topic_filter,
+};
+use crate::extract::{Json, OfTenant, Path, Query, Running};
+use crate::problem::Problem;
+
+/// The highest subscription identifier (MQTT 5.0, 3.8.2.1.2).
+const IDENTIFIER_MAX: u32 = 268_435_455;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(list_subscriptions))
+        .routes(routes!(
+            list_client_subscriptions,
+            add_subscription,
+            remove_subscription
+        ))
+}
+
+/// A subscription of a client.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Subscription)]
+pub(super) struct Shown {
+    client_id: String,
+    /// The topic filter, with `$share/GROUP/` if it is shared.
+    filter: String,
+    qos: u8,
+    no_local: bool,
+    retain_as_published: bool,
+    retain_handling: u8,
+    subscription_id: Option<u32>,
+}
+
+impl Shown {
+    pub(super) fn of(client: &str, Subscription { filter, options }: &Subscription) -> Self {
+        Self {
+            client_id: client.to_owned(),
+            filter: filter.to_string(),
+            qos: options.qos.level(),
+            no_local: options.no_local,
+            retain_as_published: options.retain_as_published,
+            retain_handling: options.retain_handling as u8,
+            subscription_id: options.id.map(NonZeroU32::get),
+        }
+    }
+}
+
+/// A topic filter with the options of SUBSCRIBE.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewSubscription {
+    /// The topic filter, with `$share/GROUP/` for a shared subscription.
+    #[schema(min_length = 1, example = "sensors/+/temperature")]
+    filter: String,
+    /// The maximum QoS of the messages.
+    #[serde(default)]
+    #[schema(maximum = 2)]
+    qos: u8,
+    /// The client does not get its own messages.
+    #[serde(default)]
+    no_local: bool,
+    /// Messages keep the RETAIN flag of their publisher.
+    #[serde(default)]
+    retain_as_published: bool,
+    /// Retained messages are sent: 0 always, 1 if the subscription is new, 2 never.
+    #[serde(default)]
+    #[schema(maximum = 2)]
+    retain_handling: u8,
+    /// The subscription identifier that an MQTT 5 client gets with the messages.
+    #[schema(minimum = 1, maximum = 268_435_455)]
+    subscription_id: Option<u32>,
+}
+
+impl NewSubscription {
+    fn check(self) -> Result<Subscription, Problem> {
+        let filter = topic_filter(&self.filter)?;
+        if self.no_local && filter.is_shared() {
+            let why = "a shared subscription cannot have no_local (MQTT-3.8.3-4)";
+            return Err(Problem::invalid(why));
+        }
+        if (self.subscription_id).is_some_and(|id| !(1..=IDENTIFIER_MAX).contains(&id)) {
+            let why = format!("subscription_id must be between 1 and {IDENTIFIER_MAX}");
+            return Err(Problem::invalid(why));
+        }
+        let wrong = |name| Problem::invalid(format!("{name} must be 0, 1 or 2"));
+        let options = SubscriptionOptions {
+            qos: Qos::from_level(self.qos).ok_or_else(|| wrong("qos"))?,
+            no_local: self.no_local,
+            retain_as_published: self.retain_as_published,
+            retain_handling: RetainHandling::from_number(self.retain_handling)
+                .ok_or_else(|| wrong("retain_handling"))?,
+            id: self.subscription_id.and_then(NonZeroU32::new),
+        };
+        Ok(Subscription { filter, options })
+    }
+}
+
+/// Neither a client id nor a filter contains U+0000, and a filter is never empty.
+fn encode_position((client, position): (ClientId, Position)) -> String {
+    URL_SAFE_NO_PAD.encode(match position {
+        Position::Filter(filter) => format!("{client}\0{filter}"),
+        Position::End => format!("{client}\0"),
+    })
+}
+
+fn decode_position(text: &str) -> Option<(ClientId, Position)> {
+    let text = String::from_utf8(URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
+    let (client, filter) = text.split_once('\0')?;
+    let position = match filter {
+        "" => Position::End,
+        filter => Position::Filter(topic_filter(filter).ok()?),
+    };
+    Some((client_id(client).ok()?, position))
+}
+
+/// List the subscriptions of a tenant
+///
+/// Those of connected clients of all nodes and of stored sessions, in the order of client ids and filters.
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/subscriptions", tag = "subscriptions",
+    security(("key" = ["viewer"])), params(Whose, Paging),
+    responses((status = 200, description = "A page of subscriptions", body = ClusterPage<Shown>)))]
+async fn list_subscriptions(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Query(whose): Query<Whose>,
+    Query(paging): Query<Paging>,
+) -> Result<Json<ClusterPage<Shown>>, Problem> {
+    let (limit, after) = (paging.limit()?, paging.position(decode_position)?);
+    let Some(tenant) = known_tenant(&broker, &tenant).await?.map(|it| it.number) else {
+        return Ok(Json(ClusterPage::empty()));
+    };
+    let filters = whose.of(Some(tenant));
+    let listed = clients::list_subscriptions(&broker, tenant, filters, after, limit).await?;
+    let entries = listed.entries.iter();
+    let items = entries.map(|((client, _), subscription)| Shown::of(client.as_str(), subscription));
+    let next = listed.last.map(encode_position);
+    Ok(Json(ClusterPage::new(
+        items.collect(),
+        next,
+        &listed.missing,
+    )))
+}
+
+/// List the subscriptions of a client
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/clients/{client_id}/subscriptions", tag = "subscriptions",
+    security(("key" = ["viewer"])), params(Named, Paging),
+    responses(
+        (status = 200, description = "A page of subscriptions, in the order of their filters", body = Page<Shown>),
+        (status = 404, description = "The client has neither a connection nor a stored session")))]
+async fn list_client_subscriptions(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Path(Named { client_id }): Path<Named>,
+    Query(paging): Query<Paging>,
+) -> Result<Json<Page<Shown>>, Problem> {
+    let (limit, after) = (
+        paging.limit()?,
+        paging.position(|it| topic_filter(it).ok())?,
+    );
+    let target = Target::new(&broker, &tenant, &client_id).await?;
+    let found = target.find().await?;
+    let (all, last) = target.subscriptions(&found, after, limit).await?;
+    Ok(Json(Page {
+        items: all.iter().map(|it| Shown::of(&client_id, it)).collect(),
+        next: last.map(|filter| filter.to_string()),
+    }))
+}
+
+/// Add a subscription for a client
+///
+/// Works like a SUBSCRIBE of the client, connected or not: its topic rules and its tenant's limits apply, and every
+/// message that is published after the answer matches the subscription. A client that is not connected gets the retained
+/// messages when it returns.
+#[utoipa::path(post, path = "/v1/tenants/{tenant}/clients/{client_id}/subscriptions", tag = "subscriptions",
+    security(("key" = ["operator"])), params(Named), request_body = NewSubscription,
+    responses(
+        (status = 201, description = "The subscription is new", body = Shown),
+        (status = 200, description = "The subscription existed, and has the new options", body = Shown),
+        (status = 404, description = "The client has neither a connection nor a stored session"),
+        (status = 409, description = "A topic rule, setting or limit forbids the subscription")))]
+async fn add_subscription(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Path(Named { client_id }): Path<Named>,
+    Json(new): Json<NewSubscription>,
+) -> Result<(StatusCode, Json<Shown>), Problem> {
+    let new = new.check()?;
+    let target = Target::new(&broker, &tenant, &client_id).await?;
+    let status = match target.change(Change::add(&new), false).await? {
+        Some(Outcome::Refused(reason)) => return Err(refusal(reason)),
+        Some(Outcome::Added) => StatusCode::CREATED,
+        _ => StatusCode::OK,
+    };
+    Ok((status, Json(Shown::of(&client_id, &new))))
+}
+
+/// The subscription to remove.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Removed {
+    /// The topic filter, exactly as it was subscribed.
+    #[param(min_length = 1)]
+    filter: String,
+}
+
+/// Remove a subscription of a client
+///
+/// Works like an UNSUBSCRIBE of the client, connected or not. Messages that are queued already are still sent.
+#[utoipa::path(delete, path = "/v1/tenants/{tenant}/clients/{client_id}/subscriptions", tag = "subscriptions",
+    security(("key" = ["operator"])), params(Named, Removed),
+    responses(
+        (status = 204, description = "The subscription has ended"),
+        (status = 404, description = "There is no such client or subscription")))]
+async fn remove_subscription(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Path(Named { client_id }): Path<Named>,
+    Query(Removed { filter }): Query<Removed>,
+) -> Result<StatusCode, Problem> {
+    let change = Change::remove(&topic_filter(&filter)?);
+    let target = Target::new(&broker, &tenant, &client_id).await?;
+    match target.change(change, false).await? {
+        Some(Outcome::Refused(reason)) => Err(refusal(reason)),
+        Some(Outcome::Removed) => Ok(StatusCode::NO_CONTENT),
+        _ => Err(Problem::not_found(format!(
+            "the client {client_id:?} has no subscription with the filter {filter:?}"
+        ))),
+    }
+}
+
+/// The problem for the reason code that the client would have got.
+fn refusal(reason: u8) -> Problem {
+    let why = match reason {
+        0x87 => "the topic rules of the client's user do not allow this filter",
+        0x8F => "the filter is longer or has more levels than the tenant's settings allow",
+        0x97 => {
+            "a limit of subscriptions is reached: MaxTopicFiltersPerInbox, MaxSharedGroupMembers, or a quota of the \
+             tenant"
+        }
+        0x9E => "the tenant's setting SharedSubscriptionEnabled is off",
+        0xA1 => "the tenant's setting SubscriptionIdentifierEnabled is off",
+        0xA2 => "the tenant's setting WildcardSubscriptionEnabled is off",
+        _ => {
+            return Problem::unavailable(
+                "the change cannot be stored now, because a node is busy or its disk is nearly full",
+            );
+        }
+    };
+    Problem::conflict(format!("{why} (reason code {reason:#04X})"))
+}

@@ -1,0 +1,242 @@
+//! `bifrust client`: the connected clients and stored sessions of a running broker.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
+use std::process::ExitCode;
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::client::Query;
+use super::status::shorten;
+use super::{Client, Column, Common, InTenant, Output, cell, segment};
+
+/// Number of slow subscribers that are listed unless `--limit` is given.
+const SLOW_SHOWN: usize = 20;
+
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:
+  bifrust client list --tenant acme --prefix sensor-
+  bifrust client list --slow --all-tenants
+  bifrust client show sensor-17 --tenant acme
+  bifrust client kick sensor-17 --tenant acme --end-session")]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    tenant: InTenant,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    /// List the connected clients of all nodes, and the stored sessions
+    ///
+    /// Exit code 1 if a node did not answer, so that the list is incomplete.
+    List(List),
+    /// Show a client with its session, will, queue and subscriptions
+    Show {
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        client_id: String,
+    },
+    /// Disconnect a client; its will is sent, and it may connect again
+    Kick(Kick),
+}
+
+/// The flags that select clients by their user and id.
+#[derive(Args, Debug)]
+pub(super) struct Whose {
+    /// Only clients of this user
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Only clients whose id starts with this text
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<String>,
+}
+
+impl Whose {
+    pub(super) fn query(&self) -> Vec<(&'static str, Option<&str>)> {
+        let (user, prefix) = (self.user.as_deref(), self.prefix.as_deref());
+        vec![("user", user), ("prefix", prefix)]
+    }
+}
+
+#[derive(Args, Debug)]
+struct List {
+    /// The clients of all tenants
+    #[arg(long)]
+    all_tenants: bool,
+    #[command(flatten)]
+    whose: Whose,
+    /// Only connected clients
+    #[arg(long)]
+    connected: bool,
+    /// Only stored sessions without a connection
+    #[arg(long, conflicts_with_all = ["connected", "node"])]
+    disconnected: bool,
+    /// Only clients that are connected to this node; the first digits of its id are enough
+    #[arg(long, value_name = "ID")]
+    node: Option<String>,
+    /// Only connected clients for which messages wait, the longest queues first
+    #[arg(long, conflicts_with_all = ["disconnected", "node"])]
+    slow: bool,
+    /// Maximum number of clients [default: all; 20 with --slow]
+    #[arg(long, value_name = "N")]
+    limit: Option<NonZeroUsize>,
+}
+
+#[derive(Args, Debug)]
+struct Kick {
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    client_id: String,
+    /// Also delete its session with the subscriptions and queued messages; the client need not be connected
+    #[arg(long)]
+    end_session: bool,
+    /// Tell an MQTT 5 client to use this server instead
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "end_session")]
+    server_reference: Option<String>,
+    /// Tell the client to use that server from now on
+    #[arg(long, requires = "server_reference")]
+    permanent: bool,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    let (client, output) = (arguments.common.remote.client()?, &arguments.common.output);
+    let tenant = &arguments.tenant;
+    match &arguments.command {
+        Command::List(flags) => return list(&client, output, tenant, flags),
+        Command::Show { client_id } => {
+            show(
+                output,
+                client.get(&path_of(&client, tenant, client_id)?, &[])?,
+            )?;
+        }
+        Command::Kick(flags) => {
+            let (id, path) = (
+                &flags.client_id,
+                path_of(&client, tenant, &flags.client_id)?,
+            );
+            if flags.end_session {
+                let answer = client.delete(&path, &[])?;
+                output.done(&answer, &format!("ended the session of client {id}"))?;
+            } else {
+                let how = json!({"server_reference": flags.server_reference, "permanent": flags.permanent});
+                let answer = client.post(&format!("{path}/disconnect"), Some(&how))?;
+                output.done(&answer, &format!("disconnected client {id}"))?;
+            }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The beginning of the paths of a client's operations.
+pub(super) fn path_of(client: &Client, tenant: &InTenant, id: &str) -> anyhow::Result<String> {
+    Ok(format!("{}/clients/{}", tenant.path(client)?, segment(id)))
+}
+
+/// Reads a list to which all nodes contribute. Warns of nodes that did not answer; the exit code is 1 then.
+pub(super) fn list_of_cluster(
+    client: &Client,
+    path: &str,
+    query: Query<'_>,
+    limit: Option<usize>,
+) -> anyhow::Result<(Vec<Value>, ExitCode)> {
+    let (mut items, mut missing) = (Vec::new(), BTreeSet::new());
+    client.pages(path, query, limit, |page| {
+        items.extend(page["items"].as_array().into_iter().flatten().cloned());
+        let nodes = page["missing_nodes"].as_array().into_iter().flatten();
+        missing.extend(nodes.map(|it| (cell(&it["node"]), cell(&it["reason"]))));
+    })?;
+    for (node, reason) in &missing {
+        eprintln!("warning: the list is incomplete: node {node} {reason}");
+    }
+    Ok((items, u8::from(!missing.is_empty()).into()))
+}
+
+fn list(
+    client: &Client,
+    output: &Output,
+    tenant: &InTenant,
+    flags: &List,
+) -> anyhow::Result<ExitCode> {
+    let (mut query, mut limit) = (flags.whose.query(), flags.limit.map(NonZeroUsize::get));
+    let (topic, none) = if flags.slow {
+        limit = limit.or(Some(SLOW_SHOWN));
+        ("slow-subscribers", "no messages wait for connected clients")
+    } else {
+        let connected = flags.connected.then_some("true");
+        let connected = connected.or_else(|| flags.disconnected.then_some("false"));
+        query.extend([("connected", connected), ("node", flags.node.as_deref())]);
+        ("clients", "no clients")
+    };
+    let (path, none) = if flags.all_tenants {
+        // The flags may stand on both sides of the verb, where clap does not see their conflict.
+        anyhow::ensure!(
+            tenant.tenant.is_none(),
+            "use either --tenant or --all-tenants"
+        );
+        (topic.to_owned(), none.to_owned())
+    } else {
+        let name = tenant.name(client)?;
+        (
+            format!("tenants/{name}/{topic}"),
+            format!("{none} in the tenant {name}"),
+        )
+    };
+    let (mut clients, code) = list_of_cluster(client, &path, &query, limit)?;
+    if !output.is_json() {
+        clients.iter_mut().for_each(|it| shorten(&mut it["node"]));
+    }
+    let columns: &[Column] = &[
+        ("TENANT", "tenant"),
+        ("CLIENT", "client_id"),
+        ("USER", "user"),
+        ("CONNECTED", "connected"),
+        ("PERSISTENT", "persistent"),
+        ("ADDRESS", "address"),
+        ("NODE", "node"),
+        ("QUEUED", "queued_messages"),
+        ("IN FLIGHT", "in_flight_messages"),
+    ];
+    output.table(&clients, &columns[usize::from(!flags.all_tenants)..], &none)?;
+    Ok(code)
+}
+
+fn show(output: &Output, mut client: Value) -> anyhow::Result<()> {
+    if !output.is_json() {
+        let subscriptions = client["subscriptions"].as_array().into_iter().flatten();
+        let shown = |it: &Value| format!("{} (QoS {})", cell(&it["filter"]), it["qos"]);
+        let mut shown: Vec<_> = subscriptions.map(shown).collect();
+        if client["more_subscriptions"] == true {
+            shown.push("and more, which `bifrust subscription list` shows".to_owned());
+        }
+        client["subscriptions"] = shown.into();
+    }
+    let lines: &[Column] = &[
+        ("client", "client_id"),
+        ("tenant", "tenant"),
+        ("user", "user"),
+        ("connected", "connected"),
+        ("node", "node"),
+        ("address", "address"),
+        ("listener", "listener"),
+        ("MQTT version", "protocol"),
+        ("keep alive in s", "keep_alive_seconds"),
+        ("connected at", "connected_at"),
+        ("disconnected at", "disconnected_at"),
+        ("persistent", "persistent"),
+        ("session expiry in s", "session_expiry_seconds"),
+        ("expires at", "expires_at"),
+        ("queued messages", "queued_messages"),
+        ("queued bytes", "queued_bytes"),
+        ("messages in flight", "in_flight_messages"),
+        ("will topic", "will/topic"),
+        ("will QoS", "will/qos"),
+        ("will retained", "will/retain"),
+        ("will delay in s", "will/delay_seconds"),
+        ("subscriptions", "subscriptions"),
+    ];
+    output.object(&client, lines)
+}

@@ -1,0 +1,131 @@
+//! `bifrust subscription`: the subscriptions of the clients of a running broker.
+
+use std::num::NonZeroUsize;
+use std::process::ExitCode;
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand, value_parser};
+use serde_json::json;
+
+use super::clients::{Whose, list_of_cluster, path_of};
+use super::{Column, Common, InTenant};
+
+const COLUMNS: &[Column] = &[
+    ("CLIENT", "client_id"),
+    ("FILTER", "filter"),
+    ("QOS", "qos"),
+    ("NO LOCAL", "no_local"),
+    ("RETAIN AS PUBLISHED", "retain_as_published"),
+    ("ID", "subscription_id"),
+];
+
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:
+  bifrust subscription list --tenant acme
+  bifrust subscription add sensor-17 'config/#' --qos 1 --tenant acme
+  bifrust subscription remove sensor-17 'config/#' --tenant acme")]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    tenant: InTenant,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    /// List the subscriptions of a client or of a tenant
+    ///
+    /// Exit code 1 if a node did not answer, so that the list is incomplete.
+    List {
+        /// Only those of this client
+        #[arg(value_parser = NonEmptyStringValueParser::new(), conflicts_with_all = ["user", "prefix"])]
+        client_id: Option<String>,
+        #[command(flatten)]
+        whose: Whose,
+        /// Maximum number of subscriptions [default: all]
+        #[arg(long, value_name = "N")]
+        limit: Option<NonZeroUsize>,
+    },
+    /// Subscribe for a client that is connected or has a stored session; its topic rules apply
+    Add(Add),
+    /// Unsubscribe for a client that is connected or has a stored session
+    Remove(Named),
+}
+
+#[derive(Args, Debug)]
+struct Named {
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    client_id: String,
+    /// The topic filter, with $share/GROUP/ for a shared subscription
+    filter: String,
+}
+
+#[derive(Args, Debug)]
+struct Add {
+    #[command(flatten)]
+    named: Named,
+    /// Maximum QoS of the messages
+    #[arg(short, long, default_value_t = 0, value_parser = value_parser!(u8).range(0..=2))]
+    qos: u8,
+    /// Do not send the client its own messages
+    #[arg(long)]
+    no_local: bool,
+    /// Keep the RETAIN flag of the publisher
+    #[arg(long)]
+    retain_as_published: bool,
+    /// Send retained messages: 0 always, 1 if the subscription is new, 2 never
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = value_parser!(u8).range(0..=2))]
+    retain_handling: u8,
+    /// The subscription identifier that an MQTT 5 client gets with the messages
+    #[arg(long, value_name = "N")]
+    subscription_id: Option<u32>,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    let (client, output) = (arguments.common.remote.client()?, &arguments.common.output);
+    let path = |client_id: Option<&str>| {
+        let owner = match client_id {
+            Some(client_id) => path_of(&client, &arguments.tenant, client_id),
+            None => arguments.tenant.path(&client),
+        };
+        owner.map(|owner| format!("{owner}/subscriptions"))
+    };
+    match &arguments.command {
+        Command::List {
+            client_id,
+            whose,
+            limit,
+        } => {
+            let (path, limit) = (path(client_id.as_deref())?, limit.map(NonZeroUsize::get));
+            let (items, code) = list_of_cluster(&client, &path, &whose.query(), limit)?;
+            output.table(&items, COLUMNS, "no subscriptions")?;
+            return Ok(code);
+        }
+        Command::Add(add) => {
+            let Named { client_id, filter } = &add.named;
+            let new = json!({
+                "filter": filter,
+                "qos": add.qos,
+                "no_local": add.no_local,
+                "retain_as_published": add.retain_as_published,
+                "retain_handling": add.retain_handling,
+                "subscription_id": add.subscription_id,
+            });
+            let answer = client.post(&path(Some(client_id))?, Some(&new))?;
+            output.done(
+                &answer,
+                &format!("subscribed client {client_id} to {filter}"),
+            )?;
+        }
+        Command::Remove(Named { client_id, filter }) => {
+            let answer = client.delete(&path(Some(client_id))?, &[("filter", Some(filter))])?;
+            output.done(
+                &answer,
+                &format!("unsubscribed client {client_id} from {filter}"),
+            )?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
