@@ -1,10 +1,17 @@
 //! The parts of a running node that the management API uses.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+use bifrust_model::{Tenant, TenantName};
 use bifrust_mqtt::{Mailboxes, Services};
+use tokio::sync::oneshot;
 
 use crate::nodes::Nodes;
+use crate::problem::Problem;
+
+/// Maximum time to wait for the changes of the registry.
+const REGISTRY_WITHIN: Duration = Duration::from_secs(15);
 
 /// Handles of a node's services.
 pub struct Broker {
@@ -14,6 +21,32 @@ pub struct Broker {
     pub mailboxes: Arc<Mailboxes>,
     /// Requests to the nodes of the cluster.
     pub nodes: Nodes,
+}
+
+impl Broker {
+    /// The tenant with this name, also if another node has only just created it. Never creates one.
+    pub(crate) async fn find_tenant(
+        &self,
+        name: &TenantName,
+    ) -> Result<Option<Arc<Tenant>>, Problem> {
+        if let Some(tenant) = self.services.registry.known(name) {
+            return Ok(Some(tenant));
+        }
+        self.read_registry().await?;
+        Ok(self.services.registry.known(name))
+    }
+
+    /// Waits until this node has every change of the registry that any node has acknowledged.
+    pub(crate) async fn read_registry(&self) -> Result<(), Problem> {
+        let (tell, told) = oneshot::channel();
+        (self.services.registry).catch_up(Box::new(move |is_read| _ = tell.send(is_read)));
+        match tokio::time::timeout(REGISTRY_WITHIN, told).await {
+            Ok(Ok(true)) => Ok(()),
+            _ => Err(Problem::unavailable(
+                "the registry of tenants cannot be read now; `bifrust status --ranges` shows whether it has a leader",
+            )),
+        }
+    }
 }
 
 /// The [`Broker`], set once the node has started. Clones share it.

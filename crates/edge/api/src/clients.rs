@@ -69,7 +69,7 @@ impl<'a> Target<'a> {
         client: &str,
     ) -> Result<Self, Problem> {
         let client = client_id(client)?;
-        let Some(tenant) = known_tenant(broker, tenant).await? else {
+        let Some(tenant) = broker.find_tenant(tenant).await? else {
             return Err(absent(tenant, &client));
         };
         Ok(Self {
@@ -203,14 +203,6 @@ impl Connection {
     pub(crate) fn node(&self) -> NodeId {
         self.place.node()
     }
-}
-
-/// The tenant with this name, if it exists. Never creates one.
-pub(crate) async fn known_tenant(
-    broker: &Broker,
-    name: &TenantName,
-) -> Result<Option<Arc<Tenant>>, Problem> {
-    Ok(broker.services.registry.known(name))
 }
 
 pub(crate) fn client_id(text: &str) -> Result<ClientId, Problem> {

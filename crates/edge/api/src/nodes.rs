@@ -209,15 +209,6 @@ impl Nodes {
         others.chain([self.0.own]).collect()
     }
 
-    /// Whether the cluster has at least this version, so that commands which need it may be written.
-    pub async fn all_read(&self, version: u16) -> bool {
-        let Some(links) = &self.0.links else {
-            return true;
-        };
-        let status = links.cluster.status().await;
-        status.is_ok_and(|(status, _)| status.version() >= Some(version))
-    }
-
     async fn others(&self) -> Vec<MemberStatus> {
         let Some(links) = &self.0.links else {
             return Vec::new();

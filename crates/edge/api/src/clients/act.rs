@@ -8,8 +8,7 @@ use bifrust_model::TenantName;
 
 use super::requests::{ChangeSubscription, KickClient, KickClients};
 use super::{
-    Change, Connection, Filters, INBOX_WITHIN, Kick, Outcome, Target, ask, ask_all, call,
-    known_tenant, no_answer,
+    Change, Connection, Filters, INBOX_WITHIN, Kick, Outcome, Target, ask, ask_all, call, no_answer,
 };
 use crate::broker::Broker;
 use crate::nodes::NoAnswer;
@@ -73,7 +72,7 @@ impl Target<'_> {
             let was_kicked = match (&found.connection, &session) {
                 (Some(connection), _) => self.kick(connection, kick.clone()).await?,
                 (None, Some(stored)) if stored.owner.is_none() => {
-                    check_version(self.broker).await?;
+                    check_version(self.broker)?;
                     let inbox = &self.broker.services.inbox;
                     match call(INBOX_WITHIN, |done| inbox.end_stored(stored, done)).await {
                         Err(InboxError::Fenced) => false,
@@ -143,7 +142,7 @@ impl Target<'_> {
         stored: &StoredSession,
         change: &Change,
     ) -> Result<Outcome, Problem> {
-        check_version(self.broker).await?;
+        check_version(self.broker)?;
         let Some(change) = change.decode() else {
             return Ok(Outcome::Unknown);
         };
@@ -179,10 +178,10 @@ pub(crate) async fn end_idle_sessions(
     tenant: &TenantName,
     idle_seconds: u64,
 ) -> Result<u64, Problem> {
-    let Some(tenant) = known_tenant(broker, tenant).await?.map(|it| it.number) else {
+    let Some(tenant) = broker.find_tenant(tenant).await?.map(|it| it.number) else {
         return Ok(0);
     };
-    check_version(broker).await?;
+    check_version(broker)?;
     let (inbox, idle) = (&broker.services.inbox, Duration::from_secs(idle_seconds));
     let end = |done| inbox.end_idle_sessions(tenant, idle, PendingWills::Send, done);
     let counts = call(END_IDLE_WITHIN, end).await;
@@ -191,8 +190,8 @@ pub(crate) async fn end_idle_sessions(
     })
 }
 
-async fn check_version(broker: &Broker) -> Result<(), Problem> {
-    if broker.nodes.all_read(STORED_CHANGES_VERSION).await {
+fn check_version(broker: &Broker) -> Result<(), Problem> {
+    if broker.services.registry.cluster_version() >= STORED_CHANGES_VERSION {
         return Ok(());
     }
     Err(Problem::conflict(

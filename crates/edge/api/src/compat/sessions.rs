@@ -11,8 +11,7 @@ use utoipa_axum::routes;
 use super::{optional, required};
 use crate::broker::Broker;
 use crate::clients::{
-    self, Change, Filters, Found, Kick, Outcome, Target, known_tenant, topic_filter, wall_ms,
-    wall_ms_of,
+    self, Change, Filters, Found, Kick, Outcome, Target, topic_filter, wall_ms, wall_ms_of,
 };
 use crate::extract::{Json, OfTenant, Running};
 use crate::problem::Problem;
@@ -267,7 +266,7 @@ async fn bifromq_kill(
         let absent = || Problem::not_found("the client is not connected");
         return was_connected.then_some(()).ok_or_else(absent);
     }
-    if let Some(tenant) = known_tenant(&broker, &tenant).await? {
+    if let Some(tenant) = broker.find_tenant(&tenant).await? {
         let filters = Filters {
             tenant: Some(tenant.number.0),
             user,

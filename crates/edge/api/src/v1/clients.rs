@@ -12,9 +12,7 @@ use super::Routes;
 use super::page::{ClusterPage, Paging};
 use super::subscriptions::Shown as Subscription;
 use crate::broker::Broker;
-use crate::clients::{
-    self, Filters, Found, Kick, Listed, Target, client_id, known_tenant, wall_ms, wall_ms_of,
-};
+use crate::clients::{self, Filters, Found, Kick, Listed, Target, client_id, wall_ms, wall_ms_of};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::problem::Problem;
 
@@ -71,7 +69,7 @@ struct Client {
 }
 
 impl Client {
-    /// `None` if the session's tenant is not known.
+    /// `None` if the session's tenant has been deleted.
     fn of(broker: &Broker, found: Found) -> Option<Self> {
         if let Some(connection) = found.connection {
             return Some(Self {
@@ -97,7 +95,9 @@ impl Client {
             });
         }
         let (stored, clock) = (found.stored?, &broker.services.clock);
-        let tenant = broker.services.registry.by_number(stored.key.tenant)?;
+        let registry = &broker.services.registry;
+        let tenant = registry.known(&registry.by_number(stored.key.tenant)?.name);
+        let tenant = tenant.filter(|tenant| tenant.number == stored.key.tenant)?;
         Some(Self {
             tenant: tenant.name.to_string(),
             client_id: stored.key.client.to_string(),
@@ -240,6 +240,9 @@ async fn list_all_clients(
     };
     let (limit, after) = (paging.limit()?, paging.position(parse)?);
     let place = place.parse(&broker).await?;
+    if place.0 != Some(true) {
+        broker.read_registry().await?; // A stored session has only the number of its tenant.
+    }
     let listed = clients::list_clients(&broker, whose.of(None), place, after, limit).await?;
     let next = |key: SessionKey| format!("{}/{}", key.tenant.0, key.client);
     Ok(page(&broker, listed, next))
@@ -261,7 +264,7 @@ async fn list_clients(
 ) -> Result<Json<ClusterPage<Client>>, Problem> {
     let (limit, after) = (paging.limit()?, paging.position(|it| client_id(it).ok())?);
     let place = place.parse(&broker).await?;
-    let Some(tenant) = known_tenant(&broker, &tenant).await?.map(|it| it.number) else {
+    let Some(tenant) = broker.find_tenant(&tenant).await?.map(|it| it.number) else {
         return Ok(Json(ClusterPage::empty()));
     };
     let after = after.map(|client| SessionKey { tenant, client });
@@ -296,7 +299,7 @@ async fn list_slow_subscribers(
     Query(Longest { limit }): Query<Longest>,
 ) -> Result<Json<ClusterPage<Client>>, Problem> {
     let limit = Paging::check(limit)?;
-    let Some(tenant) = known_tenant(&broker, &tenant).await? else {
+    let Some(tenant) = broker.find_tenant(&tenant).await? else {
         return Ok(Json(ClusterPage::empty()));
     };
     let listed = clients::slow_subscribers(&broker, whose.of(Some(tenant.number)), limit).await;

@@ -13,9 +13,7 @@ use utoipa_axum::routes;
 use super::Routes;
 use super::clients::{Named, Whose};
 use super::page::{ClusterPage, Page, Paging};
-use crate::clients::{
-    self, Change, Outcome, Position, Target, client_id, known_tenant, topic_filter,
-};
+use crate::clients::{self, Change, Outcome, Position, Target, client_id, topic_filter};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::problem::Problem;
 
@@ -141,7 +139,7 @@ async fn list_subscriptions(
     Query(paging): Query<Paging>,
 ) -> Result<Json<ClusterPage<Shown>>, Problem> {
     let (limit, after) = (paging.limit()?, paging.position(decode_position)?);
-    let Some(tenant) = known_tenant(&broker, &tenant).await?.map(|it| it.number) else {
+    let Some(tenant) = broker.find_tenant(&tenant).await?.map(|it| it.number) else {
         return Ok(Json(ClusterPage::empty()));
     };
     let filters = whose.of(Some(tenant));
