@@ -1,6 +1,6 @@
 //! The wall clock jumps or is wrong at a start: sessions, messages and wills keep their times.
 
-use bifrust_e2e::{Broker, Connect, Property, Publish, Will};
+use bifrust_e2e::{Broker, Connect, Property, Publish, Will, nodes};
 use bifrust_fault::WallClock;
 use tempfile::TempDir;
 
@@ -111,4 +111,20 @@ fn a_start_with_the_clock_in_the_past_sends_wills_in_time_and_keeps_sessions() {
         watcher.subscribe("will", 1);
         assert_eq!(watcher.receive().text(), "late");
     }
+}
+
+#[test]
+fn a_node_whose_clock_is_far_ahead_causes_an_event_on_the_other() {
+    let seed = nodes::free_address();
+    let config = nodes::config(seed, &[], Some(1), nodes::KEY);
+    let first = Broker::builder().config(config).start();
+    assert_eq!(first.numbers().event("CLOCK_DRIFT"), 0.0);
+    let folder = TempDir::with_prefix("bifrust-clock-").expect("a folder");
+    let wall = WallClock::new(folder.path().join("wall")).expect("a C compiler");
+    wall.set_ahead(HOUR).expect("the clock is set");
+    let config = nodes::config(nodes::free_address(), &[seed], None, nodes::KEY);
+    let environment = wall.environment().into_iter();
+    let ahead = environment.fold(Broker::builder(), |it, (name, value)| it.env(name, value));
+    let _ahead = ahead.config(config).begin();
+    first.await_numbers("no event", |numbers| numbers.event("CLOCK_DRIFT") > 0.0);
 }

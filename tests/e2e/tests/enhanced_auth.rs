@@ -369,6 +369,8 @@ fn between_connect_and_connack_only_auth_and_disconnect_may_come() {
     let mut peer = challenged();
     peer.send(&auth(CONTINUE, METHOD, b"garbage"));
     peer.refused(NOT_AUTHORIZED);
+    let aborts = bed.broker.numbers().event("ENHANCED_AUTH_ABORT_BY_CLIENT");
+    assert_eq!(aborts, 1.0);
 }
 
 #[test]
@@ -397,6 +399,7 @@ fn a_failed_reauthentication_closes_the_connection() {
         peer.send(&auth(CONTINUE, METHOD, &scram.answer(&challenge)));
         peer.told_to_go(NOT_AUTHORIZED);
     }
+    assert_eq!(bed.broker.numbers().event("RE_AUTH_FAILED"), 2.0);
     let first = Scram::new("acme/alice", "pencil").first();
     for bytes in [
         auth(AGAIN, "OTHER", &first),

@@ -33,7 +33,7 @@ BifroMQ's where BifroMQ has them.
 ";
 
 const METRICS_HEAD: &str = "\
-# Metrics and events
+# Metrics
 
 <!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test reference -->
 
@@ -57,10 +57,18 @@ Each operation with the lowest role that may call it, and whether a key of one t
 port has all parameters and types. [The API](api.md) explains keys, errors and paging, and how the operations under `/bifromq` differ from BifroMQ's.
 ";
 
-const EVENTS_HEAD: &str = "
-## Events
+const EVENTS_HEAD: &str = "\
+# Events
 
-`bifrust_events_total{type=\"...\"}` counts each kind. Plugins get them whole, with tenant, client, topic and reason code.
+<!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test reference -->
+
+A node reports what happens to its clients and their messages as events. They have BifroMQ's names where BifroMQ has them.
+
+| Where | What it has |
+|---|---|
+| `bifrust_events_total{type=\"...\"}` in the [metrics](metrics.md) | the number of each type |
+| the log, with `log.connections = true` | each event with tenant, client, topic and reason code |
+| [`bifrust explain` and `bifrust trace`](troubleshooting.md) | the events of one client or topic, from all nodes |
 
 | Type | What happened |
 |---|---|
@@ -101,7 +109,7 @@ fn the_page_of_config_keys_is_up_to_date() {
 }
 
 #[test]
-fn the_page_of_metrics_and_events_is_up_to_date() {
+fn the_page_of_metrics_is_up_to_date() {
     Carrier::none_is_asked_for(); // the metrics are the same on all transports
     let address = nodes::free_address();
     let config = nodes::config(address, &[], Some(1), nodes::KEY);
@@ -122,11 +130,54 @@ fn the_page_of_metrics_and_events_is_up_to_date() {
             cell(help)
         );
     }
-    page.push_str(EVENTS_HEAD);
+    compare("docs/metrics.md", &page);
+}
+
+#[test]
+fn the_page_of_events_is_up_to_date() {
+    let mut page = EVENTS_HEAD.to_owned();
     for kind in EventKind::ALL {
         let _ = writeln!(page, "| `{}` | {} |", kind.name(), cell(kind.help()));
     }
-    compare("docs/metrics.md", &page);
+    compare("docs/events.md", &page);
+}
+
+/// A test that triggers an event names its kind, to wait for it or to count it. `docs/bad-input.md` has the events that
+/// its test has counted.
+#[test]
+fn a_test_names_each_kind_of_event() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let mut tests = fs::read_to_string(root.join("docs/bad-input.md")).expect("the page");
+    let mut folders = [
+        "tests/e2e/tests",
+        "crates/edge/mqtt/tests",
+        "crates/service/inbox/src/client/tests",
+    ]
+    .map(|folder| root.join(folder))
+    .to_vec();
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(folder).expect("a folder of tests") {
+            let path = entry.expect("an entry").path();
+            if path.is_dir() {
+                folders.push(path);
+            } else {
+                tests.push_str(&fs::read_to_string(path).expect("a file of tests"));
+            }
+        }
+    }
+    let is_named = |kind: &EventKind| {
+        let name = kind.name();
+        // Reason codes have some of the same names, but no quotes or table around them.
+        let forms = [
+            format!("\"{name}\""),
+            format!("\"{name}\\\""),
+            format!("| {name} |"),
+            format!("EventKind::{kind:?}"),
+        ];
+        forms.iter().any(|form| tests.contains(form))
+    };
+    let missing: Vec<_> = EventKind::ALL.iter().filter(|it| !is_named(it)).collect();
+    assert!(missing.is_empty(), "no test triggers {missing:?}");
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn open(
     let timekeeper = Timekeeper::start(&store, &clock, bifrust_inbox::last_attached);
     node.timekeeper = Some(timekeeper.map_err(StartError::service("clock"))?);
     let (ranges, is_creator) = if shares {
-        open_shared(node, &store, &config, &clock, this, data)?
+        open_shared(node, &store, &config, &clock, &events, this, data)?
     } else {
         let ranges = bifrust_kv::Node::open(store.clone(), kv_config(&config), clock.clone());
         (ranges.map_err(StartError::service("kv"))?, false)
@@ -293,6 +293,7 @@ fn open_shared(
     store: &Store,
     config: &Config,
     clock: &Clock,
+    events: &Events,
     this: NodeRef,
     data: Data,
 ) -> Result<(bifrust_kv::Node, bool), StartError> {
@@ -305,7 +306,7 @@ fn open_shared(
     let has_ranges = bifrust_kv::has_ranges(store, &SERVICES).map_err(StartError::service("kv"))?;
     let is_creator = data == Data::None && has_ranges;
     bifrust_kv::adopt(store, &SERVICES).map_err(StartError::service("kv"))?;
-    part.rpc().share_clock(sharing::clock(clock));
+    part.rpc().share_clock(sharing::clock(clock, events));
     let others = bifrust_kv::OtherNodes {
         node: this,
         cluster: part.cluster().clone(),

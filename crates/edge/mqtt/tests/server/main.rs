@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
 mod client;
+mod events;
 mod fairness;
 mod harness;
 mod keep_alive;

@@ -24,7 +24,7 @@ pub(super) struct Rules {
     pub(super) no_client: ArcSwapOption<String>,
 }
 
-/// Accepts all clients except `undecided`; the user name is the tenant. Topics below `forbidden`
+/// Accepts all clients except `undecided` and `failing`; the user name is the tenant. Topics below `forbidden`
 /// are not permitted, and checks of those below `unknown` fail.
 pub(super) struct AllClients {
     /// Delays the answers for clients called `slow`.
@@ -46,6 +46,9 @@ impl Auth for AllClients {
         };
         if request.client_id == "undecided" {
             return Answer::Later(Box::pin(std::future::pending()));
+        }
+        if request.client_id == "failing" {
+            return Answer::Now(Err(AuthError::Failed("no database".to_owned())));
         }
         if request.client_id.starts_with("slow") {
             return Answer::Later(Box::pin(async move { Ok(Ok(granted)) }));
