@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bifrust_kv::Then;
 use bifrust_model::{Tenant, TenantName};
 use bifrust_mqtt::{Mailboxes, Services};
 use tokio::sync::oneshot;
@@ -38,15 +39,27 @@ impl Broker {
 
     /// Waits until this node has every change of the registry that any node has acknowledged.
     pub(crate) async fn read_registry(&self) -> Result<(), Problem> {
-        let (tell, told) = oneshot::channel();
-        (self.services.registry).catch_up(Box::new(move |is_read| _ = tell.send(is_read)));
-        match tokio::time::timeout(REGISTRY_WITHIN, told).await {
-            Ok(Ok(true)) => Ok(()),
+        match answer(REGISTRY_WITHIN, |done| {
+            self.services.registry.catch_up(done)
+        })
+        .await
+        {
+            Some(true) => Ok(()),
             _ => Err(Problem::unavailable(
                 "the registry of tenants cannot be read now; `bifrust status --ranges` shows whether it has a leader",
             )),
         }
     }
+}
+
+/// Calls a service; `None` if it does not answer in time.
+pub(crate) async fn answer<T: Send + 'static>(
+    within: Duration,
+    begin: impl FnOnce(Then<T>),
+) -> Option<T> {
+    let (tell, told) = oneshot::channel();
+    begin(Box::new(move |result| drop(tell.send(result))));
+    tokio::time::timeout(within, told).await.ok()?.ok()
 }
 
 /// The [`Broker`], set once the node has started. Clones share it.

@@ -15,14 +15,13 @@ use std::time::Duration;
 use bifrust_inbox::{InboxError, QueueSize, StoredSession, SubscriptionPage, Then, Will};
 use bifrust_kv::Clock;
 use bifrust_model::{ClientId, Hlc, NodeId, SessionKey, Tenant, TenantName, TopicFilter};
-use tokio::sync::oneshot;
 
 pub(crate) use self::act::{disconnect_all, end_idle_sessions};
 pub(crate) use self::list::{Listed, Position, list_clients, list_subscriptions, slow_subscribers};
 pub use self::requests::serve_client_requests;
 pub(crate) use self::requests::{Change, Connection, Filters, Kick, Outcome};
 use self::requests::{FindClient, FindOwner, Place, SubscriptionsOf};
-use crate::broker::Broker;
+use crate::broker::{Broker, answer};
 use crate::nodes::{Answers, NoAnswer, NodeRequest};
 use crate::problem::Problem;
 
@@ -46,7 +45,7 @@ pub(crate) struct Found {
 }
 
 impl Found {
-    fn user(&self) -> Option<&str> {
+    pub(crate) fn user(&self) -> Option<&str> {
         match &self.connection {
             Some(connection) => connection.user.as_deref(),
             None => self.stored.as_ref()?.user.as_deref(),
@@ -271,10 +270,7 @@ async fn call<T: Send + 'static>(
     within: Duration,
     begin: impl FnOnce(Then<Result<T, InboxError>>),
 ) -> Result<T, InboxError> {
-    let (tell, told) = oneshot::channel();
-    begin(Box::new(move |result| drop(tell.send(result))));
-    let answer = tokio::time::timeout(within, told).await;
-    (answer.ok().and_then(Result::ok)).unwrap_or(Err(InboxError::Unknown))
+    (answer(within, begin).await).unwrap_or(Err(InboxError::Unknown))
 }
 
 async fn read<T: Send + 'static>(

@@ -4,6 +4,7 @@
 //! [`as_in_bifromq`] turns a [`Problem`] into BifroMQ's form of errors, so handlers return problems like those of `/v1`.
 
 mod cluster;
+mod messages;
 mod sessions;
 mod unsupported;
 
@@ -24,6 +25,7 @@ const REQUEST_ID: HeaderName = HeaderName::from_static("req_id");
 pub(crate) fn routes() -> Routes {
     Routes::new()
         .merge(cluster::routes())
+        .merge(messages::routes())
         .merge(sessions::routes())
         .merge(unsupported::routes())
 }

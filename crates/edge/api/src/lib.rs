@@ -46,3 +46,4 @@ pub use registry::MeterRegistry;
 pub use server::{Access, Config, Server, StartError};
 pub use socket::connect_locally;
 pub use survey::serve_survey;
+pub use v1::serve_diagnosis;

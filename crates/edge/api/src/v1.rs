@@ -16,14 +16,23 @@
 
 mod caller;
 mod clients;
+mod entry;
+mod explain;
 pub(crate) mod keys;
+pub(crate) mod messages;
 #[allow(dead_code)]
 mod page;
+mod retained;
 mod subscriptions;
 mod topology;
+mod traces;
 
+use std::sync::Arc;
+
+use bifrust_mqtt::{Diagnosis, Mailboxes};
 use utoipa_axum::router::OpenApiRouter;
 
+use crate::nodes::Nodes;
 use crate::server::Shared;
 use crate::{backup, cluster, compat, intake};
 
@@ -41,9 +50,19 @@ pub(crate) fn routes() -> Routes {
         clients::routes(),
         cluster::routes(),
         compat::routes(),
+        explain::routes(),
         intake::routes(),
+        messages::routes(),
+        retained::routes(),
         subscriptions::routes(),
         topology::routes(),
+        traces::routes(),
     ];
     topics.into_iter().fold(Routes::new(), Routes::merge)
+}
+
+/// Lets this node answer the requests of all nodes for traces and for its history of trouble.
+pub fn serve_diagnosis(nodes: &Nodes, diagnosis: &Diagnosis, mailboxes: &Arc<Mailboxes>) {
+    explain::serve(nodes, diagnosis);
+    traces::serve(nodes, diagnosis, mailboxes);
 }

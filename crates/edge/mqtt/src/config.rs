@@ -214,6 +214,9 @@ pub struct Config {
     /// Interval at which the balancer is asked again whether a connected client should move to
     /// another server. Lower values move clients sooner and cost more calls.
     pub redirect_check: Duration,
+    /// The tenant that the authentication provider gives to clients that name none, if that is not `default`. Refusals
+    /// before authentication are reported for it.
+    pub implied_tenant: Option<TenantName>,
     /// Maximum size of a CONNECT packet. Its five longest fields take up to 320 KiB; the rest is
     /// for properties.
     pub max_connect_bytes: usize,
@@ -236,6 +239,7 @@ impl Default for Config {
             auth_timeout: Duration::from_secs(5),
             stall_after: Duration::from_secs(30),
             redirect_check: Duration::from_secs(600),
+            implied_tenant: None,
             max_connect_bytes: 512 << 10,
             max_store_bytes: 32 << 20,
             max_queue_bytes: 128 << 20,

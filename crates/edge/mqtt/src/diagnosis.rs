@@ -94,13 +94,8 @@ impl Diagnosis {
     }
 
     /// The newest trouble of a client, newest first, at most `max` entries.
-    pub fn trouble_of_client(
-        &self,
-        tenant: &TenantName,
-        client: &ClientId,
-        max: usize,
-    ) -> Vec<Trouble> {
-        let client = entry::shortened(client.as_str());
+    pub fn trouble_of_client(&self, tenant: &TenantName, client: &str, max: usize) -> Vec<Trouble> {
+        let client = entry::shortened(client);
         self.find(tenant, max, |entry| entry.client.as_deref() == Some(client))
     }
 

@@ -91,6 +91,16 @@ pub(crate) enum Command {
     Client(manage::clients::Arguments),
     /// List, add and remove the subscriptions of clients
     Subscription(manage::subscription::Arguments),
+    /// List, read, store and delete retained messages
+    Retained(manage::retained::Arguments),
+    /// Watch what happens to one client or topic, on all nodes
+    ///
+    /// Exit code 1 if entries were lost, or a node did not answer at the end.
+    Trace(manage::trace::Arguments),
+    /// Find out why a client was refused or a message did not arrive
+    ///
+    /// Exit code 1 if a node did not answer; 0 otherwise, whatever the findings are.
+    Explain(manage::explain::Arguments),
     /// Save and choose the addresses and keys of clusters
     Context {
         #[command(subcommand)]

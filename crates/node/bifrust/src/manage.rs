@@ -8,13 +8,19 @@
 mod client;
 pub(crate) mod clients;
 pub(crate) mod context;
+pub(crate) mod explain;
 mod output;
 mod remote;
+pub(crate) mod retained;
 pub(crate) mod status;
 pub(crate) mod subscription;
+pub(crate) mod trace;
 mod wire;
 
+use std::time::Duration;
+
 use clap::Args;
+use serde_json::Value;
 
 pub(crate) use self::client::{Client, Refusal, segment};
 pub(crate) use self::output::{Column, Output, cell, printable};
@@ -52,4 +58,24 @@ impl InTenant {
     pub(crate) fn path(&self, client: &Client) -> anyhow::Result<String> {
         Ok(format!("tenants/{}", self.name(client)?))
     }
+}
+
+/// Parses a time such as `30s` or `7d`. The API takes whole seconds, and rounding could turn an age into "all".
+fn whole_seconds(text: &str) -> Result<Duration, String> {
+    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    if time.subsec_nanos() == 0 && u32::try_from(time.as_secs()).is_ok() {
+        Ok(time)
+    } else {
+        Err("expected whole seconds and less than 136 years, such as 30s, 10m or 7d".to_owned())
+    }
+}
+
+/// Prints a warning for each of an answer's `missing_nodes`. Returns whether there are any.
+fn warn_of_missing(nodes: &Value) -> bool {
+    let nodes = nodes.as_array().map_or(&[][..], Vec::as_slice);
+    for missing in nodes {
+        let (node, reason) = (cell(&missing["node"]), cell(&missing["reason"]));
+        eprintln!("warning: the output is incomplete: node {node} {reason}");
+    }
+    !nodes.is_empty()
 }

@@ -247,6 +247,7 @@ fn open(
         mailboxes.clone(),
     )?;
     bifrust_api::serve_client_requests(&nodes, &services, &mailboxes);
+    bifrust_api::serve_diagnosis(&nodes, &services.diagnosis, &mailboxes);
     broker.set(Broker {
         services,
         mailboxes: mailboxes.clone(),
@@ -515,6 +516,8 @@ fn mqtt_config(config: &Config, listeners: Vec<bifrust_mqtt::Listener>) -> bifru
     bifrust_mqtt::Config {
         listeners,
         tcp_keep_alive: config.tcp_keep_alive,
+        implied_tenant: (bifrust_model::TenantName::new(bifrust_providers::DEV_TENANT).ok())
+            .filter(|_| config.is_dev),
         connect_timeout,
         publish_timeout: Duration::from_secs(config.limits.publish_timeout_seconds),
         // A queued password check may take as long as the CONNECT that it belongs to.

@@ -72,23 +72,31 @@ pub(crate) struct ClusterPage<T> {
 
 /// A node whose part of an answer is missing.
 #[derive(Debug, Serialize, ToSchema)]
-struct MissingNode {
+pub(crate) struct MissingNode {
     /// The id of the node.
     node: String,
     /// Why, for people: "is down or cannot be reached".
     reason: String,
 }
 
+impl MissingNode {
+    pub(crate) fn new(node: NodeId, reason: impl ToString) -> Self {
+        let (node, reason) = (node.to_string(), reason.to_string());
+        Self { node, reason }
+    }
+
+    pub(crate) fn all(missing: &[(NodeId, NoAnswer)]) -> Vec<Self> {
+        let nodes = missing.iter();
+        nodes.map(|(node, why)| Self::new(*node, why)).collect()
+    }
+}
+
 impl<T> ClusterPage<T> {
     pub(crate) fn new(items: Vec<T>, next: Option<String>, missing: &[(NodeId, NoAnswer)]) -> Self {
-        let missing_nodes = missing.iter().map(|(node, why)| MissingNode {
-            node: node.to_string(),
-            reason: why.to_string(),
-        });
         Self {
             items,
             next,
-            missing_nodes: missing_nodes.collect(),
+            missing_nodes: MissingNode::all(missing),
         }
     }
 

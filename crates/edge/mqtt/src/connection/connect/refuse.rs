@@ -204,6 +204,8 @@ impl Shard {
         {
             let name = listener.user_of(tls.as_ref(), connect.user_name.as_deref());
             let tenant = listener.tenant_of(tls.as_ref()).ok().flatten();
+            let implied = (edge.config.implied_tenant.clone()).filter(|_| !name.contains('/'));
+            let tenant = tenant.or(implied);
             let named = tenant_of(name, tenant.as_ref());
             applicant.user = Some(named.as_ref().map_or(name, |named| named.user).into());
             applicant.tenant = named.map(|named| named.tenant);

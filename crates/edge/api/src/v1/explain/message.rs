@@ -1,0 +1,396 @@
+//! Checks the way of a message from its publisher to one receiver, in the order in which the broker goes it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bifrust_model::{ClientId, ClientInfo, Protocol, Qos, Settings, Subscription, Tenant};
+use bifrust_mqtt::{Draft, Unpublished};
+use bifrust_plugin_api::{Action, Answer};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::routes;
+
+use super::{Explanation, Level, Whose, advice, find, near};
+use crate::broker::Broker;
+use crate::clients::{Found, Target, client_id};
+use crate::extract::{Json, OfTenant, Query, Running};
+use crate::problem::Problem;
+use crate::v1::Routes;
+use crate::v1::messages::qos_of;
+
+/// Number of subscriptions that are read at once, and at most.
+const PAGE: usize = 1_000;
+const SUBSCRIPTIONS_MAX: usize = 20_000;
+
+/// Maximum number of filters that a finding names.
+const NAMED_MAX: usize = 5;
+
+/// Maximum time for the answer about a permission.
+const ACCESS_WITHIN: Duration = Duration::from_secs(5);
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(explain_message))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct AboutMessage {
+    /// The topic of the message.
+    topic: String,
+    /// The client id of the receiver.
+    #[param(min_length = 1)]
+    to: String,
+    /// The client id of the publisher.
+    #[param(min_length = 1)]
+    from: Option<String>,
+    /// The QoS of the publish.
+    #[param(maximum = 2)]
+    qos: Option<u8>,
+}
+
+/// Explain why a message does not arrive
+///
+/// Checks what would happen to such a message now, and adds what the nodes remember about recent drops and refusals.
+/// Nothing is published.
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/explain/message", tag = "diagnosis", security(("key" = ["viewer"])),
+    params(AboutMessage),
+    responses((status = 200, description = "The findings", body = Explanation)))]
+async fn explain_message(
+    Running(broker): Running,
+    OfTenant(name): OfTenant,
+    Query(about): Query<AboutMessage>,
+) -> Result<Json<Explanation>, Problem> {
+    let to = client_id(&about.to)?;
+    let from = about.from.as_deref().map(client_id).transpose()?;
+    let qos = about.qos.map(qos_of).transpose()?;
+    let mut all = Explanation::default();
+    let Some(tenant) = all.tenant(&broker, &name).await? else {
+        return Ok(Json(all));
+    };
+    let mut way = Way {
+        broker: &broker,
+        settings: tenant.settings.load_full(),
+        tenant,
+        topic: about.topic,
+        qos,
+        from,
+        to,
+        all,
+    };
+    if way.check_topic() {
+        way.check_publisher().await?;
+        way.check_receiver().await?;
+        way.add_history().await;
+    }
+    Ok(Json(way.all))
+}
+
+struct Way<'a> {
+    broker: &'a Broker,
+    tenant: Arc<Tenant>,
+    settings: Arc<Settings>,
+    topic: String,
+    qos: Option<Qos>,
+    from: Option<ClientId>,
+    to: ClientId,
+    all: Explanation,
+}
+
+impl Way<'_> {
+    /// Returns false if the topic is so wrong that further checks make no sense.
+    fn check_topic(&mut self) -> bool {
+        let draft = Draft {
+            topic: self.topic.clone(),
+            payload: Default::default(),
+            qos: self.qos.unwrap_or(Qos::AtMostOnce),
+            retain: false,
+            expiry_seconds: None,
+            properties: Default::default(),
+        };
+        let error = match draft.check(&self.settings) {
+            // The broker publishes there itself.
+            Err(Unpublished::Reserved)
+                if self.from.is_none() && self.topic.starts_with("$SYS/") =>
+            {
+                None
+            }
+            checked => checked.err(),
+        };
+        let Some(error) = error else {
+            self.all.ok(
+                "topic_valid",
+                "The topic is valid and within the tenant's limits.".to_owned(),
+            );
+            return true;
+        };
+        let text = format!("The broker refuses the publish: {error}.");
+        let advice = "Change the publisher, or the setting if one is named.";
+        self.all
+            .add(Level::Problem, "publish_invalid", text, advice);
+        matches!(error, Unpublished::Qos(_))
+    }
+
+    async fn check_publisher(&mut self) -> Result<(), Problem> {
+        let Some(from) = &self.from else {
+            return Ok(());
+        };
+        let Some((_, found)) = find(self.broker, &self.tenant.name, from.as_str()).await? else {
+            let text = format!(
+                "The publisher {from:?} is not connected and has no session, so its permission is not checked."
+            );
+            let advice = "Ask again while it is connected, or run `bifrust explain client` for it.";
+            self.all
+                .add(Level::Warning, "publisher_unknown", text, advice);
+            return Ok(());
+        };
+        let connection = found.connection.as_ref();
+        let client = Arc::new(ClientInfo {
+            tenant: self.tenant.name.clone(),
+            user: found.user().map(Into::into),
+            client: from.clone(),
+            peer: connection.and_then(|connection| connection.address),
+            protocol: match connection.map(|connection| connection.level) {
+                Some(3) => Protocol::V31,
+                Some(4) => Protocol::V311,
+                _ => Protocol::V5,
+            },
+        });
+        let action = Action::Publish {
+            topic: &self.topic,
+            qos: self.qos.unwrap_or(Qos::AtMostOnce),
+            retain: false,
+        };
+        let access = match self.broker.services.auth.access(&client, action) {
+            Answer::Now(access) => access.ok(),
+            Answer::Later(later) => {
+                (tokio::time::timeout(ACCESS_WITHIN, later).await.ok()).and_then(Result::ok)
+            }
+        };
+        let who = match &client.user {
+            Some(user) => format!("The publisher {from:?} (user {user:?})"),
+            None => format!("The publisher {from:?}"),
+        };
+        match access {
+            Some(true) => self.all.ok(
+                "publish_allowed",
+                format!("{who} may publish to the topic."),
+            ),
+            Some(false) => {
+                let text = format!("{who} may not publish to the topic.");
+                self.all.add(
+                    Level::Problem,
+                    "publish_forbidden",
+                    text,
+                    advice::NO_PERMISSION,
+                );
+            }
+            None => {
+                let text = format!("{who} has an unknown permission, because the check failed.");
+                self.all.add(
+                    Level::Warning,
+                    "publisher_unknown",
+                    text,
+                    "See the node's log.",
+                );
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_receiver(&mut self) -> Result<(), Problem> {
+        let to = self.to.clone();
+        let Some((target, found)) = find(self.broker, &self.tenant.name, to.as_str()).await? else {
+            let text = format!(
+                "The receiver {to:?} is not connected and has no stored session, so nothing is kept for it."
+            );
+            let advice = "Check its client id and tenant. To get messages that are published while it is offline, it needs a \
+                          session expiry above 0, no Clean Start, and QoS 1. To get only the latest one, publish with retain.";
+            self.all.add(Level::Problem, "no_session", text, advice);
+            return Ok(());
+        };
+        if let Some(connection) = &found.connection {
+            let text = format!(
+                "The receiver {to:?} is connected to node {}.",
+                connection.node()
+            );
+            self.all.ok("connected", text);
+        }
+        let Some(granted) = self.check_subscriptions(&target, &found).await? else {
+            return Ok(());
+        };
+        if found.connection.is_none() {
+            self.check_offline(granted);
+        }
+        self.check_queue(&target, &found).await
+    }
+
+    /// Returns the highest QoS of the subscriptions that get the message; `None` if there are none.
+    async fn check_subscriptions(
+        &mut self,
+        target: &Target<'_>,
+        found: &Found,
+    ) -> Result<Option<Qos>, Problem> {
+        let (mut matching, mut near, mut count, mut after) = (Vec::new(), Vec::new(), 0, None);
+        loop {
+            let (page, last) = target.subscriptions(found, after, PAGE).await?;
+            count += page.len();
+            for subscription in page {
+                if subscription.filter.matches(&self.topic) {
+                    matching.push(subscription);
+                } else if let Some((rank, why)) = near::miss(&subscription.filter, &self.topic) {
+                    near.push((
+                        rank,
+                        format!("The subscription {:?} {why}.", subscription.filter.as_str()),
+                    ));
+                    near.sort();
+                    near.truncate(NAMED_MAX);
+                }
+                // Long topics take time, and this thread serves all requests.
+                tokio::task::consume_budget().await;
+            }
+            after = last;
+            if after.is_none() || count >= SUBSCRIPTIONS_MAX {
+                break;
+            }
+        }
+        if !matching.is_empty() {
+            return Ok(self.check_matching(matching));
+        }
+        let (level, text) = match (count, after) {
+            (0, _) => (
+                Level::Problem,
+                "The receiver has no subscriptions.".to_owned(),
+            ),
+            (_, None) => (
+                Level::Problem,
+                format!("No subscription of the receiver matches the topic; it has {count}."),
+            ),
+            (_, Some(_)) => (
+                Level::Warning,
+                format!("None of the receiver's first {count} subscriptions matches the topic."),
+            ),
+        };
+        let advice = "Subscribe to the topic, and check the reason code in SUBACK. A client without a persistent session must \
+                      subscribe again after each connect.";
+        self.all.add(level, "no_subscription", text, advice);
+        for (_, text) in near {
+            self.all.add(Level::Warning, "near_subscription", text, "");
+        }
+        Ok(None)
+    }
+
+    fn check_matching(&mut self, mut matching: Vec<Subscription>) -> Option<Qos> {
+        let named = matching.iter().take(NAMED_MAX);
+        let named =
+            named.map(|it| format!("{:?} (QoS {})", it.filter.as_str(), it.options.qos.level()));
+        let text = format!(
+            "The topic matches the subscription {}.",
+            named.collect::<Vec<_>>().join(", ")
+        );
+        self.all.ok("subscription_matches", text);
+        if self.from.as_ref() == Some(&self.to) {
+            matching.retain(|subscription| !subscription.options.no_local);
+        }
+        if matching.is_empty() {
+            let text =
+                "The subscription has No Local, so the client does not get its own messages.";
+            self.all.add(
+                Level::Problem,
+                "no_local",
+                text.to_owned(),
+                "Subscribe without No Local.",
+            );
+        } else if matching.iter().all(|it| it.filter.is_shared()) {
+            let text = "The subscription is shared: each message goes to only one member of its group, a connected one if \
+                        possible. Shared subscriptions get no retained messages.";
+            let advice =
+                "To get every message, subscribe without $share, or use a group of its own.";
+            self.all.add(
+                Level::Warning,
+                "shared_subscription",
+                text.to_owned(),
+                advice,
+            );
+        }
+        matching.iter().map(|it| it.options.qos).max()
+    }
+
+    fn check_offline(&mut self, granted: Qos) {
+        let drops_qos0 = !self.settings.qos0_offline_queue;
+        let advice = "Publish and subscribe with QoS 1, or turn on the setting QoS0OfflineQueue.";
+        if drops_qos0 && (granted == Qos::AtMostOnce || self.qos == Some(Qos::AtMostOnce)) {
+            let which = if granted == Qos::AtMostOnce {
+                "subscription"
+            } else {
+                "message"
+            };
+            let text = format!(
+                "The receiver is offline and the {which} has QoS 0, so the message is not kept for it."
+            );
+            return self.all.add(Level::Problem, "qos0_offline", text, advice);
+        }
+        let which = if drops_qos0 && self.qos.is_none() {
+            "messages of QoS 1 and 2"
+        } else {
+            "the message"
+        };
+        let text = format!(
+            "The receiver is offline. Its session keeps {which} until it connects without Clean Start."
+        );
+        self.all.add(
+            Level::Warning,
+            "offline",
+            text,
+            "Run `bifrust explain client` to see why it is offline.",
+        );
+    }
+
+    async fn check_queue(&mut self, target: &Target<'_>, found: &Found) -> Result<(), Problem> {
+        let connection = found.connection.as_ref();
+        let (messages, bytes) = match target.details(found).await?.stored_queue {
+            Some(queue) => (queue.messages, queue.bytes),
+            None => connection.map_or((0, 0), |it| (it.queued_messages, it.queued_bytes)),
+        };
+        let (messages_max, bytes_max) = (
+            self.settings.session_inbox_size,
+            self.settings.session_inbox_bytes,
+        );
+        let size = format!("{messages} of {messages_max} messages, {bytes} of {bytes_max} bytes");
+        if messages >= messages_max.into() || bytes >= bytes_max {
+            let text = format!("The receiver's queue is full: {size}.");
+            self.all
+                .add(Level::Problem, "queue_full", text, advice::FULL_QUEUE);
+        } else if let Some(connection) = connection.filter(|it| it.queued_messages > 0) {
+            let text = format!(
+                "The receiver lags: its queue has {size}, and it has not acknowledged {} messages.",
+                connection.in_flight
+            );
+            let advice = "Check that the client reads and acknowledges its messages.";
+            self.all.add(Level::Warning, "queue_lags", text, advice);
+        } else {
+            self.all.ok(
+                "queue_has_room",
+                format!("The receiver's queue has room: {size}."),
+            );
+        }
+        Ok(())
+    }
+
+    async fn add_history(&mut self) {
+        let from = self.from.as_ref().filter(|from| **from != self.to);
+        let sources = [
+            from.map(|from| ("The publisher", Whose::Client(from.to_string()))),
+            Some(("The topic", Whose::Topic(self.topic.clone()))),
+            Some(("The receiver", Whose::Client(self.to.to_string()))),
+        ];
+        for (subject, whose) in sources.into_iter().flatten() {
+            for trouble in self
+                .all
+                .history(self.broker, &self.tenant.name, whose)
+                .await
+            {
+                self.all.add_trouble(Level::Warning, subject, trouble);
+            }
+        }
+    }
+}

@@ -1,0 +1,323 @@
+//! Lists, reads, stores and deletes retained messages.
+
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use bifrust_model::{Expiry, Message, TenantNumber, Topic, TopicFilter};
+use bifrust_retain::{Cursor, PageLimit, RetainError};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+use super::Routes;
+use super::entry::time;
+use super::messages::{MessageProperties, NewMessage, PayloadEncoding};
+use super::page::{Page, Paging};
+use crate::broker::{Broker, answer};
+use crate::clients::wall_ms;
+use crate::extract::{Json, OfTenant, Query, Running};
+use crate::problem::Problem;
+
+/// Maximum size of the messages that one page reads, in bytes.
+const PAGE_BYTES: usize = 4 << 20;
+
+/// Maximum length of a topic or filter in bytes: the highest value of the setting `MaxTopicLength`.
+const TOPIC_BYTES_MAX: usize = 16_384;
+
+/// Maximum time to wait for a page.
+const READ_WITHIN: Duration = Duration::from_secs(15);
+
+/// Maximum time to wait for a removal. It goes on after that.
+const REMOVE_WITHIN: Duration = Duration::from_secs(45);
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(list_retained, delete_retained))
+        .routes(routes!(
+            get_retained_message,
+            set_retained_message,
+            delete_retained_message
+        ))
+}
+
+/// Checks a filter that selects topics, so that it has no shared prefix.
+pub(super) fn filter_of(member: &str, text: &str) -> Result<TopicFilter, Problem> {
+    let invalid = |why: &dyn std::fmt::Display| Problem::invalid(format!("{member}: {why}"));
+    if text.len() > TOPIC_BYTES_MAX {
+        return Err(invalid(&format_args!(
+            "longer than {TOPIC_BYTES_MAX} bytes"
+        )));
+    }
+    let filter = TopicFilter::new(text.into()).map_err(|error| invalid(&error))?;
+    if filter.is_shared() {
+        return Err(invalid(&"leave out the prefix of the shared subscription"));
+    }
+    Ok(filter)
+}
+
+fn failed(error: RetainError) -> Problem {
+    Problem::unavailable(match error {
+        RetainError::Refused(why) => format!("retained messages cannot be deleted now: {why}"),
+        RetainError::Unknown => "the store did not confirm the deletion; repeat it".to_owned(),
+        error => error.to_string(),
+    })
+}
+
+impl Broker {
+    async fn scan_retained(
+        &self,
+        tenant: TenantNumber,
+        filter: &TopicFilter,
+        from: Option<Cursor>,
+        messages: usize,
+    ) -> Result<bifrust_retain::Page, Problem> {
+        let (retain, now_ms) = (&self.services.retain, self.services.clock.now_ms());
+        let limit = PageLimit {
+            messages,
+            bytes: PAGE_BYTES,
+        };
+        let page = answer(READ_WITHIN, |done| {
+            retain.scan(tenant, filter, from, limit, now_ms, done)
+        });
+        (page.await.unwrap_or(Err(RetainError::Stopping))).map_err(failed)
+    }
+
+    /// Deletes retained messages as [`bifrust_retain::Retain::remove`] does, and returns their number.
+    pub(crate) async fn remove_retained(
+        &self,
+        tenant: TenantNumber,
+        filter: Option<TopicFilter>,
+        age: Duration,
+    ) -> Result<u64, Problem> {
+        let (retain, now_ms) = (&self.services.retain, self.services.clock.now_ms());
+        let removed = answer(REMOVE_WITHIN, |done| {
+            retain.remove(tenant, filter, age, now_ms, done)
+        });
+        match removed.await {
+            Some(result) => result.map_err(failed),
+            None => Err(Problem::unavailable(
+                "the deletion is not finished and goes on; repeat the request to wait for its end",
+            )),
+        }
+    }
+}
+
+/// A retained message without its content.
+#[derive(Serialize, ToSchema)]
+struct RetainedTopic {
+    topic: String,
+    qos: u8,
+    payload_bytes: usize,
+    /// The client identifier of the publisher; `$api` for this API.
+    publisher: String,
+    #[schema(format = DateTime)]
+    published_at: String,
+    /// The time until the message expires; null if it never does.
+    expiry_seconds: Option<u32>,
+}
+
+impl RetainedTopic {
+    fn of(message: &Message, broker: &Broker) -> Self {
+        let clock = &broker.services.clock;
+        Self {
+            topic: message.topic.to_string(),
+            qos: message.qos.level(),
+            payload_bytes: message.payload.len(),
+            publisher: message.publisher.to_string(),
+            published_at: time(wall_ms(clock, message.stamp.millis())),
+            expiry_seconds: match message.expiry(clock.now_for(message.stamp)) {
+                Expiry::Never => None,
+                Expiry::Left(seconds) => Some(seconds),
+                Expiry::Expired => Some(0),
+            },
+        }
+    }
+}
+
+/// A retained message.
+#[derive(Serialize, ToSchema)]
+struct RetainedMessage {
+    #[serde(flatten)]
+    head: RetainedTopic,
+    payload: String,
+    payload_encoding: PayloadEncoding,
+    properties: MessageProperties,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Listed {
+    /// Only topics that match this filter. As in MQTT, `#` does not match topics that begin with `$`.
+    #[param(default = "#", min_length = 1)]
+    filter: Option<String>,
+}
+
+/// List retained messages, without their payloads
+///
+/// The list is ordered by the levels of the topics.
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/retained", tag = "messages", security(("key" = ["viewer"])),
+    params(Listed, Paging),
+    responses((status = 200, description = "A page of the list", body = Page<RetainedTopic>)))]
+async fn list_retained(
+    Running(broker): Running,
+    OfTenant(name): OfTenant,
+    Query(listed): Query<Listed>,
+    Query(paging): Query<Paging>,
+) -> Result<Json<Page<RetainedTopic>>, Problem> {
+    let filter = filter_of("filter", listed.filter.as_deref().unwrap_or("#"))?;
+    let limit = paging.limit()?;
+    let tenant = broker.existing_tenant(&name).await?.number;
+    let from = paging.position(|after| {
+        Cursor::at(tenant, &filter, &BASE64_URL_SAFE_NO_PAD.decode(after).ok()?)
+    })?;
+    let page = broker.scan_retained(tenant, &filter, from, limit).await?;
+    let items = page.messages.iter();
+    Ok(Json(Page {
+        items: items.map(|it| RetainedTopic::of(it, &broker)).collect(),
+        next: (page.next).map(|next| BASE64_URL_SAFE_NO_PAD.encode(next.position())),
+    }))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Named {
+    /// The topic name, without wildcards.
+    #[param(min_length = 1, example = "sensors/1")]
+    topic: String,
+}
+
+impl Named {
+    /// The filter that matches only this topic.
+    fn filter(&self) -> Result<TopicFilter, Problem> {
+        let topic = Topic::new(self.topic.as_str().into());
+        topic.map_err(|error| Problem::invalid(error.to_string()))?;
+        filter_of("topic", &self.topic)
+    }
+
+    fn absent(&self) -> Problem {
+        Problem::not_found(format!(
+            "the topic {:?} has no retained message",
+            self.topic
+        ))
+    }
+}
+
+/// Read a retained message
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/retained/message", tag = "messages", security(("key" = ["operator"])),
+    params(Named),
+    responses(
+        (status = 200, description = "The message", body = RetainedMessage),
+        (status = 404, description = "The topic has no retained message")))]
+async fn get_retained_message(
+    Running(broker): Running,
+    OfTenant(name): OfTenant,
+    Query(named): Query<Named>,
+) -> Result<Json<RetainedMessage>, Problem> {
+    let filter = named.filter()?;
+    let tenant = broker.existing_tenant(&name).await?.number;
+    let page = broker.scan_retained(tenant, &filter, None, 1).await?;
+    let message = page.messages.first().ok_or_else(|| named.absent())?;
+    let (payload, payload_encoding) = PayloadEncoding::encode(&message.payload);
+    Ok(Json(RetainedMessage {
+        head: RetainedTopic::of(message, &broker),
+        payload,
+        payload_encoding,
+        properties: MessageProperties::decode(&message.properties),
+    }))
+}
+
+/// Store a retained message
+///
+/// Only later subscriptions get it; to reach the current ones too, publish it with `retain`. Here `retain` has no effect.
+/// The tenant is created as by a publish.
+#[utoipa::path(put, path = "/v1/tenants/{tenant}/retained/message", tag = "messages", security(("key" = ["operator"])),
+    request_body = NewMessage,
+    responses(
+        (status = 204, description = "The message is on disk"),
+        (status = 409, description = "The tenant is suspended, or its settings forbid the QoS or retained messages"),
+        (status = 413, description = "The message is larger than the tenant allows")))]
+async fn set_retained_message(
+    Running(broker): Running,
+    OfTenant(name): OfTenant,
+    Json(message): Json<NewMessage>,
+) -> Result<StatusCode, Problem> {
+    let draft = message.draft()?;
+    if draft.payload.is_empty() {
+        return Err(Problem::invalid(
+            "MQTT cannot retain an empty payload; give one, or delete the retained message",
+        ));
+    }
+    let tenant = broker.tenant_for_writing(&name).await?;
+    broker.retain(tenant, draft).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Delete a retained message
+///
+/// Subscribers are not told.
+#[utoipa::path(delete, path = "/v1/tenants/{tenant}/retained/message", tag = "messages", security(("key" = ["operator"])),
+    params(Named),
+    responses(
+        (status = 204, description = "The message is deleted"),
+        (status = 404, description = "The topic has no retained message")))]
+async fn delete_retained_message(
+    Running(broker): Running,
+    OfTenant(name): OfTenant,
+    Query(named): Query<Named>,
+) -> Result<StatusCode, Problem> {
+    let filter = Some(named.filter()?);
+    let tenant = broker.existing_tenant(&name).await?.number;
+    if broker
+        .remove_retained(tenant, filter, Duration::ZERO)
+        .await?
+        == 0
+    {
+        return Err(named.absent());
+    }
+    Ok(StatusCode::NO_CONTENT)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Selected {
+    /// The topics that match this filter.
+    #[param(min_length = 1)]
+    filter: Option<String>,
+    /// All topics, also those that begin with `$`. Give either this or `filter`.
+    all: Option<bool>,
+    /// Only messages that were published longer ago than this.
+    older_than_seconds: Option<u32>,
+}
+
+/// The outcome of a deletion.
+#[derive(Serialize, ToSchema)]
+struct DeletedRetained {
+    /// The number of deleted messages.
+    deleted: u64,
+}
+
+/// Delete many retained messages
+///
+/// Subscribers are not told. A message that is published meanwhile may stay.
+#[utoipa::path(delete, path = "/v1/tenants/{tenant}/retained", tag = "messages", security(("key" = ["operator"])),
+    params(Selected),
+    responses(
+        (status = 200, description = "The messages are deleted", body = DeletedRetained),
+        (status = 503, description = "Some messages may remain; repeat the request")))]
+async fn delete_retained(
+    Running(broker): Running,
+    OfTenant(name): OfTenant,
+    Query(selected): Query<Selected>,
+) -> Result<Json<DeletedRetained>, Problem> {
+    if selected.filter.is_some() == selected.all.unwrap_or(false) {
+        return Err(Problem::invalid("give either filter or all=true"));
+    }
+    let filter = (selected.filter.as_deref()).map(|filter| filter_of("filter", filter));
+    let filter = filter.transpose()?;
+    let age = Duration::from_secs(selected.older_than_seconds.unwrap_or(0).into());
+    let tenant = broker.existing_tenant(&name).await?.number;
+    let deleted = broker.remove_retained(tenant, filter, age).await?;
+    Ok(Json(DeletedRetained { deleted }))
+}

@@ -1,0 +1,85 @@
+//! `bifrust explain`: why a client was refused or disconnected, or a message did not arrive.
+
+use std::io::{self, Write as _};
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+
+use super::{Common, InTenant, cell};
+
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:
+  bifrust explain client sensor-17 --tenant acme
+  bifrust explain message --topic alarms/fire --to pager --from sensor-17 --tenant acme")]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    tenant: InTenant,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    /// Why a client was refused or disconnected, from what the nodes remember
+    Client { client_id: String },
+    /// Why a message does not reach a client; nothing is published
+    Message {
+        /// The topic of the message
+        #[arg(long)]
+        topic: String,
+        /// The client id of the receiver
+        #[arg(long, value_name = "ID")]
+        to: String,
+        /// The client id of the publisher, to check its permission too
+        #[arg(long, value_name = "ID")]
+        from: Option<String>,
+        /// The QoS of the publish
+        #[arg(short, long, value_parser = ["0", "1", "2"])]
+        qos: Option<String>,
+    },
+}
+
+pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    let (client, output) = (arguments.common.remote.client()?, &arguments.common.output);
+    let path = format!("{}/explain", arguments.tenant.path(&client)?);
+    let answer = match &arguments.command {
+        Command::Client { client_id } => {
+            client.get(&format!("{path}/client"), &[("client_id", Some(client_id))])?
+        }
+        Command::Message {
+            topic,
+            to,
+            from,
+            qos,
+        } => {
+            let query = [
+                ("topic", Some(&**topic)),
+                ("to", Some(to)),
+                ("from", from.as_deref()),
+                ("qos", qos.as_deref()),
+            ];
+            client.get(&format!("{path}/message"), &query)?
+        }
+    };
+    if output.is_json() {
+        output.done(&answer, "")?;
+    } else {
+        let mut stdout = io::stdout().lock();
+        for finding in answer["findings"].as_array().into_iter().flatten() {
+            writeln!(
+                stdout,
+                "{:<8} {}",
+                cell(&finding["level"]),
+                cell(&finding["text"])
+            )?;
+            if finding["advice"].is_string() {
+                writeln!(stdout, "{:<8} {}", "", cell(&finding["advice"]))?;
+            }
+        }
+    }
+    Ok(ExitCode::from(u8::from(super::warn_of_missing(
+        &answer["missing_nodes"],
+    ))))
+}

@@ -1,0 +1,210 @@
+//! `bifrust retained`: the retained messages of a running broker.
+
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use ureq::http::Method;
+
+use super::{Client, Column, Common, InTenant, Output, printable};
+
+/// Maximum size of a payload in bytes. In base64, it fits into the 4 MiB of a request.
+const PAYLOAD_BYTES_MAX: u64 = 3_000_000;
+
+const COLUMNS: &[Column] = &[
+    ("TOPIC", "topic"),
+    ("QOS", "qos"),
+    ("BYTES", "payload_bytes"),
+    ("PUBLISHED", "published_at"),
+    ("BY", "publisher"),
+    ("EXPIRES IN (S)", "expiry_seconds"),
+];
+
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:
+  bifrust retained list 'sensors/#' --tenant acme
+  bifrust retained get sensors/1 --tenant acme
+  bifrust retained set config/lamp -m on --tenant acme
+  bifrust retained delete 'sensors/#' --older-than 30d --tenant acme")]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    tenant: InTenant,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    /// List retained messages, without their payloads
+    List {
+        /// Only topics that match this filter; # does not match topics that begin with $
+        #[arg(default_value = "#")]
+        filter: String,
+        /// Maximum number of messages [default: all]
+        #[arg(long, value_name = "N")]
+        limit: Option<NonZeroUsize>,
+    },
+    /// Print the payload of a topic's retained message; with `-o json`, the whole message
+    Get { topic: String },
+    /// Store a retained message, which only later subscriptions get unless --publish is given
+    Set(Set),
+    /// Delete the retained message of a topic, or those that match a filter; subscribers are not told
+    Delete(Delete),
+}
+
+#[derive(Args, Debug)]
+struct Set {
+    topic: String,
+    /// The payload
+    #[arg(
+        short,
+        long,
+        value_name = "TEXT",
+        required_unless_present = "file",
+        allow_hyphen_values = true
+    )]
+    message: Option<String>,
+    /// File with the payload; - is the standard input
+    #[arg(short, long, value_name = "FILE", conflicts_with = "message")]
+    file: Option<PathBuf>,
+    /// The highest QoS with which subscribers get it
+    #[arg(short, long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(..=2))]
+    qos: u8,
+    /// Delete the message after this time, such as 10m or 7d
+    #[arg(long, value_name = "TIME", value_parser = super::whole_seconds)]
+    expiry: Option<Duration>,
+    /// The content type for MQTT 5 subscribers
+    #[arg(long, value_name = "TYPE")]
+    content_type: Option<String>,
+    /// Also send it to the current subscribers
+    #[arg(long)]
+    publish: bool,
+}
+
+#[derive(Args, Debug)]
+struct Delete {
+    /// A topic, or a filter with wildcards
+    #[arg(value_name = "TOPIC", required_unless_present = "all")]
+    filter: Option<String>,
+    /// All topics of the tenant, also those that begin with $
+    #[arg(long, conflicts_with = "filter")]
+    all: bool,
+    /// Only messages that were published longer ago than this, such as 10m or 7d
+    #[arg(long, value_name = "TIME", value_parser = super::whole_seconds)]
+    older_than: Option<Duration>,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    let (client, output) = (arguments.common.remote.client()?, &arguments.common.output);
+    let tenant = arguments.tenant.path(&client)?;
+    match &arguments.command {
+        Command::List { filter, limit } => {
+            let (path, query) = (format!("{tenant}/retained"), [("filter", Some(&**filter))]);
+            let items = client.list(&path, &query, limit.map(NonZeroUsize::get))?;
+            output.table(&items, COLUMNS, "no retained message matches")?;
+        }
+        Command::Get { topic } => {
+            let query = [("topic", Some(&**topic))];
+            print(
+                &client.get(&format!("{tenant}/retained/message"), &query)?,
+                output,
+            )?;
+        }
+        Command::Set(flags) => set(&client, output, &tenant, flags)?,
+        Command::Delete(flags) => delete(&client, output, &tenant, flags)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Files and pipes get exactly the bytes of the payload. A terminal gets lines without control characters.
+fn print(message: &Value, output: &Output) -> anyhow::Result<()> {
+    if output.is_json() {
+        return output.done(message, "");
+    }
+    let text = message["payload"].as_str().unwrap_or_default();
+    let payload = if message["payload_encoding"] == "base64" {
+        BASE64_STANDARD.decode(text)?
+    } else {
+        text.into()
+    };
+    let mut stdout = io::stdout().lock();
+    if stdout.is_terminal() {
+        for line in String::from_utf8_lossy(&payload).lines() {
+            writeln!(stdout, "{}", printable(line))?;
+        }
+    } else {
+        stdout.write_all(&payload)?;
+    }
+    Ok(stdout.flush()?)
+}
+
+fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let mut payload = Vec::new();
+    let read = if path == Path::new("-") {
+        (io::stdin().take(PAYLOAD_BYTES_MAX + 1)).read_to_end(&mut payload)
+    } else {
+        let file = std::fs::File::open(path);
+        file.and_then(|file| file.take(PAYLOAD_BYTES_MAX + 1).read_to_end(&mut payload))
+    };
+    let bytes = read.with_context(|| format!("cannot read {}", path.display()))?;
+    ensure!(
+        bytes as u64 <= PAYLOAD_BYTES_MAX,
+        "the payload has more than {PAYLOAD_BYTES_MAX} bytes; send it with `bifrust pub -r`"
+    );
+    Ok(payload)
+}
+
+fn set(client: &Client, output: &Output, tenant: &str, flags: &Set) -> anyhow::Result<()> {
+    let payload = match &flags.file {
+        Some(path) => read(path)?,
+        None => flags.message.clone().unwrap_or_default().into_bytes(),
+    };
+    ensure!(
+        !payload.is_empty(),
+        "MQTT cannot retain an empty payload; give one, or use `bifrust retained delete`"
+    );
+    let message = json!({
+        "topic": flags.topic,
+        "payload": BASE64_STANDARD.encode(payload),
+        "payload_encoding": "base64",
+        "qos": flags.qos,
+        "retain": true,
+        "expiry_seconds": flags.expiry.map(|expiry| expiry.as_secs()),
+        "properties": {"content_type": flags.content_type},
+    });
+    let (method, path, verb) = if flags.publish {
+        (Method::POST, "messages", "stored and published")
+    } else {
+        (Method::PUT, "retained/message", "stored")
+    };
+    let answer = client.send(method, &format!("{tenant}/{path}"), &[], Some(&message))?;
+    output.done(
+        &answer,
+        &format!("{verb} the retained message of {}", flags.topic),
+    )
+}
+
+fn delete(client: &Client, output: &Output, tenant: &str, flags: &Delete) -> anyhow::Result<()> {
+    let seconds = flags.older_than.map(|age| age.as_secs().to_string());
+    let query = [
+        ("filter", flags.filter.as_deref()),
+        ("all", flags.all.then_some("true")),
+        ("older_than_seconds", seconds.as_deref()),
+    ];
+    let answer = client.delete(&format!("{tenant}/retained"), &query)?;
+    let deleted = &answer["deleted"];
+    let plural = if deleted == 1 { "" } else { "s" };
+    output.done(
+        &answer,
+        &format!("deleted {deleted} retained message{plural}"),
+    )
+}

@@ -1,0 +1,146 @@
+//! `bifrust trace`: prints what happens to one client or topic, on all nodes.
+
+use std::io::{self, Write as _};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+use serde_json::{Value, json};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag;
+
+use super::{Client, Common, InTenant, Output, cell};
+
+/// Pause after a request that found few entries.
+const POLL_EVERY: Duration = Duration::from_millis(200);
+
+/// Number of entries that a request asks for.
+const PAGE: usize = 500;
+
+#[derive(Args, Debug)]
+#[command(group(ArgGroup::new("what").required(true).multiple(true)), after_help = "Examples:
+  bifrust trace --client sensor-17 --tenant acme
+  bifrust trace --topic 'alarms/#' --for 10m --tenant acme -o json")]
+pub(crate) struct Arguments {
+    /// Only what this client does and gets
+    #[arg(long, value_name = "ID", group = "what")]
+    client: Option<String>,
+    /// Only messages that match this filter, and subscriptions that can get them
+    #[arg(long, value_name = "FILTER", group = "what")]
+    topic: Option<String>,
+    /// How long to trace, at most 1h
+    #[arg(long = "for", value_name = "TIME", default_value = "60s", value_parser = super::whole_seconds)]
+    duration: Duration,
+    #[command(flatten)]
+    tenant: InTenant,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    let (client, output) = (arguments.common.remote.client()?, &arguments.common.output);
+    let traces = format!("{}/traces", arguments.tenant.path(&client)?);
+    // The first signal deletes the trace, so that it frees its place; the second one ends the program at once.
+    let is_interrupted = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        flag::register_conditional_default(signal, is_interrupted.clone())?;
+        flag::register(signal, is_interrupted.clone())?;
+    }
+    let wanted = json!({
+        "client_id": arguments.client,
+        "filter": arguments.topic,
+        "duration_seconds": arguments.duration.as_secs(),
+    });
+    let trace = client.post(&traces, Some(&wanted))?;
+    let path = format!("{traces}/{}", cell(&trace["id"]));
+    let duration = humantime::format_duration(arguments.duration);
+    eprintln!("tracing for {duration}; Ctrl-C ends the trace");
+    let followed = follow(&client, output, &path, &is_interrupted);
+    let _ = client.delete(&path, &[]); // If this fails, the trace ends by itself.
+    followed
+}
+
+/// Prints entries until the trace ends. The exit code says whether some are missing.
+fn follow(
+    client: &Client,
+    output: &Output,
+    path: &str,
+    is_interrupted: &AtomicBool,
+) -> anyhow::Result<ExitCode> {
+    let (path, limit) = (format!("{path}/entries"), PAGE.to_string());
+    let (mut after, mut missing, mut has_lost) = (None::<String>, json!([]), false);
+    loop {
+        let is_last = is_interrupted.load(Ordering::Relaxed);
+        let query = [("limit", Some(&*limit)), ("after", after.as_deref())];
+        let mut page = client.get(&path, &query)?;
+        if page["missing_nodes"] != missing {
+            missing = page["missing_nodes"].take();
+            super::warn_of_missing(&missing);
+        }
+        if page["lost"] != 0 {
+            has_lost = true;
+            eprintln!(
+                "warning: {} entries were lost, because they came too fast; trace less",
+                page["lost"]
+            );
+        }
+        let entries = page["items"].as_array().map_or(&[][..], Vec::as_slice);
+        let mut stdout = io::stdout().lock();
+        for entry in entries {
+            let text = if output.is_json() {
+                entry.to_string()
+            } else {
+                line(entry)
+            };
+            writeln!(stdout, "{text}")?;
+        }
+        after = page["next"].as_str().map(str::to_owned);
+        if is_last || after.is_none() {
+            return Ok(ExitCode::from(u8::from(has_lost || missing != json!([]))));
+        }
+        if entries.len() < PAGE {
+            std::thread::sleep(POLL_EVERY);
+        }
+    }
+}
+
+/// An entry for people: time, node, step and client in columns, then the other facts.
+fn line(entry: &Value) -> String {
+    let text = |member: &str| Some(&entry[member]).filter(|it| !it.is_null()).map(cell);
+    let is_connection = matches!(entry["step"].as_str(), Some("connected" | "refused"));
+    let payload = text("payload_start").map(|start| {
+        let base64 = if entry["payload_encoding"] == "base64" {
+            "base64 "
+        } else {
+            ""
+        };
+        format!("{} bytes: {base64}{start}", entry["payload_bytes"])
+    });
+    let code = entry["reason_code"].as_u64().zip(text("reason"));
+    let facts = [
+        text("topic"),
+        text("qos").map(|qos| format!("QoS {qos}")),
+        (entry["retain"] == true).then(|| "retain".to_owned()),
+        text("packet_id").map(|id| format!("id {id}")),
+        text("user")
+            .filter(|_| is_connection)
+            .map(|user| format!("user {user}")),
+        text("address")
+            .filter(|_| is_connection)
+            .map(|address| format!("from {address}")),
+        text("event").filter(|_| entry["step"] != "connected"),
+        text("detail"),
+        code.map(|(code, name)| format!("0x{code:02X} {name}")),
+        payload,
+    ];
+    let facts: Vec<_> = facts.into_iter().flatten().collect();
+    let (at, node) = (cell(&entry["at"]), cell(&entry["node"]));
+    let (step, client) = (cell(&entry["step"]), cell(&entry["client_id"]));
+    let time = at.split_once('T').map_or(&*at, |(_, time)| time);
+    format!(
+        "{time}  {node:.8}  {step:<12}  {client}  {}",
+        facts.join(", ")
+    )
+}
