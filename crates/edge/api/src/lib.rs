@@ -14,6 +14,7 @@ mod broker;
 mod clients;
 mod cluster;
 mod compat;
+mod declared;
 mod docs;
 #[allow(dead_code)]
 mod extract;

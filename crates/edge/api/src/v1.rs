@@ -20,12 +20,15 @@ mod entry;
 mod explain;
 pub(crate) mod keys;
 pub(crate) mod messages;
-#[allow(dead_code)]
-mod page;
+pub(crate) mod page;
+mod placement;
 mod retained;
+mod state;
 mod subscriptions;
+mod tenants;
 mod topology;
 mod traces;
+mod users;
 
 use std::sync::Arc;
 
@@ -52,11 +55,16 @@ pub(crate) fn routes() -> Routes {
         compat::routes(),
         explain::routes(),
         intake::routes(),
+        keys::routes(),
         messages::routes(),
+        placement::routes(),
         retained::routes(),
+        state::routes(),
         subscriptions::routes(),
+        tenants::routes(),
         topology::routes(),
         traces::routes(),
+        users::routes(),
     ];
     topics.into_iter().fold(Routes::new(), Routes::merge)
 }

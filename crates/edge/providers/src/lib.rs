@@ -24,7 +24,9 @@ mod user_file;
 pub use bifrust_model::{TenantAndUser, tenant_of};
 pub use dev::{DEV_TENANT, DevAuth};
 pub use event_log::EventLog;
-pub use password::{PasswordAuth, PasswordConfig, UserChange, hash_password, is_password};
+pub use password::{
+    PasswordAuth, PasswordConfig, UserChange, check_password_hash, hash_password, is_password,
+};
 pub use rules::{AccessRule, AccessRuleError};
 pub use scram::{ScramVerifier, VerifierError};
 pub use settings::ConfigSettings;

@@ -261,6 +261,11 @@ pub fn is_password(password: &[u8], hash: &str) -> bool {
     check_hash(hash).is_ok_and(|hash| pool::is_right(password, &hash))
 }
 
+/// Checks that a text is a hash that [`PasswordAuth`] accepts.
+pub fn check_password_hash(text: &str) -> Result<(), String> {
+    check_hash(text).map(drop)
+}
+
 /// Checks that a hash is valid and that its verification is within the limits.
 pub(crate) fn check_hash(text: &str) -> Result<PasswordHash, String> {
     let told = "the password must be a $argon2id$ hash, as `bifrust user add` makes it";

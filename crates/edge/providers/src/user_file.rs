@@ -63,13 +63,6 @@ pub struct User {
     pub subscribe: Option<Vec<String>>,
 }
 
-impl User {
-    /// Checks the names, the hashes and the rules. The error names the user.
-    pub fn check(&self) -> Result<(), String> {
-        check(self)
-    }
-}
-
 /// Why a users file could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum UserFileError {

@@ -38,7 +38,7 @@ pub(crate) enum Command {
     /// BIFRUST__SECTION__KEY_FILE for a file that contains the value) < flags. `bifrust config keys` lists every key.
     /// An empty variable counts as not set.
     ///
-    /// Without --dev, only users in the users file can connect: see `bifrust user add --help`.
+    /// Without --dev, only users in the users file or the registry can connect: see `bifrust user add --help`.
     ///
     /// Exit codes: 2 config, 3 data folder locked, 4 port taken, 5 evicted from the cluster.
     Start(StartArguments),
@@ -53,10 +53,34 @@ pub(crate) enum Command {
     #[command(disable_help_flag = true)]
     Sub(Box<subscribe::Arguments>),
     /// Add, remove and list users
+    ///
+    /// With --file, the command edits a users file. Without it, the command changes the registry of a running node,
+    /// which all nodes of its cluster share. A user in the registry hides the one of the same name in the file.
     User {
         #[command(subcommand)]
         command: UserCommand,
+        #[command(flatten)]
+        common: manage::Common,
     },
+    /// List, create, change, suspend and delete tenants
+    Tenant(manage::tenant::Arguments),
+    /// List, create and delete API keys
+    Key(manage::key::Arguments),
+    /// Print the tenants, users, API keys and placement rules as a file for `apply`
+    ///
+    /// The output has the hashes of passwords and secrets.
+    Get(manage::state::Get),
+    /// Show what `apply` would change
+    ///
+    /// Exit codes: 2 for a mistake in the file.
+    Diff(manage::state::Diff),
+    /// Make the tenants, users, API keys and placement rules as a file says
+    ///
+    /// What the file does not name stays as it is, unless --prune is given. The whole file is checked before anything
+    /// is changed.
+    ///
+    /// Exit codes: 2 for a mistake in the file.
+    Apply(manage::state::Apply),
     /// Check a config file, show the config in force, list all keys
     Config {
         #[command(subcommand)]
@@ -250,6 +274,7 @@ pub(crate) enum UserCommand {
     /// The password comes from --password-file, else from stdin. A running node takes the change
     /// within a second.
     #[command(after_help = "Examples:
+  bifrust user add --tenant acme --user alice
   bifrust user add --file users.toml --tenant default --user alice
   printf %s \"$SECRET\" | bifrust user add --file users.toml --tenant acme --user bob
   bifrust user add --file users.toml --tenant acme --user device \\
@@ -267,9 +292,9 @@ rules; '#' allows everything again.")]
 
 #[derive(Args, Debug)]
 pub(crate) struct UserName {
-    /// Users file, as in `auth.file` of the config; created if missing
+    /// Users file, as in `auth.file` of the config; created if missing [default: the registry of the running node]
     #[arg(long, value_name = "FILE")]
-    pub(crate) file: PathBuf,
+    pub(crate) file: Option<PathBuf>,
     /// Tenant of the user; clients of tenants other than `default` connect as TENANT/USER
     #[arg(long)]
     pub(crate) tenant: Option<String>,
@@ -296,6 +321,9 @@ pub(crate) struct UserAdd {
     /// File with the password; its last line end does not count
     #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
+    /// Change only the rules of a user in the registry, and read no password
+    #[arg(long, conflicts_with_all = ["file", "password_file", "scram"])]
+    pub(crate) keep_password: bool,
     /// Also allow SCRAM-SHA-256 (MQTT 5 enhanced authentication)
     #[arg(long)]
     pub(crate) scram: bool,
@@ -318,9 +346,12 @@ pub(crate) struct UserAdd {
 
 #[derive(Args, Debug)]
 pub(crate) struct UserList {
-    /// Users file
+    /// Users file [default: the registry of the running node]
     #[arg(long, value_name = "FILE")]
-    pub(crate) file: PathBuf,
+    pub(crate) file: Option<PathBuf>,
+    /// Only the users of this tenant
+    #[arg(long, value_name = "NAME", value_parser = bifrust_model::TenantName::new)]
+    pub(crate) tenant: Option<bifrust_model::TenantName>,
     /// A JSON object per user
     #[arg(long)]
     pub(crate) json: bool,

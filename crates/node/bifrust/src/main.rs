@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! main -> arguments -> start    node::start, signals, ready file
-//!                   -> user     the users file
+//!                   -> user     the users file, or `manage` for users in the registry
 //!                   -> publish, subscribe    over `client`, blocking sockets
 //!                   -> manage   tenants, clients and messages of a running node
 //!                   -> cluster  asks a running node
@@ -53,7 +53,12 @@ fn main() -> ExitCode {
         Command::Start(arguments) => start::run(&arguments),
         Command::Pub(arguments) => publish::run(&arguments),
         Command::Sub(arguments) => subscribe::run(&arguments),
-        Command::User { command } => user::run(&command),
+        Command::User { command, common } => user::run(&command, &common),
+        Command::Tenant(arguments) => manage::tenant::run(&arguments),
+        Command::Key(arguments) => manage::key::run(&arguments),
+        Command::Get(arguments) => manage::state::get(&arguments),
+        Command::Diff(arguments) => manage::state::diff(&arguments),
+        Command::Apply(arguments) => manage::state::apply(&arguments),
         Command::Config { command } => config::run(&command),
         Command::Cluster(arguments) => cluster::run(&arguments),
         Command::Backup(arguments) => backup::run(&arguments),

@@ -7,14 +7,19 @@
 
 mod client;
 pub(crate) mod clients;
+mod confirm;
 pub(crate) mod context;
 pub(crate) mod explain;
+pub(crate) mod key;
 mod output;
 mod remote;
 pub(crate) mod retained;
+pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod subscription;
+pub(crate) mod tenant;
 pub(crate) mod trace;
+pub(crate) mod user;
 mod wire;
 
 use std::time::Duration;

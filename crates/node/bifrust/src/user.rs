@@ -1,26 +1,48 @@
-//! `bifrust user`.
+//! `bifrust user`, and its work on a users file.
 
 use std::io::Write as _;
+use std::path::Path;
 use std::process::ExitCode;
 
 use bifrust_providers::{
     ScramVerifier, User, UserFile, UserFileContent, hash_password, is_password,
 };
+use serde_json::{Value, json};
 
 use crate::arguments::{UserAdd, UserCommand, UserList, UserName};
+use crate::manage::{self, Common, Output};
 use crate::password;
 
-pub(crate) fn run(command: &UserCommand) -> anyhow::Result<ExitCode> {
-    match command {
-        UserCommand::Add(add) => self::add(add),
-        UserCommand::Remove(name) => remove(name),
-        UserCommand::List(list) => self::list(list),
+pub(crate) fn run(command: &UserCommand, common: &Common) -> anyhow::Result<ExitCode> {
+    let output = &common.output;
+    let file = match command {
+        UserCommand::Add(UserAdd { name, .. }) | UserCommand::Remove(name) => &name.file,
+        UserCommand::List(list) => &list.file,
+    };
+    if let Some(file) = file {
+        anyhow::ensure!(
+            !common.remote.is_given(),
+            "--file edits a file on this machine and asks no node; leave out either it or the flags for the node"
+        );
+        match command {
+            UserCommand::Add(add) => self::add(file, output, add),
+            UserCommand::Remove(name) => remove(file, output, name),
+            UserCommand::List(list) => self::list(file, output, list),
+        }?;
+    } else {
+        let client = common.remote.client()?;
+        match command {
+            UserCommand::Add(add) => manage::user::add(&client, output, add),
+            UserCommand::Remove(name) => manage::user::remove(&client, output, name),
+            UserCommand::List(list) => manage::user::list(&client, output, list),
+        }?;
     }
+    Ok(ExitCode::SUCCESS)
 }
 
-fn add(add: &UserAdd) -> anyhow::Result<ExitCode> {
+fn add(file: &Path, output: &Output, add: &UserAdd) -> anyhow::Result<()> {
     let password = password::read(add.password_file.as_deref())?;
-    let file = UserFile::new(&add.name.file);
+    let file = UserFile::new(file);
     warn(file.load()?.as_ref());
     let is_created = !file.path().exists();
     let (tenant, name) = add.name.named();
@@ -55,16 +77,15 @@ fn add(add: &UserAdd) -> anyhow::Result<ExitCode> {
         eprintln!("created {}", file.path().display()); // shows a mistyped path
     }
     let what = if is_new { "added" } else { "changed" };
-    writeln!(std::io::stdout(), "{what} {tenant}/{name}")?;
-    Ok(ExitCode::SUCCESS)
+    output.done(&Value::Null, &format!("{what} {tenant}/{name}"))
 }
 
-fn rules(given: &[String], nothing: bool) -> Option<Vec<String>> {
+pub(crate) fn rules(given: &[String], nothing: bool) -> Option<Vec<String>> {
     (nothing || !given.is_empty()).then(|| given.to_vec())
 }
 
-fn remove(name: &UserName) -> anyhow::Result<ExitCode> {
-    let file = UserFile::new(&name.file);
+fn remove(file: &Path, output: &Output, name: &UserName) -> anyhow::Result<()> {
+    let file = UserFile::new(file);
     warn(file.load()?.as_ref());
     let (tenant, user) = name.named();
     anyhow::ensure!(
@@ -72,12 +93,11 @@ fn remove(name: &UserName) -> anyhow::Result<ExitCode> {
         "{} has no user {tenant}/{user}",
         file.path().display()
     );
-    writeln!(std::io::stdout(), "removed {tenant}/{user}")?;
-    Ok(ExitCode::SUCCESS)
+    output.done(&Value::Null, &format!("removed {tenant}/{user}"))
 }
 
-fn list(list: &UserList) -> anyhow::Result<ExitCode> {
-    let file = UserFile::new(&list.file);
+fn list(file: &Path, output: &Output, list: &UserList) -> anyhow::Result<()> {
+    let file = UserFile::new(file);
     let content = file.load()?;
     warn(content.as_ref());
     let Some(content) = content else {
@@ -89,16 +109,15 @@ fn list(list: &UserList) -> anyhow::Result<ExitCode> {
         };
         anyhow::bail!("{path} {what}; `bifrust user add` creates it");
     };
+    let mut users = content.users;
+    users.retain(|user| (list.tenant.as_ref()).is_none_or(|only| only.as_str() == user.tenant));
+    if output.is_json() && !list.json {
+        return output.table(&users.iter().map(as_in_api).collect::<Vec<_>>(), &[], "");
+    }
     let mut out = std::io::stdout().lock();
-    for user in content.users {
+    for user in users {
         if list.json {
-            let line = serde_json::json!({
-                "tenant": user.tenant,
-                "user": user.name,
-                "publish": user.publish,
-                "subscribe": user.subscribe,
-            });
-            writeln!(out, "{line}")?;
+            writeln!(out, "{}", json_line(&as_in_api(&user)))?;
         } else {
             let publish = in_words(user.publish.as_deref());
             let subscribe = in_words(user.subscribe.as_deref());
@@ -109,7 +128,27 @@ fn list(list: &UserList) -> anyhow::Result<ExitCode> {
             )?;
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
+}
+
+fn as_in_api(user: &User) -> Value {
+    json!({
+        "tenant": user.tenant,
+        "name": user.name,
+        "scram": user.scram.is_some(),
+        "publish": user.publish,
+        "subscribe": user.subscribe,
+    })
+}
+
+/// A user of the API as `--json` prints it.
+pub(crate) fn json_line(user: &Value) -> Value {
+    json!({
+        "tenant": user["tenant"],
+        "user": user["name"],
+        "publish": user["publish"],
+        "subscribe": user["subscribe"],
+    })
 }
 
 /// Also called before a change: the command writes an end line, after which a truncation can no
@@ -120,7 +159,7 @@ fn warn(content: Option<&UserFileContent>) {
     }
 }
 
-fn in_words(rules: Option<&[String]>) -> String {
+pub(crate) fn in_words(rules: Option<&[String]>) -> String {
     match rules {
         None => "everything".to_owned(),
         Some([]) => "nothing".to_owned(),

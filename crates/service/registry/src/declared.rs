@@ -134,7 +134,8 @@ impl Target {
         Self::new(None, Kind::Placement, &node.to_string())
     }
 
-    pub(crate) fn new(tenant: Option<&TenantName>, kind: Kind, name: &str) -> Self {
+    /// An item of any kind.
+    pub fn new(tenant: Option<&TenantName>, kind: Kind, name: &str) -> Self {
         Self {
             tenant: tenant.cloned(),
             kind,

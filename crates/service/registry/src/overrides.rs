@@ -50,6 +50,11 @@ impl Overrides {
         Ok(())
     }
 
+    /// The name of a setting as the config spells it.
+    pub fn name(name: &str) -> Result<&'static str, OverrideError> {
+        find(name).map(|known| known.name)
+    }
+
     /// Whether no setting is set.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

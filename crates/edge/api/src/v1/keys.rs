@@ -1,9 +1,209 @@
-//! API keys.
+//! API keys. The registry has only the SHA-256 hash of a secret. A slow hash would add nothing, because a secret is 256
+//! random bits.
 
+use axum::http::StatusCode;
+use base64::Engine as _;
+use bifrust_model::TenantName;
+use bifrust_registry::{ApiKey, Change, Item, Kind, Target};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+use super::Routes;
+use super::page::{Page, Paging};
 use crate::broker::Broker;
-use crate::guard::Caller;
+use crate::declared::fields::{KeyName, Tenant, Time};
+use crate::declared::{self, update};
+use crate::extract::{Json, Path, Query, Running};
+use crate::guard::{Caller, Role};
+use crate::problem::Problem;
+
+/// Begins each secret, so that scanners can find leaked ones.
+const PREFIX: &str = "bfr_";
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(list_keys, create_key))
+        .routes(routes!(delete_key))
+}
 
 /// The caller that has this secret; `None` if no valid key has it.
-pub(crate) fn find(_broker: &Broker, _secret: &str) -> Option<Caller> {
-    None
+pub(crate) fn find(broker: &Broker, secret: &str) -> Option<Caller> {
+    let (target, key) = (broker.services.registry).key(&Sha256::digest(secret).into())?;
+    let is_valid = key.expires_at.is_none_or(|at| Time::now().0 < at);
+    is_valid.then(|| Caller {
+        name: target.name,
+        role: key.role.into(),
+        tenant: target.tenant,
+    })
+}
+
+impl From<bifrust_registry::Role> for Role {
+    fn from(role: bifrust_registry::Role) -> Self {
+        match role {
+            bifrust_registry::Role::Viewer => Self::Viewer,
+            bifrust_registry::Role::Operator => Self::Operator,
+            bifrust_registry::Role::Admin => Self::Admin,
+        }
+    }
+}
+
+impl From<Role> for bifrust_registry::Role {
+    fn from(role: Role) -> Self {
+        match role {
+            Role::Viewer => Self::Viewer,
+            Role::Operator => Self::Operator,
+            Role::Admin => Self::Admin,
+        }
+    }
+}
+
+/// An API key, without its secret.
+#[derive(Serialize, ToSchema)]
+struct Key {
+    /// Unique among the keys of its tenant, or among those for all tenants.
+    name: String,
+    role: Role,
+    /// The only tenant that the key may manage; null for all of them.
+    tenant: Option<String>,
+    /// When the key stops working; null for never.
+    #[schema(value_type = Option<String>, format = DateTime)]
+    expires_at: Option<Time>,
+}
+
+impl Key {
+    fn new(target: Target, key: &ApiKey) -> Self {
+        Self {
+            name: target.name,
+            role: key.role.into(),
+            tenant: target.tenant.map(|tenant| tenant.to_string()),
+            expires_at: key.expires_at.map(Time),
+        }
+    }
+}
+
+/// An API key to create.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewKey {
+    #[schema(value_type = String, pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$", example = "dashboard")]
+    name: KeyName,
+    role: Role,
+    /// The only tenant that the key may manage. Left out: the same tenants as the caller.
+    #[schema(value_type = Option<String>, pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")]
+    tenant: Option<Tenant>,
+    /// Seconds after which the key stops working. Left out: never.
+    #[schema(minimum = 1)]
+    expires_in_seconds: Option<u64>,
+}
+
+/// A new API key.
+#[derive(Serialize, ToSchema)]
+struct CreatedKey {
+    #[serde(flatten)]
+    key: Key,
+    /// The bearer token. It is shown only this once.
+    secret: String,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Scope {
+    /// Only the keys of this tenant.
+    #[param(value_type = Option<String>, pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")]
+    tenant: Option<Tenant>,
+}
+
+/// The tenant that a request concerns. A key of one tenant may name only its own.
+fn scope(caller: &Caller, named: Option<Tenant>) -> Result<Option<TenantName>, Problem> {
+    match (&caller.tenant, named) {
+        (Some(own), Some(named)) if *own != named.0 => Err(Problem::forbidden(format!(
+            "the key {} is valid only for the tenant {own}",
+            caller.name
+        ))),
+        (own, named) => Ok(own.clone().or_else(|| Some(named?.0))),
+    }
+}
+
+/// List the API keys
+#[utoipa::path(get, path = "/v1/keys", tag = "keys", security(("key" = ["viewer", "filtered"])), params(Scope, Paging),
+    responses((status = 200, description = "The keys for all tenants, then those of each tenant", body = Page<Key>)))]
+async fn list_keys(
+    Running(broker): Running,
+    caller: Caller,
+    Query(named): Query<Scope>,
+    Query(paging): Query<Paging>,
+) -> Result<Json<Page<Key>>, Problem> {
+    let (registry, only) = (&broker.services.registry, scope(&caller, named.tenant)?);
+    let show = |target, item| match item {
+        Item::Key(key) => Some(Key::new(target, &key)),
+        _ => None,
+    };
+    declared::page(registry, Kind::Key, only.as_ref(), &paging, show).map(Json)
+}
+
+/// Create an API key
+///
+/// The key works on this node at once, and on all nodes within a second. A missing tenant is created, unless
+/// `tenants.must_exist` is set.
+#[utoipa::path(post, path = "/v1/keys", tag = "keys", security(("key" = ["admin", "filtered"])), request_body = NewKey,
+    responses((status = 201, description = "The key with its secret", body = CreatedKey),
+        (status = 409, description = "A key of this name exists")))]
+async fn create_key(
+    Running(broker): Running,
+    caller: Caller,
+    Json(new): Json<NewKey>,
+) -> Result<(StatusCode, Json<CreatedKey>), Problem> {
+    let registry = &broker.services.registry;
+    let target = Target::key(scope(&caller, new.tenant)?.as_ref(), &new.name.0);
+    if new.expires_in_seconds == Some(0) {
+        let why = "expires_in_seconds is 0; leave it out for a key that never expires";
+        return Err(Problem::invalid(why));
+    }
+    let mut random = [0; 32];
+    getrandom::fill(&mut random).map_err(|error| {
+        Problem::unavailable(format!("the system gave no random bytes: {error}"))
+    })?;
+    let secret =
+        PREFIX.to_owned() + &base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(random);
+    let end = |seconds| Time::now().0.saturating_add(seconds).min(Time::MAX.0);
+    let key = ApiKey {
+        hash: Sha256::digest(&secret).into(),
+        role: new.role.into(),
+        expires_at: new.expires_in_seconds.map(end),
+    };
+    let plan = || {
+        if registry.get(&target).is_some() {
+            let why = format!("the {target} exists; delete it, or choose another name");
+            return Err(Problem::conflict(why));
+        }
+        let change = Change {
+            target: target.clone(),
+            before: None,
+            after: Some(Item::Key(key.clone())),
+        };
+        declared::with_tenant(registry, change)
+    };
+    update(registry, plan).await?;
+    let key = Key::new(target, &key);
+    Ok((StatusCode::CREATED, Json(CreatedKey { key, secret })))
+}
+
+/// Delete an API key
+///
+/// The key stops working on this node at once, and on all nodes within a second.
+#[utoipa::path(delete, path = "/v1/keys/{name}", tag = "keys", security(("key" = ["admin", "filtered"])),
+    params(("name" = String, Path, pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$", description = "The name of the key."),
+        Scope),
+    responses((status = 204, description = "The key was deleted")))]
+async fn delete_key(
+    Running(broker): Running,
+    caller: Caller,
+    Path(name): Path<KeyName>,
+    Query(named): Query<Scope>,
+) -> Result<StatusCode, Problem> {
+    let target = Target::key(scope(&caller, named.tenant)?.as_ref(), &name.0);
+    declared::remove(&broker.services.registry, target).await?;
+    Ok(StatusCode::NO_CONTENT)
 }

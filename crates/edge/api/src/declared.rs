@@ -1,0 +1,168 @@
+//! What the operations on tenants, users, keys and placement rules share: changing the registry, and listing it.
+
+pub(crate) mod fields;
+
+use std::time::Duration;
+
+use bifrust_kv::Then;
+use bifrust_model::TenantName;
+use bifrust_registry::{Change, ChangeError, Item, Kind, Registry, Target, TenantState};
+use tokio::sync::oneshot;
+
+use crate::problem::Problem;
+use crate::v1::page::{Page, Paging};
+
+/// Maximum time for an answer of the registry.
+const ANSWER_WITHIN: Duration = Duration::from_secs(25);
+
+/// Number of attempts for a change whose item someone else changes at the same time.
+const TRIES: u32 = 10;
+
+/// Maximum number of tenants that one page of users or keys searches.
+const SEARCHED_MAX: usize = 2_000;
+
+/// Makes the changes that `plan` derives from the present state, all or none. Calls it again after a conflict.
+pub(crate) async fn update(
+    registry: &Registry,
+    mut plan: impl FnMut() -> Result<Vec<Change>, Problem>,
+) -> Result<(), Problem> {
+    let mut tries = 0;
+    loop {
+        tries += 1;
+        catch_up(registry).await?;
+        match commit(registry, plan()?).await {
+            Err(ChangeError::Conflict(_)) if tries < TRIES => {}
+            result => return Ok(result?),
+        }
+    }
+}
+
+/// Removes an item; 404 if it does not exist.
+pub(crate) async fn remove(registry: &Registry, target: Target) -> Result<(), Problem> {
+    let plan = || {
+        Ok(vec![Change {
+            before: Some(existing(registry, &target)?),
+            target: target.clone(),
+            after: None,
+        }])
+    };
+    update(registry, plan).await
+}
+
+/// The changes that store an item. Its tenant is created if a client could create it, too.
+pub(crate) fn with_tenant(registry: &Registry, change: Change) -> Result<Vec<Change>, Problem> {
+    let tenant = change.target.tenant.as_ref();
+    let Some(tenant) = tenant.filter(|name| registry.known(name).is_none()) else {
+        return Ok(vec![change]);
+    };
+    let target = Target::tenant(tenant);
+    if registry.must_exist() {
+        return Err(missing(&target));
+    }
+    let create = Change {
+        target,
+        before: None,
+        after: Some(Item::Tenant(TenantState::default())),
+    };
+    Ok(vec![create, change])
+}
+
+pub(crate) fn existing(registry: &Registry, target: &Target) -> Result<Item, Problem> {
+    registry.get(target).ok_or_else(|| missing(target))
+}
+
+pub(crate) fn missing(target: &Target) -> Problem {
+    let hint = match target.kind {
+        Kind::Tenant => "; `bifrust tenant create` creates it",
+        Kind::User => " in the registry",
+        Kind::Key | Kind::Placement => "",
+    };
+    Problem::not_found(format!("there is no {target}{hint}"))
+}
+
+/// Waits until this node has all changes that other nodes have acknowledged.
+pub(crate) async fn catch_up(registry: &Registry) -> Result<(), Problem> {
+    if ask(|done| registry.catch_up(done)).await == Some(true) {
+        return Ok(());
+    }
+    Err(Problem::unavailable(
+        "the registry cannot be read now: the node that leads it is busy or cannot be reached",
+    ))
+}
+
+pub(crate) async fn commit(
+    registry: &Registry,
+    mut changes: Vec<Change>,
+) -> Result<(), ChangeError> {
+    changes.retain(|change| change.before != change.after);
+    if changes.is_empty() {
+        return Ok(());
+    }
+    let answer = ask(|done| registry.change(changes, done)).await;
+    answer.unwrap_or(Err(ChangeError::Unknown))
+}
+
+async fn ask<T: Send + 'static>(call: impl FnOnce(Then<T>)) -> Option<T> {
+    let (tell, told) = oneshot::channel();
+    call(Box::new(move |answer| drop(tell.send(answer))));
+    tokio::time::timeout(ANSWER_WITHIN, told).await.ok()?.ok()
+}
+
+impl From<ChangeError> for Problem {
+    fn from(error: ChangeError) -> Self {
+        let detail = error.to_string();
+        match error {
+            ChangeError::TooLarge(_) | ChangeError::Invalid => Self::invalid(detail),
+            ChangeError::NoTenant(_) => Self::not_found(detail),
+            ChangeError::OlderNode
+            | ChangeError::Conflict(_)
+            | ChangeError::TooManyTenants { .. }
+            | ChangeError::TooManyDeletions(_)
+            | ChangeError::Full { .. } => Self::conflict(detail),
+            ChangeError::Refused(_) | ChangeError::Damaged | ChangeError::Unknown => {
+                Self::unavailable(detail)
+            }
+        }
+    }
+}
+
+/// A page of the items of one kind: those of the tenant `only`, or those of the cluster and then of each tenant.
+/// Positions have the form `TENANT/NAME`.
+pub(crate) fn page<T>(
+    registry: &Registry,
+    kind: Kind,
+    only: Option<&TenantName>,
+    paging: &Paging,
+    show: impl Fn(Target, Item) -> Option<T>,
+) -> Result<Page<T>, Problem> {
+    let limit = paging.limit()?;
+    let wrong = || Problem::invalid("after must be the value of `next` in the previous page");
+    let position = paging.after.as_deref().unwrap_or("/");
+    let (tenant, name) = position.split_once('/').ok_or_else(wrong)?;
+    let tenant = (!tenant.is_empty()).then(|| TenantName::new(tenant));
+    let tenant = tenant.transpose().map_err(|_| wrong())?;
+    let mut at = Target {
+        tenant: only.cloned().or(tenant),
+        kind,
+        name: name.to_owned(),
+    };
+    let mut items = Vec::new();
+    for _ in 0..SEARCHED_MAX {
+        for (name, item) in registry.list(&at, limit - items.len()) {
+            at.name = name;
+            items.extend(show(at.clone(), item));
+        }
+        if items.len() == limit {
+            break;
+        }
+        let following = registry.tenants(at.tenant.as_ref(), 1).pop();
+        let Some(following) = following.filter(|_| only.is_none()) else {
+            return Ok(Page { items, next: None });
+        };
+        at.tenant = Some(following.name.clone());
+        at.name.clear();
+    }
+    let tenant = at.tenant.as_ref().map_or("", TenantName::as_str);
+    let next = Some(format!("{tenant}/{}", at.name));
+    Ok(Page { items, next })
+}

@@ -1,0 +1,276 @@
+//! Names and values in requests that change the registry. Each is checked while it is parsed, so that an error has the
+//! line and the key of the mistake.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::marker::PhantomData;
+use std::time::{Duration, SystemTime};
+
+use bifrust_model::TenantName;
+use bifrust_providers::{AccessRule, ScramVerifier, check_password_hash};
+use bifrust_registry::{NAME_BYTES_MAX, Overrides, Placement, Quota, Registry, TenantState};
+use serde::de::{DeserializeSeed, Error as _, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
+
+/// Defines texts that are valid if their function, which may also change the spelling, succeeds.
+macro_rules! checked_texts {
+    ($($(#[$doc:meta])* $name:ident: $check:expr;)+) => {$(
+        $(#[$doc])*
+        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[serde(try_from = "String")]
+        pub(crate) struct $name(pub(crate) String);
+
+        impl TryFrom<String> for $name {
+            type Error = String;
+
+            fn try_from(text: String) -> Result<Self, String> {
+                let check: fn(String) -> Result<String, String> = $check;
+                check(text).map(Self)
+            }
+        }
+    )+};
+}
+
+checked_texts! {
+    UserName: |name| {
+        let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains('\0');
+        let error = || format!("the name of a user has 1 to {NAME_BYTES_MAX} bytes, and no U+0000");
+        is_valid.then_some(name).ok_or_else(error)
+    };
+    KeyName: |name| match TenantName::new(&name) {
+        Ok(_) => Ok(name),
+        Err(error) => Err(error.to_string().replacen("a tenant name", "a name for a key", 1)),
+    };
+    /// The id of a node, in lower case.
+    NodeName: |id| hex(id, 32, "the id of a node has 32 hex digits; `bifrust cluster status --json` shows it");
+    NodeRole: |role| {
+        let error = || format!("a placement rule has the roles {}", Placement::ROLES.join(", "));
+        Placement::ROLES.contains(&role.as_str()).then_some(role).ok_or_else(error)
+    };
+    /// The SHA-256 hash of the secret of an API key, in lower case.
+    KeyHash: |hash| hex(hash, 64, "the SHA-256 hash of a secret has 64 hex digits");
+    PasswordHash: |hash| check_password_hash(&hash).map(|()| hash);
+    Scram: |text| parsed::<ScramVerifier>(&text).map(|_| text);
+    Rule: |text| parsed::<AccessRule>(&text).map(|_| text);
+    /// The name of a setting, as the config spells it.
+    SettingName: |name| Overrides::name(&name).map(str::to_owned).map_err(|error| error.to_string());
+    /// The name of a quota, as the API spells it.
+    QuotaName: |name| parsed::<Quota>(&name).map(|quota| quota.name().to_owned());
+}
+
+fn hex(text: String, digits: usize, error: &str) -> Result<String, String> {
+    let is_valid = text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    (is_valid.then(|| text.to_ascii_lowercase())).ok_or_else(|| error.to_owned())
+}
+
+fn parsed<T: std::str::FromStr<Err: fmt::Display>>(text: &str) -> Result<T, String> {
+    text.parse().map_err(|error: T::Err| error.to_string())
+}
+
+/// The texts of rules, as the registry stores them.
+pub(crate) fn texts(rules: &[Rule]) -> Vec<String> {
+    rules.iter().map(|rule| rule.0.clone()).collect()
+}
+
+/// The name of a tenant.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) struct Tenant(pub(crate) TenantName);
+
+impl TryFrom<String> for Tenant {
+    type Error = String;
+
+    fn try_from(name: String) -> Result<Self, String> {
+        let name = TenantName::new(&name);
+        name.map(Self).map_err(|error| error.to_string())
+    }
+}
+
+impl From<Tenant> for String {
+    fn from(tenant: Tenant) -> Self {
+        tenant.0.to_string()
+    }
+}
+
+/// Seconds since 1970, written as in RFC 3339.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(try_from = "Value")]
+pub(crate) struct Time(pub(crate) u64);
+
+impl Time {
+    /// The last second of the year 9999, the latest time that RFC 3339 can write.
+    pub(crate) const MAX: Self = Self(253_402_300_799);
+
+    pub(crate) fn now() -> Self {
+        Self::of(SystemTime::now())
+    }
+
+    fn of(time: SystemTime) -> Self {
+        let since = time.duration_since(SystemTime::UNIX_EPOCH);
+        Self(since.unwrap_or_default().as_secs())
+    }
+}
+
+impl TryFrom<Value> for Time {
+    type Error = &'static str;
+
+    fn try_from(value: Value) -> Result<Self, Self::Error> {
+        // A time without quotes in TOML arrives as a table with one text.
+        let inner = value.as_object().and_then(|table| table.values().next());
+        let text = inner.unwrap_or(&value).as_str().unwrap_or_default();
+        let time = humantime::parse_rfc3339(text).map(Self::of);
+        time.map_err(|_| "write the time in UTC, such as 2030-01-31T12:00:00Z")
+    }
+}
+
+impl Serialize for Time {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let time = SystemTime::UNIX_EPOCH + Duration::from_secs(self.0.min(Self::MAX.0));
+        serializer.collect_str(&humantime::format_rfc3339_seconds(time))
+    }
+}
+
+/// A key of a [`Table`].
+pub(crate) trait Key<V>: Ord {
+    /// Checks the value that the key has.
+    fn check(&self, _value: &V) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+impl<V> Key<V> for Tenant {}
+impl<V> Key<V> for UserName {}
+impl<V> Key<V> for KeyName {}
+impl<V> Key<V> for NodeName {}
+
+impl Key<Value> for SettingName {
+    fn check(&self, value: &Value) -> Result<(), String> {
+        (Overrides::default().set(&self.0, value)).map_err(|error| error.to_string())
+    }
+}
+
+impl Key<Value> for QuotaName {
+    fn check(&self, value: &Value) -> Result<(), String> {
+        // TOML has no larger numbers.
+        let is_valid = value.is_null() || value.as_i64().is_some_and(|limit| limit >= 0);
+        let error = || format!("{} must be a whole number from 0 to {}", self.0, i64::MAX);
+        is_valid.then_some(()).ok_or_else(error)
+    }
+}
+
+/// A map in which no key may appear twice.
+#[derive(Debug, Serialize)]
+#[serde(transparent)]
+pub(crate) struct Table<K, V>(pub(crate) BTreeMap<K, V>);
+
+impl<K, V> Table<K, V> {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl<K, V> Default for Table<K, V> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<K: Ord, V> FromIterator<(K, V)> for Table<K, V> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
+        Self(entries.into_iter().collect())
+    }
+}
+
+impl<'de, K: Key<V> + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for Table<K, V> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::default())
+    }
+}
+
+impl<'de, K: Key<V> + Deserialize<'de>, V: Deserialize<'de>> Visitor<'de> for Table<K, V> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a table of names and their values")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(key) = map.next_key()? {
+            let value = map.next_value_seed(ValueOf {
+                key: &key,
+                is_repeated: self.0.contains_key(&key),
+                value: PhantomData,
+            })?;
+            self.0.insert(key, value);
+        }
+        Ok(self)
+    }
+}
+
+/// Reads and checks the value of a key. The parser gives an error from here the position of the value.
+struct ValueOf<'a, K, V> {
+    key: &'a K,
+    is_repeated: bool,
+    value: PhantomData<V>,
+}
+
+impl<'de, K: Key<V>, V: Deserialize<'de>> DeserializeSeed<'de> for ValueOf<'_, K, V> {
+    type Value = V;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<V, D::Error> {
+        if self.is_repeated {
+            return Err(D::Error::custom("appears a second time; keep only one"));
+        }
+        let value = V::deserialize(deserializer)?;
+        self.key.check(&value).map_err(D::Error::custom)?;
+        Ok(value)
+    }
+}
+
+/// Settings by name. `null` removes one.
+pub(crate) type Settings = Table<SettingName, Value>;
+
+/// Limits by the name of their quota. `null` removes one.
+pub(crate) type Quotas = Table<QuotaName, Value>;
+
+impl Settings {
+    pub(crate) fn of(state: &TenantState) -> Self {
+        let entry = |(name, value): (&str, Value)| (SettingName(name.to_owned()), value);
+        state.settings.iter().map(entry).collect()
+    }
+
+    /// Changes the settings of a tenant. Fails if they then contradict each other or this node's config.
+    pub(crate) fn apply(
+        &self,
+        state: &mut TenantState,
+        tenant: &TenantName,
+        registry: &Registry,
+    ) -> Result<(), String> {
+        for (name, value) in &self.0 {
+            (state.settings.set(&name.0, value)).map_err(|error| error.to_string())?;
+        }
+        let present = registry.known(tenant).map(|it| registry.state(it.number));
+        // A contradiction that a later config has caused must not keep an operator from other changes.
+        if state.settings == present.unwrap_or_default().settings {
+            return Ok(());
+        }
+        let settings = state.settings.over(&registry.settings_below(tenant));
+        (settings.check()).map_err(|error| format!("{error}; change both settings together"))
+    }
+}
+
+impl Quotas {
+    pub(crate) fn of(state: &TenantState) -> Self {
+        let entry = |(quota, limit): (Quota, u64)| (QuotaName(quota.to_string()), limit.into());
+        state.quotas.iter().map(entry).collect()
+    }
+
+    pub(crate) fn apply(&self, state: &mut TenantState) {
+        for quota in Quota::ALL {
+            if let Some(limit) = self.0.get(&QuotaName(quota.to_string())) {
+                state.quotas.set(*quota, limit.as_u64());
+            }
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Placement rules: the data that a node should store.
+
+use axum::http::StatusCode;
+use bifrust_registry::{Change, Item, Kind, Placement, Target};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+use super::Routes;
+use crate::declared::fields::{NodeName, NodeRole};
+use crate::declared::{self, update};
+use crate::extract::{Json, Path, Running};
+use crate::problem::Problem;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(list_placement_rules))
+        .routes(routes!(put_placement_rule, delete_placement_rule))
+}
+
+/// The data that a node should store. This replaces the roles for data in the node's `cluster.roles`.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PlacementRoles {
+    /// `store` for all data, or some of `sessions`, `retained` and `routes`. Empty: the node stores nothing.
+    #[schema(value_type = Vec<String>, example = json!(["store"]))]
+    pub(super) roles: Vec<NodeRole>,
+}
+
+impl PlacementRoles {
+    pub(super) fn item(&self) -> Item {
+        let is_named = |role: &&str| self.roles.iter().any(|named| named.0 == *role);
+        let roles = Placement::ROLES.into_iter().filter(is_named);
+        let roles = roles.map(str::to_owned).collect();
+        Item::Placement(Placement { roles })
+    }
+}
+
+/// The placement rule of a node.
+#[derive(Serialize, ToSchema)]
+struct PlacementRule {
+    /// The id of the node.
+    node: String,
+    roles: Vec<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct PlacementRuleList {
+    items: Vec<PlacementRule>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+struct Named {
+    /// The id of the node.
+    #[param(value_type = String, pattern = "^[0-9a-f]{32}$")]
+    node: NodeName,
+}
+
+/// The rule of a node. An empty name stands for the beginning of the list.
+pub(super) fn target(node: &str) -> Target {
+    Target::new(None, Kind::Placement, node)
+}
+
+/// List the placement rules
+#[utoipa::path(get, path = "/v1/placement", tag = "cluster", security(("key" = ["viewer"])),
+    responses((status = 200, description = "The rules in the registry", body = PlacementRuleList)))]
+async fn list_placement_rules(Running(broker): Running) -> Json<PlacementRuleList> {
+    let rules = broker.services.registry.list(&target(""), usize::MAX);
+    let items = rules.into_iter().filter_map(|(node, item)| match item {
+        Item::Placement(Placement { roles }) => Some(PlacementRule { node, roles }),
+        _ => None,
+    });
+    let items = items.collect();
+    Json(PlacementRuleList { items })
+}
+
+/// Set the placement rule of a node
+///
+/// Replicas then move to the nodes that should have them. Other nodes keep copies, too, if there are fewer such nodes
+/// than copies.
+#[utoipa::path(put, path = "/v1/placement/{node}", tag = "cluster", security(("key" = ["admin"])), params(Named),
+    request_body = PlacementRoles, responses((status = 204, description = "The rule was set")))]
+async fn put_placement_rule(
+    Running(broker): Running,
+    Path(named): Path<Named>,
+    Json(roles): Json<PlacementRoles>,
+) -> Result<StatusCode, Problem> {
+    let (registry, target) = (&broker.services.registry, target(&named.node.0));
+    let plan = || {
+        Ok(vec![Change {
+            target: target.clone(),
+            before: registry.get(&target),
+            after: Some(roles.item()),
+        }])
+    };
+    update(registry, plan).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Remove the placement rule of a node
+///
+/// The node's `cluster.roles` apply again.
+#[utoipa::path(delete, path = "/v1/placement/{node}", tag = "cluster", security(("key" = ["admin"])), params(Named),
+    responses((status = 204, description = "The rule was removed")))]
+async fn delete_placement_rule(
+    Running(broker): Running,
+    Path(named): Path<Named>,
+) -> Result<StatusCode, Problem> {
+    declared::remove(&broker.services.registry, target(&named.node.0)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,163 @@
+//! The registry as one document: read it, compare it with a file, make it equal to the file.
+
+mod difference;
+mod document;
+mod plan;
+
+use axum::extract::{DefaultBodyLimit, FromRequest as _, Request, State};
+use axum::http::header;
+use axum::response::IntoResponse;
+use bifrust_registry::{CHANGES_MAX, Change, Kind, Registry};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::UtoipaMethodRouterExt as _;
+use utoipa_axum::routes;
+
+use self::difference::Difference;
+use self::document::{DeclaredState, Source};
+use super::Routes;
+use crate::declared;
+use crate::extract::{Body, Query, Running};
+use crate::guard::Caller;
+use crate::problem::Problem;
+use crate::server::Shared;
+
+/// Maximum size of a document. That is enough for about 100,000 users.
+const DOCUMENT_BYTES_MAX: usize = 32 << 20;
+
+/// One document is handled at a time, because it can take several times its size in memory.
+static HANDLING: Semaphore = Semaphore::const_new(1);
+
+/// Maximum time that a request waits for those with other documents.
+const TURN_WITHIN: std::time::Duration = std::time::Duration::from_secs(20);
+
+pub(super) fn routes() -> Routes {
+    let limit = DefaultBodyLimit::max(DOCUMENT_BYTES_MAX);
+    Routes::new()
+        .routes(routes!(get_state))
+        .routes(routes!(diff_state).layer(limit))
+        .routes(routes!(apply_state).layer(limit))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Options {
+    /// Also remove what the document does not name. That includes tenants, with their sessions and messages.
+    #[serde(default)]
+    prune: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+struct DifferenceList {
+    /// In the order in which they are applied.
+    items: Vec<Difference>,
+}
+
+/// Show everything that is declared
+///
+/// The document has the hashes of passwords and secrets.
+#[utoipa::path(get, path = "/v1/state", tag = "state", security(("key" = ["admin"])),
+    responses((status = 200, description = "The declared state", body = DeclaredState)))]
+async fn get_state(Running(broker): Running) -> Result<impl IntoResponse, Problem> {
+    let (_turn, registry) = (turn().await?, broker.services.registry.clone());
+    declared::catch_up(&registry).await?;
+    json(move || DeclaredState::of(&registry)).await
+}
+
+/// Show what applying a document would change
+///
+/// The body is JSON or TOML, whatever its `Content-Type` says.
+#[utoipa::path(post, path = "/v1/state/diff", tag = "state", security(("key" = ["admin"])), params(Options),
+    request_body = DeclaredState, responses((status = 200, description = "The differences", body = DifferenceList)))]
+async fn diff_state(
+    State(shared): State<Shared>,
+    Running(broker): Running,
+    Query(options): Query<Options>,
+    request: Request,
+) -> Result<impl IntoResponse, Problem> {
+    let _turn = turn().await?;
+    let Body(body) = Body::from_request(request, &shared).await?;
+    differences(changes(&broker.services.registry, body, options).await?).await
+}
+
+/// Make the registry as a document says
+///
+/// The body is JSON or TOML, whatever its `Content-Type` says. The whole document is checked first. Then the changes are
+/// made in steps of 200, each of which is made completely or not at all. After a failure, repeat the request.
+#[utoipa::path(post, path = "/v1/state/apply", tag = "state", security(("key" = ["admin"])), params(Options),
+    request_body = DeclaredState, responses((status = 200, description = "What was changed", body = DifferenceList)))]
+async fn apply_state(
+    State(shared): State<Shared>,
+    Running(broker): Running,
+    caller: Caller,
+    Query(options): Query<Options>,
+    request: Request,
+) -> Result<impl IntoResponse, Problem> {
+    let (_turn, registry) = (turn().await?, &broker.services.registry);
+    let Body(body) = Body::from_request(request, &shared).await?;
+    let changes = changes(registry, body, options).await?;
+    let mut removed = changes.iter().filter(|change| change.after.is_none());
+    let is_own = |it: &Change| {
+        it.target.kind == Kind::Key && it.target.tenant.is_none() && it.target.name == caller.name
+    };
+    if removed.any(is_own) {
+        return Err(Problem::conflict(format!(
+            "pruning would delete the key {}, which this request uses; name it in the document",
+            caller.name
+        )));
+    }
+    for (step, some) in changes.chunks(CHANGES_MAX).enumerate() {
+        if let Err(error) = declared::commit(registry, some.to_vec()).await {
+            let Problem { status, detail } = error.into();
+            let (made, all) = (step * CHANGES_MAX, changes.len());
+            let detail = format!("{detail} ({made} of {all} changes were made before)");
+            return Err(Problem::new(status, detail));
+        }
+    }
+    differences(changes).await
+}
+
+/// The changes that make the registry as the document says.
+async fn changes(
+    registry: &Registry,
+    body: Bytes,
+    options: Options,
+) -> Result<Vec<Change>, Problem> {
+    declared::catch_up(registry).await?;
+    let registry = registry.clone();
+    let planned = aside(move || {
+        let source = Source::decode(body.into())?;
+        let changes = plan::changes(&source.parse()?, &registry, options.prune);
+        changes.map_err(|mistake| source.locate(&mistake))
+    });
+    planned.await?.map_err(Problem::invalid)
+}
+
+async fn differences(changes: Vec<Change>) -> Result<impl IntoResponse, Problem> {
+    json(move || DifferenceList {
+        items: changes.iter().map(Difference::of).collect(),
+    })
+    .await
+}
+
+async fn turn() -> Result<SemaphorePermit<'static>, Problem> {
+    let turn = tokio::time::timeout(TURN_WITHIN, HANDLING.acquire()).await;
+    (turn.ok().and_then(Result::ok))
+        .ok_or_else(|| Problem::unavailable("the node is busy with another document"))
+}
+
+/// Builds and writes a large answer on another thread.
+async fn json<T: Serialize>(
+    build: impl FnOnce() -> T + Send + 'static,
+) -> Result<impl IntoResponse, Problem> {
+    let body = aside(move || serde_json::to_vec(&build())).await?;
+    let body = body.map_err(|error| Problem::unavailable(error.to_string()))?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], body))
+}
+
+async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Problem> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| Problem::unavailable(format!("the document was not handled: {error}")))
+}

@@ -1,0 +1,110 @@
+//! Describes a change for the operator, without hashes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bifrust_registry::{Change, Item, Kind};
+use serde::Serialize;
+use serde_json::{Value, json};
+use utoipa::ToSchema;
+
+use crate::declared::fields::Time;
+use crate::guard::Role;
+
+/// The fields whose values are not shown.
+const HIDDEN: [&str; 3] = ["password_hash", "scram", "secret_sha256"];
+
+/// An item that differs between the registry and a document.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Difference {
+    /// `create`, `change` or `delete`.
+    action: &'static str,
+    /// `tenant`, `user`, `key` or `placement`.
+    kind: &'static str,
+    /// The tenant that owns the item; null for the cluster.
+    tenant: Option<String>,
+    /// The name of the tenant, user or key, or the id of the node.
+    name: String,
+    /// The fields that differ; empty if the item is deleted.
+    fields: Vec<FieldDifference>,
+}
+
+/// A field that differs. Null stands for a field that is not set, `"(hidden)"` for a hash.
+#[derive(Serialize, ToSchema)]
+struct FieldDifference {
+    name: String,
+    before: Value,
+    after: Value,
+}
+
+impl Difference {
+    pub(super) fn of(change: &Change) -> Self {
+        let (target, after) = (&change.target, fields(change.after.as_ref()));
+        let before = fields(change.after.as_ref().and(change.before.as_ref()));
+        let names: BTreeSet<_> = before.keys().chain(after.keys()).collect();
+        let differing = (names.into_iter()).filter(|name| before.get(*name) != after.get(*name));
+        let shown = |name: &str, value: Option<&Value>| match value {
+            Some(_) if HIDDEN.contains(&name) => "(hidden)".into(),
+            value => value.cloned().unwrap_or_default(),
+        };
+        let fields = differing.map(|name| FieldDifference {
+            name: name.clone(),
+            before: shown(name, before.get(name)),
+            after: shown(name, after.get(name)),
+        });
+        let tenant = target.tenant.as_ref().map(ToString::to_string);
+        Self {
+            action: match (&change.before, &change.after) {
+                (None, _) => "create",
+                (_, None) => "delete",
+                _ => "change",
+            },
+            kind: match target.kind {
+                Kind::Tenant => "tenant",
+                Kind::User => "user",
+                Kind::Key => "key",
+                Kind::Placement => "placement",
+            },
+            name: match &tenant {
+                Some(tenant) if target.kind == Kind::Tenant => tenant.clone(),
+                _ => target.name.clone(),
+            },
+            tenant,
+            fields: fields.collect(),
+        }
+    }
+}
+
+/// The fields of an item that are set, by their keys in a document.
+fn fields(item: Option<&Item>) -> BTreeMap<String, Value> {
+    let mut fields = BTreeMap::new();
+    let mut add = |name: &str, value: Value| {
+        if !value.is_null() {
+            fields.insert(name.to_owned(), value);
+        }
+    };
+    match item {
+        None => {}
+        Some(Item::Tenant(state)) => {
+            add("suspended", state.is_suspended.then_some(true).into());
+            for (name, value) in state.settings.iter() {
+                add(&format!("settings.{name}"), value);
+            }
+            for (quota, limit) in state.quotas.iter() {
+                add(&format!("quotas.{quota}"), limit.into());
+            }
+        }
+        Some(Item::User(user)) => {
+            add("password_hash", json!(user.password_hash));
+            add("scram", json!(user.scram));
+            add("publish", json!(user.publish));
+            add("subscribe", json!(user.subscribe));
+        }
+        Some(Item::Key(key)) => {
+            add("role", json!(Role::from(key.role)));
+            add("secret_sha256", json!(key.hash));
+            add("expires_at", json!(key.expires_at.map(Time)));
+        }
+        Some(Item::Placement(rule)) => add("roles", json!(rule.roles)),
+    }
+    fields
+}

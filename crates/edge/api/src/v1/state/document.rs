@@ -1,0 +1,258 @@
+//! The document of the declared state, in TOML or JSON.
+
+use bifrust_model::TenantName;
+use bifrust_providers::{decode_text, explain_lookalike};
+use bifrust_registry::{Item, Registry, Target};
+use serde::{Deserialize, Serialize};
+use toml::de::DeTable;
+use utoipa::ToSchema;
+
+use crate::declared::fields::{
+    KeyHash, KeyName, NodeName, NodeRole, PasswordHash, Quotas, Rule, Scram, Settings, Table,
+    Tenant, Time, UserName,
+};
+use crate::guard::Role;
+use crate::v1::placement::{self, PlacementRoles};
+
+/// Tenants, users, API keys and placement rules. What a document leaves out stays as it is, unless it is pruned.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(
+    default,
+    deny_unknown_fields,
+    expecting = "a table with tenants, keys and placement"
+)]
+pub(super) struct DeclaredState {
+    /// Tenants by name.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, DeclaredTenant>)]
+    pub(super) tenants: Table<Tenant, DeclaredTenant>,
+    /// API keys for all tenants, by name.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, DeclaredKey>)]
+    pub(super) keys: Table<KeyName, DeclaredKey>,
+    /// Placement rules by the id of their node.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, PlacementRoles>)]
+    pub(super) placement: Table<NodeName, PlacementRoles>,
+}
+
+/// A tenant with what it owns.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields, expecting = "the table of a tenant")]
+pub(super) struct DeclaredTenant {
+    /// Whether its clients are refused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) suspended: Option<bool>,
+    /// Settings by name.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = Object)]
+    pub(super) settings: Settings,
+    /// Limits by the name of their quota.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, Option<u64>>)]
+    pub(super) quotas: Quotas,
+    /// Users by name.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, DeclaredUser>)]
+    pub(super) users: Table<UserName, DeclaredUser>,
+    /// API keys for only this tenant, by name.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, DeclaredKey>)]
+    pub(super) keys: Table<KeyName, DeclaredKey>,
+}
+
+/// A user with its topic rules.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, expecting = "the table of a user")]
+pub(super) struct DeclaredUser {
+    /// The argon2id hash of the password, as in the users file. Left out: an existing user keeps its password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub(super) password_hash: Option<PasswordHash>,
+    /// The SCRAM verifier of the password, as in the users file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub(super) scram: Option<Scram>,
+    /// Topic filters that the user may publish to. A user without this may publish to all topics.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Vec<String>>)]
+    pub(super) publish: Option<Vec<Rule>>,
+    /// Topic filters that the user may subscribe to. A user without this may subscribe to all topics.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Vec<String>>)]
+    pub(super) subscribe: Option<Vec<Rule>>,
+}
+
+/// An API key.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, expecting = "the table of an API key")]
+pub(super) struct DeclaredKey {
+    pub(super) role: Role,
+    /// The SHA-256 hash of the secret, in hex. Left out: an existing key keeps its secret.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, pattern = "^[0-9a-f]{64}$")]
+    pub(super) secret_sha256: Option<KeyHash>,
+    /// When the key stops working, in UTC.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub(super) expires_at: Option<Time>,
+}
+
+impl DeclaredState {
+    /// Everything in the registry.
+    pub(super) fn of(registry: &Registry) -> Self {
+        let tenants = registry.tenants(None, usize::MAX).into_iter();
+        let tenants = tenants.map(|tenant| {
+            let state = registry.state(tenant.number);
+            let declared = DeclaredTenant {
+                suspended: state.is_suspended.then_some(true),
+                settings: Settings::of(&state),
+                quotas: Quotas::of(&state),
+                users: users(registry, &tenant.name),
+                keys: keys(registry, Some(&tenant.name)),
+            };
+            (Tenant(tenant.name.clone()), declared)
+        });
+        let rules = registry.list(&placement::target(""), usize::MAX);
+        let rules = rules.into_iter().filter_map(|(node, item)| {
+            let Item::Placement(rule) = item else {
+                return None;
+            };
+            let roles = rule.roles.into_iter().map(NodeRole).collect();
+            Some((NodeName(node), PlacementRoles { roles }))
+        });
+        Self {
+            tenants: tenants.collect(),
+            keys: keys(registry, None),
+            placement: rules.collect(),
+        }
+    }
+}
+
+fn users(registry: &Registry, tenant: &TenantName) -> Table<UserName, DeclaredUser> {
+    let rules = |texts: Vec<String>| texts.into_iter().map(Rule).collect();
+    let all = registry.list(&Target::user(tenant, ""), usize::MAX);
+    let users = all.into_iter().filter_map(|(name, item)| {
+        let Item::User(user) = item else {
+            return None;
+        };
+        let declared = DeclaredUser {
+            password_hash: Some(PasswordHash(user.password_hash)),
+            scram: user.scram.map(Scram),
+            publish: user.publish.map(rules),
+            subscribe: user.subscribe.map(rules),
+        };
+        Some((UserName(name), declared))
+    });
+    users.collect()
+}
+
+fn keys(registry: &Registry, tenant: Option<&TenantName>) -> Table<KeyName, DeclaredKey> {
+    let all = registry.list(&Target::key(tenant, ""), usize::MAX);
+    let keys = all.into_iter().filter_map(|(name, item)| {
+        let Item::Key(key) = item else {
+            return None;
+        };
+        let declared = DeclaredKey {
+            role: key.role.into(),
+            secret_sha256: Some(KeyHash::of(&key.hash)),
+            expires_at: key.expires_at.map(Time),
+        };
+        Some((KeyName(name), declared))
+    });
+    keys.collect()
+}
+
+impl KeyHash {
+    fn of(hash: &[u8; 32]) -> Self {
+        Self(hash.iter().map(|byte| format!("{byte:02x}")).collect())
+    }
+
+    pub(super) fn bytes(&self) -> [u8; 32] {
+        let byte = |at: usize| u8::from_str_radix(&self.0[2 * at..2 * at + 2], 16);
+        std::array::from_fn(|at| byte(at).expect("the digits were checked when they were parsed"))
+    }
+}
+
+/// A mistake that shows only when the document is compared with the registry.
+#[derive(Debug)]
+pub(super) struct Mistake {
+    /// The keys that lead to the table.
+    pub(super) path: Vec<String>,
+    pub(super) message: String,
+}
+
+/// The text of a document. Its errors have the form `line 7: KEY: MESSAGE`, without the parts that are unknown.
+pub(super) struct Source(String);
+
+impl Source {
+    pub(super) fn decode(bytes: Vec<u8>) -> Result<Self, String> {
+        let text = decode_text(bytes).map(Self);
+        text.map_err(|error| located(Some(error.line), "", error.message))
+    }
+
+    pub(super) fn parse(&self) -> Result<DeclaredState, String> {
+        if self.is_json() {
+            self.parse_json()
+        } else {
+            self.parse_toml()
+        }
+    }
+
+    /// No TOML document begins with a brace.
+    fn is_json(&self) -> bool {
+        self.0.trim_start().starts_with('{')
+    }
+
+    fn parse_json(&self) -> Result<DeclaredState, String> {
+        let describe = |key: &str, error: &serde_json::Error| {
+            let message = error.to_string();
+            let message = message
+                .rsplit_once(" at line ")
+                .map_or(&*message, |it| it.0);
+            located(Some(error.line()), key, message)
+        };
+        let mut parser = serde_json::Deserializer::from_str(&self.0);
+        let state = serde_path_to_error::deserialize(&mut parser);
+        let state = state.map_err(|error| describe(&error.path().to_string(), error.inner()))?;
+        parser.end().map_err(|error| describe("", &error))?;
+        Ok(state)
+    }
+
+    fn parse_toml(&self) -> Result<DeclaredState, String> {
+        let describe = |key: &str, error: &toml::de::Error| {
+            let at = error.span().map(|span| span.start);
+            let hint = at.map(|at| explain_lookalike(&self.0, at));
+            let message = error.message().replace('\n', "; ") + &hint.unwrap_or_default();
+            located(at.map(|at| self.line(at)), key, &message)
+        };
+        let parser = toml::Deserializer::parse(&self.0).map_err(|error| describe("", &error))?;
+        let state = serde_path_to_error::deserialize(parser);
+        state.map_err(|error| describe(&error.path().to_string(), error.inner()))
+    }
+
+    pub(super) fn locate(&self, mistake: &Mistake) -> String {
+        let line = || {
+            let document = DeTable::parse(&self.0).ok()?;
+            let (mut table, mut at) = (document.get_ref(), None);
+            for key in &mistake.path {
+                let (key, value) = table.get_key_value(key.as_str())?;
+                (table, at) = (value.get_ref().as_table()?, Some(key.span().start));
+            }
+            Some(self.line(at?))
+        };
+        located(line(), &mistake.path.join("."), &mistake.message)
+    }
+
+    fn line(&self, at: usize) -> usize {
+        self.0.bytes().take(at).filter(|it| *it == b'\n').count() + 1
+    }
+}
+
+fn located(line: Option<usize>, key: &str, message: &str) -> String {
+    let line = line.map(|line| format!("line {line}: "));
+    // The path has `?` for a key that could not be read, and is `.` at the top.
+    let key = key.trim_end_matches(['?', '.']);
+    let joint = if key.is_empty() { "" } else { ": " };
+    format!("{}{key}{joint}{message}", line.unwrap_or_default())
+}

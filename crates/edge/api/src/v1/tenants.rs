@@ -1,0 +1,323 @@
+//! Tenants with their settings and quotas.
+
+use std::collections::BTreeMap;
+
+use axum::http::StatusCode;
+use bifrust_model::TenantName;
+use bifrust_registry::{Change, Item, Quota, Registry, Target, TenantState};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+use super::Routes;
+use super::page::{Page, Paging};
+use crate::declared::fields::{self, Quotas, Settings};
+use crate::declared::{self, update};
+use crate::extract::{Json, OfTenant, Query, Running};
+use crate::guard::Caller;
+use crate::problem::Problem;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(list_tenants, create_tenant))
+        .routes(routes!(get_tenant, change_tenant, delete_tenant))
+        .routes(routes!(suspend_tenant))
+        .routes(routes!(resume_tenant))
+        .routes(routes!(get_settings))
+        .routes(routes!(get_quotas))
+}
+
+/// A tenant.
+#[derive(Serialize, ToSchema)]
+struct Tenant {
+    name: String,
+    /// Whether its clients are refused.
+    suspended: bool,
+    /// The settings that the registry has for it. They replace those of the config.
+    #[schema(value_type = Object)]
+    settings: Settings,
+    /// The quotas that have a limit.
+    #[schema(value_type = BTreeMap<String, u64>)]
+    quotas: Quotas,
+}
+
+impl Tenant {
+    fn new(name: &TenantName, state: &TenantState) -> Self {
+        Self {
+            name: name.to_string(),
+            suspended: state.is_suspended,
+            settings: Settings::of(state),
+            quotas: Quotas::of(state),
+        }
+    }
+}
+
+/// A tenant to create.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewTenant {
+    #[schema(value_type = String, pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$", example = "acme")]
+    name: fields::Tenant,
+    /// Whether its clients are refused.
+    #[serde(default)]
+    suspended: bool,
+    /// Settings by name.
+    #[serde(default)]
+    #[schema(value_type = Object, example = json!({"MaxInflight": 16}))]
+    settings: Settings,
+    /// Limits by the name of their quota.
+    #[serde(default)]
+    #[schema(value_type = BTreeMap<String, Option<u64>>, example = json!({"TotalConnections": 1000}))]
+    quotas: Quotas,
+}
+
+/// Changes of a tenant. What is left out stays as it is.
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct TenantChanges {
+    /// Whether its clients are refused.
+    suspended: Option<bool>,
+    /// Settings by name. Null removes one, so that the config applies again.
+    #[serde(default)]
+    #[schema(value_type = Object, example = json!({"MaxInflight": 16}))]
+    settings: Settings,
+    /// Limits by the name of their quota. Null removes one.
+    #[serde(default)]
+    #[schema(value_type = BTreeMap<String, Option<u64>>, example = json!({"TotalConnections": 1000}))]
+    quotas: Quotas,
+}
+
+impl TenantChanges {
+    fn suspend(is_suspended: bool) -> Self {
+        Self {
+            suspended: Some(is_suspended),
+            ..Self::default()
+        }
+    }
+
+    /// Changes the tenant that `before` returns, or creates it if that is `None`.
+    async fn make(
+        &self,
+        registry: &Registry,
+        name: &TenantName,
+        before: impl Fn() -> Result<Option<TenantState>, Problem>,
+    ) -> Result<Json<Tenant>, Problem> {
+        let mut state = TenantState::default();
+        let plan = || {
+            let before = before()?;
+            state = before.clone().unwrap_or_default();
+            state.is_suspended = self.suspended.unwrap_or(state.is_suspended);
+            self.quotas.apply(&mut state);
+            (self.settings.apply(&mut state, name, registry)).map_err(Problem::invalid)?;
+            Ok(vec![Change {
+                target: Target::tenant(name),
+                before: before.map(Item::Tenant),
+                after: Some(Item::Tenant(state.clone())),
+            }])
+        };
+        update(registry, plan).await?;
+        Ok(Json(Tenant::new(name, &state)))
+    }
+
+    async fn apply(&self, registry: &Registry, name: &TenantName) -> Result<Json<Tenant>, Problem> {
+        (self.make(registry, name, || state_of(registry, name).map(Some))).await
+    }
+}
+
+fn state_of(registry: &Registry, name: &TenantName) -> Result<TenantState, Problem> {
+    let state = registry.known(name).map(|it| registry.state(it.number));
+    state.ok_or_else(|| declared::missing(&Target::tenant(name)))
+}
+
+/// List the tenants
+#[utoipa::path(get, path = "/v1/tenants", tag = "tenants", security(("key" = ["viewer", "filtered"])), params(Paging),
+    responses((status = 200, description = "Tenants in the order of their names", body = Page<Tenant>)))]
+async fn list_tenants(
+    Running(broker): Running,
+    caller: Caller,
+    Query(paging): Query<Paging>,
+) -> Result<Json<Page<Tenant>>, Problem> {
+    let (registry, limit) = (&broker.services.registry, paging.limit()?);
+    let after = paging.after.as_deref().map(TenantName::new).transpose();
+    let after = after.map_err(|error| Problem::invalid(format!("after: {error}")))?;
+    let tenants = match &caller.tenant {
+        Some(own) => Vec::from_iter(registry.known(own).filter(|_| after.as_ref() < Some(own))),
+        None => registry.tenants(after.as_ref(), limit),
+    };
+    let last = tenants.last().filter(|_| tenants.len() == limit);
+    let items = (tenants.iter()).map(|it| Tenant::new(&it.name, &registry.state(it.number)));
+    Ok(Json(Page {
+        items: items.collect(),
+        next: last.map(|tenant| tenant.name.to_string()),
+    }))
+}
+
+/// Create a tenant
+#[utoipa::path(post, path = "/v1/tenants", tag = "tenants", security(("key" = ["admin"])), request_body = NewTenant,
+    responses((status = 201, description = "The new tenant", body = Tenant),
+        (status = 409, description = "The tenant exists, or there are too many")))]
+async fn create_tenant(
+    Running(broker): Running,
+    Json(new): Json<NewTenant>,
+) -> Result<(StatusCode, Json<Tenant>), Problem> {
+    let (registry, name) = (&broker.services.registry, &new.name.0);
+    let changes = TenantChanges {
+        suspended: Some(new.suspended),
+        settings: new.settings,
+        quotas: new.quotas,
+    };
+    let before = || match registry.known(name) {
+        None => Ok(None),
+        Some(_) => Err(Problem::conflict(format!(
+            "the tenant {name} exists; `bifrust tenant set` changes it"
+        ))),
+    };
+    let tenant = changes.make(registry, name, before).await?;
+    Ok((StatusCode::CREATED, tenant))
+}
+
+/// Show a tenant
+#[utoipa::path(get, path = "/v1/tenants/{tenant}", tag = "tenants", security(("key" = ["viewer"])),
+    responses((status = 200, description = "The tenant", body = Tenant)))]
+async fn get_tenant(
+    Running(broker): Running,
+    OfTenant(name): OfTenant,
+) -> Result<Json<Tenant>, Problem> {
+    let state = state_of(&broker.services.registry, &name)?;
+    Ok(Json(Tenant::new(&name, &state)))
+}
+
+/// Change the settings, quotas or suspension of a tenant
+///
+/// The change is durable and in effect on this node when it is answered, and on all nodes within a second.
+#[utoipa::path(patch, path = "/v1/tenants/{tenant}", tag = "tenants", security(("key" = ["admin", "unscoped"])),
+    request_body = TenantChanges, responses((status = 200, description = "The changed tenant", body = Tenant)))]
+async fn change_tenant(
+    Running(broker): Running,
+    OfTenant(name): OfTenant,
+    Json(changes): Json<TenantChanges>,
+) -> Result<Json<Tenant>, Problem> {
+    changes.apply(&broker.services.registry, &name).await
+}
+
+/// Suspend a tenant
+///
+/// Its clients are disconnected within a second, and refused from then on. Its data is kept.
+#[utoipa::path(post, path = "/v1/tenants/{tenant}/suspend", tag = "tenants", security(("key" = ["admin", "unscoped"])),
+    responses((status = 200, description = "The suspended tenant", body = Tenant)))]
+async fn suspend_tenant(
+    Running(broker): Running,
+    OfTenant(name): OfTenant,
+) -> Result<Json<Tenant>, Problem> {
+    (TenantChanges::suspend(true).apply(&broker.services.registry, &name)).await
+}
+
+/// Accept the clients of a suspended tenant again
+#[utoipa::path(post, path = "/v1/tenants/{tenant}/resume", tag = "tenants", security(("key" = ["admin", "unscoped"])),
+    responses((status = 200, description = "The tenant", body = Tenant)))]
+async fn resume_tenant(
+    Running(broker): Running,
+    OfTenant(name): OfTenant,
+) -> Result<Json<Tenant>, Problem> {
+    (TenantChanges::suspend(false).apply(&broker.services.registry, &name)).await
+}
+
+/// Delete a tenant with everything that it owns
+///
+/// Its clients are disconnected, and its users, keys, sessions and retained messages are removed. The name is free at
+/// once; a later tenant of that name sees nothing of this one.
+#[utoipa::path(delete, path = "/v1/tenants/{tenant}", tag = "tenants", security(("key" = ["admin", "unscoped"])),
+    responses((status = 204, description = "The tenant was deleted")))]
+async fn delete_tenant(
+    Running(broker): Running,
+    OfTenant(name): OfTenant,
+) -> Result<StatusCode, Problem> {
+    declared::remove(&broker.services.registry, Target::tenant(&name)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// The layer that a setting's value comes from. A value in the config that equals the default counts as `default`.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum SettingLayer {
+    Default,
+    Config,
+    Registry,
+}
+
+/// A setting in effect.
+#[derive(Serialize, ToSchema)]
+struct Setting {
+    name: &'static str,
+    value: Value,
+    layer: SettingLayer,
+    description: &'static str,
+}
+
+#[derive(Serialize, ToSchema)]
+struct SettingList {
+    items: Vec<Setting>,
+}
+
+/// List the settings that are in effect for a tenant on this node
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/settings", tag = "tenants", security(("key" = ["viewer"])),
+    responses((status = 200, description = "All settings", body = SettingList)))]
+async fn get_settings(
+    Running(broker): Running,
+    OfTenant(name): OfTenant,
+) -> Result<Json<SettingList>, Problem> {
+    let registry = &broker.services.registry;
+    let mut own: BTreeMap<_, _> = state_of(registry, &name)?.settings.iter().collect();
+    let default = json!(bifrust_model::Settings::default());
+    let config = json!(*registry.settings_below(&name));
+    let items = bifrust_model::Settings::known().into_iter().map(|known| {
+        let below = config[known.name].clone();
+        let (value, layer) = match own.remove(known.name) {
+            Some(value) => (value, SettingLayer::Registry),
+            None if below == default[known.name] => (below, SettingLayer::Default),
+            None => (below, SettingLayer::Config),
+        };
+        Setting {
+            name: known.name,
+            value,
+            layer,
+            description: known.help.trim(),
+        }
+    });
+    let items = items.collect();
+    Ok(Json(SettingList { items }))
+}
+
+/// A quota with its limit.
+#[derive(Serialize, ToSchema)]
+struct QuotaLimit {
+    name: &'static str,
+    /// Null if there is no limit. Totals apply to the cluster, rates to each node.
+    limit: Option<u64>,
+    unit: &'static str,
+    description: &'static str,
+}
+
+#[derive(Serialize, ToSchema)]
+struct QuotaLimitList {
+    items: Vec<QuotaLimit>,
+}
+
+/// List the quotas of a tenant with their limits
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/quotas", tag = "tenants", security(("key" = ["viewer"])),
+    responses((status = 200, description = "All quotas", body = QuotaLimitList)))]
+async fn get_quotas(
+    Running(broker): Running,
+    OfTenant(name): OfTenant,
+) -> Result<Json<QuotaLimitList>, Problem> {
+    let limits = state_of(&broker.services.registry, &name)?.quotas;
+    let items = Quota::ALL.iter().map(|quota| QuotaLimit {
+        name: quota.name(),
+        limit: limits.get(*quota),
+        unit: quota.unit().name(),
+        description: quota.help(),
+    });
+    let items = items.collect();
+    Ok(Json(QuotaLimitList { items }))
+}

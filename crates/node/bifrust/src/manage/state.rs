@@ -1,0 +1,190 @@
+//! `bifrust get`, `diff` and `apply`: the registry as a file.
+
+use std::io::{self, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use bifrust_node::config::{Place, Problem, Problems};
+use clap::Args;
+use serde_json::Value;
+use ureq::http::{Method, StatusCode};
+
+use super::confirm::Confirm;
+use super::{Client, Common, Output, Refusal, Remote, cell, printable};
+
+/// Maximum size of a file, as in the API.
+const FILE_BYTES_MAX: u64 = 32 << 20;
+
+#[derive(Args, Debug)]
+pub(crate) struct Get {
+    /// Format of the output
+    #[arg(short, long, value_name = "FORMAT", value_parser = ["toml", "json"], default_value = "toml")]
+    output: String,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+/// The file and how it is compared.
+#[derive(Args, Debug)]
+struct Wanted {
+    /// TOML or JSON, as `bifrust get` prints it; - for stdin
+    #[arg(short, long, value_name = "FILE")]
+    file: PathBuf,
+    /// Also remove what the file does not name. That includes tenants, with their sessions and messages
+    #[arg(long)]
+    prune: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Diff {
+    #[command(flatten)]
+    wanted: Wanted,
+    /// Exit with 1 if there are differences
+    #[arg(long)]
+    exit_code: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Apply {
+    #[command(flatten)]
+    wanted: Wanted,
+    #[command(flatten)]
+    confirm: Confirm,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(crate) fn get(arguments: &Get) -> anyhow::Result<ExitCode> {
+    let state = arguments.remote.client()?.get("state", &[])?;
+    if arguments.output == "json" {
+        writeln!(io::stdout(), "{state:#}")?;
+    } else {
+        io::stdout().write_all(toml::to_string(&state)?.as_bytes())?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(crate) fn diff(arguments: &Diff) -> anyhow::Result<ExitCode> {
+    let (client, wanted) = (arguments.common.remote.client()?, &arguments.wanted);
+    let differences = wanted.send(&client, "diff", &wanted.read()?)?;
+    print(&arguments.common.output, &differences, "no differences")?;
+    let fails = arguments.exit_code && !differences.is_empty();
+    Ok(ExitCode::from(u8::from(fails)))
+}
+
+pub(crate) fn apply(arguments: &Apply) -> anyhow::Result<ExitCode> {
+    let (client, wanted) = (arguments.common.remote.client()?, &arguments.wanted);
+    let text = wanted.read()?;
+    if wanted.prune && arguments.confirm.is_needed() {
+        let mut deleted = wanted.send(&client, "diff", &text)?;
+        deleted.retain(|it| it["kind"] == "tenant" && it["action"] == "delete");
+        if !deleted.is_empty() {
+            let names = cell(&deleted.iter().map(|it| it["name"].clone()).collect());
+            let question = format!(
+                "Delete these tenants with all their users, sessions and messages: {names}?"
+            );
+            arguments.confirm.ask(&question)?;
+        }
+    }
+    let changes = wanted.send(&client, "apply", &text)?;
+    print(&arguments.common.output, &changes, "nothing to change")?;
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Wanted {
+    fn is_stdin(&self) -> bool {
+        self.file == Path::new("-")
+    }
+
+    fn name(&self) -> &Path {
+        if self.is_stdin() {
+            Path::new("stdin")
+        } else {
+            &self.file
+        }
+    }
+
+    fn read(&self) -> anyhow::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        let read = if self.is_stdin() {
+            io::stdin().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)
+        } else {
+            let file = std::fs::File::open(&self.file);
+            file.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        };
+        let (name, mib) = (self.name().display(), FILE_BYTES_MAX >> 20);
+        let size = read.with_context(|| format!("cannot read {name}"))?;
+        anyhow::ensure!(
+            size as u64 <= FILE_BYTES_MAX,
+            "{name} is larger than {mib} MiB; apply it in parts, without --prune"
+        );
+        Ok(bytes)
+    }
+
+    /// Sends the text to an operation, and returns the differences. The node parses the text.
+    fn send(&self, client: &Client, operation: &str, text: &[u8]) -> anyhow::Result<Vec<Value>> {
+        let path = format!("state/{operation}?prune={}", self.prune);
+        let answer = client.bytes(Method::POST, &path, text);
+        let mut answer = client.json(&answer.map_err(|error| self.in_file(error))?)?;
+        Ok(serde_json::from_value(answer["items"].take())?)
+    }
+
+    /// Turns the node's `line 7: ...` into a mistake in the file.
+    fn in_file(&self, error: anyhow::Error) -> anyhow::Error {
+        let is_mistake = |refusal: &Refusal| refusal.status == StatusCode::BAD_REQUEST;
+        if !error.downcast_ref().is_some_and(is_mistake) {
+            return error;
+        }
+        let detail = printable(&error.to_string());
+        let located = detail.strip_prefix("line ").and_then(|rest| {
+            let (line, message) = rest.split_once(": ")?;
+            Some((line.parse().ok()?, message))
+        });
+        let (line, message) = located.unwrap_or((0, &detail));
+        anyhow::Error::new(Problems::one(Problem {
+            place: Place::Line(self.name().to_owned(), line),
+            key: String::new(),
+            message: message.to_owned(),
+        }))
+    }
+}
+
+/// Prints a line per item, and below it a line per field.
+fn print(output: &Output, differences: &[Value], none: &str) -> anyhow::Result<()> {
+    if output.is_json() || differences.is_empty() {
+        return output.table(differences, &[], none);
+    }
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    for item in differences {
+        let sign = match item["action"].as_str() {
+            Some("create") => '+',
+            Some("delete") => '-',
+            _ => '~',
+        };
+        let owner = item["tenant"].as_str().filter(|_| item["kind"] != "tenant");
+        let owner = owner.map(|owner| format!("{owner}/")).unwrap_or_default();
+        writeln!(
+            out,
+            "{sign} {} {owner}{}",
+            cell(&item["kind"]),
+            cell(&item["name"])
+        )?;
+        for field in item["fields"].as_array().into_iter().flatten() {
+            let [before, after] = ["before", "after"].map(|member| match &field[member] {
+                Value::Null => "(not set)".to_owned(),
+                Value::String(text) => printable(text),
+                value => printable(&value.to_string()),
+            });
+            let before = if sign == '+' {
+                String::new()
+            } else {
+                before + " -> "
+            };
+            writeln!(out, "    {}: {before}{after}", cell(&field["name"]))?;
+        }
+    }
+    Ok(out.flush()?)
+}
