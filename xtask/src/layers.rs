@@ -9,7 +9,7 @@ use cargo_metadata::{DependencyKind, Metadata, Package};
 const FLOORS: [&str; 5] = ["foundation", "platform", "service", "edge", "node"];
 
 /// All allowed dependencies within a floor. A new one needs a reason in ARCHITECTURE.md.
-const ARROWS: [(&str, &[&str]); 6] = [
+const ARROWS: [(&str, &[&str]); 8] = [
     ("bifrust-plugin-api", &["bifrust-model"]),
     ("bifrust-rpc", &["bifrust-cluster"]),
     ("bifrust-channel", &["bifrust-rpc"]),
@@ -24,8 +24,11 @@ const ARROWS: [(&str, &[&str]); 6] = [
             "bifrust-registry",
             "bifrust-retain",
             "bifrust-session-dict",
+            "bifrust-usage",
         ],
     ),
+    ("bifrust-retain", &["bifrust-registry", "bifrust-usage"]),
+    ("bifrust-usage", &["bifrust-registry"]),
     ("bifrust", &["bifrust-node"]),
 ];
 

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use bifrust_e2e::{Api, Broker, Carrier, api, nodes};
 use bifrust_model::EventKind;
+use bifrust_registry::Quota;
 
 const CONFIG_HEAD: &str = "\
 # Config keys
@@ -44,6 +45,13 @@ const METRICS_HEAD: &str = "\
 `clients/connected`, `messages/received` and `messages/sent`. The last two count PUBLISH packets. In a cluster, they are sums over all nodes that have
 this key. Other tenants find nothing there.
 
+Metrics with the label `tenant` show this node's part, and are up to a second old; add up all nodes. They name at most 20 tenants: those with the
+largest shares of the node's connections, traffic and stored bytes, chosen anew each minute. All others are added up as `other`. Use is counted in the
+series that shows the tenant at that moment, so `other` never falls. [Metering](metering.md) has exact figures of every tenant.
+
+Histograms have buckets from 0.1 ms to 3 s, and round each value up to 0.1 ms. Each connection shard times its first message of each QoS every 250 ms,
+and then one in 1,024. The delivery time includes the wait for a client that is away, and the difference between the clocks of two nodes.
+
 | Metric | Type | Labels | What it counts |
 |---|---|---|---|
 ";
@@ -55,6 +63,54 @@ const OPERATIONS_HEAD: &str = "\
 
 Each operation with the lowest role that may call it, and whether a key of one tenant may call it for that tenant. `/docs` on a node's HTTP
 port has all parameters and types. [The API](api.md) explains keys, errors and paging, and how the operations under `/bifromq` differ from BifroMQ's.
+";
+
+const QUOTAS_HEAD: &str = "\
+# Quotas
+
+<!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test reference -->
+
+A quota limits what one tenant may use. Tenants have no limits until an operator sets some; changes reach connected clients within a second.
+
+```console
+$ bifrust tenant set acme --quota TotalConnections=1000 --quota TotalInboundBytesPerSecond=1000000
+$ bifrust usage --tenant acme
+```
+
+Totals hold for the whole cluster, and rates for each node. A rate allows one second's worth at once. The names are BifroMQ's.
+Each refusal and each pause is an event `OUT_OF_TENANT_RESOURCE` with the name of the quota, and is counted in `bifrust_quota_exceeded_total`.
+
+| Quota | Unit | What counts | When it is exceeded |
+|---|---|---|---|
+";
+
+const QUOTAS_END: &str = "
+MQTT 3 has fewer reason codes: CONNACK says 0x03 and SUBACK 0x80. A refused PUBLISH gets no answer, and the connection ends after
+`limits.publish_timeout_seconds`.
+
+## What still works at a limit
+
+Lowering a limit removes nothing and disconnects nobody. At or above a limit, a client can still replace its own connection, resume its stored session,
+repeat a subscription, clear a retained message, and replace one with a message that is not larger.
+
+No quota makes a subscriber miss a message that was acknowledged. Where BifroMQ skips subscribers or refuses an UNSUBSCRIBE, the client pauses: the broker
+does not read from it until the tenant is within its rate again, for at most a minute at a time. So a rate of 0 slows clients down without stopping them
+entirely. During a pause the broker answers no PINGREQ, so a client with a short keep alive may reconnect.
+
+## How far a total can be exceeded
+
+| Case | Excess |
+|---|---|
+| a cluster | what the tenant adds within 1.5 s: each node needs that long to learn the figures of the others. Room becomes free with the same delay |
+| a node that does not answer for 3 s, or runs an older program | what the tenant uses on that node |
+| a start, or a new leader of a range | what the tenant adds until the stored rows have been counted, which takes as long as reading them |
+| `TotalPersistentSessionSpaceBytes` | messages that were accepted before the limit was reached. Wills, retained messages for new subscriptions, messages from the API and queued ones of QoS 0 are never refused; `SessionInboxBytes` bounds them |
+| `TotalSessionMemoryBytes` | the growth of connected sessions, which `SessionInboxBytes` bounds. The estimate is 1.5 KiB per client, 0.5 KiB per subscription of a transient session, and the messages that wait in memory |
+
+The limits of retained topics and bytes also hold for wills and for the API. Rates apply to messages of MQTT clients; the API has its own
+[rate limit](api.md).
+
+`tests/e2e/tests/quotas.rs` exceeds each quota.
 ";
 
 const EVENTS_HEAD: &str = "\
@@ -209,6 +265,47 @@ fn the_page_of_operations_is_up_to_date() {
         );
     }
     compare("docs/api-operations.md", &page);
+}
+
+#[test]
+fn the_page_of_quotas_is_up_to_date() {
+    let mut page = QUOTAS_HEAD.to_owned();
+    for quota in Quota::ALL {
+        let (unit, help, answer) = (quota.unit().name(), quota.help(), when_exceeded(*quota));
+        let _ = writeln!(page, "| `{quota}` | {unit} | {help} | {answer} |");
+    }
+    compare("docs/quotas.md", &(page + QUOTAS_END));
+}
+
+fn when_exceeded(quota: Quota) -> &'static str {
+    use Quota::*;
+    match quota {
+        TotalConnections | TotalSessionMemoryBytes => "CONNACK 0x97",
+        TotalConnectPerSecond => "CONNACK 0x9F",
+        TotalPersistentSessions => "CONNACK 0x97 for a new persistent session",
+        TotalPersistentSessionSpaceBytes => {
+            "CONNACK 0x97 for a new persistent session. PUBACK or PUBREC 0x97 for a message that a session would \
+             store; no subscriber gets it"
+        }
+        TotalSharedSubscriptions
+        | TotalTransientSubscriptions
+        | TotalPersistentSubscriptions
+        | TotalTransientSubscribePerSecond
+        | TotalPersistentSubscribePerSecond
+        | TotalRetainMatchPerSeconds => "SUBACK 0x97 for the filter, which is not added",
+        TotalInboundBytesPerSecond
+        | TotalTransientUnsubscribePerSecond
+        | TotalPersistentUnsubscribePerSecond => "the client pauses",
+        TotalTransientFanOutBytesPerSeconds
+        | TotalPersistentFanOutBytesPerSeconds
+        | TotalRetainedMessagesPerSeconds
+        | TotalRetainedBytesPerSecond => "the publisher pauses",
+        TotalRetainMessageSpaceBytes | TotalRetainTopics => {
+            "PUBACK or PUBREC 0x97; no subscriber gets the message. A will or a message of QoS 0 is delivered, but \
+             not retained"
+        }
+        TotalRetainMatchBytesPerSecond => "further retained messages are sent later",
+    }
 }
 
 /// The label names of each metric.

@@ -18,6 +18,8 @@ const REGISTRY_WITHIN: Duration = Duration::from_secs(15);
 pub struct Broker {
     /// The services that connections use.
     pub services: Services,
+    /// What tenants use on this node.
+    pub ledger: bifrust_usage::Ledger,
     /// The way to the connections of this node.
     pub mailboxes: Arc<Mailboxes>,
     /// Requests to the nodes of the cluster.

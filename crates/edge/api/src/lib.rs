@@ -34,6 +34,7 @@ mod server;
 mod socket;
 mod survey;
 mod text;
+mod usage;
 mod v1;
 
 pub use backup::BackupSlot;
@@ -47,4 +48,5 @@ pub use registry::MeterRegistry;
 pub use server::{Access, Config, Server, StartError};
 pub use socket::connect_locally;
 pub use survey::serve_survey;
+pub use usage::UsageChanges;
 pub use v1::serve_diagnosis;

@@ -13,6 +13,8 @@ const TICKS_PER_SECOND: f64 = 100.0;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Process {
     cpu_seconds: f64,
+    /// In seconds since 1970.
+    started: u64,
     resident_bytes: u64,
     threads: u64,
     open_fds: u64,
@@ -33,7 +35,10 @@ impl Process {
         // The name of the command may contain spaces and ends at the last parenthesis.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
+        let system = fs::read_to_string("/proc/stat").unwrap_or_default();
+        let booted = (system.lines()).find_map(|line| line.strip_prefix("btime ")?.parse().ok());
         Some(Self {
+            started: booted.unwrap_or(0) + number(19)? / TICKS_PER_SECOND as u64,
             cpu_seconds: (number(11)? + number(12)?) as f64 / TICKS_PER_SECOND,
             resident_bytes: resident_bytes()?,
             threads: number(17)?,
@@ -52,6 +57,11 @@ impl Process {
                 "process_resident_memory_bytes",
                 "Resident memory.",
                 self.resident_bytes,
+            ),
+            (
+                "process_start_time_seconds",
+                "Start of the process, in seconds since 1970.",
+                self.started,
             ),
             ("process_threads", "Threads.", self.threads),
             ("process_open_fds", "Open file descriptors.", self.open_fds),

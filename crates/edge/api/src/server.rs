@@ -285,7 +285,10 @@ async fn ready(State(config): State<Shared>) -> impl IntoResponse {
 
 async fn metrics(State(config): State<Shared>) -> impl IntoResponse {
     (config.before_scrape)();
-    let text = text::render(&config.meters, &config.events, Process::read());
+    let mut text = text::render(&config.meters, &config.events, Process::read());
+    if let Some(broker) = config.broker.get() {
+        crate::usage::write_metrics(&mut text, &broker.ledger);
+    }
     let format = "text/plain; version=0.0.4; charset=utf-8";
     ([(header::CONTENT_TYPE, format)], text)
 }

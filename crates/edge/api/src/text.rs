@@ -1,8 +1,10 @@
 //! Writes metrics in the Prometheus text format.
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use bifrust_model::EventKind;
+use bifrust_mqtt::Durations;
 use bifrust_plugin_api::{BUCKET_BOUNDS, Events, Histogram};
 
 use crate::process::Process;
@@ -71,12 +73,20 @@ fn write_series(text: &mut String, name: &str, labels: &Labels, series: &Series)
 
 fn write_histogram(text: &mut String, name: &str, labels: &Labels, histogram: &Histogram) {
     let (counts, sum) = histogram.values();
+    let per_second = Duration::from_secs(1).div_duration_f64(Durations::UNIT);
+    let scale = if name.ends_with("_seconds") {
+        per_second
+    } else {
+        1.0
+    };
+    let sum = sum as f64 / scale;
     let mut total = 0;
     for (index, count) in counts.iter().enumerate() {
         total += count;
-        let bound = BUCKET_BOUNDS
-            .get(index)
-            .map_or_else(|| "+Inf".to_owned(), u64::to_string);
+        let bound = BUCKET_BOUNDS.get(index).map_or_else(
+            || "+Inf".to_owned(),
+            |bound| (*bound as f64 / scale).to_string(),
+        );
         let labels = in_braces(labels, Some(("le", &bound)));
         line(text, format_args!("{name}_bucket{labels} {total}"));
     }

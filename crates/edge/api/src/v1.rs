@@ -28,6 +28,7 @@ mod subscriptions;
 mod tenants;
 mod topology;
 mod traces;
+mod usage;
 mod users;
 
 use std::sync::Arc;
@@ -65,6 +66,7 @@ pub(crate) fn routes() -> Routes {
         topology::routes(),
         traces::routes(),
         users::routes(),
+        usage::routes(),
     ];
     topics.into_iter().fold(Routes::new(), Routes::merge)
 }

@@ -42,6 +42,7 @@ use crate::session::Session;
 use crate::session::charge::Loan;
 use crate::session::rate::Rate;
 use crate::shard::Shard;
+use crate::shard::tallies::TallyId;
 use crate::transport::{Out, Transport};
 
 /// The future of one connection.
@@ -96,6 +97,8 @@ pub(crate) enum Pause {
     Rate = 128,
     /// The tenant has used its share of this round.
     Turn = 256,
+    /// The tenant exceeds a rate of its quotas.
+    Quota = 512,
 }
 
 impl Pauses {
@@ -127,7 +130,7 @@ pub(crate) struct Connection {
     /// paused.
     pub(crate) tail: BytesMut,
     /// Length of the incomplete packet in `tail`; 0 while unknown.
-    pub(crate) tail_packet: usize,
+    pub(crate) tail_packet: u32,
     pub(crate) pauses: Pauses,
     /// Whether `tail` may hold whole packets.
     pub(crate) is_held: bool,
@@ -146,7 +149,11 @@ pub(crate) struct Connection {
     /// Whether a timer is set to repeat a request that a service refused.
     pub(crate) is_retrying: bool,
     /// The largest packet that the client may send, in bytes.
-    pub(crate) packet_max: usize,
+    pub(crate) packet_max: u32,
+    /// Where the traffic is counted.
+    pub(crate) tally: TallyId,
+    /// Number of PUBLISH packets in `out` that are not counted there yet.
+    pub(crate) untallied: u32,
     /// The negotiated keep alive in seconds; 0 turns it off.
     pub(crate) keep_alive: u16,
     /// When the client last sent a sign of life, on the shard's clock.
@@ -187,7 +194,9 @@ impl Connection {
             is_deaf: false,
             is_publish_timed: false,
             is_retrying: false,
-            packet_max,
+            packet_max: u32::try_from(packet_max).unwrap_or(u32::MAX),
+            tally: TallyId::default(),
+            untallied: 0,
             keep_alive: 0,
             heard_ms: now_ms,
             paused_ms: now_ms,

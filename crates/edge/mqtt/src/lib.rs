@@ -55,6 +55,7 @@ pub use mailbox::Mailboxes;
 pub use management::{
     ConnectedClient, Kick, Selection, Stopping, SubscriptionChange, SubscriptionOutcome,
 };
+pub use metrics::Durations;
 pub use network::{Network, NetworkError};
 pub use others::{LiveSessions, OtherNodes};
 pub use publisher::{Draft, Publisher, Unpublished};

@@ -1,8 +1,34 @@
 //! Counters of a shard. They are collected in the shard and added to the shared meters at each
 //! tick, so that shards do not share cache lines for each message.
 
+use std::time::Duration;
+
 use bifrust_model::Qos;
-use bifrust_plugin_api::{Counter, Gauge, Meter, Meters};
+use bifrust_plugin_api::{Counter, Gauge, Histogram, Meter, Meters};
+
+/// A shard times the first message of each QoS in a tick, and then one in this many.
+const TIMED_EVERY: u64 = 1024;
+
+/// A histogram of durations. Its name ends in `_seconds`, and it counts in [`Self::UNIT`].
+#[derive(Clone)]
+pub struct Durations(Histogram);
+
+impl Durations {
+    /// The unit of values and bucket bounds, which thus reach from 0.1 ms to 3 s.
+    pub const UNIT: Duration = Duration::from_micros(100);
+
+    /// Registers the histogram.
+    pub fn new(meters: &dyn Meters, name: &'static str, help: &'static str) -> Self {
+        debug_assert!(name.ends_with("_seconds"));
+        Self(meters.histogram(Meter::new(name, help)))
+    }
+
+    /// Adds a duration, rounded up to the unit.
+    pub fn record(&self, duration: Duration) {
+        let units = duration.as_micros().div_ceil(Self::UNIT.as_micros());
+        self.0.record(u64::try_from(units).unwrap_or(u64::MAX));
+    }
+}
 
 /// Why a message was not delivered to a connected receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +128,13 @@ impl Tally {
         }
     }
 
+    #[inline]
+    fn count_message(&mut self) -> bool {
+        let before = self.gathered;
+        self.gathered = before.wrapping_add(1);
+        before.is_multiple_of(TIMED_EVERY)
+    }
+
     fn publish(&mut self) {
         if self.gathered != 0 {
             self.counter.add(std::mem::take(&mut self.gathered));
@@ -182,14 +215,16 @@ impl Metrics {
         self.connections.add(by);
     }
 
+    /// Counts a PUBLISH from a client. Returns whether to time it.
     #[inline]
-    pub(crate) fn received(&mut self, qos: Qos) {
-        self.received[usize::from(qos.level())].gathered += 1;
+    pub(crate) fn received(&mut self, qos: Qos) -> bool {
+        self.received[usize::from(qos.level())].count_message()
     }
 
+    /// Counts a PUBLISH to a client. Returns whether to time it.
     #[inline]
-    pub(crate) fn sent(&mut self, qos: Qos) {
-        self.sent[usize::from(qos.level())].gathered += 1;
+    pub(crate) fn sent(&mut self, qos: Qos) -> bool {
+        self.sent[usize::from(qos.level())].count_message()
     }
 
     pub(crate) fn bytes_received(&mut self, n: usize) {

@@ -11,6 +11,7 @@ use bifrust_model::{
 use bifrust_mqtt_codec::{
     ForwardProperties, ForwardProperty, PublishHead, PublishTemplate, Version,
 };
+use bifrust_registry::Metered;
 use bifrust_retain::RetainError;
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -208,6 +209,11 @@ impl Publisher<'_> {
             properties: draft.properties,
             publisher: ClientId::new(PUBLISHER).expect("it is a client identifier"),
         };
+        (self.services.usage.account(self.tenant.number)).meter(&Metered {
+            messages_in: 1,
+            bytes_in: message.weight() as u64,
+            ..Metered::default()
+        });
         (self.services.diagnosis).trace(self.subject(&message), || Entry {
             detail: how.to_owned(),
             ..Entry::new(Step::Published).with_message(&message)
@@ -227,6 +233,9 @@ impl Publisher<'_> {
                 Ok(())
             }
             Err(error) => {
+                if let RetainError::Quota(exceeded) = &error {
+                    self.report(EventKind::OutOfTenantResource, message, exceeded);
+                }
                 self.report(EventKind::MsgRetainedError, message, &error);
                 Err(match error {
                     RetainError::Unknown => Unpublished::Unknown,

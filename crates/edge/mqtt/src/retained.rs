@@ -9,6 +9,7 @@ use bifrust_model::{
     EventKind, Hlc, Message, Qos, RetainHandling, SubscriptionOptions, Tenant, TopicFilter,
 };
 use bifrust_mqtt_codec::ReasonCode;
+use bifrust_registry::Quota;
 use bifrust_retain::{Page, PageLimit, RetainError};
 
 use crate::connection::Ending;
@@ -172,6 +173,15 @@ impl Shard {
         if room.messages == 0 || room.bytes == 0 {
             return;
         }
+        if self.tallies.has_limits() && self.must_delay_page(seat) {
+            return self.wait_with_scans(seat);
+        }
+        let Some(session) = self.session(seat) else {
+            return;
+        };
+        let Some(scans) = &mut session.scans else {
+            return;
+        };
         let Some((number, scan)) = scans.front().filter(|(_, scan)| scan.is_ready) else {
             return;
         };
@@ -226,6 +236,10 @@ impl Shard {
         let found = scans.found(page, &client.client, until_ms);
         if scans.is_awaiting() {
             self.wheel.arm(until_ms, seat, Timer::Retry);
+        }
+        if let Some(limited) = self.limited(seat.slot) {
+            let bytes = found.iter().map(|(message, _)| message.weight()).sum();
+            limited.spend(Quota::TotalRetainMatchBytesPerSecond, bytes);
         }
         self.hand_over(seat, found);
     }

@@ -9,6 +9,7 @@ use bifrust_plugin_api::{Auth, Balancer, Events, Meters, Quotas};
 use bifrust_registry::{NodeLease, Registry};
 use bifrust_retain::Retain;
 use bifrust_session_dict::Dict;
+use bifrust_usage::Usage;
 
 use crate::{Diagnosis, Drain, OtherNodes};
 
@@ -19,8 +20,10 @@ pub struct Services {
     pub auth: Arc<dyn Auth>,
     /// Decides which clients should use another server.
     pub balancer: Arc<dyn Balancer>,
-    /// Quotas of tenants.
+    /// Quotas that a plugin adds to those of the registry.
     pub quotas: Arc<dyn Quotas>,
+    /// What tenants use, and their limits.
+    pub usage: Usage,
     /// Tenants and their settings.
     pub registry: Registry,
     /// Connected sessions.

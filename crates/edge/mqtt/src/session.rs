@@ -131,6 +131,12 @@ impl Session {
         self.acks.oldest_ms().into_iter().chain(operator).min()
     }
 
+    /// The size of the messages that wait in memory for the client.
+    pub(crate) fn queued_bytes(&self) -> u64 {
+        let ready = self.durable.as_ref().map_or(0, |it| it.ready_bytes());
+        self.queue.bytes() + ready as u64
+    }
+
     /// Reports the session's load to publishers, if it is a member of a shared subscription.
     pub(crate) fn note_load(&self) {
         if let Some(shares) = &self.shares {

@@ -6,14 +6,17 @@ mod durable;
 mod flush;
 mod lanes;
 mod mail;
+mod quotas;
 mod route;
 pub(crate) mod share;
 mod standstill;
+pub(crate) mod tallies;
 pub(crate) mod timer;
+mod times;
 pub(crate) mod turns;
 
 use std::cell::{LazyCell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -47,7 +50,9 @@ pub(crate) use deliver::{OUT_MAX, dropped_kind};
 pub(crate) use flush::ANSWERS_MAX;
 pub(crate) use route::{DURABLE_MAX, undelivered_kind};
 use standstill::Standstill;
+use tallies::Tallies;
 use timer::{STEP_MS, Timer, Wheel};
+use times::Times;
 use turns::Turns;
 
 /// Size in bytes of the read buffer that all connections of a shard share.
@@ -80,6 +85,10 @@ pub(crate) struct Shard {
     /// Memory for CONNECTs that are still arriving, whose tenant is not known yet.
     pub(crate) strangers: Room,
     pub(crate) metrics: Metrics,
+    pub(crate) times: Times,
+    pub(crate) tallies: Tallies,
+    /// Clients that are not read because of a quota, and until when.
+    paused_by_quota: HashMap<Seat, u64>,
     pub(crate) wheel: Wheel,
     pub(crate) turns: Turns,
     /// Work done so far, in the unit of [`Turns`].
@@ -143,6 +152,7 @@ pub(crate) fn run(id: usize, edge: &Arc<Edge>, runtime: &tokio::runtime::Runtime
     local.block_on(runtime, mail::take_mail(shard.clone()));
     edge.mailboxes.close(id);
     shard.borrow_mut().metrics.publish();
+    shard.borrow_mut().tallies.publish();
 }
 
 /// Runs after all ready tasks, so that they share one flush.
@@ -171,6 +181,7 @@ async fn tick(shard: Rc<RefCell<Shard>>) {
 impl Shard {
     fn new(id: usize, edge: Arc<Edge>) -> Self {
         let metrics = Metrics::new(&*edge.services.meters);
+        let times = Times::new(&*edge.services.meters);
         let shards = edge.mailboxes.shards();
         // Persistent sessions count as one more caller.
         let route_calls = RouteCalls::new(edge.mailboxes.shards() + 1);
@@ -187,6 +198,9 @@ impl Shard {
             room,
             strangers,
             metrics,
+            times,
+            tallies: Tallies::new(),
+            paused_by_quota: HashMap::new(),
             wheel: Wheel::new(),
             turns: Turns::default(),
             work: 0,
@@ -252,7 +266,9 @@ impl Shard {
         if self.connection(seat).is_none() {
             return;
         }
-        self.connections.remove(seat.slot as usize);
+        let connection = self.connections.remove(seat.slot as usize);
+        self.tallies.release(connection.tally);
+        self.paused_by_quota.remove(&seat);
         self.metrics.connections(-1);
         let mailboxes = &self.edge.mailboxes;
         mailboxes.count_connections(usize::from(self.id), -1);
@@ -388,6 +404,7 @@ impl Shard {
         }
         self.follow_settings();
         self.follow_standings();
+        self.follow_limits();
         self.follow_auth();
         self.follow_balancer();
         self.follow_drain();
@@ -395,6 +412,8 @@ impl Shard {
         self.end_doomed();
         self.resume_publishers();
         self.metrics.publish();
+        self.measure_queues();
+        self.tallies.publish();
         if self.id == 0 {
             self.edge.refusals.advance(self.now_ms);
             self.edge.services.dist.tidy(self.now_ms);
@@ -458,6 +477,8 @@ impl Shard {
                 self.resume(seat, Pause::Rate);
                 self.mark_dirty(seat.slot);
             }
+            Timer::Quota => self.check_pause(seat),
+            Timer::Room => self.retry_room(seat),
             Timer::Retry => {
                 connection.is_retrying = false;
                 if matches!(connection.phase, Phase::Closing(_)) {

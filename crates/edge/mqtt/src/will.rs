@@ -6,6 +6,7 @@ use bifrust_dist::{Publication, RoutingKey};
 use bifrust_inbox::{Will, WillSender};
 use bifrust_model::{Event, EventKind, Tenant};
 use bifrust_plugin_api::{Access, Action, Answer};
+use bifrust_retain::RetainError;
 use tokio::sync::mpsc;
 
 use crate::connection::observe::subject;
@@ -147,6 +148,12 @@ fn decide(
         &copy,
         Box::new(move |result| match result {
             Ok(_) => publish(&services, &tenant, (will, key), message, done),
+            // Repeating it would not help, and current subscribers need the will.
+            Err(RetainError::Quota(exceeded)) => {
+                let why = format!("{exceeded}; the will is published but not retained");
+                report(&services, EventKind::OutOfTenantResource, &will, &why);
+                publish(&services, &tenant, (will, key), message, done);
+            }
             Err(error) => {
                 report(
                     &services,

@@ -46,6 +46,8 @@ pub(crate) enum Command {
     ///
     /// Exit code 1 if a node is not ready or does not answer; with --ranges, if a range has no leader.
     Status(manage::status::Arguments),
+    /// Show what a tenant uses beside its quotas, and export metering records
+    Usage(manage::usage::Arguments),
     /// Publish messages
     #[command(disable_help_flag = true)]
     Pub(Box<publish::Arguments>),

@@ -72,6 +72,7 @@ fn main() -> ExitCode {
         Command::Trace(arguments) => manage::trace::run(&arguments),
         Command::Explain(arguments) => manage::explain::run(&arguments),
         Command::Context { command } => manage::context::run(&command),
+        Command::Usage(arguments) => manage::usage::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Status(arguments) => manage::status::run(&arguments),
         Command::Completion { shell } => manual::completion(shell),
         Command::Man { to } => manual::pages(&to),

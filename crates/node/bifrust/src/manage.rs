@@ -19,6 +19,7 @@ pub(crate) mod status;
 pub(crate) mod subscription;
 pub(crate) mod tenant;
 pub(crate) mod trace;
+pub(crate) mod usage;
 pub(crate) mod user;
 mod wire;
 

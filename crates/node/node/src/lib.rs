@@ -19,6 +19,7 @@ pub mod config;
 mod error;
 mod management;
 pub mod memory;
+mod metering;
 mod registry;
 mod restore;
 mod running;

@@ -21,6 +21,7 @@ use crate::certificates::Watch;
 use crate::cluster::{Around, ClusterError, Ended, Part, WhenEnded};
 use crate::config::{Config, Transport};
 use crate::management::Management;
+use crate::metering::Metering;
 use crate::sharing::{self, Runtime};
 
 /// Part of the stop's time limit that is reserved for the steps after all clients are disconnected.
@@ -44,6 +45,7 @@ pub struct RunningNode {
     /// Runs what waits for other nodes, if they share their data with this one.
     pub(crate) sharing: Option<Runtime>,
     pub(crate) management: Option<Management>,
+    pub(crate) metering: Option<Metering>,
     /// Runs the tasks of [`crate::registry`].
     pub(crate) registry_tasks: Option<Runtime>,
     pub(crate) when_ended: Arc<WhenEnded>,
@@ -86,6 +88,7 @@ impl RunningNode {
             cluster: None,
             sharing: None,
             management: None,
+            metering: None,
             registry_tasks: None,
             when_ended: Arc::default(),
             settings,
@@ -291,6 +294,9 @@ impl RunningNode {
             let connections = server.connections();
             server.stop(within.saturating_sub(AFTER_CLIENTS));
             tracing::debug!(connections, took = ?started.elapsed(), "this node has closed all client connections, because it stops");
+        }
+        if let Some(metering) = self.metering.take() {
+            metering.stop();
         }
         // No new work arrives from here on; the services finish theirs from the top layer down.
         if let Some(inbox) = self.parts.inbox.get() {

@@ -11,8 +11,8 @@ use bifrust_inbox::Inbox;
 use bifrust_kv::{Clock, Placement, Timekeeper};
 use bifrust_model::{Incarnation, NodeId, NodeRef};
 use bifrust_mqtt::{
-    Diagnosis, Drain, ListenerKind, LiveSessions, Mailboxes, OtherNodes, Services, SysConfig,
-    SysTopics,
+    Diagnosis, Drain, Durations, ListenerKind, LiveSessions, Mailboxes, OtherNodes, Services,
+    SysConfig, SysTopics,
 };
 use bifrust_plugin_api::{Auth, Events, Meter, Meters, NoRedirect, Unlimited};
 use bifrust_providers::{
@@ -22,6 +22,7 @@ use bifrust_registry::{AlwaysHeld, Registry};
 use bifrust_retain::Retain;
 use bifrust_session_dict::Dict;
 use bifrust_storage::{FreeSpaceFloor, FreshCluster, Store, SyncMode};
+use bifrust_usage::Usage;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::bridge::Bridge;
@@ -30,6 +31,7 @@ use crate::cluster::Ended;
 use crate::config::{self, Config, Transport};
 use crate::error::StartError;
 use crate::management::Management;
+use crate::metering::Metering;
 use crate::registry::{self, Deletions};
 use crate::running::RunningNode;
 use crate::sharing::{self, Data, Drainer, Offer, SERVICES, Sharing};
@@ -87,6 +89,12 @@ fn open(
         .collect::<Result<Vec<_>, _>>()?;
     let store = Store::open(storage_config(&config), &keyspaces())?;
     node.set_store(store.clone());
+    let syncs = Durations::new(
+        &*meters,
+        "bifrust_sync_seconds",
+        "Time that the disk takes for a sync.",
+    );
+    store.time_syncs(move |duration| syncs.record(duration));
     let this = NodeRef {
         id: NodeId(store.manifest().node_id.0),
         incarnation: Incarnation(store.manifest().incarnation),
@@ -114,14 +122,16 @@ fn open(
     let dist = Dist::open_with(&ranges, this, &dist_config(&config), &*meters)
         .map_err(StartError::service("dist"))?;
     node.set_dist(dist.clone());
-    let retain = Retain::open(&ranges, &*meters).map_err(StartError::service("retain"))?;
+    let usage = Usage::new(registry.clone(), &*meters);
+    let retain =
+        Retain::open(&ranges, usage.clone(), &*meters).map_err(StartError::service("retain"))?;
     clock.resume_after(retain.latest_stamp().max(dist.latest_stamp()));
     let dict = Dict::new();
     let inbox = Inbox::open(
         &ranges,
         dist.clone(),
         registry.clone(),
-        clock.clone(),
+        usage.clone(),
         events.clone(),
         &*meters,
         inbox_config(&config),
@@ -162,6 +172,7 @@ fn open(
         auth,
         balancer: Arc::new(NoRedirect),
         quotas: Arc::new(Unlimited),
+        usage,
         registry,
         dict: dict.clone(),
         dist: dist.clone(),
@@ -179,6 +190,9 @@ fn open(
         },
         drain: drain.clone(),
     };
+    let metering = Metering::start(&services, &nodes).map_err(StartError::service("usage"))?;
+    let ledger = metering.ledger.clone();
+    node.metering = Some(metering);
     let intake = Arc::new(tenant::Services {
         registry: services.registry.clone(),
         retain: services.retain.clone(),
@@ -252,6 +266,7 @@ fn open(
         services,
         mailboxes: mailboxes.clone(),
         nodes,
+        ledger,
     });
     if let Some(others) = &others {
         others.offer(&offers(&config, &server));

@@ -99,8 +99,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let inbox = Inbox::open(
         &kv,
         dist,
-        registry,
-        clock.clone(),
+        registry.clone(),
+        bifrust_usage::Usage::new(registry, &NoMeters),
         events,
         &NoMeters,
         bifrust_inbox::Config::default(),

@@ -20,6 +20,7 @@ use bifrust_kv::{Ack, CallHandler, Client, Clock, ExecuteError, Node, Then};
 use bifrust_model::{Durability, NodeRef, SessionKey, Settings};
 use bifrust_plugin_api::{Events, Meters};
 use bifrust_registry::Registry;
+use bifrust_usage::{Stored, Usage};
 use bytes::Bytes;
 
 use crate::gather::{Start, gather};
@@ -27,7 +28,7 @@ use crate::metrics::Metrics;
 use crate::schema::Prefix;
 use crate::server::{
     Chore, Chores, Hub, Mender, Online, Paced, Presence, Reporting, RouteEnd, Routes, Tenants,
-    Timer, Turns,
+    Timer, Turns, count_effects,
 };
 use crate::store::{Bounds, Command, Reply, Store};
 use crate::{Config, InboxError, OtherNodes, Owner, WillSender};
@@ -76,7 +77,7 @@ impl Inbox {
         node: &Node,
         dist: Dist,
         registry: Registry,
-        clock: Clock,
+        usage: Usage,
         events: Events,
         meters: &dyn Meters,
         config: Config,
@@ -85,7 +86,9 @@ impl Inbox {
         let reporting = Reporting {
             events,
             metrics: Metrics::new(meters),
+            usage: Some(usage),
         };
+        let clock = node.clock().clone();
         Self::open_with(node, routes, tenants, clock, reporting, config)
     }
 
@@ -127,11 +130,20 @@ impl Inbox {
         });
         let handler = hub.clone();
         let (is_shared, heads_bytes_max) = (node.is_shared(), config.heads_bytes_max);
+        let stored =
+            (hub.reporting.usage.clone()).map(|usage| Stored::new(usage, crate::store::count));
+        let counted = stored.as_ref().map(|_| node.store().clone());
         let make = move || {
-            let store = Store::within(heads_bytes_max);
+            let store = Store::within(heads_bytes_max).counted(counted.clone());
             if is_shared { store.shared() } else { store }
         };
-        let client = node.host(make, move |_, effects| handler.handle(effects))?;
+        let handle = move |range, effects: Vec<_>| {
+            if let Some(stored) = &stored {
+                count_effects(stored, range, &effects);
+            }
+            handler.handle(effects);
+        };
+        let client = node.host(make, handle)?;
         // The leader of shared sessions repairs their routes after its start.
         let in_doubt = if is_shared {
             Vec::new()

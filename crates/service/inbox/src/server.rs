@@ -3,6 +3,7 @@
 
 mod agenda;
 mod chores;
+mod counting;
 mod effects;
 mod mender;
 mod moves;
@@ -16,6 +17,7 @@ mod turns;
 
 pub(crate) use agenda::{Agenda, Chore, Outcome};
 pub(crate) use chores::Chores;
+pub(crate) use counting::count_effects;
 pub(crate) use effects::{Hub, Pushes, Reporting};
 pub(crate) use mender::Mender;
 pub(crate) use online::Online;

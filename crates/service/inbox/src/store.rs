@@ -2,6 +2,7 @@
 //! queries. It uses no clock, threads or other services. Each operation has a file.
 
 mod attach;
+mod census;
 mod command;
 mod detach;
 mod end;
@@ -28,9 +29,10 @@ use std::sync::Arc;
 use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::stream::Span;
 use bifrust_kv::{Coprocessor, Rows};
-use bifrust_model::{Message, Qos, SessionKey};
+use bifrust_model::{Message, Qos, SessionKey, TenantNumber};
 use bifrust_session_dict::ConnectionRef;
 use bifrust_storage::{Keyspace, Read, StorageError};
+use bifrust_usage::RangeRows;
 
 use crate::Delivery;
 use crate::schema::{BODY, DEADLINE, META, SUB};
@@ -43,15 +45,17 @@ pub(crate) use command::{
 pub(crate) use query::{Answer, Due, Page, Query, RouteChange, answer};
 pub(crate) use wire::{Pushed, decode_pushes, encode_pushes};
 
+pub(crate) use census::{Change, count};
 use heads::Heads;
 pub(crate) use heads::Named;
 
 /// The sessions of a range.
-#[derive(Debug)]
 pub(crate) struct Store {
     heads: Heads,
     /// Whether other nodes share the range, so that a new leader has to search for what is due.
     is_shared: bool,
+    /// The storage of the rows, if what tenants have stored is counted.
+    counted: Option<bifrust_storage::Store>,
 }
 
 /// Effects of commands. The node that leads the range handles them once the commands are durable.
@@ -59,6 +63,12 @@ pub(crate) struct Store {
 pub(crate) enum Effect {
     /// This node leads the range from now on.
     Led,
+    /// The rows at the start of the leadership, which have to be counted.
+    Uncounted(RangeRows),
+    /// A command has changed what a tenant has stored.
+    Changed(TenantNumber, Change),
+    /// This node no longer leads the range.
+    Resigned,
     /// A persistent session has a connection. `is_new` tells whether the session was just created.
     Attached { ownership: Ownership, is_new: bool },
     /// A message to send to the connection that owns the session.
@@ -158,6 +168,15 @@ impl Store {
         Self {
             heads: Heads::within(heads_bytes_max),
             is_shared: false,
+            counted: None,
+        }
+    }
+
+    /// The same, with effects that count what tenants have stored in `storage`, if there is one.
+    pub(crate) fn counted(self, storage: Option<bifrust_storage::Store>) -> Self {
+        Self {
+            counted: storage,
+            ..self
         }
     }
 
@@ -183,24 +202,25 @@ impl Coprocessor for Store {
 
     fn apply(&mut self, rows: &mut Rows<'_>, command: Command, effects: &mut Vec<Effect>) -> Reply {
         let heads = &mut self.heads;
-        match command {
+        let mut subscribed = None;
+        let reply = match command {
             Command::Attach(command) => attach::apply(heads, rows, *command, effects),
             Command::Detach(command) => detach::apply(heads, rows, &command, effects),
             Command::Subscribe(command) => {
                 let head = heads.owned(rows, &command.session, command.epoch);
-                subscribe::add(head, rows, &command)
+                subscribe::add(head, rows, &command, &mut subscribed)
             }
             Command::SubscribeStored(command) => {
                 let head = heads.left(rows, &command.session, command.epoch);
-                subscribe::add(head, rows, &command)
+                subscribe::add(head, rows, &command, &mut subscribed)
             }
             Command::Unsubscribe(command) => {
                 let head = heads.owned(rows, &command.session, command.epoch);
-                subscribe::remove(head, rows, &command)
+                subscribe::remove(head, rows, &command, &mut subscribed)
             }
             Command::UnsubscribeStored(command) => {
                 let head = heads.left(rows, &command.session, command.epoch);
-                subscribe::remove(head, rows, &command)
+                subscribe::remove(head, rows, &command, &mut subscribed)
             }
             Command::End(command) => end::apply(heads, rows, &command, effects),
             Command::ConfirmRoutes(command) => subscribe::confirm(heads, rows, &command),
@@ -219,7 +239,14 @@ impl Coprocessor for Store {
             }
             Command::Sweep(command) => sweep::apply(heads, rows, &command, effects),
             Command::Tidy(command) => tidy::apply(heads, rows, &command),
+        };
+        if let Some((tenant, change)) = subscribed.or_else(|| self.heads.changed.take())
+            && change != Change::default()
+            && self.counted.is_some()
+        {
+            effects.push(Effect::Changed(tenant, change));
         }
+        reply
     }
 
     fn query(read: &dyn Read, query: Query) -> Result<Answer, StorageError> {
@@ -230,9 +257,15 @@ impl Coprocessor for Store {
         crate::schema::align_split(key)
     }
 
-    fn lead(&mut self, _: &dyn Read, effects: &mut Vec<Effect>) -> Result<(), StorageError> {
+    fn lead(&mut self, read: &dyn Read, effects: &mut Vec<Effect>) -> Result<(), StorageError> {
+        let rows = (self.counted.as_ref()).map(|storage| RangeRows::new(storage, read));
+        effects.extend(rows.map(Effect::Uncounted));
         effects.extend(self.is_shared.then_some(Effect::Led));
         Ok(())
+    }
+
+    fn resigned() -> Option<Effect> {
+        Some(Effect::Resigned)
     }
 
     fn constant_reply(command: &Command) -> Option<Reply> {

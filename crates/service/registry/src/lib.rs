@@ -1,5 +1,5 @@
-//! Tenants with their numbers, what operators declare (settings, quotas, users, API keys, placement rules), and
-//! whether this node may accept clients.
+//! Tenants with their numbers, what operators declare (settings, quotas, users, API keys, placement rules), the
+//! records of metering, and whether this node may accept clients.
 //!
 //! ```text
 //! connection --tenant(name)--> known? --yes--> Arc<Tenant>, no lock
@@ -26,6 +26,7 @@ mod follow;
 pub mod fuzz;
 mod items;
 mod lease;
+mod metering;
 mod overrides;
 mod quota;
 mod schema;
@@ -37,6 +38,7 @@ mod tenants;
 pub use bifrust_kv::Then;
 pub use client::Registry;
 pub use client::declare::{CHANGES_MAX, ITEM_BYTES_MAX};
+pub use client::metering::MeteringError;
 pub use config::Config;
 pub use declared::{
     ApiKey, Change, Item, Kind, NAME_BYTES_MAX, Placement, Role, Target, TenantState, User,
@@ -44,8 +46,10 @@ pub use declared::{
 pub use error::{ChangeError, OpenError, RegistryError};
 pub use items::{Changed, Watcher};
 pub use lease::{AlwaysHeld, NodeLease};
+pub use metering::{Metered, Record, RecordsWanted, Report, TenantUse};
 pub use overrides::{OverrideError, Overrides};
 pub use quota::{Limits, Quota, Unit, UnknownQuota};
+pub use store::metering::RECORDS_MAX;
 pub use tenants::Standing;
 
 use bifrust_model::record::RecordError;

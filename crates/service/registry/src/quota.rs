@@ -61,9 +61,9 @@ quotas! {
     TotalTransientUnsubscribePerSecond in PerSecond,
     /// Topic filters that persistent sessions unsubscribe from.
     TotalPersistentUnsubscribePerSecond in PerSecond,
-    /// Copies of messages for transient sessions.
+    /// Copies of messages for transient sessions, on the node of the subscriber.
     TotalTransientFanOutBytesPerSeconds in BytesPerSecond,
-    /// Copies of messages for persistent sessions.
+    /// Copies of messages for persistent sessions, on the node of the publisher.
     TotalPersistentFanOutBytesPerSeconds in BytesPerSecond,
     /// Stored retained messages.
     TotalRetainMessageSpaceBytes in Bytes,
@@ -71,7 +71,7 @@ quotas! {
     TotalRetainTopics in Count,
     /// Retained messages that clients publish.
     TotalRetainedMessagesPerSeconds in PerSecond,
-    /// Retained messages that clients publish.
+    /// Topics, payloads and properties of retained messages that clients publish.
     TotalRetainedBytesPerSecond in BytesPerSecond,
     /// Searches for retained messages that subscriptions start.
     TotalRetainMatchPerSeconds in PerSecond,

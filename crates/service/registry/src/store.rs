@@ -9,9 +9,11 @@ use bytes::Bytes;
 use self::declare::Draft;
 use crate::schema::command::Command;
 use crate::schema::item::{Id, Stored};
+use crate::{Record, RecordsWanted};
 
 mod changes;
 mod declare;
+pub(crate) mod metering;
 mod page;
 
 #[cfg(test)]
@@ -80,6 +82,8 @@ pub(crate) enum Query {
     Changes(u64),
     /// Reads the next items after this key.
     Items(Option<Bytes>),
+    /// Reads records of metering.
+    Records(RecordsWanted),
     /// Reads tenants in the order of their names.
     Page {
         /// The last key that the previous page read.
@@ -100,6 +104,8 @@ pub(crate) enum Answer {
     },
     /// Some items.
     Items(Vec<Row>),
+    /// Some records of metering.
+    Records(Vec<Record>),
     /// The history no longer has the revision.
     Forgotten,
     /// Some tenants, in the order of their names.
@@ -136,6 +142,7 @@ impl Coprocessor for Names {
             }),
             Query::Changes(after) => changes::since(read, after),
             Query::Items(after) => changes::items(read, after.as_deref()),
+            Query::Records(wanted) => metering::read(read, wanted).map(Answer::Records),
             Query::Page { after, limit } => {
                 let (tenants, next) = page::page(read, after.as_deref(), limit)?;
                 Ok(Answer::Page { tenants, next })
@@ -171,7 +178,7 @@ impl Coprocessor for Names {
         match command {
             Command::Declare { changes, .. } => changes.iter().all(|it| it.after.is_none()),
             Command::FinishDeletion(_) => true,
-            Command::NumberTenant { .. } => false,
+            Command::NumberTenant { .. } | Command::Meter(_) => false,
         }
     }
 }
@@ -191,6 +198,7 @@ fn apply(
         }
         Command::Declare { changes, bounds } => Draft::new(rows)?.declare(changes, bounds),
         Command::FinishDeletion(number) => Draft::new(rows)?.finish_deletion(number),
+        Command::Meter(report) => metering::add(rows, report).map(|()| Reply::Done),
     }
 }
 

@@ -8,6 +8,7 @@ use bifrust_kv::{Ack, Client, Node, Stamped, Subtotals, Tombstones};
 use bifrust_model::{Hlc, Message, Tenant, TenantNumber, TopicFilter};
 use bifrust_plugin_api::{Meter, Meters};
 use bifrust_storage::KEY_BYTES_MAX;
+use bifrust_usage::{Level, Stored, Usage};
 use bytes::Bytes;
 
 use crate::schema::command::Command;
@@ -17,6 +18,7 @@ use crate::store::{Effect, Found, Last, Query, Scan, prefix};
 use crate::sweeper::{self, Sweeper};
 use crate::{Cursor, OpenError, Page, PageLimit, RetainError, Then};
 
+mod quotas;
 mod remove;
 #[cfg(test)]
 mod tests;
@@ -33,6 +35,8 @@ pub(crate) struct Inner {
     clears: Arc<Tombstones>,
     latest: Hlc,
     sweeper: Sweeper,
+    /// `None` if nothing is counted, so that no quota applies.
+    gate: Option<quotas::Gate>,
 }
 
 impl From<Arc<Inner>> for Retain {
@@ -44,14 +48,18 @@ impl From<Arc<Inner>> for Retain {
 impl Retain {
     /// Opens the retained messages, and starts a thread that removes expired ones. The thread ends
     /// soon after the last clone is dropped.
-    pub fn open(node: &Node, meters: &dyn Meters) -> Result<Self, OpenError> {
-        let retain = Self::open_unswept(node, meters)?;
+    pub fn open(node: &Node, usage: Usage, meters: &dyn Meters) -> Result<Self, OpenError> {
+        let retain = Self::open_unswept(node, Some(usage), meters)?;
         sweeper::spawn(Arc::downgrade(&retain.0), node.clock().clone())
             .map_err(bifrust_kv::OpenError::from)?;
         Ok(retain)
     }
 
-    pub(crate) fn open_unswept(node: &Node, meters: &dyn Meters) -> Result<Self, OpenError> {
+    pub(crate) fn open_unswept(
+        node: &Node,
+        usage: Option<Usage>,
+        meters: &dyn Meters,
+    ) -> Result<Self, OpenError> {
         let topics = meters.gauge(Meter::new(
             "bifrust_retain_topics",
             "Topics with a retained message. In a cluster, add up all nodes.",
@@ -61,8 +69,12 @@ impl Retain {
         let expiring = Arc::new(AtomicI64::new(0));
         let (noted, seen, counted) = (clears.clone(), latest.clone(), expiring.clone());
         let (topics_of, expiring_of) = (Subtotals::default(), Subtotals::default());
+        let stored = (usage.clone()).map(|usage| Stored::new(usage, crate::store::count));
+        let storage = stored.as_ref().map(|_| node.store().clone());
         let range = node.host(
-            || Last,
+            move || Last {
+                counted: storage.clone(),
+            },
             move |range, effects| {
                 for effect in effects {
                     match effect {
@@ -70,11 +82,32 @@ impl Retain {
                         Effect::Expiring(change) => {
                             counted.fetch_add(expiring_of.add(range, change), Ordering::Relaxed);
                         }
+                        Effect::Uncounted(rows) => {
+                            if let Some(stored) = &stored {
+                                stored.lead(range, rows);
+                            }
+                        }
+                        Effect::Changed {
+                            tenant,
+                            topics,
+                            bytes,
+                        } => {
+                            let change = [
+                                (Level::RetainedTopics, topics),
+                                (Level::RetainedBytes, bytes),
+                            ];
+                            if let Some(stored) = &stored {
+                                stored.change(range, tenant, change.into());
+                            }
+                        }
                         Effect::Cleared(clear) => noted.add(clear),
                         Effect::Latest(stamp) => {
                             seen.fetch_max(stamp.0, Ordering::Release);
                         }
                         Effect::Resigned => {
+                            if let Some(stored) = &stored {
+                                stored.resign(range);
+                            }
                             topics.add(topics_of.remove(range));
                             counted.fetch_add(expiring_of.remove(range), Ordering::Relaxed);
                         }
@@ -88,6 +121,7 @@ impl Retain {
             // Without a cluster, all rows were counted before `host` returned.
             latest: Hlc(latest.load(Ordering::Acquire)),
             sweeper: Sweeper::new(expiring),
+            gate: usage.map(quotas::Gate::new),
         })))
     }
 
@@ -106,6 +140,20 @@ impl Retain {
     /// empty. `done` runs when the change is durable. It gets the stamp of the topic's message if that
     /// is newer; then this has no effect.
     pub fn store(
+        &self,
+        tenant: &Arc<Tenant>,
+        message: &Message,
+        done: Then<Result<Option<Hlc>, RetainError>>,
+    ) {
+        if let Some(gate) = &self.0.gate
+            && let Some(limits) = gate.limits(tenant.number)
+        {
+            return self.store_within(gate, limits, (tenant, message), done);
+        }
+        self.store_unlimited(tenant, message, done);
+    }
+
+    fn store_unlimited(
         &self,
         tenant: &Arc<Tenant>,
         message: &Message,

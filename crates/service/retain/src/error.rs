@@ -8,6 +8,9 @@ pub enum RetainError {
     /// The range is busy, or the disk is full. The message was not stored.
     #[error("the message cannot be retained now: {0}")]
     Refused(ExecuteError),
+    /// The message would exceed a quota of its tenant. It was not stored.
+    #[error(transparent)]
+    Quota(bifrust_usage::Exceeded),
     /// The topic exceeds the maximum length of a key. The message was not stored.
     #[error("the topic is too long to be retained")]
     TooLong,

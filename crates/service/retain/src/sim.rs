@@ -17,7 +17,7 @@ const TENANT: TenantNumber = TenantNumber(1);
 
 impl Simulated for Last {
     fn begin() -> Self {
-        Self
+        Self::default()
     }
 
     fn reply_numbers(_: Reply) -> Option<[u64; 2]> {
@@ -27,7 +27,7 @@ impl Simulated for Last {
 
 /// Opens the retained messages of a simulated node, without a thread.
 pub fn open(node: &Node) -> Result<Retain, OpenError> {
-    Retain::open_unswept(node, &NoMeters)
+    Retain::open_unswept(node, None, &NoMeters)
 }
 
 /// The coprocessor.

@@ -5,7 +5,8 @@ use bifrust_kv::stream::Span;
 use bifrust_kv::{Coprocessor, Rows, Stamped};
 use bifrust_model::record::RecordError;
 use bifrust_model::{Hlc, Message, TenantNumber, TopicFilter};
-use bifrust_storage::{Keyspace, Read, StorageError};
+use bifrust_storage::{Keyspace, Read, StorageError, Store};
+use bifrust_usage::RangeRows;
 use bytes::Bytes;
 
 use crate::PageLimit;
@@ -13,9 +14,11 @@ use crate::schema::command::Command;
 use crate::schema::meta::Meta;
 use crate::schema::reply::Reply;
 
+mod census;
 mod scan;
 mod sweep;
 
+pub(crate) use census::count;
 pub(crate) use scan::{page, prefix};
 
 #[cfg(test)]
@@ -29,8 +32,11 @@ pub const BODY: Keyspace = Keyspace("retain");
 const META: Keyspace = Keyspace("retain_meta");
 
 /// The coprocessor. It has no state besides its rows.
-#[derive(Debug, Default)]
-pub(crate) struct Last;
+#[derive(Default)]
+pub(crate) struct Last {
+    /// The storage of the rows, if what tenants have stored is counted.
+    pub(crate) counted: Option<Store>,
+}
 
 /// Effects of commands, which only the leader handles.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +45,14 @@ pub(crate) enum Effect {
     Topics(i64),
     /// Change of the number of messages that have an expiry.
     Expiring(i64),
+    /// The rows at the start of the leadership, which have to be counted by tenant.
+    Uncounted(RangeRows),
+    /// Change of what a tenant has stored.
+    Changed {
+        tenant: TenantNumber,
+        topics: i64,
+        bytes: i64,
+    },
     /// A topic was cleared. The record of this is to be deleted later.
     Cleared(Stamped),
     /// The latest stamp in a page of rows.
@@ -88,6 +102,23 @@ pub(crate) struct Found {
     pub(crate) next: Option<Bytes>,
 }
 
+impl Last {
+    /// Reports a change of a topic to its tenant's account, and returns it.
+    fn note(&self, topic: &Stamped, change: Change, effects: &mut Vec<Effect>) -> Change {
+        if self.counted.is_some()
+            && (change.topics, change.bytes) != (0, 0)
+            && let Some(tenant) = topic.key.first_chunk()
+        {
+            effects.push(Effect::Changed {
+                tenant: TenantNumber(u64::from_be_bytes(*tenant)),
+                topics: change.topics,
+                bytes: change.bytes,
+            });
+        }
+        change
+    }
+}
+
 impl Coprocessor for Last {
     type Command = Command;
     type Reply = Reply;
@@ -106,11 +137,13 @@ impl Coprocessor for Last {
                 topic,
                 body,
                 expires_ms,
-            } => keep(rows, &topic, body, expires_ms),
-            Command::Clear(topic) => clear(rows, topic, effects),
+            } => self.note(&topic, keep(rows, &topic, body, expires_ms), effects),
+            Command::Clear(topic) => {
+                self.note(&topic, clear(rows, topic.clone(), effects), effects)
+            }
             Command::Expire(topics) => topics
                 .iter()
-                .map(|topic| expire(rows, topic))
+                .map(|topic| self.note(topic, expire(rows, topic), effects))
                 .fold(Change::default(), Change::and),
             Command::Forget(topics) => {
                 topics.iter().for_each(|topic| forget(rows, topic));
@@ -141,6 +174,12 @@ impl Coprocessor for Last {
     /// Splits are possible at any key, because both rows of a topic have the same key.
     fn align_split(key: &[u8]) -> Vec<u8> {
         key.to_vec()
+    }
+
+    fn lead(&mut self, read: &dyn Read, effects: &mut Vec<Effect>) -> Result<(), StorageError> {
+        let rows = (self.counted.as_ref()).map(|storage| RangeRows::new(storage, read));
+        effects.extend(rows.map(Effect::Uncounted));
+        Ok(())
     }
 
     /// Counts the topics, and finds the records of clears and the latest stamp. Fails if a row is damaged
@@ -204,15 +243,21 @@ fn damaged(key: &[u8], error: &RecordError) -> StorageError {
 /// The topic's meta row, if there is one. `lead` has decoded all of them before the first command,
 /// so a failure now means that the disk damaged the row. The next message replaces it.
 fn meta(rows: &Rows<'_>, key: &[u8]) -> Option<Meta> {
-    Meta::decode(rows.get(META, key)?)
+    let mut meta = Meta::decode(rows.get(META, key)?)
         .inspect_err(|error| tracing::error!(key = %key.escape_ascii(), %error, "ignored the record of a retained message that could not be decoded"))
-        .ok()
+        .ok()?;
+    if meta.bytes == 0 && !meta.is_cleared {
+        let body = rows.get(BODY, key).unwrap_or_default();
+        meta = Meta::kept(meta.stamp, meta.expires_ms, body.len());
+    }
+    Some(meta)
 }
 
-/// Changes of the number of topics with a message, and of messages that have an expiry.
+/// Changes of the number of topics with a message, of their size, and of messages that have an expiry.
 #[derive(Clone, Copy, Default)]
 struct Change {
     topics: i64,
+    bytes: i64,
     expiring: i64,
     /// The stamp of a newer message, because of which nothing changed.
     newer: Option<Hlc>,
@@ -233,9 +278,11 @@ impl Change {
     fn between(before: Option<Meta>, after: Option<Meta>) -> Self {
         let has_message = |meta: Option<Meta>| meta.is_some_and(|meta| !meta.is_cleared);
         let may_expire = |meta: Option<Meta>| meta.is_some_and(|meta| meta.may_expire());
+        let bytes = |meta: Option<Meta>| meta.map_or(0, |meta| i64::from(meta.bytes));
         let change = |before, after| i64::from(after) - i64::from(before);
         Self {
             topics: change(has_message(before), has_message(after)),
+            bytes: bytes(after) - bytes(before),
             expiring: change(may_expire(before), may_expire(after)),
             newer: None,
         }
@@ -244,6 +291,7 @@ impl Change {
     fn and(self, other: Self) -> Self {
         Self {
             topics: self.topics + other.topics,
+            bytes: self.bytes + other.bytes,
             expiring: self.expiring + other.expiring,
             newer: None,
         }
@@ -256,7 +304,7 @@ fn keep(rows: &mut Rows<'_>, topic: &Stamped, body: Bytes, expires_ms: u64) -> C
     if is_older && !planted(Fault::OlderMessagesWin) {
         return Change::none(before, topic.stamp);
     }
-    let after = Meta::kept(topic.stamp, expires_ms);
+    let after = Meta::kept(topic.stamp, expires_ms, body.len());
     // Copy key and message, because slices would keep the whole log entry in memory.
     let key = Bytes::copy_from_slice(&topic.key);
     rows.put(META, key.clone(), after.encode());

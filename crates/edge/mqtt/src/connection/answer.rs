@@ -202,6 +202,9 @@ impl Shard {
         }
         if has_sent {
             self.mark_dirty(seat.slot);
+            if self.times.is_timing(seat) {
+                self.time_acknowledgements(seat);
+            }
         }
         if is_waiting {
             self.watch_answers(seat);

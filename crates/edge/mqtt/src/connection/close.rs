@@ -267,6 +267,9 @@ impl Shard {
             peer = ?connection.transport.as_ref().map(|transport| transport.peer),
             event = %ending.event, detail = %ending.detail, "connection ends"
         );
+        let tally = connection.tally;
+        self.tallies.disconnect(tally);
+        self.times.forget(seat);
         match phase {
             Phase::Serving(session) => self.end_session(seat, *session, &ending),
             Phase::Connecting(connecting) => self.abort_connect(seat, *connecting, &ending),

@@ -4,6 +4,7 @@
 
 mod judge;
 mod opened;
+mod quotas;
 mod refuse;
 
 use std::num::NonZeroU32;
@@ -19,6 +20,7 @@ use bifrust_plugin_api::{
 };
 use bifrust_registry::RegistryError;
 use bifrust_session_dict::Claim;
+use bifrust_usage::Reservation;
 use bytestring::ByteString;
 
 use opened::takes_connack;
@@ -358,17 +360,14 @@ impl Shard {
     }
 
     pub(crate) fn claimed(&mut self, seat: Seat, claim: Claim) {
-        let inbox = self.edge.services.inbox.clone();
-        let stamp = self.edge.services.clock.stamp();
-        let owner = self.reference(seat);
         let Some(connecting) = self.connecting(seat) else {
             return;
         };
         match claim {
-            Claim::Granted { .. } => {}
+            Claim::Granted { took_over } => self.admit_client(seat, took_over),
             Claim::OtherUser => {
                 connecting.is_claiming = false;
-                return self.refuse_and_end(seat, &judge::other_user());
+                self.refuse_and_end(seat, &judge::other_user());
             }
             Claim::Undecided => {
                 connecting.is_claiming = false;
@@ -377,7 +376,7 @@ impl Shard {
                     EventKind::ServerBusy,
                     "no node can decide at present which connection owns the session",
                 );
-                return self.refuse_and_end(seat, &refused);
+                self.refuse_and_end(seat, &refused);
             }
             Claim::Superseded => {
                 connecting.is_claiming = false;
@@ -386,9 +385,19 @@ impl Shard {
                     EventKind::Kicked,
                     "a newer connection claims the session",
                 );
-                return self.refuse_and_end(seat, &refused);
+                self.refuse_and_end(seat, &refused);
             }
         }
+    }
+
+    /// Opens the session. `reserved` is the room for it, if it is new and its tenant has a limit.
+    fn attach(&mut self, seat: Seat, reserved: Option<Reservation>) {
+        let inbox = self.edge.services.inbox.clone();
+        let stamp = self.edge.services.clock.stamp();
+        let owner = self.reference(seat);
+        let Some(connecting) = self.connecting(seat) else {
+            return;
+        };
         let Some(accepted) = &connecting.accepted else {
             return;
         };
@@ -421,7 +430,10 @@ impl Shard {
             will,
         };
         connecting.is_attaching = true;
-        let done = self.reply(seat, |result| Completion::Attached(Box::new(result)));
+        let done = self.reply(seat, move |result| {
+            drop(reserved);
+            Completion::Attached(Box::new(result))
+        });
         inbox.attach(request, done);
     }
 

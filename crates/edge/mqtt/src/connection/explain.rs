@@ -24,7 +24,9 @@ fn filter(reason: ReasonCode) -> &'static str {
     match reason {
         ReasonCode::NOT_AUTHORIZED => "no permission for a topic filter",
         ReasonCode::TOPIC_FILTER_INVALID => "a topic filter is not valid or beyond a limit",
-        ReasonCode::QUOTA_EXCEEDED => "the session has as many topic filters as it may",
+        ReasonCode::QUOTA_EXCEEDED => {
+            "the session, its group or its tenant has reached a limit of subscriptions"
+        }
         ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED => "shared subscriptions are not available",
         ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED => "wildcards are not available",
         ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR => {

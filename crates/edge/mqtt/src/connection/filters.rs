@@ -2,10 +2,13 @@
 //! checks the filters and their permissions, adds or removes them, and only then answers, so that
 //! SUBACK and UNSUBACK hold (guarantee C2).
 
+mod quotas;
+
 use bifrust_inbox::InboxError;
 use bifrust_model::{EventKind, Hlc, SubscriptionOptions, TopicFilter};
 use bifrust_mqtt_codec::{PacketId, ReasonCode};
 use bifrust_plugin_api::{Access, Action, Answer};
+use bifrust_usage::Reservation;
 use tokio::sync::oneshot;
 
 use super::operator::outcome;
@@ -32,6 +35,8 @@ pub(crate) struct FilterRequest {
     pub(super) items: Vec<Item>,
     /// Number of outstanding answers: first about permissions, then about routes.
     pub(super) waiting: usize,
+    /// Room for the new filters of a persistent session, until they are stored.
+    reserved: Vec<Reservation>,
 }
 
 impl FilterRequest {
@@ -178,13 +183,14 @@ impl Shard {
                 operation,
                 items,
                 waiting: later.len(),
+                reserved: Vec::new(),
             }));
         }
         for (at, access) in known {
             self.decide_filter(seat, at, access);
         }
         if later.is_empty() {
-            self.change_filters(seat);
+            self.permitted_filters(seat);
         }
         for (at, answer) in later {
             self.ask(seat, answer, move |access| {
@@ -200,7 +206,7 @@ impl Shard {
         };
         request.waiting = request.waiting.saturating_sub(1);
         if request.waiting == 0 {
-            self.change_filters(seat);
+            self.permitted_filters(seat);
         }
     }
 
@@ -232,7 +238,15 @@ impl Shard {
         self.session(seat)?.filter_request.as_deref_mut()
     }
 
-    /// Adds or removes the filters after all permission answers. A transient session keeps its
+    /// All permission answers have arrived.
+    fn permitted_filters(&mut self, seat: Seat) {
+        match self.limited(seat.slot) {
+            Some(limited) => self.limit_filters(seat, &limited),
+            None => self.change_filters(seat),
+        }
+    }
+
+    /// Adds or removes the filters. A transient session keeps its
     /// subscriptions in the shard, a persistent one in the rows of its inbox.
     fn change_filters(&mut self, seat: Seat) {
         let Some(session) = self.session(seat) else {
@@ -315,6 +329,7 @@ impl Shard {
         let Some(request) = self.filter_request(seat) else {
             return;
         };
+        request.reserved.clear();
         let undecided = (request.items.iter_mut()).filter(|item| item.reason.is_none());
         for (item, outcome) in undecided.zip(outcomes) {
             answer(item, outcome);

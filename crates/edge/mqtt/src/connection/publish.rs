@@ -61,10 +61,12 @@ impl Shard {
     ) -> Result<Option<(Option<u64>, Refusal)>, Ending> {
         let now_ms = self.now_ms;
         let qos = model_qos(publish.qos);
-        self.metrics.received(qos);
-        let Some(connection) = self.connection(seat) else {
+        let is_timed = self.metrics.received(qos);
+        let connection = self.connections.get_mut(seat.slot as usize);
+        let Some(connection) = connection.filter(|it| it.generation == seat.generation) else {
             return Ok(None);
         };
+        self.tallies.get(connection.tally).traffic.messages_in += 1;
         let is_v5 = connection.is_v5();
         if let Some(rate) = &mut connection.rate
             && let Some(until_ms) = rate.published(now_ms)
@@ -106,6 +108,9 @@ impl Shard {
         }
         let token = await_answer(session, packet_id, qos, now_ms);
         drop(settings);
+        if is_timed && let Some(token) = token {
+            self.times.start(seat, token);
+        }
         let verdict = if is_too_long {
             Ok(Verdict::Refused(Refusal::no_topic()))
         } else {
@@ -188,6 +193,9 @@ impl Shard {
         };
         if !is_asked && is_unkeepable(&publication.message, token) {
             return self.refuse_durable(seat, token, packet_id, &publication.message);
+        }
+        if publication.message.retain && self.tallies.has_limits() {
+            self.charge_retained(seat, &publication.message);
         }
         let needs_store = self.waits_for_copy(&publication.message, token.is_some());
         let Some(session) = self.session(seat) else {

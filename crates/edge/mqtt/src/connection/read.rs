@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{DecodeError, Frame, Packet, PacketType, ReasonCode, decode, peek};
+use bifrust_registry::Quota;
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{Connection, Ending, Pause, Phase};
@@ -157,11 +158,15 @@ impl Shard {
         context: &mut Context<'_>,
         buffer: &mut [u8],
     ) -> Option<usize> {
-        let connection = self.connection(seat)?;
-        let is_large = connection.tail_packet > LARGE;
+        let connection = self.connections.get_mut(seat.slot as usize);
+        let connection = connection.filter(|it| it.generation == seat.generation)?;
+        let tally = connection.tally;
+        let read_max = self.tallies.get(tally).read_max;
+        let tail_packet = connection.tail_packet as usize;
+        let is_large = tail_packet > LARGE;
         let (from, to) = if is_large {
             // Reads exactly to the end of the packet, so that its memory contains nothing else.
-            let missing = connection.tail_packet.saturating_sub(connection.tail.len());
+            let missing = tail_packet.saturating_sub(connection.tail.len());
             (0, missing.min(buffer.len()))
         } else {
             let held = connection.tail.len();
@@ -169,7 +174,8 @@ impl Shard {
             (held, buffer.len())
         };
         let transport = connection.transport.as_mut()?;
-        let n = match transport.poll_read(context, &mut buffer[from..], to - from) {
+        let max = read_max.map_or(to - from, |max| max.min(to - from));
+        let n = match transport.poll_read(context, &mut buffer[from..], max) {
             Poll::Ready(Ok(Read::Bytes(n))) => n,
             Poll::Ready(Ok(Read::End)) => {
                 // TLS and WebSocket may have closing messages to send.
@@ -192,6 +198,10 @@ impl Shard {
             self.mark_dirty(seat.slot);
         }
         self.metrics.bytes_received(n);
+        self.tallies.get(tally).traffic.bytes_in += n as u64;
+        if read_max.is_some() {
+            self.charge(seat, Quota::TotalInboundBytesPerSecond, n);
+        }
         let now_ms = self.now_ms;
         let connection = self.connection(seat)?;
         count_partial(connection, n, now_ms);
@@ -206,7 +216,7 @@ impl Shard {
         if is_large {
             let connection = self.connection(seat)?;
             connection.tail.extend_from_slice(&buffer[..n]);
-            if connection.tail.len() >= connection.tail_packet {
+            if connection.tail.len() >= tail_packet {
                 self.take_large(seat);
             }
         } else {
@@ -261,7 +271,7 @@ impl Shard {
                 connection.tail = BytesMut::from(rest);
             }
             Stop::Incomplete(total) => {
-                connection.tail_packet = total;
+                connection.tail_packet = u32::try_from(total).unwrap_or(u32::MAX);
                 if !rest.is_empty() {
                     connection.tail = BytesMut::from(rest);
                 }
@@ -472,7 +482,7 @@ fn next_frame(connection: &Connection, buffer: &[u8]) -> Result<Next, Ending> {
         return Err(not_connect());
     }
     let total = frame.total_len();
-    if total > connection.packet_max {
+    if total > connection.packet_max as usize {
         let detail = format!("{total} bytes, {} are allowed", connection.packet_max);
         return Err(Ending::violation(ReasonCode::PACKET_TOO_LARGE, detail));
     }

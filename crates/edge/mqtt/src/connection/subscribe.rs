@@ -86,6 +86,9 @@ impl Shard {
                 continue;
             };
             item.is_new = added == Added::New;
+            if item.is_new {
+                self.count_filter(seat, filter, 1);
+            }
             let (at, step) = self.add_filter(seat, tenant, filter, item.options);
             match step {
                 RouteStep::Nothing => item.reason = Some(granted(item.options.qos)),

@@ -134,6 +134,10 @@ pub(crate) enum Completion {
     ClocksAdvanced(Hlc),
     /// Whether an existing subscription is still permitted.
     FilterReviewed(TopicFilter, Access),
+    /// Whether a client that connects has a stored session.
+    LookedUp(Result<bifrust_inbox::Lookup, InboxError>),
+    /// The subscriptions of a persistent session that wants more, near a quota.
+    HeldRead(Result<Vec<Subscription>, InboxError>),
     /// The subscriptions of a persistent session, to be checked again.
     Subscriptions(Result<Vec<Subscription>, InboxError>),
     /// The subscriptions that are no longer permitted were removed from a persistent session.

@@ -9,7 +9,9 @@ use bifrust_model::{
 };
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::{Action, Answer, Redirect};
+use bifrust_registry::Quota;
 use bifrust_session_dict::ConnectionRef;
+use bifrust_usage::Level;
 use tokio::sync::oneshot;
 
 use super::{Selection, Stopping};
@@ -183,14 +185,35 @@ impl Services {
             self.emit(EventKind::SubActionDisallow, &client, filter.to_string());
             return Ok(SubscriptionOutcome::refused(ReasonCode::NOT_AUTHORIZED));
         }
+        let quota = if filter.is_shared() {
+            Quota::TotalSharedSubscriptions
+        } else {
+            Quota::TotalPersistentSubscriptions
+        };
+        let limit = self
+            .usage
+            .limits(tenant.number)
+            .and_then(|it| it.get(quota));
+        let reserved = (Level::of(quota).zip(limit))
+            .map(|(level, limit)| self.usage.account(tenant.number).reserve(level, 1, limit));
+        let is_full = matches!(reserved, Some(Err(_)));
         let new = vec![Subscription { filter, options }];
-        let max = settings.max_topic_filters_per_inbox;
+        // With a maximum of 0, the session can still replace a subscription.
+        let max = if is_full {
+            0
+        } else {
+            settings.max_topic_filters_per_inbox
+        };
         let results = call(|done| self.inbox.subscribe_stored(session, new, max, done)).await?;
         self.emit(EventKind::SubAcked, &client, BY_OPERATOR.to_owned());
         match results.first() {
             Some(Subscribed::New) => Ok(SubscriptionOutcome::Added),
             Some(Subscribed::Replaced) => Ok(SubscriptionOutcome::Replaced),
             Some(Subscribed::QuotaExceeded) => {
+                if is_full {
+                    let why = self.usage.exceeded(quota).to_string();
+                    self.emit(EventKind::OutOfTenantResource, &client, why);
+                }
                 Ok(SubscriptionOutcome::refused(ReasonCode::QUOTA_EXCEEDED))
             }
             Some(Subscribed::Failed) | None => Err(InboxError::Refused),

@@ -98,7 +98,6 @@ impl Room {
         self.0.used.set(self.0.used.get() - bytes);
     }
 
-    #[cfg(test)]
     pub(crate) fn used(&self) -> usize {
         self.0.used.get()
     }

@@ -142,6 +142,11 @@ impl Durable {
         self.is_behind = true;
     }
 
+    /// Memory of the loaded entries, in bytes.
+    pub(crate) fn ready_bytes(&self) -> usize {
+        self.loan.bytes()
+    }
+
     /// Sequence number of the first entry that is not loaded.
     pub(crate) fn next(&self) -> u64 {
         self.next

@@ -101,6 +101,11 @@ impl Shard {
             return;
         };
         self.work += DELIVERY_WORK * local.targets.len() as u64;
+        if self.tallies.has_limits()
+            && let Some(first) = local.targets.first()
+        {
+            self.charge_copies(first.slot, local.targets.len(), message);
+        }
         let mut templates = Templates::new(message, expiry, local.targets.len());
         for target in &local.targets {
             if target.has_no_local
@@ -229,7 +234,10 @@ impl Shard {
                 session.next_seq += 1;
                 session.window.sent(seq, qos);
             }
-            self.metrics.sent(qos);
+            connection.untallied = connection.untallied.wrapping_add(1);
+            if self.metrics.sent(qos) {
+                self.time_delivery(message);
+            }
             self.mark_dirty(slot);
             if self.is_tracing {
                 self.trace_delivery(slot, message, (qos, retain, false), id);
@@ -401,7 +409,10 @@ impl Shard {
         let written = write_publish(connection, head, message, dup, id, max);
         match written {
             Ok(()) => {
-                self.metrics.sent(qos);
+                connection.untallied = connection.untallied.wrapping_add(1);
+                if self.metrics.sent(qos) {
+                    self.time_delivery(message);
+                }
                 self.mark_dirty(slot);
                 if self.is_tracing {
                     self.trace_delivery(slot, message, (qos, retain, dup), id);

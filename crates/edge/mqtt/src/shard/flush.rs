@@ -119,7 +119,9 @@ impl Shard {
             let Some(transport) = &mut connection.transport else {
                 break;
             };
+            let unsent = connection.out.len();
             let result = transport.write(&mut connection.out);
+            self.tallies.count_write(connection, unsent);
             let written = pending.saturating_sub(connection.pending());
             let silent_until = connection
                 .rate
@@ -165,7 +167,7 @@ impl Shard {
         let (Some(transport), false) = (&mut connection.transport, is_silent) else {
             return;
         };
-        let mut taken = 0;
+        let (unsent, mut taken) = (connection.out.len(), 0);
         loop {
             let more = transport.press(&mut connection.out);
             if more == 0 {
@@ -177,6 +179,9 @@ impl Shard {
         }
         if taken > 0 {
             connection.stalled_ms = connection.stalled_ms.and_then(|_| NonZeroU64::new(now_ms));
+            if let Some(connection) = self.connections.get_mut(seat.slot as usize) {
+                self.tallies.count_write(connection, unsent);
+            }
             self.metrics.bytes_sent(taken);
             self.mark_dirty(seat.slot);
         }

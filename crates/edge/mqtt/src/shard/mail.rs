@@ -243,6 +243,8 @@ impl Shard {
             Completion::FilterReviewed(filter, access) => {
                 self.filter_reviewed(to, filter, &access);
             }
+            Completion::LookedUp(result) => self.looked_up(to, result),
+            Completion::HeldRead(result) => self.held_read(to, result),
             Completion::Subscriptions(result) => self.subscriptions_read(to, result),
             Completion::TakenAway(result) => self.taken_away(to, result),
             Completion::Subscribed(result) => self.subscribed(to, result),

@@ -74,7 +74,12 @@ impl Shard {
         if is_durable && weight > DURABLE_MAX && token.is_some() {
             return self.refuse_durable(seat, token, packet_id, &publication.message);
         }
-        if token.is_some() && is_durable && self.is_refused(matched, &picks) {
+        let is_kept = || token.is_some() && is_kept(matched, &picks);
+        // Connected subscribers do not get a refused message either, because the publisher will send it again.
+        if is_durable && !self.edge.services.dist.durable().admits() && is_kept()
+            || self.tallies.has_limits()
+                && !self.admit_copies(seat, &publication.message, (matched, &picks), is_kept)
+        {
             let message = &publication.message;
             // A message with a retained copy has already had an effect: new subscribers see the
             // copy (guarantee C3).
@@ -135,21 +140,6 @@ impl Shard {
             .durable()
             .deliver(&publication, matched, &picks, done);
         self.wait_for_stores(seat);
-    }
-
-    /// Whether persistent sessions must store the message but the store accepts nothing at present.
-    /// Then connected subscribers do not get it either, because the publisher will send it again.
-    fn is_refused(&self, matched: &Matched, picks: &[Pick]) -> bool {
-        if self.edge.services.dist.durable().admits() {
-            return false;
-        }
-        let is_kept = |options: &SubscriptionOptions| options.qos != Qos::AtMostOnce;
-        let mut plain = matched.inboxes.iter().flat_map(|to| &to.subscriptions);
-        let mut picked = picks.iter().filter_map(|pick| matched.picked(*pick));
-        plain.any(is_kept)
-            || picked.any(|(_, member)| {
-                matches!(member.id, MemberId::Inbox { .. }) && is_kept(&member.options)
-            })
     }
 
     /// Delivers a publication to live sessions on this node.
@@ -507,6 +497,17 @@ impl Shard {
             self.filter_routed(seat, at, failure);
         }
     }
+}
+
+/// Whether persistent sessions must store a message of QoS 1 or 2.
+fn is_kept(matched: &Matched, picks: &[Pick]) -> bool {
+    let is_kept = |options: &SubscriptionOptions| options.qos != Qos::AtMostOnce;
+    let mut plain = matched.inboxes.iter().flat_map(|to| &to.subscriptions);
+    let mut picked = picks.iter().filter_map(|pick| matched.picked(*pick));
+    plain.any(is_kept)
+        || picked.any(|(_, member)| {
+            matches!(member.id, MemberId::Inbox { .. }) && is_kept(&member.options)
+        })
 }
 
 pub(crate) fn undelivered_kind(qos: Qos) -> EventKind {

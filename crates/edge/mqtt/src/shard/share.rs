@@ -89,6 +89,9 @@ impl Shard {
 
     /// Delivers a message to a member in this shard, or passes it on if the member cannot take it.
     pub(crate) fn deliver_shared(&mut self, to: Seat, shared: Shared) {
+        if self.tallies.has_limits() && self.session(to).is_some() {
+            self.charge_copies(to.slot, 1, &shared.publication.message);
+        }
         if let Some(shared) = self.offer_shared(to, shared) {
             self.pass_on(self.member(to), shared);
         }
@@ -383,11 +386,15 @@ impl Shard {
         tenant: TenantNumber,
         filter: &TopicFilter,
     ) -> Option<(usize, RouteStep)> {
-        if filter.is_shared() {
+        let removed = if filter.is_shared() {
             self.subscriptions.leave(seat, filter)
         } else {
             self.subscriptions.remove(seat.slot, tenant, filter)
+        };
+        if removed.is_some() {
+            self.count_filter(seat, filter, -1);
         }
+        removed
     }
 
     /// Reports a persistent session as connected, so that publishers prefer it.

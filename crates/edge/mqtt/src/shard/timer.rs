@@ -29,6 +29,10 @@ pub(crate) enum Timer {
     Press,
     /// A connection that exceeded its rate limit may continue.
     Rate,
+    /// A connection whose tenant exceeded a quota may continue.
+    Quota,
+    /// A SUBSCRIBE near a quota looks for room again.
+    Room,
     /// Repeats the removal of a route; `slot` is the index of the filter.
     Route,
 }

@@ -175,12 +175,13 @@ impl Broker {
         let source = Arc::new(Changing(settings.clone()));
         let registry = Registry::open(&node, source).unwrap();
         let dist = Dist::open(&node, this, &NoMeters).unwrap();
-        let retain = Retain::open(&node, &NoMeters).unwrap();
+        let usage = bifrust_usage::Usage::new(registry.clone(), &NoMeters);
+        let retain = Retain::open(&node, usage.clone(), &NoMeters).unwrap();
         let inbox = Inbox::open(
             &node,
             dist.clone(),
             registry.clone(),
-            clock.clone(),
+            usage.clone(),
             events.clone(),
             &NoMeters,
             bifrust_inbox::Config::default(),
@@ -199,6 +200,7 @@ impl Broker {
             }),
             balancer,
             quotas: Arc::new(Unlimited),
+            usage,
             diagnosis: bifrust_mqtt::Diagnosis::new(registry.clone(), clock.clone()),
             registry: registry.clone(),
             dict: dict.clone(),

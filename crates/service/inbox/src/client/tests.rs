@@ -260,6 +260,7 @@ impl Bed {
             Reporting {
                 events: Events::new(vec![Box::new(Told(Mutex::new(tell)))]),
                 metrics: Metrics::new(&NoMeters),
+                usage: None,
             },
             crate::Config::default(),
         )

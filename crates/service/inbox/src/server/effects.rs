@@ -9,6 +9,7 @@ use bifrust_kv::Clock;
 use bifrust_model::{Event, EventKind, Message, NodeRef, Qos, SessionKey, Topic};
 use bifrust_plugin_api::Events;
 use bifrust_session_dict::ConnectionRef;
+use bifrust_usage::Usage;
 use hashbrown::HashMap;
 
 use super::others::{Away, OtherNodes};
@@ -21,6 +22,8 @@ use crate::{Delivery, Loss, LossObserver, Owner, Push};
 pub(crate) struct Reporting {
     pub(crate) events: Events,
     pub(crate) metrics: Metrics,
+    /// The accounts of tenants; `None` if nothing is counted.
+    pub(crate) usage: Option<Usage>,
 }
 
 /// State shared by the handler of effects and the calls of clients.
@@ -58,6 +61,8 @@ impl Hub {
                 } if self.is_elsewhere(&to) => away.add(session, to, epoch, delivery),
                 // The reply tells the node of the connection.
                 Effect::Attached { ownership, .. } if self.is_elsewhere(&ownership.owner) => {}
+                // `count_effects` has handled these.
+                Effect::Changed(..) | Effect::Uncounted(_) | Effect::Resigned => {}
                 Effect::Led => {
                     self.leads.store(true, Ordering::Relaxed);
                     if let Some(others) = self.others.get() {

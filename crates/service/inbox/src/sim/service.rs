@@ -33,6 +33,7 @@ impl Service {
         let reporting = Reporting {
             events: Events::new(Vec::new()),
             metrics: Metrics::new(&NoMeters),
+            usage: None,
         };
         let (routes, tenants) = (Arc::new(dist), Arc::new(OneTenant(tenant)));
         let (inbox, chores) =

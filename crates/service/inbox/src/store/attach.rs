@@ -108,6 +108,7 @@ pub(super) fn apply(
     let session = command.session.clone();
     let mut head = begin(prefix, &command, incarnation);
     let reply = finish(&mut head, rows, command, effects);
+    heads.change(session.tenant).begin();
     heads.insert(session, head);
     reply
 }

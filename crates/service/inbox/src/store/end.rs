@@ -38,6 +38,7 @@ pub(super) fn end(
     let Some(head) = heads.remove(session) else {
         return;
     };
+    heads.change(session.tenant).end(&head, rows);
     let (prefix, incarnation) = (&head.prefix, head.meta.incarnation);
     rows.delete(META, prefix.meta());
     rows.delete(DEADLINE, prefix.due_session());

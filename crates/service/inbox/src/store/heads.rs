@@ -8,6 +8,7 @@ use bifrust_kv::fault::{Fault, planted};
 use bifrust_model::{ClientId, SessionKey, TenantNumber};
 use hashbrown::{Equivalent, HashMap};
 
+use super::census::Change;
 use super::head::Head;
 
 /// Number of uses between checks of the memory bound. With more frequent checks, states in constant
@@ -28,6 +29,8 @@ pub(crate) struct Heads {
     /// anew would take longer the more sessions there are.
     bytes: usize,
     bytes_max: usize,
+    /// What the command that is being applied has changed, and of which tenant.
+    pub(super) changed: Option<(TenantNumber, Change)>,
 }
 
 #[derive(Debug)]
@@ -68,7 +71,16 @@ impl Heads {
             uses_until_look: USES_BETWEEN_LOOKS,
             bytes: 0,
             bytes_max,
+            changed: None,
         }
+    }
+
+    /// The change that the present command makes. A command concerns one tenant.
+    pub(super) fn change(&mut self, tenant: TenantNumber) -> &mut Change {
+        &mut self
+            .changed
+            .get_or_insert_with(|| (tenant, Change::default()))
+            .1
     }
 
     /// Returns the state of a session, reading it if necessary. `None` if there is no such session.

@@ -7,6 +7,7 @@ use bifrust_kv::fault::{Fault, planted};
 use bifrust_model::{ClientId, Message, Qos, SessionKey, TenantNumber};
 use bytes::Bytes;
 
+use super::census::Queued;
 use super::command::{Bounds, Insert, InsertRetained, Keyed};
 use super::head::{Head, readable};
 use super::heads::{Heads, Named};
@@ -52,7 +53,10 @@ pub(super) fn apply(
         let is_taken = is_next_copy && !planted(Fault::SecondCopiesRefused);
         let key = command.key.filter(|_| !is_taken);
         let header = target.header;
+        let before = Queued::of(place.head);
         let has_taken = place.insert(rows, &command.body, header, key, &mut values, effects);
+        let after = Queued::of(place.head);
+        heads.change(command.tenant).queue(before, after);
         if !is_next_copy {
             taking = has_taken.then_some(target.client);
         }
@@ -77,6 +81,7 @@ pub(super) fn retained(
         head,
         bounds: command.bounds,
     };
+    let before = Queued::of(place.head);
     let mut taken = 0;
     for (header, body) in command.messages {
         let mut values = SharedValue::new(&body);
@@ -86,10 +91,9 @@ pub(super) fn retained(
         place.insert(rows, &body, header, None, &mut values, effects);
         taken += 1;
     }
-    Reply::Taken {
-        taken,
-        end: place.head.queue.next_seq(),
-    }
+    let (after, end) = (Queued::of(place.head), place.head.queue.next_seq());
+    heads.change(command.session.tenant).queue(before, after);
+    Reply::Taken { taken, end }
 }
 
 /// The row's value, encoded once for all sessions with the same header.

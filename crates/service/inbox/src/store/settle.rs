@@ -4,6 +4,7 @@ use bifrust_kv::Rows;
 use bifrust_model::Qos;
 
 use super::Reply;
+use super::census::Queued;
 use super::command::Settle;
 use super::head::Head;
 use super::heads::Heads;
@@ -14,6 +15,7 @@ pub(super) fn apply(heads: &mut Heads, rows: &mut Rows<'_>, command: &Settle) ->
     let Some(head) = owned else {
         return Reply::Fenced;
     };
+    let before = Queued::of(head);
     for seq in &command.received {
         receive(head, rows, *seq);
     }
@@ -21,6 +23,8 @@ pub(super) fn apply(heads: &mut Heads, rows: &mut Rows<'_>, command: &Settle) ->
         finish(head, rows, *seq);
     }
     head.note_progress(rows);
+    let after = Queued::of(head);
+    heads.change(command.session.tenant).queue(before, after);
     Reply::Done
 }
 

@@ -3,9 +3,10 @@
 //! confirmation, so that a crash in between leaves no route behind.
 
 use bifrust_kv::Rows;
-use bifrust_model::{RetainHandling, TopicFilter};
+use bifrust_model::{RetainHandling, TenantNumber, TopicFilter};
 
 use super::Reply;
+use super::census::Change;
 use super::command::{ConfirmRoutes, EndRetained, Subscribe, Unsubscribe};
 use super::head::{Head, readable};
 use super::heads::Heads;
@@ -13,7 +14,12 @@ use crate::Subscribed;
 use crate::schema::{SUB, SubscriptionRow};
 
 /// Adds or replaces subscriptions. `head` is `None` if the command may not change the session.
-pub(super) fn add(head: Option<&mut Head>, rows: &mut Rows<'_>, command: &Subscribe) -> Reply {
+pub(super) fn add(
+    head: Option<&mut Head>,
+    rows: &mut Rows<'_>,
+    command: &Subscribe,
+    changed: &mut Option<(TenantNumber, Change)>,
+) -> Reply {
     let Some(head) = head else {
         return Reply::Fenced;
     };
@@ -21,6 +27,7 @@ pub(super) fn add(head: Option<&mut Head>, rows: &mut Rows<'_>, command: &Subscr
         return Reply::Fenced; // The command is late: a newer change was applied.
     }
     let mut count = head.count_subscriptions(rows);
+    let (_, change) = changed.insert((command.session.tenant, Change::default()));
     let mut results = Vec::with_capacity(command.subscriptions.len());
     for subscription in &command.subscriptions {
         let row = find(head, rows, &subscription.filter).filter(|row| !row.is_leaving);
@@ -30,6 +37,7 @@ pub(super) fn add(head: Option<&mut Head>, rows: &mut Rows<'_>, command: &Subscr
             Subscribed::QuotaExceeded
         } else {
             count += 1;
+            change.subscription(&subscription.filter, 1);
             Subscribed::New
         };
         if result != Subscribed::QuotaExceeded {
@@ -60,7 +68,12 @@ pub(super) fn add(head: Option<&mut Head>, rows: &mut Rows<'_>, command: &Subscr
 }
 
 /// Ends subscriptions. The caller removes their routes next.
-pub(super) fn remove(head: Option<&mut Head>, rows: &mut Rows<'_>, command: &Unsubscribe) -> Reply {
+pub(super) fn remove(
+    head: Option<&mut Head>,
+    rows: &mut Rows<'_>,
+    command: &Unsubscribe,
+    changed: &mut Option<(TenantNumber, Change)>,
+) -> Reply {
     let Some(head) = head else {
         return Reply::Fenced;
     };
@@ -68,6 +81,7 @@ pub(super) fn remove(head: Option<&mut Head>, rows: &mut Rows<'_>, command: &Uns
         return Reply::Fenced;
     }
     let mut count = head.count_subscriptions(rows);
+    let (_, change) = changed.insert((command.session.tenant, Change::default()));
     let mut existed = Vec::with_capacity(command.filters.len());
     for filter in &command.filters {
         let row = find(head, rows, filter);
@@ -81,6 +95,7 @@ pub(super) fn remove(head: Option<&mut Head>, rows: &mut Rows<'_>, command: &Uns
             };
             put(head, rows, filter, row);
             count = count.saturating_sub(1);
+            change.subscription(filter, -1);
         }
     }
     head.subscriptions = Some(count);

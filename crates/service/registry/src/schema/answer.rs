@@ -6,6 +6,7 @@ use bifrust_model::record::{self, RecordError};
 use bytes::Bytes;
 
 use super::item::{self, Id};
+use super::metering::UseRecord;
 use super::tenant;
 use crate::store::{Answer, Known, Row};
 
@@ -25,6 +26,8 @@ struct Record {
     revision: u64,
     #[prost(message, repeated, tag = "6")]
     items: Vec<RowRecord>,
+    #[prost(message, repeated, tag = "15")]
+    records: Vec<UseRecord>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -48,6 +51,7 @@ const LAST: u32 = 1;
 const PAGE: u32 = 2;
 const ITEMS: u32 = 3;
 const FORGOTTEN: u32 = 4;
+const RECORDS: u32 = 16;
 
 impl Wire for Answer {
     fn encode(&self) -> Bytes {
@@ -69,6 +73,14 @@ impl Wire for Answer {
                 items: rows.iter().map(row_record).collect(),
                 ..Record::default()
             },
+            Self::Records(records) => Record {
+                kind: RECORDS,
+                records: (records
+                    .iter()
+                    .map(|(hour, used)| UseRecord::new(*hour, used)))
+                .collect(),
+                ..Record::default()
+            },
             Self::Forgotten => Record {
                 kind: FORGOTTEN,
                 ..Record::default()
@@ -87,6 +99,9 @@ impl Wire for Answer {
             ITEMS => (record.items.into_iter().map(row))
                 .collect::<Result<_, _>>()
                 .map(Self::Items),
+            RECORDS => (record.records.into_iter().map(TryInto::try_into))
+                .collect::<Result<_, _>>()
+                .map(Self::Records),
             FORGOTTEN => Ok(Self::Forgotten),
             PAGE => {
                 let tenants = record.tenants.into_iter().map(known);

@@ -6,8 +6,9 @@ use bifrust_model::{TenantName, TenantNumber};
 use bytes::Bytes;
 
 use super::item::{self, ItemRecord};
+use super::metering::ReportRecord;
 use super::tenant;
-use crate::{Change, Target};
+use crate::{Change, Report, Target};
 
 const VERSION: u8 = 1;
 
@@ -23,6 +24,8 @@ pub(crate) enum Command {
     },
     /// Removes some rows of a deleted tenant, and after the last one the record of its deletion.
     FinishDeletion(TenantNumber),
+    /// Adds a report to the records of metering, unless it was added before.
+    Meter(Report),
 }
 
 /// The bounds are in the command, so that all replicas use the same ones.
@@ -49,6 +52,8 @@ struct Record {
     bytes_max: u64,
     #[prost(uint64, tag = "7")]
     number: u64,
+    #[prost(message, optional, tag = "15")]
+    report: Option<ReportRecord>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -69,6 +74,7 @@ struct ChangeRecord {
 const NUMBER_TENANT: u32 = 1;
 const DECLARE: u32 = 2;
 const FINISH_DELETION: u32 = 3;
+const METER: u32 = 16;
 
 impl Wire for Command {
     fn encode(&self) -> Bytes {
@@ -85,6 +91,11 @@ impl Wire for Command {
                 tenants_max: bounds.tenants_max,
                 tenant_bytes_max: bounds.tenant_bytes_max,
                 bytes_max: bounds.bytes_max,
+                ..Record::default()
+            },
+            Self::Meter(report) => Record {
+                kind: METER,
+                report: Some(report.into()),
                 ..Record::default()
             },
             Self::FinishDeletion(number) => Record {
@@ -115,6 +126,10 @@ impl Wire for Command {
                 },
             }),
             FINISH_DELETION => tenant::checked_number(record.number).map(Self::FinishDeletion),
+            METER => {
+                let report = record.report.ok_or(RecordError::Invalid("report"))?;
+                report.try_into().map(Self::Meter)
+            }
             _ => Err(RecordError::Invalid("command kind")),
         }
     }

@@ -4,6 +4,7 @@ use bifrust_kv::Wire;
 use bifrust_model::record::{self, RecordError};
 use bytes::Bytes;
 
+use super::metering::WantedRecord;
 use crate::store::Query;
 
 const VERSION: u8 = 1;
@@ -18,6 +19,8 @@ struct Record {
     limit: u32,
     #[prost(uint64, tag = "4")]
     revision: u64,
+    #[prost(message, optional, tag = "15")]
+    wanted: Option<WantedRecord>,
 }
 
 // Kinds on the wire; their numbers must not change.
@@ -25,6 +28,7 @@ const LAST: u32 = 1;
 const PAGE: u32 = 2;
 const CHANGES: u32 = 3;
 const ITEMS: u32 = 4;
+const RECORDS: u32 = 16;
 
 impl Wire for Query {
     fn encode(&self) -> Bytes {
@@ -42,6 +46,11 @@ impl Wire for Query {
             Self::Changes(revision) => Record {
                 kind: CHANGES,
                 revision: *revision,
+                ..Record::default()
+            },
+            Self::Records(wanted) => Record {
+                kind: RECORDS,
+                wanted: Some((*wanted).into()),
                 ..Record::default()
             },
             Self::Items(after) => Record {
@@ -63,6 +72,7 @@ impl Wire for Query {
             }),
             CHANGES => Ok(Self::Changes(record.revision)),
             ITEMS => Ok(Self::Items(record.after)),
+            RECORDS => Ok(Self::Records(record.wanted.unwrap_or_default().into())),
             _ => Err(RecordError::Invalid("query kind")),
         }
     }

@@ -41,7 +41,7 @@ impl Bed {
         let node = Node::open(store, config, Clock::new()).unwrap();
         let meters = OneOfEach::default();
         // The test starts each sweep itself.
-        let retain = Retain::open_unswept(&node, &meters).unwrap();
+        let retain = Retain::open_unswept(&node, None, &meters).unwrap();
         let tenant = Arc::new(Tenant {
             number: TenantNumber(1),
             name: TenantName::new("acme").unwrap(),

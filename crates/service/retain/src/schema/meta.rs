@@ -15,15 +15,18 @@ pub(crate) struct Meta {
     pub(crate) is_cleared: bool,
     /// When the message expires, in milliseconds since 1970; 0 if it does not expire.
     pub(crate) expires_ms: u64,
+    /// The size of the body row's value. 0 if there is none, or if an older program wrote the row.
+    pub(crate) bytes: u32,
 }
 
 impl Meta {
     /// The row of a stored message.
-    pub(crate) fn kept(stamp: Hlc, expires_ms: u64) -> Self {
+    pub(crate) fn kept(stamp: Hlc, expires_ms: u64, bytes: usize) -> Self {
         Self {
             stamp,
             is_cleared: false,
             expires_ms,
+            bytes: u32::try_from(bytes).unwrap_or(0),
         }
     }
 
@@ -33,6 +36,7 @@ impl Meta {
             stamp,
             is_cleared: true,
             expires_ms: 0,
+            bytes: 0,
         }
     }
 
@@ -55,6 +59,8 @@ struct Record {
     is_cleared: bool,
     #[prost(uint64, tag = "3")]
     expires_ms: u64,
+    #[prost(uint32, tag = "4")]
+    bytes: u32,
 }
 
 impl Meta {
@@ -63,6 +69,7 @@ impl Meta {
             stamp: self.stamp.0,
             is_cleared: self.is_cleared,
             expires_ms: self.expires_ms,
+            bytes: self.bytes,
         };
         record::encode(VERSION, &record)
     }
@@ -73,6 +80,7 @@ impl Meta {
             stamp: Hlc(record.stamp),
             is_cleared: record.is_cleared,
             expires_ms: record.expires_ms,
+            bytes: record.bytes,
         })
     }
 }
@@ -89,8 +97,9 @@ mod tests {
             stamp in any::<u64>(),
             is_cleared in any::<bool>(),
             expires_ms in any::<u64>(),
+            bytes in any::<u32>(),
         ) {
-            let meta = Meta { stamp: Hlc(stamp), is_cleared, expires_ms };
+            let meta = Meta { stamp: Hlc(stamp), is_cleared, expires_ms, bytes };
             prop_assert_eq!(Meta::decode(meta.encode()).unwrap(), meta);
         }
 

@@ -85,7 +85,7 @@ fn payload(bed: &Bed<Last>, topic: &str) -> Option<String> {
 
 #[test]
 fn the_newest_message_is_the_topics() {
-    let mut bed = Bed::new(Last);
+    let mut bed = Bed::new(Last::default());
     let (_, effects) = bed.apply(keep("a", "1", 1));
     assert_eq!(effects, [Effect::Topics(1)]);
     let (_, effects) = bed.apply(keep("a", "2", 3));
@@ -99,7 +99,7 @@ fn the_newest_message_is_the_topics() {
 
 #[test]
 fn a_cleared_topic_stays_clear_of_older_messages() {
-    let mut bed = Bed::new(Last);
+    let mut bed = Bed::new(Last::default());
     bed.apply(keep("a", "1", 1));
     let (_, effects) = bed.apply(clear("a", 3));
     let cleared = Effect::Cleared(stamped(TENANT, "a", 3));
@@ -115,7 +115,7 @@ fn a_cleared_topic_stays_clear_of_older_messages() {
 
 #[test]
 fn a_clear_that_overtakes_its_message_wins() {
-    let mut bed = Bed::new(Last);
+    let mut bed = Bed::new(Last::default());
     bed.apply(clear("a", 2));
     bed.apply(keep("a", "late", 1));
     assert_eq!(payload(&bed, "a"), None);
@@ -123,7 +123,7 @@ fn a_clear_that_overtakes_its_message_wins() {
 
 #[test]
 fn a_forgotten_clear_leaves_nothing_behind() {
-    let mut bed = Bed::new(Last);
+    let mut bed = Bed::new(Last::default());
     bed.apply(keep("a", "1", 1));
     bed.apply(clear("a", 2));
     bed.apply(keep("b", "1", 1));
@@ -137,7 +137,7 @@ fn a_forgotten_clear_leaves_nothing_behind() {
 
 #[test]
 fn every_command_may_come_twice_and_late() {
-    let mut bed = Bed::new(Last);
+    let mut bed = Bed::new(Last::default());
     for command in [
         keep("a", "1", 1),
         clear("a", 2),
@@ -166,7 +166,7 @@ fn every_command_may_come_twice_and_late() {
 
 #[test]
 fn expired_messages_are_not_shown_and_named_for_removal() {
-    let mut bed = Bed::new(Last);
+    let mut bed = Bed::new(Last::default());
     let stamp = Hlc::from_millis(1_000);
     let mut dying = message("a/b", "x", stamp);
     dying.expiry_seconds = Some(2);
@@ -199,7 +199,7 @@ fn expiring(topic: &str, stamp_ms: u64, seconds: u32) -> Message {
 
 #[test]
 fn messages_that_expire_are_counted() {
-    let mut bed = Bed::new(Last);
+    let mut bed = Bed::new(Last::default());
     let (_, effects) = bed.apply(keep_message(TENANT, &expiring("a", 1, 9)));
     assert_eq!(effects, [Effect::Topics(1), Effect::Expiring(1)]);
     let (_, effects) = bed.apply(keep_message(TENANT, &expiring("a", 2, 9)));
@@ -214,7 +214,7 @@ fn messages_that_expire_are_counted() {
 
 #[test]
 fn a_sweep_finds_what_has_expired_of_all_tenants_page_by_page() {
-    let mut bed = Bed::new(Last);
+    let mut bed = Bed::new(Last::default());
     let count = sweep::ROWS_MAX as u64 + 10;
     for n in 0..count {
         let tenant = TenantNumber(n % 3);
@@ -242,7 +242,7 @@ fn a_sweep_finds_what_has_expired_of_all_tenants_page_by_page() {
 
 #[test]
 fn leading_counts_topics_and_lists_clears() {
-    let mut bed = Bed::new(Last);
+    let mut bed = Bed::new(Last::default());
     bed.apply(keep("a", "1", 1));
     bed.apply(keep("b", "1", 2));
     bed.apply(clear("b", 7));
@@ -254,7 +254,7 @@ fn leading_counts_topics_and_lists_clears() {
 
 #[test]
 fn system_topics_are_hidden_from_leading_wildcards() {
-    let mut bed = Bed::new(Last);
+    let mut bed = Bed::new(Last::default());
     for topic in ["!", "$SYS/a", "$", "%", "a"] {
         bed.apply(keep(topic, "x", 1));
     }
@@ -267,7 +267,7 @@ fn system_topics_are_hidden_from_leading_wildcards() {
 
 #[test]
 fn tenants_stay_apart() {
-    let mut bed = Bed::new(Last);
+    let mut bed = Bed::new(Last::default());
     for tenant in [6, 8] {
         bed.apply(keep_message(
             TenantNumber(tenant),
@@ -302,7 +302,7 @@ impl Read for Counting<'_> {
 
 #[test]
 fn what_matches_is_walked_and_what_does_not_is_skipped() {
-    let mut bed = Bed::new(Last);
+    let mut bed = Bed::new(Last::default());
     for site in 0..20 {
         for device in 0..50 {
             bed.apply(keep(&format!("site/{site}/{device}/state"), "x", 1));
@@ -326,7 +326,7 @@ fn what_matches_is_walked_and_what_does_not_is_skipped() {
 
 #[test]
 fn pages_are_bounded_by_messages_by_bytes_and_by_rows() {
-    let mut bed = Bed::new(Last);
+    let mut bed = Bed::new(Last::default());
     let commands = (0..5000).map(|n| keep(&format!("a/{n:04}"), "0123456789", 1));
     bed.apply_batch(commands);
     let page = |filter: &str, messages, bytes| {
@@ -374,7 +374,7 @@ proptest! {
         filters in prop::collection::vec(filters(), 1..10),
         messages in 1usize..5,
     ) {
-        let mut bed = Bed::new(Last);
+        let mut bed = Bed::new(Last::default());
         let stored: BTreeSet<_> = stored.into_iter().filter(|topic| !topic.is_empty()).collect();
         bed.apply_batch(stored.iter().map(|topic| keep(topic, "x", 1)));
         for filter in filters {

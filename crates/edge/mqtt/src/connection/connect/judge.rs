@@ -6,6 +6,7 @@ use bifrust_inbox::InboxError;
 use bifrust_model::{ClientInfo, EventKind, Settings, Tenant, Topic};
 use bifrust_mqtt_codec::{Connect, ForwardProperties, ForwardProperty, ReasonCode, Version, Will};
 use bifrust_plugin_api::{AuthError, Redirect, Resource};
+use bifrust_registry::Quota;
 
 use super::{Refusal, Refused, model_qos};
 use crate::connection::publish::{is_bridge_state, is_reserved};
@@ -160,22 +161,29 @@ fn throttled(reason: ReasonCode, detail: &'static str) -> Refused {
     Refused::new(reason, EventKind::ResourceThrottled, detail)
 }
 
-/// Checks the tenant's quotas.
+/// Asks the plugin for quotas, and checks the tenant's rate of connects.
 pub(super) fn quotas(services: &Services, tenant: &Tenant) -> Result<(), Refused> {
-    let out = |reason, detail| Refused::new(reason, EventKind::OutOfTenantResource, detail);
     if !services.quotas.has(tenant, Resource::TotalConnections) {
-        return Err(out(
-            ReasonCode::QUOTA_EXCEEDED,
-            "the tenant has no quota left for connections",
-        ));
+        return Err(out_of(services, Quota::TotalConnections));
     }
-    if !services.quotas.has(tenant, Resource::TotalConnectPerSecond) {
-        return Err(out(
-            ReasonCode::CONNECTION_RATE_EXCEEDED,
-            "the tenant has no quota left for connections per second",
-        ));
+    let (usage, rate) = (&services.usage, Quota::TotalConnectPerSecond);
+    let limit = usage.limits(tenant.number).and_then(|it| it.get(rate));
+    if !services.quotas.has(tenant, Resource::TotalConnectPerSecond)
+        || limit.is_some_and(|limit| !usage.account(tenant.number).take(rate, limit))
+    {
+        return Err(out_of(services, rate));
     }
     Ok(())
+}
+
+/// Counts a refusal by a quota.
+pub(super) fn out_of(services: &Services, quota: Quota) -> Refused {
+    let reason = match quota {
+        Quota::TotalConnectPerSecond => ReasonCode::CONNECTION_RATE_EXCEEDED,
+        _ => ReasonCode::QUOTA_EXCEEDED,
+    };
+    let detail = services.usage.exceeded(quota).to_string();
+    Refused::new(reason, EventKind::OutOfTenantResource, detail)
 }
 
 /// Checks whether the client should use another server.

@@ -57,7 +57,7 @@ impl Shard {
             (connecting.connect.properties.topic_alias_maximum).min(accepted.topic_alias_max());
         let client_packet_max = connecting.client_packet_max();
         let client = accepted.client.clone();
-        let packet_max = accepted.settings.max_user_payload_bytes as usize;
+        let packet_max = accepted.settings.max_user_payload_bytes;
         let mut session = session(&accepted, &opened, client_packet_max, &room);
         session.judged_by = connecting.judged_by;
         session.exchange = exchange;
@@ -72,6 +72,8 @@ impl Shard {
         connection.keep_alive = accepted.keep_alive;
         connection.heard_ms = now_ms;
         connection.rate = Rate::of(&accepted.settings).map(Box::new);
+        let tally = connection.tally;
+        self.tallies.get(tally).traffic.connects += 1;
         self.send_packet(seat, &Packet::Connack(connack));
         if (opened.subscriptions.iter()).any(|subscription| subscription.filter.is_shared()) {
             self.attend_inbox(seat);

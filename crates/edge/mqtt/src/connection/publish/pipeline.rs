@@ -126,10 +126,17 @@ impl Shard {
                 let kind = retained_kind(is_cleared);
                 self.emit(seat, kind, |event| event.topic(topic));
             }
-            Err(error) => self.emit(seat, EventKind::MsgRetainedError, |event| {
-                event.topic(topic).detail(error.to_string())
-            }),
+            Err(error) => self.report_unretained(seat, topic, error),
         }
+    }
+
+    fn report_unretained(&mut self, seat: Seat, topic: &Topic, error: RetainError) {
+        if let RetainError::Quota(exceeded) = error {
+            self.report_refusal(seat, exceeded, Some(topic));
+        }
+        self.emit(seat, EventKind::MsgRetainedError, |event| {
+            event.topic(topic).detail(error.to_string())
+        });
     }
 
     pub(crate) fn publish_access(&mut self, seat: Seat, number: u64, access: Access) {
@@ -240,9 +247,7 @@ impl Shard {
                 self.find_receivers(seat, number);
             }
             Err(error) => {
-                self.emit(seat, EventKind::MsgRetainedError, |event| {
-                    event.topic(&topic).detail(error.to_string())
-                });
+                self.report_unretained(seat, &topic, error);
                 if is_answered {
                     self.publish_failed(seat, number, is_retain_refusal(&error));
                 } else {

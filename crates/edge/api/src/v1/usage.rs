@@ -1,0 +1,348 @@
+//! What tenants use at present, and what metering has recorded.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use axum::body::Body;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use bifrust_model::{TenantName, TenantNumber};
+use bifrust_registry::{Metered, Quota, RECORDS_MAX, Record, RecordsWanted, Registry};
+use bifrust_usage::Level;
+use futures_util::{StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+use super::Routes;
+use super::page::{Page, Paging};
+use crate::extract::{Json, OfTenant, Query, Running};
+use crate::guard::Caller;
+use crate::problem::Problem;
+
+const HOUR_SECONDS: u64 = 3600;
+
+/// The last hour that RFC 3339 can express: the end of the year 9999.
+const HOUR_MAX: u32 = 70_389_527;
+
+/// Maximum time for a page of records.
+const READ_WITHIN: Duration = Duration::from_secs(15);
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(get_usage))
+        .routes(routes!(list_usage_records))
+        .routes(routes!(export_usage_records))
+}
+
+/// A period of whole hours in UTC.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Period {
+    /// The start, as an RFC 3339 time in UTC or a date. It is rounded down to the hour. Default: the oldest record.
+    #[param(example = "2030-01-01")]
+    from: Option<String>,
+    /// The end, which is not included. It is rounded up to the hour. Default: the end of the present hour.
+    #[param(example = "2030-02-01T00:00:00Z")]
+    to: Option<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct OneTenant {
+    /// Only the records of this tenant, which must exist.
+    tenant: Option<String>,
+}
+
+/// What a tenant uses in the whole cluster, and has used in a period.
+#[derive(Serialize, ToSchema)]
+struct Usage {
+    tenant: String,
+    current: CurrentUse,
+    /// The quotas that have a limit.
+    quotas: Vec<QuotaUse>,
+    metered: MeteredUse,
+}
+
+/// The present use. The part of other nodes is up to two seconds old.
+#[derive(Serialize, ToSchema)]
+struct CurrentUse {
+    connections: u64,
+    /// An estimate.
+    session_memory_bytes: u64,
+    /// Without shared ones.
+    transient_subscriptions: u64,
+    /// Without shared ones.
+    persistent_subscriptions: u64,
+    shared_subscriptions: u64,
+    persistent_sessions: u64,
+    queued_messages: u64,
+    queued_bytes: u64,
+    retained_topics: u64,
+    retained_bytes: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+struct QuotaUse {
+    name: &'static str,
+    unit: &'static str,
+    limit: u64,
+    /// The present use; null for a rate.
+    used: Option<u64>,
+}
+
+/// The use in a period. The last five seconds may be missing.
+#[derive(Default, Serialize, ToSchema)]
+struct MeteredUse {
+    /// The start of the period.
+    from: String,
+    /// The end of the period, which is not included.
+    to: String,
+    /// Accepted CONNECT packets.
+    connects: u64,
+    /// The sum of the durations of all connections.
+    connection_minutes: f64,
+    /// PUBLISH packets from clients, and messages from the API.
+    messages_in: u64,
+    /// Bytes of MQTT packets from clients, and of messages from the API.
+    bytes_in: u64,
+    /// PUBLISH packets to clients.
+    messages_out: u64,
+    /// Bytes of MQTT packets to clients.
+    bytes_out: u64,
+    /// The size of queued and retained messages, times the hours for which they were stored.
+    stored_byte_hours: f64,
+}
+
+/// What a tenant has used in one hour.
+#[derive(Serialize, ToSchema)]
+struct UsageRecord {
+    tenant: String,
+    /// Tells a deleted tenant from a later one of the same name.
+    tenant_number: u64,
+    #[serde(flatten)]
+    metered: MeteredUse,
+}
+
+/// Show what a tenant uses, beside its quotas, and its metered totals of a period
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/usage", tag = "usage", security(("key" = ["viewer"])), params(Period),
+    responses((status = 200, description = "The use", body = Usage)))]
+async fn get_usage(
+    Running(broker): Running,
+    OfTenant(name): OfTenant,
+    Query(period): Query<Period>,
+) -> Result<Json<Usage>, Problem> {
+    let registry = &broker.services.registry;
+    let all = period.wanted()?;
+    let tenant = number_of(registry, &name)?;
+    let (mut metered, mut from) = (MeteredUse::default(), period.from.map(|_| all.first.0));
+    let mut next = Some(RecordsWanted {
+        tenant: Some(tenant),
+        ..all
+    });
+    while let Some(wanted) = next {
+        let page = read(registry, wanted).await?;
+        next = wanted.after(&page);
+        from = from.or_else(|| Some(page.first()?.0));
+        page.iter().for_each(|(_, used)| metered.add(&used.metered));
+    }
+    metered.from = time_of(from.unwrap_or_else(|| all.until.saturating_sub(1)));
+    metered.to = time_of(all.until);
+    let levels = broker.services.usage.total(tenant);
+    let of = |level| levels.amount(level);
+    let quota_use = |(quota, limit): (Quota, u64)| QuotaUse {
+        name: quota.name(),
+        unit: quota.unit().name(),
+        limit,
+        used: Level::of(quota).map(of),
+    };
+    Ok(Json(Usage {
+        tenant: name.to_string(),
+        current: CurrentUse {
+            connections: of(Level::Connections),
+            session_memory_bytes: of(Level::SessionMemoryBytes),
+            transient_subscriptions: of(Level::TransientSubscriptions),
+            persistent_subscriptions: of(Level::PersistentSubscriptions),
+            shared_subscriptions: of(Level::SharedSubscriptions),
+            persistent_sessions: of(Level::PersistentSessions),
+            queued_messages: of(Level::QueuedMessages),
+            queued_bytes: of(Level::QueuedBytes),
+            retained_topics: of(Level::RetainedTopics),
+            retained_bytes: of(Level::RetainedBytes),
+        },
+        quotas: registry.limits(tenant).iter().map(quota_use).collect(),
+        metered,
+    }))
+}
+
+/// List metering records
+///
+/// There is one record for each tenant and hour with any use, ordered by hour. Records of deleted tenants are included.
+#[utoipa::path(get, path = "/v1/usage/records", tag = "usage", security(("key" = ["viewer", "filtered"])),
+    params(Period, OneTenant, Paging),
+    responses((status = 200, description = "A page of records", body = Page<UsageRecord>)))]
+async fn list_usage_records(
+    Running(broker): Running,
+    caller: Caller,
+    Query(period): Query<Period>,
+    Query(one): Query<OneTenant>,
+    Query(paging): Query<Paging>,
+) -> Result<Json<Page<UsageRecord>>, Problem> {
+    let registry = &broker.services.registry;
+    let mut wanted = period.wanted()?;
+    wanted.limit = u32::try_from(paging.limit()?).map_or(RECORDS_MAX, |it| it.min(RECORDS_MAX));
+    if let Some(after) = &paging.after {
+        let (hour, tenant) = after.split_once('-').unwrap_or_default();
+        let first = hour.parse().ok().zip(tenant.parse().ok().map(TenantNumber));
+        let first =
+            first.ok_or_else(|| Problem::invalid("after must be `next` of the previous page"))?;
+        wanted.first = first.max(wanted.first);
+    }
+    wanted.tenant = one.number(registry, caller)?;
+    let page = read(registry, wanted).await?;
+    let next = wanted.after(&page).map(|next| next.first);
+    Ok(Json(Page {
+        items: page.into_iter().map(UsageRecord::from).collect(),
+        next: next.map(|(hour, tenant)| format!("{hour}-{}", tenant.0)),
+    }))
+}
+
+/// Export metering records as JSON lines
+///
+/// Each line is a record as in the list. If a later part cannot be read, the response breaks off with an error.
+#[utoipa::path(get, path = "/v1/usage/export", tag = "usage", security(("key" = ["viewer", "filtered"])),
+    params(Period, OneTenant),
+    responses((status = 200, description = "One record per line", body = String, content_type = "application/jsonl")))]
+async fn export_usage_records(
+    Running(broker): Running,
+    caller: Caller,
+    Query(period): Query<Period>,
+    Query(one): Query<OneTenant>,
+) -> Result<Response, Problem> {
+    let registry = broker.services.registry.clone();
+    let mut wanted = period.wanted()?;
+    wanted.tenant = one.number(&registry, caller)?;
+    // Read before the response begins, so that the usual failures get a problem document.
+    let (first, next) = lines(&registry, wanted).await?;
+    let rest = stream::try_unfold((registry, next), async |(registry, wanted)| {
+        let Some(wanted) = wanted else {
+            return Ok(None);
+        };
+        match lines(&registry, wanted).await {
+            Ok((text, next)) => Ok(Some((text, (registry, next)))),
+            Err(problem) => Err(std::io::Error::other(problem.detail)),
+        }
+    });
+    let body = Body::from_stream(stream::iter([Ok(first)]).chain(rest));
+    Ok(([(header::CONTENT_TYPE, "application/jsonl")], body).into_response())
+}
+
+async fn lines(
+    registry: &Registry,
+    wanted: RecordsWanted,
+) -> Result<(String, Option<RecordsWanted>), Problem> {
+    let page = read(registry, wanted).await?;
+    let next = wanted.after(&page);
+    let line =
+        |record| serde_json::to_string(&UsageRecord::from(record)).unwrap_or_default() + "\n";
+    Ok((page.into_iter().map(line).collect(), next))
+}
+
+async fn read(registry: &Registry, wanted: RecordsWanted) -> Result<Vec<Record>, Problem> {
+    let (tell, told) = oneshot::channel();
+    registry.records(wanted, Box::new(|result| drop(tell.send(result))));
+    match tokio::time::timeout(READ_WITHIN, told).await {
+        Ok(Ok(result)) => result.map_err(|error| Problem::unavailable(error.to_string())),
+        _ => Err(Problem::unavailable("the registry did not answer in time")),
+    }
+}
+
+fn number_of(registry: &Registry, name: &TenantName) -> Result<TenantNumber, Problem> {
+    let tenant = registry.known(name).map(|tenant| tenant.number);
+    tenant.ok_or_else(|| Problem::not_found(format!("there is no tenant {name}")))
+}
+
+impl OneTenant {
+    /// The tenant that the request or its key names.
+    fn number(self, registry: &Registry, caller: Caller) -> Result<Option<TenantNumber>, Problem> {
+        let asked = self.tenant.as_deref().map(TenantName::new).transpose();
+        let asked = asked.map_err(|error| Problem::invalid(error.to_string()))?;
+        if let (Some(own), Some(asked)) = (&caller.tenant, &asked)
+            && own != asked
+        {
+            return Err(Problem::forbidden(format!(
+                "the key is only for the tenant {own}"
+            )));
+        }
+        let name = caller.tenant.or(asked);
+        name.map(|name| number_of(registry, &name)).transpose()
+    }
+}
+
+impl Period {
+    fn wanted(&self) -> Result<RecordsWanted, Problem> {
+        let from = self.from.as_deref().map(|text| parse("from", text));
+        let to = self.to.as_deref().map(|text| parse("to", text));
+        let (from, to) = (from.transpose()?, to.transpose()?);
+        if from.zip(to).is_some_and(|(from, to)| from > to) {
+            return Err(Problem::invalid("from is later than to"));
+        }
+        let hour = |hours| u32::try_from(hours).map_or(HOUR_MAX, |hour: u32| hour.min(HOUR_MAX));
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let to = to.unwrap_or_else(|| now.unwrap_or_default().as_secs() + 1);
+        let first = hour(from.unwrap_or(0) / HOUR_SECONDS);
+        Ok(RecordsWanted {
+            first: (first, TenantNumber(0)),
+            until: hour(to.div_ceil(HOUR_SECONDS)).max(first),
+            tenant: None,
+            limit: RECORDS_MAX,
+        })
+    }
+}
+
+/// Seconds since 1970.
+fn parse(name: &str, text: &str) -> Result<u64, Problem> {
+    let time = humantime::parse_rfc3339(text)
+        .or_else(|_| humantime::parse_rfc3339(&format!("{text}T00:00:00Z")));
+    let since = time
+        .ok()
+        .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    since.map(|since| since.as_secs()).ok_or_else(|| {
+        Problem::invalid(format!(
+            "{name} must be a date or a time in UTC since 1970, such as 2030-01-31 or 2030-01-31T12:00:00Z"
+        ))
+    })
+}
+
+fn time_of(hour: u32) -> String {
+    let since = Duration::from_secs(u64::from(hour.min(HOUR_MAX)) * HOUR_SECONDS);
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + since).to_string()
+}
+
+impl MeteredUse {
+    fn add(&mut self, more: &Metered) {
+        self.connects = self.connects.saturating_add(more.connects);
+        self.connection_minutes += more.connection_ms as f64 / 60e3;
+        self.messages_in = self.messages_in.saturating_add(more.messages_in);
+        self.bytes_in = self.bytes_in.saturating_add(more.bytes_in);
+        self.messages_out = self.messages_out.saturating_add(more.messages_out);
+        self.bytes_out = self.bytes_out.saturating_add(more.bytes_out);
+        self.stored_byte_hours += more.stored_byte_ms as f64 / 3600e3;
+    }
+}
+
+impl From<Record> for UsageRecord {
+    fn from((hour, used): Record) -> Self {
+        let mut metered = MeteredUse {
+            from: time_of(hour),
+            to: time_of(hour.saturating_add(1)),
+            ..MeteredUse::default()
+        };
+        metered.add(&used.metered);
+        Self {
+            tenant: used.name.to_string(),
+            tenant_number: used.number.0,
+            metered,
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Counts what the tenants of a shard's connections use.
+//!
+//! A connection has the index of its tenant's tally, so counting traffic needs no lookup and no lock. Each tick moves
+//! the traffic to the tenant's account. Connections and subscriptions go there at once, because quotas check them.
+
+use std::sync::Arc;
+
+use ahash::RandomState;
+use bifrust_model::{TenantNumber, TopicFilter};
+use bifrust_registry::{Limits, Metered, Quota};
+use bifrust_usage::{Account, Level, Levels, Usage};
+use hashbrown::HashMap;
+
+use super::Shard;
+use crate::connection::Connection;
+use crate::mailbox::Seat;
+
+/// Estimated memory of an idle connection with its session, in bytes.
+pub(crate) const CONNECTION_BYTES: u32 = 1536;
+
+/// Estimated memory of a transient session's subscription, without the text of its filter, in bytes.
+const SUBSCRIPTION_BYTES: i64 = 512;
+
+/// Maximum number of connections whose queues are measured per tick.
+const MEASURED_PER_TICK: usize = 8192;
+
+/// A connection under a limit of inbound bytes reads at least this many bytes at once.
+const READ_MIN: usize = 512;
+
+/// The index of a tally. Connections whose tenant is not known yet have the default one, which counts for nobody.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TallyId(u32);
+
+/// What one tenant uses in this shard.
+#[derive(Default)]
+pub(crate) struct Tally {
+    /// Traffic since the last tick.
+    pub(crate) traffic: Metered,
+    /// Maximum number of bytes per read, if the tenant has a limit of inbound bytes. Short reads keep the pauses short.
+    pub(crate) read_max: Option<usize>,
+    account: Option<(TenantNumber, Arc<Account>)>,
+    limits: Option<Arc<Limits>>,
+    /// Number of connections that have its index.
+    holders: u32,
+    /// Bytes of messages in the memory of sessions: as the account has them, and so far in the present pass.
+    queued: (i64, i64),
+}
+
+/// A tenant that has quotas.
+pub(crate) struct Limited {
+    pub(crate) account: Arc<Account>,
+    pub(crate) limits: Arc<Limits>,
+}
+
+/// The tallies of a shard.
+pub(crate) struct Tallies {
+    all: Vec<Tally>,
+    free: Vec<TallyId>,
+    by_tenant: HashMap<TenantNumber, TallyId, RandomState>,
+    /// Number of tallies with limits.
+    limited: usize,
+    limits_version: u64,
+    /// The next slot whose queues are measured.
+    measured: usize,
+    /// Whether the last pass found messages.
+    has_queued: bool,
+}
+
+impl Tally {
+    fn change(&self, change: Levels) {
+        if let Some((_, account)) = &self.account {
+            account.change(change);
+        }
+    }
+
+    fn set_limits(&mut self, limits: Option<Arc<Limits>>) {
+        let inbound = (limits.as_ref()).and_then(|it| it.get(Quota::TotalInboundBytesPerSecond));
+        let per_tick = inbound.map(|bytes| usize::try_from(bytes / 4).unwrap_or(usize::MAX));
+        self.read_max = per_tick.map(|bytes| bytes.max(READ_MIN));
+        self.limits = limits;
+    }
+
+    fn publish(&mut self) {
+        if let Some((_, account)) = &self.account
+            && !self.traffic.is_zero()
+        {
+            account.meter(&std::mem::take(&mut self.traffic));
+        }
+    }
+}
+
+impl Tallies {
+    pub(super) fn new() -> Self {
+        Self {
+            all: vec![Tally::default()],
+            free: Vec::new(),
+            by_tenant: HashMap::default(),
+            limited: 0,
+            limits_version: 0,
+            measured: 0,
+            has_queued: false,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn get(&mut self, id: TallyId) -> &mut Tally {
+        &mut self.all[id.0 as usize]
+    }
+
+    /// Whether any tenant of this shard has quotas.
+    #[inline]
+    pub(crate) fn has_limits(&self) -> bool {
+        self.limited > 0
+    }
+
+    /// Counts a write to a connection that had `unsent` bytes of MQTT before it.
+    #[inline]
+    pub(super) fn count_write(&mut self, connection: &mut Connection, unsent: usize) {
+        let traffic = &mut self.get(connection.tally).traffic;
+        traffic.messages_out += u64::from(std::mem::take(&mut connection.untallied));
+        traffic.bytes_out += unsent.saturating_sub(connection.out.len()) as u64;
+    }
+
+    /// Counts a connection of a tenant.
+    pub(crate) fn connect(&mut self, tenant: TenantNumber, usage: &Usage) -> TallyId {
+        let id = *self.by_tenant.entry(tenant).or_insert_with(|| {
+            let id = self.free.pop().unwrap_or_else(|| {
+                self.all.push(Tally::default());
+                TallyId(u32::try_from(self.all.len() - 1).unwrap_or(0))
+            });
+            let tally = &mut self.all[id.0 as usize];
+            tally.account = Some((tenant, usage.account(tenant)));
+            tally.set_limits(usage.limits(tenant));
+            self.limited += usize::from(tally.limits.is_some());
+            id
+        });
+        self.get(id).holders += 1;
+        self.get(id).change(connections(1));
+        id
+    }
+
+    /// The client is no longer connected. The last bytes to it still count.
+    pub(crate) fn disconnect(&mut self, id: TallyId) {
+        self.get(id).change(connections(-1));
+    }
+
+    /// The connection is gone.
+    pub(super) fn release(&mut self, id: TallyId) {
+        let tally = &mut self.all[id.0 as usize];
+        let Some((tenant, _)) = tally.account else {
+            return;
+        };
+        tally.holders -= 1;
+        if tally.holders == 0 {
+            tally.publish();
+            tally.change([(Level::SessionMemoryBytes, -tally.queued.0)].into());
+            self.limited -= usize::from(tally.limits.is_some());
+            *tally = Tally::default();
+            self.by_tenant.remove(&tenant);
+            self.free.push(id);
+        }
+    }
+
+    /// Moves the traffic to the accounts.
+    pub(super) fn publish(&mut self) {
+        self.all.iter_mut().for_each(Tally::publish);
+    }
+}
+
+fn connections(by: i64) -> Levels {
+    let bytes = by * i64::from(CONNECTION_BYTES);
+    [(Level::Connections, by), (Level::SessionMemoryBytes, bytes)].into()
+}
+
+impl Shard {
+    /// The account and limits of the tenant of a connection; `None` if it has no quotas.
+    pub(crate) fn limited(&self, slot: u32) -> Option<Limited> {
+        let connection = self.connections.get(slot as usize)?;
+        let tally = &self.tallies.all[connection.tally.0 as usize];
+        Some(Limited {
+            limits: tally.limits.clone()?,
+            account: tally.account.as_ref()?.1.clone(),
+        })
+    }
+
+    /// Counts a subscription that a transient session has added or removed.
+    pub(crate) fn count_filter(&mut self, seat: Seat, filter: &TopicFilter, by: i64) {
+        let Some(id) = self.connection(seat).map(|connection| connection.tally) else {
+            return;
+        };
+        let level = if filter.is_shared() {
+            Level::SharedSubscriptions
+        } else {
+            Level::TransientSubscriptions
+        };
+        let bytes = by * (SUBSCRIPTION_BYTES + filter.as_str().len() as i64);
+        let change = [(level, by), (Level::SessionMemoryBytes, bytes)];
+        self.tallies.get(id).change(change.into());
+    }
+
+    /// Applies changed quotas to connected clients.
+    pub(super) fn follow_limits(&mut self) {
+        let usage = &self.edge.services.usage;
+        let (tallies, version) = (&mut self.tallies, usage.limits_version());
+        if std::mem::replace(&mut tallies.limits_version, version) == version {
+            return;
+        }
+        let mut changed = Vec::new();
+        for (tenant, id) in &tallies.by_tenant {
+            let (tally, limits) = (&mut tallies.all[id.0 as usize], usage.limits(*tenant));
+            if tally.limits != limits {
+                tallies.limited -= usize::from(tally.limits.is_some());
+                tallies.limited += usize::from(limits.is_some());
+                tally.set_limits(limits);
+                changed.push(*id);
+            }
+        }
+        self.end_pauses(&changed);
+    }
+
+    /// Measures the messages in the memory of some sessions. Counting them one by one would slow down each message.
+    pub(super) fn measure_queues(&mut self) {
+        let tallies = &mut self.tallies;
+        if self.room.used() == 0 && !tallies.has_queued && tallies.measured == 0 {
+            return;
+        }
+        let (from, slots) = (tallies.measured, self.connections.capacity());
+        tallies.measured = slots.min(from + MEASURED_PER_TICK);
+        for slot in from..tallies.measured {
+            if let Some(connection) = self.connections.get_mut(slot) {
+                let id = connection.tally;
+                let bytes = connection.session().map_or(0, |it| it.queued_bytes());
+                tallies.get(id).queued.1 += i64::try_from(bytes).unwrap_or(0);
+            }
+        }
+        if tallies.measured < slots {
+            return;
+        }
+        (tallies.measured, tallies.has_queued) = (0, false);
+        for tally in &mut tallies.all {
+            let (before, now) = tally.queued;
+            if before != now {
+                tally.change([(Level::SessionMemoryBytes, now - before)].into());
+            }
+            tally.queued = (now, 0);
+            tallies.has_queued |= now > 0;
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Writes and reads the records of metering.
+
+use bifrust_kv::{Ack, ExecuteError, QueryError};
+
+use super::OWN_LANE;
+use crate::schema::command::Command;
+use crate::schema::tenant;
+use crate::store::{Answer, Query, Reply};
+use crate::{PROTOCOL, Record, RecordsWanted, Registry, Report, Then};
+
+/// Why metering records were not written or read.
+#[derive(Debug, thiserror::Error)]
+pub enum MeteringError {
+    /// The cluster version is too low.
+    #[error("metering starts when no node of the cluster runs an older program")]
+    OlderNode,
+    /// The report may or may not have been added.
+    #[error("cannot write metering records now: {0}")]
+    Write(#[from] ExecuteError),
+    /// The range did not answer.
+    #[error("cannot read metering records now: {0}")]
+    Read(#[from] QueryError),
+    /// A row could not be decoded. The log has the cause.
+    #[error("a stored metering record is damaged")]
+    Damaged,
+}
+
+impl Registry {
+    /// Adds a report durably. After an error, repeat it unchanged.
+    pub fn report(&self, report: Report, done: Then<Result<(), MeteringError>>) {
+        if self.cluster_version() < PROTOCOL {
+            return done(Err(MeteringError::OlderNode));
+        }
+        let replied = Box::new(move |reply| {
+            done(match reply {
+                Ok(Reply::Done) => Ok(()),
+                Ok(_) => Err(MeteringError::Damaged),
+                Err(error) => Err(MeteringError::Write(error)),
+            });
+        });
+        let command = Command::Meter(report);
+        (self.range).execute(OWN_LANE, &tenant::PREFIX, command, Ack::Durable, replied);
+    }
+
+    /// Reads a page of at most [`RECORDS_MAX`](crate::RECORDS_MAX) records.
+    pub fn records(&self, wanted: RecordsWanted, done: Then<Result<Vec<Record>, MeteringError>>) {
+        if self.cluster_version() < PROTOCOL {
+            return done(Err(MeteringError::OlderNode));
+        }
+        let answered = Box::new(move |answer| {
+            done(match answer {
+                Ok(Answer::Records(records)) => Ok(records),
+                Ok(_) => Err(MeteringError::Damaged),
+                Err(error) => Err(MeteringError::Read(error)),
+            });
+        });
+        (self.range).query(&tenant::PREFIX, Query::Records(wanted), answered);
+    }
+}

@@ -1,0 +1,240 @@
+//! Stores the messages of tenants that have a limit of retained topics or bytes.
+//!
+//! A message is stored at once if it would fit as a new topic, beside all that are under way. Otherwise the topic's
+//! present message is read, because replacing it may need no room. A tenant's messages keep their order meanwhile.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bifrust_model::{Hlc, Message, Tenant, TenantNumber, TopicFilter};
+use bifrust_registry::{Limits, Quota};
+use bifrust_usage::{Account, Level, Reservation, Usage};
+
+use super::Retain;
+use crate::schema::body;
+use crate::{Page, PageLimit, RetainError, Then};
+
+/// Maximum number of waiting messages of a tenant. Further ones are refused.
+const WAITING_MAX: usize = 65_536;
+
+const QUOTAS: [(Quota, Level); 2] = [
+    (Quota::TotalRetainTopics, Level::RetainedTopics),
+    (Quota::TotalRetainMessageSpaceBytes, Level::RetainedBytes),
+];
+
+type Done = Then<Result<Option<Hlc>, RetainError>>;
+
+/// The tenants whose messages wait or are being stored.
+pub(super) struct Gate {
+    usage: Usage,
+    lines: Mutex<HashMap<TenantNumber, Line>>,
+}
+
+struct Line {
+    account: Arc<Account>,
+    waiting: VecDeque<Waiting>,
+    /// Number of messages that are being stored.
+    storing: usize,
+    /// Whether a thread works on the line, or a read for its first message is under way.
+    is_busy: bool,
+}
+
+struct Waiting {
+    tenant: Arc<Tenant>,
+    message: Message,
+    /// The size of the message as it is stored.
+    bytes: u64,
+    limits: Arc<Limits>,
+    present: Option<Present>,
+    done: Done,
+}
+
+/// What a read has found out about the topic.
+#[derive(Clone, Copy)]
+struct Present {
+    /// The size of its message, if it has one.
+    bytes: Option<u64>,
+    /// Whether no message was under way, which could have changed the answer.
+    is_certain: bool,
+}
+
+enum Step {
+    Store(Waiting, Vec<Reservation>),
+    Read(Waiting, bool),
+    Refuse(Waiting, Quota),
+}
+
+impl Gate {
+    pub(super) fn new(usage: Usage) -> Self {
+        let lines = Mutex::default();
+        Self { usage, lines }
+    }
+
+    /// The tenant's limits, if they concern stored retained messages.
+    pub(super) fn limits(&self, tenant: TenantNumber) -> Option<Arc<Limits>> {
+        let limits = self.usage.limits(tenant)?;
+        let is_limited = QUOTAS.iter().any(|(quota, _)| limits.get(*quota).is_some());
+        is_limited.then_some(limits)
+    }
+
+    /// Takes the next step of a busy line. Without one, the line is no longer busy.
+    fn next(&self, tenant: TenantNumber) -> Option<Step> {
+        let mut lines = self.lock();
+        let line = lines.get_mut(&tenant)?;
+        let step = line.next();
+        line.is_busy = step.is_some();
+        if step.is_none() && line.waiting.is_empty() && line.storing == 0 {
+            lines.remove(&tenant);
+        }
+        step
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<TenantNumber, Line>> {
+        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Line {
+    fn next(&mut self) -> Option<Step> {
+        let mut first = self.waiting.pop_front()?;
+        let is_quiet = self.storing == 0;
+        match (first.reserve(&self.account), first.present) {
+            (Ok(reserved), _) => {
+                self.storing += 1;
+                Some(Step::Store(first, reserved))
+            }
+            (Err(quota), Some(present)) if present.is_certain => Some(Step::Refuse(first, quota)),
+            (Err(_), Some(_)) if !is_quiet => {
+                self.waiting.push_front(first);
+                None
+            }
+            (Err(_), _) => {
+                first.present = None;
+                Some(Step::Read(first, is_quiet))
+            }
+        }
+    }
+}
+
+impl Waiting {
+    fn reserve(&self, account: &Arc<Account>) -> Result<Vec<Reservation>, Quota> {
+        let needs = match self.present.and_then(|present| present.bytes) {
+            _ if self.message.payload.is_empty() => [0, 0],
+            Some(replaced) => [0, self.bytes.saturating_sub(replaced)],
+            None => [1, self.bytes],
+        };
+        let mut reserved = Vec::new();
+        for ((quota, level), need) in QUOTAS.into_iter().zip(needs) {
+            if let Some(limit) = self.limits.get(quota).filter(|_| need > 0) {
+                reserved.push(account.reserve(level, need, limit).map_err(|_| quota)?);
+            }
+        }
+        Ok(reserved)
+    }
+}
+
+impl Retain {
+    pub(super) fn store_within(
+        &self,
+        gate: &Gate,
+        limits: Arc<Limits>,
+        (tenant, message): (&Arc<Tenant>, &Message),
+        done: Done,
+    ) {
+        let bytes = body::encode(message).len() as u64;
+        let mut lines = gate.lock();
+        let line = lines.entry(tenant.number).or_insert_with(|| Line {
+            account: gate.usage.account(tenant.number),
+            waiting: VecDeque::new(),
+            storing: 0,
+            is_busy: false,
+        });
+        if line.waiting.len() >= WAITING_MAX {
+            drop(lines);
+            return done(Err(RetainError::Busy));
+        }
+        line.waiting.push_back(Waiting {
+            tenant: tenant.clone(),
+            message: message.clone(),
+            bytes,
+            limits,
+            present: None,
+            done,
+        });
+        drop(lines);
+        self.continue_line(tenant.number, |_| ());
+    }
+
+    /// Changes a line. Then works on it, unless it is busy.
+    fn continue_line(&self, tenant: TenantNumber, change: impl FnOnce(&mut Line)) {
+        let Some(gate) = &self.0.gate else {
+            return;
+        };
+        let was_busy = gate.lock().get_mut(&tenant).is_none_or(|line| {
+            change(line);
+            std::mem::replace(&mut line.is_busy, true)
+        });
+        if was_busy {
+            return;
+        }
+        while let Some(step) = gate.next(tenant) {
+            match step {
+                Step::Store(first, reserved) => self.store_reserved(first, reserved),
+                Step::Refuse(first, quota) => {
+                    (first.done)(Err(RetainError::Quota(gate.usage.exceeded(quota))));
+                }
+                Step::Read(first, is_certain) => {
+                    if self.read_present(first, is_certain) {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    fn store_reserved(&self, first: Waiting, reserved: Vec<Reservation>) {
+        let (retain, tenant, done) = (self.clone(), first.tenant.number, first.done);
+        let stored = move |result| {
+            drop(reserved);
+            done(result);
+            retain.continue_line(tenant, |line| line.storing -= 1);
+        };
+        self.store_unlimited(&first.tenant, &first.message, Box::new(stored));
+    }
+
+    /// Reads the topic's message. Returns true if the answer is still to come, and will continue the line.
+    fn read_present(&self, mut first: Waiting, is_certain: bool) -> bool {
+        let Ok(filter) = TopicFilter::new(first.message.topic.as_bytestring().clone()) else {
+            (first.done)(Err(RetainError::Failed));
+            return false;
+        };
+        let (retain, tenant) = (self.clone(), first.tenant.number);
+        // Whoever drops it last continues the line. A read that fails at once must not recurse for each message.
+        let turn = Arc::new(());
+        let other = turn.clone();
+        let read = move |page: Result<Page, RetainError>| {
+            match (page, &retain.0.gate) {
+                (Ok(page), Some(gate)) => {
+                    let bytes = (page.messages.first()).map(|it| body::encode(it).len() as u64);
+                    first.present = Some(Present { bytes, is_certain });
+                    if let Some(line) = gate.lock().get_mut(&tenant) {
+                        line.waiting.push_front(first);
+                    }
+                }
+                // Like a write that finds no leader: the client repeats the message.
+                (Err(RetainError::Stopping), _) => (first.done)(Err(RetainError::Unknown)),
+                (page, _) => (first.done)(Err(page.err().unwrap_or(RetainError::Failed))),
+            }
+            if Arc::into_inner(other).is_some() {
+                retain.continue_line(tenant, |line| line.is_busy = false);
+            }
+        };
+        let limit = PageLimit {
+            messages: 1,
+            bytes: usize::MAX,
+        };
+        // At time 0 no message has expired. An expired one counts until it is removed.
+        self.scan(tenant, &filter, None, limit, 0, Box::new(read));
+        Arc::into_inner(turn).is_none()
+    }
+}

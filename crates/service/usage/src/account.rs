@@ -1,0 +1,242 @@
+//! What one tenant uses, as this node knows it.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bifrust_registry::{Metered, Quota};
+
+use crate::rate::{Rate, WAIT_MAX};
+use crate::{Level, Levels};
+
+/// Maximum time that is metered at once. After a longer pause of this node, other nodes have taken over its clients
+/// and ranges, and meter them.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// The quota whose excess on one node slows down publishers on the others.
+const FAN_OUT: Quota = Quota::TotalTransientFanOutBytesPerSeconds;
+
+/// What one tenant uses. Each call takes a lock, so collect the figures of many messages first.
+#[derive(Debug)]
+pub struct Account(Mutex<State>);
+
+#[derive(Debug)]
+struct State {
+    own: Levels,
+    /// The sum of the other nodes, unless it is zero.
+    others: Option<Box<Levels>>,
+    /// Use that the ledger has not collected yet.
+    metered: Metered,
+    /// Connections and stored bytes are metered up to this time.
+    metered_until: Instant,
+    /// Whether other nodes need news.
+    is_changed: bool,
+    limited: Option<Box<Limited>>,
+}
+
+/// State that only tenants with quotas need.
+#[derive(Debug, Default)]
+struct Limited {
+    reserved: Levels,
+    rates: Vec<(Quota, Rate)>,
+    /// Until when another node exceeds [`FAN_OUT`].
+    others_wait_until: Option<Instant>,
+}
+
+/// Why nothing was reserved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoRoom {
+    /// The limit is reached.
+    Full,
+    /// Other reservations hold the rest. They may end without using it.
+    Reserved,
+}
+
+/// Room for a request that is under way. Drop it when the request's result is part of the levels.
+#[derive(Debug)]
+pub struct Reservation {
+    account: Arc<Account>,
+    level: Level,
+    amount: i64,
+}
+
+/// What the ledger collects from an account in a round.
+pub(crate) struct Collected {
+    pub(crate) own: Levels,
+    pub(crate) metered: Metered,
+    pub(crate) is_changed: bool,
+    pub(crate) is_used_elsewhere: bool,
+}
+
+impl Account {
+    pub(crate) fn new() -> Self {
+        Self(Mutex::new(State {
+            own: Levels::default(),
+            others: None,
+            metered: Metered::default(),
+            metered_until: Instant::now(),
+            is_changed: false,
+            limited: None,
+        }))
+    }
+
+    /// Changes what the tenant uses on this node.
+    pub fn change(&self, change: Levels) {
+        self.lock().change(change);
+    }
+
+    /// Adds traffic.
+    pub fn meter(&self, traffic: &Metered) {
+        self.lock().metered.add(traffic);
+    }
+
+    /// What the tenant uses in the whole cluster.
+    pub fn total(&self) -> Levels {
+        let state = self.lock();
+        let mut total = state.own;
+        total += state.others.as_deref().copied().unwrap_or_default();
+        total
+    }
+
+    /// Whether the cluster's total stays within `limit` with `amount` more. Ignores reservations.
+    pub fn has_room(&self, level: Level, amount: u64, limit: u64) -> bool {
+        self.lock().total(level).saturating_add(amount) <= limit
+    }
+
+    /// Reserves `amount`, if the cluster's total and this node's reservations leave room for it.
+    pub fn reserve(
+        self: &Arc<Self>,
+        level: Level,
+        amount: u64,
+        limit: u64,
+    ) -> Result<Reservation, NoRoom> {
+        let mut state = self.lock();
+        let needed = state.total(level).saturating_add(amount);
+        let reserved = &mut state.limited.get_or_insert_default().reserved;
+        // What needs no room is allowed even if the limit was lowered below the total.
+        if amount > 0 && needed > limit {
+            return Err(NoRoom::Full);
+        }
+        if amount > 0 && needed.saturating_add(reserved.amount(level)) > limit {
+            return Err(NoRoom::Reserved);
+        }
+        let amount = i64::try_from(amount).map_err(|_| NoRoom::Full)?;
+        reserved[level] += amount;
+        Ok(Reservation {
+            account: self.clone(),
+            level,
+            amount,
+        })
+    }
+
+    /// Charges one operation to a rate, unless that would exceed it.
+    pub fn take(&self, quota: Quota, per_second: u64) -> bool {
+        let now = Instant::now();
+        self.lock().rate(quota, per_second, now).take(now)
+    }
+
+    /// Charges `amount` to a rate. Returns how long the tenant has to wait until it is within the rate again.
+    pub fn spend(&self, quota: Quota, amount: u64, per_second: u64) -> Duration {
+        let now = Instant::now();
+        let mut state = self.lock();
+        let wait = state.rate(quota, per_second, now).spend(amount, now);
+        if quota != FAN_OUT {
+            return wait;
+        }
+        state.is_changed |= !wait.is_zero();
+        let until = state.limited.as_ref().and_then(|it| it.others_wait_until);
+        wait.max(until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now)))
+    }
+
+    /// What the other nodes need to know: this node's levels, and its wait for [`FAN_OUT`].
+    pub(crate) fn own(&self, now: Instant) -> (Levels, Duration) {
+        let state = self.lock();
+        let mut rates = state.limited.iter().flat_map(|limited| &limited.rates);
+        let rate = rates.find(|(quota, _)| *quota == FAN_OUT);
+        let wait = rate.map_or(Duration::ZERO, |(_, rate)| rate.wait(now));
+        (state.own, wait)
+    }
+
+    /// Applies news of another node.
+    pub(crate) fn change_others(&self, change: Levels, wait: Duration, now: Instant) {
+        let mut state = self.lock();
+        **state.others.get_or_insert_default() += change;
+        state.others.take_if(|others| others.is_zero());
+        if !wait.is_zero() {
+            let until = &mut state.limited.get_or_insert_default().others_wait_until;
+            *until = (*until).max(Some(now + wait.min(WAIT_MAX)));
+        }
+    }
+
+    pub(crate) fn collect(&self, now: Instant) -> Collected {
+        let mut state = self.lock();
+        state.meter_time(now);
+        Collected {
+            own: state.own,
+            metered: std::mem::take(&mut state.metered),
+            is_changed: std::mem::take(&mut state.is_changed),
+            is_used_elsewhere: state.others.is_some(),
+        }
+    }
+
+    /// Whether dropping the account loses nothing.
+    pub(crate) fn is_empty(&self) -> bool {
+        let state = self.lock();
+        state.own.is_zero() && state.others.is_none() && state.metered.is_zero()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn total(&self, level: Level) -> u64 {
+        let others = self.others.as_ref().map_or(0, |others| others[level]);
+        u64::try_from(self.own[level].saturating_add(others)).unwrap_or(0)
+    }
+
+    fn change(&mut self, change: Levels) {
+        // Stored bytes change too often to read the clock each time. They are sampled once per round.
+        if change[Level::Connections] != 0 {
+            self.meter_time(Instant::now());
+        }
+        self.own += change;
+        self.is_changed = true;
+    }
+
+    fn meter_time(&mut self, now: Instant) {
+        let passed = now.saturating_duration_since(self.metered_until);
+        let ms = u64::try_from(passed.as_millis()).unwrap_or(0);
+        // The rest of a millisecond is metered next time.
+        self.metered_until += Duration::from_millis(ms);
+        let ms = ms.min(PAUSE_MAX.as_secs() * 1000);
+        self.metered.add(&Metered {
+            connection_ms: self.own.amount(Level::Connections).saturating_mul(ms),
+            stored_byte_ms: self.own.stored_bytes().saturating_mul(ms),
+            ..Metered::default()
+        });
+    }
+
+    /// The state of a rate. It starts again when its limit changes.
+    fn rate(&mut self, quota: Quota, per_second: u64, now: Instant) -> &mut Rate {
+        let limited = self.limited.get_or_insert_default();
+        let found = limited.rates.iter().position(|(of, _)| *of == quota);
+        let at = found.unwrap_or_else(|| {
+            limited.rates.push((quota, Rate::new(per_second, now)));
+            limited.rates.len() - 1
+        });
+        let rate = &mut limited.rates[at].1;
+        if rate.per_second != per_second {
+            *rate = Rate::new(per_second, now);
+            limited.others_wait_until.take_if(|_| quota == FAN_OUT);
+        }
+        rate
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let mut state = self.account.lock();
+        state.limited.get_or_insert_default().reserved[self.level] -= self.amount;
+    }
+}

@@ -1,0 +1,137 @@
+//! Collects the accounts once per round, for metering, metrics and other nodes.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bifrust_model::{TenantName, TenantNumber};
+use bifrust_registry::{Metered, TenantUse};
+
+use crate::largest::Largest;
+use crate::{Account, Shown, Usage};
+
+/// Time between two calls of [`Ledger::collect`].
+pub const ROUND: Duration = Duration::from_secs(1);
+
+/// An empty account is closed after this many rounds without a change. Until then, other nodes learn that it is empty.
+pub(crate) const ROUNDS_KEPT: u64 = 60;
+
+/// Maximum number of tenants without traffic in one result of [`Ledger::take_unreported`].
+const QUIET_MAX: usize = 5_000;
+
+/// The collected figures of all accounts. Clones share them. Shards and ranges never wait for it.
+#[derive(Clone)]
+pub struct Ledger(Arc<Mutex<Book>>);
+
+pub(crate) struct Book {
+    usage: Usage,
+    /// Tells this ledger from those of other nodes and earlier runs.
+    pub(crate) id: u64,
+    pub(crate) round: u64,
+    pub(crate) entries: BTreeMap<TenantNumber, Entry>,
+    largest: Largest,
+    /// The last tenant without traffic whose use was reported.
+    quiet_after: TenantNumber,
+}
+
+pub(crate) struct Entry {
+    pub(crate) account: Arc<Account>,
+    /// Kept, because the registry forgets the name of a deleted tenant.
+    pub(crate) name: Option<TenantName>,
+    /// The last round in which the account's own levels changed.
+    pub(crate) changed: u64,
+    /// Bytes in and out since the largest tenants were chosen.
+    pub(crate) recent_bytes: u64,
+    /// The use that metrics have shown under the tenant's name.
+    pub(crate) shown: Option<Box<Metered>>,
+    unreported: Metered,
+}
+
+impl Ledger {
+    /// An empty ledger. A [`Usage`] can have only one.
+    pub fn new(usage: Usage) -> Self {
+        Self(Arc::new(Mutex::new(Book {
+            usage,
+            id: fastrand::u64(..),
+            round: 0,
+            entries: BTreeMap::new(),
+            largest: Largest::default(),
+            quiet_after: TenantNumber(0),
+        })))
+    }
+
+    /// Runs a round: collects all accounts, and closes those that are no longer used.
+    pub fn collect(&self, now: Instant) {
+        let book = &mut *self.lock();
+        book.round += 1;
+        let (usage, round, largest) = (&book.usage, book.round, &mut book.largest);
+        for (tenant, account) in usage.take_new() {
+            let entry = Entry {
+                account,
+                name: usage.name(tenant),
+                changed: round,
+                recent_bytes: 0,
+                shown: None,
+                unreported: Metered::default(),
+            };
+            book.entries.insert(tenant, entry);
+        }
+        largest.choose(&mut book.entries, round, now);
+        book.entries.retain(|tenant, entry| {
+            let collected = entry.account.collect(now);
+            if collected.is_changed {
+                entry.changed = round;
+            }
+            if entry.name.is_none() {
+                entry.name = usage.name(*tenant);
+            }
+            entry.unreported.add(&collected.metered);
+            largest.add(*tenant, entry, collected.own, &collected.metered);
+            let is_idle = round - entry.changed > ROUNDS_KEPT
+                && collected.own.is_zero()
+                && !collected.is_used_elsewhere
+                && (entry.unreported.is_zero() || entry.name.is_none());
+            !(is_idle && usage.close(*tenant, &entry.account))
+        });
+    }
+
+    /// Takes the use that metering has not got yet. Tenants with traffic are always included. The others take turns if
+    /// they are many, unless `is_last`: their records only grow by the time that has passed.
+    pub fn take_unreported(&self, is_last: bool) -> Vec<TenantUse> {
+        let book = &mut *self.lock();
+        let mut taken = Vec::new();
+        let mut quiet_left = if is_last { usize::MAX } else { QUIET_MAX };
+        let after = book.quiet_after;
+        let later = (Bound::Excluded(after), Bound::Unbounded);
+        for part in [later, (Bound::Unbounded, Bound::Included(after))] {
+            for (tenant, entry) in book.entries.range_mut(part) {
+                let Some(name) = entry.name.as_ref().filter(|_| !entry.unreported.is_zero()) else {
+                    continue;
+                };
+                if entry.unreported.bytes() == 0 {
+                    if quiet_left == 0 {
+                        continue;
+                    }
+                    quiet_left -= 1;
+                    book.quiet_after = *tenant;
+                }
+                taken.push(TenantUse {
+                    number: *tenant,
+                    name: name.clone(),
+                    metered: std::mem::take(&mut entry.unreported),
+                });
+            }
+        }
+        taken
+    }
+
+    /// This node's figures of the largest tenants, and last those of all others together.
+    pub fn shown(&self) -> Vec<Shown> {
+        self.lock().largest.shown()
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Book> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,214 @@
+//! What tenants have stored in the ranges of one service that this node leads.
+//!
+//! When the node begins to lead a range, a thread counts the range's rows in a snapshot. Each later command reports
+//! its change. The sum is exact in any order, so neither commands nor the start of the node wait for the count.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::ops::Bound;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ahash::RandomState;
+use bifrust_kv::RangeId;
+use bifrust_model::TenantNumber;
+use bifrust_storage::{Direction, Keyspace, Read, StorageError, Store};
+use bytes::Bytes;
+
+use crate::{Levels, Usage};
+
+/// Levels by tenant.
+pub type Counts = HashMap<TenantNumber, Levels, RandomState>;
+
+/// Counts the rows of a range.
+type Count = fn(&RangeRows) -> Result<Counts, StorageError>;
+
+/// The rows of a range at the start of a leadership.
+#[derive(Clone)]
+pub struct RangeRows(Arc<Snapshot>);
+
+struct Snapshot {
+    read: Box<dyn Read>,
+    start: Vec<u8>,
+    end: Option<Vec<u8>>,
+}
+
+impl RangeRows {
+    /// Takes a snapshot. Call this in `Coprocessor::lead`, whose `read` has the bounds of the range.
+    pub fn new(store: &Store, read: &dyn Read) -> Self {
+        let ((start, end), read) = (read.span(), store.snapshot());
+        let (start, end) = (start.to_vec(), end.map(<[u8]>::to_vec));
+        Self(Arc::new(Snapshot { read, start, end }))
+    }
+
+    /// The value of a row.
+    pub fn get(&self, ks: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        self.0.read.get(ks, key)
+    }
+
+    /// Calls `visit` with the tenant, key and value of each row.
+    pub fn each(
+        &self,
+        ks: Keyspace,
+        mut visit: impl FnMut(TenantNumber, Bytes, Bytes) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        let Snapshot { read, start, end } = &*self.0;
+        let start = Some(&start[..]).filter(|start| !start.is_empty());
+        let start = start.map_or(Bound::Unbounded, Bound::Included);
+        let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        for row in read.range(ks, start, end, Direction::Forward) {
+            if Arc::strong_count(&self.0) == 1 {
+                break; // The leadership has ended, and the result will be ignored.
+            }
+            let (key, value) = row?;
+            if let Some(tenant) = key.first_chunk() {
+                visit(TenantNumber(u64::from_be_bytes(*tenant)), key, value)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for RangeRows {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("RangeRows")
+    }
+}
+
+impl PartialEq for RangeRows {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for RangeRows {}
+
+/// The counts of one service. Dropping it ends a count that is under way.
+pub struct Stored {
+    inner: Arc<Inner>,
+    thread: Mutex<Option<std::thread::JoinHandle<()>>>,
+}
+
+struct Inner {
+    usage: Usage,
+    count: Count,
+    ranges: Mutex<BTreeMap<RangeId, Led>>,
+    /// Changed only under the lock of `ranges`.
+    is_counting: AtomicBool,
+}
+
+/// A range that this node leads.
+struct Led {
+    /// What the range has added to the accounts.
+    counts: Counts,
+    uncounted: Option<RangeRows>,
+}
+
+impl Stored {
+    /// `count` runs on a thread of its own, for one range at a time.
+    pub fn new(usage: Usage, count: Count) -> Self {
+        let inner = Arc::new(Inner {
+            usage,
+            count,
+            ranges: Mutex::default(),
+            is_counting: AtomicBool::new(false),
+        });
+        let thread = Mutex::default();
+        Self { inner, thread }
+    }
+
+    /// This node leads the range from now on.
+    pub fn lead(&self, range: RangeId, rows: RangeRows) {
+        self.resign(range);
+        let led = Led {
+            counts: Counts::default(),
+            uncounted: Some(rows),
+        };
+        let mut ranges = self.inner.lock();
+        ranges.insert(range, led);
+        if self.inner.is_counting.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let inner = self.inner.clone();
+        let thread = std::thread::Builder::new().name("usage-census".to_owned());
+        match thread.spawn(move || inner.count_all()) {
+            Ok(thread) => {
+                *self.thread.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
+            }
+            Err(error) => {
+                self.inner.is_counting.store(false, Ordering::Relaxed);
+                tracing::error!(%error, "cannot start the thread that counts what tenants have stored");
+            }
+        }
+    }
+
+    /// Adds the change that commands have made to the rows of a tenant.
+    pub fn change(&self, range: RangeId, tenant: TenantNumber, change: Levels) {
+        if let Some(led) = self.inner.lock().get_mut(&range) {
+            self.inner.add(led, tenant, change);
+        }
+    }
+
+    /// This node no longer leads the range.
+    pub fn resign(&self, range: RangeId) {
+        let led = self.inner.lock().remove(&range);
+        for (tenant, levels) in led.into_iter().flat_map(|led| led.counts) {
+            self.inner.usage.account(tenant).change(-levels);
+        }
+    }
+}
+
+impl Drop for Stored {
+    /// Waits for the thread, because its snapshot keeps the storage engine open.
+    fn drop(&mut self) {
+        self.inner.lock().clear();
+        let thread = self
+            .thread
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some(thread) = thread.take() {
+            let _ = thread.join(); // the panic hook has already printed a panic
+        }
+    }
+}
+
+impl Inner {
+    fn count_all(&self) {
+        while let Some((range, rows)) = self.next_uncounted() {
+            let counts = (self.count)(&rows).unwrap_or_else(|error| {
+                tracing::error!(%error, "cannot count what tenants have stored; quotas and metering miss these rows");
+                Counts::default()
+            });
+            // One tenant at a time, so that commands do not wait for the lock.
+            let is_same = |led: &&mut Led| led.uncounted.as_ref() == Some(&rows);
+            for (tenant, levels) in counts {
+                if let Some(led) = self.lock().get_mut(&range).filter(is_same) {
+                    self.add(led, tenant, levels);
+                }
+            }
+            if let Some(led) = self.lock().get_mut(&range).filter(is_same) {
+                led.uncounted = None;
+            }
+        }
+    }
+
+    fn next_uncounted(&self) -> Option<(RangeId, RangeRows)> {
+        let ranges = self.lock();
+        let next = (ranges.iter()).find_map(|(range, led)| Some((*range, led.uncounted.clone()?)));
+        self.is_counting.store(next.is_some(), Ordering::Relaxed);
+        next
+    }
+
+    fn add(&self, led: &mut Led, tenant: TenantNumber, change: Levels) {
+        let levels = led.counts.entry(tenant).or_default();
+        *levels += change;
+        if levels.is_zero() {
+            led.counts.remove(&tenant);
+        }
+        self.usage.account(tenant).change(change);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<RangeId, Led>> {
+        self.ranges.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

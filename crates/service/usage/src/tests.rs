@@ -1,0 +1,189 @@
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bifrust_kv::testing::wait;
+use bifrust_kv::{Clock, Node, RangeId};
+use bifrust_model::{NodeId, TenantName, TenantNumber};
+use bifrust_plugin_api::{DefaultSettings, NoMeters};
+use bifrust_registry::{Metered, Registry};
+use bifrust_storage::Store;
+
+use crate::exchange::PAGE;
+use crate::largest::{CHOOSE_EVERY, NAMED_MAX};
+use crate::ledger::ROUNDS_KEPT;
+use crate::*;
+
+const ONE: TenantNumber = TenantNumber(1);
+
+/// The accounts of a node that has this many tenants, `t1` and so on.
+fn node(tenants: usize) -> (Usage, Ledger) {
+    let store = Store::memory(&[bifrust_kv::keyspaces(), bifrust_registry::keyspaces()].concat());
+    let node = Node::open(store, Default::default(), Clock::new()).unwrap();
+    let registry = Registry::open(&node, Arc::new(DefaultSettings::default())).unwrap();
+    for number in 1..=tenants {
+        let name = TenantName::new(&format!("t{number}")).unwrap();
+        wait(|done| registry.tenant(&name, done)).unwrap();
+    }
+    let usage = Usage::new(registry, &NoMeters);
+    (usage.clone(), Ledger::new(usage))
+}
+
+fn connections(count: i64) -> Levels {
+    [(Level::Connections, count)].into()
+}
+
+fn rounds(ledger: &Ledger, count: u64) {
+    (0..count).for_each(|_| ledger.collect(Instant::now()));
+}
+
+/// One exchange. Returns the number of requests.
+fn ask(peers: &mut Peers, ledger: &Ledger) -> usize {
+    let (wanted, now, mut requests) = (peers.wanted(), Instant::now(), 1);
+    let mut changes = ledger.changes(&wanted, now);
+    while let Some(rest) = changes.rest(&wanted) {
+        assert!(changes.append(ledger.changes(&rest, now)));
+        requests += 1;
+    }
+    peers.apply(NodeId(2), changes, now);
+    requests
+}
+
+#[test]
+fn a_reservation_holds_room_until_it_is_dropped() {
+    let account = Arc::new(Account::new());
+    account.change(connections(1));
+    let reserve = |amount| account.reserve(Level::Connections, amount, 3);
+    let held = reserve(2).unwrap();
+    assert_eq!(reserve(1).err(), Some(NoRoom::Reserved));
+    assert_eq!(reserve(3).err(), Some(NoRoom::Full));
+    drop(held);
+    assert!(reserve(2).is_ok());
+}
+
+#[test]
+fn time_is_metered_exactly_but_not_through_a_long_pause() {
+    let account = Account::new();
+    account.change([(Level::Connections, 3), (Level::RetainedBytes, 10)].into());
+    let start = Instant::now();
+    account.collect(start);
+    let mut sum = Metered::default();
+    for round in 1..=1000 {
+        sum.add(
+            &account
+                .collect(start + round * Duration::from_micros(1_000_700))
+                .metered,
+        );
+    }
+    assert_eq!(
+        (sum.connection_ms, sum.stored_byte_ms),
+        (3_002_100, 10_007_000)
+    );
+    let paused = account.collect(start + Duration::from_secs(9_000));
+    assert_eq!(paused.metered.connection_ms, 15_000);
+}
+
+#[test]
+fn totals_follow_another_node_through_changes_pauses_and_its_end() {
+    let ((here, own), (there, ledger)) = (node(0), node(0));
+    let mut peers = Peers::new(here.clone(), &own);
+    let tenants = || (1..=PAGE as u64 + 1).map(TenantNumber);
+    tenants().for_each(|tenant| there.account(tenant).change(connections(2)));
+    here.account(ONE).change(connections(1));
+    rounds(&ledger, 1);
+    assert_eq!(ask(&mut peers, &ledger), 2);
+    assert_eq!(here.total(ONE), connections(3));
+    assert!(tenants().skip(1).all(|it| here.total(it) == connections(2)));
+
+    there.account(ONE).change(connections(5));
+    rounds(&ledger, 1);
+    assert_eq!(ask(&mut peers, &ledger), 1, "only the change is sent");
+    assert_eq!(here.total(ONE), connections(8));
+
+    // The account is closed before this node asks again.
+    there.account(ONE).change(connections(-7));
+    rounds(&ledger, ROUNDS_KEPT + 2);
+    assert!(!ledger.lock().entries.contains_key(&ONE));
+    ask(&mut peers, &ledger);
+    assert_eq!(here.total(ONE), connections(1));
+
+    peers.forget_silent(Instant::now() + Duration::from_secs(4));
+    assert!(tenants().skip(1).all(|it| here.total(it).is_zero()));
+}
+
+#[test]
+fn an_account_stays_until_its_use_is_reported_and_nobody_holds_it() {
+    let (usage, ledger) = node(1);
+    let held = usage.account(ONE);
+    rounds(&ledger, ROUNDS_KEPT + 2);
+    let bytes_in = 9;
+    held.meter(&Metered {
+        bytes_in,
+        ..Metered::default()
+    });
+    drop(held);
+    rounds(&ledger, ROUNDS_KEPT + 2);
+    assert_eq!(ledger.take_unreported(false)[0].metered.bytes_in, 9);
+    assert!(ledger.take_unreported(false).is_empty());
+    rounds(&ledger, 1);
+    assert!(ledger.lock().entries.is_empty());
+}
+
+#[test]
+fn metrics_name_the_largest_tenants_and_no_counter_falls() {
+    let count = NAMED_MAX as u64 + 5;
+    let (usage, ledger) = node(count as usize);
+    let (mut last, mut sent) = (std::collections::HashMap::new(), 0);
+    for round in 1..=3 * CHOOSE_EVERY {
+        // The busiest tenants are the last ones, then the first ones, then the last ones again.
+        let is_reversed = (round - 1) / CHOOSE_EVERY == 1;
+        for number in 1..=count {
+            let bytes_in = if is_reversed {
+                count + 1 - number
+            } else {
+                number
+            };
+            usage.account(TenantNumber(number)).meter(&Metered {
+                bytes_in,
+                ..Metered::default()
+            });
+            sent += bytes_in;
+        }
+        rounds(&ledger, 1);
+        let shown = ledger.shown();
+        assert_eq!(shown.len(), NAMED_MAX + 1);
+        for one in &shown {
+            let before = last.insert(one.tenant.clone(), one.metered.bytes_in);
+            assert!(before < Some(one.metered.bytes_in));
+        }
+        assert_eq!(last.values().sum::<u64>(), sent);
+        if round % CHOOSE_EVERY == 0 {
+            let is_first_named = shown[0].tenant.as_ref().unwrap().as_str() == "t1";
+            assert_eq!(is_first_named, is_reversed);
+        }
+    }
+}
+
+#[test]
+fn a_range_counts_only_while_this_node_leads_it() {
+    let (usage, _) = node(0);
+    let stored = Stored::new(usage.clone(), |_| {
+        Ok([(ONE, connections(10))].into_iter().collect())
+    });
+    let lead = |range| {
+        let store = Store::memory(&[]);
+        stored.lead(RangeId(range), RangeRows::new(&store, store.read()));
+    };
+    let wait_for = |count| {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while usage.total(ONE) != connections(count) {
+            assert!(Instant::now() < deadline, "{:?}", usage.total(ONE));
+            std::thread::yield_now();
+        }
+    };
+    stored.change(RangeId(1), ONE, connections(100));
+    [1, 2, 2].into_iter().for_each(lead);
+    stored.change(RangeId(1), ONE, connections(-3));
+    wait_for(17);
+    stored.resign(RangeId(1));
+    wait_for(10);
+}
