@@ -306,6 +306,9 @@ fn each_reason_for_a_missing_message_is_found() {
     let fine = api.cli_json(&["explain", "message", "--topic", "Home/a", "--to", "live"]);
     let levels = lines(fine["findings"].as_array().expect("findings"), &["level"]);
     assert_eq!(levels, ["ok"; 4]);
+    assert_eq!(api.cli(&["client", "kick", "live"], "").code, 0);
+    let kicked = finding(&api, "dev", "client?client_id=live", "problem disconnected");
+    assert!(kicked.contains("audit log"), "{kicked}");
     api.get("/v1/tenants/dev/explain/message?topic=t&to=live&qos=7")
         .problem(400);
 }

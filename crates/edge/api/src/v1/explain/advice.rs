@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use bifrust_model::EventKind;
+use bifrust_mqtt_codec::ReasonCode;
 
 use super::Trouble;
 use crate::v1::entry::Happening;
@@ -16,6 +17,9 @@ pub(super) const FULL_QUEUE: &str = "The receiver is offline or slower than its 
 
 pub(super) const NO_PERMISSION: &str =
     "Check the topic rules of the client's user, and add one that allows the topic.";
+
+const BY_OPERATOR: &str = "An operator caused this; the audit log says who. The client may connect again unless its tenant \
+    is suspended.";
 
 /// One sentence about trouble; `whose` is its subject, such as "The client".
 pub(super) fn sentence(whose: &str, trouble: &Trouble) -> String {
@@ -51,6 +55,14 @@ pub(super) fn sentence(whose: &str, trouble: &Trouble) -> String {
 /// What to do about an entry.
 pub(super) fn of(entry: &Happening) -> Option<&'static str> {
     use EventKind as Kind;
+    // These reasons share their events with takeovers and with users that are not allowed in.
+    match entry.reason_code.map(ReasonCode) {
+        Some(ReasonCode::ADMINISTRATIVE_ACTION) => return Some(BY_OPERATOR),
+        Some(ReasonCode::BANNED) => {
+            return Some("Check that the tenant is not suspended: `bifrust tenant list`.");
+        }
+        _ => {}
+    }
     let name = entry.event.as_deref()?;
     let kind = EventKind::ALL.iter().find(|kind| kind.name() == name)?;
     Some(match kind {
@@ -58,7 +70,7 @@ pub(super) fn of(entry: &Happening) -> Option<&'static str> {
             "Check the client's user name and password, and that `bifrust user list` has the user in this tenant."
         }
         Kind::NotAuthorizedClient => {
-            "Check that the user still exists, that it may use this client id, and that no other user has a stored session \
+            "Check that tenant and user exist, that the user may use this client id, and that no other user has a stored session \
              with this id. `bifrust client kick ID --end-session` ends such a session."
         }
         Kind::AuthError | Kind::AccessControlError => {
@@ -113,9 +125,6 @@ pub(super) fn of(entry: &Happening) -> Option<&'static str> {
         Kind::GroupFanoutThrottled
         | Kind::PersistentFanoutThrottled
         | Kind::PersistentFanoutBytesThrottled => "Raise that setting.",
-        Kind::ByServer => {
-            "An operator caused this; the audit log says who. A client may connect again unless its tenant is suspended."
-        }
         Kind::ServerRedirected => "The client must connect to another node.",
         Kind::ServerBusy
         | Kind::InboxTransientError

@@ -2,9 +2,15 @@
 
 use bifrust_model::TopicFilter;
 
+/// Maximum length in bytes of topics and filters that are compared, because a client can have many filters.
+const COMPARED_MAX: usize = 512;
+
 /// Why the filter does not match the topic, if it comes close, and the rank of that mistake: lower is closer.
 pub(super) fn miss(filter: &TopicFilter, topic: &str) -> Option<(u8, String)> {
     let plain = filter.plain();
+    if plain.len().max(topic.len()) > COMPARED_MAX {
+        return None;
+    }
     let matches = |filter: &str, topic: &str| {
         TopicFilter::new(filter.into()).is_ok_and(|filter| filter.matches(topic))
     };
