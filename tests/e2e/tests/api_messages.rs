@@ -129,6 +129,54 @@ fn wrong_messages_are_refused_with_the_reason() {
 }
 
 #[test]
+fn quotas_and_suspensions_refuse_messages() {
+    let broker = Broker::start();
+    let api = Api::of(&broker);
+    let mut absent = broker.connect(&Connect::persistent(Version::V5, "absent"));
+    absent.subscribe("queued", 1);
+    absent.disconnect();
+    let tenant = |args: &[&str]| api.cli_json(&[&["tenant"], args].concat());
+    let publish = |topic: &str, retain: bool| {
+        let message =
+            json!({"topic": topic, "payload": "x".repeat(100), "qos": 1, "retain": retain});
+        api.post(MESSAGES, &message)
+    };
+    publish("queued", true).ok();
+    tenant(&[
+        "set",
+        "dev",
+        "--quota",
+        "TotalRetainTopics=1",
+        "--quota",
+        "TotalPersistentSessionSpaceBytes=1",
+    ]);
+    assert!(
+        publish("second", true)
+            .problem(429)
+            .contains("TotalRetainTopics")
+    );
+    let answer = bifromq(&api, "second", "0").send("POST", "/bifromq/retain", b"x");
+    assert_eq!((answer.status, answer.text()), (400, "EXCEED_LIMIT".into()));
+    assert!(
+        publish("queued", false)
+            .problem(429)
+            .contains("TotalPersistentSessionSpaceBytes")
+    );
+    // A rate is charged after the fact, and this message takes a minute's worth.
+    tenant(&["set", "dev", "--quota", "TotalInboundBytesPerSecond=1"]);
+    publish("free", false).ok();
+    assert!(
+        publish("free", false)
+            .problem(429)
+            .contains("TotalInboundBytesPerSecond")
+    );
+    assert_eq!(broker.numbers().event("OUT_OF_TENANT_RESOURCE"), 4.0);
+    tenant(&["suspend", "dev"]);
+    assert!(publish("free", false).problem(409).contains("suspended"));
+    assert_eq!(topics(&api, ""), ["queued"]);
+}
+
+#[test]
 fn retained_messages_are_listed_in_pages_and_deleted() {
     let broker = Broker::start();
     let api = Api::of(&broker);

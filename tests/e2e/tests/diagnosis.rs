@@ -309,6 +309,8 @@ fn each_reason_for_a_missing_message_is_found() {
     assert_eq!(api.cli(&["client", "kick", "live"], "").code, 0);
     let kicked = finding(&api, "dev", "client?client_id=live", "problem disconnected");
     assert!(kicked.contains("audit log"), "{kicked}");
+    api.cli_json(&["tenant", "suspend", "dev"]);
+    find("one", "to=away", "problem tenant_suspended");
     api.get("/v1/tenants/dev/explain/message?topic=t&to=live&qos=7")
         .problem(400);
 }

@@ -104,11 +104,11 @@ entirely. During a pause the broker answers no PINGREQ, so a client with a short
 | a cluster | what the tenant adds within 1.5 s: each node needs that long to learn the figures of the others. Room becomes free with the same delay |
 | a node that does not answer for 3 s, or runs an older program | what the tenant uses on that node |
 | a start, or a new leader of a range | what the tenant adds until the stored rows have been counted, which takes as long as reading them |
-| `TotalPersistentSessionSpaceBytes` | messages that were accepted before the limit was reached. Wills, retained messages for new subscriptions, messages from the API and queued ones of QoS 0 are never refused; `SessionInboxBytes` bounds them |
+| `TotalPersistentSessionSpaceBytes` | messages that were accepted before the limit was reached. Wills, retained messages for new subscriptions and queued ones of QoS 0 are never refused; `SessionInboxBytes` bounds them |
 | `TotalSessionMemoryBytes` | the growth of connected sessions, which `SessionInboxBytes` bounds. The estimate is 1.5 KiB per client, 0.5 KiB per subscription of a transient session, and the messages that wait in memory |
 
-The limits of retained topics and bytes also hold for wills and for the API. Rates apply to messages of MQTT clients; the API has its own
-[rate limit](api.md).
+The limits of retained topics and bytes also hold for wills. [Messages of the API](managing-messages.md) count like those of clients; where a client
+would pause or get 0x97, the API answers 429.
 
 `tests/e2e/tests/quotas.rs` exceeds each quota.
 ";

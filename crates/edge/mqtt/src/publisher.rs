@@ -2,6 +2,8 @@
 //!
 //! The rules of users do not apply, because the caller is no user: the API has checked its role.
 
+mod quotas;
+
 use std::sync::Arc;
 
 use bifrust_dist::{Publication, PublishError};
@@ -75,6 +77,9 @@ pub enum Unpublished {
     /// Too many messages of the tenant wait for their receivers.
     #[error("too many messages of the tenant wait for delivery; nothing was published")]
     Crowded,
+    /// A quota of the tenant refuses the message.
+    #[error("{0}; nothing was published")]
+    Quota(bifrust_usage::Exceeded),
     /// The node is cut off, overloaded, or its disk is full.
     #[error("{0}")]
     Refused(String),
@@ -157,7 +162,7 @@ impl Publisher<'_> {
         {
             return Err(Unpublished::Crowded);
         }
-        let mut message = self.accept(draft, "through the API")?;
+        let mut message = self.accept(draft, true).await?;
         if message.retain {
             // Stored before it is matched, so that a subscriber that arrives in between finds it (guarantee C3).
             self.keep(&mut message).await?;
@@ -189,11 +194,12 @@ impl Publisher<'_> {
     /// Stores a retained message without sending it to current subscribers. An empty payload clears the topic.
     pub async fn retain(&self, draft: Draft) -> Result<(), Unpublished> {
         let retain = true;
-        let mut message = self.accept(Draft { retain, ..draft }, "through the API, only stored")?;
+        let mut message = self.accept(Draft { retain, ..draft }, false).await?;
         self.keep(&mut message).await
     }
 
-    fn accept(&self, draft: Draft, how: &str) -> Result<Message, Unpublished> {
+    /// Checks and meters a message. `is_sent` is false if it is only retained.
+    async fn accept(&self, draft: Draft, is_sent: bool) -> Result<Message, Unpublished> {
         let topic = draft.check(&self.tenant.settings.load())?;
         if !self.services.lease.is_held() {
             let why = "this node is cut off from its cluster; use another node";
@@ -209,13 +215,19 @@ impl Publisher<'_> {
             properties: draft.properties,
             publisher: ClientId::new(PUBLISHER).expect("it is a client identifier"),
         };
+        self.admit(&message, is_sent).await?;
         (self.services.usage.account(self.tenant.number)).meter(&Metered {
             messages_in: 1,
             bytes_in: message.weight() as u64,
             ..Metered::default()
         });
         (self.services.diagnosis).trace(self.subject(&message), || Entry {
-            detail: how.to_owned(),
+            detail: if is_sent {
+                "through the API"
+            } else {
+                "through the API, only stored"
+            }
+            .to_owned(),
             ..Entry::new(Step::Published).with_message(&message)
         });
         Ok(message)
@@ -239,6 +251,7 @@ impl Publisher<'_> {
                 self.report(EventKind::MsgRetainedError, message, &error);
                 Err(match error {
                     RetainError::Unknown => Unpublished::Unknown,
+                    RetainError::Quota(exceeded) => Unpublished::Quota(exceeded),
                     error => Unpublished::Refused(error.to_string()),
                 })
             }

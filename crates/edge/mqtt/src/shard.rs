@@ -48,7 +48,7 @@ use crate::subscriptions::{RouteStep, Subscriptions};
 use crate::transport::Transport;
 pub(crate) use deliver::{OUT_MAX, dropped_kind};
 pub(crate) use flush::ANSWERS_MAX;
-pub(crate) use route::{DURABLE_MAX, undelivered_kind};
+pub(crate) use route::{DURABLE_MAX, is_kept, undelivered_kind};
 use standstill::Standstill;
 use tallies::Tallies;
 use timer::{STEP_MS, Timer, Wheel};

@@ -71,7 +71,9 @@ fn draft(headers: &HeaderMap, payload: Bytes) -> Result<Draft, Problem> {
 /// The answer that BifroMQ gives. `bad_topic` is the operation's status for an invalid topic.
 fn refusal(error: Unpublished, bad_topic: StatusCode) -> Problem {
     let status = match error {
-        Unpublished::Crowded => return Problem::invalid("BACK_PRESSURE_REJECTED"),
+        Unpublished::Crowded | Unpublished::Quota(_) => {
+            return Problem::invalid("BACK_PRESSURE_REJECTED");
+        }
         Unpublished::Topic(_) | Unpublished::Reserved => bad_topic,
         Unpublished::Qos(_) => StatusCode::BAD_REQUEST,
         Unpublished::RetainDisabled => StatusCode::UNAUTHORIZED,
@@ -130,9 +132,11 @@ async fn bifromq_retain(
     };
     let draft = draft(&headers, payload)?;
     let tenant = broker.tenant_for_writing(&name).await?;
-    let stored = broker.retain(tenant, draft).await;
-    stored.map_err(|error| refusal(error, StatusCode::BAD_REQUEST))?;
-    Ok(answer)
+    match broker.retain(tenant, draft).await {
+        Ok(()) => Ok(answer),
+        Err(Unpublished::Quota(_)) => Err(Problem::invalid("EXCEED_LIMIT")),
+        Err(error) => Err(refusal(error, StatusCode::BAD_REQUEST)),
+    }
 }
 
 /// Delete old retained messages, as BifroMQ's DELETE /retain

@@ -179,7 +179,7 @@ impl From<Unpublished> for Problem {
             | Unpublished::ResponseTopic => StatusCode::BAD_REQUEST,
             Unpublished::Qos(_) | Unpublished::RetainDisabled => StatusCode::CONFLICT,
             Unpublished::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
-            Unpublished::Crowded => StatusCode::TOO_MANY_REQUESTS,
+            Unpublished::Crowded | Unpublished::Quota(_) => StatusCode::TOO_MANY_REQUESTS,
             Unpublished::Refused(_) | Unpublished::Unknown => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self::new(status, error.to_string())

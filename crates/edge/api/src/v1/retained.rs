@@ -237,7 +237,8 @@ async fn get_retained_message(
     responses(
         (status = 204, description = "The message is on disk"),
         (status = 409, description = "The tenant is suspended, or its settings forbid the QoS or retained messages"),
-        (status = 413, description = "The message is larger than the tenant allows")))]
+        (status = 413, description = "The message is larger than the tenant allows"),
+        (status = 429, description = "A quota of the tenant is used up")))]
 async fn set_retained_message(
     Running(broker): Running,
     OfTenant(name): OfTenant,

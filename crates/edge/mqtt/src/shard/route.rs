@@ -500,7 +500,7 @@ impl Shard {
 }
 
 /// Whether persistent sessions must store a message of QoS 1 or 2.
-fn is_kept(matched: &Matched, picks: &[Pick]) -> bool {
+pub(crate) fn is_kept(matched: &Matched, picks: &[Pick]) -> bool {
     let is_kept = |options: &SubscriptionOptions| options.qos != Qos::AtMostOnce;
     let mut plain = matched.inboxes.iter().flat_map(|to| &to.subscriptions);
     let mut picked = picks.iter().filter_map(|pick| matched.picked(*pick));
