@@ -137,7 +137,7 @@ impl Explanation {
                 Level::Problem,
                 "tenant_suspended",
                 text,
-                "An admin can end the suspension: see `bifrust tenant --help`.",
+                "An admin can end the suspension with `bifrust tenant resume`.",
             );
         }
         Ok(tenant)
