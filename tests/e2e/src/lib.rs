@@ -26,6 +26,7 @@ pub mod numbers;
 pub mod peer;
 pub mod relay;
 pub mod secure;
+pub mod usage;
 pub mod websocket;
 pub mod wire;
 
