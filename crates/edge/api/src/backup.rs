@@ -325,7 +325,9 @@ mod tests {
         }
         asked.answer(&mut source);
         let answers = answers.into_iter().map(|it| it.blocking_recv().unwrap());
-        let codes: Vec<_> = answers.map(|it| it.map_err(|refused| refused.0)).collect();
+        let codes: Vec<_> = answers
+            .map(|it| it.map_err(|refused| refused.status))
+            .collect();
         assert_eq!(codes[0], Err(StatusCode::GONE));
         assert_eq!(codes[1], Err(StatusCode::NOT_FOUND));
         assert!(codes[2].as_ref().is_ok_and(|end| !end.is_empty()));

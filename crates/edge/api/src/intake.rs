@@ -394,7 +394,7 @@ mod tests {
         let restored = under_way.store(number, piece.into());
         restored
             .map(|restored| restored.messages)
-            .map_err(|refused| refused.0)
+            .map_err(|refused| refused.status)
     }
 
     #[test]
