@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
-use std::sync::mpsc::SyncSender;
 
 use bifrust_kv::{Ack, Client, Node};
 use bifrust_model::{Tenant, TenantName, TenantNumber};
 use bifrust_plugin_api::SettingsSource;
 
-use crate::follow::{Follower, Waiter};
+use crate::follow::{Follower, Following};
 use crate::items::Items;
 use crate::schema::command::Command;
 use crate::schema::tenant;
@@ -32,7 +31,7 @@ pub struct Registry {
     items: Arc<Items>,
     range: Client<Names>,
     /// `None` in simulations, which have no threads.
-    follower: Option<SyncSender<Waiter>>,
+    follower: Option<Arc<Following>>,
     is_leader: Arc<AtomicBool>,
     cluster_version: Arc<AtomicU16>,
     config: Config,
@@ -57,7 +56,9 @@ impl Registry {
         if !node.is_shared() {
             follower.catch_up()?;
         }
-        registry.follower = Some(follower.spawn().map_err(bifrust_kv::OpenError::from)?);
+        registry.follower = Some(Arc::new(
+            follower.spawn().map_err(bifrust_kv::OpenError::from)?,
+        ));
         Ok(registry)
     }
 

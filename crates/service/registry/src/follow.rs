@@ -40,6 +40,25 @@ pub(crate) struct Follower {
     last: u64,
 }
 
+/// The follower's thread. Dropping this ends it and waits, because the thread keeps the data folder locked.
+pub(crate) struct Following {
+    /// The first field, so that the thread sees its end before it is joined.
+    pub(crate) waiters: SyncSender<Waiter>,
+    _thread: Joined,
+}
+
+struct Joined(Option<thread::JoinHandle<()>>);
+
+impl Drop for Joined {
+    fn drop(&mut self) {
+        let thread = self.0.take();
+        // A waiter on the thread itself may hold the last clone of the registry.
+        if let Some(thread) = thread.filter(|it| it.thread().id() != thread::current().id()) {
+            let _ = thread.join(); // the panic hook has already printed a panic
+        }
+    }
+}
+
 impl Follower {
     pub(crate) fn new(range: Client<Names>, tenants: Arc<Tenants>, items: Arc<Items>) -> Self {
         Self {
@@ -51,8 +70,8 @@ impl Follower {
         }
     }
 
-    /// Starts the thread. It ends when the returned sender is dropped.
-    pub(crate) fn spawn(mut self) -> std::io::Result<SyncSender<Waiter>> {
+    /// Starts the thread.
+    pub(crate) fn spawn(mut self) -> std::io::Result<Following> {
         let (sender, waiters) = mpsc::sync_channel::<Waiter>(WAITING_MAX);
         // Without a cluster, each change comes with a waiter.
         let pause = if self.range.is_shared() {
@@ -72,8 +91,11 @@ impl Follower {
                 waiting.into_iter().for_each(|done| done(is_current));
             }
         };
-        (thread::Builder::new().name("tenants".to_owned())).spawn(follow)?;
-        Ok(sender)
+        let thread = (thread::Builder::new().name("tenants".to_owned())).spawn(follow)?;
+        Ok(Following {
+            waiters: sender,
+            _thread: Joined(Some(thread)),
+        })
     }
 
     pub(crate) fn catch_up(&mut self) -> Result<(), QueryError> {

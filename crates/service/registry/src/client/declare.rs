@@ -107,7 +107,7 @@ impl Registry {
             return done(false);
         };
         if let Err(TrySendError::Full(done) | TrySendError::Disconnected(done)) =
-            follower.try_send(done)
+            follower.waiters.try_send(done)
         {
             done(false);
         }
