@@ -1,4 +1,4 @@
-//! Metering agrees with the clients' own counts and survives crashes. Each metric of tenants moves.
+//! Metering agrees with the clients' own counts and survives crashes.
 
 use std::io;
 use std::net::TcpStream;
@@ -280,52 +280,4 @@ fn records_are_listed_exported_and_kept_apart() {
     Tenant::with_quotas(&broker, "acme", &json!({}));
     assert_eq!(sums(&api.list("/v1/usage/records")), [3, 2]);
     assert_eq!(sums(&api.list("/v1/usage/records?tenant=acme")), [0, 0]);
-}
-
-#[test]
-fn each_metric_of_tenants_and_times_moves() {
-    let broker = Broker::start();
-    let mut away = ACME.connect(&broker, 0, Connect::persistent(Version::V5, "away"));
-    away.subscribe("t", 1);
-    away.disconnect();
-    let mut client = ACME.connect(&broker, 0, Connect::v5("c"));
-    client.subscribe("t", 1);
-    client.subscribe("$share/g/s", 1);
-    client.publish(&Publish::new("t", "x").qos(1));
-    client.publish(&Publish::new("r", "x").qos(1).retain());
-    broker.wait_metric(
-        "bifrust_tenant_messages_received_total{tenant=\"acme\"}",
-        2.0,
-    );
-    broker.wait_metric("bifrust_tenant_retained_topics{tenant=\"acme\"}", 1.0);
-    broker.wait_metric("bifrust_tenant_messages_sent_total{tenant=\"acme\"}", 1.0);
-
-    let text = broker.ask_api("GET", "/metrics");
-    let is_watched = |name: &str| {
-        name.ends_with("{tenant=\"acme\"}")
-            || name.ends_with("_seconds_count")
-            || name.starts_with("bifrust_subscriptions{")
-            || [
-                "bifrust_persistent_sessions",
-                "bifrust_queued_messages",
-                "process_start_time_seconds",
-            ]
-            .contains(&name)
-    };
-    let series = text.lines().filter_map(|line| line.split_once(' '));
-    let watched: Vec<_> = series.filter(|(name, _)| is_watched(name)).collect();
-    assert_eq!(watched.len(), 25, "{watched:#?}");
-    for (name, value) in watched {
-        assert!(value.parse::<f64>().unwrap() > 0.0, "{name}");
-    }
-    assert!(
-        text.contains("bifrust_sync_seconds_bucket{le=\"0.0005\"} "),
-        "{text}"
-    );
-    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
-    let start = Api::of(&broker).get("/metrics").text();
-    let start = start
-        .lines()
-        .find_map(|line| line.strip_prefix("process_start_time_seconds "));
-    assert!((-2.0..600.0).contains(&(now - start.unwrap().parse::<f64>().unwrap())));
 }

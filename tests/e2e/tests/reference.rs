@@ -95,14 +95,15 @@ repeat a subscription, clear a retained message, and replace one with a message 
 
 No quota makes a subscriber miss a message that was acknowledged. Where BifroMQ skips subscribers or refuses an UNSUBSCRIBE, the client pauses: the broker
 does not read from it until the tenant is within its rate again, for at most a minute at a time. So a rate of 0 slows clients down without stopping them
-entirely. During a pause the broker answers no PINGREQ, so a client with a short keep alive may reconnect.
+entirely. Use is charged afterwards, so the message that causes a pause can be far above the rate.
+During a pause the broker answers no PINGREQ, so a client with a short keep alive may reconnect.
 
 ## How far a total can be exceeded
 
 | Case | Excess |
 |---|---|
 | a cluster | what the tenant adds within 1.5 s: each node needs that long to learn the figures of the others. Room becomes free with the same delay |
-| a node that does not answer for 3 s, or runs an older program | what the tenant uses on that node |
+| a node that has not answered for 3 s, or runs an older program | what the tenant uses on that node. During those 3 s its clients still count, even if it has stopped |
 | a start, or a new leader of a range | what the tenant adds until the stored rows have been counted, which takes as long as reading them |
 | `TotalPersistentSessionSpaceBytes` | messages that were accepted before the limit was reached. Wills, retained messages for new subscriptions and queued ones of QoS 0 are never refused; `SessionInboxBytes` bounds them |
 | `TotalSessionMemoryBytes` | the growth of connected sessions, which `SessionInboxBytes` bounds. The estimate is 1.5 KiB per client, 0.5 KiB per subscription of a transient session, and the messages that wait in memory |

@@ -54,6 +54,7 @@ impl Shard {
             // These bytes were read before the tenant was known.
             let read = connect_len + connection.tail.len();
             self.tallies.get(tally).traffic.bytes_in += read as u64;
+            self.charge(seat, Quota::TotalInboundBytesPerSecond, read);
         }
         if is_persistent && limit(SESSIONS).or_else(|| limit(SPACE)).is_some() {
             let done = self.reply(seat, Completion::LookedUp);
