@@ -24,7 +24,7 @@ pub struct Target {
 }
 
 /// All targets, by name.
-pub const TARGETS: [Target; 32] = [
+pub const TARGETS: [Target; 33] = [
     target("backup", bifrust_kv::fuzz::check_backup),
     target("certificate", bifrust_mqtt::fuzz::check_certificate),
     target("channel_batches", bifrust_channel::fuzz::check_batch),
@@ -34,6 +34,7 @@ pub const TARGETS: [Target; 32] = [
     target("codec_v311", codec::v311),
     target("codec_v5", codec::v5),
     target("config", text::config),
+    target("declared_state", bifrust_api::fuzz::check_declared_state),
     target("differential_v3", differential::v3),
     target("differential_v5", differential::v5),
     target("journal", bifrust_storage::fuzz::check_journal),

@@ -25,11 +25,11 @@ Environment variables override the file: `BIFRUST__SECTION__NAME` for `section.n
 | `bifrust config show` | prints the values in force and where each comes from |
 | `bifrust config keys` | prints this list |
 | `bifrust doctor` | checks whether a node with these values can run well on this machine |
-| `kill -HUP PID` | a running node reads `[settings]` and `[tenants]` again |
+| `kill -HUP PID` | a running node reads `[settings]` and `[tenants.NAME.settings]` again |
 
 `bifrust start` exits with 2 if the config is wrong, 3 if another process uses the data folder, 4 if a port is taken, and 5 after the node was put out of its cluster.
 
-The keys below `settings` hold for every tenant. `[tenants.NAME.settings]` changes them for one tenant. Their names are
+The keys below `settings` hold for every tenant. `[tenants.NAME.settings]` changes them for one tenant, and [the registry](tenants.md#settings-and-quotas) wins over both. Their names are
 BifroMQ's where BifroMQ has them.
 ";
 

@@ -18,6 +18,8 @@ mod declared;
 mod docs;
 #[allow(dead_code)]
 mod extract;
+#[doc(hidden)]
+pub mod fuzz;
 mod guard;
 mod health;
 mod intake;

@@ -23,7 +23,7 @@ pub(crate) mod messages;
 pub(crate) mod page;
 mod placement;
 mod retained;
-mod state;
+pub(crate) mod state;
 mod subscriptions;
 mod tenants;
 mod topology;

@@ -70,6 +70,7 @@ impl Diagnosis {
         watch: Watch,
         duration: Duration,
     ) -> Result<(), TooManyTraces> {
+        self.discard_traces_of_deleted(&watch.tenant);
         (self.0.traces).start(id, watch, duration, self.0.clock.boot_ms())?;
         for shard in 0..mailboxes.shards() {
             // A shard that has stopped has nothing to trace.
@@ -80,7 +81,18 @@ impl Diagnosis {
 
     /// The tenant's traces: the running ones, and those that ended a short time ago.
     pub fn traces(&self, tenant: &TenantName) -> Vec<Arc<Trace>> {
+        self.discard_traces_of_deleted(tenant);
         self.0.traces.of(tenant)
+    }
+
+    /// Binds new traces to the tenant that has this name now, and discards those of an earlier one.
+    fn discard_traces_of_deleted(&self, name: &TenantName) {
+        let tenant = self.0.registry.known(name).map(|tenant| tenant.number);
+        for trace in self.0.traces.of(name) {
+            if !trace.belongs_to(tenant) {
+                self.0.traces.delete(name, trace.id);
+            }
+        }
     }
 
     /// Ends a trace and discards its entries. Returns false if the tenant has no such trace.
@@ -139,7 +151,11 @@ impl Diagnosis {
     /// Adds an entry to the traces that want it. Returns whether there are any.
     pub(crate) fn trace(&self, subject: Subject<'_>, make: impl FnOnce() -> Entry) -> bool {
         let now_ms = || self.0.clock.boot_ms();
-        (self.0.traces).add(subject, now_ms, || self.complete(make()))
+        let is_wanted = (self.0.traces).add(subject, now_ms, || self.complete(make()));
+        if is_wanted {
+            self.discard_traces_of_deleted(subject.tenant);
+        }
+        is_wanted
     }
 
     /// Adds trouble to the history, and to the traces that want it.

@@ -39,7 +39,7 @@ pub(crate) fn warnings(loaded: &Loaded) -> anyhow::Result<Vec<String>> {
     let content = users.load().map_err(StartError::from)?.unwrap_or_default();
     if content.users.is_empty() && !config.is_dev {
         all.push(format!(
-            "{} has no user, every client would be refused; `bifrust user add` adds one",
+            "{} has no user, so only users in the registry could connect; `bifrust user add` adds one",
             users.path().display()
         ));
     }

@@ -47,7 +47,9 @@ pub(crate) fn run(arguments: &RestoreArguments) -> anyhow::Result<ExitCode> {
         Users::Kept => {
             eprintln!("{users} exists and was not changed: the users in the backup may differ")
         }
-        Users::None => eprintln!("the backup has no users; `bifrust user add` adds some"),
+        Users::None => {
+            eprintln!("the backup has no users file; only users in its registry can connect")
+        }
     }
     eprintln!("the config and certificates are not in a backup: copy them yourself");
     Ok(ExitCode::SUCCESS)

@@ -30,7 +30,7 @@ pub enum Users {
     Restored,
     /// The users file already existed and was left unchanged.
     Kept,
-    /// The backup has no users.
+    /// The backup has no users file.
     None,
 }
 

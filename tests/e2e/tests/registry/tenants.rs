@@ -154,3 +154,16 @@ fn a_deletion_is_finished_after_a_crash_and_a_later_tenant_sees_nothing() {
     later.expect_silence();
     assert!(broker.connect(&connect("other")).is_present);
 }
+
+#[test]
+fn a_later_tenant_cannot_read_the_traces_of_a_deleted_one() {
+    let (broker, api) = start();
+    let traces = "/v1/tenants/acme/traces";
+    api.post(traces, &json!({"client_id": "c"})).ok();
+    let mut client = broker.connect(&Connect::v5("c").user("acme/u"));
+    client.ping();
+    run(&api, "tenant delete acme", "");
+    client.expect_disconnect(ADMINISTRATIVE_ACTION);
+    run(&api, "tenant create acme", "");
+    assert_eq!(api.list(traces), Vec::<Value>::new());
+}

@@ -110,7 +110,7 @@ struct CreatedKey {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Scope {
-    /// Only the keys of this tenant.
+    /// The tenant of the keys. Left out: the same tenants as the caller.
     #[param(value_type = Option<String>, pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")]
     tenant: Option<Tenant>,
 }

@@ -1,7 +1,7 @@
 //! The registry as one document: read it, compare it with a file, make it equal to the file.
 
 mod difference;
-mod document;
+pub(crate) mod document;
 mod plan;
 
 use axum::extract::{DefaultBodyLimit, FromRequest as _, Request, State};

@@ -1,11 +1,11 @@
 //! The traces of a node, each with a bounded buffer of entries.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use bifrust_model::{ClientId, TenantName, TopicFilter};
+use bifrust_model::{ClientId, TenantName, TenantNumber, TopicFilter};
 
 use super::{Entry, Subject, lock};
 
@@ -79,6 +79,8 @@ pub struct Trace {
     pub id: u64,
     /// What it follows.
     pub watch: Watch,
+    /// The tenant that had the name when the trace first saw one.
+    owner: OnceLock<TenantNumber>,
     ends_ms: u64,
     buffer: Mutex<Buffer>,
 }
@@ -110,6 +112,14 @@ impl Trace {
         TracePage {
             first,
             entries: entries.cloned().collect(),
+        }
+    }
+
+    /// Whether the trace is of this tenant, and not of a deleted one with the same name. `None`: no tenant has the name.
+    pub(super) fn belongs_to(&self, tenant: Option<TenantNumber>) -> bool {
+        match tenant {
+            Some(tenant) => *self.owner.get_or_init(|| tenant) == tenant,
+            None => self.owner.get().is_none(),
         }
     }
 
@@ -157,6 +167,7 @@ impl Traces {
             list.push(Arc::new(Trace {
                 id,
                 watch,
+                owner: OnceLock::new(),
                 ends_ms: now_ms.saturating_add(duration_ms),
                 buffer: Mutex::default(),
             }));

@@ -174,8 +174,11 @@ fn show(client: &Client, output: &Output, tenant: &Named, is_all: bool) -> anyho
     if output.is_json() && !is_all {
         return output.done(&shown, "");
     }
-    let mut settings = client.list(&tenant.path("/settings"), &[], None)?;
-    let mut quotas = client.list(&tenant.path("/quotas"), &[], None)?;
+    let items = |list| -> anyhow::Result<Vec<Value>> {
+        let mut list = client.get(&tenant.path(list), &[])?;
+        Ok(serde_json::from_value(list["items"].take())?)
+    };
+    let (mut settings, mut quotas) = (items("/settings")?, items("/quotas")?);
     if output.is_json() {
         (shown["all_settings"], shown["all_quotas"]) = (settings.into(), quotas.into());
         return output.done(&shown, "");

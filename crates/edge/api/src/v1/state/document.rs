@@ -21,7 +21,7 @@ use crate::v1::placement::{self, PlacementRoles};
     deny_unknown_fields,
     expecting = "a table with tenants, keys and placement"
 )]
-pub(super) struct DeclaredState {
+pub(crate) struct DeclaredState {
     /// Tenants by name.
     #[serde(skip_serializing_if = "Table::is_empty")]
     #[schema(value_type = BTreeMap<String, DeclaredTenant>)]
@@ -183,15 +183,15 @@ pub(super) struct Mistake {
 }
 
 /// The text of a document. Its errors have the form `line 7: KEY: MESSAGE`, without the parts that are unknown.
-pub(super) struct Source(String);
+pub(crate) struct Source(String);
 
 impl Source {
-    pub(super) fn decode(bytes: Vec<u8>) -> Result<Self, String> {
+    pub(crate) fn decode(bytes: Vec<u8>) -> Result<Self, String> {
         let text = decode_text(bytes).map(Self);
         text.map_err(|error| located(Some(error.line), "", error.message))
     }
 
-    pub(super) fn parse(&self) -> Result<DeclaredState, String> {
+    pub(crate) fn parse(&self) -> Result<DeclaredState, String> {
         if self.is_json() {
             self.parse_json()
         } else {
