@@ -172,13 +172,17 @@ fn a_mistake_has_its_file_line_and_key_and_nothing_is_applied() {
 }
 
 #[test]
-fn files_work_as_windows_saves_them() {
+fn encodings_and_time_zones_do_not_change_the_meaning() {
     let (_broker, api) = start();
     let text = format!("\u{feff}{}", FILE.replace('\n', "\r\n"));
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let diff = |bytes: &[u8]| api.send("POST", "/v1/state/diff", bytes).ok();
     assert_eq!(diff(text.as_bytes()), diff(FILE.as_bytes()));
     assert_eq!(diff(&utf16), diff(FILE.as_bytes()));
+    for time in ["2999-01-01T05:30:00+05:30", "\"2998-12-31 23:00:00-01:00\""] {
+        let text = FILE.replace("2999-01-01T00:00:00Z", time);
+        assert_eq!(diff(text.as_bytes()), diff(FILE.as_bytes()));
+    }
 }
 
 #[test]

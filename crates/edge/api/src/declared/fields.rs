@@ -106,6 +106,23 @@ impl Time {
         Self::of(SystemTime::now())
     }
 
+    /// `humantime` reads only times in UTC.
+    fn parse(text: &str) -> Option<Self> {
+        let text = text.replacen(' ', "T", 1).replace('Z', "+00:00");
+        let (local, offset) = text.split_at_checked(text.len().checked_sub("+00:00".len())?)?;
+        let seconds = |time: String| Some(Self::of(humantime::parse_rfc3339(&time).ok()?).0);
+        let (sign, offset) = offset.split_at_checked(1)?;
+        let (local, offset) = (
+            seconds(format!("{local}Z"))?,
+            seconds(format!("1970-01-01T{offset}:00Z"))?,
+        );
+        match sign {
+            "+" => local.checked_sub(offset).map(Self),
+            "-" => Some(Self((local + offset).min(Self::MAX.0))),
+            _ => None,
+        }
+    }
+
     fn of(time: SystemTime) -> Self {
         let since = time.duration_since(SystemTime::UNIX_EPOCH);
         Self(since.unwrap_or_default().as_secs())
@@ -119,8 +136,8 @@ impl TryFrom<Value> for Time {
         // A time without quotes in TOML arrives as a table with one text.
         let inner = value.as_object().and_then(|table| table.values().next());
         let text = inner.unwrap_or(&value).as_str().unwrap_or_default();
-        let time = humantime::parse_rfc3339(text).map(Self::of);
-        time.map_err(|_| "write the time in UTC, such as 2030-01-31T12:00:00Z")
+        Self::parse(text)
+            .ok_or("write the time as in 2030-01-31T12:00:00Z or 2030-01-31T13:00:00+01:00")
     }
 }
 

@@ -92,7 +92,7 @@ pub(super) struct DeclaredKey {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, pattern = "^[0-9a-f]{64}$")]
     pub(super) secret_sha256: Option<KeyHash>,
-    /// When the key stops working, in UTC.
+    /// When the key stops working.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub(super) expires_at: Option<Time>,
