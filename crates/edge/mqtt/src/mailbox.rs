@@ -42,6 +42,8 @@ const TENANT_COUNTERS: usize = 64;
 pub struct Mailboxes {
     boxes: Box<[Mailbox]>,
     bytes_max: usize,
+    /// Held for each piece of a search for clients, so that many searches delay a shard no more than one.
+    pub(crate) searching: tokio::sync::Mutex<()>,
 }
 
 struct Mailbox {
@@ -85,7 +87,11 @@ impl Mailboxes {
                 connections: AtomicUsize::new(0),
             })
             .collect();
-        Arc::new(Self { boxes, bytes_max })
+        Arc::new(Self {
+            boxes,
+            bytes_max,
+            searching: tokio::sync::Mutex::default(),
+        })
     }
 
     /// Number of shards.

@@ -157,6 +157,7 @@ impl Mailboxes {
                     }
                     (state, None)
                 };
+                let _turn = self.searching.lock().await;
                 (state, next) = self.visit(shard, piece).await?;
             }
         }
