@@ -1,4 +1,4 @@
-//! Nodes that are down, have no HTTP port, or serve no clients.
+//! Nodes that are down, have no HTTP port, or serve no clients; sessions in several ranges.
 
 use bifrust_e2e::nodes::{self, KEY, wait_for_voters};
 use bifrust_e2e::{Api, Broker, Client, Connect};
@@ -85,4 +85,32 @@ fn a_node_without_listeners_steers_the_clients_of_one_without_an_http_port() {
     assert_eq!(page["missing_nodes"], json!([]));
     site.api.delete(&site.path_of("c", "")).ok();
     client.expect_disconnect(0x98);
+}
+
+#[test]
+fn sessions_of_several_ranges_are_listed_and_ended() {
+    let broker = &Broker::builder().nodes(3).start();
+    let [site, neighbour] = ["acme", "next"].map(|tenant| Site {
+        broker,
+        api: Api::of(broker),
+        tenant: tenant.to_owned(),
+    });
+    let ids: Vec<_> = (0..40)
+        .map(|number| format!("{number:02}{}", "x".repeat(500)))
+        .collect();
+    ids.iter().for_each(|id| site.store(id, &["t"]));
+    neighbour.store("c", &["t"]);
+    wait_for("three ranges of sessions", || {
+        let ranges = site.api.list("/v1/ranges");
+        ranges.iter().filter(|it| it["service"] == "inbox").count() >= 3
+    });
+    for limit in [1, 7, 1000] {
+        assert_eq!(site.ids(&format!("clients?limit={limit}")), ids);
+        assert_eq!(site.ids(&format!("subscriptions?limit={limit}")), ids);
+    }
+    assert_eq!(site.ids("clients?prefix=2"), ids[20..30]);
+    assert_eq!(site.api.list("/v1/clients").len(), 41);
+    let ended = site.api.delete(&site.path("clients?idle_seconds=0")).ok();
+    assert_eq!(ended["ended"], 40);
+    assert_eq!(members(&site.api.list("/v1/clients"), "client_id"), ["c"]);
 }

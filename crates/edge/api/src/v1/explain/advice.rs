@@ -82,6 +82,10 @@ pub(super) fn of(entry: &Happening) -> Option<&'static str> {
         Kind::UnacceptedProtocolVer => {
             "Use another version of MQTT, or change the settings MQTT3Enabled, MQTT4Enabled and MQTT5Enabled."
         }
+        // Administrative action, use another server, server moved.
+        Kind::Kicked if matches!(entry.reason_code, Some(0x98 | 0x9C | 0x9D)) => {
+            "The audit log of the node that got the request says who did this."
+        }
         Kind::Kicked => {
             "Another connection used the same client id. If this repeats, two devices share the id: give each its own."
         }
