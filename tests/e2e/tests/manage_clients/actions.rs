@@ -136,7 +136,7 @@ pub(super) fn commands_use_the_api(site: &Site<'_>) {
         "disconnected client c",
     );
     expect_redirect(&mut client, 0x9D, "other");
-    says("explain client c", "The audit log");
+    says("explain client c", "the audit log");
     says("client list --disconnected", "c ada no yes - - 0 0");
     says(
         "client kick c --end-session",

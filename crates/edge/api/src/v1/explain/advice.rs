@@ -55,16 +55,21 @@ pub(super) fn sentence(whose: &str, trouble: &Trouble) -> String {
 /// What to do about an entry.
 pub(super) fn of(entry: &Happening) -> Option<&'static str> {
     use EventKind as Kind;
+    let name = entry.event.as_deref()?;
+    let kind = EventKind::ALL.iter().find(|kind| kind.name() == name)?;
     // These reasons share their events with takeovers and with users that are not allowed in.
     match entry.reason_code.map(ReasonCode) {
         Some(ReasonCode::ADMINISTRATIVE_ACTION) => return Some(BY_OPERATOR),
+        Some(ReasonCode::USE_ANOTHER_SERVER | ReasonCode::SERVER_MOVED)
+            if *kind == Kind::Kicked =>
+        {
+            return Some(BY_OPERATOR);
+        }
         Some(ReasonCode::BANNED) => {
             return Some("Check that the tenant is not suspended: `bifrust tenant list`.");
         }
         _ => {}
     }
-    let name = entry.event.as_deref()?;
-    let kind = EventKind::ALL.iter().find(|kind| kind.name() == name)?;
     Some(match kind {
         Kind::UnauthenticatedClient | Kind::ReAuthFailed | Kind::EnhancedAuthAbortByClient => {
             "Check the client's user name and password, and that `bifrust user list` has the user in this tenant."
@@ -81,10 +86,6 @@ pub(super) fn of(entry: &Happening) -> Option<&'static str> {
         }
         Kind::UnacceptedProtocolVer => {
             "Use another version of MQTT, or change the settings MQTT3Enabled, MQTT4Enabled and MQTT5Enabled."
-        }
-        // Administrative action, use another server, server moved.
-        Kind::Kicked if matches!(entry.reason_code, Some(0x98 | 0x9C | 0x9D)) => {
-            "The audit log of the node that got the request says who did this."
         }
         Kind::Kicked => {
             "Another connection used the same client id. If this repeats, two devices share the id: give each its own."
