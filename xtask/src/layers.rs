@@ -9,7 +9,7 @@ use cargo_metadata::{DependencyKind, Metadata, Package};
 const FLOORS: [&str; 5] = ["foundation", "platform", "service", "edge", "node"];
 
 /// All allowed dependencies within a floor. A new one needs a reason in ARCHITECTURE.md.
-const ARROWS: [(&str, &[&str]); 8] = [
+const ARROWS: [(&str, &[&str]); 9] = [
     ("bifrust-plugin-api", &["bifrust-model"]),
     ("bifrust-rpc", &["bifrust-cluster"]),
     ("bifrust-channel", &["bifrust-rpc"]),
@@ -29,6 +29,7 @@ const ARROWS: [(&str, &[&str]); 8] = [
     ),
     ("bifrust-retain", &["bifrust-registry", "bifrust-usage"]),
     ("bifrust-usage", &["bifrust-registry"]),
+    ("bifrust-api", &["bifrust-mqtt", "bifrust-providers"]),
     ("bifrust", &["bifrust-node"]),
 ];
 

@@ -16,7 +16,6 @@ mod cluster;
 mod compat;
 mod declared;
 mod docs;
-#[allow(dead_code)]
 mod extract;
 #[doc(hidden)]
 pub mod fuzz;
@@ -28,7 +27,6 @@ mod listener;
 mod nodes;
 mod openapi;
 mod owner;
-#[allow(dead_code)]
 mod problem;
 mod process;
 mod registry;

@@ -26,7 +26,6 @@ mod doctor;
 mod endpoint;
 mod exit;
 mod logging;
-#[allow(dead_code, unused_imports)]
 mod manage;
 mod manual;
 mod password;

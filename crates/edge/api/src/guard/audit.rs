@@ -66,7 +66,11 @@ impl Record {
     }
 
     pub(super) fn set_caller(&mut self, caller: &Caller) {
-        self.caller = Some(caller.name.clone());
+        // With its tenant, because a tenant's admin can give a key the name of any other key.
+        self.caller = Some(match &caller.tenant {
+            Some(tenant) => format!("{tenant}/{}", caller.name),
+            None => caller.name.clone(),
+        });
         self.role = Some(caller.role);
     }
 

@@ -1,0 +1,156 @@
+//! What holds for all commands: they use the API, and have completion and man pages.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+
+use bifrust_e2e::broker::{bifrust, run_cli, run_command};
+use bifrust_e2e::{Api, Broker, Connect, Version};
+use tempfile::TempDir;
+
+/// Commands that concern no running node, or speak MQTT.
+const LOCAL: [&str; 10] = [
+    "start",
+    "pub",
+    "sub",
+    "bench",
+    "config",
+    "context",
+    "doctor",
+    "demo",
+    "completion",
+    "man",
+];
+
+/// A call of each other command, and its exit code on a node without a cluster.
+const CALLS: &[(&str, &str, i32)] = &[
+    ("status", "", 0),
+    ("tenant create", "acme", 0),
+    ("tenant set", "acme --quota TotalConnections=5", 0),
+    ("tenant show", "acme", 0),
+    ("tenant list", "", 0),
+    ("tenant suspend", "acme", 0),
+    ("tenant resume", "acme", 0),
+    ("user add", "--tenant acme --user a --password-file key", 0),
+    ("user list", "", 0),
+    ("user remove", "--tenant acme --user a", 0),
+    ("key create", "k --role viewer", 0),
+    ("key list", "", 0),
+    ("key delete", "k", 0),
+    ("get", "", 0),
+    ("apply", "-f state.toml", 0),
+    ("diff", "-f state.toml", 0),
+    ("client list", "", 0),
+    ("client show", "c", 0),
+    ("subscription add", "c a/#", 0),
+    ("subscription list", "", 0),
+    ("subscription remove", "c a/#", 0),
+    ("retained set", "t -m 1", 0),
+    ("retained list", "", 0),
+    ("retained get", "t", 0),
+    ("backup", "--to backup", 0),
+    ("retained delete", "t", 0),
+    ("restore", "--from backup --tenant dev", 0),
+    ("trace", "--client c --for 1s", 0),
+    ("explain client", "c", 0),
+    ("explain message", "--topic t --to c", 0),
+    ("client kick", "c", 0),
+    ("usage show", "", 0),
+    ("usage export", "", 0),
+    ("tenant delete", "acme --yes", 0),
+    ("cluster status", "", 1),
+    ("cluster drain", "", 1),
+    ("cluster resume", "", 1),
+    ("cluster leave", "", 1),
+    ("cluster share", "", 1),
+    ("cluster evict", "ab", 1),
+];
+
+/// The commands without further subcommands, as the help lists them.
+fn commands(parent: &[&str]) -> BTreeSet<String> {
+    let help = run_cli(&[parent, &["--help"]].concat(), "").stdout;
+    let lines = help.lines().skip_while(|line| *line != "Commands:").skip(1);
+    let names = lines.map_while(|line| line.split_whitespace().next());
+    let below = names.filter(|name| *name != "help");
+    let all: BTreeSet<_> = below
+        .flat_map(|name| commands(&[parent, &[name]].concat()))
+        .collect();
+    if all.is_empty() {
+        [parent.join(" ")].into()
+    } else {
+        all
+    }
+}
+
+#[test]
+fn every_command_for_a_running_node_works_with_only_a_key_and_documented_operations() {
+    for command in commands(&[]) {
+        let is_local = command
+            .split(' ')
+            .next()
+            .is_some_and(|first| LOCAL.contains(&first));
+        let is_called = CALLS.iter().any(|(called, ..)| *called == command);
+        assert!(is_local || is_called, "add `{command}` to one of the lists");
+    }
+    let broker = Broker::builder().nodes(1).start();
+    let _client = broker.connect(&Connect::new(Version::V5, "c"));
+    let place = TempDir::new().expect("a folder");
+    fs::write(
+        place.path().join("key"),
+        Api::of(&broker).create_key("admin", None),
+    )
+    .expect("our own");
+    fs::write(place.path().join("state.toml"), "[tenants.other]\n").expect("our own");
+    // Only requests for operations of the OpenAPI document are counted.
+    let requests = |outcome| {
+        broker.metric(&format!(
+            "bifrust_api_requests_total{{outcome=\"{outcome}\"}}"
+        ))
+    };
+    for (command, rest, code) in CALLS {
+        let outcome = if *code == 0 { "done" } else { "invalid" };
+        let before = requests(outcome);
+        let mut call = Command::new(bifrust());
+        call.current_dir(place.path())
+            .args(command.split(' '))
+            .args(rest.split_whitespace());
+        call.args(["--api", &broker.api().to_string(), "--api-key-file", "key"]);
+        let output = run_command(&mut call, "");
+        assert_eq!(output.code, *code, "{command}: {output:?}");
+        assert!(requests(outcome) > before, "{command}");
+    }
+    assert_eq!(
+        broker.log().matches("from=\"socket\"").count(),
+        1,
+        "only for the key"
+    );
+}
+
+#[test]
+fn each_command_has_a_man_page() {
+    let place = TempDir::new().expect("a folder");
+    let folder = place.path().join("man1");
+    assert_eq!(
+        run_cli(&["man", "--to", &folder.display().to_string()], "").code,
+        0
+    );
+    for command in commands(&[]) {
+        let page = folder.join(format!("bifrust-{}.1", command.replace(' ', "-")));
+        let text = fs::read_to_string(page).unwrap_or_default();
+        assert!(text.contains(".SH SYNOPSIS"), "{command}");
+    }
+}
+
+#[test]
+fn bash_completes_verbs_and_flags() {
+    let complete = |words: &str, last: &str| {
+        let script = run_cli(&["completion", "bash"], "").stdout
+            + &format!(
+                "COMP_WORDS=({words} {last}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1))\n\
+                 _bifrust bifrust {last} \"${{COMP_WORDS[-2]}}\"; echo \"${{COMPREPLY[*]}}\""
+            );
+        run_command(&mut Command::new("bash"), &script).stdout
+    };
+    assert_eq!(complete("bifrust client", "k"), "kick\n");
+    assert_eq!(complete("bifrust client kick", "--end"), "--end-session\n");
+}
