@@ -1,6 +1,8 @@
 //! Who reaches the management API, and how: the Unix socket, keys, roles, host names, TLS, limits, the audit log.
 
 use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{self, UnixListener};
@@ -247,6 +249,37 @@ fn the_keys_of_a_tenant_share_a_rate_limit_that_does_not_concern_others() {
     );
 }
 
+#[test]
+fn a_key_that_loses_its_tenant_during_a_request_changes_nothing() {
+    let broker = start("");
+    let api = Api::of(&broker);
+    let key = api.create_key("admin", Some("acme"));
+    let body = r#"{"name": "heir", "role": "admin"}"#;
+    let mut slow = TcpStream::connect(broker.api()).expect("the API accepts");
+    let head = format!(
+        "POST /v1/keys HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {key}\r\nExpect: 100-continue\r\n\
+         Content-Length: {}\r\nConnection: close\r\n\r\n",
+        body.len()
+    );
+    slow.write_all(head.as_bytes()).expect("open");
+    let mut interim = [0; "HTTP/1.1 100 Continue\r\n\r\n".len()];
+    slow.read_exact(&mut interim)
+        .expect("the guard has let it pass");
+
+    api.post("/v1/tenants/acme/suspend", &json!({})).ok();
+    api.with_key(&key).get("/v1/keys").ok();
+    let change = api.with_key(&key).send("POST", "/v1/keys", body.as_bytes());
+    assert!(change.problem(403).contains("suspended"));
+    api.delete("/v1/tenants/acme").ok();
+    // Longer than a connection may be silent between two requests.
+    std::thread::sleep(Duration::from_secs(6));
+    slow.write_all(body.as_bytes()).expect("open");
+    let mut answer = String::new();
+    slow.read_to_string(&mut answer).expect("text");
+    assert!(answer.starts_with("HTTP/1.1 401"), "{answer}");
+    api.get("/v1/tenants/acme").problem(404);
+}
+
 /// Waits until the file has this many records.
 fn records(file: &std::path::Path, count: usize) -> Vec<Value> {
     let until = Instant::now() + Duration::from_secs(30);
@@ -369,7 +402,8 @@ fn commands_reach_a_node_over_tls_with_a_context() {
         &format!("context add prod --api {url} --api-key-file key --cafile ca.pem"),
         "status --context prod",
         "context use prod",
-        "backup --to backup",
+        "status",
+        "backup --context prod --to backup",
     ] {
         let output = run(line);
         assert_eq!(output.code, 0, "{line}: {output:?}");

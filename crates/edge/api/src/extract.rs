@@ -98,10 +98,14 @@ impl FromRequest<Shared> for Body {
     type Rejection = Problem;
 
     async fn from_request(request: Request, shared: &Shared) -> Result<Self, Problem> {
-        match Bytes::from_request(request, shared).await {
-            Ok(bytes) => Ok(Self(bytes)),
-            Err(error) => Err(Problem::new(error.status(), error.body_text())),
+        let caller = request.extensions().get::<Caller>().cloned();
+        let bytes = Bytes::from_request(request, shared).await;
+        let bytes = bytes.map_err(|error| Problem::new(error.status(), error.body_text()))?;
+        // The caller decides how long the body takes.
+        if let Some((caller, broker)) = caller.zip(shared.broker.get()) {
+            caller.confirm(&broker.services.registry)?;
         }
+        Ok(Self(bytes))
     }
 }
 

@@ -7,6 +7,7 @@
 mod audit;
 mod rate;
 mod rule;
+mod under_way;
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,6 +22,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bifrust_model::TenantName;
 use bifrust_plugin_api::{Counter, Meter, Meters};
+use bifrust_registry::{Registry, Standing};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -28,7 +30,9 @@ pub(crate) use self::audit::Audit;
 use self::audit::Record;
 use self::rate::Rates;
 pub(crate) use self::rule::{Rule, Rules};
+use self::under_way::UnderWay;
 use crate::extract::{OfTenant, Running};
+use crate::health::Readiness;
 use crate::listener::Peer;
 use crate::problem::Problem;
 use crate::server::Shared;
@@ -65,7 +69,33 @@ pub(crate) struct Caller {
     pub(crate) role: Role,
     /// The only tenant that the caller may manage.
     pub(crate) tenant: Option<TenantName>,
+    /// The hash of the key's secret; `None` for a local administrator.
+    pub(crate) key: Option<[u8; 32]>,
 }
+
+impl Caller {
+    /// Fails if the caller's key was deleted since the guard saw it, also with its tenant. For requests that have waited.
+    pub(crate) fn confirm(&self, registry: &Registry) -> Result<(), Problem> {
+        match &self.key {
+            Some(hash) if registry.key(hash).is_none() => Err(UNKNOWN_KEY),
+            _ => Ok(()),
+        }
+    }
+
+    /// `None` for local administrators, who have no limits.
+    fn account(&self) -> Option<Account> {
+        self.key?;
+        Some(match &self.tenant {
+            Some(tenant) => Account::Tenant(tenant.clone()),
+            None => Account::Key(self.name.clone()),
+        })
+    }
+}
+
+const UNKNOWN_KEY: Problem = Problem::fixed(
+    StatusCode::UNAUTHORIZED,
+    "this API key is unknown, deleted or expired",
+);
 
 /// What shares a rate limit.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -82,6 +112,7 @@ pub(crate) struct Guard {
     audit: Audit,
     requests: Mutex<Rates<Account>>,
     failures: Mutex<Rates<Option<IpAddr>>>,
+    running: UnderWay<Account>,
     outcomes: Outcomes,
 }
 
@@ -92,6 +123,7 @@ impl Guard {
             audit,
             requests: Mutex::new(Rates::new(shared.access.requests_per_second)),
             failures: Mutex::new(Rates::new(FAILURES_PER_SECOND)),
+            running: UnderWay::default(),
             outcomes: Outcomes::new(&*shared.meters),
             shared: shared.clone(),
         })
@@ -115,12 +147,8 @@ impl Guard {
                 )
             }
         })?;
-        if !headers.contains_key(header::AUTHORIZATION) {
-            return Ok(caller); // Local commands have no limit.
-        }
-        let account = match &caller.tenant {
-            Some(tenant) => Account::Tenant(tenant.clone()),
-            None => Account::Key(caller.name.clone()),
+        let Some(account) = caller.account() else {
+            return Ok(caller);
         };
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         if requests.take(account, now) {
@@ -158,8 +186,13 @@ impl Guard {
             let (_, secret) =
                 bearer.ok_or_else(|| unknown("the Authorization header must be `Bearer KEY`"))?;
             let Running(broker) = Running::of(&self.shared)?;
+            if self.shared.health.readiness() == Readiness::CutOff {
+                return Err(Problem::unavailable(
+                    "this node is cut off from the others, so it cannot tell which keys were deleted; ask another one",
+                ));
+            }
             let caller = keys::find(&broker, secret.trim());
-            return caller.ok_or_else(|| unknown("this API key is unknown, deleted or expired"));
+            return caller.ok_or(UNKNOWN_KEY);
         }
         // A proxy on this machine may run as the node's user, so its TCP connections prove nothing.
         let is_local = peer.ip().is_none()
@@ -174,6 +207,7 @@ impl Guard {
                 name: format!("uid:{user}"),
                 role: Role::Admin,
                 tenant: None,
+                key: None,
             }),
             None => Err(unknown(
                 "send an API key as `Authorization: Bearer KEY`; to get one, run `bifrust key create` on the node's \
@@ -190,12 +224,27 @@ impl Guard {
         rule.check_role(caller)?;
         let tenant = named_tenant(rule, parts).await?;
         rule.check_scope(caller, tenant.as_ref())?;
+        if let Some(own) = caller.tenant.as_ref().filter(|_| !parts.method.is_safe()) {
+            self.check_active(own)?;
+        }
         rule.check_query(&parts.uri)?;
         parts.extensions.insert(caller.clone());
         if let Some(tenant) = tenant {
             parts.extensions.insert(OfTenant(tenant));
         }
         Ok(())
+    }
+
+    fn check_active(&self, name: &TenantName) -> Result<(), Problem> {
+        let Running(broker) = Running::of(&self.shared)?;
+        let registry = &broker.services.registry;
+        match registry.known(name).map(|it| registry.standing(it.number)) {
+            Some(Standing::Active) => Ok(()),
+            Some(Standing::Suspended) => Err(Problem::forbidden(format!(
+                "the tenant {name} is suspended, so its keys can only read"
+            ))),
+            Some(Standing::Deleted) | None => Err(UNKNOWN_KEY),
+        }
     }
 
     async fn serve(&self, peer: Peer, request: Request, next: Next) -> Response {
@@ -209,13 +258,13 @@ impl Guard {
             self.authorise(&caller, &mut parts).await?;
             match &place {
                 Err(problem) if !parts.method.is_safe() => Err(problem.clone()),
-                _ => Ok(()),
+                _ => (caller.account().map(|it| self.running.enter(it))).transpose(),
             }
         };
         let allowed = allowed.await;
         let is_change = allowed.is_ok() && !parts.method.is_safe();
         let response = match allowed {
-            Ok(()) => next.run(Request::from_parts(parts, body)).await,
+            Ok(_running) => next.run(Request::from_parts(parts, body)).await,
             Err(problem) => problem.into_response(),
         };
         if is_change || is_denial(response.status()) {

@@ -281,7 +281,8 @@ impl AsyncWrite for Held {
     ) -> Poll<io::Result<usize>> {
         self.check_end(context)?;
         let written = ready!(self.stream.poll_open(context))?.poll_write(context, bytes);
-        if written.is_ready() {
+        // After `100 Continue`, the request is still under way.
+        if written.is_ready() && !bytes.starts_with(b"HTTP/1.1 100 ") {
             self.question = Question::default();
             self.ends_within(SILENCE);
         }

@@ -162,8 +162,11 @@ impl Diagnosis {
     pub(crate) fn record(&self, tenant: &TenantName, entry: Entry) {
         self.trace(entry.subject(tenant), || entry.clone());
         let number = self.0.registry.known(tenant).map(|tenant| tenant.number);
-        let entry = self.complete(entry);
-        lock(&self.0.history).add(number, tenant, entry);
+        // Without a number, anything but a refusal concerns a deleted tenant, and a later one of its name must not see it.
+        if number.is_some() || entry.step == Step::Refused {
+            let entry = self.complete(entry);
+            lock(&self.0.history).add(number, tenant, entry);
+        }
     }
 
     /// Like [`Self::record`], for trouble that can happen with each message. The history gets it once per second,

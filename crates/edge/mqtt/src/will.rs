@@ -6,6 +6,7 @@ use bifrust_dist::{Publication, RoutingKey};
 use bifrust_inbox::{Will, WillSender};
 use bifrust_model::{Event, EventKind, Tenant};
 use bifrust_plugin_api::{Access, Action, Answer};
+use bifrust_registry::Standing;
 use bifrust_retain::RetainError;
 use tokio::sync::mpsc;
 
@@ -35,6 +36,10 @@ struct Sender {
 
 impl WillSender for Sender {
     fn send(&self, tenant: Arc<Tenant>, will: Will, key: RoutingKey, done: Then<bool>) {
+        if self.services.registry.standing(tenant.number) == Standing::Deleted {
+            // Its name may belong to a new tenant, whose rules and traces must not see this will.
+            return done(true);
+        }
         let action = Action::Publish {
             topic: will.message.topic.as_str(),
             qos: will.message.qos,

@@ -27,7 +27,7 @@ const MIB: u64 = 1024 * 1024;
 
 pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<ExitCode> {
     let mut target = Target::open(&arguments.to)?;
-    let node = arguments.remote.client()?.or_legacy();
+    let node = arguments.remote.client_of_own_node()?;
     let head = node.bytes(Method::POST, "backup", &[])?;
     let mut reader = Reader::begin(&mut &head[..])?;
     let path = format!("backup/{}", reader.header().id);

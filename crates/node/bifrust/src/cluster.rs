@@ -14,7 +14,7 @@ use crate::arguments::{ClusterArguments, ClusterCommand};
 use crate::manage::Client;
 
 pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
-    let node = arguments.remote.client()?.or_legacy();
+    let node = arguments.remote.client_of_own_node()?;
     let told = match &arguments.command {
         ClusterCommand::Status { json: true } => format!("{}\n", node.get("cluster", &[])?),
         ClusterCommand::Status { json: false } => status(&node)?.in_words(),

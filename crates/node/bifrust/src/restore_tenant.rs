@@ -28,7 +28,7 @@ pub(crate) fn run(arguments: &RestoreArguments, tenant: &TenantName) -> anyhow::
     });
     let selection = selection.with_context(|| name.clone())?;
 
-    let node = arguments.remote.client()?.or_legacy();
+    let node = arguments.remote.client_of_own_node()?;
     let begun = node.post(&format!("restore/{tenant}"), None)?;
     let id = begun["id"]
         .as_str()

@@ -30,12 +30,14 @@ pub(super) fn routes() -> Routes {
 
 /// The caller that has this secret; `None` if no valid key has it.
 pub(crate) fn find(broker: &Broker, secret: &str) -> Option<Caller> {
-    let (target, key) = (broker.services.registry).key(&Sha256::digest(secret).into())?;
+    let hash = Sha256::digest(secret).into();
+    let (target, key) = broker.services.registry.key(&hash)?;
     let is_valid = key.expires_at.is_none_or(|at| Time::now().0 < at);
     is_valid.then(|| Caller {
         name: target.name,
         role: key.role.into(),
         tenant: target.tenant,
+        key: Some(hash),
     })
 }
 
@@ -174,6 +176,7 @@ async fn create_key(
         expires_at: new.expires_in_seconds.map(end),
     };
     let plan = || {
+        caller.confirm(registry)?;
         if registry.get(&target).is_some() {
             let why = format!("the {target} exists; delete it, or choose another name");
             return Err(Problem::conflict(why));

@@ -7,6 +7,7 @@ use utoipa::ToSchema;
 use utoipa_axum::routes;
 
 use super::Routes;
+use super::page::MissingNode;
 use crate::extract::{Json, Running};
 use crate::survey::{AskRanges, AskState, NodeState, Range};
 
@@ -58,7 +59,7 @@ struct RangeList {
     /// By service and first key.
     items: Vec<Range>,
     /// Nodes that did not answer. A range is missing only if all its replicas are on these nodes.
-    missing_nodes: Vec<String>,
+    missing_nodes: Vec<MissingNode>,
 }
 
 /// List the ranges with their leaders and replicas
@@ -81,9 +82,8 @@ async fn list_ranges(Running(broker): Running) -> Json<RangeList> {
     }
     let mut items: Vec<_> = best.into_values().map(|(_, range)| range).collect();
     items.sort_by(|a, b| (&a.service, &a.start).cmp(&(&b.service, &b.start)));
-    let missing = answers.missing.iter().map(|(node, _)| node.to_string());
     Json(RangeList {
         items,
-        missing_nodes: missing.collect(),
+        missing_nodes: MissingNode::all(&answers.missing),
     })
 }

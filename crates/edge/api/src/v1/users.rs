@@ -245,6 +245,7 @@ async fn get_user(
         (status = 201, description = "The new user", body = User)))]
 async fn put_user(
     Running(broker): Running,
+    caller: Caller,
     OfTenant(tenant): OfTenant,
     Path(named): Path<Named>,
     Json(changes): Json<UserChanges>,
@@ -262,6 +263,7 @@ async fn put_user(
     }
     let (mut status, mut shown) = (StatusCode::OK, None);
     let plan = || {
+        caller.confirm(registry)?;
         let old = stored(registry, &target);
         status = old.as_ref().map_or(StatusCode::CREATED, |_| StatusCode::OK);
         let new = Item::User(changes.applied_to(old.clone(), hashes.as_ref())?);

@@ -74,13 +74,22 @@ impl Client {
         })
     }
 
-    /// For `cluster`, `backup` and `restore`: without a key or the Unix socket, these use the routes of version 0.1.0.
-    /// So they still work with older nodes, and every user of the machine can see the cluster.
-    pub(crate) fn or_legacy(mut self) -> Self {
-        if self.key.is_none() && self.target.connect_locally().is_none() {
+    /// Without a key or the Unix socket, uses the routes of version 0.1.0. So the commands of that version still work
+    /// with older nodes, and every user of the machine can see the cluster.
+    pub(super) fn or_legacy(mut self) -> anyhow::Result<Self> {
+        let is_local = self.target.connect_locally().is_some();
+        if self.key.is_none() && !is_local {
             self.prefix = "";
         }
-        self
+        // A node that waits for its cluster cannot check keys, and that is when operators need these commands.
+        let is_unavailable = |error: anyhow::Error| {
+            (error.downcast_ref::<Refusal>())
+                .is_some_and(|it| it.status == StatusCode::SERVICE_UNAVAILABLE)
+        };
+        if self.key.is_some() && is_local && self.get("caller", &[]).is_err_and(is_unavailable) {
+            return Self::new(self.target, None);
+        }
+        Ok(self)
     }
 
     pub(crate) fn get(&self, path: &str, query: Query<'_>) -> anyhow::Result<Value> {

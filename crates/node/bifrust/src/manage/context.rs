@@ -31,7 +31,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "FILE")]
         cafile: Option<PathBuf>,
     },
-    /// Choose the context of all commands that name none
+    /// Choose the context of commands that name none, except `cluster`, `backup` and `restore`
     Use {
         /// Name of the context; without one, commands ask the node on this machine
         name: Option<String>,

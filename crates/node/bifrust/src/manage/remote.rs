@@ -74,7 +74,18 @@ impl Remote {
 
     /// The client of the chosen node. It connects with its first request.
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
-        let chosen = self.chosen()?;
+        let current = || Ok::<_, anyhow::Error>(Contexts::read()?.current()?.cloned());
+        self.client_of(self.named()?.map_or_else(current, |it| Ok(Some(it)))?)
+    }
+
+    /// The client for `cluster`, `backup` and `restore`. They ignore the current context: without flags, they have always
+    /// meant the node on this machine, and must not stop another one.
+    pub(crate) fn client_of_own_node(&self) -> anyhow::Result<Client> {
+        self.client_of(self.named()?)?.or_legacy()
+    }
+
+    fn client_of(&self, chosen: Option<Context>) -> anyhow::Result<Client> {
+        let chosen = chosen.unwrap_or_else(|| at(LOCAL.to_owned()));
         let mut target = Target::parse(&chosen.api)
             .with_context(|| format!("{:?} is not the address of a node", chosen.api))?;
         target.cafile = self.cafile.clone().or(chosen.cafile);
@@ -87,24 +98,23 @@ impl Remote {
         Client::new(target, key)
     }
 
-    /// Flags win over the environment, and that wins over the current context. The key of a context is only ever sent
-    /// to the address of that context.
-    fn chosen(&self) -> anyhow::Result<Context> {
-        let at = |api: String| Context {
-            api,
-            key: None,
-            cafile: None,
-        };
+    /// The node that a flag names, else the environment. The key of a context is only ever sent to the address of that
+    /// context.
+    fn named(&self) -> anyhow::Result<Option<Context>> {
         if let Some(api) = &self.api {
-            return Ok(at(api.clone()));
+            return Ok(Some(at(api.clone())));
         }
         if let Some(name) = self.context.clone().or_else(|| variable("BIFRUST_CONTEXT")) {
-            return Contexts::read()?.named(&name).cloned();
+            return Ok(Some(Contexts::read()?.named(&name)?.clone()));
         }
-        if let Some(api) = variable("BIFRUST_API") {
-            return Ok(at(api));
-        }
-        let current = Contexts::read()?.current()?.cloned();
-        Ok(current.unwrap_or_else(|| at(LOCAL.to_owned())))
+        Ok(variable("BIFRUST_API").map(at))
+    }
+}
+
+fn at(api: String) -> Context {
+    Context {
+        api,
+        key: None,
+        cafile: None,
     }
 }

@@ -69,9 +69,7 @@ fn nodes(client: &Client, output: &Output) -> anyhow::Result<bool> {
 /// Returns whether all ranges have a leader.
 fn ranges(client: &Client, output: &Output) -> anyhow::Result<bool> {
     let list = client.get("ranges", &[])?;
-    for node in list["missing_nodes"].as_array().into_iter().flatten() {
-        eprintln!("warning: node {} did not answer", super::cell(node));
-    }
+    super::warn_of_missing(&list["missing_nodes"]);
     let mut ranges = items(list);
     let is_well = ranges.iter().all(|range| range["leader"].is_string());
     if !output.is_json() {
