@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bifrust_e2e::broker::run_cli;
 use bifrust_e2e::carrier::Stream;
-use bifrust_e2e::{Broker, Client, Connect, Version};
+use bifrust_e2e::{Api, Broker, Client, Connect, Version};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
@@ -285,6 +285,15 @@ fn a_password_is_proved_without_being_sent() {
     let challenge = other.auth(CONTINUE);
     other.send(&auth(CONTINUE, METHOD, &scram.answer(&challenge)));
     other.refused(NOT_AUTHORIZED);
+}
+
+#[test]
+fn a_user_in_the_registry_proves_its_own_password() {
+    let broker = Broker::builder().nodes(1).strict().start();
+    let add = ["user", "add", "--user", "acme/alice", "--scram"];
+    let output = Api::of(&broker).cli(&add, "pencil");
+    assert_eq!(output.code, 0, "{output:?}");
+    let_in(&broker, "c1", "acme/alice").ping();
 }
 
 /// RFC 5802, section 2.2: with SCRAM, both sides normalize the password. CONNECT has the password

@@ -4,11 +4,10 @@ pub(crate) mod fields;
 
 use std::time::Duration;
 
-use bifrust_kv::Then;
 use bifrust_model::TenantName;
 use bifrust_registry::{Change, ChangeError, Item, Kind, Registry, Target, TenantState};
-use tokio::sync::oneshot;
 
+use crate::broker::answer;
 use crate::problem::Problem;
 use crate::v1::page::{Page, Paging};
 
@@ -82,7 +81,7 @@ pub(crate) fn missing(target: &Target) -> Problem {
 
 /// Waits until this node has all changes that other nodes have acknowledged.
 pub(crate) async fn catch_up(registry: &Registry) -> Result<(), Problem> {
-    if ask(|done| registry.catch_up(done)).await == Some(true) {
+    if answer(ANSWER_WITHIN, |done| registry.catch_up(done)).await == Some(true) {
         return Ok(());
     }
     Err(Problem::unavailable(
@@ -98,14 +97,8 @@ pub(crate) async fn commit(
     if changes.is_empty() {
         return Ok(());
     }
-    let answer = ask(|done| registry.change(changes, done)).await;
-    answer.unwrap_or(Err(ChangeError::Unknown))
-}
-
-async fn ask<T: Send + 'static>(call: impl FnOnce(Then<T>)) -> Option<T> {
-    let (tell, told) = oneshot::channel();
-    call(Box::new(move |answer| drop(tell.send(answer))));
-    tokio::time::timeout(ANSWER_WITHIN, told).await.ok()?.ok()
+    let result = answer(ANSWER_WITHIN, |done| registry.change(changes, done)).await;
+    result.unwrap_or(Err(ChangeError::Unknown))
 }
 
 impl From<ChangeError> for Problem {
