@@ -8,6 +8,7 @@ fn heads_are_given_up_within_their_bound_and_read_again() {
     let mut bed = Bed::new(Store {
         heads,
         is_shared: false,
+        counted: None,
     });
     let name = |n: u64| SessionKey {
         tenant: TenantNumber(7),
