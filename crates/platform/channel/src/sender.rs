@@ -20,6 +20,7 @@ mod queue;
 #[cfg(test)]
 mod tests;
 
+use bifrust_fair_queue::Weights;
 use bytes::Bytes;
 
 use crate::fault::Fault;
@@ -130,7 +131,7 @@ impl<W> Sender<W> {
             channel,
             session: 0,
             token: None,
-            queue: Queue::new(),
+            queue: Queue::new(Weights::default()),
             flight: Flight::new(),
             window: terms.window_bytes,
             attempt: 0,
@@ -145,6 +146,11 @@ impl<W> Sender<W> {
             crowded: Vec::new(),
             told: Vec::new(),
         }
+    }
+
+    /// Lets tenants take turns by these weights. Call it before the first parcel is queued.
+    pub(crate) fn set_weights(&mut self, weights: Weights) {
+        self.queue = Queue::new(weights);
     }
 
     /// Whether messages are accepted.

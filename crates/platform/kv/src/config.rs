@@ -4,6 +4,8 @@ use std::fmt;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
+use bifrust_fair_queue::Weights;
+
 /// Settings of a node's ranges. They are read when the ranges open; a change takes effect at the
 /// next start.
 #[derive(Clone)]
@@ -34,6 +36,8 @@ pub struct Config {
     pub gather_commands: usize,
     /// Queries that may wait; a single tenant may fill half of the queue.
     pub queries_max: usize,
+    /// The weights by which tenants take turns. Changes take effect at once.
+    pub weights: Weights,
     /// Settings of ranges with replicas on several nodes.
     pub replication: Replication,
     /// Called when rows can no longer be read or written. The default ends the process. If the
@@ -112,6 +116,7 @@ impl Default for Config {
             batch_rows_max: 16_384,
             gather_commands: 64,
             queries_max: 16_384,
+            weights: Weights::default(),
             replication: Replication::default(),
             on_fatal: Arc::new(|message| {
                 // Written to stderr directly: the logger may buffer, and the process ends here.

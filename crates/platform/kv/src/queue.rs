@@ -2,31 +2,33 @@
 //! here.
 
 pub(crate) mod intake;
-pub(crate) mod lane;
 pub(crate) mod outbox;
 pub(crate) mod proposal;
 
 use std::collections::VecDeque;
 
+use bifrust_fair_queue::{FairQueue, Usage, Weights};
 use bifrust_model::TenantNumber;
 
-use crate::queue::lane::{Lanes, Usage};
 use crate::queue::proposal::Proposal;
 use crate::{COMMAND_BYTES_MAX, Coprocessor};
+
+/// Bytes of commands that a tenant of weight 1 may send per turn.
+pub(crate) const QUANTUM_BYTES: u32 = 16 * 1024;
 
 /// The commands that the worker of a range has taken over but not applied yet.
 pub(crate) struct Queue<C: Coprocessor> {
     pub(crate) arrivals: VecDeque<Proposal<C>>,
-    pub(crate) lanes: Lanes<Proposal<C>>,
+    pub(crate) lanes: FairQueue<Proposal<C>>,
     pub(crate) batch: VecDeque<Proposal<C>>,
     pub(crate) freed: Vec<(TenantNumber, Usage)>,
 }
 
 impl<C: Coprocessor> Queue<C> {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(weights: Weights) -> Self {
         Self {
             arrivals: VecDeque::new(),
-            lanes: Lanes::new(),
+            lanes: FairQueue::new(QUANTUM_BYTES, weights),
             batch: VecDeque::new(),
             freed: Vec::new(),
         }
@@ -48,17 +50,14 @@ impl<C: Coprocessor> Queue<C> {
             }
             let mut bytes = 0;
             while self.batch.len() < commands_max.max(1) && bytes < bytes_max.max(1) {
-                let Some(proposal) = self.lanes.pop() else {
+                let Some(next) = self.lanes.peek() else {
                     break;
                 };
-                bytes += proposal.size();
+                bytes += next.size();
                 if bytes > COMMAND_BYTES_MAX && !self.batch.is_empty() {
-                    let (lane, bytes) = (proposal.lane, proposal.size());
-                    // It is so large that it gets a log entry of its own.
-                    self.lanes.unpop(lane, bytes, proposal);
-                    break;
+                    break; // It is so large that it gets a log entry of its own.
                 }
-                self.batch.push_back(proposal);
+                self.batch.extend(self.lanes.pop());
             }
         }
         for proposal in &self.batch {
@@ -76,6 +75,9 @@ impl<C: Coprocessor> Queue<C> {
 
 #[cfg(test)]
 mod tests {
+    use bifrust_fair_queue::Weight;
+    use bifrust_model::TenantName;
+
     use super::*;
     use crate::queue::proposal::Done;
     use crate::testing::toy::{Text, Toy};
@@ -103,7 +105,7 @@ mod tests {
 
     #[test]
     fn a_tenant_that_floods_does_not_keep_others_out_of_the_next_batch() {
-        let mut queue = Queue::new();
+        let mut queue = Queue::new(Weights::default());
         arrive(&mut queue, 1, 10_000);
         arrive(&mut queue, 2, 10);
         queue.build(500, usize::MAX);
@@ -113,8 +115,21 @@ mod tests {
     }
 
     #[test]
+    fn tenants_fill_a_batch_by_weight() {
+        let weights = Weights::default();
+        let name = TenantName::new("heavy").unwrap();
+        weights.set(TenantNumber(2), &name, Weight::new(3).unwrap());
+        let mut queue = Queue::new(weights);
+        arrive(&mut queue, 1, 10_000);
+        arrive(&mut queue, 2, 10_000);
+        queue.build(8_000, usize::MAX);
+        let (light, heavy) = (of(&queue, 1), of(&queue, 2));
+        assert!((2 * light..4 * light).contains(&heavy), "{light}, {heavy}");
+    }
+
+    #[test]
     fn commands_that_fit_into_one_batch_keep_their_order_of_arrival() {
-        let mut queue = Queue::new();
+        let mut queue = Queue::new(Weights::default());
         for tenant in [3, 1, 2, 1] {
             arrive(&mut queue, tenant, 1);
         }

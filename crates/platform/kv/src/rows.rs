@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, btree_map};
 use std::iter::Peekable;
 use std::ops::Bound;
 
+use bifrust_fair_queue::Usage;
 use bifrust_storage::{Direction, Keyspace, Read, StorageError, WriteBatch};
 use bytes::Bytes;
 
 use crate::Bounds;
-use crate::queue::lane::Usage;
 
 /// The first key behind `key`.
 pub fn next_key(key: &[u8]) -> Bytes {

@@ -20,11 +20,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bifrust_fair_queue::{Room, Usage, Weights};
 use bifrust_model::{NodeId, TenantNumber};
 use bytes::Bytes;
 
 use crate::fault::{Fault, planted};
-use crate::queue::lane::{Room, Usage};
 use crate::stream::{Mark, Span, StreamId};
 use crate::{Bounds, ExecuteError, RangeId};
 
@@ -177,6 +177,7 @@ pub struct Sender<R> {
     /// Ranges that pause, and until when.
     pauses: BTreeSet<(Instant, RangeId)>,
     room: Room,
+    weights: Weights,
     division: Division<R>,
     /// No deadline passes before.
     next_expiry: Option<Instant>,
@@ -201,6 +202,7 @@ impl<R> Sender<R> {
             due: BTreeSet::new(),
             pauses: BTreeSet::new(),
             room: Room::new(limit),
+            weights: Weights::default(),
             division: Division::new(Arc::new(|_, _| None)),
             next_expiry: None,
             effects: Vec::new(),
@@ -214,6 +216,12 @@ impl<R> Sender<R> {
             division: Division::new(divide),
             ..self
         }
+    }
+
+    /// Lets tenants take turns by these weights. Otherwise all have the same.
+    #[must_use]
+    pub fn weighted(self, weights: Weights) -> Self {
+        Self { weights, ..self }
     }
 
     /// Has at most this many commands under way to a range, instead of [`WINDOW_COMMANDS`]. Simulations
@@ -409,7 +417,7 @@ impl<R> Sender<R> {
         let stream = self.draw_stream();
         let commands = self.finder.handle_success();
         self.starts.insert(found.bounds.start.clone(), found.range);
-        let window = Window::new(stream, &found, self.window_commands);
+        let window = Window::new(stream, &found, self.window_commands, self.weights.clone());
         self.windows.insert(found.range, window);
         self.due.insert(found.range);
         // All of them, because the others have to stay behind the parts that wait for other ranges.

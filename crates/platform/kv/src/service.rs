@@ -1,5 +1,6 @@
 //! The ranges of a node as its services see them: on this node alone, or shared with other nodes.
 
+use bifrust_fair_queue::Weights;
 use bifrust_model::TenantNumber;
 use bifrust_storage::Store;
 use bytes::Bytes;
@@ -101,6 +102,15 @@ impl Node {
             Ranges::Alone(node) => node.back_up(program, users),
             Ranges::Shared(node) => node.back_up(program, users),
             Ranges::Simulated(_) => Err(OpenError::NotHere),
+        }
+    }
+
+    /// The weights by which tenants take turns on this node.
+    pub fn weights(&self) -> Weights {
+        match &self.0 {
+            Ranges::Alone(node) => node.config().weights.clone(),
+            Ranges::Shared(node) => node.config().weights.clone(),
+            Ranges::Simulated(_) => Weights::default(),
         }
     }
 

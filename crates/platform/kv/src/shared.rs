@@ -221,6 +221,10 @@ impl Node {
         self.owner.counters.counts()
     }
 
+    pub(crate) fn config(&self) -> &Config {
+        &self.owner.config
+    }
+
     pub(crate) fn clock(&self) -> &Clock {
         &self.owner.clock
     }

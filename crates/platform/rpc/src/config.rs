@@ -3,6 +3,8 @@
 use std::num::{NonZeroU16, NonZeroU32};
 use std::time::Duration;
 
+use bifrust_fair_queue::Weights;
+
 use crate::link::Bounds;
 use crate::tls::Certificates;
 
@@ -29,6 +31,8 @@ pub struct Config {
     pub certificates: Option<Certificates>,
     /// Limits of each link.
     pub bounds: Bounds,
+    /// The weights by which tenants take turns on links, and in the queues that feed them.
+    pub weights: Weights,
     /// Connections to each peer for data, beside the one for consensus; 1 to 8. More connections
     /// spread the load of one peer over more CPU cores.
     pub data_links: NonZeroU16,
@@ -53,6 +57,7 @@ impl Default for Config {
             encryption: Encryption::default(),
             certificates: None,
             bounds: Bounds::default(),
+            weights: Weights::default(),
             data_links: NonZeroU16::MIN,
             peers_max: NonZeroU32::new(1024).unwrap_or(NonZeroU32::MIN),
             accepted_max: NonZeroU32::new(4096).unwrap_or(NonZeroU32::MIN),

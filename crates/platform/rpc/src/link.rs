@@ -11,7 +11,6 @@
 //! A link outlives its TCP connections. When a connection ends, calls that were sent over it fail
 //! with [`CallError::Lost`]; queued calls wait for the next connection.
 
-mod fair_queue;
 mod limits;
 mod outbox;
 mod receive;
@@ -23,6 +22,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bifrust_fair_queue::{FairQueue, Weights};
 use bytes::{Bytes, BytesMut};
 use hashbrown::HashMap;
 use slab::Slab;
@@ -30,7 +30,6 @@ use slab::Slab;
 use crate::error::{CallError, LinkError, Status};
 use crate::frame::{Answer, Call, CallKind, Frame, Priority, Side, Target};
 
-use fair_queue::FairQueue;
 pub use limits::Limits;
 pub(crate) use limits::WINDOW_MIN;
 use outbox::Outbox;
@@ -61,7 +60,7 @@ pub struct Outgoing {
     pub target: Target,
     /// Messages of a higher priority are sent first.
     pub priority: Priority,
-    /// Queued messages of different flows take turns. A tenant's number, or 0.
+    /// Queued messages of different flows take turns. A flow that is a tenant's number has that tenant's weight.
     pub flow: u64,
     /// Messages with the same lane and priority reach the service in the order they were sent; 0
     /// means no order.
@@ -216,12 +215,20 @@ pub struct Link<W> {
     ping_sent_ms: Option<u64>,
 }
 
+/// Bytes that a flow of weight 1 may send per turn.
+const QUANTUM: u32 = 64 << 10;
+
 /// Minimum time in milliseconds between two checks of all deadlines.
 const TICK_MS: u64 = 5;
 
 impl<W> Link<W> {
-    /// A link without a connection.
+    /// A link without a connection, on which all flows have the same weight.
     pub fn new(bounds: Bounds) -> Self {
+        Self::weighted(bounds, &Weights::default())
+    }
+
+    /// A link without a connection, on which tenants take turns by these weights.
+    pub fn weighted(bounds: Bounds, weights: &Weights) -> Self {
         Self {
             bounds,
             agreed: None,
@@ -231,7 +238,7 @@ impl<W> Link<W> {
             credit: [[0; 3]; 2],
             received: [[0; 3]; 2],
             credit_owed: [[0; 3]; 2],
-            waiting: <[FairQueue<QueuedCall>; 3]>::default(),
+            waiting: std::array::from_fn(|_| FairQueue::new(QUANTUM, weights.clone())),
             waiting_answers: <[VecDeque<Answer>; 3]>::default(),
             waiting_answer_bytes: 0,
             own_requests: Slab::new(),
@@ -291,7 +298,7 @@ impl<W> Link<W> {
     /// Fails all queued calls with `error`, because no connection can be made.
     pub fn refuse_waiting(&mut self, error: &CallError, effects: &mut Vec<Effect<W>>) {
         for waiting in &mut self.waiting {
-            drop(waiting.drain());
+            waiting.extract(|_| true);
         }
         self.own_requests.retain(|_, request| {
             if request.state == RequestState::Sent {
@@ -433,12 +440,12 @@ impl<W> Link<W> {
         let limits = self.limits();
         let mut refused = Vec::new();
         for waiting in &mut self.waiting {
-            waiting.retain(|queued| {
+            waiting.extract(|queued| {
                 let is_fine = queued.call.cost() <= limits.message_max(queued.call.priority);
                 if !is_fine && queued.call.kind == CallKind::Request {
                     refused.push(queued.call.id);
                 }
-                is_fine
+                !is_fine
             });
         }
         for id in refused {
@@ -457,12 +464,12 @@ impl<W> Link<W> {
     fn drop_cancelled_calls(&mut self) {
         let own_requests = &self.own_requests;
         for waiting in &mut self.waiting {
-            waiting.retain(|queued| match queued.call.kind {
-                CallKind::OneWay => true,
+            waiting.extract(|queued| match queued.call.kind {
+                CallKind::OneWay => false,
                 CallKind::Request => {
                     let (slot, generation) = slot_of(queued.call.id);
                     let request = own_requests.get(slot);
-                    request.is_some_and(|request| request.generation == generation)
+                    request.is_none_or(|request| request.generation != generation)
                 }
             });
         }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use bifrust_cluster::{ClusterId, NodeRef};
+use bifrust_fair_queue::Weights;
 use bifrust_plugin_api::Meters;
 use hashbrown::HashMap;
 use slab::Slab;
@@ -170,6 +171,11 @@ impl Rpc {
         });
     }
 
+    /// The weights of tenants, for queues that feed the links.
+    pub fn weights(&self) -> &Weights {
+        &self.inner.config.weights
+    }
+
     /// Sends the time of this clock before messages to other nodes, and tells it of theirs. Call this once.
     pub fn share_clock(&self, clock: Arc<dyn SharedClock>) {
         let _ = self.inner.dispatcher.clock.set(clock);
@@ -274,7 +280,7 @@ impl Inner {
             return Err(CallError::Full);
         }
         let count = 1 + usize::from(self.config.data_links.get()).min(8);
-        let link = |_| SharedLink::new(self.clock, self.config.bounds);
+        let link = |_| SharedLink::new(self.clock, &self.config);
         let peer = Arc::new(PeerLinks {
             node,
             address: Mutex::new(address),

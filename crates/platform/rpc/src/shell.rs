@@ -13,8 +13,9 @@ use arc_swap::ArcSwap;
 use bifrust_cluster::NodeRef;
 use hashbrown::HashMap;
 
+use crate::config::Config;
 use crate::error::{CallError, Status};
-use crate::link::{Body, Bounds, Effect, Incoming, Link};
+use crate::link::{Body, Effect, Incoming, Link};
 use crate::metrics::Metrics;
 use crate::service::{MessageCredit, Reply, Request, Service, SharedClock};
 
@@ -74,11 +75,11 @@ pub(crate) struct Core {
 }
 
 impl SharedLink {
-    pub(crate) fn new(clock: Clock, bounds: Bounds) -> Arc<Self> {
+    pub(crate) fn new(clock: Clock, config: &Config) -> Arc<Self> {
         Arc::new(Self {
             clock,
             core: Mutex::new(Core {
-                link: Link::new(bounds),
+                link: Link::weighted(config.bounds, &config.weights),
                 task: None,
                 is_asleep: false,
                 unreachable_until_ms: 0,

@@ -249,7 +249,7 @@ fn try_open_database(
                 Leveled::default().with_table_target_size(table_bytes),
             ))
             .data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4));
-        if !config.scanned.contains(ks) {
+        if config.messages.contains(ks) || !config.scanned.contains(ks) {
             // While the engine writes a table, its index keeps a key of each block, and thereby the
             // whole block, in memory. A partitioned index releases them part by part, which matters
             // for large rows.

@@ -1,38 +1,27 @@
 //! Parcels that wait to be sent. Tenants take turns by bytes, so that one that floods the lane delays
 //! only itself; the parcels of a tenant stay in order.
 
-use std::collections::VecDeque;
-
+use bifrust_fair_queue::{FairQueue, Weights};
+use bifrust_model::TenantNumber;
 use bytes::Bytes;
-use hashbrown::HashMap;
 
 use crate::parcel::{Done, Open, Outcome};
 use crate::terms::Terms;
 use crate::wire::PARCELS_MAX;
 
-/// Bytes that a tenant may send in one turn.
-const QUANTUM: i64 = 32 << 10;
+/// Bytes that a tenant of weight 1 may send per turn.
+const QUANTUM: u32 = 32 << 10;
 
 #[derive(Debug)]
 pub(super) struct Queue<W> {
-    tenants: HashMap<u64, Tenant<W>>,
-    /// Tenants in the order of their turns.
-    turns: VecDeque<u64>,
+    parcels: FairQueue<Queued<W>>,
     /// No parcel has waited for longer than since this time.
     oldest_ms: u64,
 }
 
 #[derive(Debug)]
-struct Tenant<W> {
-    parcels: VecDeque<Queued<W>>,
-    bytes: usize,
-    /// Bytes that the tenant may still send in this turn. Below 0 after a parcel that was larger; the
-    /// tenant then waits for several turns.
-    allowance: i64,
-}
-
-#[derive(Debug)]
 struct Queued<W> {
+    tenant: u64,
     open: Open<W>,
     body: Bytes,
     since_ms: u64,
@@ -47,21 +36,20 @@ pub(super) struct Load<W> {
 }
 
 impl<W> Queue<W> {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(weights: Weights) -> Self {
         Self {
-            tenants: HashMap::new(),
-            turns: VecDeque::new(),
+            parcels: FairQueue::new(QUANTUM, weights),
             oldest_ms: u64::MAX,
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.turns.is_empty()
+        self.parcels.is_empty()
     }
 
     /// Bytes that wait for this tenant.
     pub(super) fn bytes_of(&self, tenant: u64) -> usize {
-        self.tenants.get(&tenant).map_or(0, |tenant| tenant.bytes)
+        self.parcels.cost_of(&TenantNumber(tenant))
     }
 
     /// Time at which [`expire`](Self::expire) must be called.
@@ -70,21 +58,14 @@ impl<W> Queue<W> {
     }
 
     pub(super) fn push(&mut self, now_ms: u64, tenant: u64, body: Bytes, open: Open<W>) {
-        let turns = &mut self.turns;
-        let entry = self.tenants.entry(tenant).or_insert_with(|| {
-            turns.push_back(tenant);
-            Tenant {
-                parcels: VecDeque::new(),
-                bytes: 0,
-                allowance: QUANTUM,
-            }
-        });
-        entry.bytes += open.charge.bytes();
-        entry.parcels.push_back(Queued {
+        let bytes = open.charge.bytes();
+        let queued = Queued {
+            tenant,
             open,
             body,
             since_ms: now_ms,
-        });
+        };
+        self.parcels.push(TenantNumber(tenant), bytes, queued);
         self.oldest_ms = self.oldest_ms.min(now_ms);
     }
 
@@ -97,11 +78,11 @@ impl<W> Queue<W> {
         };
         let mut bytes = 0;
         while bytes < terms.batch_bytes && load.open.len() < PARCELS_MAX {
-            let Some((tenant, queued)) = self.pop() else {
+            let Some(queued) = self.parcels.pop() else {
                 break;
             };
             bytes += queued.open.charge.bytes();
-            load.tenants.push(tenant);
+            load.tenants.push(queued.tenant);
             load.bodies.push(queued.body);
             load.open.push(queued.open);
         }
@@ -111,31 +92,9 @@ impl<W> Queue<W> {
         load
     }
 
-    fn pop(&mut self) -> Option<(u64, Queued<W>)> {
-        loop {
-            let number = *self.turns.front()?;
-            let tenant = self.tenants.get_mut(&number)?;
-            if tenant.allowance <= 0 {
-                tenant.allowance += QUANTUM;
-                self.turns.rotate_left(1);
-                continue;
-            }
-            let queued = tenant.parcels.pop_front()?;
-            let bytes = queued.open.charge.bytes();
-            tenant.bytes -= bytes;
-            tenant.allowance -= i64::try_from(bytes).unwrap_or(i64::MAX);
-            if tenant.parcels.is_empty() {
-                self.tenants.remove(&number);
-                self.turns.pop_front();
-            }
-            return Some((number, queued));
-        }
-    }
-
     /// Leaves a time out of the time that the parcels have waited.
     pub(super) fn postpone(&mut self, by_ms: u64) {
-        let tenants = self.tenants.values_mut();
-        for queued in tenants.flat_map(|tenant| &mut tenant.parcels) {
+        for queued in self.parcels.iter_mut() {
             queued.since_ms += by_ms;
         }
         self.oldest_ms = self.oldest_ms.saturating_add(by_ms);
@@ -143,8 +102,7 @@ impl<W> Queue<W> {
 
     /// Counts the age of the parcels from now on: the other node is back.
     pub(super) fn restart(&mut self, now_ms: u64) {
-        let tenants = self.tenants.values_mut();
-        for queued in tenants.flat_map(|tenant| &mut tenant.parcels) {
+        for queued in self.parcels.iter_mut() {
             queued.since_ms = now_ms;
         }
         if !self.is_empty() {
@@ -154,26 +112,13 @@ impl<W> Queue<W> {
 
     /// The other node does not answer: ends the parcels that do not wait for it.
     pub(super) fn end_impatient(&mut self, outcome: Outcome, done: &mut Vec<Done<W>>) {
-        let tenants = &mut self.tenants;
-        self.turns.retain(|number| {
-            let Some(tenant) = tenants.get_mut(number) else {
-                return false;
-            };
-            for mut queued in std::mem::take(&mut tenant.parcels) {
-                if queued.open.waits {
-                    done.extend(queued.open.wait());
-                    tenant.parcels.push_back(queued);
-                } else {
-                    tenant.bytes -= queued.open.charge.bytes();
-                    done.push(queued.open.end(outcome));
-                }
-            }
-            if tenant.parcels.is_empty() {
-                tenants.remove(number);
-                return false;
-            }
-            true
-        });
+        let impatient = self.parcels.extract(|queued| !queued.open.waits);
+        done.extend(impatient.into_iter().map(|queued| queued.open.end(outcome)));
+        done.extend(
+            self.parcels
+                .iter_mut()
+                .filter_map(|queued| queued.open.wait()),
+        );
         if self.is_empty() {
             self.oldest_ms = u64::MAX;
         }
@@ -184,40 +129,34 @@ impl<W> Queue<W> {
         if now_ms < self.due_ms(terms) {
             return;
         }
-        let is_due = |queued: &mut Queued<W>| now_ms >= queued.since_ms + terms.queued_max_ms;
         let mut oldest_ms = u64::MAX;
-        let tenants = &mut self.tenants;
-        self.turns.retain(|number| {
-            let Some(tenant) = tenants.get_mut(number) else {
-                return false;
-            };
-            while let Some(queued) = tenant.parcels.pop_front_if(is_due) {
-                tenant.bytes -= queued.open.charge.bytes();
-                done.push(queued.open.end(Outcome::Late));
+        let late = self.parcels.extract_front(|queued| {
+            let is_due = now_ms >= queued.since_ms + terms.queued_max_ms;
+            if !is_due {
+                oldest_ms = oldest_ms.min(queued.since_ms);
             }
-            if let Some(first) = tenant.parcels.front() {
-                oldest_ms = oldest_ms.min(first.since_ms);
-                return true;
-            }
-            tenants.remove(number);
-            false
+            is_due
         });
+        done.extend(
+            late.into_iter()
+                .map(|queued| queued.open.end(Outcome::Late)),
+        );
         self.oldest_ms = oldest_ms;
     }
 
     /// Ends all parcels.
     pub(super) fn clear(&mut self, outcome: Outcome, done: &mut Vec<Done<W>>) {
-        for number in std::mem::take(&mut self.turns) {
-            let tenant = self.tenants.remove(&number);
-            let parcels = tenant.into_iter().flat_map(|tenant| tenant.parcels);
-            done.extend(parcels.map(|queued| queued.open.end(outcome)));
-        }
+        let all = self.parcels.extract(|_| true);
+        done.extend(all.into_iter().map(|queued| queued.open.end(outcome)));
         self.oldest_ms = u64::MAX;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use bifrust_fair_queue::Weight;
+    use bifrust_model::TenantName;
+
     use super::*;
     use crate::memory::Memory;
 
@@ -242,7 +181,7 @@ mod tests {
 
     #[test]
     fn flooding_tenant_delays_itself() {
-        let (mut queue, memory) = (Queue::new(), Memory::new(1 << 30));
+        let (mut queue, memory) = (Queue::new(Weights::default()), Memory::new(1 << 30));
         let turn = usize::try_from(QUANTUM).unwrap();
         for waiter in 0..40 {
             push(&mut queue, &memory, 1, waiter, turn / 4);
@@ -252,16 +191,28 @@ mod tests {
         push(&mut queue, &memory, 3, 102, 1);
         let order = one_by_one(&mut queue);
         let place = |waiter| order.iter().position(|one| *one == waiter).unwrap();
-        assert!(place(100) <= 5 && place(102) <= 6, "{order:?}");
-        // The tenant with the large parcel has used its next turns.
-        assert!(place(101) >= 16, "{order:?}");
+        assert!(place(102) <= 4, "{order:?}");
+        // The large parcel needs four turns.
+        assert!(place(100) == 17 && place(101) > 17, "{order:?}");
         assert_eq!(order.len(), 43);
         assert_eq!(memory.used(), 0);
     }
 
     #[test]
+    fn tenants_send_by_weight() {
+        let weights = Weights::default();
+        let name = TenantName::new("heavy").unwrap();
+        weights.set(TenantNumber(2), &name, Weight::new(3).unwrap());
+        let (mut queue, memory) = (Queue::new(weights), Memory::new(1 << 30));
+        for tenant in [1, 2].repeat(10) {
+            push(&mut queue, &memory, tenant.into(), tenant, QUANTUM as usize);
+        }
+        assert_eq!(one_by_one(&mut queue)[..8], [1, 2, 2, 2, 1, 2, 2, 2]);
+    }
+
+    #[test]
     fn parcels_that_wait_too_long_end() {
-        let (mut queue, memory) = (Queue::new(), Memory::new(1 << 20));
+        let (mut queue, memory) = (Queue::new(Weights::default()), Memory::new(1 << 20));
         for waiter in 0..6 {
             push(&mut queue, &memory, u64::from(waiter % 2), waiter, 10);
         }

@@ -48,7 +48,9 @@ impl std::fmt::Debug for Peer {
 
 impl Peer {
     pub(super) fn new(inner: &Inner, node: NodeRef, address: SocketAddr, number: u64) -> Self {
-        let channel = Channel::new(inner.terms, &inner.memory, number);
+        let mut channel = Channel::new(inner.terms, &inner.memory, number);
+        let weights = inner.rpc.weights().clone();
+        channel.lane(Lane::Publishes).set_weights(weights);
         Self {
             rpc: inner.rpc.clone(),
             node,

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 
+use bifrust_fair_queue::Usage;
 use bifrust_model::NodeId;
 use bifrust_storage::{Store, WriteBatch};
 
@@ -14,7 +15,6 @@ use crate::counts::{Counters, Counts};
 use crate::descriptor::Descriptor;
 use crate::queue::Queue;
 use crate::queue::intake::Intake;
-use crate::queue::lane::Usage;
 use crate::queue::outbox::Outbox;
 use crate::rows::meta;
 use crate::shell::reader::Readers;
@@ -118,6 +118,10 @@ impl Node {
         self.owner.hosting().ranges.clone()
     }
 
+    pub(crate) fn config(&self) -> &Config {
+        &self.owner.config
+    }
+
     /// The clock for the timestamps in commands.
     pub(crate) fn clock(&self) -> &Clock {
         &self.owner.clock
@@ -210,7 +214,7 @@ impl Owner {
             bell,
             config: self.config.clone(),
             counters: self.counters.clone(),
-            queue: Queue::new(),
+            queue: Queue::new(self.config.weights.clone()),
             has_failed: false,
         };
         let bell = worker.host(|bell| Box::new(make(bell)));

@@ -3,13 +3,13 @@
 
 use std::collections::VecDeque;
 
+use bifrust_fair_queue::Usage;
 use bifrust_storage::{Read, StorageError, WriteBatch};
 use bytes::Bytes;
 
 use crate::alone::log::Log;
 use crate::census::Census;
 use crate::descriptor::RangeId;
-use crate::queue::lane::Usage;
 use crate::queue::proposal::{Proposal, Replies};
 use crate::rows::log::Entry;
 use crate::rows::meta::{self, Progress};

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use bifrust_fair_queue::Usage;
 use bifrust_storage::{Store, WriteBatch};
 
 use crate::alone::range::Range;
@@ -10,7 +11,6 @@ use crate::alone::worker::{Bell, Hosted, Pace, Turn};
 use crate::counts::Counters;
 use crate::queue::Queue;
 use crate::queue::intake::{Intake, Pending};
-use crate::queue::lane::Usage;
 use crate::queue::outbox::{Outbox, Synced};
 use crate::queue::proposal::Replies;
 use crate::{Config, Coprocessor, ExecuteError};

@@ -4,9 +4,9 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use bifrust_fair_queue::{Room, Usage};
 use bifrust_model::TenantNumber;
 
-use crate::queue::lane::{Room, Usage};
 use crate::queue::proposal::Proposal;
 use crate::{Ack, Coprocessor, ExecuteError};
 

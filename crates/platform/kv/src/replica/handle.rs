@@ -2,13 +2,13 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
+use bifrust_fair_queue::Usage;
 use bifrust_model::TenantNumber;
 use bytes::Bytes;
 
 use super::traffic::Traffic;
 use crate::descriptor::Descriptor;
 use crate::queue::intake::{Intake, Offered};
-use crate::queue::lane::Usage;
 use crate::queue::proposal::{Done, Proposal};
 use crate::stream::{Mark, Span};
 use crate::{Ack, Bounds, Config, Coprocessor, ExecuteError, Then, Wire};

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use bifrust_fair_queue::Room;
 use bytes::Bytes;
 
 use super::{Command, one};
-use crate::queue::lane::Room;
 use crate::stream::Span;
 use crate::{Coprocessor, ExecuteError, Wire as _};
 

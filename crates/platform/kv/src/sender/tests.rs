@@ -372,6 +372,23 @@ fn a_stream_that_the_range_has_forgotten_is_replaced() {
 }
 
 #[test]
+fn tenants_fill_the_window_by_weight() {
+    let (mut node, weights) = (Node::new(), Weights::default());
+    let name = bifrust_model::TenantName::new("heavy").unwrap();
+    let weight = bifrust_fair_queue::Weight::new(3).unwrap();
+    weights.set(TenantNumber(2), &name, weight);
+    node.sender = node.sender.weighted(weights);
+    for token in 0..1_024 {
+        node.submit(token, 1, "light", 60);
+        node.submit(1_024 + token, 2, "heavy", 60);
+    }
+    node.turn(RANGE, "");
+    let sent = node.frames.iter().flat_map(|frame| &frame.commands);
+    let heavy = sent.filter(|(_, keys, _)| keys.first == "heavy").count();
+    assert!((650..850).contains(&heavy), "{heavy} of {WINDOW_COMMANDS}");
+}
+
+#[test]
 fn a_tenant_that_floods_delays_itself() {
     let (mut node, mut range) = (Node::new(), Range::new(""));
     for token in 0..3_000 {

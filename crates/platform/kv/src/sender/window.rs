@@ -4,12 +4,13 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use bifrust_fair_queue::{FairQueue, Weights};
 use bifrust_model::NodeId;
 use bytes::Bytes;
 
 use super::{Command, Expiry, Found, Frame};
 use crate::fault::{Fault, planted};
-use crate::queue::lane::Lanes;
+use crate::queue::QUANTUM_BYTES;
 use crate::search::{Next, Refused, Search};
 use crate::stream::{Mark, StreamId};
 use crate::{Bounds, ExecuteError, RangeId};
@@ -40,7 +41,7 @@ pub(super) struct Window {
     slots: VecDeque<Slot>,
     slots_max: usize,
     bytes: usize,
-    waiting: Lanes<Command>,
+    waiting: FairQueue<Command>,
     /// Rises when commands have to be sent again.
     round: u64,
     /// Frames of this round that are not answered.
@@ -63,7 +64,7 @@ struct Slot {
 }
 
 impl Window {
-    pub(super) fn new(stream: StreamId, found: &Found, slots_max: usize) -> Self {
+    pub(super) fn new(stream: StreamId, found: &Found, slots_max: usize, weights: Weights) -> Self {
         Self {
             range: found.range,
             bounds: found.bounds.clone(),
@@ -74,7 +75,7 @@ impl Window {
             slots: VecDeque::new(),
             slots_max,
             bytes: 0,
-            waiting: Lanes::new(),
+            waiting: FairQueue::new(QUANTUM_BYTES, weights),
             round: 0,
             frames: 0,
             leader: found.leader,
@@ -162,13 +163,14 @@ impl Window {
     /// Gives places to waiting commands.
     fn fill(&mut self) {
         while self.slots.len() < self.slots_max
-            && let Some(command) = self.waiting.pop()
+            && let Some(size) = self.waiting.peek().map(Command::size)
         {
-            let size = command.size();
             if self.bytes + size > WINDOW_BYTES && !self.slots.is_empty() {
-                self.waiting.unpop(command.tenant, size, command);
                 break;
             }
+            let Some(command) = self.waiting.pop() else {
+                break;
+            };
             self.bytes += size;
             self.last += 1;
             self.slots.push_back(Slot {

@@ -159,7 +159,8 @@ fn outgoing(message: &Message) -> Outgoing {
             ..Target::default()
         },
         priority,
-        flow: message.range,
+        // The highest bit keeps the flow apart from those of tenants.
+        flow: message.range | 1 << 63,
         lane,
         body: Body::payload(payload),
     }

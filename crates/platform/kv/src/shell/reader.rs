@@ -9,10 +9,11 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use bifrust_fair_queue::{FairQueue, Room, Usage};
 use bifrust_model::TenantNumber;
 use bifrust_storage::{Read, Store};
 
-use crate::queue::lane::{Lanes, Room, Usage};
+use crate::queue::QUANTUM_BYTES;
 use crate::shell::join;
 use crate::{Config, Coprocessor, QueryError, Then};
 
@@ -70,7 +71,7 @@ pub(crate) struct Queries {
 type Queued = (TenantNumber, Box<dyn Job>);
 
 struct State {
-    lanes: Lanes<Queued>,
+    lanes: FairQueue<Queued>,
     /// Counts waiting and running queries.
     room: Room,
     query_times: QueryTimes,
@@ -98,7 +99,7 @@ impl Queries {
         let readers = config.readers.get();
         Self {
             state: Mutex::new(State {
-                lanes: Lanes::new(),
+                lanes: FairQueue::new(QUANTUM_BYTES, config.weights.clone()),
                 room: Room::new(limit),
                 query_times: QueryTimes::default(),
                 slow: 0,
@@ -174,7 +175,7 @@ impl Queries {
                 ..
             } = state;
             let takes_slow = *slow < self.slow_max || *is_closed;
-            let may = |lane| takes_slow || !query_times.is_slow(lane);
+            let may = |lane: &_| takes_slow || !query_times.is_slow(*lane);
             let Some((lane, job)) = lanes.pop_if(may) else {
                 break;
             };

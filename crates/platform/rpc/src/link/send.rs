@@ -1,5 +1,6 @@
 //! Sending of messages: at once if there is credit, otherwise through a queue.
 
+use bifrust_model::TenantNumber;
 use bytes::Bytes;
 
 use super::limits::{CREDIT_STEPS, cost};
@@ -178,7 +179,7 @@ impl<W> Link<W> {
         }
         // A single call may always be queued, whatever its size.
         let is_full = waiting.len() >= self.bounds.waiting_messages
-            || (!waiting.is_empty() && waiting.bytes() + cost as usize > self.bounds.waiting_bytes);
+            || (!waiting.is_empty() && waiting.cost() + cost as usize > self.bounds.waiting_bytes);
         if is_full {
             Err(CallError::Full)
         } else {
@@ -208,7 +209,11 @@ impl<W> Link<W> {
         if can_send {
             self.send(now_ms, cost, queued);
         } else {
-            self.waiting[queued.call.priority.index()].push(flow, cost, queued);
+            self.waiting[queued.call.priority.index()].push(
+                TenantNumber(flow),
+                cost as usize,
+                queued,
+            );
         }
     }
 
@@ -242,8 +247,8 @@ impl<W> Link<W> {
                 continue;
             }
             let index = priority.index();
-            while let Some((cost, queued)) = self.waiting[index].first() {
-                let kind = queued.call.kind;
+            while let Some(queued) = self.waiting[index].peek() {
+                let (kind, cost) = (queued.call.kind, queued.call.cost());
                 if cost > self.credit[CALLS][index] || !self.may_start(kind) {
                     break;
                 }

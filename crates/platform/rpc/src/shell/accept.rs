@@ -136,7 +136,7 @@ async fn serve_link(
     peer: Peer,
     address: SocketAddr,
 ) {
-    let shared = SharedLink::new(inner.clock, inner.config.bounds);
+    let shared = SharedLink::new(inner.clock, &inner.config);
     let Some(key) = inner.add_accepted(&shared) else {
         // This node is stopping.
         let _ = tokio::time::timeout(inner.config.hello_timeout, connection.leave()).await;

@@ -1,5 +1,8 @@
 use std::num::NonZeroUsize;
 
+use bifrust_fair_queue::Weight;
+use bifrust_model::TenantName;
+
 use super::*;
 
 const SLOW: TenantNumber = TenantNumber(1);
@@ -103,6 +106,18 @@ fn a_slow_tenant_gets_fewer_turns() {
     }
     // The slow query costs 64 turns of four quick ones.
     assert!(seen[1] - seen[0] >= 200, "{seen:?}");
+}
+
+#[test]
+fn tenants_get_queries_by_weight() {
+    let (config, heavy) = (Config::default(), TenantNumber(3));
+    let name = TenantName::new("heavy").unwrap();
+    config.weights.set(heavy, &name, Weight::new(3).unwrap());
+    let queries = Queries::new(&config);
+    submit(&queries, QUICK, 100);
+    submit(&queries, heavy, 100);
+    let assigned = assign(&queries, &mut Taken::default());
+    assert_eq!(assigned, [&[QUICK; 4][..], &[heavy; 12]].concat());
 }
 
 #[test]

@@ -56,6 +56,7 @@ enum Mail<R> {
 impl<R: Wire> Commands<R> {
     /// Has to be called in a `tokio` runtime, whose timers it uses.
     pub(super) fn new(service: u16, rpc: Rpc, peers: Arc<dyn Peers>, divide: Divide) -> Arc<Self> {
+        let weights = rpc.weights().clone();
         Arc::new_cyclic(|own| Self {
             own: own.clone(),
             service,
@@ -69,7 +70,8 @@ impl<R: Wire> Commands<R> {
                     COMMANDS_MAX,
                     BYTES_MAX,
                 )
-                .dividing(divide),
+                .dividing(divide)
+                .weighted(weights),
                 callers: HashMap::new(),
                 submitted: 0,
                 nodes: Vec::new(),

@@ -168,7 +168,7 @@ fn link_memory_stays_below_64_mebibytes() {
                 ..outgoing(bytes(len))
             };
             while peer.request(0, 100, flood.clone(), 0).is_ok() {}
-            peer.waiting[priority.index()].drain().for_each(drop);
+            peer.waiting[priority.index()].extract(|_| true);
         }
     }
     let held = carry(0, &mut peer, &mut link).expect("the sender keeps to its credit");

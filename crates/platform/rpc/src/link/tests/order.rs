@@ -132,3 +132,24 @@ fn flooding_tenant_delays_only_itself() {
     let place = order.iter().position(|first| *first == 99);
     assert!(place.is_some_and(|place| place <= 4), "{order:?}");
 }
+
+#[test]
+fn tenants_send_queued_messages_by_weight() {
+    let weights = Weights::default();
+    let name = bifrust_model::TenantName::new("heavy").unwrap();
+    let weight = bifrust_fair_queue::Weight::new(3).unwrap();
+    weights.set(bifrust_model::TenantNumber(2), &name, weight);
+    let mut link = Link::<u32>::weighted(bounds(small()), &weights);
+    // Without a connection, all messages are queued. Three of them fit into a turn.
+    for flow in [1, 2].repeat(20) {
+        let message = Outgoing {
+            flow: flow.into(),
+            ..outgoing(vec![flow; 20_000])
+        };
+        link.one_way(0, message).expect("there is room");
+    }
+    let waiting = &mut link.waiting[Priority::Data.index()];
+    let order = std::iter::from_fn(|| Some(waiting.pop()?.call.payload[0]));
+    let expected = [&[1; 3][..], &[2; 9], &[1; 3]].concat();
+    assert_eq!(order.take(15).collect::<Vec<_>>(), expected);
+}

@@ -119,7 +119,7 @@ impl End {
         let bounds = self.link.bounds;
         waiting
             .clone()
-            .all(|waiting| waiting.bytes() <= bounds.waiting_bytes)
+            .all(|waiting| waiting.cost() <= bounds.waiting_bytes)
             && self.link.waiting_answer_bytes <= bounds.waiting_bytes + (1 << 20)
             && self.link.peer_requests.len() <= bounds.limits.requests as usize
     }
