@@ -95,7 +95,7 @@ pub(crate) enum Pause {
     Output = 64,
     /// The client exceeds its tenant's rate limit.
     Rate = 128,
-    /// The tenant has used its share of this round.
+    /// The connection waits for its turn.
     Turn = 256,
     /// The tenant exceeds a rate of its quotas.
     Quota = 512,
@@ -252,8 +252,16 @@ impl Connection {
 
     /// Removes one reason for the pause. Reading continues after the last one is removed.
     pub(crate) fn resume(&mut self, pause: Pause, now_ms: u64) {
+        if self.unpause(pause, now_ms) {
+            self.wake();
+        }
+    }
+
+    /// Like [`resume`](Self::resume), but leaves the reading to the caller. Returns true if that was the last reason.
+    #[inline]
+    fn unpause(&mut self, pause: Pause, now_ms: u64) -> bool {
         if !self.pauses.has(pause) {
-            return;
+            return false;
         }
         self.pauses.0 &= !(pause as u16);
         if !self.pauses.has_ours() {
@@ -261,9 +269,7 @@ impl Connection {
             self.heard_ms += now_ms.saturating_sub(self.paused_ms.max(self.heard_ms));
             self.paused_ms = now_ms;
         }
-        if self.pauses.is_empty() {
-            self.wake();
-        }
+        self.pauses.is_empty()
     }
 
     /// When the client last gave a sign of life, as far as the broker could notice one.

@@ -16,6 +16,7 @@ use crate::connection::Ending;
 use crate::mailbox::{Completion, Seat};
 use crate::session::queue::{Body, Outgoing, Queue};
 use crate::shard::timer::Timer;
+use crate::shard::turns::DELIVERY_WORK;
 use crate::shard::{OUT_MAX, Shard};
 
 mod keep;
@@ -31,6 +32,8 @@ const PAGE_MESSAGES: usize = 128;
 const PAGE_BYTES: usize = 256 << 10;
 /// The next page is read when fewer messages than this wait for the client.
 const QUEUE_LOW: usize = 64;
+/// Work for sending a retained message, which is copied and encoded for one receiver.
+const RETAINED_WORK: u64 = 2 * DELIVERY_WORK;
 /// Milliseconds until a refused page is requested again.
 const RETRY_MS: u64 = 250;
 
@@ -257,10 +260,12 @@ impl Shard {
         let is_kept = |(message, options): &Found| {
             is_durable && message.qos.min(options.qos) > Qos::AtMostOnce
         };
+        let work = found.len() as u64 * RETAINED_WORK;
         let (kept, sent): (Vec<_>, Vec<_>) = found.into_iter().partition(is_kept);
         scans.held.extend(kept);
         // A flush during this loop makes room for these messages, not for the next page.
         let was_reading = std::mem::replace(&mut scans.is_reading, true);
+        self.work += work;
         for (message, options) in sent {
             self.send_or_offer(seat.slot, retained(message, options));
         }

@@ -4,12 +4,12 @@ mod balance;
 pub(crate) mod deliver;
 mod durable;
 mod flush;
-mod lanes;
 mod mail;
 mod quotas;
 mod route;
 pub(crate) mod share;
 mod standstill;
+pub(crate) mod stores;
 pub(crate) mod tallies;
 pub(crate) mod timer;
 mod times;
@@ -24,12 +24,13 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bifrust_dist::RouteCalls;
-use bifrust_model::{ClientInfo, Event, EventKind};
+use bifrust_model::{ClientInfo, Event, EventKind, TenantNumber};
 use bifrust_plugin_api::{AuthError, Later};
 use bifrust_session_dict::ConnectionRef;
 use bytes::BytesMut;
 use slab::Slab;
 use tokio::task::LocalSet;
+use tokio::task::coop::unconstrained;
 
 use crate::connection::observe::{Exchanges, is_trouble, subject};
 use crate::connection::review::Reviews;
@@ -50,6 +51,7 @@ pub(crate) use deliver::{OUT_MAX, dropped_kind};
 pub(crate) use flush::ANSWERS_MAX;
 pub(crate) use route::{DURABLE_MAX, is_kept, undelivered_kind};
 use standstill::Standstill;
+use stores::{StoreLoad, Ticket};
 use tallies::Tallies;
 use timer::{STEP_MS, Timer, Wheel};
 use times::Times;
@@ -61,10 +63,6 @@ pub(crate) const READ_BUFFER: usize = 64 << 10;
 /// Large CONNECTs that are still arriving may use up to 1/4 of `max_queue_bytes`, in addition to
 /// it.
 const STRANGERS_PART: usize = 4;
-
-/// Bytes that a command to a durable store counts in addition to its message. The stores also limit
-/// the number of commands, and refuse further ones.
-const STORE_OVERHEAD: usize = 4 << 10;
 
 /// Maximum number of TLS handshake steps per turn: each takes as much time as thousands of
 /// messages.
@@ -93,6 +91,8 @@ pub(crate) struct Shard {
     pub(crate) turns: Turns,
     /// Work done so far, in the unit of [`Turns`].
     pub(crate) work: u64,
+    /// The work at which the connection that reads now stops handling packets.
+    pub(crate) packets_until: u64,
     pub(crate) read_buffer: Vec<u8>,
     /// Empty buffers for outgoing packets.
     pub(crate) buffers: Vec<BytesMut>,
@@ -107,7 +107,7 @@ pub(crate) struct Shard {
     /// Publishers that wait for durable stores or other shards.
     waiting_for_stores: Vec<Seat>,
     /// Bytes on their way to durable stores.
-    store_bytes: usize,
+    stores: StoreLoad,
     /// Number of outstanding lookups of receivers.
     pub(crate) lookups: usize,
     /// The version of the tenants' settings that connections use.
@@ -148,6 +148,7 @@ pub(crate) fn run(id: usize, edge: &Arc<Edge>, runtime: &tokio::runtime::Runtime
     let shard = Rc::new(RefCell::new(Shard::new(id, edge.clone())));
     let local = LocalSet::new();
     local.spawn_local(flush_when_asked(shard.clone()));
+    local.spawn_local(unconstrained(turns::run_rounds(shard.clone())));
     local.spawn_local(tick(shard.clone()));
     local.block_on(runtime, mail::take_mail(shard.clone()));
     edge.mailboxes.close(id);
@@ -183,10 +184,12 @@ impl Shard {
         let metrics = Metrics::new(&*edge.services.meters);
         let times = Times::new(&*edge.services.meters);
         let shards = edge.mailboxes.shards();
+        let weights = edge.services.registry.weights().clone();
         // Persistent sessions count as one more caller.
-        let route_calls = RouteCalls::new(edge.mailboxes.shards() + 1);
+        let route_calls = RouteCalls::new(edge.mailboxes.shards() + 1, weights.clone());
         let room = Room::of(edge.config.max_queue_bytes);
         let strangers = Room::of(edge.config.max_queue_bytes / STRANGERS_PART);
+        let stores = StoreLoad::new(edge.config.max_store_bytes);
         let results_max = edge.config.max_result_bytes;
         Self {
             id: u16::try_from(id).unwrap_or(u16::MAX),
@@ -202,8 +205,9 @@ impl Shard {
             tallies: Tallies::new(),
             paused_by_quota: HashMap::new(),
             wheel: Wheel::new(),
-            turns: Turns::default(),
+            turns: Turns::new(weights),
             work: 0,
+            packets_until: 0,
             read_buffer: vec![0; READ_BUFFER],
             buffers: Vec::new(),
             dirty: Vec::new(),
@@ -211,7 +215,7 @@ impl Shard {
             outgoing: (0..shards).map(|_| Vec::new()).collect(),
             for_others: Vec::new(),
             waiting_for_stores: Vec::new(),
-            store_bytes: 0,
+            stores,
             lookups: 0,
             settings_version: 0,
             standings_version: 0,
@@ -343,7 +347,7 @@ impl Shard {
         to: Seat,
         wrap: impl FnOnce(T) -> Completion + Send + 'static,
     ) -> Then<T> {
-        self.reply_with(to, 0, wrap)
+        self.reply_with(to, Ticket::default(), wrap)
     }
 
     /// Like [`reply`](Self::reply), and counts bytes that are on their way to a durable store until
@@ -351,24 +355,24 @@ impl Shard {
     pub(crate) fn store_reply<T: Send + 'static>(
         &mut self,
         to: Seat,
+        tenant: TenantNumber,
         bytes: usize,
         wrap: impl FnOnce(T) -> Completion + Send + 'static,
     ) -> Then<T> {
-        let bytes = bytes + STORE_OVERHEAD;
-        self.store_bytes += bytes;
-        self.reply_with(to, bytes, wrap)
+        let ticket = self.stores.begin(tenant, bytes);
+        self.reply_with(to, ticket, wrap)
     }
 
     fn reply_with<T: Send + 'static>(
         &self,
         to: Seat,
-        bytes: usize,
+        ticket: Ticket,
         wrap: impl FnOnce(T) -> Completion + Send + 'static,
     ) -> Then<T> {
         let (mailboxes, shard) = (self.edge.mailboxes.clone(), usize::from(self.id));
         Box::new(move |answer| {
             let what = wrap(answer);
-            mailboxes.post(shard, Mail::Completed { to, what, bytes });
+            mailboxes.post(shard, Mail::Completed { to, what, ticket });
         })
     }
 

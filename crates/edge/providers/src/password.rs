@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use argon2::password_hash::PasswordHasher as _;
 use argon2::password_hash::phc::PasswordHash;
 use argon2::{Algorithm, Argon2, Params};
+use bifrust_fair_queue::Weights;
 use bifrust_model::ClientInfo;
 use bifrust_plugin_api::{
     Access, Action, Answer, Auth, AuthAnswer, AuthError, AuthMethod, AuthRequest, ExchangeAnswer,
@@ -52,6 +53,8 @@ pub struct PasswordConfig {
     pub threads: usize,
     /// Maximum number of waiting checks; further clients are refused as busy.
     pub queue_max: usize,
+    /// The weights by which the checks of tenants take turns.
+    pub weights: Weights,
 }
 
 /// Implements [`Auth`] with a users file, and with the users that [`PasswordAuth::change_users`] gets.
@@ -94,7 +97,12 @@ impl PasswordAuth {
             path: config.file.clone(),
             cause,
         };
-        let pool = Pool::start(config.threads.max(1), config.queue_max).map_err(io)?;
+        let pool = Pool::start(
+            config.threads.max(1),
+            config.queue_max,
+            config.weights.clone(),
+        )
+        .map_err(io)?;
         let watch = Watch::start(shared.clone(), stamp).map_err(io)?;
         Ok(Self {
             shared,

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use bifrust_api::ClusterSlot;
 use bifrust_cluster::{Cluster, ClusterId, CoreConfig, Host, NodeRef, PROTOCOL_VERSION};
+use bifrust_fair_queue::Weights;
 use bifrust_plugin_api::Meters;
 use bifrust_rpc::hello::{Identity, Versions};
 use bifrust_rpc::{Certificates, Limits, Rpc, Setup, SetupError};
@@ -104,6 +105,7 @@ pub(crate) struct Around<'a> {
     /// Whether this node shares its data with the others.
     pub(crate) shares_data: bool,
     pub(crate) fingerprints: Fingerprints,
+    pub(crate) weights: Weights,
 }
 
 /// What runs on the cluster thread.
@@ -230,6 +232,7 @@ async fn open(
         config: bifrust_rpc::Config {
             encryption: config.encryption,
             certificates,
+            weights: around.weights.clone(),
             ..bifrust_rpc::Config::default()
         },
         identity: Identity {

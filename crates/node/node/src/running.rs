@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_api::{BackupSlot, ClusterSlot, Health, IntakeSlot, MeterRegistry, Readiness};
 use bifrust_dist::{Deliverer, Dist};
+use bifrust_fair_queue::Weights;
 use bifrust_inbox::{Inbox, WillSender};
 use bifrust_kv::Timekeeper;
 use bifrust_model::{NodeRef, Settings, TenantName};
@@ -49,6 +50,8 @@ pub struct RunningNode {
     /// Runs the tasks of [`crate::registry`].
     pub(crate) registry_tasks: Option<Runtime>,
     pub(crate) when_ended: Arc<WhenEnded>,
+    /// The weights of tenants. All queues share them; the registry sets them.
+    pub(crate) weights: Weights,
     settings: Arc<ConfigSettings>,
     parts: Arc<Parts>,
     stop_within: Duration,
@@ -91,6 +94,7 @@ impl RunningNode {
             metering: None,
             registry_tasks: None,
             when_ended: Arc::default(),
+            weights: Weights::default(),
             settings,
             parts: Arc::default(),
             stop_within: Duration::from_secs(stop_seconds),
@@ -152,6 +156,7 @@ impl RunningNode {
             when_ended: self.when_ended.clone(),
             api: self.cluster_slot.clone(),
             shares_data,
+            weights: self.weights.clone(),
             fingerprints: Arc::new(move || {
                 let users = parts.passwords.get().map(|users| users.fingerprint());
                 [users.unwrap_or_default(), settings.fingerprint()]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bifrust_api::{Broker, BrokerSlot, Health, MeterRegistry, Readiness};
 use bifrust_dist::Dist;
+use bifrust_fair_queue::Weights;
 use bifrust_inbox::Inbox;
 use bifrust_kv::{Clock, Placement, Timekeeper};
 use bifrust_model::{Incarnation, NodeId, NodeRef};
@@ -77,7 +78,7 @@ fn open(
     let auth: Arc<dyn Auth> = if config.is_dev {
         Arc::new(DevAuth::default())
     } else {
-        let passwords = Arc::new(open_users(&config)?);
+        let passwords = Arc::new(open_users(&config, &node.weights)?);
         node.set_passwords(passwords.clone());
         passwords
     };
@@ -111,7 +112,11 @@ fn open(
     let (ranges, is_creator) = if shares {
         open_shared(node, &store, &config, &clock, &events, this, data)?
     } else {
-        let ranges = bifrust_kv::Node::open(store.clone(), kv_config(&config), clock.clone());
+        let ranges = bifrust_kv::Node::open(
+            store.clone(),
+            kv_config(&config, &node.weights),
+            clock.clone(),
+        );
         (ranges.map_err(StartError::service("kv"))?, false)
     };
     node.set_ranges(ranges.clone());
@@ -333,7 +338,7 @@ fn open_shared(
         placement: (config.cluster.as_ref())
             .map_or_else(Placement::default, |cluster| cluster.placement.clone()),
     };
-    let (store, kv) = (store.clone(), kv_config(config));
+    let (store, kv) = (store.clone(), kv_config(config, &node.weights));
     let ranges = bifrust_kv::Node::open_shared(store, kv, clock.clone(), others);
     node.sharing = Some(runtime);
     Ok((ranges.map_err(StartError::service("kv"))?, is_creator))
@@ -371,11 +376,12 @@ fn open_api(
     Ok(Some(server))
 }
 
-fn open_users(config: &Config) -> Result<PasswordAuth, StartError> {
+fn open_users(config: &Config, weights: &Weights) -> Result<PasswordAuth, StartError> {
     let passwords = PasswordAuth::open(&PasswordConfig {
         file: config.auth.file.clone(),
         threads: config.auth.threads,
         queue_max: config.auth.queue_max,
+        weights: weights.clone(),
     })?;
     Ok(passwords)
 }
@@ -447,9 +453,10 @@ pub(crate) fn storage_config(config: &Config) -> bifrust_storage::Config {
     storage
 }
 
-fn kv_config(config: &Config) -> bifrust_kv::Config {
+fn kv_config(config: &Config, weights: &Weights) -> bifrust_kv::Config {
     bifrust_kv::Config {
         queue_bytes_max: size(config.memory.commands),
+        weights: weights.clone(),
         ..bifrust_kv::Config::default()
     }
 }

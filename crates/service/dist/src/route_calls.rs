@@ -8,17 +8,18 @@
 use std::collections::VecDeque;
 
 use ahash::RandomState;
+use bifrust_fair_queue::{FairQueue, Weights};
 use bifrust_model::TenantNumber;
 use hashbrown::HashMap;
 
 /// Calls that all users together may have in flight: half of what the range can queue.
 const OUT_MAX: usize = 32_768;
 
-/// Calls in flight and waiting calls. Tenants that may send a call take turns.
+/// Calls in flight and waiting calls. Tenants that may send a call take turns by weight.
 pub struct RouteCalls<C> {
     lanes: HashMap<TenantNumber, Lane<C>, RandomState>,
-    /// Tenants in the order of their turns, the next one first.
-    turns: VecDeque<TenantNumber>,
+    /// Has one item for each tenant that may have a call to send.
+    turns: FairQueue<TenantNumber>,
     out: usize,
     out_max: usize,
 }
@@ -38,14 +39,14 @@ struct Lane<C> {
 
 impl<C> RouteCalls<C> {
     /// A limit for one of `callers` users that share the total.
-    pub fn new(callers: usize) -> Self {
-        Self::within((OUT_MAX / callers.max(1)).max(2))
+    pub fn new(callers: usize, weights: Weights) -> Self {
+        Self::within((OUT_MAX / callers.max(1)).max(2), weights)
     }
 
-    fn within(out_max: usize) -> Self {
+    fn within(out_max: usize, weights: Weights) -> Self {
         Self {
             lanes: HashMap::default(),
-            turns: VecDeque::new(),
+            turns: FairQueue::new(1, weights),
             out: 0,
             out_max,
         }
@@ -61,7 +62,7 @@ impl<C> RouteCalls<C> {
     /// [`Self::ended`] or [`Self::refused`].
     pub fn begin(&mut self) -> Option<(TenantNumber, C)> {
         while self.out < self.out_max {
-            let tenant = self.turns.pop_front()?;
+            let tenant = self.turns.pop()?;
             let lane = self.lane(tenant);
             lane.has_turn = false;
             if lane.is_asleep || lane.out >= lane.window {
@@ -133,7 +134,7 @@ impl<C> RouteCalls<C> {
         let lane = self.lane(tenant);
         if !lane.has_turn {
             lane.has_turn = true;
-            self.turns.push_back(tenant);
+            self.turns.push(tenant, 1, tenant);
         }
     }
 
@@ -157,7 +158,7 @@ mod tests {
     }
 
     fn of_one(count: usize) -> RouteCalls<usize> {
-        let mut calls = RouteCalls::within(4);
+        let mut calls = RouteCalls::within(4, Weights::default());
         (0..count).for_each(|at| calls.add(ONE, at));
         calls
     }
@@ -181,6 +182,19 @@ mod tests {
         calls.ended(ONE);
         assert!(take(&mut calls).is_empty());
         assert!(calls.lanes.is_empty() && calls.turns.is_empty() && calls.out == 0);
+    }
+
+    #[test]
+    fn tenants_send_calls_by_weight() {
+        let weights = Weights::default();
+        let name = bifrust_model::TenantName::new("two").unwrap();
+        weights.set(TWO, &name, bifrust_fair_queue::Weight::new(3).unwrap());
+        let mut calls = RouteCalls::within(100, weights);
+        for _ in 0..20 {
+            calls.add(ONE, 1);
+            calls.add(TWO, 2);
+        }
+        assert_eq!(take(&mut calls)[..8], [1, 2, 2, 2, 1, 2, 2, 2]);
     }
 
     #[test]

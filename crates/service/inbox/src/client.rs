@@ -154,7 +154,7 @@ impl Inbox {
         let mender = Mender {
             clock: hub.clock.clone(),
             client: client.clone(),
-            routes: Paced::new(routes, hub.clone()),
+            routes: Paced::new(routes, hub.clone(), node.weights()),
             turns: Turns::default(),
         };
         let inner = Inner {

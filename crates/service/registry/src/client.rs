@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
+use bifrust_fair_queue::Weights;
 use bifrust_kv::{Ack, Client, Node};
 use bifrust_model::{Tenant, TenantName, TenantNumber};
 use bifrust_plugin_api::SettingsSource;
@@ -68,7 +69,7 @@ impl Registry {
         settings: Arc<dyn SettingsSource>,
         config: &Config,
     ) -> Result<Self, OpenError> {
-        let tenants = Arc::new(Tenants::new(settings));
+        let tenants = Arc::new(Tenants::new(settings, node.weights()));
         let is_leader = Arc::new(AtomicBool::new(false));
         let (known, leads) = (tenants.clone(), is_leader.clone());
         // The effects of `lead`, which are all tenants, arrive before `host` returns.
@@ -130,6 +131,11 @@ impl Registry {
     /// The tenant with this number, also while its deletion is unfinished. Takes no lock and never waits.
     pub fn by_number(&self, number: TenantNumber) -> Option<Arc<Tenant>> {
         self.tenants.by_number(number)
+    }
+
+    /// The current weights of all tenants, for queues in which they take turns.
+    pub fn weights(&self) -> &Weights {
+        &self.tenants.weights
     }
 
     /// Updates the settings of all tenants. Call this when the version of the settings source

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use bifrust_fair_queue::Weight;
 use bifrust_model::{NodeId, TenantName};
 
 use crate::{Limits, Overrides};
@@ -15,6 +16,8 @@ pub struct TenantState {
     pub settings: Overrides,
     /// Limits of quotas.
     pub quotas: Limits,
+    /// The tenant's share of each stage that is busy, relative to other tenants.
+    pub weight: Weight,
 }
 
 /// A user of MQTT clients. The fields mean the same as in the users file. The registry does not check them.

@@ -35,6 +35,7 @@ pub mod sim;
 mod store;
 mod tenants;
 
+pub use bifrust_fair_queue::{Weight, WeightError};
 pub use bifrust_kv::Then;
 pub use client::Registry;
 pub use client::declare::{CHANGES_MAX, ITEM_BYTES_MAX};

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ahash::RandomState;
 use arc_swap::ArcSwap;
+use bifrust_fair_queue::Weights;
 use bifrust_model::{Settings, Tenant, TenantName, TenantNumber};
 use bifrust_plugin_api::SettingsSource;
 
@@ -43,6 +44,7 @@ pub(crate) struct Tenants {
     index: Mutex<Index>,
     source: Arc<dyn SettingsSource>,
     pub(crate) versions: Versions,
+    pub(crate) weights: Weights,
 }
 
 struct Entry {
@@ -63,13 +65,14 @@ struct Index {
 }
 
 impl Tenants {
-    pub(crate) fn new(source: Arc<dyn SettingsSource>) -> Self {
+    pub(crate) fn new(source: Arc<dyn SettingsSource>, weights: Weights) -> Self {
         Self {
             by_number: Map::with_hasher(RandomState::new()),
             by_name: Map::with_hasher(RandomState::new()),
             index: Mutex::default(),
             source,
             versions: Versions::default(),
+            weights,
         }
     }
 
@@ -204,6 +207,8 @@ impl Tenants {
         is_deleted: bool,
     ) -> Arc<Tenant> {
         let settings = self.settings(&name, state.as_deref());
+        let weight = state.as_ref().map(|state| state.weight);
+        self.weights.set(number, &name, weight.unwrap_or_default());
         let tenant = match self.by_number(number) {
             Some(tenant) => {
                 tenant.settings.store(settings);

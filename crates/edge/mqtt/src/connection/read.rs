@@ -15,12 +15,10 @@ use crate::fault::{Fault, planted};
 use crate::mailbox::Seat;
 use crate::metrics::Way;
 use crate::shard::timer::Timer;
-use crate::shard::turns::PACKET_WORK;
-use crate::shard::{ANSWERS_MAX, READ_BUFFER, Shard};
+use crate::shard::turns::{Allowance, Owner, PACKET_WORK, SOCKET_WORK};
+use crate::shard::{ANSWERS_MAX, Shard};
 use crate::transport::{Read, Transport};
 
-/// Maximum work for one connection per turn, in bytes or their equivalent.
-const WORK_PER_TURN: u64 = 4 * READ_BUFFER as u64;
 /// Maximum number of packets handled from one buffer per turn.
 const PACKETS_PER_TURN: usize = 2048;
 /// Maximum number of reads per turn from a closing connection, whose bytes are discarded.
@@ -85,42 +83,81 @@ impl Shard {
             .and_then(|connection| connection.waker.clone());
         if let Some(waker) = waker {
             self.resume(seat, Pause::Turn);
-            self.read_some(seat, &mut Context::from_waker(&waker));
+            let allowance = Allowance::ALONE;
+            if self.read_some(seat, &mut Context::from_waker(&waker), allowance) {
+                waker.wake();
+            }
         }
     }
 
-    /// Reads from the connection if it is its tenant's turn.
+    /// Reads from the connection now, or queues it for a turn.
     fn read_turn(&mut self, seat: Seat, context: &mut Context<'_>) {
         let Some(connection) = self.connection(seat) else {
             return;
         };
-        let is_reading = connection.pauses.is_empty();
-        let tenant = match connection.session() {
-            Some(session) if is_reading => session.tenant.number,
-            // The tenant is not known yet, or the bytes will only be discarded.
-            _ => return self.read_some(seat, context),
+        let listener = connection.listener.into();
+        let owner = match &connection.phase {
+            Phase::Closing(_) => return self.discard(seat, context),
+            _ if !connection.pauses.is_empty() => return,
+            Phase::Serving(session) => Some(session.tenant.number),
+            _ => self.owner_of_listener(listener),
         };
-        if !self.turns.begin(tenant, seat) {
-            self.pause(seat, Pause::Turn);
-            self.wake_flusher();
-            return;
-        }
-        let before = self.work;
-        self.read_some(seat, context);
-        if let Some(next) = self.turns.end(tenant, self.work - before) {
-            self.resume(next, Pause::Turn);
+        self.turns.note(owner, self.now_ms);
+        let allowance = self.turns.allowance(self.now_ms);
+        if !self.turns.is_free(self.work) || self.read_some(seat, context, allowance) {
+            self.wait_for_turn(owner, seat);
         }
     }
 
-    fn read_some(&mut self, seat: Seat, context: &mut Context<'_>) {
+    /// The tenant of a connection that has no session yet, if its listener serves only one.
+    pub(crate) fn owner_of_listener(&self, listener: usize) -> Owner {
+        let name = self.edge.listeners.get(listener)?.tenant.as_ref()?;
+        Some(self.edge.services.registry.known(name)?.number)
+    }
+
+    fn wait_for_turn(&mut self, owner: Owner, seat: Seat) {
+        self.pause(seat, Pause::Turn);
+        self.turns.wait(owner, seat);
+    }
+
+    /// Reads for a connection that has waited for its turn.
+    pub(crate) fn take_turn(&mut self, owner: Owner, seat: Seat) {
+        let (now_ms, allowance) = (self.now_ms, self.turns.allowance(self.now_ms));
+        let Some(connection) = self.connection(seat) else {
+            return;
+        };
+        if !connection.unpause(Pause::Turn, now_ms) {
+            return;
+        }
+        let Some(waker) = connection.waker.clone() else {
+            return;
+        };
+        if self.read_some(seat, &mut Context::from_waker(&waker), allowance) {
+            self.wait_for_turn(owner, seat);
+        }
+        self.end_doomed();
+        if self.connection(seat).is_none() {
+            waker.wake(); // Its task has to end.
+        }
+    }
+
+    /// Reads until the connection has to wait. Returns true if it stopped because the allowance is used up.
+    fn read_some(&mut self, seat: Seat, context: &mut Context<'_>, allowance: Allowance) -> bool {
         let begun = self.work;
-        while self.work - begun < WORK_PER_TURN {
+        self.work += SOCKET_WORK;
+        self.packets_until = begun.saturating_add(allowance.packets);
+        loop {
+            let is_over = self.work - begun >= allowance.reads;
             let Some(connection) = self.connection(seat) else {
-                return;
+                return false;
             };
             match connection.phase {
-                Phase::Closing(_) => return self.discard(seat, context),
-                _ if !connection.pauses.is_empty() => return,
+                Phase::Closing(_) => {
+                    self.discard(seat, context);
+                    return false;
+                }
+                _ if !connection.pauses.is_empty() => return false,
+                _ if is_over => return true,
                 _ => {}
             }
             if connection.is_held {
@@ -133,15 +170,13 @@ impl Shard {
                 .as_ref()
                 .is_some_and(Transport::is_handshaking);
             if is_handshaking && !self.may_shake_hands(context.waker()) {
-                return;
+                return false;
             }
             match self.read_once(seat, context) {
                 Some(n) => self.work += n as u64,
-                None => return,
+                None => return false,
             }
         }
-        // Let other connections run, then continue with this one.
-        context.waker().wake_by_ref();
     }
 
     /// Reads into the shard's buffer and handles the packets. `None` if nothing could be read.
@@ -318,6 +353,9 @@ impl Shard {
     fn consume(&mut self, seat: Seat, buffer: &[u8]) -> Consumed {
         let mut used = 0;
         for _ in 0..PACKETS_PER_TURN {
+            if self.work >= self.packets_until {
+                break;
+            }
             let Some(connection) = self.connection(seat) else {
                 return Consumed {
                     used,

@@ -17,6 +17,7 @@ use crate::connection::publish::Orphan;
 use crate::session::share::Shared;
 use crate::shard::Shard;
 use crate::shard::share::seat_of;
+use crate::shard::stores::Ticket;
 
 /// An accepted connection.
 pub(crate) struct Arrival {
@@ -85,7 +86,7 @@ pub(crate) enum Mail {
         to: Seat,
         what: Completion,
         /// Bytes that were on their way to a durable store until now.
-        bytes: usize,
+        ticket: Ticket,
     },
     /// A route was added or removed.
     Routed {

@@ -42,7 +42,6 @@ impl Shard {
         for waiting in self.waiting_handshakes.drain(..) {
             waiting.wake();
         }
-        self.next_round();
     }
 
     /// Whether a TLS handshake may continue now. If not, its connection is woken in the next turn.
@@ -57,17 +56,6 @@ impl Shard {
                 self.wake_flusher();
                 false
             }
-        }
-    }
-
-    /// Starts a new round when all ready connections have had their turn.
-    fn next_round(&mut self) {
-        let mut called = Vec::new();
-        if self.turns.next_round(&mut called) {
-            self.wake_flusher();
-        }
-        for seat in called {
-            self.resume(seat, Pause::Turn);
         }
     }
 

@@ -1,26 +1,29 @@
-//! Handles mail from other threads: answers at once, publishes in turns.
+//! Handles mail from other threads: answers at once; publishes, pages of retained messages and new connections in turns
+//! by tenant. The mail of each tenant stays in order.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Instant;
 
+use bifrust_fair_queue::FairQueue;
 use bifrust_model::TenantNumber;
 use tokio::net::TcpStream;
 
 use super::Shard;
-use super::lanes::{Enough, Lanes};
-use super::turns::DELIVERY_WORK;
+use super::turns::{DELIVERY_WORK, Owner, SOCKET_WORK};
 use crate::connection::Task;
 use crate::mailbox::{Arrival, Completion, Handed, Mail, Seat};
 use crate::server::Edge;
 use crate::transport::Transport;
 
-/// Maximum work for publishes from other shards before this shard's connections get a turn.
+/// Maximum work for waiting mail before this shard's connections get a turn.
 const PER_TURN: u64 = 2048 * DELIVERY_WORK;
 
-/// Maximum work for the publishes of one tenant before the next tenant gets a turn.
-const PER_TENANT: u64 = 256 * DELIVERY_WORK;
+/// Work for the mail of a tenant of weight 1 before the next tenant gets a turn.
+const QUANTUM: u32 = 256 * DELIVERY_WORK as u32;
+
+type Lanes = FairQueue<Mail, Owner>;
 
 /// Handles mail until the shard has stopped.
 pub(super) async fn take_mail(shard: Rc<RefCell<Shard>>) {
@@ -29,7 +32,7 @@ pub(super) async fn take_mail(shard: Rc<RefCell<Shard>>) {
         (usize::from(shard.id), shard.edge.clone())
     };
     let mut mails = Vec::new();
-    let mut lanes = Lanes::default();
+    let mut lanes = Lanes::new(QUANTUM, edge.services.registry.weights().clone());
     let mut stop_by: Option<Instant> = None;
     loop {
         if lanes.is_empty() {
@@ -53,22 +56,26 @@ pub(super) async fn take_mail(shard: Rc<RefCell<Shard>>) {
         shard.borrow_mut().refresh_clock();
         for mail in mails.drain(..) {
             if let Some(publication) = mail.publication() {
-                lanes.push(publication.tenant.number, mail);
+                lanes.push(Some(publication.tenant.number), 1, mail);
                 continue;
             }
             if let Some(tenant) = shard.borrow_mut().tenant_of_page(&mail) {
-                lanes.push(tenant, mail);
+                lanes.push(Some(tenant), 1, mail);
                 continue;
             }
             match mail {
-                Mail::Arrived(arrival) => arrive(&shard, arrival),
+                Mail::Arrived(arrival) => {
+                    let owner = shard.borrow().owner_of_listener(arrival.listener);
+                    lanes.push(owner, 1, Mail::Arrived(arrival));
+                }
                 Mail::Visit(run) => visit(shard.clone(), run),
                 Mail::Stop { deadline } => stop_by = Some(deadline),
                 mail => shard.borrow_mut().handle_mail(mail),
             }
         }
-        let mut shard = shard.borrow_mut();
-        shard.hand_on(&mut lanes, &edge);
+        let shared = &shard;
+        let mut shard = shared.borrow_mut();
+        shard.hand_on(&mut lanes, &edge, shared);
         // Deliver what was sent before the stop request first.
         if let Some(deadline) = stop_by
             && !shard.is_stopping
@@ -97,13 +104,13 @@ fn visit(shard: Rc<RefCell<Shard>>, run: Box<dyn FnOnce(&mut Shard) + Send>) {
     });
 }
 
-fn arrive(shared: &Rc<RefCell<Shard>>, arrival: Arrival) {
+fn arrive(shard: &mut Shard, shared: &Rc<RefCell<Shard>>, arrival: Arrival) {
     let Arrival {
         stream,
         peer,
         listener,
     } = arrival;
-    let mut shard = shared.borrow_mut();
+    shard.work += SOCKET_WORK;
     let settled = match shard.edge.listeners.get(listener) {
         Some(listener) if !shard.is_stopping => listener.clone(),
         _ => return shard.turn_away(listener),
@@ -141,28 +148,28 @@ impl Shard {
         }
     }
 
-    /// Delivers publishes, tenant by tenant, until this turn is over or none is left.
-    fn hand_on(&mut self, lanes: &mut Lanes, edge: &Edge) {
+    /// Handles waiting mail, tenant by tenant, until this turn is over or none is left.
+    fn hand_on(&mut self, lanes: &mut Lanes, edge: &Edge, shared: &Rc<RefCell<Self>>) {
         let turn_ends = self.work + PER_TURN;
-        while self.work < turn_ends && !lanes.is_empty() {
-            let lane_ends = self.work + PER_TENANT;
+        while self.work < turn_ends {
             let mut handed = Handed::default();
-            let tenant = lanes.turn(|mail| {
-                self.hand_on_one(mail, &mut handed);
-                if self.work >= lane_ends {
-                    Enough::Yes
-                } else {
-                    Enough::No
-                }
+            let served = lanes.serve((turn_ends - self.work) as usize, |mail| {
+                let before = self.work;
+                self.hand_on_one(mail, &mut handed, shared);
+                (self.work - before) as usize
             });
-            if let Some(tenant) = tenant {
+            let Some(owner) = served else {
+                return;
+            };
+            self.turns.note(owner, self.now_ms);
+            if let Some(tenant) = owner.filter(|_| handed.publishes > 0) {
                 let id = usize::from(self.id);
                 edge.mailboxes.handed_on(id, tenant, &handed);
             }
         }
     }
 
-    fn hand_on_one(&mut self, mail: Mail, handed: &mut Handed) {
+    fn hand_on_one(&mut self, mail: Mail, handed: &mut Handed, shared: &Rc<RefCell<Self>>) {
         let before = self.work;
         match mail {
             Mail::Publish(publication) => {
@@ -177,6 +184,7 @@ impl Shard {
                 self.deliver_shared(handoff.to, handoff.shared);
                 handed.add(&publication, 1);
             }
+            Mail::Arrived(arrival) => arrive(self, shared, arrival),
             other => self.handle_mail(other),
         }
         self.work += DELIVERY_WORK; // publishes without receivers cost a lookup too
@@ -196,8 +204,8 @@ impl Shard {
                 deliveries,
             } => self.pushed(to, epoch, deliveries),
             Mail::Kick { to } => self.kicked(to),
-            Mail::Completed { to, what, bytes } => {
-                self.stored(bytes);
+            Mail::Completed { to, what, ticket } => {
+                self.stores.end(ticket);
                 self.complete(to, what);
             }
             Mail::Routed {

@@ -105,24 +105,29 @@ impl Shard {
             }
             return self.publish_oversize(seat, &publication.message);
         }
-        let bytes = publication.message.weight();
+        let (tenant, bytes) = (publication.tenant.number, publication.message.weight());
         let done: crate::mailbox::Then<Result<(), PublishError>> = match token {
             Some(token) => {
                 // The retained copy is stored, so the message cannot be refused any more (guarantee
                 // C3).
                 let is_stored = publication.message.retain;
-                self.store_reply(seat, bytes, move |result: Result<(), PublishError>| {
-                    let result = result.map_err(|error| {
-                        if is_stored {
-                            PublishError::Unknown
-                        } else {
-                            error
-                        }
-                    });
-                    Completion::Delivered(token, result)
-                })
+                self.store_reply(
+                    seat,
+                    tenant,
+                    bytes,
+                    move |result: Result<(), PublishError>| {
+                        let result = result.map_err(|error| {
+                            if is_stored {
+                                PublishError::Unknown
+                            } else {
+                                error
+                            }
+                        });
+                        Completion::Delivered(token, result)
+                    },
+                )
             }
-            None => self.store_reply(seat, bytes, Completion::DeliveredUnasked),
+            None => self.store_reply(seat, tenant, bytes, Completion::DeliveredUnasked),
         };
         if !is_durable {
             return self.route_to_others(seat, &publication, elsewhere, Some(done));
@@ -328,9 +333,14 @@ impl Shard {
     /// Stops reading from a publisher while too many bytes are on their way to durable stores.
     pub(crate) fn wait_for_stores(&mut self, seat: Seat) {
         let is_crowded = self.lookups > self.lookups_max();
-        if is_crowded || self.store_bytes > self.edge.config.max_store_bytes {
+        if is_crowded || (self.stores.is_full() && !self.is_light(seat)) {
             self.hold_publisher(seat);
         }
+    }
+
+    fn is_light(&mut self, seat: Seat) -> bool {
+        let tenant = self.publisher(seat).map(|session| session.tenant.number);
+        tenant.is_some_and(|tenant| self.stores.is_light(tenant))
     }
 
     pub(crate) fn hold_publisher(&mut self, seat: Seat) {
@@ -348,15 +358,10 @@ impl Shard {
         LOOKUPS_MAX / self.outgoing.len().max(1)
     }
 
-    /// Records that bytes have reached their store.
-    pub(crate) fn stored(&mut self, bytes: usize) {
-        self.store_bytes = self.store_bytes.saturating_sub(bytes);
-    }
-
     /// Lets publishers continue when the stores and the other shards have caught up.
     pub(super) fn resume_publishers(&mut self) {
         if self.waiting_for_stores.is_empty()
-            || self.store_bytes > self.edge.config.max_store_bytes / 2
+            || !self.stores.has_room()
             || self.lookups > self.lookups_max() / 2
         {
             return;

@@ -1,235 +1,260 @@
-//! Decides which connections may read now. Tenants take turns, so that a tenant with many busy
-//! connections delays only itself.
+//! Decides which connections may read now. Tenants take turns by weight, so that a tenant with many busy connections
+//! delays only itself.
 //!
-//! A round is one pass over the ready connections. The connections of each tenant may do a limited
-//! amount of work in it; the rest waits for the next round, in order of arrival. For a tenant that
-//! stays below its share, or is alone, this costs one map lookup per turn of a connection.
+//! A shard works in rounds. While the round has work left and no connection waits, a connection reads as soon as its
+//! socket is ready, which costs two comparisons. Otherwise it waits in its tenant's lane. Between two rounds the shard
+//! writes what it has collected, takes its mail, and asks the kernel which sockets are ready.
 
-use std::collections::VecDeque;
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::{Poll, Waker};
 
-use ahash::RandomState;
+use bifrust_fair_queue::{FairQueue, Weights};
 use bifrust_model::TenantNumber;
-use hashbrown::HashMap;
 
+use super::{READ_BUFFER, Shard};
 use crate::mailbox::Seat;
 
-/// Maximum work of one tenant per round: bytes read, plus the work for packets and deliveries.
-pub(crate) const SHARE: u64 = 512 << 10;
-/// Work that a packet counts in addition to its bytes.
+/// Work that a packet counts in addition to its bytes. The unit of work is a byte that is read.
 pub(crate) const PACKET_WORK: u64 = 64;
 /// Work for delivering a message to one receiver.
 pub(crate) const DELIVERY_WORK: u64 = 64;
+/// Work for the system calls of a connection's turn, or of its arrival.
+pub(crate) const SOCKET_WORK: u64 = 2048;
 
-/// The state of a tenant that has worked recently.
-#[derive(Default)]
-struct Lane {
-    /// Work done, minus the shares of the rounds since then.
-    used: u64,
-    waiting: VecDeque<Seat>,
-    /// The connection that was woken and has not read yet. No other one may overtake it in this
-    /// round.
-    called: Option<Seat>,
+/// Work of a tenant of weight 1 per turn.
+const QUANTUM: u32 = 32 << 10;
+
+/// Work per round while one tenant has the shard to itself. Long rounds need fewer writes per message.
+const ROUND_ALONE: u64 = 512 << 10;
+/// Work per round while tenants share the shard. A quiet tenant's packet waits for about two rounds.
+const ROUND_SHARED: u64 = 128 << 10;
+
+/// The shard counts as shared for this many milliseconds after it has changed from one tenant to another.
+const SHARED_MS: u64 = 10_000;
+
+/// Owns a lane; `None` for the connections whose tenant is not known yet.
+pub(crate) type Owner = Option<TenantNumber>;
+
+/// Limits the work of one connection in one turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Allowance {
+    /// After this much work, nothing more is read from the socket.
+    pub(crate) reads: u64,
+    /// After this much work, packets that were already read wait for the next turn.
+    pub(crate) packets: u64,
 }
 
-impl Lane {
-    /// Takes the next waiting connection if the tenant has work left in this round.
-    fn call(&mut self) -> Option<Seat> {
-        if self.used >= SHARE || self.called.is_some() {
-            return None;
-        }
-        self.called = self.waiting.pop_front();
-        self.called
-    }
+impl Allowance {
+    pub(crate) const ALONE: Self = Self {
+        reads: 4 * READ_BUFFER as u64,
+        packets: u64::MAX,
+    };
+    const SHARED: Self = Self {
+        reads: ROUND_SHARED,
+        packets: ROUND_SHARED,
+    };
 }
 
 /// The turns of one shard.
-#[derive(Default)]
 pub(crate) struct Turns {
-    lanes: HashMap<TenantNumber, Lane, RandomState>,
+    waiting: FairQueue<(Owner, Seat), Owner>,
+    /// The shard's total work at which this round ends.
+    round_ends: u64,
+    /// The tenant that worked last.
+    latest: Owner,
+    shared_until_ms: u64,
+    /// Wakes [`run_rounds`].
+    waker: Option<Waker>,
 }
 
 impl Turns {
-    /// Whether this connection may read now. Otherwise it is woken once, later.
-    pub(crate) fn begin(&mut self, tenant: TenantNumber, seat: Seat) -> bool {
-        let lane = self.lanes.entry(tenant).or_default();
-        if lane.called == Some(seat) {
-            lane.called = None;
-            return true;
+    pub(crate) fn new(weights: Weights) -> Self {
+        Self {
+            waiting: FairQueue::new(QUANTUM, weights),
+            round_ends: ROUND_ALONE,
+            latest: None,
+            shared_until_ms: 0,
+            waker: None,
         }
-        let is_free = lane.used < SHARE && lane.called.is_none() && lane.waiting.is_empty();
-        if !is_free {
-            lane.waiting.push_back(seat);
-        }
-        is_free
     }
 
-    /// Counts the work of a connection. Returns the tenant's next connection in this round.
-    pub(crate) fn end(&mut self, tenant: TenantNumber, work: u64) -> Option<Seat> {
-        let lane = self.lanes.get_mut(&tenant)?;
-        lane.used += work;
-        lane.call()
+    /// Notes that a tenant has work for the shard.
+    #[inline]
+    pub(crate) fn note(&mut self, owner: Owner, now_ms: u64) {
+        if owner != self.latest
+            && let Some(tenant) = owner
+            && self.latest.replace(tenant).is_some()
+        {
+            self.shared_until_ms = now_ms + SHARED_MS;
+        }
     }
 
-    /// Starts a round and adds the connections to wake. Returns true if connections still wait.
-    pub(crate) fn next_round(&mut self, called: &mut Vec<Seat>) -> bool {
-        let is_alone = self.lanes.len() == 1;
-        let mut is_awaited = false;
-        self.lanes.retain(|_, lane| {
-            // Excess work is deducted from later shares, unless there is no other tenant.
-            lane.used = if is_alone {
-                0
-            } else {
-                lane.used.saturating_sub(SHARE)
-            };
-            // A woken connection that did not read was paused for another reason.
-            lane.called = None;
-            called.extend(lane.call());
-            let is_idle = lane.called.is_none() && lane.waiting.is_empty();
-            is_awaited |= !is_idle;
-            !is_idle || lane.used > 0
-        });
-        is_awaited
+    /// Whether a connection may read without waiting. `work` is the shard's total.
+    #[inline]
+    pub(crate) fn is_free(&self, work: u64) -> bool {
+        work < self.round_ends && self.waiting.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn allowance(&self, now_ms: u64) -> Allowance {
+        if now_ms < self.shared_until_ms {
+            Allowance::SHARED
+        } else {
+            Allowance::ALONE
+        }
+    }
+
+    /// Queues a connection behind the waiting ones of its tenant.
+    pub(crate) fn wait(&mut self, owner: Owner, seat: Seat) {
+        self.waiting.push(owner, 1, (owner, seat));
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+
+    fn begin_round(&mut self, work: u64, now_ms: u64) {
+        let is_shared = now_ms < self.shared_until_ms;
+        self.round_ends = work + if is_shared { ROUND_SHARED } else { ROUND_ALONE };
+    }
+
+    /// The next connection in this round.
+    fn next(&mut self, work: u64) -> Option<(Owner, Seat)> {
+        (work < self.round_ends).then(|| self.waiting.pop())?
+    }
+
+    /// Counts the work of the connection that [`next`](Self::next) returned.
+    fn charge(&mut self, work: u64) {
+        (self.waiting).charge(usize::try_from(work).unwrap_or(usize::MAX));
+    }
+}
+
+/// Gives the waiting connections their turns. Must run without tokio's budget of operations per task, because it reads
+/// for many tasks.
+pub(super) async fn run_rounds(shard: Rc<RefCell<Shard>>) {
+    loop {
+        poll_fn(|context| {
+            let turns = &mut shard.borrow_mut().turns;
+            if turns.waiting.is_empty() {
+                turns.waker = Some(context.waker().clone());
+                return Poll::Pending;
+            }
+            Poll::Ready(())
+        })
+        .await;
+        // Continues after the runtime has polled the sockets, so connections that became ready take part in the round.
+        tokio::task::yield_now().await;
+        shard.borrow_mut().run_round();
+    }
+}
+
+impl Shard {
+    fn run_round(&mut self) {
+        self.refresh_clock();
+        self.turns.begin_round(self.work, self.now_ms);
+        while let Some((owner, seat)) = self.turns.next(self.work) {
+            let before = self.work;
+            self.take_turn(owner, seat);
+            self.turns.charge(self.work - before);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use bifrust_fair_queue::Weight;
+    use bifrust_model::TenantName;
+
     use super::*;
 
-    const FLOOD: TenantNumber = TenantNumber(1);
-    const QUIET: TenantNumber = TenantNumber(2);
-    /// The connection of a quiet tenant; all others belong to a busy one.
-    const SINGLE: u32 = 1000;
+    const FLOOD: Owner = Some(TenantNumber(1));
+    const OTHER: Owner = Some(TenantNumber(2));
 
-    fn seat(slot: u32) -> Seat {
-        Seat {
-            slot,
-            generation: 0,
-        }
-    }
-
-    fn tenant_of(slot: u32) -> TenantNumber {
-        match slot {
-            SINGLE => QUIET,
-            _ => FLOOD,
-        }
-    }
-
-    /// A shard in which each connection of the busy tenant always has this much work.
+    /// A shard whose connections always have more to read.
     struct Bed {
         turns: Turns,
-        ready: VecDeque<u32>,
-        served: Vec<u32>,
         work: u64,
     }
 
     impl Bed {
-        fn new(flood: u32, work: u64) -> Self {
-            Self {
-                turns: Turns::default(),
-                ready: (0..flood).collect(),
-                served: Vec::new(),
-                work,
+        /// Each tenant comes with its number of connections.
+        fn new(weights: Weights, tenants: &[(Owner, u32)]) -> Self {
+            let mut bed = Self {
+                turns: Turns::new(weights),
+                work: 0,
+            };
+            for (owner, connections) in tenants {
+                (0..*connections).for_each(|slot| bed.arrive(*owner, slot));
             }
+            bed
         }
 
-        /// Runs all ready connections and starts the next round, like the shard.
-        fn pass(&mut self) {
-            for _ in 0..self.ready.len() {
-                if let Some(slot) = self.ready.pop_front() {
-                    self.turn(slot);
+        fn arrive(&mut self, owner: Owner, slot: u32) {
+            self.turns.note(owner, 0);
+            let generation = 0;
+            self.turns.wait(owner, Seat { slot, generation });
+        }
+
+        /// Runs rounds in which each turn of a connection is this much work. Returns the turns.
+        fn run(&mut self, rounds: usize, work: impl Fn(Owner) -> u64) -> Vec<(Owner, u32)> {
+            let mut served = Vec::new();
+            for _ in 0..rounds {
+                self.turns.begin_round(self.work, 0);
+                while let Some((owner, seat)) = self.turns.next(self.work) {
+                    served.push((owner, seat.slot));
+                    self.work += work(owner);
+                    self.turns.wait(owner, seat);
+                    self.turns.charge(work(owner));
                 }
             }
-            let mut called = Vec::new();
-            self.turns.next_round(&mut called);
-            self.ready.extend(called.iter().map(|seat| seat.slot));
-        }
-
-        fn turn(&mut self, slot: u32) {
-            let tenant = tenant_of(slot);
-            if !self.turns.begin(tenant, seat(slot)) {
-                return;
-            }
-            self.served.push(slot);
-            let work = if slot == SINGLE { 100 } else { self.work };
-            if let Some(next) = self.turns.end(tenant, work) {
-                self.ready.push_back(next.slot);
-            }
-            if slot != SINGLE {
-                self.ready.push_back(slot);
-            }
+            served
         }
     }
 
+    fn turns_of(owner: Owner, served: &[(Owner, u32)]) -> usize {
+        served.iter().filter(|turn| turn.0 == owner).count()
+    }
+
     #[test]
-    fn a_flood_delays_another_tenant_by_no_more_than_its_share() {
-        let work = SHARE / 2;
-        let mut bed = Bed::new(50, work);
-        for _ in 0..20 {
-            bed.pass();
-        }
-        for _ in 0..100 {
-            let before = bed.served.len();
-            bed.ready.push_back(SINGLE);
-            bed.pass();
-            let served = &bed.served[before..];
-            let waited = served.iter().position(|slot| *slot == SINGLE).unwrap();
-            assert!(waited as u64 * work <= SHARE, "{waited} turns of the flood");
-        }
+    fn a_new_tenant_reads_in_the_next_round_of_a_flood() {
+        let mut bed = Bed::new(Weights::default(), &[(FLOOD, 5_000)]);
+        bed.run(3, |_| SOCKET_WORK);
+        assert!(!bed.turns.is_free(bed.work));
+        bed.arrive(OTHER, 0);
+        assert!(turns_of(OTHER, &bed.run(1, |_| SOCKET_WORK)) > 0);
     }
 
     #[test]
     fn the_connections_of_one_tenant_take_turns_too() {
-        let mut bed = Bed::new(50, SHARE);
-        while bed.served.len() < 500 {
-            bed.pass();
-        }
-        for slot in 0..50 {
-            let turns = bed.served[..500].iter().filter(|s| **s == slot).count();
-            assert_eq!(turns, 10, "connection {slot}");
-        }
+        let mut bed = Bed::new(Weights::default(), &[(FLOOD, 50)]);
+        let slots = bed.run(100, |_| ROUND_ALONE).into_iter().map(|turn| turn.1);
+        assert!(slots.eq((0..50).chain(0..50)));
     }
 
     #[test]
-    fn a_tenant_that_exceeds_its_share_waits_longer() {
-        let mut bed = Bed::new(1, 10 * SHARE);
-        bed.ready.push_back(SINGLE);
-        bed.pass();
-        let mut singles = 0;
-        while bed.served.iter().filter(|slot| **slot == 0).count() < 2 {
-            // The other tenant continues meanwhile.
-            bed.ready.push_back(SINGLE);
-            bed.pass();
-            singles += 1;
-        }
-        assert_eq!(singles, 10);
+    fn work_is_shared_by_weight_and_not_by_connections() {
+        let weights = Weights::default();
+        let name = TenantName::new("other").unwrap();
+        weights.set(TenantNumber(2), &name, Weight::new(3).unwrap());
+        let mut bed = Bed::new(weights, &[(FLOOD, 100), (OTHER, 1)]);
+        // A turn of the flood is ten times as much work, and more than its quantum.
+        let served = bed.run(1_000, |owner| if owner == FLOOD { 100_000 } else { 10_000 });
+        let (flood, other) = (turns_of(FLOOD, &served), turns_of(OTHER, &served));
+        assert!((29 * flood..31 * flood).contains(&other), "{flood} {other}");
     }
 
     #[test]
-    fn a_single_tenant_never_waits() {
-        let mut bed = Bed::new(1, 10 * SHARE);
-        for round in 1..10 {
-            bed.pass();
-            bed.pass();
-            assert!(bed.served.len() >= round, "{round}");
+    fn turns_are_short_only_while_tenants_share_the_shard() {
+        let mut turns = Turns::new(Weights::default());
+        let alone = turns.allowance(0);
+        for owner in [FLOOD, None, FLOOD] {
+            turns.note(owner, 5);
         }
-    }
-
-    #[test]
-    fn a_connection_that_misses_its_turn_delays_no_other() {
-        let mut turns = Turns::default();
-        assert!(turns.begin(FLOOD, seat(0)));
-        assert_eq!(turns.end(FLOOD, SHARE), None);
-        assert!(!turns.begin(FLOOD, seat(1)));
-        assert!(!turns.begin(FLOOD, seat(2)));
-        let mut called = Vec::new();
-        assert!(turns.next_round(&mut called));
-        assert!(turns.next_round(&mut called));
-        assert_eq!(called, [seat(1), seat(2)]);
-        assert!(turns.begin(FLOOD, seat(2)));
-        assert_eq!(turns.end(FLOOD, 1), None);
-        assert!(!turns.next_round(&mut called));
-        assert!(!turns.next_round(&mut called));
-        assert!(turns.lanes.is_empty());
+        assert_eq!(turns.allowance(5), alone);
+        turns.note(OTHER, 5);
+        assert!(turns.allowance(5).packets < alone.packets);
+        turns.note(OTHER, SHARED_MS);
+        assert_eq!(turns.allowance(5 + SHARED_MS), alone);
     }
 }

@@ -1,9 +1,8 @@
 //! The threads that check passwords, and their limited queue.
 //!
-//! Each tenant has its own lane in the queue, and unknown users share one. Lanes take turns, so
-//! many wrong passwords for one tenant delay only that tenant. A lane may fill half of the queue.
+//! Each tenant has its own lane in the queue, and unknown users share one. Lanes take turns by weight, so
+//! many wrong passwords for one tenant delay only that tenant. A lane may hold as many checks as there are free places.
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -11,10 +10,10 @@ use std::thread::JoinHandle;
 use argon2::Argon2;
 use argon2::password_hash::PasswordVerifier as _;
 use argon2::password_hash::phc::PasswordHash;
+use bifrust_fair_queue::{FairQueue, Room, Usage, Weights};
 use bifrust_model::TenantName;
 use bifrust_plugin_api::{AuthAnswer, AuthError, Granted, Refusal};
 use bytes::Bytes;
-use hashbrown::HashMap;
 
 use super::table::Account;
 use crate::later::{Answering, Waiting, later};
@@ -96,33 +95,32 @@ pub(super) fn is_right(password: &[u8], hash: &PasswordHash) -> bool {
     Argon2::default().verify_password(password, hash).is_ok()
 }
 
-#[derive(Default)]
 struct Queue {
-    lanes: HashMap<Option<TenantName>, VecDeque<(Job, Answering<AuthAnswer>)>>,
-    turns: VecDeque<Option<TenantName>>,
-    len: usize,
+    jobs: FairQueue<(Job, Answering<AuthAnswer>), Option<TenantName>>,
+    room: Room<Option<TenantName>>,
     is_stopped: bool,
 }
 
 impl Queue {
-    fn next(&mut self) -> Option<(Job, Answering<AuthAnswer>)> {
-        let lane = self.turns.pop_front()?;
-        let jobs = self.lanes.get_mut(&lane)?;
-        let job = jobs.pop_front();
-        if jobs.is_empty() {
-            self.lanes.remove(&lane);
-        } else {
-            self.turns.push_back(lane);
+    fn new(items: usize, weights: Weights) -> Self {
+        let bytes = usize::MAX;
+        Self {
+            jobs: FairQueue::new(1, weights),
+            room: Room::new(Usage { items, bytes }),
+            is_stopped: false,
         }
-        self.len -= usize::from(job.is_some());
-        job
+    }
+
+    fn next(&mut self) -> Option<(Job, Answering<AuthAnswer>)> {
+        let (job, answering) = self.jobs.pop()?;
+        self.room.give(job.lane(), Usage { items: 1, bytes: 0 });
+        Some((job, answering))
     }
 }
 
 struct Shared {
     queue: Mutex<Queue>,
     ready: Condvar,
-    queue_max: usize,
 }
 
 impl Shared {
@@ -146,12 +144,11 @@ impl std::fmt::Debug for Pool {
 }
 
 impl Pool {
-    pub(super) fn start(threads: usize, queue_max: usize) -> io::Result<Self> {
+    pub(super) fn start(threads: usize, queue_max: usize, weights: Weights) -> io::Result<Self> {
         let pool = Self {
             shared: Arc::new(Shared {
-                queue: Mutex::default(),
+                queue: Mutex::new(Queue::new(queue_max, weights)),
                 ready: Condvar::new(),
-                queue_max,
             }),
             threads: Mutex::default(),
         };
@@ -171,43 +168,28 @@ impl Pool {
     /// Adds a check to the queue; `None` if there is no room.
     pub(super) fn submit(&self, job: Job) -> Option<Waiting<AuthAnswer>> {
         let mut queue = self.shared.queue();
-        if queue.is_stopped || queue.len >= self.shared.queue_max {
-            return None;
-        }
-        let lane = job.lane();
-        let waiting_in_lane = queue.lanes.get(&lane).map_or(0, VecDeque::len);
-        if waiting_in_lane >= self.shared.queue_max.div_ceil(2) {
+        if queue.is_stopped || !queue.room.take(job.lane(), 0) {
             return None;
         }
         let (answering, waiting) = later();
-        if waiting_in_lane == 0 {
-            queue.turns.push_back(lane.clone());
-        }
-        queue
-            .lanes
-            .entry(lane)
-            .or_default()
-            .push_back((job, answering));
-        queue.len += 1;
+        queue.jobs.push(job.lane(), 1, (job, answering));
         drop(queue);
         self.shared.ready.notify_one();
         Some(waiting)
     }
 
     pub(super) fn waiting(&self) -> usize {
-        self.shared.queue().len
+        self.shared.queue().jobs.len()
     }
 
     pub(super) fn stop(&self) {
         let left = {
             let mut queue = self.shared.queue();
             queue.is_stopped = true;
-            queue.turns.clear();
-            queue.len = 0;
-            std::mem::take(&mut queue.lanes)
+            queue.jobs.extract(|_| true)
         };
         self.shared.ready.notify_all();
-        for (_, answering) in left.into_values().flatten() {
+        for (_, answering) in left {
             answering.answer(Err(AuthError::Busy));
         }
         let threads =
@@ -241,5 +223,37 @@ fn work(shared: &Shared) {
         if answering.is_awaited() {
             answering.answer(job.run());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bifrust_fair_queue::Weight;
+    use bifrust_model::TenantNumber;
+
+    use super::*;
+    use crate::password::tests::user;
+
+    #[test]
+    fn checks_take_turns_by_weight_and_two_tenants_cannot_fill_the_queue() {
+        let weights = Weights::default();
+        let heavy = TenantName::new("heavy").unwrap();
+        weights.set(TenantNumber(1), &heavy, Weight::new(3).unwrap());
+        // Without threads, all checks stay in the queue.
+        let pool = Pool::start(0, 40, weights).unwrap();
+        let accepted = |tenant: &str| {
+            let account = Account::new(&user(tenant, "bob", "secret"), None, 1).unwrap();
+            let granted = Granted {
+                tenant: account.tenant.clone(),
+                user: None,
+            };
+            let (account, fingerprint) = (Arc::new(account), blake3::hash(b""));
+            let job = || Job::new(account.clone(), Bytes::new(), fingerprint, granted.clone());
+            (0..40).filter_map(|_| pool.submit(job())).count()
+        };
+        assert_eq!(["light", "heavy", "late"].map(accepted), [20, 10, 5]);
+        let next = || Some(pool.shared.queue().next()?.0.lane()?.to_string());
+        let order: Vec<_> = std::iter::from_fn(next).take(6).collect();
+        assert_eq!(order, ["light", "heavy", "heavy", "heavy", "late", "light"]);
     }
 }

@@ -46,6 +46,7 @@ fn bed_with(users: &[(&str, &str, &str)], threads: usize, queue_max: usize) -> B
         file: path,
         threads,
         queue_max,
+        weights: Weights::default(),
     };
     let auth = PasswordAuth::open(&config).unwrap();
     Bed {
@@ -54,7 +55,7 @@ fn bed_with(users: &[(&str, &str, &str)], threads: usize, queue_max: usize) -> B
     }
 }
 
-fn user(tenant: &str, name: &str, password: &str) -> User {
+pub(super) fn user(tenant: &str, name: &str, password: &str) -> User {
     User {
         tenant: tenant.to_owned(),
         name: name.to_owned(),

@@ -5,6 +5,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bifrust_dist::{Publication, RouteCalls, RouteError};
+use bifrust_fair_queue::Weights;
 use bifrust_kv::Then;
 use bifrust_model::{Hlc, Subscription, TenantNumber, TopicFilter};
 
@@ -76,9 +77,9 @@ enum Change {
 }
 
 impl Paced {
-    pub(crate) fn new(routes: Arc<dyn Routes>, hub: Arc<Hub>) -> Self {
+    pub(crate) fn new(routes: Arc<dyn Routes>, hub: Arc<Hub>, weights: Weights) -> Self {
         let state = Mutex::new(State {
-            calls: RouteCalls::new(CALLERS),
+            calls: RouteCalls::new(CALLERS, weights),
             is_calling: false,
         });
         Self(Arc::new(Inner { routes, hub, state }))

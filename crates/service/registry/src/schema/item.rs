@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use crate::overrides::SettingValue;
-use crate::{ApiKey, Item, Kind, Overrides, Placement, Quota, Role, TenantState, User};
+use crate::{ApiKey, Item, Kind, Overrides, Placement, Quota, Role, TenantState, User, Weight};
 
 const VERSION: u8 = 1;
 
@@ -110,6 +110,9 @@ pub(super) struct ItemRecord {
     expires_at: Option<u64>,
     #[prost(string, repeated, tag = "12")]
     node_roles: Vec<String>,
+    /// Missing for the default.
+    #[prost(uint64, optional, tag = "13")]
+    weight: Option<u64>,
 }
 
 /// A setting or quota. Its value is the switch or the word if there is one, else the number.
@@ -172,6 +175,8 @@ impl From<&Item> for ItemRecord {
         match item {
             Item::Tenant(state) => {
                 record.is_suspended = state.is_suspended;
+                record.weight =
+                    (state.weight != Weight::default()).then(|| state.weight.get().into());
                 let settings = state.settings.values();
                 record.settings = settings.map(|(name, value)| named(name, value)).collect();
                 let quota = |(quota, limit): (Quota, u64)| {
@@ -216,6 +221,8 @@ impl TryFrom<ItemRecord> for Item {
     fn try_from(record: ItemRecord) -> Result<Self, RecordError> {
         Ok(match kind(record.kind)? {
             Kind::Tenant => Self::Tenant(TenantState {
+                weight: Weight::new(record.weight.unwrap_or(1))
+                    .map_err(|_| RecordError::Invalid("weight"))?,
                 is_suspended: record.is_suspended,
                 settings: settings(record.settings)?,
                 quotas: (record.quotas.iter().map(quota)).collect::<Result<_, _>>()?,
@@ -276,17 +283,20 @@ pub(super) mod tests {
             0..4,
         );
         let quotas = prop::collection::vec((prop::sample::select(Quota::ALL), any::<u64>()), 0..3);
-        (any::<bool>(), settings, quotas).prop_map(|(is_suspended, values, quotas)| {
-            let mut settings = Overrides::default();
-            for (name, value) in values {
-                settings.set(name, &value).unwrap();
-            }
-            TenantState {
-                is_suspended,
-                settings,
-                quotas: quotas.into_iter().collect(),
-            }
-        })
+        (any::<bool>(), settings, quotas, 1..=3u64).prop_map(
+            |(is_suspended, values, quotas, weight)| {
+                let mut settings = Overrides::default();
+                for (name, value) in values {
+                    settings.set(name, &value).unwrap();
+                }
+                TenantState {
+                    is_suspended,
+                    settings,
+                    quotas: quotas.into_iter().collect(),
+                    weight: Weight::new(weight).unwrap(),
+                }
+            },
+        )
     }
 
     pub(crate) fn items() -> impl Strategy<Value = Item> {

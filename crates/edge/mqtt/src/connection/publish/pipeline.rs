@@ -81,7 +81,7 @@ impl Shard {
         let Publication {
             tenant, message, ..
         } = publication;
-        let done = self.store_reply(seat, message.weight(), move |result| {
+        let done = self.store_reply(seat, tenant.number, message.weight(), move |result| {
             Completion::Retained(number, result)
         });
         if is_dated_back {
@@ -106,7 +106,7 @@ impl Shard {
         let tenant = publication.tenant.number;
         edge.copies.begin(tenant);
         let copies = edge.clone();
-        let done = self.store_reply(seat, message.weight(), move |result| {
+        let done = self.store_reply(seat, tenant, message.weight(), move |result| {
             copies.copies.end(tenant);
             Completion::RetainedUnasked(topic, is_cleared, result)
         });

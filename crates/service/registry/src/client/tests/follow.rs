@@ -103,7 +103,7 @@ proptest! {
     ) {
         let node = node();
         let registry = open(&node);
-        let tenants = Arc::new(Tenants::new(Arc::new(DefaultSettings::default())));
+        let tenants = Arc::new(Tenants::new(Arc::new(DefaultSettings::default()), Default::default()));
         let items = Arc::new(Items::default());
         let watched = Arc::new(Mutex::new(BTreeMap::new()));
         let told = watched.clone();
