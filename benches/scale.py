@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""How the broker grows: filters, retained topics, topics that are new, idle connections.
+"""How the broker grows: filters, retained topics, topics that are new, idle connections, more load than memory.
 
 Every line has a bar; the script prints pass or fail for each and ends with exit code 1 if any
 failed. Memory is the resident set of the broker's own process as the operating system accounts
@@ -11,6 +11,7 @@ The curve of match latency is printed as a table. It needs openssl for a certifi
 """
 
 import argparse
+import concurrent.futures
 import contextlib
 import json
 import os
@@ -33,14 +34,22 @@ memory_limit = "768MiB"
 MaxTopicFiltersPerInbox = 1000000
 """
 CLIENTS = 100
+# The limits of sessions are out of reach, so only the memory limit protects the broker.
+OVERLOAD_CONFIG = """
+[limits]
+memory_limit = "{limit}MiB"
+[settings]
+SessionInboxSize = 10000000
+SessionInboxBytes = 17179869184
+"""
 
 
 class Broker:
     """A broker in a folder of its own; it can be killed and started again."""
 
-    def __init__(self, program, folder):
+    def __init__(self, program, folder, config):
         self.program, self.folder = program, pathlib.Path(folder)
-        (self.folder / "bifrust.toml").write_text(CONFIG)
+        (self.folder / "bifrust.toml").write_text(config)
         self.log = open(self.folder / "bifrust.log", "a")
         self.seconds = self.start()
 
@@ -116,9 +125,9 @@ class Broker:
 
 
 @contextlib.contextmanager
-def broker(options):
+def broker(options, config=CONFIG):
     with tempfile.TemporaryDirectory(dir=options.folder) as folder:
-        one = Broker(options.program, folder)
+        one = Broker(options.program, folder, config)
         try:
             yield one
         finally:
@@ -199,6 +208,38 @@ def scan(options, results):
             growth = (one.most_resident() - before) / MIB
             print(f"scan: {rate:,.0f} new topics a second", file=sys.stderr)
             results.add(f"{total:,} new topics that {outcome}: growth of memory", growth, "MiB", 256)
+
+
+def overload(options, results):
+    """Three tenants at once send five times the memory limit: 2.5 times to offline sessions, once as retained messages,
+    and 1.5 times to subscribers that never read. Everything that was acknowledged for storage is then read back."""
+    limit, size = max(128, int(1024 * options.scale)), 16 * 1024
+    per_limit = limit * MIB // size
+    loads = {
+        "offline": ["offline", "--clients", CLIENTS, "--messages", per_limit * 5 // 2 // CLIENTS + 1, "--qos", 1],
+        "retained": ["retain", "--messages", per_limit, "--qos", 1],
+        "stuck": ["fan-out", "--clients", 1, "--stuck", CLIENTS // 10, "--messages", per_limit * 3 // 2, "--qos", 0],
+    }
+    with broker(options, OVERLOAD_CONFIG.format(limit=limit)) as one:
+
+        def flood(name):
+            return one.bench(*loads[name], "--size", size, "--window", 200, "--user", f"{name}/bench")
+
+        def probe(prefix):
+            return one.bench("persist", "--clients", 10, "--rate", 1000, "--seconds", 3, "--qos", 1, "--prefix", prefix)[0]
+
+        before, began = probe("before"), time.monotonic()
+        with concurrent.futures.ThreadPoolExecutor() as threads:
+            phases = dict(zip(loads, threads.map(flood, loads)))
+        print(f"overload: {5 * limit:,} MiB in {time.monotonic() - began:.0f} s", file=sys.stderr)
+        results.add(f"a load of {5 * limit:,} MiB: memory at its most", one.most_resident() / MIB, "MiB", limit)
+        lost = phases["offline"][-1]["lost"] + phases["retained"][-1]["lost"]
+        results.add("acknowledged messages that were lost", lost, "messages", 0)
+        time.sleep(5 * options.scale)
+        after = probe("after")
+        results.add("afterwards: lost by new clients", after["lost"], "messages", 0)
+        median = [phase["latency"]["p50_ms"] for phase in (before, after)]
+        results.add("afterwards: their median latency", median[1], "ms", round(max(3 * median[0], 5), 2))
 
 
 def idle(options, results):
@@ -287,7 +328,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--program", default=ROOT / "target/release/bifrust", type=pathlib.Path)
     parser.add_argument("--folder", type=pathlib.Path, help="where data folders are made")
-    parser.add_argument("--only", help="of persistent, transient, retained, scan, idle")
+    parser.add_argument("--only", help="of persistent, transient, retained, scan, idle, overload")
     parser.add_argument("--scale", default=1.0, type=float, help="part of the full numbers")
     options = parser.parse_args()
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
@@ -298,6 +339,7 @@ def main():
         "retained": lambda: retained(options, results),
         "scan": lambda: scan(options, results),
         "idle": lambda: idle(options, results),
+        "overload": lambda: overload(options, results),
     }
     results = Results()
     for name, line in lines.items():
