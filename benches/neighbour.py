@@ -7,7 +7,7 @@ With A, the median of B's 99th percentiles may be 1.5 times the one without, or 
 nothing. The script ends with exit code 1 otherwise.
 
 The broker runs on one core, the clients on another. There, A runs only while B waits, so that B's own process is not
-delayed. "busy" is the part of its core that the broker used beside A.
+delayed. "busy" is the part of its core that the broker used beside A; a run with less than half does not pass.
 
     cargo build --release && benches/neighbour.py
     benches/neighbour.py --only qos0,scans --seconds 2 --repeats 1
@@ -29,6 +29,8 @@ import time
 import compare
 
 RATIO_MOST, P99_ALWAYS_MS = 1.5, 5.0
+# With less, A was too slow to show anything.
+BUSY_LEAST = 0.5
 PAIRS = 10
 FLOOD_CONNECTIONS = 10 * 2 * PAIRS
 PAYLOAD = b"x" * 64
@@ -207,10 +209,12 @@ def main():
         without, with_it = (statistics.median(run["latency"]["p99_ms"] for run in runs) for runs in (alone, beside))
         busy = statistics.median(run["broker_cpu_seconds"] / run["seconds"] for run in beside)
         lost, most = sum(run["lost"] for run in alone + beside), max(RATIO_MOST * without, P99_ALWAYS_MS)
-        is_passed = with_it <= most and lost == 0
-        is_failed |= not is_passed
+        verdict = "pass" if with_it <= most and lost == 0 else "FAIL"
+        if verdict == "pass" and busy < BUSY_LEAST:
+            verdict = "NOT BUSY"
+        is_failed |= verdict != "pass"
         figures = f"{busy:.0%} | {without:.2f} ms | {with_it:.2f} ms | {most:.2f} ms | {lost}"
-        rows.append(f"| {name} | {figures} | {'pass' if is_passed else 'FAIL'} |")
+        rows.append(f"| {name} | {figures} | {verdict} |")
         print(rows[-1], file=sys.stderr, flush=True)
     print("| load of A | busy | B's p99 without A | with A | at most | lost by B | |")
     print("|---|---|---|---|---|---|---|\n" + "\n".join(rows))

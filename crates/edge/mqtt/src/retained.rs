@@ -4,9 +4,11 @@
 
 use std::sync::Arc;
 
+use bifrust_fair_queue::Key as _;
 use bifrust_inbox::{InboxError, Queued};
 use bifrust_model::{
-    EventKind, Hlc, Message, Qos, RetainHandling, SubscriptionOptions, Tenant, TopicFilter,
+    EventKind, Hlc, Message, Qos, RetainHandling, SubscriptionOptions, Tenant, TenantNumber,
+    TopicFilter,
 };
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_registry::Quota;
@@ -20,10 +22,12 @@ use crate::shard::turns::DELIVERY_WORK;
 use crate::shard::{OUT_MAX, Shard};
 
 mod keep;
+mod pace;
 mod scans;
 pub(crate) mod sim;
 
 pub use keep::Keeper;
+pub(crate) use pace::Pace;
 pub(crate) use scans::Scans;
 use scans::{Found, Scan};
 
@@ -176,16 +180,19 @@ impl Shard {
         if room.messages == 0 || room.bytes == 0 {
             return;
         }
+        if !scans.front().is_some_and(|(_, scan)| scan.is_ready) {
+            return;
+        }
+        let tenant = session.tenant.number;
         if self.tallies.has_limits() && self.must_delay_page(seat) {
             return self.wait_with_scans(seat);
         }
-        let Some(session) = self.session(seat) else {
+        let may_read = self.pace.begin(tenant, seat, self.page_window(tenant));
+        let Some(scans) = self.scans(seat) else {
             return;
         };
-        let Some(scans) = &mut session.scans else {
-            return;
-        };
-        let Some((number, scan)) = scans.front().filter(|(_, scan)| scan.is_ready) else {
+        scans.is_queued = !may_read;
+        let Some((number, scan)) = scans.front().filter(|_| may_read) else {
             return;
         };
         let limit = PageLimit {
@@ -194,19 +201,45 @@ impl Shard {
         };
         let (filter, cursor) = (scan.filter.clone(), scan.cursor.take());
         scans.is_reading = true;
-        let tenant = session.tenant.number;
         let now_ms = self.edge.services.clock.now_ms();
-        let done = self.reply(seat, move |result| Completion::RetainedPage(number, result));
+        let done = self.reply(seat, move |result| {
+            Completion::RetainedPage(tenant, number, Box::new(result))
+        });
         let retain = &self.edge.services.retain;
         retain.scan(tenant, &filter, cursor, limit, now_ms, done);
+    }
+
+    /// The messages that a tenant may have under way. There is no limit while it has the shard to itself.
+    fn page_window(&self, tenant: TenantNumber) -> usize {
+        if !self.turns.is_shared(self.now_ms) {
+            return usize::MAX;
+        }
+        let weight = tenant.weight(self.edge.services.registry.weights());
+        pace::WINDOW * usize::from(weight.get())
+    }
+
+    /// Lets the connections that have waited read their pages, before the one whose page has arrived.
+    fn page_ended(&mut self, tenant: TenantNumber, messages: usize) {
+        self.pace.end(tenant, messages);
+        while let Some(seat) = self.pace.next(tenant, self.page_window(tenant)) {
+            if let Some(scans) = self.scans(seat) {
+                scans.is_queued = false;
+                self.read_page(seat.slot);
+            }
+        }
     }
 
     pub(crate) fn retained_page(
         &mut self,
         seat: Seat,
+        tenant: TenantNumber,
         number: u64,
         result: Result<Page, RetainError>,
     ) {
+        self.page_ended(
+            tenant,
+            result.as_ref().map_or(0, |page| page.messages.len()),
+        );
         // By then, the publisher of a message has got its acknowledgement, or its connection is closed. From another
         // node, the live copy may come later, if this one did not answer.
         let waits_ms = match self.edge.services.others {

@@ -40,6 +40,7 @@ use crate::drain::Moving;
 use crate::mailbox::{Completion, Mail, Seat, Then};
 use crate::metrics::Metrics;
 use crate::others::Outgoing;
+use crate::retained::Pace;
 use crate::server::Edge;
 use crate::session::Session;
 use crate::session::charge::Room;
@@ -89,6 +90,7 @@ pub(crate) struct Shard {
     paused_by_quota: HashMap<Seat, u64>,
     pub(crate) wheel: Wheel,
     pub(crate) turns: Turns,
+    pub(crate) pace: Pace,
     /// Work done so far, in the unit of [`Turns`].
     pub(crate) work: u64,
     /// The work at which the connection that reads now stops handling packets.
@@ -206,6 +208,7 @@ impl Shard {
             paused_by_quota: HashMap::new(),
             wheel: Wheel::new(),
             turns: Turns::new(weights),
+            pace: Pace::default(),
             work: 0,
             packets_until: 0,
             read_buffer: vec![0; READ_BUFFER],

@@ -149,7 +149,7 @@ pub(crate) enum Completion {
     Settled(Result<(), InboxError>),
     /// The retained copies that a scan waited for are stored.
     ScanReady(u64),
-    RetainedPage(u64, Result<Page, RetainError>),
+    RetainedPage(TenantNumber, u64, Box<Result<Page, RetainError>>),
     RetainedInserted(Result<Queued, InboxError>),
 }
 

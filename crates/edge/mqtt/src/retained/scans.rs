@@ -56,6 +56,8 @@ pub(crate) struct Scans {
     by_filter: HashMap<TopicFilter, u64, RandomState>,
     numbers: u64,
     pub(super) is_reading: bool,
+    /// Whether the next page waits for other pages of the tenant.
+    pub(super) is_queued: bool,
     live: Live,
     awaited: Vec<Awaited>,
     /// Subscriptions that have been read completely. Once all their messages are in its queue, a
@@ -113,6 +115,7 @@ impl Scans {
             by_filter: HashMap::default(),
             numbers: 0,
             is_reading: false,
+            is_queued: false,
             live: Live::default(),
             awaited: Vec::new(),
             read: Vec::new(),
@@ -286,7 +289,7 @@ impl Scans {
 
     /// Whether another page may be read now.
     pub(super) fn may_read(&self) -> bool {
-        let is_busy = self.is_reading || self.is_inserting || self.is_waiting;
+        let is_busy = self.is_reading || self.is_queued || self.is_inserting || self.is_waiting;
         !is_busy && self.held.is_empty() && self.awaited.len() < AWAITED_MAX
     }
 

@@ -7,7 +7,6 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bifrust_fair_queue::FairQueue;
-use bifrust_model::TenantNumber;
 use tokio::net::TcpStream;
 
 use super::Shard;
@@ -59,11 +58,13 @@ pub(super) async fn take_mail(shard: Rc<RefCell<Shard>>) {
                 lanes.push(Some(publication.tenant.number), 1, mail);
                 continue;
             }
-            if let Some(tenant) = shard.borrow_mut().tenant_of_page(&mail) {
-                lanes.push(Some(tenant), 1, mail);
-                continue;
-            }
             match mail {
+                // The page waits behind earlier publishes. Otherwise, its newer values would overtake older ones, and a
+                // subscriber would go back to an older value (guarantee C3).
+                Mail::Completed {
+                    what: Completion::RetainedPage(tenant, ..),
+                    ..
+                } => lanes.push(Some(tenant), 1, mail),
                 Mail::Arrived(arrival) => {
                     let owner = shard.borrow().owner_of_listener(arrival.listener);
                     lanes.push(owner, 1, Mail::Arrived(arrival));
@@ -134,20 +135,6 @@ fn arrive(shard: &mut Shard, shared: &Rc<RefCell<Shard>>, arrival: Arrival) {
 }
 
 impl Shard {
-    /// The tenant of a page of retained messages. The page waits behind earlier publishes.
-    /// Otherwise, its newer values would overtake older ones, and a subscriber would go back to an
-    /// older value (guarantee C3).
-    fn tenant_of_page(&mut self, mail: &Mail) -> Option<TenantNumber> {
-        match mail {
-            Mail::Completed {
-                to,
-                what: Completion::RetainedPage(..),
-                ..
-            } => Some(self.session(*to)?.tenant.number),
-            _ => None,
-        }
-    }
-
     /// Handles waiting mail, tenant by tenant, until this turn is over or none is left.
     fn hand_on(&mut self, lanes: &mut Lanes, edge: &Edge, shared: &Rc<RefCell<Self>>) {
         let turn_ends = self.work + PER_TURN;
@@ -261,7 +248,9 @@ impl Shard {
             Completion::Settled(result) => self.settled(to, result),
             Completion::ClocksAdvanced(begun) => self.acknowledge_filters(to, begun),
             Completion::ScanReady(number) => self.scan_ready(to, number),
-            Completion::RetainedPage(number, result) => self.retained_page(to, number, result),
+            Completion::RetainedPage(tenant, number, result) => {
+                self.retained_page(to, tenant, number, *result)
+            }
             Completion::RetainedInserted(result) => self.retained_inserted(to, result),
         }
     }

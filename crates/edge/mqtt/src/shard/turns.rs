@@ -91,6 +91,12 @@ impl Turns {
         }
     }
 
+    /// Whether several tenants have used the shard lately.
+    #[inline]
+    pub(crate) fn is_shared(&self, now_ms: u64) -> bool {
+        now_ms < self.shared_until_ms
+    }
+
     /// Whether a connection may read without waiting. `work` is the shard's total.
     #[inline]
     pub(crate) fn is_free(&self, work: u64) -> bool {
@@ -99,7 +105,7 @@ impl Turns {
 
     #[inline]
     pub(crate) fn allowance(&self, now_ms: u64) -> Allowance {
-        if now_ms < self.shared_until_ms {
+        if self.is_shared(now_ms) {
             Allowance::SHARED
         } else {
             Allowance::ALONE
@@ -115,7 +121,7 @@ impl Turns {
     }
 
     fn begin_round(&mut self, work: u64, now_ms: u64) {
-        let is_shared = now_ms < self.shared_until_ms;
+        let is_shared = self.is_shared(now_ms);
         self.round_ends = work + if is_shared { ROUND_SHARED } else { ROUND_ALONE };
     }
 
