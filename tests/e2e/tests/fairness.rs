@@ -22,7 +22,7 @@ fn connect(broker: &Broker, tenant: &str, id: &str) -> Client {
 
 /// Publishes until the broker ends, and counts the batches that it has read.
 fn flood(client: &Client, batches: &Arc<AtomicU64>) {
-    let publishes = Publish::new("t", "x").encode(Version::V311).repeat(BATCH);
+    let publishes = Publish::new("t", "x").encode(Version::V3).repeat(BATCH);
     let batch = [&publishes[..], &PINGREQ].concat();
     let (mut socket, batches): (TcpStream, _) =
         (client.socket().try_clone().unwrap(), batches.clone());
@@ -131,4 +131,8 @@ fn only_an_admin_of_the_cluster_sets_a_weight_and_it_survives_a_restart() {
     broker.restart();
     let api = Api::of(&broker);
     assert_eq!(api.get("/v1/tenants/acme").ok()["weight"], 7);
+    assert_eq!(api.cli_json(&["get"])["tenants"]["acme"]["weight"], 7);
+    let applied = api.cli(&["apply", "-f", "-"], "[tenants.acme]\nweight = 3\n");
+    assert!(applied.stdout.contains("weight"), "{applied:?}");
+    assert_eq!(api.get("/v1/tenants/acme").ok()["weight"], 3);
 }

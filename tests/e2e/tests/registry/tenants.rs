@@ -70,7 +70,7 @@ fn wrong_changes_are_explained_and_change_nothing() {
     ] {
         fails(&api, &format!("tenant {rest}"), "", words);
     }
-    let acme = json!({"name": "acme", "suspended": false, "settings": {}, "quotas": {"TotalConnections": 5}});
+    let acme = json!({"name": "acme", "suspended": false, "weight": 1, "settings": {}, "quotas": {"TotalConnections": 5}});
     assert_eq!(api.get("/v1/tenants/acme").ok(), acme);
     api.get("/v1/tenants/other/settings").problem(404);
     api.get("/v1/tenants/other").problem(404);

@@ -59,6 +59,32 @@ checked_texts! {
     QuotaName: |name| parsed::<Quota>(&name).map(|quota| quota.name().to_owned());
 }
 
+/// The weight of a tenant.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(try_from = "u64", into = "u64")]
+pub(crate) struct Weight(pub(crate) bifrust_registry::Weight);
+
+impl Weight {
+    /// `None` for the default, which documents leave out.
+    pub(crate) fn of(state: &TenantState) -> Option<Self> {
+        (state.weight != bifrust_registry::Weight::default()).then_some(Self(state.weight))
+    }
+}
+
+impl TryFrom<u64> for Weight {
+    type Error = bifrust_registry::WeightError;
+
+    fn try_from(number: u64) -> Result<Self, Self::Error> {
+        bifrust_registry::Weight::new(number).map(Self)
+    }
+}
+
+impl From<Weight> for u64 {
+    fn from(weight: Weight) -> Self {
+        weight.0.get().into()
+    }
+}
+
 fn hex(text: String, digits: usize, error: &str) -> Result<String, String> {
     let is_valid = text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     (is_valid.then(|| text.to_ascii_lowercase())).ok_or_else(|| error.to_owned())

@@ -12,7 +12,7 @@ use utoipa_axum::routes;
 
 use super::Routes;
 use super::page::{Page, Paging};
-use crate::declared::fields::{self, Quotas, Settings};
+use crate::declared::fields::{self, Quotas, Settings, Weight};
 use crate::declared::{self, update};
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::guard::Caller;
@@ -34,6 +34,8 @@ struct Tenant {
     name: String,
     /// Whether its clients are refused.
     suspended: bool,
+    /// Its share of a busy broker, relative to other tenants.
+    weight: u8,
     /// The settings that the registry has for it. They replace those of the config.
     #[schema(value_type = Object)]
     settings: Settings,
@@ -47,6 +49,7 @@ impl Tenant {
         Self {
             name: name.to_string(),
             suspended: state.is_suspended,
+            weight: state.weight.get(),
             settings: Settings::of(state),
             quotas: Quotas::of(state),
         }
@@ -62,6 +65,9 @@ struct NewTenant {
     /// Whether its clients are refused.
     #[serde(default)]
     suspended: bool,
+    /// Its share of a busy broker, relative to other tenants. The default is 1.
+    #[schema(value_type = Option<u8>, minimum = 1, maximum = 100)]
+    weight: Option<Weight>,
     /// Settings by name.
     #[serde(default)]
     #[schema(value_type = Object, example = json!({"MaxInflight": 16}))]
@@ -78,6 +84,9 @@ struct NewTenant {
 struct TenantChanges {
     /// Whether its clients are refused.
     suspended: Option<bool>,
+    /// Its share of a busy broker, relative to other tenants.
+    #[schema(value_type = Option<u8>, minimum = 1, maximum = 100)]
+    weight: Option<Weight>,
     /// Settings by name. Null removes one, so that the config applies again.
     #[serde(default)]
     #[schema(value_type = Object, example = json!({"MaxInflight": 16}))]
@@ -108,6 +117,7 @@ impl TenantChanges {
             let before = before()?;
             state = before.clone().unwrap_or_default();
             state.is_suspended = self.suspended.unwrap_or(state.is_suspended);
+            state.weight = self.weight.map_or(state.weight, |weight| weight.0);
             self.quotas.apply(&mut state);
             (self.settings.apply(&mut state, name, registry)).map_err(Problem::invalid)?;
             Ok(vec![Change {
@@ -164,6 +174,7 @@ async fn create_tenant(
     let (registry, name) = (&broker.services.registry, &new.name.0);
     let changes = TenantChanges {
         suspended: Some(new.suspended),
+        weight: new.weight,
         settings: new.settings,
         quotas: new.quotas,
     };
@@ -188,7 +199,7 @@ async fn get_tenant(
     Ok(Json(Tenant::new(&name, &state)))
 }
 
-/// Change the settings, quotas or suspension of a tenant
+/// Change the settings, quotas, weight or suspension of a tenant
 ///
 /// The change is durable and in effect on this node when it is answered, and on all nodes within a second.
 #[utoipa::path(patch, path = "/v1/tenants/{tenant}", tag = "tenants", security(("key" = ["admin", "unscoped"])),

@@ -39,10 +39,10 @@ enum Command {
         #[command(flatten)]
         values: Values,
     },
-    /// Change settings and quotas of a tenant
+    /// Change settings, quotas and the weight of a tenant
     ///
     /// The change is in effect on all nodes within a second. `bifrust tenant show NAME --all` lists the names.
-    #[command(group(ArgGroup::new("change").args(["setting", "quota"]).required(true).multiple(true)))]
+    #[command(group(ArgGroup::new("change").args(["setting", "quota", "weight"]).required(true).multiple(true)))]
     #[command(after_help = "Examples:
   bifrust tenant set acme --setting RetainEnabled=false --quota TotalConnections=5000
   bifrust tenant set acme --setting RetainEnabled=     the config applies again
@@ -87,12 +87,15 @@ struct Values {
     /// The limit of a quota; may be given more than once
     #[arg(long, value_name = "NAME=LIMIT", value_parser = assignment)]
     quota: Vec<(String, Value)>,
+    /// The tenant's share of a busy broker, relative to other tenants: 1 to 100; new tenants have 1
+    #[arg(long, value_name = "NUMBER")]
+    weight: Option<u64>,
 }
 
 impl Values {
     fn body(&self) -> Value {
         let object = |pairs: &[(String, Value)]| Map::from_iter(pairs.iter().cloned());
-        json!({"settings": object(&self.setting), "quotas": object(&self.quota)})
+        json!({"settings": object(&self.setting), "quotas": object(&self.quota), "weight": self.weight})
     }
 }
 
@@ -158,6 +161,7 @@ fn list(client: &Client, output: &Output) -> anyhow::Result<()> {
     let columns = [
         ("NAME", "name"),
         ("SUSPENDED", "suspended"),
+        ("WEIGHT", "weight"),
         ("SETTINGS", "settings"),
         ("QUOTAS", "quotas"),
     ];
@@ -188,7 +192,14 @@ fn show(client: &Client, output: &Output, tenant: &Named, is_all: bool) -> anyho
     for setting in &mut settings {
         setting["value"] = plain(&setting["value"]).into();
     }
-    output.object(&shown, &[("Name", "name"), ("Suspended", "suspended")])?;
+    output.object(
+        &shown,
+        &[
+            ("Name", "name"),
+            ("Suspended", "suspended"),
+            ("Weight", "weight"),
+        ],
+    )?;
     output.done(&Value::Null, "")?;
     let columns = [("SETTING", "name"), ("VALUE", "value"), ("FROM", "layer")];
     output.table(

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
-use crate::declared::fields::Time;
+use crate::declared::fields::{Time, Weight};
 use crate::guard::Role;
 
 /// The fields whose values are not shown.
@@ -86,6 +86,7 @@ fn fields(item: Option<&Item>) -> BTreeMap<String, Value> {
         None => {}
         Some(Item::Tenant(state)) => {
             add("suspended", state.is_suspended.then_some(true).into());
+            add("weight", json!(Weight::of(state)));
             for (name, value) in state.settings.iter() {
                 add(&format!("settings.{name}"), value);
             }

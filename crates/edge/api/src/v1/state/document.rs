@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 
 use crate::declared::fields::{
     KeyHash, KeyName, NodeName, NodeRole, PasswordHash, Quotas, Rule, Scram, Settings, Table,
-    Tenant, Time, UserName,
+    Tenant, Time, UserName, Weight,
 };
 use crate::guard::Role;
 use crate::v1::placement::{self, PlacementRoles};
@@ -43,6 +43,10 @@ pub(super) struct DeclaredTenant {
     /// Whether its clients are refused.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) suspended: Option<bool>,
+    /// Its share of a busy broker, relative to other tenants.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u8>, minimum = 1, maximum = 100)]
+    pub(super) weight: Option<Weight>,
     /// Settings by name.
     #[serde(skip_serializing_if = "Table::is_empty")]
     #[schema(value_type = Object)]
@@ -106,6 +110,7 @@ impl DeclaredState {
             let state = registry.state(tenant.number);
             let declared = DeclaredTenant {
                 suspended: state.is_suspended.then_some(true),
+                weight: Weight::of(&state),
                 settings: Settings::of(&state),
                 quotas: Quotas::of(&state),
                 users: users(registry, &tenant.name),

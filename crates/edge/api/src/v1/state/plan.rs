@@ -69,6 +69,7 @@ impl Plan<'_> {
                 _ => TenantState::default(),
             };
             state.is_suspended = tenant.suspended.unwrap_or(state.is_suspended);
+            state.weight = tenant.weight.map_or(state.weight, |weight| weight.0);
             tenant.quotas.apply(&mut state);
             tenant.settings.apply(&mut state, name, registry)?;
             Ok(Item::Tenant(state))
