@@ -28,7 +28,7 @@ pub(crate) const SHARDS_MAX: usize = 64;
 /// reading from the tenant's clients. Publishes count until the shard has delivered them.
 const CROWDED: usize = 32_768;
 
-/// The same for all tenants together.
+/// The same for all tenants together. Above it, tenants with half of [`CROWDED`] wait too.
 const FULL: usize = 4 * CROWDED;
 
 /// The same in bytes of publishes, unless configured.
@@ -52,8 +52,6 @@ struct Mailbox {
     all: Load,
     /// The same by tenant; some tenants share a counter.
     by_tenant: Box<[Load; TENANT_COUNTERS]>,
-    /// Bytes of the publishes that are not delivered yet.
-    bytes: AtomicUsize,
     /// Shards whose publishers wait for room, as a bit set.
     waiting: AtomicU64,
     connections: AtomicUsize,
@@ -82,7 +80,6 @@ impl Mailboxes {
                 inner: Mutex::default(),
                 all: Load::default(),
                 by_tenant: Box::new(std::array::from_fn(|_| Load::default())),
-                bytes: AtomicUsize::new(0),
                 waiting: AtomicU64::new(0),
                 connections: AtomicUsize::new(0),
             })
@@ -172,7 +169,7 @@ impl Mailboxes {
     }
 
     /// Whether publishers of this tenant must wait before they send more to this shard, because the
-    /// tenant or all tenants together have reached a limit. If so, the shard `from` is woken when
+    /// tenant has reached its limit, or has a large part of a full mailbox. If so, the shard `from` is woken when
     /// there is room again.
     pub(crate) fn must_wait(&self, shard: usize, tenant: TenantNumber, from: usize) -> bool {
         let mailbox = &self.boxes[shard];
@@ -190,9 +187,13 @@ impl Mailboxes {
     }
 
     fn is_crowded(&self, mailbox: &Mailbox, tenant: TenantNumber) -> bool {
-        mailbox.of(tenant).deliveries() > CROWDED
-            || mailbox.all.deliveries() > FULL
-            || mailbox.bytes.load(Ordering::Relaxed) > self.bytes_max
+        let (own, all) = (mailbox.of(tenant), &mailbox.all);
+        let deliveries = own.deliveries();
+        let is_deep = deliveries > CROWDED / 2 && (deliveries > CROWDED || all.deliveries() > FULL);
+        // Tenants with few bytes do not wait for a flood. Together they add at most a quarter of the limit.
+        is_deep
+            || (all.bytes() > self.bytes_max
+                && own.bytes() > self.bytes_max / (4 * TENANT_COUNTERS))
     }
 
     /// Moves all mail into `mails`, which must be empty. Pending while there is none.
@@ -224,10 +225,7 @@ impl Mailboxes {
         let inner = mailbox.lock();
         mailbox.all.handed_on(handed);
         own.handed_on(handed);
-        let before = mailbox.bytes.fetch_sub(handed.bytes, Ordering::Relaxed);
-        let has_room = own.deliveries() <= CROWDED / 2
-            && mailbox.all.deliveries() <= FULL / 2
-            && before - handed.bytes <= self.bytes_max / 2;
+        let has_room = own.deliveries() <= CROWDED / 2 && mailbox.all.bytes() <= self.bytes_max / 2;
         let waiting = if has_room {
             mailbox.waiting.swap(0, Ordering::Relaxed)
         } else {
@@ -262,11 +260,9 @@ impl Mailbox {
     fn count(&self, mail: &Mail) {
         if let Some(publication) = mail.publication() {
             let own = self.of(publication.tenant.number);
-            for load in [own, &self.all] {
-                load.publishes.fetch_add(1, Ordering::Relaxed);
-            }
-            self.bytes
-                .fetch_add(bytes_of(publication), Ordering::Relaxed);
+            let bytes = bytes_of(publication);
+            own.add(bytes);
+            self.all.add(bytes);
         }
     }
 

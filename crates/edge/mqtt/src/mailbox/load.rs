@@ -15,13 +15,24 @@ pub(super) fn bytes_of(publication: &Publication) -> usize {
 /// Counters of waiting publishes, which can be read without the lock.
 #[derive(Default)]
 pub(super) struct Load {
-    pub(super) publishes: AtomicUsize,
+    publishes: AtomicUsize,
+    bytes: AtomicUsize,
     /// Average number of receivers of recent publishes, since the sender does not know it for new
     /// ones.
     receivers: AtomicUsize,
 }
 
 impl Load {
+    /// Counts a publish of this size.
+    pub(super) fn add(&self, bytes: usize) {
+        self.publishes.fetch_add(1, Ordering::Relaxed);
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
     /// Estimated number of deliveries for the waiting publishes.
     pub(super) fn deliveries(&self) -> usize {
         let publishes = self.publishes.load(Ordering::Relaxed);
@@ -31,6 +42,7 @@ impl Load {
     pub(super) fn handed_on(&self, handed: &Handed) {
         self.publishes
             .fetch_sub(handed.publishes, Ordering::Relaxed);
+        self.bytes.fetch_sub(handed.bytes, Ordering::Relaxed);
         let receivers = handed.receivers / handed.publishes.max(1);
         self.receivers.store(receivers, Ordering::Relaxed);
     }

@@ -67,13 +67,15 @@ fn the_more_receivers_publishes_have_the_fewer_wait() {
 }
 
 #[test]
-fn a_tenant_that_crowds_a_shard_waits_alone_until_it_is_full() {
+fn a_tenant_that_crowds_a_shard_holds_up_no_quiet_tenant() {
     let mailboxes = Mailboxes::new(2);
     post(&mailboxes, FLOODING, CROWDED + 1);
     post(&mailboxes, QUIET, 1);
     assert!(mailboxes.must_wait(0, FLOODING, 1));
     assert!(!mailboxes.must_wait(0, QUIET, 1));
     post(&mailboxes, FLOODING, FULL);
+    assert!(!mailboxes.must_wait(0, QUIET, 1));
+    post(&mailboxes, QUIET, CROWDED / 2);
     assert!(mailboxes.must_wait(0, QUIET, 1));
 }
 
