@@ -49,7 +49,7 @@ impl Progress {
 
     /// Waits until `few` gets `ratio` times as much as `many`, over a stretch of this many batches.
     fn expect(&self, ratio: Range<f64>, stretch: u64) {
-        let deadline = Instant::now() + Duration::from_secs(90);
+        let deadline = Instant::now() + Duration::from_secs(30);
         let (mut before, mut seen) = (self.now(), Vec::new());
         loop {
             assert!(Instant::now() < deadline, "{seen:?}, not {ratio:?}");

@@ -235,14 +235,10 @@ impl Mailboxes {
         self.wake(waiting);
     }
 
+    /// Sends mail, because a shard whose mailbox is empty would only go back to sleep.
     fn wake(&self, shards: u64) {
-        for (shard, mailbox) in self.boxes.iter().enumerate() {
-            if shards >> shard & 1 == 1 {
-                let waker = mailbox.lock().waker.take();
-                if let Some(waker) = waker {
-                    waker.wake();
-                }
-            }
+        for shard in (0..self.boxes.len()).filter(|shard| shards >> shard & 1 == 1) {
+            self.post(shard, Mail::Nothing);
         }
     }
 

@@ -115,4 +115,6 @@ fn waiting_shards_are_woken_when_there_is_room() {
     assert!(!woken.0.load(Ordering::Relaxed));
     hand_on(&mailboxes, FLOODING, 1, 1);
     assert!(woken.0.load(Ordering::Relaxed));
+    let taken = mailboxes.poll_take(1, &Context::from_waker(&waker), &mut nothing);
+    assert!(taken.is_ready());
 }
