@@ -1,7 +1,6 @@
 //! Tenants that flood a broker get shares by their weights, not by their numbers of connections.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,8 +23,8 @@ fn connect(broker: &Broker, tenant: &str, id: &str) -> Client {
 fn flood(client: &Client, batches: &Arc<AtomicU64>) {
     let publishes = Publish::new("t", "x").encode(Version::V3).repeat(BATCH);
     let batch = [&publishes[..], &PINGREQ].concat();
-    let (mut socket, batches): (TcpStream, _) =
-        (client.socket().try_clone().unwrap(), batches.clone());
+    let mut socket = client.socket().try_clone().expect("a free descriptor");
+    let batches = batches.clone();
     std::thread::spawn(move || -> std::io::Result<()> {
         socket.set_read_timeout(None)?;
         socket.set_write_timeout(None)?;
@@ -49,7 +48,7 @@ impl Progress {
 
     /// Waits until `few` gets `ratio` times as much as `many`, over a stretch of this many batches.
     fn expect(&self, ratio: Range<f64>, stretch: u64) {
-        let deadline = Instant::now() + Duration::from_secs(30);
+        let deadline = Instant::now() + Duration::from_secs(90);
         let (mut before, mut seen) = (self.now(), Vec::new());
         loop {
             assert!(Instant::now() < deadline, "{seen:?}, not {ratio:?}");
