@@ -139,19 +139,22 @@ fn a_placement_rule_replaces_the_roles_of_the_config() {
     let id = nodes::status(&fourth)["node"].as_str().map(str::to_owned);
     let (id, within) = (id.expect("an id"), nodes::formed_within());
     let wait_for_ranges = |count: u64| {
-        nodes::wait_for(&fourth, within, "its ranges", |seen| {
+        let is_so = |node: &serde_json::Value| {
+            node["ranges"] == count && node["stores_data"] == (count > 0)
+        };
+        nodes::wait_for_all(&[&cluster, &fourth], within, "its ranges", |seen| {
             let mut nodes = seen["nodes"].as_array().expect("a list").iter();
-            nodes.any(|node| node["id"] == id && node["ranges"] == count)
+            nodes.any(|node| node["id"] == id && is_so(node))
         })
     };
+    // A new node may get a replica before the others have learnt its roles.
+    wait_for_ranges(0);
     let rule = format!("/v1/placement/{id}");
     apis[0].put(&rule, &json!({"roles": ["mqtt"]})).problem(400);
     apis[0].put(&rule, &json!({"roles": ["retained"]})).ok();
     wait_for_ranges(1);
-    assert_eq!(
-        apis[1].list("/v1/placement"),
-        [json!({"node": id, "roles": ["retained"]})]
-    );
+    let rules = [json!({"node": id, "roles": ["retained"]})];
+    until("the rule", || apis[1].list("/v1/placement") == rules);
     apis[1].delete(&rule).ok();
     wait_for_ranges(0);
 }
