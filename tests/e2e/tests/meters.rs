@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bifrust_e2e::client::PATIENCE;
 use bifrust_e2e::usage::Tenant;
-use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version, Will};
+use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version, Will, nodes};
 
 const ACME: Tenant = Tenant("acme");
 
@@ -56,18 +56,38 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "bifrust_takeovers_flapping_total",
         "tests/e2e/tests/quirks.rs",
     ),
-];
-
-/// Metrics that no test checks: they need a faulty peer, an overload, or a long wait.
-const UNTESTED: &[&str] = &[
-    "bifrust_channel_late_batches_total",
-    "bifrust_channel_malformed_batches_total",
-    "bifrust_cluster_packets_unsent_total",
-    "bifrust_cluster_waiting_dropped_total",
-    "bifrust_dist_index_refusals_total",
-    "bifrust_dist_known_unmatched_total",
-    "bifrust_rpc_one_way_dropped_total",
-    "bifrust_subscribers_stalled_total",
+    (
+        "bifrust_channel_late_batches_total",
+        "crates/platform/channel/src/shell/arrivals.rs",
+    ),
+    (
+        "bifrust_channel_malformed_batches_total",
+        "crates/platform/channel/src/shell/arrivals.rs",
+    ),
+    (
+        "bifrust_cluster_packets_unsent_total",
+        "tests/e2e/tests/meters.rs",
+    ),
+    (
+        "bifrust_cluster_waiting_dropped_total",
+        "crates/platform/cluster/src/core/tests.rs",
+    ),
+    (
+        "bifrust_dist_index_refusals_total",
+        "crates/service/dist/src/indexes/tests.rs",
+    ),
+    (
+        "bifrust_dist_known_unmatched_total",
+        "crates/service/dist/src/absent/tests.rs",
+    ),
+    (
+        "bifrust_rpc_one_way_dropped_total",
+        "crates/platform/rpc/tests/links/calls.rs",
+    ),
+    (
+        "bifrust_subscribers_stalled_total",
+        "crates/edge/mqtt/tests/server/limits.rs",
+    ),
 ];
 
 /// Adds whether each metric of a node has a value above 0. Of the series by tenant, only those of [`ACME`] count.
@@ -139,7 +159,7 @@ fn each_metric_moves() {
     let broker = builder.start();
     let _clients = work(&broker);
     let (deadline, mut moved) = (Instant::now() + PATIENCE, BTreeMap::new());
-    let listed = || (ELSEWHERE.iter().map(|(name, _)| name)).chain(UNTESTED);
+    let listed = || ELSEWHERE.iter().map(|(name, _)| name);
     loop {
         (0..3).for_each(|node| note_moved(&Api::at(broker.api_of(node)), &mut moved));
         let is_missing =
@@ -238,4 +258,18 @@ fn users_and_waiting_password_checks_are_shown() {
         clients = (0..10).map(guess).collect();
     }
     drop(clients);
+}
+
+#[test]
+fn packets_that_the_system_refuses_to_send_are_counted() {
+    // The broadcast address of the loopback interface, to which an ordinary socket may not send.
+    let seed = ([127, 255, 255, 255], 1).into();
+    let node = nodes::begin(nodes::config(
+        nodes::free_address(),
+        &[seed],
+        None,
+        nodes::KEY,
+    ));
+    nodes::status(&node); // Waits for the HTTP port.
+    wait_above_zero(&node, "bifrust_cluster_packets_unsent_total");
 }

@@ -14,7 +14,10 @@ use bifrust_kv::{Clock, Node};
 use bifrust_model::{EventKind, Incarnation, NodeId, NodeRef, Settings};
 use bifrust_mqtt::{Config, Drain, Listener, ListenerKind, Mailboxes, Server, Services};
 use bifrust_mqtt_codec::{Connack, Connect, Packet, Version};
-use bifrust_plugin_api::{Balancer, EventSink, Events, NoMeters, NoRedirect, Unlimited};
+use bifrust_plugin_api::{
+    Balancer, Counter, EventSink, Events, Gauge, Histogram, Meter, Meters, NoMeters, NoRedirect,
+    Unlimited,
+};
 use bifrust_registry::{AlwaysHeld, Registry};
 use bifrust_retain::Retain;
 use bifrust_session_dict::Dict;
@@ -53,6 +56,27 @@ impl Default for Parts {
     }
 }
 
+/// Keeps the counter of stalled subscribers.
+struct Stalls(Counter);
+
+impl Meters for Stalls {
+    fn counter(&self, meter: Meter) -> Counter {
+        if meter.name == "bifrust_subscribers_stalled" {
+            self.0.clone()
+        } else {
+            Counter::default()
+        }
+    }
+
+    fn gauge(&self, _meter: Meter) -> Gauge {
+        Gauge::default()
+    }
+
+    fn histogram(&self, _meter: Meter) -> Histogram {
+        Histogram::default()
+    }
+}
+
 pub(crate) struct Broker {
     server: Option<Server>,
     node: Node,
@@ -65,6 +89,8 @@ pub(crate) struct Broker {
     pub(crate) is_full: Arc<AtomicBool>,
     held: Held,
     pub(crate) events: Events,
+    /// The counter `bifrust_subscribers_stalled`.
+    pub(crate) stalls: Counter,
     settings: Arc<ArcSwap<Settings>>,
     registry: Registry,
     pub(crate) tcp: SocketAddr,
@@ -174,6 +200,7 @@ impl Broker {
         let settings = Arc::new(ArcSwap::from_pointee(settings));
         let source = Arc::new(Changing(settings.clone()));
         let registry = Registry::open(&node, source).unwrap();
+        let stalls = Counter::default();
         let dist = Dist::open(&node, this, &NoMeters).unwrap();
         let usage = bifrust_usage::Usage::new(registry.clone(), &NoMeters);
         let retain = Retain::open(&node, usage.clone(), &NoMeters).unwrap();
@@ -209,7 +236,7 @@ impl Broker {
             retain,
             clock,
             events: events.clone(),
-            meters: Arc::new(NoMeters),
+            meters: Arc::new(Stalls(stalls.clone())),
             node: this,
             others: None,
             lease: Arc::new(AlwaysHeld),
@@ -251,6 +278,7 @@ impl Broker {
             is_full,
             held,
             events,
+            stalls,
             settings,
             registry,
             tcp,

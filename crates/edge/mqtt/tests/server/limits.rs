@@ -174,6 +174,15 @@ fn a_subscriber_that_does_not_read_is_told_of_and_stays() {
         client.publish_acked("t", Qos::AtLeastOnce, id, &payload);
     }
     broker.await_event(EventKind::SubStalled, 1);
+    // Shards add up their counts a few times per second.
+    let deadline = std::time::Instant::now() + crate::client::PATIENCE;
+    while broker.stalls.value() == 0 {
+        assert!(
+            std::time::Instant::now() < deadline,
+            "bifrust_subscribers_stalled stays 0"
+        );
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
     // The subscriber reads again and is served normally.
     stuck.expect("t", &payload);
     stuck.expect("t", &payload);

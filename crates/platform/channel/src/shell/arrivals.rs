@@ -143,3 +143,72 @@ impl Receivers {
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bifrust_model::Incarnation;
+    use bifrust_plugin_api::NoMeters;
+    use bifrust_rpc::{Priority, Target};
+
+    use super::*;
+
+    struct Unreached;
+
+    impl Arrivals for Unreached {
+        fn publishes(&self, _: NodeRef, _: Vec<(TenantNumber, Bytes)>) {
+            panic!("a refused batch was handled");
+        }
+
+        fn control(&self, _: NodeRef, _: Bytes) {
+            panic!("a refused batch was handled");
+        }
+
+        fn is_crowded(&self, _: TenantNumber) -> bool {
+            false
+        }
+
+        fn has_room(&self) {}
+    }
+
+    #[test]
+    fn refused_batches_are_counted() {
+        let metrics = Arc::new(Metrics::new(&NoMeters));
+        let receivers = Receivers::new(
+            ChannelTerms::default(),
+            Arc::new(Unreached),
+            metrics.clone(),
+        );
+        let receive = |header: Vec<u8>| {
+            receivers.receive(Request {
+                peer: NodeRef {
+                    id: NodeId(1),
+                    incarnation: Incarnation(1),
+                },
+                target: Target {
+                    service: 0,
+                    instance: 0,
+                    method: 0,
+                },
+                priority: Priority::Data,
+                deadline: None,
+                body: Body::header(header),
+            })
+        };
+        assert_eq!(receive(vec![0xff]).err(), Some(Status::MALFORMED));
+        assert_eq!(
+            metrics.malformed.value(),
+            1,
+            "bifrust_channel_malformed_batches"
+        );
+
+        let opened = receive(Head::default().encode_to_vec()).unwrap();
+        let old = Head {
+            session: opened.session,
+            sequence: 1,
+            token: opened.token.wrapping_sub(60_000),
+            ..Head::default()
+        };
+        assert!(receive(old.encode_to_vec()).unwrap().is_late);
+        assert_eq!(metrics.late.value(), 1, "bifrust_channel_late_batches");
+    }
+}

@@ -285,3 +285,16 @@ fn an_empty_node_joins_what_it_finds_only_when_that_is_on_its_disk() {
     assert!(a.topology().is_live(b.own().node));
     assert!(b.topology().is_live(a.own().node));
 }
+
+#[test]
+fn only_a_few_packets_wait_for_a_host_that_does_not_answer() {
+    let mut a = core(1, Some(9));
+    for _ in 0..10 {
+        a.send_bound(at(0), &host(3, 1), Bytes::new(), &mut Vec::new());
+    }
+    assert_eq!(
+        a.counters().waiting_dropped,
+        2,
+        "bifrust_cluster_waiting_dropped"
+    );
+}

@@ -89,6 +89,10 @@ async fn call_to_the_own_node_is_a_function_call() {
     calls_work(&a, &a).await;
     here.one_way(to(0, "told")).expect("it is here");
     assert_eq!(a.seen.told.lock().unwrap().len(), 1);
+    let mut stray = to(0, "no such service");
+    stray.target.service += 1;
+    here.one_way(stray).expect("the sender is not told");
+    assert_eq!(a.numbers.of("bifrust_rpc_one_way_dropped"), 1);
     let late = here
         .call(to(KEEP, "x"), std::time::Duration::from_millis(20))
         .await;

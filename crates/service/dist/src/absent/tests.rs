@@ -98,6 +98,11 @@ fn one_read_tells_of_all_topics_in_the_same_gaps() {
         assert!(bed.knows(topic), "{topic}");
     }
     assert!(bed.absent.known_empty(TenantNumber(8), "a").is_none());
+    assert_eq!(
+        bed.absent.answered.value(),
+        5,
+        "bifrust_dist_known_unmatched"
+    );
 
     for filter in ["site/1/temp", "site/5/temp", "+/cmd/5", "$share/g/all/#"] {
         bed.add(filter);

@@ -43,8 +43,10 @@ fn the_largest_index_gives_way_and_is_loaded_again_later() {
     let indexes = Indexes::new(10_000, &NoMeters);
     assert!(load(&indexes, ONE, 1000));
     assert!(has(&indexes, ONE));
+    assert_eq!(indexes.refusals.value(), 0);
     assert!(load(&indexes, TWO, 500));
     assert!(!has(&indexes, ONE));
+    assert_eq!(indexes.refusals.value(), 1, "bifrust_dist_index_refusals");
     assert!(has(&indexes, TWO));
     for round in 0..=u64::from(REFUSED_ROUNDS) {
         assert!(!load(&indexes, ONE, 500), "round {round}");
