@@ -44,6 +44,7 @@ fn a_change_is_in_effect_when_it_is_answered() {
     let mut settings = Overrides::default();
     settings.set("MaxInflight", &7.into()).unwrap();
     let state = TenantState {
+        weight: crate::Weight::new(2).unwrap(),
         is_suspended: true,
         settings,
         quotas: [(Quota::TotalConnections, 3)].into_iter().collect(),
