@@ -175,13 +175,13 @@ fn a_subscriber_that_does_not_read_is_told_of_and_stays() {
     }
     broker.await_event(EventKind::SubStalled, 1);
     // Shards add up their counts a few times per second.
-    let deadline = std::time::Instant::now() + crate::client::PATIENCE;
+    let deadline = Instant::now() + crate::client::PATIENCE;
     while broker.stalls.value() == 0 {
         assert!(
-            std::time::Instant::now() < deadline,
+            Instant::now() < deadline,
             "bifrust_subscribers_stalled stays 0"
         );
-        std::thread::sleep(std::time::Duration::from_millis(10));
+        std::thread::sleep(Duration::from_millis(10));
     }
     // The subscriber reads again and is served normally.
     stuck.expect("t", &payload);
