@@ -62,6 +62,12 @@ impl FromRequestParts<Shared> for Caller {
     }
 }
 
+/// Replaces the beginning of axum's text, which speaks of deserializing into a target type.
+fn invalid(part: &str, text: &str) -> Problem {
+    let cause = text.split_once(": ").map_or(text, |(_, cause)| cause);
+    Problem::invalid(format!("invalid {part}: {cause}"))
+}
+
 /// Parameters in the path.
 pub(crate) struct Path<T>(pub(crate) T);
 
@@ -86,7 +92,7 @@ impl<T: DeserializeOwned> FromRequestParts<Shared> for Query<T> {
     async fn from_request_parts(parts: &mut Parts, _: &Shared) -> Result<Self, Problem> {
         match axum::extract::Query::try_from_uri(&parts.uri) {
             Ok(query) => Ok(Self(query.0)),
-            Err(error) => Err(Problem::invalid(error.body_text())),
+            Err(error) => Err(invalid("query", &error.body_text())),
         }
     }
 }
@@ -121,7 +127,7 @@ impl<T: DeserializeOwned> FromRequest<Shared> for Json<T> {
         let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
         match axum::Json::from_bytes(if text.is_empty() { b"{}" } else { text }) {
             Ok(json) => Ok(Self(json.0)),
-            Err(error) => Err(Problem::invalid(error.body_text())),
+            Err(error) => Err(invalid("request", &error.body_text())),
         }
     }
 }
