@@ -178,8 +178,10 @@ fn space_of_persistent_sessions() {
         "live",
         "no subscriber gets a refused message"
     );
+    // Its retained copy is stored before its receivers are known, so it cannot be refused.
+    assert_eq!(publisher.publish(&message("t", 1).retain()), 0);
     let mut back = it.connect(persistent("away"));
-    back.receive_texts(3);
+    back.receive_texts(4);
     (it.tenant).wait_current(
         &it.broker,
         0,
@@ -200,6 +202,35 @@ fn inbound_bytes_per_second() {
             assert_eq!(client.next_ack().code, NO_SUBSCRIBERS);
         }
     });
+}
+
+#[test]
+fn an_exceeded_inbound_rate_loses_nothing_of_subscribers_and_leaving_clients() {
+    let it = Limited::new("TotalInboundBytesPerSecond", 1_000_000);
+    let mut subscriber = it.connect(Connect::v5("subscriber").receive_maximum(1));
+    subscriber.subscribe("t", 1);
+    let mut device = it.connect(Connect::v5("device").will(Will::new("t", "will")));
+    for _ in 0..5 {
+        device.publish(&message("t", 1));
+    }
+    it.tenant.set_quotas(&it.broker, &json!({it.quota: 0}));
+    // Limits take effect within a second. Then each pause lasts a minute.
+    std::thread::sleep(Duration::from_secs(1));
+    assert_eq!(subscriber.receive_texts(5), ["x"; 5]);
+
+    let disconnect = [0xe0, 0];
+    device.send(
+        &[
+            &Publish::new("t", "last").encode(Version::V5)[..],
+            &disconnect,
+        ]
+        .concat(),
+    );
+    let counter = "bifrust_quota_exceeded_total{quota=\"TotalInboundBytesPerSecond\"}";
+    it.broker.wait_metric(counter, 1.0);
+    let _again = it.connect(Connect::v5("device"));
+    assert_eq!(subscriber.receive_texts(1), ["last"]);
+    subscriber.expect_silence();
 }
 
 #[test]

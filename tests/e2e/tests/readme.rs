@@ -74,6 +74,7 @@ fn its_tour_works() {
         bash.args(["-euo", "pipefail", "-c", &script])
             .current_dir(work.path());
         bash.env("PATH", format!("{}:{search}", home.path().display()));
+        bash.env("BIFRUST_API", broker.api().to_string());
         let output = run_command(&mut bash, "");
         assert_eq!(
             output.code, 0,
@@ -157,6 +158,7 @@ fn run_page(name: &str, network: &str) -> Output {
 fn expectations(block: &str) -> &'static [&'static str] {
     match block {
         block if block.contains("kitchen") => &["sensors/kitchen 21.5\n"],
+        block if block.contains("explain") => &["\nworker ", "the topic has \"job\""],
         block if block.contains("worker") => &["first\nsecond\n"],
         block if block.contains("red/me") => &["hello, red\n"],
         block if block.contains("--json") => &["\"topic\":\"sensors/kitchen\""],

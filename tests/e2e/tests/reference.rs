@@ -93,10 +93,11 @@ MQTT 3 has fewer reason codes: CONNACK says 0x03 and SUBACK 0x80. A refused PUBL
 Lowering a limit removes nothing and disconnects nobody. At or above a limit, a client can still replace its own connection, resume its stored session,
 repeat a subscription, clear a retained message, and replace one with a message that is not larger.
 
-No quota makes a subscriber miss a message that was acknowledged. Where BifroMQ skips subscribers or refuses an UNSUBSCRIBE, the client pauses: the broker
+No quota skips a subscriber of a message that was acknowledged. Where BifroMQ skips subscribers or refuses an UNSUBSCRIBE, the client pauses: the broker
 does not read from it until the tenant is within its rate again, for at most a minute at a time. So a rate of 0 slows clients down without stopping them
 entirely. Use is charged afterwards, so the message that causes a pause can be far above the rate.
-During a pause the broker answers no PINGREQ, so a client with a short keep alive may reconnect.
+A client that only acknowledges messages is not paused. One that also publishes can be: the broker then answers no PINGREQ and reads no acknowledgement,
+so the client may reconnect, and its own queue may reach its limit.
 
 ## How far a total can be exceeded
 
@@ -105,7 +106,7 @@ During a pause the broker answers no PINGREQ, so a client with a short keep aliv
 | a cluster | what the tenant adds within 1.5 s: each node needs that long to learn the figures of the others. Room becomes free with the same delay |
 | a node that has not answered for 3 s, or runs an older program | what the tenant uses on that node. During those 3 s its clients still count, even if it has stopped |
 | a start, or a new leader of a range | what the tenant adds until the stored rows have been counted, which takes as long as reading them |
-| `TotalPersistentSessionSpaceBytes` | messages that were accepted before the limit was reached. Wills, retained messages for new subscriptions and queued ones of QoS 0 are never refused; `SessionInboxBytes` bounds them |
+| `TotalPersistentSessionSpaceBytes` | messages that were accepted before the limit was reached. Wills, messages that clients publish with RETAIN, retained messages for new subscriptions and queued ones of QoS 0 are never refused; `SessionInboxBytes` bounds them |
 | `TotalSessionMemoryBytes` | the growth of connected sessions, which `SessionInboxBytes` bounds. The estimate is 1.5 KiB per client, 0.5 KiB per subscription of a transient session, and the messages that wait in memory |
 
 The limits of retained topics and bytes also hold for wills. [Messages of the API](managing-messages.md) count like those of clients; where a client

@@ -7,7 +7,6 @@ use std::task::{Context, Poll};
 
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{DecodeError, Frame, Packet, PacketType, ReasonCode, decode, peek};
-use bifrust_registry::Quota;
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{Connection, Ending, Pause, Phase};
@@ -83,6 +82,8 @@ impl Shard {
             .and_then(|connection| connection.waker.clone());
         if let Some(waker) = waker {
             self.resume(seat, Pause::Turn);
+            // Other clients may have caused this pause. The client stays in `paused_by_quota`, so no new one begins.
+            self.resume(seat, Pause::Quota);
             let allowance = Allowance::ALONE;
             if self.read_some(seat, &mut Context::from_waker(&waker), allowance) {
                 waker.wake();
@@ -122,6 +123,7 @@ impl Shard {
 
     /// Reads for a connection that has waited for its turn.
     pub(crate) fn take_turn(&mut self, owner: Owner, seat: Seat) {
+        self.turns.note(owner, self.now_ms);
         let (now_ms, allowance) = (self.now_ms, self.turns.allowance(self.now_ms));
         let Some(connection) = self.connection(seat) else {
             return;
@@ -235,7 +237,7 @@ impl Shard {
         self.metrics.bytes_received(n);
         self.tallies.get(tally).traffic.bytes_in += n as u64;
         if read_max.is_some() {
-            self.charge(seat, Quota::TotalInboundBytesPerSecond, n);
+            self.charge_read(seat, n, (!is_large).then(|| &buffer[..from + n]));
         }
         let now_ms = self.now_ms;
         let connection = self.connection(seat)?;

@@ -5,7 +5,7 @@
 
 use bifrust_dist::{Matched, MemberId, Pick};
 use bifrust_model::{EventKind, Message, Topic};
-use bifrust_mqtt_codec::ReasonCode;
+use bifrust_mqtt_codec::{PacketType, ReasonCode};
 use bifrust_registry::Quota;
 use bifrust_usage::{Exceeded, Level};
 
@@ -29,12 +29,39 @@ impl Limited {
     }
 }
 
+/// Whether the bytes are only PINGREQ and a subscriber's acknowledgements without properties. The last packet may be
+/// incomplete.
+fn are_acknowledgements(mut packets: &[u8]) -> bool {
+    use PacketType::{Pingreq, Puback, Pubcomp, Pubrec};
+    while let [first, rest @ ..] = packets {
+        let length = usize::from(rest.first().copied().unwrap_or_default());
+        let kind = PacketType::of(*first);
+        if length > 4 || !matches!(kind, Some(Puback | Pubrec | Pubcomp | Pingreq)) {
+            return false;
+        }
+        packets = rest.get(1 + length..).unwrap_or_default();
+    }
+    true
+}
+
 impl Shard {
     /// Charges a rate of the client's tenant, and stops reading from the client while the rate is exceeded.
     #[cold]
     pub(crate) fn charge(&mut self, seat: Seat, quota: Quota, amount: usize) {
         if let Some(limited) = self.limited(seat.slot) {
             self.charge_to(&limited, seat, quota, amount);
+        }
+    }
+
+    /// Charges `bytes` that were read from a client. `packets` are all its unhandled bytes, unless they belong to a large
+    /// packet. Acknowledgements cause no pause: the queue of a subscriber would overflow while its publishers go on.
+    #[cold]
+    pub(crate) fn charge_read(&mut self, seat: Seat, bytes: usize, packets: Option<&[u8]>) {
+        let quota = Quota::TotalInboundBytesPerSecond;
+        if !packets.is_some_and(are_acknowledgements) {
+            self.charge(seat, quota, bytes);
+        } else if let Some(limited) = self.limited(seat.slot) {
+            limited.spend(quota, bytes);
         }
     }
 
@@ -110,7 +137,8 @@ impl Shard {
     }
 
     /// Applies the quotas on copies to a publish. Returns false if it has to be refused, because persistent sessions
-    /// would store it (`is_kept`) and their queues have no room.
+    /// would store it (`is_kept`) and their queues have no room. A retained message is stored already, so it is too late
+    /// to refuse it (guarantee C3).
     #[cold]
     pub(super) fn admit_copies(
         &mut self,
@@ -128,6 +156,7 @@ impl Shard {
         let space = Quota::TotalPersistentSessionSpaceBytes;
         if let Some(limit) = limited.limits.get(space)
             && !limited.account.has_room(Level::QueuedBytes, 1, limit)
+            && !message.retain
             && is_kept()
         {
             let exceeded = self.edge.services.usage.exceeded(space);

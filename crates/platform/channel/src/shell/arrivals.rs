@@ -205,6 +205,8 @@ mod tests {
         let old = Head {
             session: opened.session,
             sequence: 1,
+            tenants: vec![1],
+            lengths: vec![0],
             token: opened.token.wrapping_sub(60_000),
             ..Head::default()
         };
