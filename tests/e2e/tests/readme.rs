@@ -158,7 +158,9 @@ fn run_page(name: &str, network: &str) -> Output {
 fn expectations(block: &str) -> &'static [&'static str] {
     match block {
         block if block.contains("kitchen") => &["sensors/kitchen 21.5\n"],
-        block if block.contains("explain") => &["\nworker ", "the topic has \"job\""],
+        block if block.contains("explain") => {
+            &["\nworker ", "No subscription of the receiver matches"]
+        }
         block if block.contains("worker") => &["first\nsecond\n"],
         block if block.contains("red/me") => &["hello, red\n"],
         block if block.contains("--json") => &["\"topic\":\"sensors/kitchen\""],
