@@ -33,7 +33,9 @@ P2P = ["p2p", "--clients", "100", "--size", "64", "--window", "1000"]
 FAN_IN = ["fan-in", "--clients", "200", "--size", "64", "--window", "1000"]
 FAN_OUT = ["fan-out", "--clients", "500", "--size", "64", "--window", "16"]
 SHARED = ["shared", "--clients", "20", "--members", "5", "--size", "64", "--window", "1000"]
-TIMED = ["--seconds", "6", "--warm-up", "1"]
+# These loads are steady at once. Stored messages need longer, so that flushes and compactions count too.
+TIMED = ["--seconds", "2", "--warm-up", "0.5"]
+STORED = ["--seconds", "6", "--warm-up", "1"]
 
 # name, arguments, the phase that counts, the least ratio to mosquitto
 SCENARIOS = [
@@ -53,7 +55,7 @@ SCENARIOS = [
     ),
     (
         "persistent-online",
-        ["persist", "--clients", "100", "--size", "64", "--window", "1000", "--qos", "1", *TIMED],
+        ["persist", "--clients", "100", "--size", "64", "--window", "1000", "--qos", "1", *STORED],
         "deliver",
         0.4,
     ),
@@ -62,7 +64,7 @@ SCENARIOS = [
     ("retain-store", None, "store", 0.4),
     ("retain-deliver", None, "deliver", 0.8),
     ("subscribe", ["subscribe", "--clients", "100", "--filters", "2000", "--messages", "1", "--hold", "0"], "subscribe", 0.4),
-    ("churn", ["churn", "--clients", "50", "--seconds", "6"], "churn", 0.5),
+    ("churn", ["churn", "--clients", "50", "--seconds", "2"], "churn", 0.5),
 ]
 # Two phases of one run: the second row of each pair uses the report of the first one.
 SHARED_RUNS = {
