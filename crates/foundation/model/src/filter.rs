@@ -4,6 +4,8 @@ use std::fmt;
 
 use bytestring::ByteString;
 
+use crate::levels::split_bytes;
+
 /// A valid topic filter, including its shared prefix if there is one.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TopicFilter(ByteString);
@@ -103,7 +105,17 @@ impl TopicFilter {
     }
 }
 
+#[inline]
 fn split_share(filter: &str) -> Result<(FilterScope<'_>, &str), FilterError> {
+    if filter.starts_with('$') {
+        split_reserved(filter)
+    } else {
+        Ok((FilterScope::Plain, filter))
+    }
+}
+
+/// The same for a filter that begins with `$`.
+fn split_reserved(filter: &str) -> Result<(FilterScope<'_>, &str), FilterError> {
     let (ordered, rest) = if let Some(rest) = filter.strip_prefix("$share/") {
         (false, rest)
     } else if let Some(rest) = filter.strip_prefix("$oshare/") {
@@ -135,12 +147,12 @@ fn check_plain(filter: &str) -> Result<(), FilterError> {
     if filter.contains('\0') {
         return Err(FilterError::Nul);
     }
-    let mut levels = filter.split('/').peekable();
+    let mut levels = split_bytes(filter).peekable();
     while let Some(level) = levels.next() {
-        if level.contains('#') && (level.len() > 1 || levels.peek().is_some()) {
+        if level.contains(&b'#') && (level.len() > 1 || levels.peek().is_some()) {
             return Err(FilterError::MisplacedMultiLevel);
         }
-        if level.contains('+') && level.len() > 1 && !cfg!(planted_bugs) {
+        if level.contains(&b'+') && level.len() > 1 && !cfg!(planted_bugs) {
             return Err(FilterError::MisplacedSingleLevel);
         }
     }

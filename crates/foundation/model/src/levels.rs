@@ -36,10 +36,16 @@ pub fn level(text: &str) -> &[u8] {
     }
 }
 
+/// The levels of a topic name or filter. They are short, so `str::split` would take longer to start each search than this
+/// takes to finish it.
+pub(crate) fn split_bytes(name: &str) -> impl Iterator<Item = &[u8]> {
+    name.as_bytes().split(|byte| *byte == b'/')
+}
+
 /// Appends all levels of a topic name or filter, with the final [`END`].
 pub fn push_name(key: &mut Vec<u8>, name: &str) {
-    for text in name.split('/') {
-        push_level(key, level(text));
+    for text in split_bytes(name) {
+        push_level(key, if text.is_empty() { EMPTY } else { text });
     }
     key.push(END);
 }

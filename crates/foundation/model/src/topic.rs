@@ -108,7 +108,7 @@ impl TopicLimits {
             return Ok(());
         }
         let mut levels = 0;
-        for level in topic.split('/') {
+        for level in crate::levels::split_bytes(topic) {
             levels += 1;
             if level.len() > self.level_length {
                 return Err(TopicError::LevelTooLong {
