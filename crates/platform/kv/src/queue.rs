@@ -89,6 +89,7 @@ mod tests {
             queue.arrivals.push_back(Proposal {
                 lane: TenantNumber(tenant),
                 bytes: command.encode(),
+                len: command.size(),
                 command,
                 ack: Ack::Durable,
                 boundary: 0,

@@ -8,6 +8,11 @@ pub trait Wire: Sized + Send + 'static {
     /// Encodes the value.
     fn encode(&self) -> Bytes;
 
+    /// About the length of the encoding, in bytes. A node without a cluster needs no more of a command than this.
+    fn size(&self) -> usize {
+        self.encode().len()
+    }
+
     /// Decodes a value. A newer version and damaged bytes are errors.
     fn decode(bytes: Bytes) -> Result<Self, RecordError>;
 }

@@ -68,7 +68,8 @@ impl<C: Coprocessor> Client<C> {
         let target = self.target(key);
         let proposal = Proposal {
             lane,
-            bytes: command.encode(),
+            bytes: Bytes::new(),
+            len: command.size(),
             command,
             ack,
             boundary: 0,

@@ -10,8 +10,10 @@ use crate::{Ack, Coprocessor, ExecuteError, Then};
 pub(crate) struct Proposal<C: Coprocessor> {
     pub(crate) lane: TenantNumber,
     pub(crate) command: C::Command,
-    /// The encoded command, for the log of a replicated range and for the limits of queues.
+    /// The encoded command, for the log of a replicated range. Empty on a node without a cluster.
     pub(crate) bytes: Bytes,
+    /// Length of the encoded command, for the limits of queues.
+    pub(crate) len: usize,
     pub(crate) ack: Ack,
     /// Version of the range's bounds in which the key was found; 0 in ranges with one voter, which
     /// are never split.
@@ -26,7 +28,7 @@ impl<C: Coprocessor> Proposal<C> {
     pub(crate) fn size(&self) -> usize {
         /// What a command costs besides its bytes, in work and memory.
         const OVERHEAD_BYTES: usize = 128;
-        self.bytes.len() + OVERHEAD_BYTES
+        self.len + OVERHEAD_BYTES
     }
 }
 

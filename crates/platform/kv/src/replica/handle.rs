@@ -120,9 +120,11 @@ impl<C: Coprocessor> Handle<C> {
         let Some(boundary) = self.boundary_of(key) else {
             return done(Err(ExecuteError::Elsewhere));
         };
+        let bytes = command.encode();
         self.offer(Proposal {
             lane,
-            bytes: command.encode(),
+            len: bytes.len(),
+            bytes,
             command,
             ack: Ack::Durable,
             boundary,
@@ -149,6 +151,7 @@ impl<C: Coprocessor> Handle<C> {
         drop(bounds);
         Proposal {
             lane: STREAMS,
+            len: bytes.len(),
             bytes,
             command,
             ack: Ack::Durable,

@@ -45,7 +45,17 @@ const CLEAR: u32 = 2;
 const EXPIRE: u32 = 3;
 const FORGET: u32 = 4;
 
+/// Estimated size of a command without its topics and message, in bytes.
+const HEAD_BYTES: usize = 32;
+
 impl Wire for Command {
+    fn size(&self) -> usize {
+        match self {
+            Self::Keep { topic, body, .. } => HEAD_BYTES + topic.key.len() + body.len(),
+            _ => self.encode().len(),
+        }
+    }
+
     fn encode(&self) -> Bytes {
         let (kind, topics) = match self {
             Self::Keep { topic, .. } => (KEEP, std::slice::from_ref(topic)),

@@ -22,6 +22,7 @@ fn proposal(text: &str, ack: Ack) -> (Proposal<Toy>, Receiver<Outcome>) {
     let proposal = Proposal {
         lane: TenantNumber(1),
         bytes: command.encode(),
+        len: command.size(),
         command,
         ack,
         boundary: 0,
