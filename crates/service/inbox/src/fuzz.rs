@@ -6,7 +6,7 @@ use bifrust_model::fuzz::check_record;
 use bytes::Bytes;
 
 use crate::schema::{
-    Body, Cursor, DeadlineKey, Entry, Inbound, Meta, Prefix, Seen, SeenWills, SessionDeadline,
+    Cursor, DeadlineKey, Entry, Inbound, Meta, Prefix, Seen, SeenWills, SessionDeadline,
     SubscriptionRow, WillDeadline, WillRow, align_split, number_at_end, parse_deadline,
 };
 use crate::store::{Answer, Command, Pushed, Query, Reply, decode_pushes, encode_pushes};
@@ -23,15 +23,8 @@ pub fn check_records(bytes: &[u8]) {
     check_record(&bytes, decode_pushes, |pushes: &Vec<Pushed>| {
         encode_pushes(pushes)
     });
-    check_record(
-        &bytes,
-        |bytes| Body::decode(bytes).map(|body| body.message),
-        |message| Body::new(message.clone()).bytes,
-    );
     check_record(&bytes, Entry::decode, |entry| {
-        entry
-            .header
-            .with_body(&Body::new(entry.message.clone()).bytes)
+        entry.header.value(&entry.message)
     });
     if let Ok(entry) = Entry::decode(bytes.clone()) {
         assert_eq!(Entry::peek_qos(&bytes), Some(entry.header.qos));

@@ -32,7 +32,7 @@ mod seen_wills;
 mod subscription;
 mod will;
 
-pub(crate) use body::{Body, message_len, put_message};
+pub(crate) use body::{decode_message, message_len, put_message};
 pub(crate) use cursor::Cursor;
 pub(crate) use deadline::{SessionDeadline, WillDeadline};
 pub(crate) use entry::{Entry, EntryHeader};

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::PageLimit;
-use crate::schema::{Body, EntryHeader, Prefix};
+use crate::schema::{EntryHeader, Prefix};
 use crate::store::{
     Answer, Attach, Bounds, Command, Detach, Insert, Keyed, Page, Query, Reply, Settle, Store,
     Target, WillFate,
@@ -158,7 +158,7 @@ pub fn insert(to: Session, message: Published, stamp: Hlc) -> Bytes {
     };
     let insert = Insert {
         tenant: TENANT,
-        body: Body::new(Arc::new(message)),
+        message: Arc::new(message),
         key: (qos == Qos::ExactlyOnce).then_some(Keyed { key, floor: number }),
         bounds: Bounds {
             messages: u32::MAX,

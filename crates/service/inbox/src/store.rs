@@ -282,7 +282,7 @@ impl Coprocessor for Store {
     fn may_repeat(command: &Command) -> bool {
         match command {
             Command::Insert(insert) => {
-                insert.key.is_some() || insert.body.message.qos == Qos::AtLeastOnce
+                insert.key.is_some() || insert.message.qos == Qos::AtLeastOnce
             }
             _ => true,
         }

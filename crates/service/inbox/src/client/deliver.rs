@@ -6,20 +6,19 @@ use bifrust_dist::{Deliverer, Matched, MemberId, Pick, Publication, PublishError
 use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::{ExecuteError, Then};
 use bifrust_model::{
-    ClientId, Event, EventKind, Message, Qos, SessionKey, Settings, SubscriptionOptions,
-    TopicFilter,
+    ClientId, Event, EventKind, Message, Qos, Settings, SubscriptionOptions, TopicFilter,
 };
 use smallvec::SmallVec;
 
 use super::{Inbox, acknowledged, bounds};
 use crate::Delivery;
-use crate::schema::{Body, EntryHeader, Prefix};
+use crate::schema::{EntryHeader, Prefix, message_len};
 use crate::server::Pushes;
 use crate::store::{Bounds, Command, Insert, Keyed, Reply, Target};
 
 impl Deliverer for Inbox {
     /// Stores the message with one or more commands, each for a bounded number of sessions and with
-    /// a single copy of the body. `done` runs when the message is as durable as the tenant's
+    /// a single copy of the message. `done` runs when the message is as durable as the tenant's
     /// `Durability` demands.
     fn deliver(
         &self,
@@ -34,6 +33,9 @@ impl Deliverer for Inbox {
         let (ack, bounds) = (acknowledged(settings.durability), bounds(&settings));
         drop(settings);
         let mut sorting = Sorting::new(self, publication, bounds.queues_qos0);
+        if publication.message.qos > Qos::AtMostOnce {
+            sorting.targets.reserve_exact(served + picks.len());
+        }
         for target in &matched.inboxes[..served] {
             sorting.sort(
                 &target.client,
@@ -84,14 +86,13 @@ impl Inbox {
         done: Then<Result<(), PublishError>>,
     ) {
         let tenant = publication.tenant.number;
-        let body = Body::new(message);
         let key = publication.key.map(|key| {
             let publisher = &publication.message.publisher;
             let floor = self.hub().online.floor(tenant, publisher, key);
             Keyed { key, floor }
         });
         let config = &self.inner.config;
-        let by_bytes = config.insert_bytes_max / body.bytes.len().max(1);
+        let by_bytes = config.insert_bytes_max / message_len(&message);
         let targets_max = by_bytes.clamp(1, config.targets_max.get());
         let parts = parts(&targets, targets_max);
         let done = if planted(Fault::InsertsUnconfirmed) {
@@ -100,26 +101,26 @@ impl Inbox {
         } else {
             done
         };
-        let mut answers = Parts::share(parts, done);
-        while !targets.is_empty() {
-            let rest = targets.split_off(part_end(&targets, targets_max));
-            let part = std::mem::replace(&mut targets, rest);
-            let (Some(answer), Some(first)) = (answers.pop(), part.first()) else {
-                return;
-            };
-            let first = Prefix::new(&SessionKey {
-                tenant,
-                client: first.client.clone(),
-            });
+        let execute = |message, targets: Vec<Target>, answer| {
+            let first = Prefix::of(tenant, &targets[0].client);
             let command = Command::Insert(Insert {
                 tenant,
-                body: body.clone(),
+                message,
                 key,
                 bounds,
-                targets: part,
+                targets,
             });
             let chain = publication.chain.as_ref();
             (self.inner.client).execute_in(chain, tenant, first.as_bytes(), command, ack, answer);
+        };
+        if parts == 1 {
+            let answer = Box::new(move |result| done(published(result)));
+            return execute(message, targets, answer);
+        }
+        for answer in Parts::share(parts, done) {
+            let rest = targets.split_off(part_end(&targets, targets_max));
+            let part = std::mem::replace(&mut targets, rest);
+            execute(message.clone(), part, answer);
         }
     }
 
@@ -324,9 +325,6 @@ type Replied = Then<Result<Reply, ExecuteError>>;
 impl Parts {
     /// Creates one callback per command.
     fn share(parts: usize, done: Then<Result<(), PublishError>>) -> Vec<Replied> {
-        if parts == 1 {
-            return vec![Box::new(move |result| done(published(result)))];
-        }
         let shared = Arc::new(Mutex::new(Self {
             left: parts,
             applied: 0,

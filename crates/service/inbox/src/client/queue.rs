@@ -8,7 +8,7 @@ use bifrust_model::{Hlc, Message, SubscriptionOptions, TopicFilter};
 use smallvec::SmallVec;
 
 use super::{Inbox, bounds, refusal};
-use crate::schema::{Body, EntryHeader, Prefix};
+use crate::schema::{EntryHeader, Prefix};
 use crate::store::{self, Answer, Command, Page, Query, Reply};
 use crate::{Delivery, Fetched, InboxError, PageLimit, Queued, SessionRef, Settle};
 
@@ -180,7 +180,7 @@ impl Inbox {
                 group: None,
             };
             places.push(place);
-            entries.push((header, Body::new(Arc::new(message))));
+            entries.push((header, Arc::new(message)));
         }
         if entries.is_empty() {
             return done(Ok(Queued {

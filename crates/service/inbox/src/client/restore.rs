@@ -7,7 +7,7 @@ use bifrust_model::SessionKey;
 
 use super::{Inbox, bounds, refusal};
 use crate::saved::SavedMessage;
-use crate::schema::{Body, Prefix};
+use crate::schema::Prefix;
 use crate::store::{self, Answer, Command, Due, Insert, Query, Reply, Target};
 use crate::{InboxError, Queued, SessionRef};
 
@@ -70,7 +70,7 @@ impl Inbox {
         done: Then<Result<Queued, InboxError>>,
     ) {
         let entries = messages.into_iter();
-        let entries = entries.map(|saved| (saved.0.header, Body::new(saved.0.message)));
+        let entries = entries.map(|saved| (saved.0.header, saved.0.message));
         let key = session.key();
         let command = Command::InsertRetained(store::InsertRetained {
             session: key.clone(),
@@ -100,7 +100,7 @@ impl Inbox {
         let tenant = session.tenant.number;
         let command = Command::Insert(Insert {
             tenant,
-            body: Body::new(Arc::clone(&message.0.message)),
+            message: Arc::clone(&message.0.message),
             key: None,
             bounds: bounds(&session.tenant.settings.load()),
             targets: vec![Target {

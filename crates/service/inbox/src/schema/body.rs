@@ -1,5 +1,4 @@
-//! The format of a message in entries and commands. It is encoded once, and decoded without copying
-//! the payload.
+//! The format of a message in entries and commands.
 
 use std::sync::Arc;
 
@@ -14,28 +13,10 @@ const VERSION: u8 = 1;
 const RETAIN: u8 = 1 << 2;
 const EXPIRES: u8 = 1 << 3;
 
-/// A message with its encoded form.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Body {
-    pub(crate) message: Arc<Message>,
-    pub(crate) bytes: Bytes,
-}
-
-impl Body {
-    /// Encodes a message.
-    pub(crate) fn new(message: Arc<Message>) -> Self {
-        let mut out = BytesMut::with_capacity(message_len(&message));
-        put_message(&mut out, &message);
-        let bytes = out.freeze();
-        Self { message, bytes }
-    }
-
-    /// Decodes a message.
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, RecordError> {
-        let (_, body) = record::open(bytes.clone(), VERSION)?;
-        let message = Arc::new(read(Reader::new(body))?);
-        Ok(Self { message, bytes })
-    }
+/// Decodes a message without copying its payload.
+pub(crate) fn decode_message(bytes: Bytes) -> Result<Arc<Message>, RecordError> {
+    let (_, body) = record::open(bytes, VERSION)?;
+    read(Reader::new(body)).map(Arc::new)
 }
 
 /// Length of the encoded message in bytes.
@@ -61,9 +42,9 @@ pub(crate) fn put_message(out: &mut BytesMut, message: &Message) {
     if message.expiry_seconds.is_some() {
         flags |= EXPIRES;
     }
-    out.put_u8(VERSION);
-    out.put_u8(flags);
-    out.put_u64(message.stamp.0);
+    let mut head = [VERSION, flags, 0, 0, 0, 0, 0, 0, 0, 0];
+    head[2..].copy_from_slice(&message.stamp.0.to_be_bytes());
+    out.put_slice(&head);
     if let Some(seconds) = message.expiry_seconds {
         put_varint(out, seconds.into());
     }
@@ -132,14 +113,15 @@ pub(crate) mod tests {
     proptest! {
         #[test]
         fn a_message_survives_its_body(message in any_message()) {
-            let body = Body::new(Arc::new(message));
-            prop_assert_eq!(body.bytes.len(), message_len(&body.message));
-            prop_assert_eq!(Body::decode(body.bytes.clone()).unwrap(), body);
+            let mut body = BytesMut::new();
+            put_message(&mut body, &message);
+            prop_assert_eq!(body.len(), message_len(&message));
+            prop_assert_eq!(decode_message(body.freeze()).unwrap(), Arc::new(message));
         }
 
         #[test]
         fn any_bytes_are_answered(bytes: Vec<u8>) {
-            let _ = Body::decode(bytes.into()); // no panic
+            let _ = decode_message(bytes.into()); // no panic
         }
     }
 }

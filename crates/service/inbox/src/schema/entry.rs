@@ -8,7 +8,8 @@ use bifrust_model::{Message, Qos, TopicFilter};
 use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
-use super::{Body, Reader, put_bytes, put_varint};
+use super::field::varint_len;
+use super::{Reader, decode_message, message_len, put_bytes, put_message, put_varint};
 use crate::Source;
 
 const VERSION: u8 = 1;
@@ -48,14 +49,22 @@ impl EntryHeader {
         }
     }
 
+    /// Length of the row's value in bytes.
+    pub(crate) fn value_len(&self, message: &Message) -> usize {
+        let ids: usize = self.ids.iter().map(|id| varint_len((*id).into())).sum();
+        let group = self.group.as_ref().map(|group| group.as_str().len());
+        let group = group.map_or(0, |len| varint_len(len as u64) + len);
+        let fixed = 1 + 1; // version, flags
+        fixed + varint_len(self.ids.len() as u64) + ids + group + message_len(message)
+    }
+
     /// Encodes the row's value.
-    pub(crate) fn with_body(&self, body: &Bytes) -> Bytes {
-        let group = self.group.as_ref().map_or(0, |group| group.as_str().len());
-        let capacity = 8 + 5 * self.ids.len() + group + body.len();
-        let mut out = BytesMut::with_capacity(capacity);
+    pub(crate) fn value(&self, message: &Message) -> Bytes {
+        // With spare capacity, `freeze` would allocate again.
+        let mut out = BytesMut::with_capacity(self.value_len(message));
         out.put_u8(VERSION);
         self.put(&mut out);
-        out.put_slice(body);
+        put_message(&mut out, message);
         out.freeze()
     }
 
@@ -106,11 +115,8 @@ impl Entry {
         let (_, rest) = bifrust_model::record::open(value, VERSION)?;
         let mut reader = Reader::new(rest);
         let header = EntryHeader::take(&mut reader)?;
-        let body = Body::decode(reader.rest())?;
-        Ok(Self {
-            header,
-            message: body.message,
-        })
+        let message = decode_message(reader.rest())?;
+        Ok(Self { header, message })
     }
 
     /// Whether the session was picked as a member of a group. Decodes only the flags.
@@ -146,11 +152,11 @@ mod tests {
                 ids: ids.into(),
                 group,
             };
-            let body = Body::new(Arc::new(message));
-            let value = header.with_body(&body.bytes);
+            let value = header.value(&message);
+            prop_assert_eq!(value.len(), header.value_len(&message));
             prop_assert_eq!(Entry::peek_qos(&value), Some(header.qos));
             prop_assert_eq!(Entry::peek_group(&value), header.group.is_some());
-            let entry = Entry { header, message: body.message };
+            let entry = Entry { header, message: Arc::new(message) };
             prop_assert_eq!(Entry::decode(value).unwrap(), entry);
         }
 

@@ -59,9 +59,13 @@ impl KeyRange {
 
 impl Prefix {
     pub(crate) fn new(session: &SessionKey) -> Self {
-        let client = session.client.as_str().as_bytes();
+        Self::of(session.tenant, &session.client)
+    }
+
+    pub(crate) fn of(tenant: TenantNumber, client: &ClientId) -> Self {
+        let client = client.as_str().as_bytes();
         let mut prefix = Vec::with_capacity(TENANT_BYTES + client.len() + 1);
-        prefix.put_slice(&session.tenant.key());
+        prefix.put_slice(&tenant.key());
         prefix.put_slice(client);
         prefix.put_u8(0);
         Self(prefix.into())

@@ -53,6 +53,8 @@ impl Hub {
     pub(crate) fn handle(&self, effects: Vec<Effect>) {
         let mut pushes = Pushes::default();
         let mut away = Away::default();
+        // The latest consecutive deliveries to one connection: its session, its epoch, and the next number.
+        let mut durable = None;
         for effect in effects {
             match effect {
                 Effect::Deliver {
@@ -79,13 +81,15 @@ impl Hub {
                     delivery,
                 } => {
                     if delivery.seq > 0 {
-                        // Update this before the push: a connection that ignores the push then
-                        // finds the entry with its next fetch.
-                        self.online.note_durable(&session, epoch, delivery.seq + 1);
+                        let run = (session, epoch, delivery.seq + 1);
+                        let is_other = |it: &mut (_, _, _)| (&it.0, it.1) != (&run.0, run.1);
+                        self.note_run(durable.take_if(is_other));
+                        durable = Some(run);
                     }
                     pushes.add(to, epoch, delivery);
                 }
                 Effect::Attached { ownership, is_new } => {
+                    self.note_run(durable.take());
                     if is_new {
                         self.presence.begun(&ownership.session);
                     }
@@ -131,8 +135,16 @@ impl Hub {
                 }),
             }
         }
+        // Before the pushes: a connection that ignores a push then finds the entry with its next fetch.
+        self.note_run(durable);
         self.push(pushes.list);
         self.send_away(away);
+    }
+
+    fn note_run(&self, run: Option<(SessionKey, u64, u64)>) {
+        if let Some((session, epoch, next)) = run {
+            self.online.note_durable(&session, epoch, next);
+        }
     }
 
     /// Sends pushes to the connections that own the sessions.
@@ -267,8 +279,14 @@ pub(crate) struct Pushes {
 
 impl Pushes {
     pub(crate) fn add(&mut self, to: ConnectionRef, epoch: u64, delivery: Delivery) {
-        let at = *self.at.entry((to, epoch)).or_insert(self.list.len());
-        if let Some(push) = self.list.get_mut(at) {
+        let push = match self.list.last() {
+            Some(last) if (last.to, last.epoch) == (to, epoch) => self.list.last_mut(),
+            _ => {
+                let at = *self.at.entry((to, epoch)).or_insert(self.list.len());
+                self.list.get_mut(at)
+            }
+        };
+        if let Some(push) = push {
             push.deliveries.push(delivery);
             return;
         }

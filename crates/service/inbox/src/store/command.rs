@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use bifrust_dist::RoutingKey;
-use bifrust_model::{ClientId, Hlc, NodeRef, SessionKey, Subscription, TenantNumber, TopicFilter};
+use bifrust_model::{
+    ClientId, Hlc, Message, NodeRef, SessionKey, Subscription, TenantNumber, TopicFilter,
+};
 use bifrust_session_dict::ConnectionRef;
 use bytes::Bytes;
 
-use crate::schema::{Body, EntryHeader, Prefix};
+use crate::schema::{EntryHeader, Prefix};
 use crate::{Cause, Subscribed, Will};
 
 /// An entry of the range's log.
@@ -118,11 +120,11 @@ pub(crate) struct EndRetained {
     pub(crate) queued: Vec<(TopicFilter, Hlc)>,
 }
 
-/// Queues one message for many sessions of a tenant. The body is included once.
+/// Queues one message for many sessions of a tenant. The message is included once.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Insert {
     pub(crate) tenant: TenantNumber,
-    pub(crate) body: Body,
+    pub(crate) message: Arc<Message>,
     pub(crate) key: Option<Keyed>,
     pub(crate) bounds: Bounds,
     pub(crate) targets: Vec<Target>,
@@ -131,11 +133,7 @@ pub(crate) struct Insert {
 impl Insert {
     /// The key that all rows of the target's session begin with.
     pub(crate) fn key_of(&self, target: &Target) -> Bytes {
-        let session = SessionKey {
-            tenant: self.tenant,
-            client: target.client.clone(),
-        };
-        Bytes::copy_from_slice(Prefix::new(&session).as_bytes())
+        Bytes::copy_from_slice(Prefix::of(self.tenant, &target.client).as_bytes())
     }
 }
 
@@ -172,7 +170,7 @@ pub(crate) struct InsertRetained {
     pub(crate) session: SessionKey,
     pub(crate) epoch: u64,
     pub(crate) bounds: Bounds,
-    pub(crate) messages: Vec<(EntryHeader, Body)>,
+    pub(crate) messages: Vec<(EntryHeader, Arc<Message>)>,
 }
 
 /// Removes entries that the client has acknowledged.

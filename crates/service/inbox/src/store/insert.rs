@@ -14,7 +14,7 @@ use super::heads::{Heads, Named};
 use super::tidy::keep_waiting;
 use super::{Effect, Reply};
 use crate::Delivery;
-use crate::schema::{BODY, Body, EntryHeader, META, Seen, SeenWills};
+use crate::schema::{BODY, EntryHeader, META, Seen, SeenWills};
 
 /// Number of new QoS 2 publishers of a session after which records that are no longer needed are
 /// deleted.
@@ -27,7 +27,7 @@ pub(super) fn apply(
     command: Insert,
     effects: &mut Vec<Effect>,
 ) -> Reply {
-    let mut values = SharedValue::new(&command.body);
+    let mut values = SharedValue::new(&command.message, command.targets.len());
     effects.reserve(command.targets.len());
     // The session of the previous target, if it has just accepted the key. Further copies for this
     // session are then accepted too.
@@ -54,7 +54,7 @@ pub(super) fn apply(
         let key = command.key.filter(|_| !is_taken);
         let header = target.header;
         let before = Queued::of(place.head);
-        let has_taken = place.insert(rows, &command.body, header, key, &mut values, effects);
+        let has_taken = place.insert(rows, header, key, &mut values, effects);
         let after = Queued::of(place.head);
         heads.change(command.tenant).queue(before, after);
         if !is_next_copy {
@@ -83,12 +83,12 @@ pub(super) fn retained(
     };
     let before = Queued::of(place.head);
     let mut taken = 0;
-    for (header, body) in command.messages {
-        let mut values = SharedValue::new(&body);
-        if header.qos > Qos::AtMostOnce && !place.has_room(values.get(&header).len()) {
+    for (header, message) in command.messages {
+        let mut values = SharedValue::new(&message, 1);
+        if header.qos > Qos::AtMostOnce && !place.has_room(header.value_len(&message)) {
             break;
         }
-        place.insert(rows, &body, header, None, &mut values, effects);
+        place.insert(rows, header, None, &mut values, effects);
         taken += 1;
     }
     let (after, end) = (Queued::of(place.head), place.head.queue.next_seq());
@@ -98,28 +98,28 @@ pub(super) fn retained(
 
 /// The row's value, encoded once for all sessions with the same header.
 struct SharedValue<'a> {
-    body: &'a Bytes,
+    message: &'a Arc<Message>,
+    /// Sharing a value costs an allocation, which a single session does not need.
+    is_shared: bool,
     latest: Option<(EntryHeader, Bytes)>,
 }
 
 impl<'a> SharedValue<'a> {
-    fn new(body: &'a Body) -> Self {
+    fn new(message: &'a Arc<Message>, sessions: usize) -> Self {
         Self {
-            body: &body.bytes,
+            message,
+            is_shared: sessions > 1,
             latest: None,
         }
     }
 
-    fn get(&mut self, header: &EntryHeader) -> &Bytes {
-        let is_same = |(latest, _): &(EntryHeader, Bytes)| latest == header;
-        if !self.latest.as_ref().is_some_and(is_same) {
-            self.latest = None;
+    fn get(&mut self, header: &EntryHeader) -> Bytes {
+        if let Some((_, value)) = self.latest.as_ref().filter(|(latest, _)| latest == header) {
+            return value.clone();
         }
-        let body = self.body;
-        &self
-            .latest
-            .get_or_insert_with(|| (header.clone(), header.with_body(body)))
-            .1
+        let value = header.value(self.message);
+        self.latest = self.is_shared.then(|| (header.clone(), value.clone()));
+        value
     }
 }
 
@@ -158,17 +158,17 @@ impl Place<'_> {
     fn insert(
         &mut self,
         rows: &mut Rows<'_>,
-        body: &Body,
         header: EntryHeader,
         key: Option<Keyed>,
         values: &mut SharedValue<'_>,
         effects: &mut Vec<Effect>,
     ) -> bool {
+        let message = values.message;
         let is_unqueued = header.qos == Qos::AtMostOnce && self.head.meta.owner.is_some();
         if header.qos == Qos::AtMostOnce && !is_unqueued && !self.bounds.queues_qos0 {
             return false;
         }
-        let publisher = &body.message.publisher;
+        let publisher = &message.publisher;
         let taken = key.map(|keyed| self.taken(rows, publisher, keyed));
         if let (Some(taken), Some(keyed)) = (&taken, key)
             && taken.contains(keyed.key.generation)
@@ -176,8 +176,8 @@ impl Place<'_> {
         {
             return false;
         }
-        if !is_unqueued && !self.make_room(rows, header.qos, values.get(&header).len(), effects) {
-            self.overflow(header.qos, Some(&body.message), effects);
+        if !is_unqueued && !self.make_room(rows, header.qos, header.value_len(message), effects) {
+            self.overflow(header.qos, Some(message), effects);
             return false;
         }
         let has_taken = key.is_some();
@@ -188,15 +188,15 @@ impl Place<'_> {
             self.note_taken(rows, publisher, keyed, taken);
         }
         if is_unqueued {
-            self.deliver(0, header, &body.message, effects);
+            self.deliver(0, header, message, effects);
             return has_taken;
         }
         let value = values.get(&header);
         let seq = self.head.queue.push(header.qos, value.len());
         let row = self.head.prefix.entry(self.head.meta.incarnation, seq);
-        rows.put(BODY, row, value.clone());
+        rows.put(BODY, row, value);
         if self.head.meta.owner.is_some() {
-            self.deliver(seq, header, &body.message, effects);
+            self.deliver(seq, header, message, effects);
         }
         has_taken
     }

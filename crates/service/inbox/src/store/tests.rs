@@ -17,7 +17,7 @@ use bifrust_session_dict::ConnectionRef;
 use smallvec::SmallVec;
 
 use super::*;
-use crate::schema::{Body, EntryHeader, SessionDeadline};
+use crate::schema::{EntryHeader, SessionDeadline};
 use crate::{PageLimit, Subscribed};
 
 const NEVER: u32 = u32::MAX;
@@ -112,7 +112,7 @@ pub(super) fn detach_at(ms: u64, epoch: u64) -> Detach {
 pub(super) fn insert(incarnation: u64, text: &str, qos: Qos) -> Insert {
     Insert {
         tenant: TenantNumber(7),
-        body: Body::new(message(text, qos)),
+        message: message(text, qos),
         key: None,
         bounds: BOUNDS,
         targets: vec![Target {

@@ -122,8 +122,8 @@ fn retained_messages_are_taken_while_there_is_room() {
     let opened = attached(bed.apply(Command::Attach(Box::new(attach_at(10)))));
     let texts = ["a", "b", "c", "d", "e", "f", "g", "h"];
     let messages = texts.map(|text| {
-        let body = Body::new(message(text, Qos::AtLeastOnce));
-        (header(Qos::AtLeastOnce), body)
+        let message = message(text, Qos::AtLeastOnce);
+        (header(Qos::AtLeastOnce), message)
     });
     let (reply, effects) = bed.apply(Command::InsertRetained(InsertRetained {
         session: session(),
@@ -147,8 +147,8 @@ fn expired_messages_are_named_unless_their_delivery_may_have_begun() {
             ..(*message("short", Qos::AtLeastOnce)).clone()
         };
         let insert = insert(opened.incarnation, "", Qos::AtLeastOnce);
-        let body = Body::new(Arc::new(short));
-        bed.apply(Command::Insert(Insert { body, ..insert }));
+        let message = Arc::new(short);
+        bed.apply(Command::Insert(Insert { message, ..insert }));
     }
     let page = Page {
         session: session(),

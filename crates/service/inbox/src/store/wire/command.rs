@@ -1,5 +1,4 @@
-//! The encoding of commands in the log: a version, a kind, and the fields. The message of an insert
-//! is encoded once and then copied.
+//! The encoding of commands in the log: a version, a kind, and the fields.
 
 use bifrust_kv::Wire;
 use bifrust_model::record::RecordError;
@@ -7,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
-use crate::schema::{Body, Reader, put_bytes};
+use crate::schema::{Reader, message_len};
 use crate::store::command::{
     Attach, BeginInbound, Bounds, ClaimWill, Command, ConfirmRoutes, Detach, End, EndRetained,
     Expire, Insert, InsertRetained, Keyed, ReleaseInbound, ReleaseWill, Settle, StorePicks,
@@ -26,6 +25,13 @@ impl Wire for Command {
         encode(VERSION, self, self.size_hint())
     }
 
+    fn size(&self) -> usize {
+        match self {
+            Self::Insert(_) | Self::InsertRetained(_) | Self::Settle(_) => self.size_hint(),
+            _ => self.encode().len(),
+        }
+    }
+
     fn decode(bytes: Bytes) -> Result<Self, RecordError> {
         decode(VERSION, bytes)
     }
@@ -39,12 +45,12 @@ impl Command {
                 let ids: usize = targets
                     .map(|target| TARGET_BYTES + target.client.as_str().len())
                     .sum();
-                insert.body.bytes.len() + ids
+                message_len(&insert.message) + ids
             }
             Self::InsertRetained(insert) => {
                 let messages = insert.messages.iter();
                 messages
-                    .map(|(_, body)| body.bytes.len() + TARGET_BYTES)
+                    .map(|(_, message)| message_len(message) + TARGET_BYTES)
                     .sum()
             }
             Self::Settle(settle) => 3 * (settle.received.len() + settle.done.len()),
@@ -90,7 +96,7 @@ in_order! {
     Unsubscribe { session, epoch, stamp, filters }
     ConfirmRoutes { session, incarnation, changed_at, gone }
     EndRetained { session, queued }
-    Insert { tenant, body, key, bounds, targets }
+    Insert { tenant, message, key, bounds, targets }
     InsertRetained { session, epoch, bounds, messages }
     Settle { session, epoch, received, done }
     BeginInbound { session, epoch, stamp, packet_id }
@@ -116,16 +122,6 @@ impl Field for WillFate {
         } else {
             Self::Dropped
         })
-    }
-}
-
-impl Field for Body {
-    fn put(&self, out: &mut BytesMut) {
-        put_bytes(out, &self.bytes);
-    }
-
-    fn take(from: &mut Reader) -> Result<Self, RecordError> {
-        Self::decode(from.bytes()?)
     }
 }
 

@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use super::field::Field;
-use crate::schema::{Body, Reader, message_len, put_message, put_varint};
+use crate::schema::{Reader, decode_message, message_len, put_message, put_varint};
 use crate::{Delivery, Source};
 
 const RETAIN: u8 = 1 << 2;
@@ -77,10 +77,10 @@ impl Field for Arc<Message> {
     }
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
-        // Copy the message, because a slice would keep all messages of the answer or frame in
+        // Copy the message, because a slice would keep all messages of the answer, frame or log entry in
         // memory until the client has acknowledged this one.
         let bytes = Bytes::copy_from_slice(&from.bytes()?);
-        Ok(Body::decode(bytes)?.message)
+        decode_message(bytes)
     }
 }
 

@@ -77,7 +77,7 @@ fn any_insert() -> impl Strategy<Value = Command> {
         .prop_map(|(tenant, message, key, bounds, targets)| {
             Command::Insert(Insert {
                 tenant: TenantNumber(tenant),
-                body: Body::new(Arc::new(message)),
+                message: Arc::new(message),
                 key: key.map(|(session, packet_id, generation, floor)| Keyed {
                     key: RoutingKey {
                         session,
@@ -243,7 +243,7 @@ fn any_lists() -> impl Strategy<Value = Command> {
                         epoch,
                         bounds,
                         messages: messages
-                            .map(|(header, message)| (header, Body::new(Arc::new(message))))
+                            .map(|(header, message)| (header, Arc::new(message)))
                             .collect(),
                     });
                 }
