@@ -65,6 +65,27 @@ impl Routes {
         }
     }
 
+    /// Ends a command that has changed the number of routes by `change`. For a command on a single route, `route` has
+    /// its key, and its row unless that was removed.
+    fn finish(
+        &mut self,
+        change: i64,
+        route: Option<(Bytes, Option<Bytes>)>,
+        effects: &mut Vec<Effect>,
+    ) -> Reply {
+        if change != 0 {
+            match effects.last_mut() {
+                Some(Effect::Routes(sum)) => *sum += change,
+                _ => effects.push(Effect::Routes(change)),
+            }
+        }
+        let Some((key, row)) = route else {
+            return Reply(None);
+        };
+        self.tell(key, row.clone(), effects);
+        Reply(row)
+    }
+
     /// Tells other nodes what a command has made of a route.
     fn tell(&mut self, key: Bytes, row: Option<Bytes>, effects: &mut Vec<Effect>) {
         if let Some(changes) = &mut self.changes {
@@ -179,7 +200,8 @@ impl Coprocessor for Routes {
     fn apply(&mut self, rows: &mut Rows<'_>, command: Command, effects: &mut Vec<Effect>) -> Reply {
         let (change, key) = match command {
             Command::SetShard { key, shard, stamp } => {
-                (set_shard(rows, &key, shard, stamp), Some(key))
+                let (change, row) = set_shard(rows, &key, shard, stamp);
+                return self.finish(change, Some((key, Some(row))), effects);
             }
             Command::ClearShard { key, shard, stamp } => {
                 (clear_shard(rows, &key, shard, stamp), Some(key))
@@ -209,14 +231,8 @@ impl Coprocessor for Routes {
                 (0, None)
             }
         };
-        if change != 0 {
-            effects.push(Effect::Routes(change));
-        }
         let row = key.as_ref().and_then(|key| rows.get(ROUTES, key));
-        if let Some(key) = key {
-            self.tell(key, row.clone(), effects);
-        }
-        Reply(row)
+        self.finish(change, key.map(|key| (key, row)), effects)
     }
 
     fn query(read: &dyn Read, query: Query) -> Result<Answer, StorageError> {
@@ -343,15 +359,17 @@ fn read_row<T>(
 
 /// Removals of shards are not remembered, so a late copy of this command can bring back a shard
 /// that has left. This is harmless: the shard looks for its sessions and finds none, and the route
-/// is removed with its node's incarnation.
-fn set_shard(rows: &mut Rows<'_>, key: &[u8], shard: u16, stamp: Hlc) -> i64 {
+/// is removed with its node's incarnation. Returns the number of new routes, and the row.
+fn set_shard(rows: &mut Rows<'_>, key: &[u8], shard: u16, stamp: Hlc) -> (i64, Bytes) {
     let found = read_row(rows, ROUTES, key, LiveRoute::decode);
     let is_new = found.is_none();
     let mut route = found.unwrap_or_default();
-    if route.set(shard, stamp) {
-        put(rows, key, route.encode());
+    let is_changed = route.set(shard, stamp);
+    let row = route.encode();
+    if is_changed {
+        put(rows, key, row.clone());
     }
-    i64::from(is_new)
+    (i64::from(is_new), row)
 }
 
 fn clear_shard(rows: &mut Rows<'_>, key: &[u8], shard: u16, stamp: Hlc) -> i64 {

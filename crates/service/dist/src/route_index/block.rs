@@ -37,8 +37,8 @@ impl Route<'_> {
 pub(super) struct Writer {
     pub(super) bytes: Vec<u8>,
     /// Levels and rest of the key of the route written last.
-    levels: Vec<u8>,
-    end: Vec<u8>,
+    levels: SmallVec<[u8; 128]>,
+    end: SmallVec<[u8; 64]>,
     value: u64,
 }
 
@@ -51,7 +51,7 @@ impl Writer {
         push_bytes(&mut self.bytes, other);
         self.levels.truncate(shared);
         self.levels.extend_from_slice(other);
-        if self.end != route.end {
+        if *self.end != *route.end {
             push_bytes(&mut self.bytes, route.end);
             self.end.clear();
             self.end.extend_from_slice(route.end);
@@ -102,9 +102,9 @@ pub(super) fn changed(block: &[u8], levels: &[u8], end: &[u8], value: Option<u64
     }
     // No higher route shares more than `same` bytes with the last lower one, so the writer needs no more of it.
     let mut writer = Writer {
-        bytes: Vec::new(),
-        levels: levels[..same].to_vec(),
-        end: lower_end.to_vec(),
+        bytes: Vec::with_capacity(2 * (levels.len() + end.len())),
+        levels: levels[..same].into(),
+        end: lower_end.into(),
         value: lower_value,
     };
     if let Some(value) = value {

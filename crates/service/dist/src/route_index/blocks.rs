@@ -71,11 +71,11 @@ impl Blocks {
             last.extend_from_slice(route.levels);
             last.extend_from_slice(route.end);
             if writer.bytes.len() + SPARE_BYTES >= BLOCK_BYTES {
-                self.insert(self.blocks.len(), &from, writer.take());
+                self.push(&from, writer.take());
             }
         }
         if !writer.bytes.is_empty() {
-            self.insert(self.blocks.len(), &from, writer.take());
+            self.push(&from, writer.take());
         }
     }
 
@@ -115,30 +115,37 @@ impl Blocks {
 
     /// Replaces a block by two with half of these routes each.
     fn split(&mut self, at: usize, routes: &[u8]) {
-        let old = self.blocks.remove(at);
-        self.bytes -= old.bytes();
         let (mut writer, mut reader) = (Writer::default(), Reader::default());
-        let (mut at, mut from, mut last) = (at, old.from.to_vec(), Vec::new());
+        let (mut from, mut last) = (self.blocks[at].from.clone(), Vec::new());
+        let mut parts = Vec::new();
         reader.open(routes);
         while reader.advance() {
             let route = reader.route();
             if writer.bytes.len() >= routes.len() / 2 {
-                self.insert(at, &from, writer.take());
-                at += 1;
-                from = separator(&last, route);
+                let next = Bound::from_slice(&separator(&last, route));
+                let from = std::mem::replace(&mut from, next);
+                let routes = writer.take();
+                parts.push(Block { from, routes });
             }
             writer.push(route);
-            last = [route.levels, route.end].concat();
+            last.clear();
+            last.extend_from_slice(route.levels);
+            last.extend_from_slice(route.end);
         }
-        self.insert(at, &from, writer.take());
+        let routes = writer.take();
+        parts.push(Block { from, routes });
+        self.bytes += parts.iter().map(Block::bytes).sum::<usize>();
+        // One splice, because each insert or removal moves all later blocks.
+        let old = self.blocks.splice(at..=at, parts);
+        self.bytes -= old.map(|block| block.bytes()).sum::<usize>();
     }
 
-    fn insert(&mut self, at: usize, from: &[u8], routes: Box<[u8]>) {
-        let from: &[u8] = if at == 0 { &[] } else { from };
+    fn push(&mut self, from: &[u8], routes: Box<[u8]>) {
+        let from: &[u8] = if self.blocks.is_empty() { &[] } else { from };
         let from = Bound::from_slice(from);
         let block = Block { from, routes };
         self.bytes += block.bytes();
-        self.blocks.insert(at, block);
+        self.blocks.push(block);
     }
 
     fn drop_block(&mut self, at: usize) {

@@ -62,7 +62,20 @@ const FORGET: u32 = 6;
 const ENTER: u32 = 7;
 const LEAVE: u32 = 8;
 
+/// Estimated size of a command without its key, in bytes.
+const HEAD_BYTES: usize = 20;
+
 impl Wire for Command {
+    fn size(&self) -> usize {
+        match self {
+            Self::SetShard { key, .. }
+            | Self::ClearShard { key, .. }
+            | Self::PutInbox { key, .. }
+            | Self::DropInbox { key, .. } => HEAD_BYTES + key.len(),
+            Self::Sweep { .. } | Self::Forget(_) | Self::Roster(_) => self.encode().len(),
+        }
+    }
+
     fn encode(&self) -> Bytes {
         let mut record = Record::default();
         match self {
