@@ -108,6 +108,8 @@ struct Filter {
     /// Set for the filter of one member of a shared subscription.
     member: Option<Seat>,
     route: Route,
+    /// The first of the filter's [`Waiters`]; mostly there is no other.
+    waiter: Option<Seat>,
 }
 
 /// Connections whose SUBACK or UNSUBACK waits for a change of the route.
@@ -124,8 +126,8 @@ pub(crate) struct Subscriptions {
     filters: Slab<Filter>,
     /// Filters by tenant and text.
     by_text: HashTable<u32>,
-    /// By index of the filter; only a few routes change at a time.
-    waiters: HashMap<usize, Waiters, RandomState>,
+    /// Those after [`Filter::waiter`], by index of the filter.
+    more_waiters: HashMap<usize, Waiters, RandomState>,
     hasher: RandomState,
     tenants: HashMap<TenantNumber, Tenant, RandomState>,
     cache: HashMap<Key, Arc<LocalMatch>, RandomState>,
@@ -149,7 +151,7 @@ impl Subscriptions {
         Self {
             filters: Slab::new(),
             by_text: HashTable::new(),
-            waiters: HashMap::default(),
+            more_waiters: HashMap::default(),
             hasher: RandomState::new(),
             tenants: HashMap::default(),
             cache: HashMap::default(),
@@ -210,6 +212,7 @@ impl Subscriptions {
             subscribers: SmallVec::new(),
             member: None,
             route: Route::default(),
+            waiter: None,
         });
         if filter.has_wildcard() {
             let tenant = self.tenants.entry(tenant).or_default();
@@ -253,7 +256,11 @@ impl Subscriptions {
 
     /// Makes the connection's acknowledgement wait for the current change of the filter's route.
     pub(crate) fn wait(&mut self, at: usize, seat: Seat) {
-        self.waiters.entry(at).or_default().push(seat);
+        match self.filters.get_mut(at).map(|entry| &mut entry.waiter) {
+            Some(first @ None) => *first = Some(seat),
+            Some(_) => self.more_waiters.entry(at).or_default().push(seat),
+            None => {}
+        }
     }
 
     /// Tenant and text of a filter.
@@ -271,11 +278,13 @@ impl Subscriptions {
         let was_adding = entry.route.is_adding();
         let step = entry.route.ended(is_done, is_wanted);
         let is_forgotten = entry.route.is_absent() && !is_wanted;
-        let waiters = if was_adding || !is_wanted {
-            self.waiters.remove(&at).unwrap_or_default()
-        } else {
-            SmallVec::new()
-        };
+        let mut waiters = Waiters::new();
+        if was_adding || !is_wanted {
+            waiters.extend(entry.waiter.take());
+            if !self.more_waiters.is_empty() {
+                waiters.extend(self.more_waiters.remove(&at).unwrap_or_default());
+            }
+        }
         if is_forgotten {
             self.forget(at);
         }
@@ -297,8 +306,6 @@ impl Subscriptions {
 
     fn forget(&mut self, at: usize) {
         let entry = self.filters.remove(at);
-        // The next filter may get the same index.
-        self.waiters.remove(&at);
         if let Some(seat) = entry.member {
             self.members.remove(&(seat, entry.filter));
             return;

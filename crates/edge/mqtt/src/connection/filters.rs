@@ -36,6 +36,8 @@ pub(crate) struct FilterRequest {
     pub(super) items: Vec<Item>,
     /// Number of outstanding answers: first about permissions, then about routes.
     pub(super) waiting: usize,
+    /// The first item that may still wait for its route. Routes are mostly answered in order, so searches begin here.
+    first_open: usize,
     /// Room for the new filters of a persistent session, until they are stored.
     reserved: Vec<Reservation>,
 }
@@ -184,6 +186,7 @@ impl Shard {
                 operation,
                 items,
                 waiting: later.len(),
+                first_open: 0,
                 reserved: Vec::new(),
             }));
         }
@@ -297,7 +300,10 @@ impl Shard {
         let Some(request) = session.filter_request.as_deref_mut() else {
             return;
         };
-        let Some(item) = request.items.iter_mut().find(|item| item.route == Some(at)) else {
+        let rest = request.items[request.first_open..].iter();
+        request.first_open += rest.take_while(|item| item.route.is_none()).count();
+        let mut rest = request.items[request.first_open..].iter_mut();
+        let Some(item) = rest.find(|item| item.route == Some(at)) else {
             return;
         };
         item.route = None;

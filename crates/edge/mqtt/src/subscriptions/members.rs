@@ -29,6 +29,7 @@ impl Subscriptions {
             subscribers: smallvec![(seat.slot, options)],
             member: Some(seat),
             route: Default::default(),
+            waiter: None,
         });
         self.members.insert(key, at);
         (at, self.filters[at].route.wanted())

@@ -48,14 +48,12 @@ struct Node {
 
 impl Node {
     fn level(&self) -> &str {
-        self.text
-            .split_once('/')
-            .map_or(&self.text, |(level, _)| level)
+        split(&self.text).0
     }
 
     /// Whether the node contains several levels.
     fn is_tail(&self) -> bool {
-        self.text.contains('/')
+        split(&self.text).1.is_some()
     }
 }
 
@@ -272,8 +270,9 @@ impl Trie {
 
 /// Splits a text into its first level and the rest.
 fn split(text: &str) -> (&str, Option<&str>) {
-    match text.split_once('/') {
-        Some((level, below)) => (level, Some(below)),
+    // Levels are short. `split_once` takes longer to start than this takes to finish.
+    match text.bytes().position(|byte| byte == b'/') {
+        Some(at) => (&text[..at], Some(&text[at + 1..])),
         None => (text, None),
     }
 }
