@@ -1,5 +1,7 @@
 //! Flow control: receive maximum in both directions, windows, order, resending within them.
 
+use std::time::{Duration, Instant};
+
 use bifrust_e2e::wire::{self, AckKind};
 use bifrust_e2e::{Ack, Broker, Connect, Packet, Publish, VERSIONS, Version};
 
@@ -298,13 +300,56 @@ fn shards_move_to_more_threads_under_load_and_back_and_keep_the_order() {
     let burst: Vec<u8> = numbers.iter().flat_map(with_noise).collect();
     for _ in 0..2 {
         broker.wait_metric(WORKERS, 1.0);
-        let has_spread = (0..20).any(|_| {
-            writer.send(&burst);
-            for reader in &mut readers {
-                assert_eq!(reader.receive_texts(BURST), numbers);
-            }
-            broker.metric(WORKERS) > 1.0
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let has_spread = (0..).take_while(|_| Instant::now() < deadline).any(|_| {
+            std::thread::scope(|scope| {
+                let clients = scope.spawn(|| {
+                    writer.send(&burst);
+                    for reader in &mut readers {
+                        assert_eq!(reader.receive_texts(BURST), numbers);
+                    }
+                });
+                // On a machine without a spare core, the shards return within a tenth of a second.
+                let mut has_spread = false;
+                while !has_spread && !clients.is_finished() {
+                    has_spread = broker.metric(WORKERS) > 1.0;
+                    std::thread::sleep(Duration::from_millis(10));
+                }
+                has_spread
+            })
         });
         assert!(has_spread, "one thread did all the work");
+    }
+}
+
+#[test]
+fn a_stream_of_broadcasts_is_written_in_passes_and_keeps_the_order() {
+    const ROUNDS: u16 = 40;
+    let broker = Broker::builder().config("[limits]\nshards = 1\n").start();
+    let mut writer = broker.connect(&Connect::v5("writer"));
+    let connect = |number| broker.connect(&Connect::v5(format!("reader-{number}")));
+    let mut readers: Vec<_> = (0..250).map(connect).collect();
+    readers.iter_mut().for_each(|it| it.subscribe("all", 1));
+    readers[1].subscribe("one", 0);
+    let (mut all, mut both, mut times) = (Vec::new(), Vec::new(), Vec::new());
+    for round in 1..=ROUNDS {
+        let (start, text) = (Instant::now(), round.to_string());
+        let broadcast = Publish::new("all", text.clone()).qos(1).id(round);
+        writer.send(&broadcast.encode(Version::V5));
+        writer.send(&Publish::new("one", "direct").encode(Version::V5));
+        assert_eq!(readers[0].receive().text(), text);
+        times.push(start.elapsed());
+        both.extend([text.clone(), "direct".to_owned()]);
+        all.push(text);
+    }
+    // 250 connections at QoS 1 give gaps of 10 ms, except in the first 50 ms.
+    let total: Duration = times.iter().sum();
+    assert!(total > Duration::from_millis(300), "no gaps: {times:?}");
+    // Without a timer of its own, each pass would wait for the shard's next tick.
+    let quick = times.iter().filter(|time| time.as_millis() < 125).count();
+    assert!(quick > times.len() / 2, "{times:?}");
+    assert_eq!(readers[1].receive_texts(both.len()), both);
+    for reader in &mut readers[2..] {
+        assert_eq!(reader.receive_texts(all.len()), all);
     }
 }

@@ -118,6 +118,8 @@ pub(crate) struct Connection {
     /// Whether `tail` may hold whole packets.
     pub(crate) is_held: bool,
     pub(crate) is_dirty: bool,
+    /// Whether the connection waits for the shard's next pass of broadcasts.
+    pub(crate) has_broadcast: bool,
     pub(crate) is_write_blocked: bool,
     /// Since when the socket has accepted no bytes; `None` if it accepts them.
     pub(crate) stalled_ms: Option<NonZeroU64>,
@@ -171,6 +173,7 @@ impl Connection {
             pauses: Pauses::default(),
             is_held: false,
             is_dirty: false,
+            has_broadcast: false,
             is_write_blocked: false,
             stalled_ms: None,
             is_stalled: false,

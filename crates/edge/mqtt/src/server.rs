@@ -117,7 +117,7 @@ pub fn start(
     ));
     let active_workers = services.meters.gauge(Meter::new(
         "bifrust_workers_active",
-        "Threads that serve connections now. Under load, more of them work, up to `limits.shards`.",
+        "Threads that serve connections now. Under load and with spare cores, more of them work, up to `limits.shards`.",
     ));
     active_workers.set(1);
     let waiter = Waiter::start()?;

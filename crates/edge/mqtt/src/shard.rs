@@ -2,6 +2,7 @@
 
 mod acl;
 mod balance;
+mod broadcast;
 pub(crate) mod deliver;
 mod durable;
 mod event_loop;
@@ -46,6 +47,7 @@ use crate::session::rate::Rate;
 use crate::session::share::Shared;
 use crate::subscriptions::{RouteStep, Subscriptions};
 use crate::transport::Transport;
+use broadcast::Broadcasts;
 pub(crate) use deliver::{OUT_MAX, dropped_kind};
 pub(crate) use flush::ANSWERS_MAX;
 pub(crate) use route::{DURABLE_MAX, is_kept, undelivered_kind};
@@ -70,7 +72,10 @@ const HANDSHAKES_PER_TURN: u32 = 8;
 /// The state of one shard.
 pub(crate) struct Shard {
     pub(crate) id: u16,
-    pub(crate) edge: Arc<Edge>,
+    /// Handlers clone this for each packet. The outer `Arc` gives the shard a reference count of its own: one that all
+    /// shards share would move between their cores each time.
+    #[expect(clippy::redundant_allocation, reason = "see above")]
+    pub(crate) edge: Arc<Arc<Edge>>,
     /// Boxed, because moving many large slots would make growth expensive.
     pub(crate) connections: Slab<Box<Connection>>,
     next_generation: u32,
@@ -107,6 +112,7 @@ pub(crate) struct Shard {
     pub(crate) buffers: Vec<BytesMut>,
     /// Connections that have something to write.
     pub(crate) dirty: Vec<u32>,
+    broadcasts: Broadcasts,
     /// Connections to end after the current operation.
     pub(crate) doomed: Vec<(Seat, Ending)>,
     /// Publishes for the other shards.
@@ -170,7 +176,7 @@ impl Shard {
         let spans = edge.services.exports.spans.clone().map(Spans::new);
         let mut shard = Self {
             id: u16::try_from(id).unwrap_or(u16::MAX),
-            edge,
+            edge: Arc::new(edge),
             connections: Slab::new(),
             next_generation: 0,
             sockets: mio::Poll::new()?,
@@ -194,6 +200,7 @@ impl Shard {
             read_buffer: vec![0; READ_BUFFER],
             buffers: Vec::new(),
             dirty: Vec::new(),
+            broadcasts: Broadcasts::default(),
             doomed: Vec::new(),
             outgoing: (0..shards).map(|_| Vec::new()).collect(),
             for_others: Vec::new(),

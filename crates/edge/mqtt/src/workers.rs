@@ -5,6 +5,7 @@
 //! back ([`placement`]). A shard moves between two turns, with all its connections; clients notice nothing.
 
 mod placement;
+mod schedule;
 
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -22,10 +23,15 @@ use crate::listener::{Acceptor, Next};
 use crate::server::Edge;
 use crate::shard::Shard;
 use crate::shard::timer::STEP_MS;
-use placement::{Placement, WINDOW};
+use placement::{Load, Placement, WINDOW};
+use schedule::Schedule;
 
 /// Maximum number of ready sockets that a shard takes from the kernel per turn.
 const EVENTS_MAX: usize = 1024;
+
+/// A worker that has work left asks the kernel for ready sockets only after this time. A new client needs several short
+/// turns, and asking would cost more than each of them.
+const POLL_GAP: Duration = Duration::from_micros(50);
 
 /// What the workers share.
 pub(crate) struct Workers {
@@ -102,9 +108,9 @@ impl Workers {
             acceptor,
         });
         let spawn = |id| {
-            let worker = Worker::new(id, workers.clone());
+            let workers = workers.clone();
             let thread = std::thread::Builder::new().name(format!("mqtt-worker-{id}"));
-            thread.spawn(move || worker.run())
+            thread.spawn(move || Worker::new(id, workers).run())
         };
         let threads = (0..count).map(spawn);
         let threads = threads.collect::<io::Result<_>>()?;
@@ -129,6 +135,8 @@ struct Worker {
     next_tick: Instant,
     /// Since when the load is measured, and how long the worker has slept in that time.
     window: (Instant, Duration),
+    schedule: Schedule,
+    polled_at: Instant,
 }
 
 impl Worker {
@@ -149,6 +157,8 @@ impl Worker {
             accepts_from: vec![now; listeners],
             next_tick: now,
             window: (now, Duration::ZERO),
+            schedule: Schedule::of_this_thread(),
+            polled_at: now,
         }
     }
 
@@ -176,6 +186,9 @@ impl Worker {
         let before = Instant::now();
         let until = if has_work {
             self.bell.is_sleeping.store(false, Ordering::Relaxed);
+            if before < self.polled_at + POLL_GAP {
+                return before;
+            }
             Some(before)
         } else {
             let tick = (!self.shards.is_empty()).then_some(self.next_tick);
@@ -184,12 +197,14 @@ impl Worker {
                 .iter()
                 .copied()
                 .filter(|from| *from > before);
-            pauses.chain(tick).min()
+            let shards = self.shards.iter().filter_map(|shard| shard.due());
+            pauses.chain(shards).chain(tick).min()
         };
         let mut ready = self.poll(before, until).into_iter();
         self.bell.is_sleeping.store(false, Ordering::Relaxed);
         let now = if has_work { before } else { Instant::now() };
         self.window.1 += now - before;
+        self.polled_at = now;
         if ready.next() == Some(true) {
             let _ = rustix::io::read(&self.bell.fd, &mut [0; 8]); // Resets the bell; the count does not matter.
         }
@@ -236,6 +251,7 @@ impl Worker {
         self.bell.has_news.store(false, Ordering::SeqCst);
         if self.shards.is_empty() {
             self.window = (now, Duration::ZERO);
+            self.schedule.take();
         }
         self.shards
             .append(&mut lock(&self.workers.moves).given[self.id]);
@@ -251,7 +267,8 @@ impl Worker {
             self.next_tick = started + Duration::from_millis((steps + 1) * STEP_MS);
         }
         for shard in &mut self.shards {
-            if is_tick || shard.has_work(&self.waker) {
+            let is_due = shard.due().is_some_and(|due| due <= now);
+            if is_tick || is_due || shard.has_work(&self.waker) {
                 shard.turn(&mut self.events);
             }
         }
@@ -270,13 +287,16 @@ impl Worker {
             return;
         }
         self.window = (now, Duration::ZERO);
+        let part = |time: Duration| time.div_duration_f32(elapsed).min(1.0);
+        let [ran, waited] = self.schedule.take().map(part);
+        let busy = 1.0 - part(slept);
         let mut moves = lock(&self.workers.moves);
         // Shards on their way here would be left with a worker that counts as unused.
         if !moves.given[self.id].is_empty() {
             return;
         }
-        let busy = 1.0 - slept.div_duration_f32(elapsed).min(1.0);
-        let Some((to, count)) = (moves.placement).report(self.id, self.shards.len(), busy, elapsed)
+        let load = Load { busy, ran, waited };
+        let Some((to, count)) = (moves.placement).report(self.id, self.shards.len(), load, elapsed)
         else {
             return;
         };

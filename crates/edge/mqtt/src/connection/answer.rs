@@ -116,7 +116,6 @@ impl Shard {
     /// Sends the last packet of a QoS 2 exchange. A persistent session first frees the packet
     /// identifier on disk, so that its next use is a new message even after a crash.
     pub(super) fn end_exchange(&mut self, seat: Seat, token: u64, id: u16, reason: ReasonCode) {
-        let inbox = self.edge.services.inbox.clone();
         let Some(connection) = self.connection(seat) else {
             return;
         };
@@ -127,6 +126,7 @@ impl Shard {
         if let (true, Some(durable)) = (is_told, &session.durable) {
             let reference = durable.session.clone();
             let released = move |result| Completion::Released(token, id, reason, result);
+            let inbox = &self.edge.services.inbox;
             inbox.release_inbound(&reference, id, self.reply(seat, released));
             self.watch_answers(seat);
             self.limit_reading(seat);

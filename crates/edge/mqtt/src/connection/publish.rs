@@ -207,9 +207,9 @@ impl Shard {
             if publication.message.retain {
                 self.store_unasked(seat, &publication);
             }
-            let topic = publication.message.topic.clone();
-            is_stored = publication.message.retain;
-            if let Some(matched) = self.lookup(seat, &topic, publication.message.qos) {
+            let message = &publication.message;
+            is_stored = message.retain;
+            if let Some(matched) = self.lookup(seat, &message.topic, message.qos) {
                 self.route(seat, publication, &matched, None, token, packet_id);
                 return;
             }

@@ -42,9 +42,10 @@ pub(crate) enum Unsent {
 struct Templates<'a> {
     message: &'a Message,
     expiry: Option<u32>,
-    /// By version, QoS and RETAIN.
-    made: [Option<Rc<PublishTemplate>>; 12],
-    is_wanted: bool,
+    /// By version, QoS and RETAIN; `None` for a single receiver.
+    made: Option<[Option<Rc<PublishTemplate>>; 12]>,
+    /// Whether the copies wait for the shard's next pass of broadcasts.
+    is_broadcast: bool,
     /// The memory of the message in the shard's queues, once it is queued.
     charge: Option<Charge>,
 }
@@ -54,19 +55,16 @@ impl<'a> Templates<'a> {
         Self {
             message,
             expiry,
-            made: Default::default(),
-            is_wanted: receivers > 1,
+            made: (receivers > 1).then(Default::default),
+            is_broadcast: false,
             charge: None,
         }
     }
 
     fn get(&mut self, version: Version, qos: Qos, retain: bool) -> Option<Rc<PublishTemplate>> {
-        if !self.is_wanted {
-            return None;
-        }
         let is_v5 = version == Version::V5;
         let at = usize::from(is_v5) * 6 + usize::from(qos.level()) * 2 + usize::from(retain);
-        let made = &mut self.made[at];
+        let made = &mut self.made.as_mut()?[at];
         if made.is_none() {
             let head = head(self.message, version, qos, retain, self.expiry, &[]);
             *made = PublishTemplate::from_head(&head, &self.message.payload)
@@ -108,6 +106,7 @@ impl Shard {
             self.charge_copies(first.slot, local.targets.len(), message);
         }
         let mut templates = Templates::new(message, expiry, local.targets.len());
+        templates.is_broadcast = self.begin_broadcast(message, local.targets.len());
         for target in &local.targets {
             if self.withholds(target.slot, message) {
                 continue;
@@ -175,7 +174,7 @@ impl Shard {
             let is_alike = session.known_topics().is_none() && target.ids.is_none();
             let template = is_alike.then(|| templates.get(version, qos, retain));
             let template = template.flatten();
-            self.write_live(target, message, qos, retain, templates.expiry, template);
+            self.write_live(target, qos, retain, templates, template);
             return true;
         }
         let item = Outgoing {
@@ -198,13 +197,12 @@ impl Shard {
     fn write_live(
         &mut self,
         target: &Target,
-        message: &Message,
         qos: Qos,
         retain: bool,
-        expiry: Option<u32>,
+        templates: &Templates<'_>,
         template: Option<Rc<PublishTemplate>>,
     ) {
-        let slot = target.slot;
+        let (slot, message, expiry) = (target.slot, templates.message, templates.expiry);
         self.lend_buffer(slot);
         let Some(connection) = self.connections.get_mut(slot as usize) else {
             return;
@@ -242,7 +240,11 @@ impl Shard {
             if self.metrics.sent(qos) {
                 self.time_delivery(message);
             }
-            self.mark_dirty(slot);
+            if templates.is_broadcast {
+                self.mark_broadcast(slot, qos);
+            } else {
+                self.mark_dirty(slot);
+            }
             if self.is_tracing {
                 self.trace_delivery(slot, message, (qos, retain, false), id);
             }

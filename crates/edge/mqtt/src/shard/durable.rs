@@ -36,7 +36,7 @@ impl Connection {
 
 impl Shard {
     /// Takes new entries of the session's queue that became durable while the client is connected.
-    pub(crate) fn pushed(&mut self, seat: Seat, epoch: u64, deliveries: Vec<Delivery>) {
+    pub(crate) fn pushed(&mut self, seat: Seat, epoch: u64, mut deliveries: Vec<Delivery>) {
         let Some(connection) = self.connection(seat) else {
             return;
         };
@@ -56,10 +56,8 @@ impl Shard {
         if deliveries.is_empty() {
             durable.look_again();
         }
-        let (direct, queued): (Vec<_>, Vec<_>) = deliveries
-            .into_iter()
-            .partition(|delivery| delivery.seq == 0);
-        durable.take_push(queued.into_iter(), pace);
+        let direct: Vec<_> = deliveries.extract_if(.., |it| it.seq == 0).collect();
+        durable.take_push(deliveries.into_iter(), pace);
         for delivery in direct {
             // QoS 0 messages for a connected client are not stored by the inbox service, so the
             // shard limits them.
@@ -162,7 +160,6 @@ impl Shard {
     /// Requests more entries and stores the collected results, with one call of each kind at a
     /// time.
     pub(crate) fn pump_durable(&mut self, slot: u32) {
-        let inbox = self.edge.services.inbox.clone();
         let Some(seat) = self.seat(slot) else {
             return;
         };
@@ -184,6 +181,7 @@ impl Shard {
             return;
         }
         let reference = durable.session.clone();
+        let inbox = &self.edge.services.inbox;
         if let Some(settled) = settle {
             let done = self.reply(seat, Completion::Settled);
             inbox.settle(&reference, settled, done);

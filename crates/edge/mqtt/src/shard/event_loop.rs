@@ -32,6 +32,11 @@ impl Shard {
             || self.edge.mailboxes.has_mail(self.id.into(), waker)
     }
 
+    /// When the shard needs a turn although nothing arrives. Ticks come in addition.
+    pub(crate) fn due(&self) -> Option<Instant> {
+        self.broadcasts.due()
+    }
+
     /// Runs one turn. A panic that a client's packet causes ends that client's connection.
     pub(crate) fn turn(&mut self, events: &mut Events) {
         if catch_unwind(AssertUnwindSafe(|| self.run_turn(events))).is_ok() {

@@ -6,6 +6,7 @@ use std::num::NonZeroU64;
 
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Packet, ReasonCode, encode_within};
+use mio::Token;
 
 use super::{HANDSHAKES_PER_TURN, Shard};
 use crate::connection::{Ending, LINGER_MS, Pause, Phase};
@@ -23,7 +24,8 @@ const BUFFER_KEPT: usize = 32 << 10;
 pub(crate) const ANSWERS_MAX: usize = 256 << 10;
 
 impl Shard {
-    /// Writes to all connections that have something new, then sends mail to the other shards.
+    /// Writes to all connections that have something new, sends mail to the other shards, and writes broadcasts that
+    /// are due.
     pub(crate) fn flush(&mut self) {
         // Connections that are marked during this loop are flushed within it, or in the next turn.
         self.must_flush = false;
@@ -35,7 +37,9 @@ impl Shard {
             self.dirty = dirty;
             self.dirty.clear();
         }
+        // Mail first, so that other shards can write their broadcasts while this one does.
         self.post_all_outgoing();
+        self.flush_broadcasts();
         self.end_doomed();
         self.handshakes_left = HANDSHAKES_PER_TURN;
     }
@@ -123,6 +127,12 @@ impl Shard {
                 Ok(()) => self.return_buffer(slot),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     connection.is_write_blocked = true;
+                    if let Some(transport) = &mut connection.transport
+                        && let Err(error) = (transport.socket_mut())
+                            .watch_writes(self.sockets.registry(), Token(slot as usize))
+                    {
+                        return self.write_failed(slot, &error);
+                    }
                     self.watch_stall(slot);
                     break;
                 }

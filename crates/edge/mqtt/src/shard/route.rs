@@ -34,11 +34,12 @@ impl Shard {
     /// The topic's receivers, if they are cached. Results from before a route change are not used
     /// (guarantee C2).
     pub(crate) fn lookup(&mut self, seat: Seat, topic: &Topic, qos: Qos) -> Option<Arc<Matched>> {
-        let edge = self.edge.clone();
+        let edge = &self.edge;
         if !edge.services.dist.may_match(qos) {
             return None;
         }
-        let session = self.session(seat)?;
+        let connection = self.connections.get_mut(seat.slot as usize);
+        let session = (connection.filter(|it| it.generation == seat.generation))?.session()?;
         let tenant = session.tenant.number;
         let Some(memo) = session.memo.as_mut().filter(|memo| memo.topic == *topic) else {
             return edge.services.dist.matched(tenant, topic.as_str());
@@ -139,11 +140,8 @@ impl Shard {
         } else {
             done
         };
-        let edge = self.edge.clone();
-        edge.services
-            .dist
-            .durable()
-            .deliver(&publication, matched, &picks, done);
+        let durable = self.edge.services.dist.durable();
+        durable.deliver(&publication, matched, &picks, done);
         self.wait_for_stores(seat);
     }
 
@@ -403,11 +401,10 @@ impl Shard {
     }
 
     fn call_route(&mut self, tenant: TenantNumber, at: usize, step: RouteStep) {
-        let edge = self.edge.clone();
+        let edge = &self.edge;
         let Some((_, filter)) = self.subscriptions.filter(at) else {
             return self.route_calls.ended(tenant);
         };
-        let filter = &filter.clone();
         let (receiver, members_max) = match self.subscriptions.member(at) {
             Some((seat, options)) => {
                 let session = self.member(seat);

@@ -19,23 +19,39 @@ pub(crate) struct Socket {
     /// The peer has closed its side, or the connection has failed. No further report follows.
     is_ended: bool,
     is_writable: Cell<bool>,
+    /// Whether the kernel also reports when the socket has room again.
+    has_write_reports: bool,
 }
 
 impl Socket {
-    /// Has the kernel report changes of a non-blocking socket under `token`, until the socket is dropped.
+    /// Has the kernel report under `token` when a non-blocking socket can be read, until the socket is dropped.
     pub(crate) fn register(
         stream: TcpStream,
         registry: &Registry,
         token: Token,
     ) -> io::Result<Self> {
-        let interest = Interest::READABLE | Interest::WRITABLE;
-        registry.register(&mut SourceFd(&stream.as_raw_fd()), token, interest)?;
+        registry.register(
+            &mut SourceFd(&stream.as_raw_fd()),
+            token,
+            Interest::READABLE,
+        )?;
         Ok(Self {
             stream,
             is_readable: false,
             is_ended: false,
             is_writable: Cell::new(true),
+            has_write_reports: false,
         })
+    }
+
+    /// Has the kernel also report when the socket has room. Most sockets are never full, and asking from the start would
+    /// cost each new one a report.
+    pub(crate) fn watch_writes(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
+        if std::mem::replace(&mut self.has_write_reports, true) {
+            return Ok(());
+        }
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        registry.reregister(&mut SourceFd(&self.stream.as_raw_fd()), token, interest)
     }
 
     /// Records a report of the kernel.

@@ -15,44 +15,119 @@ const MERGE_BELOW: f32 = 0.5;
 /// Time over which the average load follows the measured one.
 const MEMORY: Duration = Duration::from_secs(1);
 
-/// The average load of each worker, from 0 to 1; `None` for a worker without shards.
-pub(super) struct Placement(Vec<Option<f32>>);
+/// A worker that waits for a core for this part of a window shows that the machine has none to spare.
+const CROWDED_FROM: f32 = 0.15;
+
+/// On such a machine, two workers that together get less than this many cores become one, which needs less CPU
+/// time for each message.
+const ONE_CORE: f32 = 1.15;
+
+/// Time after such a merge in which no worker gives shards away.
+const SPLIT_PAUSE: Duration = Duration::from_secs(1);
+
+/// A worker that waits during that pause and gets less than this part of a core ends it. The kernel shares the cores by
+/// thread, so where many other threads compete, more workers get more CPU time.
+const STARVED_BELOW: f32 = 0.7;
+
+/// Time after such a failed merge in which there is no other.
+const MERGE_PAUSE: Duration = Duration::from_secs(3);
+
+/// What a worker did in a window, as parts of it.
+#[derive(Clone, Copy)]
+pub(super) struct Load {
+    /// It did not sleep.
+    pub(super) busy: f32,
+    /// It ran on a core.
+    pub(super) ran: f32,
+    /// It was ready to run, but had no core.
+    pub(super) waited: f32,
+}
+
+/// A worker with shards.
+#[derive(Clone, Copy)]
+struct Active {
+    /// The average of [`Load::busy`].
+    average: f32,
+    /// The latest [`Load::ran`].
+    ran: f32,
+}
+
+/// Which workers have shards, and their loads.
+pub(super) struct Placement {
+    workers: Vec<Option<Active>>,
+    /// The rest of [`SPLIT_PAUSE`].
+    split_pause: Duration,
+    /// The rest of [`MERGE_PAUSE`].
+    merge_pause: Duration,
+}
 
 impl Placement {
     /// The first worker has all shards. It always keeps one, because it also accepts connections.
     pub(super) fn new(workers: usize) -> Self {
-        Self((0..workers).map(|id| (id == 0).then_some(0.0)).collect())
+        let (average, ran) = (0.0, 0.0);
+        let first = |id| (id == 0).then_some(Active { average, ran });
+        Self {
+            workers: (0..workers).map(first).collect(),
+            split_pause: Duration::ZERO,
+            merge_pause: Duration::ZERO,
+        }
     }
 
     /// Number of workers with shards.
     pub(super) fn active(&self) -> usize {
-        self.0.iter().flatten().count()
+        self.workers.iter().flatten().count()
     }
 
-    /// A worker with `shards` shards was busy for the part `busy` of the last `window`. Returns to which other worker
-    /// it must give how many of them.
+    /// A worker with `shards` shards had this load in the last `window`. Returns to which other worker it must give how
+    /// many of them.
     pub(super) fn report(
         &mut self,
         worker: usize,
         shards: usize,
-        busy: f32,
+        load: Load,
         window: Duration,
     ) -> Option<(usize, usize)> {
-        let load = self.0[worker].as_mut()?;
-        *load += (busy - *load) * window.div_duration_f32(MEMORY).min(1.0);
-        let load = *load;
-        if busy >= SPLIT_FROM {
-            let unused = self.0.iter().position(Option::is_none);
-            let to = unused.filter(|_| shards > 1)?;
-            // The new loads are not known yet.
-            (self.0[worker], self.0[to]) = (Some(1.0), Some(1.0));
-            return Some((to, shards / 2));
+        if worker == 0 {
+            self.split_pause = self.split_pause.saturating_sub(window);
+            self.merge_pause = self.merge_pause.saturating_sub(window);
         }
-        let has_room = |other: &Option<f32>| other.is_some_and(|other| other + load < MERGE_BELOW);
-        let to = self.0[..worker].iter().position(has_room)?;
-        self.0[to] = self.0[to].map(|other| other + load);
-        self.0[worker] = None;
-        Some((to, shards))
+        let is_crowded = load.waited >= CROWDED_FROM;
+        if is_crowded && load.ran < STARVED_BELOW && shards > 1 && !self.split_pause.is_zero() {
+            (self.split_pause, self.merge_pause) = (Duration::ZERO, MERGE_PAUSE);
+        }
+        let own = self.workers[worker].as_mut()?;
+        own.average += (load.busy - own.average) * window.div_duration_f32(MEMORY).min(1.0);
+        own.ran = load.ran;
+        let average = own.average;
+        if is_crowded
+            && self.merge_pause.is_zero()
+            && let Some(to) = self.merge(worker, |other| other.ran + load.ran < ONE_CORE)
+        {
+            self.split_pause = SPLIT_PAUSE;
+            return Some((to, shards));
+        }
+        if load.busy < SPLIT_FROM {
+            let to = self.merge(worker, |other| other.average + average < MERGE_BELOW)?;
+            return Some((to, shards));
+        }
+        let unused = self.workers.iter().position(Option::is_none);
+        let to = unused.filter(|_| shards > 1 && self.split_pause.is_zero())?;
+        // The new loads are not known yet. These values prevent a merge until they are.
+        let (average, ran) = (1.0, ONE_CORE);
+        let unknown = Some(Active { average, ran });
+        (self.workers[worker], self.workers[to]) = (unknown, unknown);
+        Some((to, shards / 2))
+    }
+
+    /// Adds the worker's load to that of the first worker before it that `has_room`. Returns that worker.
+    fn merge(&mut self, worker: usize, has_room: impl Fn(Active) -> bool) -> Option<usize> {
+        let before = &self.workers[..worker];
+        let to = before.iter().position(|it| it.is_some_and(&has_room))?;
+        let own = self.workers[worker].take()?;
+        let other = self.workers[to].as_mut()?;
+        other.average = (other.average + own.average).min(1.0);
+        other.ran += own.ran;
+        Some(to)
     }
 }
 
@@ -60,12 +135,12 @@ impl Placement {
 mod tests {
     use super::*;
 
-    /// Eight workers, and the number of shards of each.
-    struct Bed(Placement, [usize; 8]);
+    /// Eight workers, the number of shards of each, and the part of a core that each of so many active ones can get.
+    struct Bed(Placement, [usize; 8], fn(f32) -> f32);
 
     impl Bed {
         fn new() -> Self {
-            Self(Placement::new(8), [8, 0, 0, 0, 0, 0, 0, 0])
+            Self(Placement::new(8), [8, 0, 0, 0, 0, 0, 0, 0], |_| 1.0)
         }
 
         /// Runs windows in which each shard needs this part of a core. Returns the number of moves.
@@ -74,7 +149,10 @@ mod tests {
             for _ in 0..windows {
                 for (worker, had) in self.1.into_iter().enumerate().filter(|it| it.1 > 0) {
                     let busy = (had as f32 * per_shard).min(1.0);
-                    if let Some((to, count)) = self.0.report(worker, self.1[worker], busy, WINDOW) {
+                    let ran = busy.min(self.2(self.0.active() as f32));
+                    let waited = busy - ran;
+                    let load = Load { busy, ran, waited };
+                    if let Some((to, count)) = self.0.report(worker, self.1[worker], load, WINDOW) {
                         self.1[worker] -= count;
                         self.1[to] += count;
                         moves += 1;
@@ -96,6 +174,33 @@ mod tests {
         assert_eq!(bed.run(10, 0.0), 0, "a short pause moves nothing");
         bed.run(100, 0.01);
         assert_eq!(bed.1[0], 8);
+    }
+
+    #[test]
+    fn one_worker_serves_a_flood_until_the_machine_has_cores_to_spare() {
+        let mut bed = Bed::new();
+        bed.2 = |active| 1.0 / active;
+        let is_alone = |_: &usize| {
+            bed.run(1, 1.0);
+            bed.1[0] == 8
+        };
+        let alone = (0..200).filter(is_alone).count();
+        assert!(alone >= 150, "{alone} of 200 windows");
+        bed.2 = |_| 1.0;
+        bed.run(25, 1.0);
+        assert_eq!(bed.1, [1; 8]);
+    }
+
+    #[test]
+    fn all_workers_serve_a_flood_where_many_other_threads_compete_for_the_cores() {
+        let mut bed = Bed::new();
+        bed.2 = |active| 8.0 / (24.0 + active);
+        let active = |_| {
+            bed.run(1, 1.0);
+            bed.0.active()
+        };
+        let total: usize = (0..400).map(active).sum();
+        assert!(total > 7 * 400, "{total} workers in 400 windows");
     }
 
     #[test]

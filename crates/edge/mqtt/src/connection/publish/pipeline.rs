@@ -21,7 +21,6 @@ use crate::shard::{DURABLE_MAX, Shard};
 impl Shard {
     /// Requests what the publish needs before it can be routed.
     pub(super) fn prepare(&mut self, seat: Seat, number: u64) {
-        let inbox = self.edge.services.inbox.clone();
         let Some(session) = self.publisher(seat) else {
             return;
         };
@@ -37,7 +36,7 @@ impl Shard {
             Some(reference) if waiting.publication.message.qos == Qos::ExactlyOnce => {
                 waiting.stage = Stage::Begin;
                 let done = self.reply(seat, move |result| Completion::Begun(number, result));
-                inbox.begin_inbound(&reference, packet_id, done);
+                (self.edge.services.inbox).begin_inbound(&reference, packet_id, done);
             }
             _ => self.store_copy(seat, number),
         }

@@ -1,0 +1,149 @@
+//! Collects the copies of messages that go to many connections, so that each write carries several.
+//!
+//! A write costs as much as some dozen copies. A shard that wrote to all receivers after every turn would spend its
+//! time in the kernel, and its other clients would wait behind that. So a steady stream of such messages is written in
+//! passes, with a gap that grows with the number of connections. Short bursts are written at once.
+
+use std::time::{Duration, Instant};
+
+use bifrust_model::{Message, Qos};
+
+use super::Shard;
+
+/// A message with this many receivers in a shard is a broadcast.
+const RECEIVERS_MIN: usize = 32;
+
+/// Each connection written in a pass delays the next pass by this much: about three times the cost of a write. It doubles
+/// at QoS 1 and 2, where each write also causes a read.
+const GAP_PER_CONNECTION: Duration = Duration::from_micros(20);
+
+/// Maximum time from one pass to the next.
+const GAP_MAX: Duration = Duration::from_millis(10);
+
+/// After a quiet time, passes whose gaps add up to this follow each other at once.
+const BURST: Duration = Duration::from_millis(50);
+
+/// Bytes of messages from which a pass is due at once. Larger writes would save little more.
+const BYTES_MAX: usize = 8 << 10;
+
+/// The connections that wait for the next pass, and when it is due.
+#[derive(Default)]
+pub(super) struct Broadcasts {
+    slots: Vec<u32>,
+    /// Bytes of the messages since the last pass; each message counts once.
+    bytes: usize,
+    /// The sum of the gaps of `slots`.
+    gap: Duration,
+    /// `None` before the first pass.
+    next_pass: Option<Instant>,
+}
+
+impl Broadcasts {
+    /// When the next pass is due, if connections wait for it.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.next_pass.filter(|_| !self.slots.is_empty())
+    }
+
+    fn add(&mut self, slot: u32, qos: Qos) {
+        self.slots.push(slot);
+        self.gap += GAP_PER_CONNECTION * if qos == Qos::AtMostOnce { 1 } else { 2 };
+    }
+
+    /// Returns the waiting connections if their pass is due.
+    fn take_due(&mut self, now: Instant) -> Option<Vec<u32>> {
+        if self.bytes < BYTES_MAX && self.next_pass.is_some_and(|due| now < due) {
+            return None;
+        }
+        let earliest = now.checked_sub(BURST).unwrap_or(now);
+        let from = (self.next_pass).map_or(earliest, |due| due.clamp(earliest, now));
+        self.next_pass = Some(from + std::mem::take(&mut self.gap).min(GAP_MAX));
+        self.bytes = 0;
+        Some(std::mem::take(&mut self.slots))
+    }
+}
+
+impl Shard {
+    /// Whether the copies of this message wait for the next pass. Not while tenants share the shard: one tenant's
+    /// broadcasts would then delay another's.
+    pub(super) fn begin_broadcast(&mut self, message: &Message, receivers: usize) -> bool {
+        let is_broadcast = receivers >= RECEIVERS_MIN && !self.turns.is_shared(self.now_ms);
+        if is_broadcast {
+            let bytes =
+                message.topic.as_str().len() + message.properties.len() + message.payload.len();
+            self.broadcasts.bytes = self.broadcasts.bytes.saturating_add(bytes);
+            self.request_flush();
+        }
+        is_broadcast
+    }
+
+    /// Marks a connection that has a broadcast to write. Any other write takes the broadcast along.
+    pub(super) fn mark_broadcast(&mut self, slot: u32, qos: Qos) {
+        if let Some(connection) = self.connections.get_mut(slot as usize)
+            && !std::mem::replace(&mut connection.has_broadcast, true)
+        {
+            self.broadcasts.add(slot, qos);
+        }
+    }
+
+    /// Writes to the connections with broadcasts, if their pass is due.
+    pub(super) fn flush_broadcasts(&mut self) {
+        if self.broadcasts.slots.is_empty() {
+            return;
+        }
+        let slots = self.broadcasts.take_due(Instant::now());
+        for slot in slots.unwrap_or_default() {
+            // The slot may have a new connection by now.
+            if let Some(connection) = self.connections.get_mut(slot as usize)
+                && std::mem::take(&mut connection.has_broadcast)
+            {
+                self.flush_connection(slot);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Has this many connections wait, and makes passes at `now` until one has to wait. Returns the number of passes.
+    fn passes(broadcasts: &mut Broadcasts, connections: u32, qos: Qos, now: Instant) -> usize {
+        let is_due = |_: &usize| {
+            if broadcasts.slots.is_empty() {
+                (0..connections).for_each(|slot| broadcasts.add(slot, qos));
+            }
+            broadcasts.take_due(now).is_some()
+        };
+        (0..1_000).take_while(is_due).count()
+    }
+
+    #[test]
+    fn after_a_burst_the_gap_grows_with_the_connections_up_to_a_limit() {
+        let start = Instant::now() + BURST;
+        for (connections, qos, millis) in [
+            (50, Qos::AtMostOnce, 1),
+            (50, Qos::AtLeastOnce, 2),
+            (250, Qos::AtMostOnce, 5),
+            (100_000, Qos::AtMostOnce, 10),
+        ] {
+            let mut broadcasts = Broadcasts::default();
+            let (gap, burst) = (Duration::from_millis(millis), 50 / millis as usize + 1);
+            assert_eq!(passes(&mut broadcasts, connections, qos, start), burst);
+            assert_eq!(broadcasts.due(), Some(start + gap));
+            assert_eq!(passes(&mut broadcasts, connections, qos, start + gap), 1);
+            let later = start + Duration::from_secs(60);
+            assert_eq!(passes(&mut broadcasts, connections, qos, later), burst);
+        }
+    }
+
+    #[test]
+    fn many_bytes_do_not_wait_and_do_not_lengthen_the_gap() {
+        let (mut broadcasts, now) = (Broadcasts::default(), Instant::now() + BURST);
+        passes(&mut broadcasts, 250, Qos::AtMostOnce, now);
+        for _ in 0..3 {
+            broadcasts.bytes = BYTES_MAX;
+            assert_eq!(passes(&mut broadcasts, 250, Qos::AtMostOnce, now), 1);
+            assert_eq!(broadcasts.due(), Some(now + Duration::from_millis(5)));
+        }
+    }
+}
