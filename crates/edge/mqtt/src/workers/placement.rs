@@ -29,8 +29,11 @@ const SPLIT_PAUSE: Duration = Duration::from_secs(1);
 /// thread, so where many other threads compete, more workers get more CPU time.
 const STARVED_BELOW: f32 = 0.7;
 
-/// Time after such a failed merge in which there is no other.
-const MERGE_PAUSE: Duration = Duration::from_secs(3);
+/// Time after a merge until a window no longer includes the load before it.
+const SETTLE: Duration = WINDOW.saturating_mul(3);
+
+/// Time after a failed merge in which there is no other.
+const MERGE_PAUSE: Duration = Duration::from_secs(10);
 
 /// What a worker did in a window, as parts of it.
 #[derive(Clone, Copy)]
@@ -92,7 +95,8 @@ impl Placement {
             self.merge_pause = self.merge_pause.saturating_sub(window);
         }
         let is_crowded = load.waited >= CROWDED_FROM;
-        if is_crowded && load.ran < STARVED_BELOW && shards > 1 && !self.split_pause.is_zero() {
+        let has_merged = !self.split_pause.is_zero() && self.split_pause <= SPLIT_PAUSE - SETTLE;
+        if has_merged && is_crowded && load.ran < STARVED_BELOW && shards > 1 {
             (self.split_pause, self.merge_pause) = (Duration::ZERO, MERGE_PAUSE);
         }
         let own = self.workers[worker].as_mut()?;
