@@ -324,7 +324,7 @@ fn shards_move_to_more_threads_under_load_and_back_and_keep_the_order() {
 
 #[test]
 fn a_stream_of_broadcasts_is_written_in_passes_and_keeps_the_order() {
-    const ROUNDS: u16 = 40;
+    const ROUNDS: u16 = 100;
     let broker = Broker::builder().config("[limits]\nshards = 1\n").start();
     let mut writer = broker.connect(&Connect::v5("writer"));
     let connect = |number| broker.connect(&Connect::v5(format!("reader-{number}")));
@@ -344,12 +344,28 @@ fn a_stream_of_broadcasts_is_written_in_passes_and_keeps_the_order() {
     }
     // 250 connections at QoS 1 give gaps of 10 ms, except in the first 50 ms.
     let total: Duration = times.iter().sum();
-    assert!(total > Duration::from_millis(300), "no gaps: {times:?}");
-    // Without a timer of its own, each pass would wait for the shard's next tick.
-    let quick = times.iter().filter(|time| time.as_millis() < 125).count();
-    assert!(quick > times.len() / 2, "{times:?}");
+    assert!(total > Duration::from_millis(900), "no gaps: {times:?}");
+    // Without a timer of its own, the pass after each burst would wait for the shard's next tick, 250 ms later.
+    let slow = times.iter().filter(|time| time.as_millis() > 150).count();
+    assert!(slow <= 4, "{times:?}");
     assert_eq!(readers[1].receive_texts(both.len()), both);
     for reader in &mut readers[2..] {
         assert_eq!(reader.receive_texts(all.len()), all);
     }
+}
+
+#[test]
+fn a_full_socket_is_written_again_when_its_client_reads() {
+    const MESSAGES: usize = 4_000;
+    let config = "[settings]\nSessionInboxSize = 10000\nSessionInboxBytes = 67108864\n";
+    let broker = Broker::builder().config(config).start();
+    let mut writer = broker.connect(&Connect::v5("writer"));
+    let mut reader = broker.connect(&Connect::v5("reader"));
+    reader.subscribe("t", 0);
+    // 16 MB are more than the kernel buffers for a socket. At QoS 0, the reader sends nothing that could cause a write.
+    let message = Publish::new("t", "x".repeat(4_000));
+    writer.send(&message.encode(Version::V5).repeat(MESSAGES));
+    writer.send(&Publish::new("t", "last").qos(1).id(1).encode(Version::V5));
+    writer.expect_ack(AckKind::Puback, 1);
+    assert_eq!(reader.receive_texts(MESSAGES + 1)[MESSAGES], "last");
 }

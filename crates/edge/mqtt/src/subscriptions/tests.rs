@@ -82,6 +82,26 @@ fn changes_outdate_exactly_what_they_touch() {
 }
 
 #[test]
+fn all_who_wait_for_a_route_are_told_once_and_in_order() {
+    let mut subscriptions = Subscriptions::default();
+    let a = filter("a");
+    let seats = [1, 2, 3].map(|slot| Seat {
+        slot,
+        generation: 1,
+    });
+    let places = seats.map(|seat| {
+        let (at, _) = subscriptions.add(seat.slot, TENANT, &a, options(Qos::AtMostOnce, 0));
+        subscriptions.wait(at, seat);
+        at
+    });
+    assert_eq!(subscriptions.routed(places[0], true).1.as_slice(), seats);
+    for seat in seats {
+        subscriptions.remove(seat.slot, TENANT, &a);
+    }
+    assert!(subscriptions.routed(places[0], true).1.is_empty());
+}
+
+#[test]
 fn route_calls_never_race() {
     let mut subscriptions = Subscriptions::default();
     let a = filter("a");
