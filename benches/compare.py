@@ -9,10 +9,11 @@ little. A peer that fails or loses messages gets no figure.
     cargo build --release && benches/compare.py
     benches/compare.py --repeats 5 --separate-cores --markdown docs/benchmarks.md
     benches/compare.py --only p2p-qos1,churn --peers mosquitto
-    benches/compare.py --against ../before/target/release/bifrust --repeats 5
+    benches/compare.py --against ../before/target/release/bifrust --repeats 5 --together
 """
 
 import argparse
+import concurrent.futures
 import contextlib
 import json
 import os
@@ -227,6 +228,10 @@ def measure(names, chosen, options):
             source = SHARED_RUNS.get(scenario)
             source = source if isinstance(source, str) else scenario
             arguments = arguments or SHARED_RUNS[source]
+            if options.together and (source, "bifrust") not in reports:
+                with concurrent.futures.ThreadPoolExecutor() as pool:
+                    runs = {(source, name): pool.submit(run_once, name, arguments, options) for name in names}
+                reports |= {key: run.result() for key, run in runs.items()}
             for name in names:
                 if (scenario, name) in failed or not peers.supports(name, arguments):
                     continue
@@ -262,6 +267,7 @@ def goals(scenario, rates):
 
 def table(names, chosen, results, failed, options):
     cores = "a core each" if options.separate_cores else "shared cores"
+    cores = "both on one core" if options.together else cores
     head = [f"Per CPU-second, {cores}", "BifRust", *names[1:], "Ratio (goal)"]
     rows, failures = [head, ["---"] * len(head)], []
     base = "before" if options.against else "mosquitto"
@@ -271,6 +277,9 @@ def table(names, chosen, results, failed, options):
         rates = {name: median(figures, "per_cpu_second") for name, figures in runs.items()}
         missing = {name: "fails" if (scenario, name) in failed else "" for name in names}
         ratio = rates["bifrust"] / rates[base] if rates.get(base) else float("inf")
+        if options.together:
+            pairs = zip(runs["bifrust"], runs[base])
+            ratio = statistics.median(new["per_cpu_second"] / old["per_cpu_second"] for new, old in pairs)
         ratios = f"{ratio:.2f}x" if options.against else ", ".join(goals(scenario, rates))
         rows.append([scenario, *(f"{rates[name]:,.0f}" if name in rates else missing[name] for name in names), ratios])
         if ratio < least:
@@ -306,6 +315,12 @@ def main():
     )
     parser.add_argument("--peers", default=",".join(peers.PEERS), help="comma-separated; default: %(default)s")
     parser.add_argument("--separate-cores", action="store_true", help="one core for the broker, another for the load")
+    parser.add_argument(
+        "--together",
+        action="store_true",
+        help="with --against: both builds share one core at the same time, and their loads another,\n"
+        "so that changes of the machine's speed affect both alike; the ratio is the median of the pairs",
+    )
     parser.add_argument("--timeout", default=90, type=int, help="maximum seconds of one run")
     parser.add_argument("--least", default=AGAINST_LEAST, type=float, help="minimum ratio with --against")
     parser.add_argument("--repeats", default=3, type=int)
@@ -320,8 +335,11 @@ def main():
     kind = subprocess.run(["stat", "-f", "-c", "%T", folder], capture_output=True, text=True).stdout.strip()
     if kind in ("tmpfs", "ramfs"):
         sys.exit(f"{folder} is in memory, where a sync costs nothing: name a folder on a disk with --folder")
+    if options.together and not options.against:
+        sys.exit("--together needs --against")
+    options.separate_cores |= options.together
     if options.separate_cores and len(os.sched_getaffinity(0)) < 2:
-        sys.exit("--separate-cores needs two cores")
+        sys.exit("--separate-cores and --together need two cores")
     known = [row[0] for row in SCENARIOS]
     only = options.only.split(",") if options.only else known
     others = [] if options.against else options.peers.split(",")
