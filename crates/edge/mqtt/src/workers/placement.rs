@@ -139,7 +139,7 @@ impl Placement {
 mod tests {
     use super::*;
 
-    /// Eight workers, the number of shards of each, and the part of a core that each of so many active ones can get.
+    /// Eight workers, the number of shards of each, and the part of a core that a worker can get, by the number of active ones.
     struct Bed(Placement, [usize; 8], fn(f32) -> f32);
 
     impl Bed {
