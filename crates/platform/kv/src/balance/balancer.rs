@@ -88,13 +88,12 @@ impl Balancer {
             let seen = self.cluster.landscape().load();
             let placement = self.placement.borrow().clone();
             let own = Load {
-                is_draining: self.is_draining.load(Ordering::Relaxed),
                 has_no_store: placement == Placement::None,
                 only: match placement {
                     Placement::Only(services) => services,
                     Placement::All | Placement::None => Vec::new(),
                 },
-                ..Load::new(&ranges, &seen)
+                ..Load::new(&ranges, &seen, self.is_draining.load(Ordering::Relaxed))
             };
             self.publish_load(&own).await;
             let now = Instant::now();

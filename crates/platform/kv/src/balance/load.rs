@@ -39,10 +39,14 @@ pub(super) struct Load {
     /// The services whose ranges the node should store. None: those of all.
     #[prost(string, repeated, tag = "8")]
     pub(super) only: Vec<String>,
+    /// Of a node that is to be stopped: like `spare`, but for all of its ranges. What their leaders have published may be
+    /// from before the failure of another node.
+    #[prost(uint32, optional, tag = "9")]
+    pub(super) spare_of_draining: Option<u32>,
 }
 
 impl Load {
-    pub(super) fn new(ranges: &[RangeInfo], seen: &Snapshot) -> Self {
+    pub(super) fn new(ranges: &[RangeInfo], seen: &Snapshot, is_draining: bool) -> Self {
         let led = ranges.iter().filter(|one| one.status.is_leading);
         let voters = |range: &RangeInfo| {
             let voters = range.replicas.iter().filter(|one| one.role == Role::Voter);
@@ -55,15 +59,17 @@ impl Load {
         };
         let leaderless = ranges.iter().filter(|one| one.status.leader.is_none());
         let number = |count| u32::try_from(count).unwrap_or(u32::MAX);
+        let spare_of_all = ranges.iter().map(spare).min();
         Self {
             replicas: number(ranges.len()),
             leads: number(led.clone().count()),
             voters: number(led.clone().map(voters).min().unwrap_or_default()),
             spare: number(led.map(spare).min().unwrap_or_default()),
             leaderless: number(leaderless.count()),
-            is_draining: false,
+            is_draining,
             has_no_store: false,
             only: Vec::new(),
+            spare_of_draining: spare_of_all.filter(|_| is_draining).map(number),
         }
     }
 
@@ -178,6 +184,8 @@ impl Hosted {
         let leaders = loads.iter().map(|(_, load)| load);
         let leaders = leaders.filter(|load| load.leads > 0);
         let fewest = |of: fn(&Load) -> u32| leaders.clone().map(of).min().unwrap_or_default();
+        let of_draining = loads.iter().filter_map(|(_, load)| load.spare_of_draining);
+        let spare = of_draining.fold(fewest(|load| load.spare), u32::min);
         let has_leaders = loads.iter().all(|(_, load)| load.leaderless == 0);
         Self {
             by: loads.iter().map(|(id, load)| (*id, shares(load))).collect(),
@@ -185,11 +193,7 @@ impl Hosted {
             stores: 0,
             led: leaders.clone().map(|load| load.leads as usize).sum(),
             voters: fewest(|load| load.voters) as usize,
-            may_fail: if has_leaders {
-                fewest(|load| load.spare) as usize
-            } else {
-                0
-            },
+            may_fail: if has_leaders { spare as usize } else { 0 },
         }
     }
 }
@@ -205,9 +209,7 @@ mod tests {
             voters: 3,
             spare,
             leaderless,
-            is_draining: false,
-            has_no_store: false,
-            only: Vec::new(),
+            ..Load::default()
         }
     }
 
@@ -230,5 +232,15 @@ mod tests {
             "a range has no leader"
         );
         assert_eq!(may_fail(&[]), 0);
+        let draining = |spare| Load {
+            spare_of_draining: Some(spare),
+            ..load(0, 0, 0)
+        };
+        assert_eq!(may_fail(&[load(4, 1, 0), draining(1)]), 1);
+        assert_eq!(
+            may_fail(&[load(4, 1, 0), draining(0)]),
+            0,
+            "the leader has not yet published that the third node is gone"
+        );
     }
 }

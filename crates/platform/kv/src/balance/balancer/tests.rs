@@ -36,11 +36,18 @@ fn seen(nodes: &[u128]) -> Snapshot {
 }
 
 fn own(ranges: &[RangeInfo], is_draining: bool) -> (NodeId, Load) {
-    let load = Load {
-        is_draining,
-        ..Load::new(ranges, &seen(&[1, 2, 3]))
-    };
-    (OWN, load)
+    (OWN, Load::new(ranges, &seen(&[1, 2, 3]), is_draining))
+}
+
+#[test]
+fn a_draining_node_counts_the_live_voters_of_ranges_that_it_no_longer_leads() {
+    let mut ranges = leading(1);
+    ranges[0].status.is_leading = false;
+    let spare =
+        |nodes, is_draining| Load::new(&ranges, &seen(nodes), is_draining).spare_of_draining;
+    assert_eq!(spare(&[1, 2, 3], true), Some(1));
+    assert_eq!(spare(&[1, 2], true), Some(0));
+    assert_eq!(spare(&[1, 2], false), None);
 }
 
 /// Ranges that this node leads, with voters on nodes 1, 2 and 3.
