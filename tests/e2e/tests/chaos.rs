@@ -48,6 +48,30 @@ fn kept(plan: &Plan) -> Report {
     report
 }
 
+/// The rows of messages for a connected client are in memory only, so the next start has to apply the log.
+#[test]
+fn a_killed_node_has_the_unacknowledged_messages_of_a_connected_client_alone_and_in_a_cluster() {
+    for nodes in [1, 3] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut broker = Broker::builder().data(folder.path()).start();
+        let keeper = Connect::persistent(Version::V5, "keeper");
+        let mut subscriber = broker.connect(&keeper);
+        subscriber.subscribe("t", 1);
+        let mut publisher = broker.connect(&Connect::v5("publisher"));
+        let texts: Vec<_> = (0..20).map(|number| number.to_string()).collect();
+        for text in &texts {
+            publisher.publish(&Publish::new("t", text.as_str()).qos(1));
+        }
+        broker.kill();
+        let broker = Broker::builder().data(folder.path()).nodes(nodes).start();
+        assert_eq!(
+            broker.connect(&keeper).receive_texts(20),
+            texts,
+            "{nodes} nodes"
+        );
+    }
+}
+
 #[test]
 fn nothing_acknowledged_is_lost_by_kill_9() {
     kept(&plan(Loss::Process));

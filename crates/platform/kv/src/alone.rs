@@ -1,7 +1,9 @@
-//! Ranges of a node without a cluster. Each range has a single replica, so a batch of commands, its log
-//! entry and the rows that it changes are stored in one write.
+//! Ranges of a node without a cluster. Each range has a single replica, so a batch of commands needs one
+//! write: its log entry, and the rows that it changes unless these are deferred.
 
 pub(crate) mod client;
+mod deferral;
+pub(crate) mod ledger;
 pub(crate) mod log;
 pub(crate) mod node;
 pub(crate) mod range;

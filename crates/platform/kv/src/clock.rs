@@ -138,7 +138,12 @@ impl Clock {
 
     /// The next stamp, later than every one before it.
     pub fn stamp(&self) -> Hlc {
-        let now_ms = self.now_ms();
+        self.stamp_at(self.now_ms())
+    }
+
+    /// The same with a recent result of [`Self::now_ms`].
+    #[inline]
+    pub fn stamp_at(&self, now_ms: u64) -> Hlc {
         lock(&self.0.stamps).tick(now_ms)
     }
 

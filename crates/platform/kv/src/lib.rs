@@ -26,6 +26,7 @@
 //! | `shell` | threads, links between nodes, and the router that reaches the leader of a key |
 //! | `balance` | what leaders do by themselves: replace lost replicas, spread leaders, split large ranges |
 //! | `backup` | all ranges of a node as a stream of bytes, and back |
+//! | `wakes` | wakes another thread after a burst of commands or replies, not after each |
 //! | `testing` | a harness for unit tests of coprocessors |
 //!
 //! # A command on a node without a cluster
@@ -34,7 +35,7 @@
 //! 2. `alone/worker.rs` wakes; `alone/seat.rs` takes a batch of commands, in which tenants have
 //!    their turns (`queue.rs`).
 //! 3. `alone/range.rs` applies them over `rows.rs` and adds one log entry and the applied index.
-//!    All of it is one write.
+//!    All of it is one write. Short-lived rows may wait in memory instead (`alone/deferral.rs`).
 //! 4. The write is visible at once: `Applied` replies leave. After the sync follow effects and
 //!    `Durable` replies.
 //!
@@ -83,6 +84,7 @@ pub mod stream;
 mod summary;
 pub mod testing;
 mod timekeeper;
+mod wakes;
 mod wire;
 
 pub use balance::balancer::Balancer;
@@ -111,6 +113,7 @@ pub use shell::router::{Router, Scanned};
 pub use shell::server::{CallHandler, Server};
 pub use summary::RangeSummary;
 pub use timekeeper::Timekeeper;
+pub use wakes::{gather_wakes, wake};
 pub use wire::Wire;
 
 use bifrust_model::TenantNumber;

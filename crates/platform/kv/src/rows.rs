@@ -2,29 +2,28 @@
 //! batch has written so far.
 
 pub(crate) mod bounds;
+pub(crate) mod changes;
 pub(crate) mod log;
 pub(crate) mod meta;
 pub(crate) mod streams;
 pub(crate) mod tombstones;
 
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, btree_map};
+use std::collections::btree_map;
 use std::iter::Peekable;
 use std::ops::Bound;
 
 use bifrust_fair_queue::Usage;
-use bifrust_storage::{Direction, Keyspace, Read, StorageError, WriteBatch};
+use bifrust_storage::{Direction, Keyspace, Read, StorageError, WriteBatch, check_row};
 use bytes::Bytes;
 
 use crate::Bounds;
+use changes::{Change, Changes};
 
 /// The first key behind `key`.
 pub fn next_key(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
-
-/// Written rows by key; `None`: deleted.
-type Overlay = BTreeMap<Bytes, Option<Bytes>>;
 
 /// The rows of one range as [`Coprocessor::apply`](crate::Coprocessor::apply) sees them: the stored
 /// ones, and what was written earlier in the same batch.
@@ -33,10 +32,9 @@ type Overlay = BTreeMap<Bytes, Option<Bytes>>;
 /// the range stops.
 pub struct Rows<'a> {
     read: &'a dyn Read,
-    keyspaces: &'static [Keyspace],
     /// `None`: all keys.
     bounds: Option<Bounds>,
-    overlays: Vec<Overlay>,
+    changes: Changes,
     written: Usage,
     failure: OnceCell<StorageError>,
 }
@@ -44,11 +42,15 @@ pub struct Rows<'a> {
 impl<'a> Rows<'a> {
     /// The rows of `keyspaces`; nothing is written yet.
     pub(crate) fn new(read: &'a dyn Read, keyspaces: &'static [Keyspace]) -> Self {
+        Self::with(read, Changes::new(keyspaces))
+    }
+
+    /// The same with changes of earlier batches that are not stored yet.
+    pub(crate) fn with(read: &'a dyn Read, changes: Changes) -> Self {
         Self {
             read,
-            keyspaces,
             bounds: None,
-            overlays: keyspaces.iter().map(|_| Overlay::new()).collect(),
+            changes,
             written: Usage::default(),
             failure: OnceCell::new(),
         }
@@ -64,9 +66,8 @@ impl<'a> Rows<'a> {
         if !self.has(key) {
             return None;
         }
-        let overlay = &self.overlays[self.position(ks)?];
-        if let Some(written) = overlay.get(key) {
-            return written.clone();
+        if let Some(change) = self.changes.of(self.position(ks)?).get(key) {
+            return change.value().cloned();
         }
         self.read.get(ks, key).unwrap_or_else(|error| {
             self.fail(error);
@@ -76,12 +77,18 @@ impl<'a> Rows<'a> {
 
     /// Inserts or replaces a row.
     pub fn put(&mut self, ks: Keyspace, key: impl Into<Bytes>, value: impl Into<Bytes>) {
-        self.set(ks, key.into(), Some(value.into()));
+        self.set(ks, key.into(), Change::Put(value.into()));
+    }
+
+    /// Inserts a row that is likely to be deleted within milliseconds. If it is, it may never reach the store. The row
+    /// must not exist: deleting it would bring back its earlier value.
+    pub fn put_brief(&mut self, ks: Keyspace, key: impl Into<Bytes>, value: impl Into<Bytes>) {
+        self.set(ks, key.into(), Change::New(value.into()));
     }
 
     /// Removes a row if it is there.
     pub fn delete(&mut self, ks: Keyspace, key: impl Into<Bytes>) {
-        self.set(ks, key.into(), None);
+        self.set(ks, key.into(), Change::Deleted);
     }
 
     /// Rows between `start` and `end` in the order of their keys; none if `start` lies behind
@@ -98,7 +105,7 @@ impl<'a> Rows<'a> {
             None => (start, end),
         };
         let overlay = match self.position(ks) {
-            Some(at) if !is_empty(start, end) => self.overlays[at].range::<[u8], _>((start, end)),
+            Some(at) if !is_empty(start, end) => self.changes.of(at).range::<[u8], _>((start, end)),
             _ => return Iter::empty(self),
         };
         Iter {
@@ -111,19 +118,13 @@ impl<'a> Rows<'a> {
 
     /// Adds each written row to `batch`, once. Returns the first error of a read, if there was any.
     pub(crate) fn finish(self, batch: &mut WriteBatch) -> Result<(), StorageError> {
-        if let Some(error) = self.failure.into_inner() {
-            return Err(error);
-        }
-        batch.reserve(self.overlays.iter().map(BTreeMap::len).sum());
-        for (ks, overlay) in self.keyspaces.iter().zip(self.overlays) {
-            for (key, written) in overlay {
-                match written {
-                    Some(value) => batch.put(*ks, key, value),
-                    None => batch.delete(*ks, key),
-                }
-            }
-        }
+        self.into_changes()?.move_to(batch);
         Ok(())
+    }
+
+    /// Returns the written rows, or the first error of a read.
+    pub(crate) fn into_changes(self) -> Result<Changes, StorageError> {
+        self.failure.into_inner().map_or(Ok(self.changes), Err)
     }
 
     /// Rows and bytes that were written; a row that is written twice counts twice.
@@ -137,20 +138,25 @@ impl<'a> Rows<'a> {
         bounds.is_none_or(|bounds| bounds.contains(key))
     }
 
-    fn set(&mut self, ks: Keyspace, key: Bytes, value: Option<Bytes>) {
+    fn set(&mut self, ks: Keyspace, key: Bytes, change: Change) {
         // The next snapshot would lose the row, or have it twice.
         assert!(self.has(&key), "a command wrote a row outside its range");
+        let value_len = change.value().map_or(0, Bytes::len);
+        // Checked now, because a command whose rows are deferred is in the log before the store sees them.
+        if let Err(error) = check_row(&key, value_len) {
+            return self.fail(error);
+        }
         if let Some(at) = self.position(ks) {
             self.written.add(Usage {
                 items: 1,
-                bytes: key.len() + value.as_ref().map_or(0, Bytes::len),
+                bytes: key.len() + value_len,
             });
-            self.overlays[at].insert(key, value);
+            self.changes.set(at, key, change);
         }
     }
 
     fn position(&self, ks: Keyspace) -> Option<usize> {
-        let at = self.keyspaces.iter().position(|known| *known == ks);
+        let at = self.changes.position(ks);
         if at.is_none() {
             self.fail(StorageError::UnknownKeyspace(ks.0));
         }
@@ -232,7 +238,8 @@ impl Iterator for Iter<'_> {
                     if matches!(side, Side::Both) {
                         self.stored.next();
                     }
-                    if let (key, Some(value)) = self.written.next()? {
+                    let (key, change) = self.written.next()?;
+                    if let Some(value) = change.value() {
                         return Some((key.clone(), value.clone()));
                     }
                 }
@@ -243,12 +250,12 @@ impl Iterator for Iter<'_> {
 
 /// What the batch has written to one keyspace, in either direction.
 struct Written<'a> {
-    overlay: btree_map::Range<'a, Bytes, Option<Bytes>>,
+    overlay: btree_map::Range<'a, Bytes, Change>,
     direction: Direction,
 }
 
 impl<'a> Iterator for Written<'a> {
-    type Item = (&'a Bytes, &'a Option<Bytes>);
+    type Item = (&'a Bytes, &'a Change);
 
     fn next(&mut self) -> Option<Self::Item> {
         match self.direction {

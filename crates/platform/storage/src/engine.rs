@@ -115,19 +115,25 @@ pub trait Engine: Read {
 /// Checks limits. They are the same for both engines, so that tests in memory find what the disk
 /// would refuse.
 pub(crate) fn check_limits(op: &Op) -> Result<(), StorageError> {
-    let key = op.key();
+    match op {
+        Op::Put { key, value, .. } => check_row(key, value.len()),
+        Op::Delete { key, .. } => check_row(key, 0),
+    }
+}
+
+/// Checks the limits of a row with this key and a value of this length.
+#[inline]
+pub fn check_row(key: &[u8], value_len: usize) -> Result<(), StorageError> {
     if key.is_empty() {
         return Err(StorageError::KeyEmpty);
     }
     if key.len() > KEY_BYTES_MAX {
         return Err(StorageError::KeyTooLong { len: key.len() });
     }
-    match op {
-        Op::Put { value, .. } if value.len() > VALUE_BYTES_MAX => {
-            Err(StorageError::ValueTooLarge { len: value.len() })
-        }
-        _ => Ok(()),
+    if value_len > VALUE_BYTES_MAX {
+        return Err(StorageError::ValueTooLarge { len: value_len });
     }
+    Ok(())
 }
 
 /// Whether the key is within the limits.

@@ -1,17 +1,18 @@
 //! The client with which a service sends commands and queries to its ranges.
 
 use std::sync::Arc;
+use std::task::Waker;
 
 use bifrust_model::TenantNumber;
-use bifrust_storage::Store;
+use bifrust_storage::{Read, StorageError, Store};
 use bytes::Bytes;
 
-use crate::alone::worker::Bell;
+use crate::alone::ledger::SharedLedger;
 use crate::counts::Counters;
 use crate::queue::intake::{Intake, Offered};
 use crate::queue::proposal::{Done, Proposal};
-use crate::shell::reader::{Queries, QueryJob};
-use crate::{Ack, Coprocessor, ExecuteError, QueryError, Then, Wire, lane_of};
+use crate::shell::reader::{Job, Queries, QueryJob};
+use crate::{Ack, Coprocessor, ExecuteError, QueryError, Then, Wire, lane_of, wake};
 
 /// Proposes commands to the ranges of one service and queries them; cheap to clone.
 pub(crate) struct Client<C: Coprocessor> {
@@ -30,7 +31,8 @@ pub(crate) struct Shared<C: Coprocessor> {
 pub(crate) struct Target<C: Coprocessor> {
     pub(crate) start: Bytes,
     pub(crate) intake: Arc<Intake<C>>,
-    pub(crate) bell: Bell,
+    pub(crate) worker: Waker,
+    pub(crate) ledger: Arc<SharedLedger>,
 }
 
 impl<C: Coprocessor> Clone for Client<C> {
@@ -78,7 +80,7 @@ impl<C: Coprocessor> Client<C> {
         };
         match target.intake.offer(proposal) {
             Ok(Offered::Queued) => {}
-            Ok(Offered::Wake) => target.bell.ring(),
+            Ok(Offered::Wake) => wake(target.worker.clone()),
             Err((proposal, error)) => {
                 self.shared.counters.refused();
                 proposal.done.call(Err(error));
@@ -96,7 +98,10 @@ impl<C: Coprocessor> Client<C> {
         query: C::Query,
         done: Then<Result<C::Answer, QueryError>>,
     ) {
-        let job = QueryJob::<C> { query, done };
+        let job = CaughtUp {
+            ledger: self.target(key).ledger.clone(),
+            job: QueryJob::<C> { query, done },
+        };
         self.shared.queries.submit(lane_of(key), Box::new(job));
     }
 
@@ -104,5 +109,25 @@ impl<C: Coprocessor> Client<C> {
         let ranges = &self.shared.ranges;
         let after = ranges.partition_point(|range| range.start[..] <= *key);
         &ranges[after.saturating_sub(1)]
+    }
+}
+
+/// A query that also sees the rows that were deferred.
+struct CaughtUp<C: Coprocessor> {
+    ledger: Arc<SharedLedger>,
+    job: QueryJob<C>,
+}
+
+impl<C: Coprocessor> Job for CaughtUp<C> {
+    fn prepare(&self) -> Result<(), StorageError> {
+        self.ledger.catch_up()
+    }
+
+    fn run(self: Box<Self>, read: &dyn Read) {
+        self.job.answer(read);
+    }
+
+    fn refuse(self: Box<Self>, error: QueryError) {
+        (self.job.done)(Err(error));
     }
 }

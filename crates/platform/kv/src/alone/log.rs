@@ -1,5 +1,5 @@
-//! The log of a range: one entry per batch of commands. It keeps only the last few entries, because a range
-//! with a single replica has no follower that could need older ones.
+//! The log of a range: one entry per batch of commands. Of those whose rows are stored, it keeps only
+//! the last few, because a range with a single replica has no follower that could need older ones.
 
 use std::ops::Bound;
 
@@ -7,6 +7,7 @@ use bifrust_model::record;
 use bifrust_storage::{Direction, Read, WriteBatch};
 use bytes::Bytes;
 
+use crate::alone::deferral::ENTRIES_MAX;
 use crate::descriptor::RangeId;
 use crate::rows::log::{ENTRY_VERSION, Entry, decode, key};
 use crate::rows::meta::Progress;
@@ -16,7 +17,7 @@ use crate::{OpenError, RAFT_LOG, prefix_end};
 const KEPT: u64 = 8;
 
 /// Maximum number of old entries that one batch deletes.
-const TRUNCATED_PER_BATCH: u64 = 16;
+const TRUNCATED_PER_BATCH: u64 = 2 * ENTRIES_MAX;
 
 /// The log of a range.
 pub(crate) struct Log {
@@ -73,8 +74,8 @@ impl Log {
         Ok((log, unapplied))
     }
 
-    /// Adds an entry to `batch`, and deletes old ones. Returns the index of the entry.
-    pub(crate) fn append(&mut self, batch: &mut WriteBatch, commands: Vec<Bytes>) -> u64 {
+    /// Adds an entry to `batch`.
+    pub(crate) fn append(&mut self, batch: &mut WriteBatch, commands: Vec<Bytes>) {
         let entry = Entry {
             term: self.term,
             commands,
@@ -86,8 +87,10 @@ impl Log {
             key(self.range, self.last),
             record::encode(ENTRY_VERSION, &entry),
         );
-        self.truncate(batch);
-        self.last
+    }
+
+    pub(crate) fn range(&self) -> RangeId {
+        self.range
     }
 
     /// Index of the first entry that is kept.
@@ -104,7 +107,8 @@ impl Log {
         self.term
     }
 
-    fn truncate(&mut self, batch: &mut WriteBatch) {
+    /// Deletes old entries. `batch` must complete the rows of all entries.
+    pub(crate) fn truncate(&mut self, batch: &mut WriteBatch) {
         let keep_from = self.last.saturating_sub(KEPT);
         let until = keep_from.min(self.first + TRUNCATED_PER_BATCH);
         while self.first < until {
@@ -126,6 +130,7 @@ mod tests {
         for n in 0..entries {
             let mut batch = WriteBatch::new();
             log.append(&mut batch, vec![n.to_be_bytes().to_vec().into()]);
+            log.truncate(&mut batch);
             engine.write(batch).unwrap();
         }
     }

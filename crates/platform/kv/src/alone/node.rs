@@ -7,6 +7,7 @@ use bifrust_model::NodeId;
 use bifrust_storage::{Store, WriteBatch};
 
 use crate::alone::client::{Client, Shared, Target};
+use crate::alone::ledger::{Ledger, SharedLedger};
 use crate::alone::range::Range;
 use crate::alone::seat::Seat;
 use crate::alone::worker::{Bell, Worker};
@@ -41,6 +42,7 @@ struct Owner {
 struct Hosting {
     services: Vec<Service>,
     ranges: Vec<RangeSummary>,
+    ledgers: Vec<Arc<SharedLedger>>,
     is_stopped: bool,
 }
 
@@ -86,13 +88,15 @@ impl Node {
             return Err(OpenError::AlreadyHosted(C::NAME));
         }
         let descriptor = owner.descriptor::<C>()?;
-        let mut range = owner.recovered(&descriptor, coprocessor)?;
+        let (mut range, ledger) = owner.recovered(&descriptor, coprocessor)?;
+        let ledger = Arc::new(SharedLedger::new(ledger, owner.store.clone()));
         let outbox = Arc::new(Outbox::new(effects));
         outbox.at_once(range.lead(&*owner.store.snapshot())?);
         let worker = &owner.workers[hosting.services.len() % owner.workers.len()];
         hosting.services.push(Service::of::<C>());
         (hosting.ranges).push(RangeSummary::alone(C::NAME, &descriptor));
-        let target = owner.seat(worker, descriptor, range, outbox);
+        hosting.ledgers.push(ledger.clone());
+        let target = owner.seat(worker, descriptor, range, ledger, outbox);
         Ok(Client::new(Shared {
             ranges: vec![target],
             store: owner.store.clone(),
@@ -109,8 +113,14 @@ impl Node {
         users: Option<String>,
     ) -> Result<Source, OpenError> {
         let owner = &*self.owner;
-        let services = owner.hosting().services.clone();
-        let parts = LocalPart::all(owner.store.snapshot(), &services)?;
+        let (rows, services) = {
+            let hosting = owner.hosting();
+            // All ranges wait, so that the rows of all services show the same moment.
+            let held = hosting.ledgers.iter().map(|ledger| ledger.hold());
+            let _held = held.collect::<Result<Vec<_>, _>>()?;
+            (owner.store.snapshot(), hosting.services.clone())
+        };
+        let parts = LocalPart::all(rows, &services)?;
         Source::begin(&owner.store, &owner.clock, parts, program, users)
     }
 
@@ -179,15 +189,15 @@ impl Owner {
         &self,
         descriptor: &Descriptor,
         coprocessor: C,
-    ) -> Result<Range<C>, OpenError> {
+    ) -> Result<(Range<C>, Ledger), OpenError> {
         let read = self.store.read();
-        let (mut range, unapplied) = Range::open(read, descriptor.id, coprocessor)?;
-        let first = range.last_index() + 1 - unapplied.len() as u64;
+        let (mut range, ledger, unapplied) = Range::open(read, descriptor.id, coprocessor)?;
+        let first = ledger.last_index() + 1 - unapplied.len() as u64;
         for (index, entry) in (first..).zip(unapplied) {
-            let batch = range.recover(read, index, entry)?;
+            let batch = range.recover(read, &ledger, index, entry)?;
             self.store.write_unsynced(batch)?;
         }
-        Ok(range)
+        Ok((range, ledger))
     }
 
     fn seat<C: Coprocessor>(
@@ -195,6 +205,7 @@ impl Owner {
         worker: &Worker,
         descriptor: Descriptor,
         range: Range<C>,
+        ledger: Arc<SharedLedger>,
         outbox: Arc<Outbox<C::Effect>>,
     ) -> Target<C> {
         let limit = Usage {
@@ -208,6 +219,7 @@ impl Owner {
         let intake = Arc::new(Intake::new(limit, gather));
         let make = |bell: Bell| Seat {
             range,
+            ledger: ledger.clone(),
             intake: intake.clone(),
             outbox,
             store: self.store.clone(),
@@ -221,7 +233,8 @@ impl Owner {
         Target {
             start: descriptor.bounds.start,
             intake,
-            bell,
+            worker: Arc::new(bell).into(),
+            ledger,
         }
     }
 

@@ -5,29 +5,27 @@ use std::collections::VecDeque;
 
 use bifrust_fair_queue::Usage;
 use bifrust_storage::{Read, StorageError, WriteBatch};
-use bytes::Bytes;
 
+use crate::alone::ledger::Ledger;
 use crate::alone::log::Log;
 use crate::census::Census;
 use crate::descriptor::RangeId;
 use crate::queue::proposal::{Proposal, Replies};
 use crate::rows::log::Entry;
-use crate::rows::meta::{self, Progress};
-use crate::{Ack, Coprocessor, ExecuteError, KV_META, OpenError, Rows, Wire};
+use crate::rows::meta;
+use crate::{Ack, Coprocessor, ExecuteError, OpenError, Rows, Wire};
 
-/// A range with its log and the coprocessor that applies its commands.
+/// A range with the coprocessor that applies its commands.
 pub(crate) struct Range<C> {
     id: RangeId,
-    progress_key: Bytes,
     coprocessor: C,
-    log: Log,
 }
 
 /// The result of a batch of commands.
 pub(crate) struct Applied<C: Coprocessor> {
-    /// Rows, log entry and progress.
+    /// The log entry; unless they are deferred, also rows and progress.
     pub(crate) batch: WriteBatch,
-    /// Replies to send when the batch is visible to readers.
+    /// Replies to send when the batch is written.
     pub(crate) at_once: Replies<C>,
     /// Replies to send when the batch is durable. Without any, the batch needs no sync.
     pub(crate) durable: Replies<C>,
@@ -35,29 +33,23 @@ pub(crate) struct Applied<C: Coprocessor> {
 }
 
 impl<C: Coprocessor> Range<C> {
-    /// Opens the range at the end of its log, and returns the log entries that are not applied yet. Pass
-    /// them to [`recover`](Self::recover) in order, and write each result, before any other call.
+    /// Opens the range at the end of its log, and returns its ledger and the entries that are not applied yet.
+    /// Pass them to [`recover`](Self::recover) in order, and write each result, before any other call.
     pub(crate) fn open(
         read: &dyn Read,
         id: RangeId,
         coprocessor: C,
-    ) -> Result<(Self, Vec<Entry>), OpenError> {
+    ) -> Result<(Self, Ledger, Vec<Entry>), OpenError> {
         let (log, unapplied) = Log::open(read, id, meta::progress(read, id)?)?;
-        let range = Self {
-            id,
-            progress_key: meta::progress_key(id),
-            coprocessor,
-            log,
-        };
-        Ok((range, unapplied))
+        Ok((Self { id, coprocessor }, Ledger::new(log), unapplied))
     }
 
-    /// Applies an entry that is in the log without its rows, which [`apply`](Self::apply) never leaves behind.
-    /// Returns the changed rows. There are no callers to reply to,
-    /// and [`lead`](Self::lead) rebuilds the effects.
+    /// Applies an entry whose rows were deferred when the process ended. Returns the changed rows. There are no callers
+    /// to reply to, and [`lead`](Self::lead) rebuilds the effects.
     pub(crate) fn recover(
         &mut self,
         read: &dyn Read,
+        ledger: &Ledger,
         index: u64,
         entry: Entry,
     ) -> Result<WriteBatch, OpenError> {
@@ -73,13 +65,8 @@ impl<C: Coprocessor> Range<C> {
         }
         let mut batch = WriteBatch::new();
         rows.finish(&mut batch)?;
-        self.note_progress(&mut batch, index);
+        ledger.note_progress(&mut batch, index);
         Ok(batch)
-    }
-
-    /// Index of the last log entry.
-    pub(crate) fn last_index(&self) -> u64 {
-        self.log.last()
     }
 
     /// Returns the effects with which the service rebuilds its state in memory.
@@ -96,13 +83,22 @@ impl<C: Coprocessor> Range<C> {
     pub(crate) fn apply(
         &mut self,
         read: &dyn Read,
+        ledger: &mut Ledger,
         proposals: &mut VecDeque<Proposal<C>>,
         enough: Usage,
+        may_defer: bool,
     ) -> Result<Applied<C>, StorageError> {
-        let mut rows = Rows::new(read, C::KEYSPACES);
+        let mut rows = match ledger.take_deferred() {
+            Some(deferred) => Rows::with(read, deferred),
+            None => Rows::new(read, C::KEYSPACES),
+        };
+        let mut commands = (may_defer && ledger.wants_commands()).then(Vec::new);
         let mut effects = Vec::new();
         let (mut at_once, mut durable) = (Replies::new(), Replies::new());
         while let Some(proposal) = proposals.pop_front() {
+            if let Some(commands) = &mut commands {
+                commands.push(proposal.command.encode());
+            }
             let reply = self
                 .coprocessor
                 .apply(&mut rows, proposal.command, &mut effects);
@@ -114,32 +110,20 @@ impl<C: Coprocessor> Range<C> {
                 break;
             }
         }
-        let mut batch = WriteBatch::new();
-        if let Err(error) = rows.finish(&mut batch) {
-            at_once.refuse(ExecuteError::Stopping);
-            durable.refuse(ExecuteError::Stopping);
-            return Err(error);
+        let written = rows.written();
+        match rows.into_changes() {
+            Ok(changes) => Ok(Applied {
+                batch: ledger.append(commands, changes, written),
+                at_once,
+                durable,
+                effects,
+            }),
+            Err(error) => {
+                at_once.refuse(ExecuteError::Stopping);
+                durable.refuse(ExecuteError::Stopping);
+                Err(error)
+            }
         }
-        // The entry is written together with its rows, so nothing ever reads its commands. Leaving them out saves a
-        // second copy of each message.
-        let index = self.log.append(&mut batch, Vec::new());
-        self.note_progress(&mut batch, index);
-        Ok(Applied {
-            batch,
-            at_once,
-            durable,
-            effects,
-        })
-    }
-
-    fn note_progress(&self, batch: &mut WriteBatch, applied: u64) {
-        let progress = Progress {
-            applied,
-            term: self.log.term(),
-            log_first: self.log.first(),
-            ..Progress::default()
-        };
-        batch.put(KV_META, self.progress_key.clone(), progress.encode());
     }
 }
 

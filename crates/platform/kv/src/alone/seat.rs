@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bifrust_fair_queue::Usage;
 use bifrust_storage::{Store, WriteBatch};
 
+use crate::alone::ledger::SharedLedger;
 use crate::alone::range::Range;
 use crate::alone::worker::{Bell, Hosted, Pace, Turn};
 use crate::counts::Counters;
@@ -13,10 +14,11 @@ use crate::queue::Queue;
 use crate::queue::intake::{Intake, Pending};
 use crate::queue::outbox::{Outbox, Synced};
 use crate::queue::proposal::Replies;
-use crate::{Config, Coprocessor, ExecuteError};
+use crate::{Config, Coprocessor, ExecuteError, gather_wakes};
 
 pub(crate) struct Seat<C: Coprocessor> {
     pub(crate) range: Range<C>,
+    pub(crate) ledger: Arc<SharedLedger>,
     pub(crate) intake: Arc<Intake<C>>,
     pub(crate) outbox: Arc<Outbox<C::Effect>>,
     pub(crate) store: Store,
@@ -59,6 +61,11 @@ impl<C: Coprocessor> Hosted for Seat<C> {
         self.intake.close();
     }
 
+    fn finish(&mut self) {
+        // After an error, the next start applies the log.
+        let _ = self.ledger.catch_up();
+    }
+
     fn fail(&mut self, what: &str) {
         self.has_failed = true;
         self.intake.close();
@@ -73,29 +80,34 @@ impl<C: Coprocessor> Seat<C> {
             items: self.config.batch_rows_max,
             bytes: self.config.batch_bytes_max.saturating_mul(4),
         };
-        let waiting = self.queue.batch.len();
-        let applied = self
-            .range
-            .apply(self.store.read(), &mut self.queue.batch, enough);
-        self.counters.batch(waiting - self.queue.batch.len());
-        let applied = match applied {
-            Ok(applied) => applied,
-            Err(error) => return self.fail(&format!("cannot read rows: {error}")),
-        };
-        let written = if applied.durable.is_empty() {
-            self.store.write_unsynced(applied.batch).map(|()| {
-                self.outbox.at_once(applied.effects);
-            })
-        } else {
-            self.outbox.begin(applied.effects);
-            self.write_durable(applied.batch, applied.durable)
-        };
+        // On a full disk, deleted rows must free their space.
+        let may_defer = self.store.admits_writes();
+        let ledger = self.ledger.clone();
+        let written = ledger.write(|ledger| {
+            let (read, proposals) = (self.store.read(), &mut self.queue.batch);
+            let waiting = proposals.len();
+            let applied = self.range.apply(read, ledger, proposals, enough, may_defer);
+            self.counters.batch(waiting - proposals.len());
+            let applied = applied.map_err(|error| format!("cannot apply commands: {error}"))?;
+            let written = if applied.durable.is_empty() {
+                let written = self.store.write_unsynced(applied.batch);
+                written.map(|()| applied.effects)
+            } else {
+                self.outbox.begin(applied.effects);
+                let written = self.write_durable(applied.batch, applied.durable);
+                written.map(|()| Vec::new())
+            };
+            // After an error, the dropped replies report that the outcome is unknown.
+            let effects =
+                written.map_err(|error| format!("cannot write a batch of commands: {error}"))?;
+            Ok::<_, String>((effects, applied.at_once))
+        });
         match written {
-            Ok(()) => applied.at_once.give(),
-            Err(error) => {
-                drop(applied.at_once); // Reports to the callers that the outcome is unknown.
-                self.fail(&format!("cannot write a batch of commands: {error}"));
+            Ok((effects, replies)) => {
+                self.outbox.at_once(effects);
+                gather_wakes(|| replies.give());
             }
+            Err(what) => self.fail(&what),
         }
     }
 
@@ -110,8 +122,10 @@ impl<C: Coprocessor> Seat<C> {
             has_synced: false,
         };
         let done = move || {
-            unsynced.synced(); // Before the replies, so that the next batch is built meanwhile.
-            replies.give();
+            gather_wakes(|| {
+                unsynced.synced(); // Before the replies, so that the next batch is built meanwhile.
+                replies.give();
+            });
         };
         self.store.write(batch, Box::new(done))
     }

@@ -2,6 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::Wake;
 use std::thread::{self, JoinHandle};
 
 use crate::shell::join;
@@ -13,6 +14,9 @@ pub(crate) trait Hosted: Send {
 
     /// Refuses new commands from now on.
     fn close(&mut self);
+
+    /// Stores the deferred rows, after the last turn.
+    fn finish(&mut self);
 
     /// Stops the range after an error: refuses new and waiting commands, and reports the error.
     fn fail(&mut self, what: &str);
@@ -70,6 +74,12 @@ impl Bell {
             state.rung.push(self.number);
         }
         self.mailbox.wake_if_asleep(state);
+    }
+}
+
+impl Wake for Bell {
+    fn wake(self: Arc<Self>) {
+        self.ring();
     }
 }
 
@@ -166,6 +176,7 @@ fn run(mailbox: &Mailbox) {
     for seat in &mut seats {
         seat.close();
         while turn(&mut **seat, Pace::Drain) == Turn::More {}
+        seat.finish();
     }
 }
 

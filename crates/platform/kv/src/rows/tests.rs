@@ -31,6 +31,10 @@ fn as_slices(bound: &Bound<Vec<u8>>) -> Bound<&[u8]> {
 fn write(rows: &mut Rows<'_>, model: &mut Model, changes: &[(Vec<u8>, Option<u8>)]) {
     for (key, value) in changes {
         match value {
+            Some(value) if value % 2 == 0 && !model.contains_key(key) => {
+                rows.put_brief(A, key.clone(), vec![*value]);
+                model.insert(key.clone(), vec![*value]);
+            }
             Some(value) => {
                 rows.put(A, key.clone(), vec![*value]);
                 model.insert(key.clone(), vec![*value]);

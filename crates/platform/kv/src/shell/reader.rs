@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_fair_queue::{FairQueue, Room, Usage};
 use bifrust_model::TenantNumber;
-use bifrust_storage::{Read, Store};
+use bifrust_storage::{Read, StorageError, Store};
 
 use crate::queue::QUANTUM_BYTES;
 use crate::shell::join;
@@ -32,6 +32,11 @@ const TAKEN_TIME: Duration = Duration::from_millis(1);
 
 /// A query with its callback.
 pub(crate) trait Job: Send {
+    /// Runs before the snapshot is taken from which the query reads.
+    fn prepare(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     fn run(self: Box<Self>, read: &dyn Read);
     fn refuse(self: Box<Self>, error: QueryError);
 }
@@ -41,9 +46,9 @@ pub(crate) struct QueryJob<C: Coprocessor> {
     pub(crate) done: Then<Result<C::Answer, QueryError>>,
 }
 
-impl<C: Coprocessor> Job for QueryJob<C> {
-    fn run(self: Box<Self>, read: &dyn Read) {
-        let Self { query, done } = *self;
+impl<C: Coprocessor> QueryJob<C> {
+    pub(crate) fn answer(self, read: &dyn Read) {
+        let Self { query, done } = self;
         let answer = catch_unwind(AssertUnwindSafe(|| C::query(read, query)));
         done(match answer {
             Ok(answer) => answer.map_err(QueryError::Storage),
@@ -52,6 +57,12 @@ impl<C: Coprocessor> Job for QueryJob<C> {
                 Err(QueryError::Failed)
             }
         });
+    }
+}
+
+impl<C: Coprocessor> Job for QueryJob<C> {
+    fn run(self: Box<Self>, read: &dyn Read) {
+        self.answer(read);
     }
 
     fn refuse(self: Box<Self>, error: QueryError) {
@@ -249,20 +260,30 @@ impl Readers {
 }
 
 fn run(queries: &Queries, store: &Store) {
-    let mut taken = Taken::default();
+    let (mut taken, mut prepared) = (Taken::default(), VecDeque::new());
     while queries.take(&mut taken) {
+        prepared.clear();
+        for (_, job) in &taken.jobs {
+            let before = Instant::now();
+            prepared.push_back((job.prepare(), before.elapsed()));
+        }
         // Taken after the queries, so that each sees everything that was visible when it was
         // submitted.
         let snapshot = store.snapshot();
         let begun = Instant::now();
         let mut before = begun;
         while let Some((lane, job)) = taken.jobs.pop_front() {
+            let (result, waited) = prepared.pop_front().expect("each job was prepared");
+            let answer = || match result {
+                Ok(()) => job.run(&*snapshot),
+                Err(error) => job.refuse(QueryError::Storage(error)),
+            };
             // A callback that panics must not affect other queries.
-            if catch_unwind(AssertUnwindSafe(|| job.run(&*snapshot))).is_err() {
+            if catch_unwind(AssertUnwindSafe(answer)).is_err() {
                 tracing::error!("the callback of a read of stored rows panicked");
             }
             let now = Instant::now();
-            taken.ran.push((lane, now - before));
+            taken.ran.push((lane, waited + (now - before)));
             before = now;
             if now - begun > TAKEN_TIME {
                 break;

@@ -10,7 +10,7 @@ use crate::{Coprocessor, Rows, Wire};
 
 pub(crate) const TOY: Keyspace = Keyspace("toy");
 
-/// Commands are texts: `+key` puts a row, `-key` deletes it, `?key` panics, `!key` frees space.
+/// Commands are texts: `+key` puts a row, `*key` a brief one, `-key` deletes it, `?key` panics, `!key` frees space.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Text(pub(crate) String);
 
@@ -46,6 +46,7 @@ impl Coprocessor for Toy {
         let key = text.as_bytes()[1..].to_vec();
         match text.as_bytes()[0] {
             b'+' => rows.put(TOY, key, text.clone()),
+            b'*' => rows.put_brief(TOY, key, text.clone()),
             b'-' => rows.delete(TOY, key),
             b'?' => panic!("asked to"),
             _ => {}

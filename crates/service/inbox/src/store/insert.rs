@@ -194,9 +194,12 @@ impl Place<'_> {
         let value = values.get(&header);
         let seq = self.head.queue.push(header.qos, value.len());
         let row = self.head.prefix.entry(self.head.meta.incarnation, seq);
-        rows.put(BODY, row, value);
         if self.head.meta.owner.is_some() {
+            // The numbers of a queue are never used again, so the row is new.
+            rows.put_brief(BODY, row, value);
             self.deliver(seq, header, message, effects);
+        } else {
+            rows.put(BODY, row, value);
         }
         has_taken
     }
@@ -272,6 +275,8 @@ impl Place<'_> {
         while !self.has_room(bytes) {
             let oldest = may_drop.then(|| self.head.queue.oldest_qos0()).flatten();
             let Some(seq) = oldest else {
+                // The newest entry may have been dropped. Its number must not be used again after a restart.
+                self.head.note_progress(rows);
                 return false;
             };
             self.head.queue.remove(seq);

@@ -235,6 +235,44 @@ fn rows_and_log_survive_a_restart() {
 }
 
 #[test]
+fn queries_backups_and_a_stop_see_deferred_rows() {
+    let reads: [fn(&Node, &Client<Toy>); 3] = [
+        |_, client| assert_eq!(count(client, b"").unwrap(), 2),
+        |node, _| drop(node.back_up("test", None).unwrap()),
+        |node, _| node.stop(),
+    ];
+    for read in reads {
+        let store = memory();
+        let node = open(&store);
+        let client = node.host(Toy, |_| {}).unwrap();
+        assert_eq!([run(&client, "*a"), run(&client, "*b")], [Ok(1), Ok(2)]);
+        let is_stored = || store.read().get(TOY, b"b").unwrap().is_some();
+        assert!(!is_stored());
+        read(&node, &client);
+        assert!(is_stored());
+        node.stop();
+    }
+}
+
+#[test]
+fn after_a_panic_queries_fail_and_the_next_start_restores_deferred_rows() {
+    let (store, on_fatal) = (memory(), Arc::new(|_: &str| {}));
+    let config = Config {
+        on_fatal,
+        ..Config::default()
+    };
+    let node = Node::open(store.clone(), config, Clock::new()).unwrap();
+    let client = node.host(Toy, |_| {}).unwrap();
+    assert_eq!([run(&client, "*a"), run(&client, "*b")], [Ok(1), Ok(2)]);
+    assert_eq!(run(&client, "?"), Err(ExecuteError::Unknown));
+    assert!(matches!(count(&client, b""), Err(QueryError::Storage(_))));
+    node.stop();
+    let node = open(&store);
+    assert_eq!(count(&node.host(Toy, |_| {}).unwrap(), b"").unwrap(), 2);
+    node.stop();
+}
+
+#[test]
 fn stop_answers_all_waiting_commands_and_refuses_later_ones() {
     let node = open(&memory());
     let client = node.host(Toy, |_| {}).unwrap();

@@ -3,6 +3,7 @@ use std::sync::mpsc::{Receiver, channel};
 
 use bifrust_model::{NodeId, TenantNumber};
 use bifrust_storage::{Direction, Engine, Keyspace, Rows as StoredRows, open_memory};
+use bytes::Bytes;
 
 use super::*;
 use crate::queue::proposal::Done;
@@ -51,13 +52,15 @@ fn keys(read: &dyn Read, ks: Keyspace) -> Vec<Bytes> {
 #[test]
 fn a_batch_contains_the_rows_one_log_entry_and_the_progress() {
     let (engine, id) = engine();
-    let (mut range, unapplied) = Range::open(&engine, id, Toy).unwrap();
+    let (mut range, mut ledger, unapplied) = Range::open(&engine, id, Toy).unwrap();
     assert!(unapplied.is_empty());
     let (mut proposals, told): (VecDeque<_>, Vec<_>) = ["+a", "+b", "-a", "+c"]
         .map(|text| proposal(text, Ack::Durable))
         .into_iter()
         .unzip();
-    let applied = range.apply(&engine, &mut proposals, MUCH).unwrap();
+    let applied = range
+        .apply(&engine, &mut ledger, &mut proposals, MUCH, true)
+        .unwrap();
     assert!(proposals.is_empty() && applied.at_once.is_empty());
     assert_eq!(applied.effects, ["+a", "+b", "-a", "+c"]);
     assert!(told.iter().all(|told| told.try_recv().is_err()));
@@ -73,11 +76,13 @@ fn a_batch_contains_the_rows_one_log_entry_and_the_progress() {
 #[test]
 fn commands_that_write_many_rows_are_spread_over_batches() {
     let (engine, id) = engine();
-    let (mut range, _) = Range::open(&engine, id, Toy).unwrap();
+    let (mut range, mut ledger, _) = Range::open(&engine, id, Toy).unwrap();
     let all = || (0..10).map(|n| proposal(&format!("+{n}"), Ack::Applied).0);
     let mut left = |enough| {
         let mut proposals: VecDeque<_> = all().collect();
-        range.apply(&engine, &mut proposals, enough).unwrap();
+        range
+            .apply(&engine, &mut ledger, &mut proposals, enough, true)
+            .unwrap();
         proposals.len()
     };
     assert_eq!(left(MUCH), 0);
@@ -89,11 +94,13 @@ fn commands_that_write_many_rows_are_spread_over_batches() {
 fn a_reopened_range_continues_without_replaying_entries() {
     let (engine, id) = engine();
     for n in 0..30 {
-        let (mut range, unapplied) = Range::open(&engine, id, Toy).unwrap();
+        let (mut range, mut ledger, unapplied) = Range::open(&engine, id, Toy).unwrap();
         assert!(unapplied.is_empty());
-        assert_eq!(range.last_index(), n);
+        assert_eq!(ledger.last_index(), n);
         let (proposal, _told) = proposal(&format!("+{n}"), Ack::Applied);
-        let applied = range.apply(&engine, &mut [proposal].into(), MUCH).unwrap();
+        let applied = range
+            .apply(&engine, &mut ledger, &mut [proposal].into(), MUCH, true)
+            .unwrap();
         engine.write(applied.batch).unwrap();
         applied.at_once.give();
     }
@@ -112,37 +119,132 @@ fn log_entries_that_were_not_applied_are_applied_at_open() {
         log.append(&mut batch, vec![Text(text.to_owned()).encode()]);
         engine.write(batch).unwrap();
     }
-    let (mut range, unapplied) = Range::open(&engine, id, Toy).unwrap();
-    assert_eq!((range.last_index(), unapplied.len()), (3, 3));
+    let (mut range, ledger, unapplied) = Range::open(&engine, id, Toy).unwrap();
+    assert_eq!((ledger.last_index(), unapplied.len()), (3, 3));
     for (index, entry) in (1..).zip(unapplied) {
         engine
-            .write(range.recover(&engine, index, entry).unwrap())
+            .write(range.recover(&engine, &ledger, index, entry).unwrap())
             .unwrap();
     }
     assert_eq!(keys(&engine, TOY), ["b"]);
     assert_eq!(meta::progress(&engine, id).unwrap().applied, 3);
-    assert!(Range::open(&engine, id, Toy).unwrap().1.is_empty());
+    assert!(Range::open(&engine, id, Toy).unwrap().2.is_empty());
+}
+
+/// Applies each command as a batch of its own.
+fn apply_each(
+    engine: &impl Engine,
+    range: &mut Range<Toy>,
+    ledger: &mut Ledger,
+    texts: &[&str],
+    may_defer: bool,
+) {
+    for text in texts {
+        let mut proposals = [proposal(text, Ack::Durable).0].into();
+        let applied = range.apply(engine, ledger, &mut proposals, MUCH, may_defer);
+        engine.write(applied.unwrap().batch).unwrap();
+    }
+}
+
+#[test]
+fn brief_rows_stay_in_memory_and_leave_no_tombstones() {
+    let (engine, id) = engine();
+    let (mut range, mut ledger, _) = Range::open(&engine, id, Toy).unwrap();
+    apply_each(
+        &engine,
+        &mut range,
+        &mut ledger,
+        &["*a", "*b", "-a", "*c", "-b", "+d"],
+        true,
+    );
+    assert_eq!(keys(&engine, TOY), ["a"]);
+    assert_eq!(meta::progress(&engine, id).unwrap().applied, 1);
+    let batch = ledger.catch_up().unwrap();
+    let written = batch.iter().filter(|op| op.keyspace() == TOY);
+    assert_eq!(
+        written.map(|op| op.key().clone()).collect::<Vec<_>>(),
+        ["a", "c", "d"]
+    );
+    engine.write(batch).unwrap();
+    assert_eq!(keys(&engine, TOY), ["c", "d"]);
+    assert!(Range::open(&engine, id, Toy).unwrap().2.is_empty());
+}
+
+#[test]
+fn deferred_rows_come_back_from_the_log_after_a_crash_at_any_point() {
+    for count in [1, 2, 3, 1_024, 1_025, 1_026, 1_500] {
+        let (engine, id) = engine();
+        let (mut range, mut ledger, _) = Range::open(&engine, id, Toy).unwrap();
+        let mut expected = std::collections::BTreeSet::new();
+        for n in 0..count {
+            // Each row is deleted three commands later.
+            let (sign, key) = if n % 2 == 0 { ('*', n) } else { ('-', n - 3) };
+            apply_each(
+                &engine,
+                &mut range,
+                &mut ledger,
+                &[&format!("{sign}{key}")],
+                true,
+            );
+            expected.remove(&key.to_string());
+            expected.extend((sign == '*').then(|| key.to_string()));
+        }
+        assert!(keys(&engine, RAFT_LOG).len() <= 1_024 + 9);
+        let (mut range, ledger, unapplied) = Range::open(&engine, id, Toy).unwrap();
+        assert_eq!(unapplied.len() as i64, (count - 1) % 1_024);
+        let first = ledger.last_index() + 1 - unapplied.len() as u64;
+        for (index, entry) in (first..).zip(unapplied) {
+            let batch = range.recover(&engine, &ledger, index, entry);
+            engine.write(batch.unwrap()).unwrap();
+        }
+        assert_eq!(keys(&engine, TOY), Vec::from_iter(expected), "{count}");
+    }
+}
+
+#[test]
+fn a_batch_that_may_not_be_deferred_stores_earlier_rows_too() {
+    let (engine, id) = engine();
+    let (mut range, mut ledger, _) = Range::open(&engine, id, Toy).unwrap();
+    apply_each(&engine, &mut range, &mut ledger, &["*a", "*b"], true);
+    apply_each(&engine, &mut range, &mut ledger, &["-a"], false);
+    assert_eq!(keys(&engine, TOY), ["b"]);
+    assert_eq!(meta::progress(&engine, id).unwrap().applied, 3);
+}
+
+#[test]
+fn a_row_that_the_store_would_refuse_keeps_its_command_out_of_the_log() {
+    let (engine, id) = engine();
+    let (mut range, mut ledger, _) = Range::open(&engine, id, Toy).unwrap();
+    apply_each(&engine, &mut range, &mut ledger, &["*a", "*b"], true);
+    let mut empty_key = [proposal("*", Ack::Durable).0].into();
+    let applied = range.apply(&engine, &mut ledger, &mut empty_key, MUCH, true);
+    assert!(matches!(applied, Err(StorageError::KeyEmpty)));
+    assert!(ledger.catch_up().is_none() && ledger.last_index() == 2);
 }
 
 #[test]
 fn the_log_entry_of_an_undecodable_command_is_named() {
     let (engine, id) = engine();
-    let (mut range, _) = Range::open(&engine, id, Toy).unwrap();
+    let (mut range, ledger, _) = Range::open(&engine, id, Toy).unwrap();
     let entry = Entry {
         term: 1,
         commands: vec![Bytes::from_static(&[9, 9])],
         ..Entry::default()
     };
-    let error = range.recover(&engine, 4, entry).err().unwrap();
+    let error = range.recover(&engine, &ledger, 4, entry).err().unwrap();
     assert!(error.to_string().contains("log entry 4"), "{error}");
 }
 
 #[test]
 fn a_dropped_reply_reports_an_unknown_outcome() {
     let (engine, id) = engine();
-    let (mut range, _) = Range::open(&engine, id, Toy).unwrap();
+    let (mut range, mut ledger, _) = Range::open(&engine, id, Toy).unwrap();
     let (proposal, told) = proposal("+a", Ack::Durable);
-    drop(range.apply(&engine, &mut [proposal].into(), MUCH).unwrap());
+    drop(
+        range
+            .apply(&engine, &mut ledger, &mut [proposal].into(), MUCH, true)
+            .unwrap(),
+    );
     assert_eq!(told.try_recv().unwrap(), Err(ExecuteError::Unknown));
 }
 
@@ -168,12 +270,18 @@ impl Read for Broken {
 #[test]
 fn after_a_read_error_the_batch_is_refused() {
     let (engine, id) = engine();
-    let (mut range, _) = Range::open(&engine, id, Toy).unwrap();
+    let (mut range, mut ledger, _) = Range::open(&engine, id, Toy).unwrap();
     let (first, told_first) = proposal("+a", Ack::Durable);
     let (second, told_second) = proposal("+b", Ack::Applied);
     assert!(
         range
-            .apply(&Broken, &mut [first, second].into(), MUCH)
+            .apply(
+                &Broken,
+                &mut ledger,
+                &mut [first, second].into(),
+                MUCH,
+                true
+            )
             .is_err()
     );
     for told in [told_first, told_second] {

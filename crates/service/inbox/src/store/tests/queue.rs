@@ -117,6 +117,25 @@ fn the_oldest_qos0_makes_room_for_the_newest_only() {
 }
 
 #[test]
+fn the_number_of_a_dropped_message_is_not_used_again_after_a_restart() {
+    let mut bed = Bed::new(Store::default());
+    let opened = attached(bed.apply(Command::Attach(Box::new(attach_at(10)))));
+    bed.apply(Command::Detach(Box::new(detach_at(20, opened.epoch))));
+    let put = |bed: &mut Bed<Store>, bytes: usize, qos| {
+        let mut insert = insert(opened.incarnation, &"x".repeat(bytes), qos);
+        insert.bounds.drops_oldest_qos0 = true;
+        bed.apply(Command::Insert(insert));
+    };
+    put(&mut bed, 9_000, Qos::AtLeastOnce);
+    put(&mut bed, 10, Qos::AtMostOnce);
+    put(&mut bed, 5_000, Qos::AtMostOnce); // Drops the second message, and still does not fit.
+    bed.reopen();
+    put(&mut bed, 10, Qos::AtLeastOnce);
+    let queued = fetch(&bed, opened.incarnation, 0);
+    assert_eq!(queued.iter().map(|it| it.seq).collect::<Vec<_>>(), [1, 3]);
+}
+
+#[test]
 fn retained_messages_are_taken_while_there_is_room() {
     let mut bed = Bed::new(Store::default());
     let opened = attached(bed.apply(Command::Attach(Box::new(attach_at(10)))));
