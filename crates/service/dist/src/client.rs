@@ -32,6 +32,7 @@ use crate::{
 mod groups;
 mod leases;
 mod matching;
+mod several;
 mod sweep;
 #[cfg(test)]
 mod tests;

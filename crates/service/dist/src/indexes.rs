@@ -102,6 +102,14 @@ impl Indexes {
         }
     }
 
+    /// The same for live routes, each with its key and its mask of shards.
+    pub(crate) fn apply_live(&self, tenant: TenantNumber, routes: Vec<(&Bytes, u64)>) {
+        let held = self.tenants.pin().get(&tenant).cloned();
+        if let Some(held) = held {
+            self.update(&held, |index| index.apply_live(routes));
+        }
+    }
+
     /// Removes the routes with these keys, of any tenants.
     pub(crate) fn removed(&self, keys: Vec<Bytes>) {
         for key in keys {

@@ -17,10 +17,11 @@
 //! arrives first, it restores the older route until the newer change arrives. Clients do not notice,
 //! because the SUBACK or UNSUBACK of the newer change is sent only after that.
 
-use bifrust_model::TenantNumber;
 use bifrust_model::record::RecordError;
+use bifrust_model::{Hlc, TenantNumber};
 use bytes::Bytes;
 
+use crate::schema::live_route::LiveRoute;
 use crate::schema::route_key;
 use crate::schema::route_value::RouteValue;
 use crate::store::{Gathered, Page, Targets};
@@ -127,6 +128,25 @@ impl RouteIndex {
         } else {
             self.is_missing_changes = true;
         }
+        Ok(())
+    }
+
+    /// Applies changes of different live routes, each with its key and its mask of shards.
+    pub(crate) fn apply_live(&mut self, mut routes: Vec<(&Bytes, u64)>) -> Result<(), RecordError> {
+        if self.from.is_some() {
+            return routes.into_iter().try_for_each(|(key, mask)| {
+                let row = LiveRoute::of(mask, Hlc::default()).encode();
+                self.apply(Change::new(key.clone(), Some(row)))
+            });
+        }
+        routes.sort_unstable();
+        let routes = routes.into_iter().map(|(key, mask)| {
+            let (levels, end) = parts(key)?;
+            let value = RouteValue::Shards(mask).pack();
+            Ok(Route { levels, end, value })
+        });
+        self.routes
+            .put_all(&routes.collect::<Result<Vec<_>, RecordError>>()?);
         Ok(())
     }
 

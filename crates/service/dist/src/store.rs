@@ -203,6 +203,11 @@ impl Coprocessor for Routes {
                 let (change, row) = set_shard(rows, &key, shard, stamp);
                 return self.finish(change, Some((key, Some(row))), effects);
             }
+            Command::SetShards { keys, shard, stamp } => {
+                let (change, masks) = set_shards(rows, keys, shard, stamp);
+                self.finish(change, None, effects);
+                return Reply(Some(masks));
+            }
             Command::ClearShard { key, shard, stamp } => {
                 (clear_shard(rows, &key, shard, stamp), Some(key))
             }
@@ -328,7 +333,9 @@ impl Coprocessor for Routes {
 
     fn frees_space(command: &Command) -> bool {
         match command {
-            Command::SetShard { .. } | Command::PutInbox { .. } => false,
+            Command::SetShard { .. } | Command::SetShards { .. } | Command::PutInbox { .. } => {
+                false
+            }
             Command::ClearShard { .. }
             | Command::DropInbox { .. }
             | Command::Sweep { .. }
@@ -370,6 +377,27 @@ fn set_shard(rows: &mut Rows<'_>, key: &[u8], shard: u16, stamp: Hlc) -> (i64, B
         put(rows, key, row.clone());
     }
     (i64::from(is_new), row)
+}
+
+/// The same for several routes. Returns the number of new routes, and the masks of all.
+fn set_shards(rows: &mut Rows<'_>, keys: Vec<Bytes>, shard: u16, stamp: Hlc) -> (i64, Bytes) {
+    let new_row = LiveRoute::of(1 << shard, stamp).encode();
+    let (mut added, mut masks) = (0, Vec::with_capacity(keys.len() * size_of::<u64>()));
+    for key in keys {
+        let mask = if let Some(mut route) = read_row(rows, ROUTES, &key, LiveRoute::decode) {
+            if route.set(shard, stamp) {
+                put(rows, &key, route.encode());
+            }
+            route.mask()
+        } else {
+            added += 1;
+            // Not copied: the keys share a buffer that holds nothing else.
+            rows.put(ROUTES, key, new_row.clone());
+            1 << shard
+        };
+        masks.extend_from_slice(&mask.to_le_bytes());
+    }
+    (added, masks.into())
 }
 
 fn clear_shard(rows: &mut Rows<'_>, key: &[u8], shard: u16, stamp: Hlc) -> i64 {

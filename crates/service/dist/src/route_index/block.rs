@@ -117,6 +117,28 @@ pub(super) fn changed(block: &[u8], levels: &[u8], end: &[u8], value: Option<u64
     [lower, &writer.bytes, reader.rest].concat().into()
 }
 
+/// A copy of the block with these routes, which are in the order of their keys. They replace those with the same keys.
+pub(super) fn merged(block: &[u8], routes: &[Route<'_>]) -> Box<[u8]> {
+    let (mut writer, mut reader) = (Writer::default(), Reader::default());
+    writer.bytes.reserve(2 * block.len());
+    reader.open(block);
+    let mut has_old = reader.advance();
+    for route in routes {
+        while has_old && reader.route().key() <= route.key() {
+            if reader.route().key() != route.key() {
+                writer.push(reader.route());
+            }
+            has_old = reader.advance();
+        }
+        writer.push(*route);
+    }
+    while has_old {
+        writer.push(reader.route());
+        has_old = reader.advance();
+    }
+    writer.take()
+}
+
 fn push_bytes(to: &mut Vec<u8>, bytes: &[u8]) {
     encode_varint(bytes.len() as u64, to);
     to.extend_from_slice(bytes);

@@ -5,7 +5,7 @@ use std::mem::size_of;
 
 use smallvec::SmallVec;
 
-use super::block::{Reader, Route, Writer, changed, common};
+use super::block::{Reader, Route, Writer, changed, common, merged};
 
 /// Size up to which a block is filled, in bytes. Each step of a search reads half a block, and each
 /// change copies one.
@@ -13,6 +13,9 @@ const BLOCK_BYTES: usize = 1024;
 
 /// Space that is left in a new block, in bytes, so that its last route rarely makes it larger.
 const SPARE_BYTES: usize = 64;
+
+/// Number of new routes from which a block is encoded again as a whole, instead of around each of them.
+const MERGED_MIN: usize = 6;
 
 /// Memory that an allocation takes beyond its size, in bytes, on average.
 const ALLOCATION_BYTES: usize = 16;
@@ -84,6 +87,27 @@ impl Blocks {
         self.change(route.levels, route.end, Some(route.value));
     }
 
+    /// The same for routes in the order of their keys.
+    pub(super) fn put_all(&mut self, mut routes: &[Route<'_>]) {
+        if self.blocks.is_empty() {
+            return self.extend(routes.iter().copied());
+        }
+        while let Some(first) = routes.first() {
+            let at = self.place(&[first.levels, first.end].concat());
+            let is_here = |route: &&Route<'_>| {
+                let key = route.levels.iter().chain(route.end);
+                (self.blocks.get(at + 1)).is_none_or(|next| key.lt(&next.from))
+            };
+            let here;
+            (here, routes) = routes.split_at(routes.iter().take_while(is_here).count());
+            if here.len() < MERGED_MIN {
+                here.iter().for_each(|route| self.put(*route));
+            } else {
+                self.replace(at, merged(&self.blocks[at].routes, here));
+            }
+        }
+    }
+
     /// Removes a route if it exists.
     pub(super) fn remove(&mut self, levels: &[u8], end: &[u8]) {
         self.change(levels, end, None);
@@ -96,32 +120,32 @@ impl Blocks {
         }
         let key = [levels, end].concat();
         let at = self.place(&key);
-        let Some(block) = self.blocks.get(at) else {
-            return;
-        };
-        let before = block.bytes();
-        let routes = changed(&block.routes, levels, end, value);
+        self.replace(at, changed(&self.blocks[at].routes, levels, end, value));
+    }
+
+    fn replace(&mut self, at: usize, routes: Box<[u8]>) {
         if routes.is_empty() {
             return self.drop_block(at);
         }
         if routes.len() > BLOCK_BYTES {
             return self.split(at, &routes);
         }
-        if let Some(block) = self.blocks.get_mut(at) {
-            block.routes = routes;
-            self.bytes = self.bytes - before + block.bytes();
-        }
+        self.bytes = self.bytes - self.blocks[at].routes.len() + routes.len();
+        self.blocks[at].routes = routes;
     }
 
-    /// Replaces a block by two with half of these routes each.
+    /// Replaces a block by as many as these routes need, of about equal size.
     fn split(&mut self, at: usize, routes: &[u8]) {
         let (mut writer, mut reader) = (Writer::default(), Reader::default());
         let (mut from, mut last) = (self.blocks[at].from.clone(), Vec::new());
-        let mut parts = Vec::new();
+        let (mut parts, part_bytes) = (
+            Vec::new(),
+            routes.len() / routes.len().div_ceil(BLOCK_BYTES),
+        );
         reader.open(routes);
         while reader.advance() {
             let route = reader.route();
-            if writer.bytes.len() >= routes.len() / 2 {
+            if writer.bytes.len() >= part_bytes {
                 let next = Bound::from_slice(&separator(&last, route));
                 let from = std::mem::replace(&mut from, next);
                 let routes = writer.take();

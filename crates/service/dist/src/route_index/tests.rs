@@ -230,6 +230,36 @@ fn a_page_is_read_again_if_too_many_routes_change_meanwhile() {
     followed.assert_same(&format!("a/{CHANGES_MAX}"));
 }
 
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    /// Enough routes to fill several blocks, in calls that are merged into them or inserted one by one.
+    #[test]
+    fn routes_that_are_added_together_are_found_like_rows(
+        calls in prop::collection::vec((prop::collection::btree_set(0..900u32, 1..200), 0..3u16, 0..4usize), 1..12),
+    ) {
+        let mut followed = Followed::new();
+        let topic = |number: &u32| format!("site/{number}/{}", "x".repeat(*number as usize % 40));
+        for (stamp, (numbers, shard, loads)) in (1..).zip(&calls) {
+            (0..*loads).for_each(|_| followed.load(50));
+            let filter = |number| TopicFilter::new(topic(number).into()).unwrap();
+            let filters: Vec<_> = numbers.iter().map(filter).collect();
+            let keys = route_key::encode_all(TENANT, &filters, &ReceiverKey::Live(node(1)));
+            let command = Command::SetShards { keys: keys.clone(), shard: *shard, stamp: Hlc(stamp) };
+            let masks = followed.bed.apply(command).0.0.unwrap();
+            let masks = masks.as_chunks().0.iter().copied().map(u64::from_le_bytes);
+            followed.index.apply_live(keys.iter().zip(masks).collect()).unwrap();
+        }
+        followed.finish();
+        for (numbers, shard, _) in &calls {
+            for topic in numbers.iter().map(topic) {
+                followed.assert_same(&topic);
+                prop_assert!(followed.index.find(&topic).unwrap().live[0].shards >> shard & 1 == 1);
+            }
+        }
+    }
+}
+
 #[test]
 fn a_search_that_needs_too_many_steps_is_given_up() {
     let mut followed = Followed::new();

@@ -15,6 +15,13 @@ const VERSION: u8 = 1;
 pub(crate) enum Command {
     /// Adds a connection shard to the live route under `key`.
     SetShard { key: Bytes, shard: u16, stamp: Hlc },
+    /// The same for several routes; the reply has the mask of shards of each, in 8 bytes. Only for a node without a
+    /// cluster: the keys may lie in different ranges, and older nodes do not know this command.
+    SetShards {
+        keys: Vec<Bytes>,
+        shard: u16,
+        stamp: Hlc,
+    },
     /// Removes a connection shard from the live route under `key`.
     ClearShard { key: Bytes, shard: u16, stamp: Hlc },
     /// Adds the session's route under `key`, or replaces its options.
@@ -61,9 +68,14 @@ const SWEEP: u32 = 5;
 const FORGET: u32 = 6;
 const ENTER: u32 = 7;
 const LEAVE: u32 = 8;
+const SET_SHARDS: u32 = 9;
 
 /// Estimated size of a command without its key, in bytes.
 const HEAD_BYTES: usize = 20;
+
+/// Bytes that each route of [`Command::SetShards`] counts besides its key: as many as a command of its own would take
+/// in the range's queue.
+const ROUTE_BYTES: usize = HEAD_BYTES + 128;
 
 impl Wire for Command {
     fn size(&self) -> usize {
@@ -72,6 +84,7 @@ impl Wire for Command {
             | Self::ClearShard { key, .. }
             | Self::PutInbox { key, .. }
             | Self::DropInbox { key, .. } => HEAD_BYTES + key.len(),
+            Self::SetShards { keys, .. } => keys.iter().map(|key| ROUTE_BYTES + key.len()).sum(),
             Self::Sweep { .. } | Self::Forget(_) | Self::Roster(_) => self.encode().len(),
         }
     }
@@ -101,6 +114,12 @@ impl Wire for Command {
             Self::DropInbox { key, stamp } => {
                 record.kind = DROP_INBOX;
                 record.key = key.clone();
+                record.stamp = stamp.0;
+            }
+            Self::SetShards { keys, shard, stamp } => {
+                record.kind = SET_SHARDS;
+                record.keys.clone_from(keys);
+                record.shard = u32::from(*shard);
                 record.stamp = stamp.0;
             }
             Self::Sweep { keys } => {
@@ -139,6 +158,11 @@ impl Wire for Command {
             .ok_or(RecordError::Invalid("shard"))?;
         Ok(match record.kind {
             SET_SHARD => Self::SetShard { key, shard, stamp },
+            SET_SHARDS => Self::SetShards {
+                keys: record.keys,
+                shard,
+                stamp,
+            },
             CLEAR_SHARD => Self::ClearShard { key, shard, stamp },
             PUT_INBOX => Self::PutInbox {
                 key,
@@ -194,6 +218,8 @@ mod tests {
                 shard,
                 stamp
             }),
+            (prop::collection::vec(key(), 0..4), shard(), stamp())
+                .prop_map(|(keys, shard, stamp)| Command::SetShards { keys, shard, stamp }),
             (key(), options(), stamp()).prop_map(|(key, options, stamp)| Command::PutInbox {
                 key,
                 options,

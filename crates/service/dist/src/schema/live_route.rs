@@ -26,6 +26,12 @@ struct Record {
 }
 
 impl LiveRoute {
+    /// A route with the shards of a [mask](Self::mask), which all have this stamp.
+    pub(crate) fn of(mask: u64, stamp: Hlc) -> Self {
+        let shards = (0..SHARDS_MAX).filter(|shard| mask >> shard & 1 == 1);
+        Self(shards.map(|shard| (shard, stamp)).collect())
+    }
+
     /// Adds a shard. Returns whether the route has changed.
     pub(crate) fn set(&mut self, shard: u16, stamp: Hlc) -> bool {
         match self.0.iter_mut().find(|(known, _)| *known == shard) {

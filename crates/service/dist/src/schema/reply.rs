@@ -7,6 +7,7 @@ use bytes::Bytes;
 const VERSION: u8 = 1;
 
 /// The route's row after the command; `None` if there is none, or the command is about several.
+/// `SetShards` has a reply of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Reply(pub(crate) Option<Bytes>);
 

@@ -81,6 +81,25 @@ pub(crate) fn encode(tenant: TenantNumber, filter: &TopicFilter, receiver: &Rece
     key.into()
 }
 
+/// Encodes the keys of one receiver for filters that are not shared. They are slices of one buffer.
+pub(crate) fn encode_all(
+    tenant: TenantNumber,
+    filters: &[TopicFilter],
+    receiver: &ReceiverKey,
+) -> Vec<Bytes> {
+    let (mut all, mut ends) = (Vec::new(), Vec::with_capacity(filters.len()));
+    for filter in filters {
+        all.extend_from_slice(&tenant.key());
+        levels::push_name(&mut all, filter.as_str());
+        all.push(PLAIN);
+        push_receiver(&mut all, receiver);
+        ends.push(all.len());
+    }
+    let (all, mut start) = (Bytes::from(all.into_boxed_slice()), 0);
+    let key = |end| all.slice(std::mem::replace(&mut start, end)..end);
+    ends.into_iter().map(key).collect()
+}
+
 /// Appends the receiver's part of a key.
 pub(super) fn push_receiver(key: &mut Vec<u8>, receiver: &ReceiverKey) {
     match receiver {
