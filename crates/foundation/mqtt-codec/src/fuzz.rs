@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::{
     DecodeError, ForwardProperties, Packet, PublishHead, Version, connect_version, decode,
-    decode_connect, decode_owned, encode, encode_publish, peek, validate_forward,
+    decode_connect, decode_owned, decode_publish, encode, encode_publish, peek, validate_forward,
 };
 
 /// Reads packets from a stream like a connection. Each one is decoded or refused.
@@ -18,12 +18,22 @@ pub fn check_stream(version: Version, mut bytes: &[u8]) {
     }
 }
 
-/// Both ways of decoding give the same result. A decoded packet can be encoded, and decodes to the
+/// All ways of decoding give the same result. A decoded packet can be encoded, and decodes to the
 /// same packet again.
 pub fn check_packet(version: Version, first: u8, body: &[u8]) {
     let copied = decode(version, first, body);
     let shared = decode_owned(version, first, Bytes::copy_from_slice(body));
     assert_eq!(copied, shared);
+    if first >> 4 == crate::PacketType::Publish as u8 {
+        let own = match &copied {
+            Ok(Packet::Publish(publish)) => Some(publish.topic.clone()),
+            _ => None,
+        };
+        for known in [None, own, Some("a".into())] {
+            let decoded = decode_publish(version, first, body, known.as_ref());
+            assert_eq!(decoded.map(Packet::Publish), copied);
+        }
+    }
     let _ = connect_version(body); // no panic
     let _ = decode_connect(first, body); // no panic
     let Ok(packet) = copied else { return };

@@ -58,7 +58,7 @@ pub use encode::{encode, encode_within};
 pub use error::{ConnectError, DecodeError, EncodeError};
 pub use forward::{ForwardBuilder, ForwardProperties, ForwardProperty, validate_forward};
 pub use frame::{Frame, PacketType, REMAINING_LENGTH_MAX, peek};
-pub use packet::{Packet, PacketId, Qos, Version, decode, decode_owned};
+pub use packet::{Packet, PacketId, Qos, Version, decode, decode_owned, decode_publish};
 pub use publish::{Publish, PublishProperties};
 pub use reason::ReasonCode;
 pub use subscribe::{

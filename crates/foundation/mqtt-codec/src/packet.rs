@@ -4,6 +4,7 @@ use std::fmt;
 use std::num::NonZeroU16;
 
 use bytes::Bytes;
+use bytestring::ByteString;
 
 use crate::ack::{self, Ack};
 use crate::connack::Connack;
@@ -189,11 +190,24 @@ pub fn decode(version: Version, first: u8, body: &[u8]) -> Result<Packet, Decode
     }
 }
 
+/// Like [`decode`] for a packet whose first byte says PUBLISH. If its topic is `known_topic`, which must not contain
+/// U+0000, the topic is neither checked nor copied again.
+#[inline]
+pub fn decode_publish(
+    version: Version,
+    first: u8,
+    body: &[u8],
+    known_topic: Option<&ByteString>,
+) -> Result<Publish, DecodeError> {
+    check_first(version, first)?;
+    Publish::decode(version, first, Reader::borrowed(body), known_topic)
+}
+
 /// Decodes a body without copying it. The packet's fields are slices of `body`.
 #[inline]
 pub fn decode_owned(version: Version, first: u8, body: Bytes) -> Result<Packet, DecodeError> {
     match check_first(version, first)? {
-        PacketType::Publish => Publish::decode(version, first, body).map(Packet::Publish),
+        PacketType::Publish => Publish::decode_owned(version, first, &body).map(Packet::Publish),
         PacketType::Connect => connect::decode_connect_owned(first, body)
             .map(|connect| Packet::Connect(Box::new(connect)))
             .map_err(|error| error.source),

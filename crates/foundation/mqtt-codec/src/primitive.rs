@@ -143,6 +143,21 @@ impl<'a> Reader<'a> {
         ByteString::try_from(self.keep(range)).map_err(|_| DecodeError::InvalidUtf8 { field })
     }
 
+    /// Skips the next string if it is `text`, and returns whether it was.
+    #[inline]
+    pub(crate) fn skip_string(&mut self, text: &str) -> bool {
+        let is_next = self.data[self.at..]
+            .split_first_chunk()
+            .is_some_and(|(len, rest)| {
+                usize::from(u16::from_be_bytes(*len)) == text.len()
+                    && rest.starts_with(text.as_bytes())
+            });
+        if is_next {
+            self.at += 2 + text.len();
+        }
+        is_next
+    }
+
     /// Reads a UTF-8 string without keeping it.
     #[inline]
     pub(crate) fn str(&mut self, field: &'static str) -> Result<&'a str, DecodeError> {

@@ -1,6 +1,6 @@
 //! PUBLISH (3.3).
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use bytestring::ByteString;
 use smallvec::SmallVec;
 
@@ -150,17 +150,29 @@ impl PublishProperties {
 }
 
 impl Publish {
+    /// Decodes a body, of which topic, properties and payload are slices.
+    pub(crate) fn decode_owned(
+        version: Version,
+        first: u8,
+        body: &Bytes,
+    ) -> Result<Self, DecodeError> {
+        Self::decode(version, first, Reader::shared(body), None)
+    }
+
     #[inline]
     pub(crate) fn decode(
         version: Version,
         first: u8,
-        mut body: Bytes,
+        mut reader: Reader<'_>,
+        known_topic: Option<&ByteString>,
     ) -> Result<Self, DecodeError> {
         let qos = Qos::from_u8(first >> 1 & 0b11).ok_or(DecodeError::QosThree {
             field: "PUBLISH QoS",
         })?;
-        let mut reader = Reader::shared(&body);
-        let topic = reader.string("topic name")?;
+        let topic = match known_topic.filter(|known| reader.skip_string(known)) {
+            Some(known) => known.clone(),
+            None => reader.string("topic name")?,
+        };
         let packet_id = match qos {
             Qos::AtMostOnce => None,
             Qos::AtLeastOnce | Qos::ExactlyOnce => Some(reader.packet_id()?),
@@ -174,8 +186,6 @@ impl Publish {
         if topic.is_empty() && properties.topic_alias.is_none() {
             return Err(DecodeError::EmptyTopic);
         }
-        let payload_at = reader.at();
-        body.advance(payload_at);
         Ok(Self {
             // MQTT 3.1 allows DUP at QoS 0, where it has no meaning.
             dup: first & 0b1000 != 0 && packet_id.is_some(),
@@ -183,7 +193,7 @@ impl Publish {
             retain: first & 0b0001 != 0,
             topic,
             packet_id,
-            payload: body,
+            payload: reader.keep(reader.at()..reader.at() + reader.remaining()),
             properties,
         })
     }

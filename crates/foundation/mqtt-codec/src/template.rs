@@ -148,7 +148,9 @@ impl WireProperties for PublishHead<'_> {
         for &id in self.subscription_ids {
             out.subscription_id_property(id);
         }
-        out.raw(self.forward);
+        if !self.forward.is_empty() {
+            out.raw(self.forward);
+        }
     }
 }
 

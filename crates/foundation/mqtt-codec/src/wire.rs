@@ -37,6 +37,10 @@ pub(crate) trait Sink {
 
     #[inline]
     fn varint(&mut self, value: u32) {
+        // Most are one byte, which needs no call to copy it.
+        if value < 0x80 {
+            return self.u8(value as u8);
+        }
         let (bytes, used) = varint::bytes(value);
         self.raw(&bytes[..used]);
     }

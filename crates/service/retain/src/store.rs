@@ -311,10 +311,10 @@ fn keep(rows: &mut Rows<'_>, topic: &Stamped, body: Bytes, expires_ms: u64) -> C
         return Change::none(before, topic.stamp);
     }
     let after = Meta::kept(topic.stamp, expires_ms, body.len());
-    // Copy key and message, because slices would keep the whole log entry in memory.
+    // Copy the key, because a slice would keep the whole log entry in memory.
     let key = Bytes::copy_from_slice(&topic.key);
     rows.put(META, key.clone(), after.encode());
-    rows.put(BODY, key, Bytes::copy_from_slice(&body));
+    rows.put(BODY, key, body);
     Change::between(before, Some(after))
 }
 

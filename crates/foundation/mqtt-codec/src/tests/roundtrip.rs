@@ -20,6 +20,24 @@ proptest! {
     }
 
     #[test]
+    fn a_known_topic_is_used_only_if_the_packet_has_it(
+        (version, publish) in strategy::version().prop_flat_map(|it| (Just(it), strategy::publish(it))),
+    ) {
+        let bytes = encoded(&Packet::Publish(publish.clone()), version);
+        let frame = peek(&bytes).expect("valid").expect("whole");
+        let topic = publish.topic.to_string();
+        let mut shorter = topic.clone();
+        shorter.pop();
+        for known in [format!("{topic}x"), format!("{shorter}x"), shorter, topic] {
+            let known = bytestring::ByteString::from(known);
+            let body = &bytes[frame.header_len..];
+            let found = crate::decode_publish(version, frame.first, body, Some(&known)).expect("valid");
+            prop_assert_eq!(&found, &publish);
+            prop_assert!(known != found.topic || known.is_empty() || known.as_ptr() == found.topic.as_ptr());
+        }
+    }
+
+    #[test]
     fn every_shorter_piece_asks_for_more_or_is_refused((version, packet) in versioned()) {
         let bytes = encoded(&packet, version);
         for len in 0..bytes.len() {

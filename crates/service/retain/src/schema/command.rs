@@ -99,7 +99,8 @@ impl Wire for Command {
         Ok(match record.kind {
             KEEP => Self::Keep {
                 topic: only()?,
-                body: record.body,
+                // The row keeps it, and a slice would keep the whole log entry in memory.
+                body: Bytes::copy_from_slice(&record.body),
                 expires_ms: record.expires_ms,
             },
             CLEAR => Self::Clear(only()?),
