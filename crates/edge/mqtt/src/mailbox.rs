@@ -135,24 +135,14 @@ impl Mailboxes {
         let waker = inner.waker.take();
         drop(inner);
         if let Some(waker) = waker {
-            waker.wake();
+            bifrust_kv::wake(waker);
         }
     }
 
     /// Adds several messages at once.
     pub(crate) fn post_all(&self, shard: usize, mails: &mut Vec<Mail>) {
-        if mails.is_empty() {
-            return;
-        }
-        let mut inner = self.boxes[shard].lock();
-        if inner.is_closed {
-            return;
-        }
-        inner.mails.append(mails);
-        let waker = inner.waker.take();
-        drop(inner);
-        if let Some(waker) = waker {
-            waker.wake();
+        if let Some(waker) = self.boxes[shard].append(mails) {
+            bifrust_kv::wake(waker);
         }
     }
 
@@ -164,7 +154,10 @@ impl Mailboxes {
         for mail in &*mails {
             mailbox.count(mail);
         }
-        self.post_all(shard, mails);
+        // Not deferred, so that the shard delivers these while the sender continues.
+        if let Some(waker) = mailbox.append(mails) {
+            waker.wake();
+        }
         mails.clear(); // Not empty if the mailbox is closed.
     }
 
@@ -246,6 +239,19 @@ impl Mailboxes {
 }
 
 impl Mailbox {
+    /// Takes the mail, and returns the waker that has to be woken for it.
+    fn append(&self, mails: &mut Vec<Mail>) -> Option<Waker> {
+        if mails.is_empty() {
+            return None;
+        }
+        let mut inner = self.lock();
+        if inner.is_closed {
+            return None;
+        }
+        inner.mails.append(mails);
+        inner.waker.take()
+    }
+
     fn count(&self, mail: &Mail) {
         if let Some(publication) = mail.publication() {
             let own = self.of(publication.tenant.number);

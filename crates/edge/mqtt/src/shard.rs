@@ -9,6 +9,7 @@ mod event_loop;
 mod flush;
 mod mail;
 mod quotas;
+mod register;
 mod route;
 pub(crate) mod share;
 mod standstill;
@@ -47,6 +48,7 @@ use crate::session::rate::Rate;
 use crate::session::share::Shared;
 use crate::subscriptions::{RouteStep, Subscriptions};
 use crate::transport::Transport;
+use crate::workers::moderation::Reports;
 use broadcast::Broadcasts;
 pub(crate) use deliver::{OUT_MAX, dropped_kind};
 pub(crate) use flush::ANSWERS_MAX;
@@ -142,10 +144,16 @@ pub(crate) struct Shard {
     /// While this node is being drained.
     moving_out: Option<Moving>,
     must_flush: bool,
+    /// Since the worker last measured its load.
+    pub(crate) reports: Reports,
+    /// Whether the shard has read, and has not written yet.
+    is_in_turn: bool,
     /// Number of TLS handshake steps left in this turn.
     handshakes_left: u32,
     /// Milliseconds since the server started, at the beginning of this turn.
     pub(crate) now_ms: u64,
+    /// The node's time, taken once for all publishes of one read.
+    pub(crate) arrived_ms: Option<u64>,
     /// When [`Self::tick`] ran last.
     ticked_ms: u64,
     pub(crate) standstill: Standstill,
@@ -216,8 +224,11 @@ impl Shard {
             balanced: 0,
             moving_out: None,
             must_flush: false,
+            reports: Reports::default(),
+            is_in_turn: false,
             handshakes_left: HANDSHAKES_PER_TURN,
             now_ms: 0,
+            arrived_ms: None,
             ticked_ms: 0,
             standstill: Standstill::default(),
             is_tracing: false,

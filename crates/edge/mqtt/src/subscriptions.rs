@@ -7,6 +7,7 @@
 //! recomputed when needed.
 
 mod members;
+mod numbers;
 mod route;
 pub(crate) mod sim;
 mod trie;
@@ -19,11 +20,12 @@ use ahash::RandomState;
 use bifrust_dist::Recent;
 use bifrust_model::{Qos, SubscriptionOptions, TenantNumber, TopicFilter};
 use bytestring::ByteString;
-use hashbrown::{Equivalent, HashMap, HashTable};
+use hashbrown::{Equivalent, HashMap};
 use slab::Slab;
 use smallvec::SmallVec;
 
 use crate::mailbox::Seat;
+use numbers::Numbers;
 pub(crate) use route::Route;
 pub use route::RouteStep;
 use trie::Trie;
@@ -125,7 +127,7 @@ struct Tenant {
 pub(crate) struct Subscriptions {
     filters: Slab<Filter>,
     /// Filters by tenant and text.
-    by_text: HashTable<u32>,
+    by_text: Numbers,
     /// Those after [`Filter::waiter`], by index of the filter.
     more_waiters: HashMap<usize, Waiters, RandomState>,
     hasher: RandomState,
@@ -150,7 +152,7 @@ impl Subscriptions {
     pub(crate) fn within(cache_bytes_max: usize) -> Self {
         Self {
             filters: Slab::new(),
-            by_text: HashTable::new(),
+            by_text: Numbers::default(),
             more_waiters: HashMap::default(),
             hasher: RandomState::new(),
             tenants: HashMap::default(),
@@ -193,12 +195,12 @@ impl Subscriptions {
     }
 
     fn find(&self, tenant: TenantNumber, text: &str) -> Option<usize> {
-        let is_it = |at: &u32| {
-            let entry = &self.filters[*at as usize];
+        let is_it = |at: u32| {
+            let entry = &self.filters[at as usize];
             entry.tenant == tenant && entry.filter.as_str() == text
         };
         let hash = self.hasher.hash_one((tenant, text));
-        self.by_text.find(hash, is_it).map(|at| *at as usize)
+        self.by_text.find(hash, is_it).map(|at| at as usize)
     }
 
     fn entry(&mut self, tenant: TenantNumber, filter: &TopicFilter) -> usize {
@@ -218,18 +220,8 @@ impl Subscriptions {
             let tenant = self.tenants.entry(tenant).or_default();
             tenant.trie.insert(text, at);
         }
-        let Self {
-            filters,
-            by_text,
-            hasher,
-            ..
-        } = self;
-        let hash = |at: &u32| {
-            let entry = &filters[*at as usize];
-            hasher.hash_one((entry.tenant, entry.filter.as_str()))
-        };
         let number = u32::try_from(at).expect("the number of filters in memory fits into 32 bits");
-        by_text.insert_unique(hash(&number), number, hash);
+        (self.by_text).insert(self.hasher.hash_one((tenant, text)), number);
         at
     }
 
@@ -313,9 +305,7 @@ impl Subscriptions {
         let tenant = entry.tenant;
         let text = entry.filter.as_str();
         let hash = self.hasher.hash_one((tenant, text));
-        if let Ok(found) = (self.by_text).find_entry(hash, |number| *number as usize == at) {
-            found.remove();
-        }
+        self.by_text.remove(hash, at as u32); // `entry` has checked that it fits
         if entry.filter.has_wildcard()
             && let Some(of_tenant) = self.tenants.get_mut(&tenant)
         {
@@ -324,7 +314,7 @@ impl Subscriptions {
         if self.filters.is_empty() {
             // Free the memory of the empty tables.
             self.filters = Slab::new();
-            self.by_text = HashTable::new();
+            self.by_text = Numbers::default();
         }
     }
 

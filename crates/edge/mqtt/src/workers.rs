@@ -4,6 +4,7 @@
 //! starts with all shards, a busy worker gives half of its shards to an unused one, and a calm worker gives its shards
 //! back ([`placement`]). A shard moves between two turns, with all its connections; clients notice nothing.
 
+pub(crate) mod moderation;
 mod placement;
 mod schedule;
 
@@ -137,6 +138,8 @@ struct Worker {
     window: (Instant, Duration),
     schedule: Schedule,
     polled_at: Instant,
+    /// Under a heavy load: how long after its last poll a worker with nothing left to do polls again.
+    gap: Option<Duration>,
 }
 
 impl Worker {
@@ -159,6 +162,7 @@ impl Worker {
             window: (now, Duration::ZERO),
             schedule: Schedule::of_this_thread(),
             polled_at: now,
+            gap: None,
         }
     }
 
@@ -167,13 +171,31 @@ impl Worker {
         let runtime = self.workers.edge.waiter.clone();
         let _context = runtime.enter();
         loop {
+            self.let_packets_gather();
             let now = self.wait();
             if self.bell.has_news.load(Ordering::SeqCst) && !self.take_news(now) {
                 return;
             }
-            self.run_shards(now);
+            bifrust_kv::gather_wakes(|| self.run_shards(now));
             self.rebalance(now);
         }
+    }
+
+    /// Under a heavy load, sleeps until the next poll is due. Neither sockets nor mail end this sleep.
+    fn let_packets_gather(&mut self) {
+        if let Some(gap) = self.gap
+            && !self.has_work()
+            && let before = Instant::now()
+            && let Some(rest) = (self.polled_at + gap).checked_duration_since(before)
+        {
+            std::thread::sleep(rest);
+            self.window.1 += before.elapsed();
+        }
+    }
+
+    fn has_work(&self) -> bool {
+        self.bell.has_news.load(Ordering::SeqCst)
+            || (self.shards.iter()).any(|shard| shard.has_work(&self.waker))
     }
 
     /// Sleeps until there is work, notes which shards have ready sockets, and accepts new connections. Returns when the
@@ -181,8 +203,7 @@ impl Worker {
     fn wait(&mut self) -> Instant {
         // Set before the check below, so that a thread that posts mail after the check wakes this worker.
         self.bell.is_sleeping.store(true, Ordering::SeqCst);
-        let has_work = self.bell.has_news.load(Ordering::SeqCst)
-            || (self.shards.iter()).any(|shard| shard.has_work(&self.waker));
+        let has_work = self.has_work();
         let before = Instant::now();
         let until = if has_work {
             self.bell.is_sleeping.store(false, Ordering::Relaxed);
@@ -266,11 +287,17 @@ impl Worker {
             let steps = u64::try_from((now - started).as_millis()).unwrap_or(0) / STEP_MS;
             self.next_tick = started + Duration::from_millis((steps + 1) * STEP_MS);
         }
+        // All shards read before any writes. What one sends to another then leaves in the same turn, and the writes follow
+        // each other closely, which saves wake-ups of the clients' threads.
+        let has_several = self.shards.len() > 1;
         for shard in &mut self.shards {
             let is_due = shard.due().is_some_and(|due| due <= now);
             if is_tick || is_due || shard.has_work(&self.waker) {
-                shard.turn(&mut self.events);
+                shard.begin_turn(&mut self.events, has_several);
             }
+        }
+        for shard in &mut self.shards {
+            shard.end_turn(has_several.then_some(&self.waker));
         }
         for shard in self.shards.extract_if(.., |shard| shard.has_ended()) {
             shard.close();
@@ -287,6 +314,11 @@ impl Worker {
             return;
         }
         self.window = (now, Duration::ZERO);
+        let reports = self
+            .shards
+            .iter_mut()
+            .map(|shard| std::mem::take(&mut shard.reports));
+        self.gap = moderation::gap(reports, elapsed);
         let part = |time: Duration| time.div_duration_f32(elapsed).min(1.0);
         let [ran, waited] = self.schedule.take().map(part);
         let busy = 1.0 - part(slept);

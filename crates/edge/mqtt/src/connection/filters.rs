@@ -175,6 +175,7 @@ impl Shard {
                 continue;
             };
             match session.access(&*edge.services.auth, action) {
+                Answer::Now(Ok(true)) => {}
                 Answer::Now(access) => known.push((at, access)),
                 Answer::Later(answer) => later.push((at, answer)),
             }
@@ -281,9 +282,7 @@ impl Shard {
         if let Some(session) = self.session(seat) {
             session.filter_request = Some(request);
         }
-        for (at, step) in steps {
-            self.step_route(at, step);
-        }
+        self.step_routes(steps);
         if is_done {
             self.finish_filters(seat)
         } else {

@@ -107,15 +107,15 @@ impl Shard {
             ));
         }
         let token = await_answer(session, packet_id, qos, now_ms);
-        drop(settings);
         if is_timed && let Some(token) = token {
             self.times.start(seat, token);
         }
         let verdict = if is_too_long {
             Ok(Verdict::Refused(Refusal::no_topic()))
         } else {
-            self.judge(seat, &publish, qos)
+            self.judge(seat, &publish, qos, &settings)
         };
+        drop(settings);
         let (topic, is_asked) = match verdict {
             Ok(Verdict::Allowed(topic)) => (topic, false),
             Ok(Verdict::Asked(topic)) => (topic, true),
@@ -165,7 +165,8 @@ impl Shard {
         packet_id: u16,
         is_asked: bool,
     ) {
-        let stamp = self.edge.services.clock.stamp();
+        let clock = &self.edge.services.clock;
+        let stamp = clock.stamp_at(*self.arrived_ms.get_or_insert_with(|| clock.now_ms()));
         let Some(session) = self.session(seat) else {
             return;
         };

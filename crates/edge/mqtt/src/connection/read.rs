@@ -4,7 +4,9 @@
 //! incomplete packet, or what arrived before a pause, is kept with the connection.
 
 use bifrust_model::EventKind;
-use bifrust_mqtt_codec::{DecodeError, Frame, Packet, PacketType, ReasonCode, decode, peek};
+use bifrust_mqtt_codec::{
+    DecodeError, Frame, Packet, PacketType, ReasonCode, decode, decode_publish, peek,
+};
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{Connection, Ending, Pause, Phase};
@@ -328,6 +330,7 @@ impl Shard {
             return;
         };
         packet.advance(frame.header_len);
+        self.arrived_ms = None;
         self.heard(seat);
         self.handle(seat, frame, Body::Owned(packet));
     }
@@ -335,6 +338,7 @@ impl Shard {
     /// Handles whole packets until the connection pauses or ends, or its turn is over.
     fn consume(&mut self, seat: Seat, buffer: &[u8]) -> Consumed {
         let mut used = 0;
+        self.arrived_ms = None;
         for _ in 0..PACKETS_PER_TURN {
             if self.work >= self.packets_until {
                 break;
@@ -384,11 +388,20 @@ impl Shard {
     }
 
     fn handle(&mut self, seat: Seat, frame: Frame, body: Body<'_>) {
+        let is_publish = frame.first >> 4 == PacketType::Publish as u8 && !self.is_observed;
         let Some(connection) = self.connection(seat) else {
             return;
         };
-        let result = match connection.phase {
+        let result = match &connection.phase {
             Phase::Fresh(_) => self.handle_connect(seat, frame, body.as_slice()),
+            // Most publishes have the topic of the one before.
+            Phase::Serving(session) if is_publish && matches!(body, Body::Borrowed(_)) => {
+                let known = session.memo.as_ref().map(|memo| memo.topic.as_bytestring());
+                match decode_publish(connection.version, frame.first, body.as_slice(), known) {
+                    Ok(publish) => self.handle_publish(seat, publish),
+                    Err(error) => Err(malformed(&error)),
+                }
+            }
             Phase::Serving(_) => {
                 let version = connection.version;
                 let decoded = match body {

@@ -61,22 +61,19 @@ impl Shard {
     }
 
     pub(super) fn subscribe_here(&mut self, seat: Seat) {
-        let Some(mut request) = self
-            .session(seat)
-            .and_then(|session| session.filter_request.take())
-        else {
+        let Some(session) = self.session(seat) else {
             return;
         };
+        let Some(mut request) = session.filter_request.take() else {
+            return;
+        };
+        let tenant = session.tenant.number;
+        let max = session.tenant.settings.load().max_topic_filters_per_inbox as usize;
         let mut steps = Vec::new();
         for item in &mut request.items {
             let Some(filter) = item.undecided() else {
                 continue;
             };
-            let Some(session) = self.session(seat) else {
-                return;
-            };
-            let tenant = session.tenant.number;
-            let max = session.tenant.settings.load().max_topic_filters_per_inbox as usize;
             let filter = &self.subscriptions.own(tenant, filter);
             let Some(session) = self.session(seat) else {
                 return;
@@ -86,9 +83,6 @@ impl Shard {
                 continue;
             };
             item.is_new = added == Added::New;
-            if item.is_new {
-                self.count_filter(seat, filter, 1);
-            }
             let (at, step) = self.add_filter(seat, tenant, filter, item.options);
             match step {
                 RouteStep::Nothing => item.reason = Some(granted(item.options.qos)),
@@ -100,6 +94,8 @@ impl Shard {
                 }
             }
         }
+        let new = request.items.iter().filter(|item| item.is_new);
+        self.count_filters(seat, new.filter_map(|item| item.filter.as_ref()), 1);
         self.await_routes(seat, request, steps);
     }
 

@@ -89,10 +89,10 @@ pub(crate) enum Mail {
         /// Bytes that were on their way to a durable store until now.
         ticket: Ticket,
     },
-    /// A route was added or removed.
+    /// The routes of the filters with these indexes were added or removed.
     Routed {
         tenant: TenantNumber,
-        filter: usize,
+        filters: smallvec::SmallVec<[usize; 1]>,
         result: Result<(), RouteError>,
     },
     /// Runs a function on the shard, for an operator.

@@ -37,9 +37,35 @@ impl Shard {
         self.broadcasts.due()
     }
 
-    /// Runs one turn. A panic that a client's packet causes ends that client's connection.
-    pub(crate) fn turn(&mut self, events: &mut Events) {
-        if catch_unwind(AssertUnwindSafe(|| self.run_turn(events))).is_ok() {
+    /// Handles mail, ready sockets and timers. With `posts`, sends its mail to the other shards before any write.
+    pub(crate) fn begin_turn(&mut self, events: &mut Events, posts: bool) {
+        self.is_in_turn = true;
+        self.guarded(|shard| {
+            shard.read_all(events);
+            if posts {
+                shard.post_all_outgoing();
+            }
+        });
+    }
+
+    /// Writes what the turn has collected. With a waker, first handles the mail that has arrived meanwhile.
+    pub(crate) fn end_turn(&mut self, waker: Option<&Waker>) {
+        let has_mail = waker.is_some_and(|it| self.edge.mailboxes.has_mail(self.id.into(), it));
+        if std::mem::take(&mut self.is_in_turn) || has_mail {
+            self.guarded(|shard| {
+                shard.end_doomed(); // First, because a connection that has caused a panic must not be used again.
+                if has_mail {
+                    shard.refresh_clock();
+                    shard.take_mail();
+                }
+                shard.flush();
+            });
+        }
+    }
+
+    /// Runs a part of a turn. A panic that a client's packet causes ends that client's connection.
+    fn guarded(&mut self, part: impl FnOnce(&mut Self)) {
+        if catch_unwind(AssertUnwindSafe(|| part(self))).is_ok() {
             return;
         }
         // The panic hook has printed the cause.
@@ -58,7 +84,7 @@ impl Shard {
         );
     }
 
-    fn run_turn(&mut self, events: &mut Events) {
+    fn read_all(&mut self, events: &mut Events) {
         self.refresh_clock();
         self.end_doomed();
         let is_tick = self.now_ms / STEP_MS != self.ticked_ms / STEP_MS;
@@ -80,7 +106,6 @@ impl Shard {
         if is_tick {
             self.tick();
         }
-        self.flush();
     }
 
     fn take_events(&mut self, events: &mut Events) {
@@ -89,6 +114,7 @@ impl Shard {
         let _ = self.sockets.poll(events, Some(Duration::ZERO));
         for event in events.iter() {
             let slot = event.token().0;
+            self.reports.add(slot);
             let Some(connection) = self.connections.get_mut(slot) else {
                 continue;
             };

@@ -12,7 +12,7 @@ use super::turns::{DELIVERY_WORK, Owner, SOCKET_WORK};
 use crate::mailbox::{Arrival, Completion, Handed, Mail, Seat};
 use crate::transport::{Socket, Transport};
 
-/// Maximum work for waiting mail before this shard's connections get a turn.
+/// Maximum work for waiting mail before the shard goes on to read, or to write.
 const PER_TURN: u64 = 2048 * DELIVERY_WORK;
 
 /// Work for the mail of a tenant of weight 1 before the next tenant gets a turn.
@@ -181,9 +181,9 @@ impl Shard {
             }
             Mail::Routed {
                 tenant,
-                filter,
+                filters,
                 result,
-            } => self.routed(tenant, filter, &result),
+            } => self.routed(tenant, &filters, &result),
             // These are handled when they are taken from the mailbox.
             Mail::Publish(_)
             | Mail::Share(_)

@@ -1,20 +1,16 @@
-//! Routes publishes to their receivers, and registers the shard's filters in the node's routes.
+//! Routes publishes to their receivers.
 
 use std::sync::Arc;
 
-use bifrust_dist::{
-    Matched, MemberId, Pick, Picks, Publication, PublishError, Receiver, RouteError, Taken,
-};
-use bifrust_model::{Event, EventKind, Qos, SubscriptionOptions, TenantNumber, Topic};
+use bifrust_dist::{Matched, MemberId, Pick, Picks, Publication, PublishError, Taken};
+use bifrust_model::{EventKind, Qos, SubscriptionOptions, TenantNumber, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 
 use super::Shard;
-use super::timer::Timer;
 use crate::connection::Pause;
 use crate::mailbox::{Completion, Mail, Seat};
 use crate::metrics::Drop;
 use crate::session::acks::AckKind;
-use crate::subscriptions::RouteStep;
 
 /// Maximum size in bytes of a message in durable stores; see
 /// [`Message::weight`](bifrust_model::Message).
@@ -26,9 +22,6 @@ const OUTGOING_MAX: usize = 256;
 
 /// Maximum number of outstanding lookups of receivers, over all shards.
 const LOOKUPS_MAX: usize = 4096;
-
-/// Milliseconds until a failed removal of a route is repeated.
-const ROUTE_RETRY_MS: u64 = 1000;
 
 impl Shard {
     /// The topic's receivers, if they are cached. Results from before a route change are not used
@@ -377,126 +370,6 @@ impl Shard {
             } else {
                 self.resume(seat, Pause::Store)
             }
-        }
-    }
-
-    /// Performs the next step for a filter's route.
-    pub(crate) fn step_route(&mut self, at: usize, step: RouteStep) {
-        match step {
-            RouteStep::Add | RouteStep::Remove => {
-                if let Some((tenant, _)) = self.subscriptions.filter(at) {
-                    self.route_calls.add(tenant, (at, step));
-                    self.call_routes();
-                }
-            }
-            RouteStep::RetryRemoval => self.retry_route_later(at),
-            RouteStep::Nothing | RouteStep::Wait => {}
-        }
-    }
-
-    fn call_routes(&mut self) {
-        while let Some((tenant, (at, step))) = self.route_calls.begin() {
-            self.call_route(tenant, at, step);
-        }
-    }
-
-    fn call_route(&mut self, tenant: TenantNumber, at: usize, step: RouteStep) {
-        let edge = &self.edge;
-        let Some((_, filter)) = self.subscriptions.filter(at) else {
-            return self.route_calls.ended(tenant);
-        };
-        let (receiver, members_max) = match self.subscriptions.member(at) {
-            Some((seat, options)) => {
-                let session = self.member(seat);
-                let session_of = self.connections.get_mut(seat.slot as usize);
-                let settings = session_of.and_then(|connection| connection.session());
-                let max = settings.map(|s| s.tenant.settings.load().max_shared_group_members);
-                (Receiver::Member { session, options }, max)
-            }
-            None => {
-                let (node, shard) = (edge.services.node, self.id);
-                (Receiver::Live { node, shard }, None)
-            }
-        };
-        let (mailboxes, shard) = (edge.mailboxes.clone(), usize::from(self.id));
-        let done = Box::new(move |result| {
-            let mail = Mail::Routed {
-                tenant,
-                filter: at,
-                result,
-            };
-            mailboxes.post(shard, mail);
-        });
-        let dist = &edge.services.dist;
-        match (step, members_max) {
-            (RouteStep::Remove, _) => dist.remove_route(tenant, filter, receiver, done),
-            (_, Some(max)) => dist.join_group(tenant, filter, receiver, max as usize, done),
-            (_, None) => dist.add_route(tenant, filter, receiver, done),
-        }
-    }
-
-    fn retry_route_later(&mut self, at: usize) {
-        let seat = Seat {
-            slot: u32::try_from(at).unwrap_or(u32::MAX),
-            generation: 0,
-        };
-        let due = self.now_ms + ROUTE_RETRY_MS;
-        self.wheel.arm(due, seat, Timer::Route);
-    }
-
-    /// Repeats a refused change of a route.
-    pub(super) fn retry_route(&mut self, at: usize) {
-        let Some((tenant, _)) = self.subscriptions.filter(at) else {
-            return;
-        };
-        let step = self.subscriptions.retry_removal(at);
-        self.step_route(at, step);
-        self.route_calls.wake(tenant);
-        self.call_routes();
-    }
-
-    /// Handles the result of a route change.
-    pub(super) fn routed(
-        &mut self,
-        tenant: TenantNumber,
-        at: usize,
-        result: &Result<(), RouteError>,
-    ) {
-        if result.as_ref().is_err_and(|error| error.is_temporary())
-            && let Some(step) = self.subscriptions.step_under_way(at)
-        {
-            if self.route_calls.refused(tenant, (at, step)) {
-                self.retry_route_later(at);
-            }
-            return;
-        }
-        self.route_calls.ended(tenant);
-        self.route_ended(at, result);
-        self.call_routes();
-    }
-
-    fn route_ended(&mut self, at: usize, result: &Result<(), RouteError>) {
-        if let Err(error) = result {
-            // Clients can cause these errors, so there is an event instead of a log line.
-            tracing::debug!(%error, "cannot add or remove the route of a subscription");
-        }
-        let failure = result.as_ref().err().map(|error| match error {
-            RouteError::GroupFull => ReasonCode::QUOTA_EXCEEDED,
-            _ => ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR,
-        });
-        let (step, waiters) = self.subscriptions.routed(at, failure.is_none());
-        if let (RouteStep::RetryRemoval, Err(error), Some((_, filter))) =
-            (&step, result, self.subscriptions.filter(at))
-        {
-            let services = &self.edge.services;
-            services.events.emit(EventKind::UnmatchError, || {
-                let event = Event::new(EventKind::UnmatchError, services.clock.event_stamp());
-                event.detail(format!("{filter}: {error}"))
-            });
-        }
-        self.step_route(at, step);
-        for seat in waiters {
-            self.filter_routed(seat, at, failure);
         }
     }
 }

@@ -395,7 +395,7 @@ impl Shard {
             self.subscriptions.remove(seat.slot, tenant, filter)
         };
         if removed.is_some() {
-            self.count_filter(seat, filter, -1);
+            self.count_filters(seat, [filter], -1);
         }
         removed
     }

@@ -184,17 +184,29 @@ impl Shard {
     }
 
     /// Counts a subscription that a transient session has added or removed.
-    pub(crate) fn count_filter(&mut self, seat: Seat, filter: &TopicFilter, by: i64) {
+    pub(crate) fn count_filters<'f>(
+        &mut self,
+        seat: Seat,
+        filters: impl IntoIterator<Item = &'f TopicFilter>,
+        by: i64,
+    ) {
         let Some(id) = self.connection(seat).map(|connection| connection.tally) else {
             return;
         };
-        let level = if filter.is_shared() {
-            Level::SharedSubscriptions
-        } else {
-            Level::TransientSubscriptions
-        };
-        let bytes = by * (SUBSCRIPTION_BYTES + filter.as_str().len() as i64);
-        let change = [(level, by), (Level::SessionMemoryBytes, bytes)];
+        let (mut shared, mut plain, mut bytes) = (0, 0, 0);
+        for filter in filters {
+            *if filter.is_shared() {
+                &mut shared
+            } else {
+                &mut plain
+            } += by;
+            bytes += by * (SUBSCRIPTION_BYTES + filter.as_str().len() as i64);
+        }
+        let change = [
+            (Level::SharedSubscriptions, shared),
+            (Level::TransientSubscriptions, plain),
+            (Level::SessionMemoryBytes, bytes),
+        ];
         self.tallies.get(id).change(change.into());
     }
 

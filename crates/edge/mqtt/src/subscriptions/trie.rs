@@ -11,16 +11,17 @@
 //! ```
 
 use ahash::RandomState;
-use hashbrown::HashTable;
 use slab::Slab;
 use smallvec::SmallVec;
+
+use super::numbers::Numbers;
 
 /// Wildcard filters, each with a number.
 #[derive(Default)]
 pub(super) struct Trie {
     nodes: Slab<Node>,
     /// Nodes by parent and first level. The node for `+` is stored in its parent.
-    edges: HashTable<u32>,
+    edges: Numbers,
     hasher: RandomState,
     /// The first levels of all filters.
     root: Branches,
@@ -100,27 +101,17 @@ impl Trie {
             here: Some(number),
             below: Branches::default(),
         };
-        let is_plus = node.level() == "+";
+        let level = split(text).0;
         let Ok(at) = u32::try_from(self.nodes.insert(node)) else {
             return;
         };
         let branches = self.branches_mut(parent);
         branches.children += 1;
-        if is_plus {
+        if level == "+" {
             branches.plus = Some(at);
             return;
         }
-        let Self {
-            nodes,
-            edges,
-            hasher,
-            ..
-        } = self;
-        let hash = |at: &u32| {
-            let node = &nodes[*at as usize];
-            hasher.hash_one((node.parent, node.level()))
-        };
-        edges.insert_unique(hash(&at), at, hash);
+        self.edges.insert(self.hasher.hash_one((parent, level)), at);
     }
 
     /// Splits a node with several levels: it keeps the first level, and the rest moves below it.
@@ -170,9 +161,7 @@ impl Trie {
             }
             let parent = node.parent;
             let hash = self.hasher.hash_one((parent, node.level()));
-            if let Ok(edge) = self.edges.find_entry(hash, |edge| *edge == gone) {
-                edge.remove();
-            }
+            self.edges.remove(hash, gone);
             self.nodes.remove(gone as usize);
             let branches = self.branches_mut(parent);
             branches.children -= 1;
@@ -259,12 +248,12 @@ impl Trie {
     }
 
     fn named(&self, parent: Option<u32>, level: &str) -> Option<u32> {
-        let is_it = |at: &u32| {
-            let node = &self.nodes[*at as usize];
+        let is_it = |at: u32| {
+            let node = &self.nodes[at as usize];
             node.parent == parent && node.level() == level
         };
         let hash = self.hasher.hash_one((parent, level));
-        self.edges.find(hash, is_it).copied()
+        self.edges.find(hash, is_it)
     }
 }
 

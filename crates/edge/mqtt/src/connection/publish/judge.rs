@@ -29,12 +29,12 @@ impl Shard {
         seat: Seat,
         publish: &Publish,
         qos: Qos,
+        settings: &Settings,
     ) -> Result<Verdict, Ending> {
         let Some(session) = self.session(seat) else {
             return Err(Ending::lost("the session has ended"));
         };
-        let settings = session.tenant.settings.load();
-        let topic = match topic_of(session, &publish.topic, &settings) {
+        let topic = match topic_of(session, &publish.topic, settings) {
             Ok(topic) => topic,
             Err(TopicError::Empty | TopicError::Wildcard | TopicError::Nul) => {
                 // MQTT-3.3.2-2.
@@ -69,7 +69,6 @@ impl Shard {
             }));
         }
         let bypass = settings.by_pass_perm_check_error;
-        drop(settings);
         Ok(self.permit(seat, topic, qos, publish.retain, bypass))
     }
 
@@ -89,8 +88,10 @@ impl Shard {
                 topic: Some(topic),
             })
         };
-        let auth = self.edge.services.auth.clone();
-        let Some(session) = self.session(seat) else {
+        let auth = &*self.edge.services.auth;
+        let connection = self.connections.get_mut(seat.slot as usize);
+        let connection = connection.filter(|it| it.generation == seat.generation);
+        let Some(session) = connection.and_then(|connection| connection.session()) else {
             return refused(topic);
         };
         let version = auth.version();
@@ -106,7 +107,7 @@ impl Shard {
             qos,
             retain,
         };
-        match session.access(&*auth, action) {
+        match session.access(auth, action) {
             Answer::Now(access) => {
                 if matches!(access, Ok(true))
                     && (session.grant()).is_none_or(|grant| grant.permissions.are_fixed())
