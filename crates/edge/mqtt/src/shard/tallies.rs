@@ -183,7 +183,7 @@ impl Shard {
         })
     }
 
-    /// Counts a subscription that a transient session has added or removed.
+    /// Counts subscriptions that a transient session has added or removed.
     pub(crate) fn count_filters<'f>(
         &mut self,
         seat: Seat,
@@ -195,11 +195,11 @@ impl Shard {
         };
         let (mut shared, mut plain, mut bytes) = (0, 0, 0);
         for filter in filters {
-            *if filter.is_shared() {
-                &mut shared
+            if filter.is_shared() {
+                shared += by;
             } else {
-                &mut plain
-            } += by;
+                plain += by;
+            }
             bytes += by * (SUBSCRIPTION_BYTES + filter.as_str().len() as i64);
         }
         let change = [
