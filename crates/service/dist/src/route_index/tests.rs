@@ -244,7 +244,7 @@ proptest! {
             (0..*loads).for_each(|_| followed.load(50));
             let filter = |number| TopicFilter::new(topic(number).into()).unwrap();
             let filters: Vec<_> = numbers.iter().map(filter).collect();
-            let keys = route_key::encode_all(TENANT, &filters, &ReceiverKey::Live(node(1)));
+            let keys = route_key::encode_all(TENANT, &filters, &ReceiverKey::Live(node(0)));
             let command = Command::SetShards { keys: keys.clone(), shard: *shard, stamp: Hlc(stamp) };
             let masks = followed.bed.apply(command).0.0.unwrap();
             let masks = masks.as_chunks().0.iter().copied().map(u64::from_le_bytes);
@@ -257,6 +257,14 @@ proptest! {
                 prop_assert!(followed.index.find(&topic).unwrap().live[0].shards >> shard & 1 == 1);
             }
         }
+        // A route that was stored twice would stay.
+        followed.stamp = 100;
+        let all: std::collections::BTreeSet<_> = calls.iter().flat_map(|call| &call.0).collect();
+        for topic in all.into_iter().map(topic) {
+            (0..3).for_each(|_| followed.change(&topic, 0, false));
+        }
+        followed.finish();
+        prop_assert_eq!(followed.index.routes.bytes(), 0);
     }
 }
 
