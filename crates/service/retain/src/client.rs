@@ -87,6 +87,7 @@ impl Retain {
             move || Last {
                 counted: storage.clone(),
                 prefixes: present.clone(),
+                keys: None,
             },
             move |range, effects| {
                 for effect in effects {

@@ -16,6 +16,7 @@
 //! This crate never keeps messages in memory. It leaves to its callers to check permissions, to
 //! reduce the expiry interval, and to apply `RetainMessageMatchLimit`.
 
+mod bits;
 mod client;
 mod error;
 #[doc(hidden)]

@@ -3,25 +3,21 @@
 //! Each topic sets one bit for its tenant and one for each of its first levels. Bits are shared and never cleared
 //! before the next start, so a set bit proves nothing; it only leads to a query.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use bifrust_model::{TenantNumber, TopicFilter, levels};
-use xxhash_rust::xxh3::xxh3_64;
+
+use crate::bits::Bits;
 
 /// Number of levels that count. `site/ID/status` and `site/ID/commands` differ in the third.
 const LEVELS: usize = 4;
 
-/// 256 KiB. With 100,000 topics that have two levels of their own, one bit in ten is set.
-const WORDS: usize = 32 << 10;
-
 /// Length of the tenant's part of a key.
 const TENANT_BYTES: usize = 8;
 
-pub(crate) struct Prefixes(Box<[AtomicU64]>);
+pub(crate) struct Prefixes(Bits);
 
 impl Prefixes {
     pub(crate) fn new() -> Self {
-        Self((0..WORDS).map(|_| AtomicU64::new(0)).collect())
+        Self(Bits::new())
     }
 
     /// Notes a topic by the key of its rows. Call this before the message can be read or acknowledged.
@@ -29,20 +25,13 @@ impl Prefixes {
         let ends = (TENANT_BYTES..key.len()).filter(|at| key[*at] == levels::END);
         let lengths = ends.take(LEVELS).map(|end| end + 1);
         for length in lengths.chain([TENANT_BYTES.min(key.len())]) {
-            let (word, bit) = self.bit(&key[..length]);
-            if word.load(Ordering::SeqCst) & bit == 0 {
-                word.fetch_or(bit, Ordering::SeqCst);
-            }
+            self.0.add(&key[..length]);
         }
     }
 
     /// False if no topic that was added matches the filter.
     pub(crate) fn may_match(&self, tenant: TenantNumber, filter: &TopicFilter) -> bool {
-        let is_set = |prefix: &[u8]| {
-            let (word, bit) = self.bit(prefix);
-            word.load(Ordering::SeqCst) & bit != 0
-        };
-        if !is_set(&tenant.key()) {
+        if !self.0.may_contain(&tenant.key()) {
             return false;
         }
         let mut prefix = tenant.key().to_vec();
@@ -50,13 +39,8 @@ impl Prefixes {
         let mut literal = levels.take_while(|level| !matches!(*level, "+" | "#"));
         literal.all(|level| {
             levels::push_level(&mut prefix, levels::level(level));
-            is_set(&prefix)
+            self.0.may_contain(&prefix)
         })
-    }
-
-    fn bit(&self, prefix: &[u8]) -> (&AtomicU64, u64) {
-        let hash = xxh3_64(prefix);
-        (&self.0[(hash >> 6) as usize % WORDS], 1 << (hash & 63))
     }
 }
 

@@ -12,6 +12,7 @@ use bifrust_usage::RangeRows;
 use bytes::Bytes;
 
 use crate::PageLimit;
+use crate::bits::Bits;
 use crate::prefixes::Prefixes;
 use crate::schema::command::Command;
 use crate::schema::meta::Meta;
@@ -34,13 +35,17 @@ pub const BODY: Keyspace = Keyspace("retain");
 /// messages.
 const META: Keyspace = Keyspace("retain_meta");
 
-/// The coprocessor. It has no state besides its rows.
+/// The coprocessor. What it does depends only on its rows.
 #[derive(Default)]
 pub(crate) struct Last {
     /// The storage of the rows, if what tenants have stored is counted.
     pub(crate) counted: Option<Store>,
     /// Learns the topics that exist at the start. As effects, all their keys would be in memory at once.
+    /// `None` in a cluster.
     pub(crate) prefixes: Option<Arc<Prefixes>>,
+    /// The keys of all meta rows, so that a new topic needs no read. `None` while they are not known: before `lead`, and in
+    /// a cluster, where commands run during the count and snapshots bring rows.
+    pub(crate) keys: Option<Bits>,
 }
 
 /// Effects of commands, which only the leader handles.
@@ -108,6 +113,12 @@ pub(crate) struct Found {
 }
 
 impl Last {
+    /// The meta row of a topic that is about to get one.
+    fn meta_before_write(&self, rows: &Rows<'_>, key: &[u8]) -> Option<Meta> {
+        let may_exist = self.keys.as_ref().is_none_or(|keys| keys.add(key));
+        may_exist.then(|| meta(rows, key))?
+    }
+
     /// Reports a change of a topic to its tenant's account, and returns it.
     fn note(&self, topic: &Stamped, change: Change, effects: &mut Vec<Effect>) -> Change {
         if self.counted.is_some()
@@ -142,9 +153,17 @@ impl Coprocessor for Last {
                 topic,
                 body,
                 expires_ms,
-            } => self.note(&topic, keep(rows, &topic, body, expires_ms), effects),
+            } => {
+                let before = self.meta_before_write(rows, &topic.key);
+                self.note(
+                    &topic,
+                    keep(rows, before, &topic, body, expires_ms),
+                    effects,
+                )
+            }
             Command::Clear(topic) => {
-                self.note(&topic, clear(rows, topic.clone(), effects), effects)
+                let before = self.meta_before_write(rows, &topic.key);
+                self.note(&topic, clear(rows, before, topic.clone(), effects), effects)
             }
             Command::Expire(topics) => topics
                 .iter()
@@ -182,6 +201,7 @@ impl Coprocessor for Last {
     }
 
     fn lead(&mut self, read: &dyn Read, effects: &mut Vec<Effect>) -> Result<(), StorageError> {
+        self.keys = self.prefixes.is_some().then(Bits::new);
         let rows = (self.counted.as_ref()).map(|storage| RangeRows::new(storage, read));
         effects.extend(rows.map(Effect::Uncounted));
         Ok(())
@@ -199,6 +219,9 @@ impl Coprocessor for Last {
         for (key, value) in rows {
             let meta = Meta::decode(value).map_err(|error| damaged(&key, &error))?;
             latest = latest.max(meta.stamp);
+            if let Some(keys) = &self.keys {
+                keys.add(&key);
+            }
             if meta.is_cleared {
                 let key = Bytes::copy_from_slice(&key);
                 let stamp = meta.stamp;
@@ -304,8 +327,13 @@ impl Change {
     }
 }
 
-fn keep(rows: &mut Rows<'_>, topic: &Stamped, body: Bytes, expires_ms: u64) -> Change {
-    let before = meta(rows, &topic.key);
+fn keep(
+    rows: &mut Rows<'_>,
+    before: Option<Meta>,
+    topic: &Stamped,
+    body: Bytes,
+    expires_ms: u64,
+) -> Change {
     let is_older = before.is_some_and(|before| before.stamp >= topic.stamp);
     if is_older && !planted(Fault::OlderMessagesWin) {
         return Change::none(before, topic.stamp);
@@ -319,8 +347,12 @@ fn keep(rows: &mut Rows<'_>, topic: &Stamped, body: Bytes, expires_ms: u64) -> C
 }
 
 /// Records the clear even if the topic has no message: an older one may still be on its way.
-fn clear(rows: &mut Rows<'_>, topic: Stamped, effects: &mut Vec<Effect>) -> Change {
-    let before = meta(rows, &topic.key);
+fn clear(
+    rows: &mut Rows<'_>,
+    before: Option<Meta>,
+    topic: Stamped,
+    effects: &mut Vec<Effect>,
+) -> Change {
     if before.is_some_and(|before| before.stamp >= topic.stamp) {
         return Change::none(before, topic.stamp);
     }
