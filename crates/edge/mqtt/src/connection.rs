@@ -19,6 +19,7 @@ mod operator;
 pub(crate) mod publish;
 mod read;
 pub(crate) mod review;
+mod shortcut;
 pub(crate) mod spans;
 mod standing;
 pub(crate) mod subscribe;
@@ -27,7 +28,7 @@ mod unsubscribe;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use bifrust_mqtt_codec::{ReasonCode, Version};
+use bifrust_mqtt_codec::{PacketId, ReasonCode, Version};
 use bytes::BytesMut;
 
 pub(crate) use close::{Closing, Ending, LINGER_MS};
@@ -39,6 +40,7 @@ use leave::Leaving;
 use crate::session::Session;
 use crate::session::charge::Loan;
 use crate::session::rate::Rate;
+use crate::session::window::packet_id;
 use crate::shard::tallies::TallyId;
 use crate::transport::{Out, Transport};
 
@@ -228,6 +230,26 @@ impl Connection {
             return 0;
         }
         self.out.len() + self.transport.as_ref().map_or(0, Transport::unwritten)
+    }
+
+    /// Counts PUBLISH packets to a transient session. At QoS 1 and 2, they take places in its window. Returns their packet
+    /// identifiers; none at QoS 0.
+    #[inline]
+    pub(crate) fn number_deliveries(
+        &mut self,
+        qos: bifrust_model::Qos,
+        count: usize,
+    ) -> impl Iterator<Item = PacketId> + use<> {
+        self.untallied = self.untallied.wrapping_add(count as u32);
+        let mut seqs = 0..0;
+        if qos != bifrust_model::Qos::AtMostOnce
+            && let Some(session) = self.session()
+        {
+            seqs = session.next_seq..session.next_seq + count as u64;
+            session.next_seq = seqs.end;
+            seqs.clone().for_each(|seq| session.window.sent(seq, qos));
+        }
+        seqs.filter_map(|seq| PacketId::new(packet_id(seq)))
     }
 
     pub(crate) fn pause(&mut self, pause: Pause, now_ms: u64) {

@@ -19,6 +19,7 @@ mod config;
 mod connection;
 mod diagnosis;
 mod drain;
+mod epoll;
 mod error;
 mod exports;
 mod fault;

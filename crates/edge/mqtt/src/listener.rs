@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bifrust_model::{Event, EventKind};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::{SocketFlags, acceptfrom_with};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
@@ -114,6 +115,9 @@ impl Acceptor {
                     if let Some(peer) = peer.and_then(|peer| SocketAddr::try_from(peer).ok()) {
                         hand_over(edge, socket.into(), canonical(peer), index);
                     }
+                    if !has_waiting(&self.sockets[index]) {
+                        break;
+                    }
                 }
                 Err(Errno::AGAIN) => break,
                 Err(error) => {
@@ -127,6 +131,13 @@ impl Acceptor {
         }
         Next::WhenReady
     }
+}
+
+/// Whether another connection waits. An `accept` that finds none costs several times as much, because the kernel creates
+/// a socket for it first.
+fn has_waiting(listener: &TcpListener) -> bool {
+    let mut files = [PollFd::new(listener, PollFlags::IN)];
+    poll(&mut files, Some(&Timespec::default())) != Ok(0)
 }
 
 /// Whether the next accept would fail too. Other errors, such as ECONNABORTED, concern a single

@@ -130,9 +130,14 @@ impl Tally {
 
     #[inline]
     fn count_message(&mut self) -> bool {
-        let before = self.gathered;
-        self.gathered = before.wrapping_add(1);
-        before.is_multiple_of(TIMED_EVERY)
+        let is_timed = self.times_next();
+        self.gathered = self.gathered.wrapping_add(1);
+        is_timed
+    }
+
+    #[inline]
+    fn times_next(&self) -> bool {
+        self.gathered.is_multiple_of(TIMED_EVERY)
     }
 
     fn publish(&mut self) {
@@ -230,6 +235,22 @@ impl Metrics {
     #[inline]
     pub(crate) fn sent(&mut self, qos: Qos) -> bool {
         self.sent[usize::from(qos.level())].count_message()
+    }
+
+    /// Counts fewer than [`TIMED_EVERY`] of them at once. Returns the index of the one to time.
+    #[inline]
+    pub(crate) fn sent_several(&mut self, qos: Qos, count: usize) -> Option<usize> {
+        let gathered = &mut self.sent[usize::from(qos.level())].gathered;
+        let timed = (gathered.next_multiple_of(TIMED_EVERY) - *gathered) as usize;
+        *gathered += count as u64;
+        (timed < count).then_some(timed)
+    }
+
+    /// Whether the next PUBLISH from a client, or the next one to a client, is to be timed.
+    #[inline]
+    pub(crate) fn times_next(&self, received: Qos, sent: Qos) -> bool {
+        self.received[usize::from(received.level())].times_next()
+            || self.sent[usize::from(sent.level())].times_next()
     }
 
     pub(crate) fn bytes_received(&mut self, n: usize) {

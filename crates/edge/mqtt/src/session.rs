@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use bifrust_dist::Matched;
 use bifrust_inbox::SessionRef;
-use bifrust_model::{ClientInfo, SessionKey, Tenant, Topic};
+use bifrust_model::{ClientInfo, Qos, SessionKey, Tenant, Topic};
 
 use crate::connection::Authenticated;
 use crate::connection::filters::FilterRequest;
@@ -102,6 +102,26 @@ pub(crate) struct Memo {
     pub(crate) access: (u64, u8),
     pub(crate) matched: Option<Arc<Matched>>,
     pub(crate) local: Option<Arc<LocalMatch>>,
+}
+
+impl Memo {
+    /// Whether this version of the permissions has allowed such a publish to the topic.
+    #[inline]
+    pub(crate) fn permits(&self, version: u64, qos: Qos, retain: bool) -> bool {
+        self.access.0 == version && self.access.1 & access_bit(qos, retain) != 0
+    }
+
+    /// Remembers that it has.
+    pub(crate) fn permit(&mut self, version: u64, qos: Qos, retain: bool) {
+        if self.access.0 != version {
+            self.access = (version, 0);
+        }
+        self.access.1 |= access_bit(qos, retain);
+    }
+}
+
+fn access_bit(qos: Qos, retain: bool) -> u8 {
+    1 << (qos.level() * 2 + u8::from(retain))
 }
 
 impl Session {

@@ -9,8 +9,10 @@ mod event_loop;
 mod flush;
 mod mail;
 mod quotas;
+pub(crate) mod receiver;
 mod register;
 mod route;
+mod series;
 pub(crate) mod share;
 mod standstill;
 pub(crate) mod stores;
@@ -21,7 +23,6 @@ pub(crate) mod turns;
 
 use std::cell::LazyCell;
 use std::collections::{HashMap, VecDeque};
-use std::io;
 use std::sync::Arc;
 
 use bifrust_dist::RouteCalls;
@@ -37,6 +38,7 @@ use crate::connection::spans::Spans;
 use crate::connection::{Connection, Ending, Pause, Phase};
 use crate::diagnosis::Entry;
 use crate::drain::Moving;
+use crate::epoll::Epoll;
 use crate::mailbox::{Completion, Mail, Seat, Then};
 use crate::metrics::Metrics;
 use crate::others::Outgoing;
@@ -81,10 +83,8 @@ pub(crate) struct Shard {
     /// Boxed, because moving many large slots would make growth expensive.
     pub(crate) connections: Slab<Box<Connection>>,
     next_generation: u32,
-    /// Watches the sockets of the connections; a token is a slot.
-    sockets: mio::Poll,
-    /// Whether the kernel has something to report about them.
-    may_have_events: bool,
+    /// That of the worker which runs the shard.
+    pub(crate) epoll: Epoll,
     /// The slots of the connections to serve.
     woken: VecDeque<u32>,
     /// The connection whose packets are being handled.
@@ -170,7 +170,7 @@ pub(crate) struct Shard {
 }
 
 impl Shard {
-    pub(crate) fn new(id: usize, edge: Arc<Edge>) -> io::Result<Self> {
+    pub(crate) fn new(id: usize, edge: Arc<Edge>, epoll: Epoll) -> Self {
         let metrics = Metrics::new(&*edge.services.meters);
         let times = Times::new(&*edge.services.meters);
         let shards = edge.mailboxes.shards();
@@ -187,8 +187,7 @@ impl Shard {
             edge: Arc::new(edge),
             connections: Slab::new(),
             next_generation: 0,
-            sockets: mio::Poll::new()?,
-            may_have_events: false,
+            epoll,
             woken: VecDeque::new(),
             reading: None,
             post: mail::Post::default(),
@@ -239,7 +238,7 @@ impl Shard {
             is_stopping: false,
         };
         shard.tick();
-        Ok(shard)
+        shard
     }
 
     pub(crate) fn refresh_clock(&mut self) {

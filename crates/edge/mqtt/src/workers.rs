@@ -9,26 +9,24 @@ mod placement;
 mod schedule;
 
 use std::io;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Wake, Waker};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use mio::Events;
-use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
-use smallvec::SmallVec;
+use rustix::event::epoll::EventFlags;
+use rustix::event::{EventfdFlags, eventfd};
 
+use crate::epoll::{Epoll, Ready, Source};
 use crate::listener::{Acceptor, Next};
+use crate::mailbox::Mail;
 use crate::server::Edge;
 use crate::shard::Shard;
 use crate::shard::timer::STEP_MS;
 use placement::{Load, Placement, WINDOW};
 use schedule::Schedule;
-
-/// Maximum number of ready sockets that a shard takes from the kernel per turn.
-const EVENTS_MAX: usize = 1024;
 
 /// A worker that has work left asks the kernel for ready sockets only after this time. A new client needs several short
 /// turns, and asking would cost more than each of them.
@@ -54,7 +52,7 @@ struct Moves {
 
 /// Wakes a worker. It costs a system call only while the worker sleeps.
 struct Bell {
-    /// An eventfd.
+    /// An eventfd. The kernel reports each write to it, so it is never read.
     fd: OwnedFd,
     is_sleeping: AtomicBool,
     /// The worker was given shards, or has to end.
@@ -89,31 +87,37 @@ impl Workers {
         acceptor: Acceptor,
     ) -> io::Result<(Arc<Self>, Vec<JoinHandle<()>>)> {
         let count = edge.mailboxes.shards();
-        let bell = |_| {
+        let epolls = Epoll::for_workers(count)?;
+        for (index, socket) in (0..).zip(&acceptor.sockets) {
+            epolls[0].add(socket, Source::Listener(index), EventFlags::IN)?;
+        }
+        let bell = |epoll: &Epoll| {
+            let fd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+            epoll.add(&fd, Source::Bell, EventFlags::IN | EventFlags::ET)?;
             Ok(Arc::new(Bell {
-                fd: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
+                fd,
                 is_sleeping: AtomicBool::new(false),
                 has_news: AtomicBool::new(true),
             }))
         };
         let mut given: Vec<Vec<_>> = (0..count).map(|_| Vec::new()).collect();
         for id in 0..count {
-            given[0].push(Box::new(Shard::new(id, edge.clone())?));
+            given[0].push(Box::new(Shard::new(id, edge.clone(), epolls[0].clone())));
         }
         let placement = Placement::new(count);
         let workers = Arc::new(Self {
             edge: edge.clone(),
-            bells: (0..count).map(bell).collect::<io::Result<_>>()?,
+            bells: epolls.iter().map(bell).collect::<io::Result<_>>()?,
             moves: Mutex::new(Moves { placement, given }),
             running: AtomicUsize::new(count),
             acceptor,
         });
-        let spawn = |id| {
+        let spawn = |(id, epoll)| {
             let workers = workers.clone();
             let thread = std::thread::Builder::new().name(format!("mqtt-worker-{id}"));
-            thread.spawn(move || Worker::new(id, workers).run())
+            thread.spawn(move || Worker::new(id, epoll, workers).run())
         };
-        let threads = (0..count).map(spawn);
+        let threads = epolls.into_iter().enumerate().map(spawn);
         let threads = threads.collect::<io::Result<_>>()?;
         Ok((workers, threads))
     }
@@ -128,11 +132,11 @@ struct Worker {
     workers: Arc<Workers>,
     bell: Arc<Bell>,
     waker: Waker,
-    events: Events,
+    epoll: Epoll,
     #[expect(clippy::vec_box, reason = "shards are large, and move between lists")]
     shards: Vec<Box<Shard>>,
-    /// By listener: from when on it is watched. Empty in all but the first worker, and after a stop.
-    accepts_from: Vec<Instant>,
+    /// The listeners that are not watched after an error, and until when.
+    paused: Vec<(u32, Instant)>,
     next_tick: Instant,
     /// Since when the load is measured, and how long the worker has slept in that time.
     window: (Instant, Duration),
@@ -143,21 +147,16 @@ struct Worker {
 }
 
 impl Worker {
-    fn new(id: usize, workers: Arc<Workers>) -> Self {
+    fn new(id: usize, epoll: Epoll, workers: Arc<Workers>) -> Self {
         let (bell, now) = (workers.bells[id].clone(), Instant::now());
-        let listeners = if id == 0 {
-            workers.acceptor.sockets.len()
-        } else {
-            0
-        };
         Self {
             id,
             workers,
             waker: bell.clone().into(),
             bell,
-            events: Events::with_capacity(EVENTS_MAX),
+            epoll,
             shards: Vec::new(),
-            accepts_from: vec![now; listeners],
+            paused: Vec::new(),
             next_tick: now,
             window: (now, Duration::ZERO),
             schedule: Schedule::of_this_thread(),
@@ -170,12 +169,21 @@ impl Worker {
         // Providers may create timers and tasks when a shard calls them.
         let runtime = self.workers.edge.waiter.clone();
         let _context = runtime.enter();
+        let mut ready = Ready::new();
         loop {
             self.let_packets_gather();
-            let now = self.wait();
+            let now = self.wait(&mut ready);
             if self.bell.has_news.load(Ordering::SeqCst) && !self.take_news(now) {
                 return;
             }
+            for (source, flags) in ready.pop_all() {
+                match source {
+                    Source::Socket { shard, slot } => self.note_ready(shard, slot, flags),
+                    Source::Listener(index) => self.accept(index, now),
+                    Source::Bell => {}
+                }
+            }
+            self.resume_listeners(now);
             bifrust_kv::gather_wakes(|| self.run_shards(now));
             self.rebalance(now);
         }
@@ -184,6 +192,7 @@ impl Worker {
     /// Under a heavy load, sleeps until the next poll is due. Neither sockets nor mail end this sleep.
     fn let_packets_gather(&mut self) {
         if let Some(gap) = self.gap
+            && !self.shards.is_empty()
             && !self.has_work()
             && let before = Instant::now()
             && let Some(rest) = (self.polled_at + gap).checked_duration_since(before)
@@ -198,9 +207,8 @@ impl Worker {
             || (self.shards.iter()).any(|shard| shard.has_work(&self.waker))
     }
 
-    /// Sleeps until there is work, notes which shards have ready sockets, and accepts new connections. Returns when the
-    /// sleep ended.
-    fn wait(&mut self) -> Instant {
+    /// Sleeps until there is work, and asks the kernel what is ready. Returns when the sleep ended.
+    fn wait(&mut self, ready: &mut Ready) -> Instant {
         // Set before the check below, so that a thread that posts mail after the check wakes this worker.
         self.bell.is_sleeping.store(true, Ordering::SeqCst);
         let has_work = self.has_work();
@@ -213,58 +221,48 @@ impl Worker {
             Some(before)
         } else {
             let tick = (!self.shards.is_empty()).then_some(self.next_tick);
-            let pauses = self
-                .accepts_from
-                .iter()
-                .copied()
-                .filter(|from| *from > before);
+            let pauses = self.paused.iter().map(|(_, until)| *until);
             let shards = self.shards.iter().filter_map(|shard| shard.due());
             pauses.chain(shards).chain(tick).min()
         };
-        let mut ready = self.poll(before, until).into_iter();
+        let timeout = until.map(|until| until.saturating_duration_since(before));
+        self.epoll.wait(ready, timeout);
         self.bell.is_sleeping.store(false, Ordering::Relaxed);
         let now = if has_work { before } else { Instant::now() };
         self.window.1 += now - before;
         self.polled_at = now;
-        if ready.next() == Some(true) {
-            let _ = rustix::io::read(&self.bell.fd, &mut [0; 8]); // Resets the bell; the count does not matter.
-        }
-        for (shard, _) in (self.shards.iter_mut().zip(&mut ready)).filter(|(_, is_ready)| *is_ready)
-        {
-            shard.note_ready();
-        }
-        for (listener, _) in ready.enumerate().filter(|(_, is_ready)| *is_ready) {
-            match (self.workers.acceptor).accept(&self.workers.edge, listener) {
-                Next::WhenReady => {}
-                Next::After(pause) => self.accepts_from[listener] = now + pause,
-                Next::Never => self.accepts_from.clear(),
-            }
-        }
         now
     }
 
-    /// Waits until a file is ready or the time is over. Returns whether the bell, each shard and each listener is ready.
-    fn poll(&self, now: Instant, until: Option<Instant>) -> SmallVec<[bool; 16]> {
-        let shards = self.shards.iter().map(|shard| shard.sockets_fd());
-        let files = [self.bell.fd.as_fd()].into_iter().chain(shards);
-        let mut files: SmallVec<[PollFd<'_>; 16]> = files
-            .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
-            .collect();
-        for (socket, from) in self.workers.acceptor.sockets.iter().zip(&self.accepts_from) {
-            let wanted = if now >= *from {
-                PollFlags::IN
-            } else {
-                PollFlags::empty()
-            };
-            files.push(PollFd::new(socket, wanted));
+    /// Gives a report to the socket's shard, which may have moved to another worker.
+    fn note_ready(&mut self, id: u16, slot: u32, flags: EventFlags) {
+        match self.shards.iter_mut().find(|shard| shard.id == id) {
+            Some(shard) => shard.note_ready(slot, flags),
+            None => (self.workers.edge.mailboxes).post(id.into(), Mail::Ready { slot }),
         }
-        let timeout =
-            until.and_then(|until| Timespec::try_from(until.saturating_duration_since(now)).ok());
-        let _ = poll(&mut files, timeout.as_ref()); // After a signal, nothing is marked as ready.
-        files
-            .iter()
-            .map(|file| !file.revents().is_empty())
-            .collect()
+    }
+
+    fn accept(&mut self, index: u32, now: Instant) {
+        let acceptor = &self.workers.acceptor;
+        match acceptor.accept(&self.workers.edge, index as usize) {
+            Next::WhenReady => return,
+            Next::After(pause) => self.paused.push((index, now + pause)),
+            Next::Never => {}
+        }
+        self.epoll.remove(&acceptor.sockets[index as usize]);
+    }
+
+    /// Watches the listeners again whose pause is over. If the kernel refuses, the next tick tries again.
+    fn resume_listeners(&mut self, now: Instant) {
+        self.paused.retain_mut(|(index, until)| {
+            if now < *until {
+                return true;
+            }
+            *until = self.next_tick;
+            let socket = &self.workers.acceptor.sockets[*index as usize];
+            let added = (self.epoll).add(socket, Source::Listener(*index), EventFlags::IN);
+            added.is_err()
+        });
     }
 
     /// Takes the shards that this worker was given. Returns false if all shards of the server have ended.
@@ -274,8 +272,10 @@ impl Worker {
             self.window = (now, Duration::ZERO);
             self.schedule.take();
         }
-        self.shards
-            .append(&mut lock(&self.workers.moves).given[self.id]);
+        for mut shard in std::mem::take(&mut lock(&self.workers.moves).given[self.id]) {
+            shard.epoll = self.epoll.clone();
+            self.shards.push(shard);
+        }
         self.workers.running.load(Ordering::SeqCst) > 0
     }
 
@@ -293,7 +293,7 @@ impl Worker {
         for shard in &mut self.shards {
             let is_due = shard.due().is_some_and(|due| due <= now);
             if is_tick || is_due || shard.has_work(&self.waker) {
-                shard.begin_turn(&mut self.events, has_several);
+                shard.begin_turn(has_several);
             }
         }
         for shard in &mut self.shards {

@@ -35,6 +35,7 @@ mod frame;
 #[doc(hidden)]
 pub mod fuzz;
 mod packet;
+mod plain;
 mod primitive;
 mod properties;
 mod publish;
@@ -59,6 +60,7 @@ pub use error::{ConnectError, DecodeError, EncodeError};
 pub use forward::{ForwardBuilder, ForwardProperties, ForwardProperty, validate_forward};
 pub use frame::{Frame, PacketType, REMAINING_LENGTH_MAX, peek};
 pub use packet::{Packet, PacketId, Qos, Version, decode, decode_owned, decode_publish};
+pub use plain::{PlainPublish, decode_plain_publish};
 pub use publish::{Publish, PublishProperties};
 pub use reason::ReasonCode;
 pub use subscribe::{

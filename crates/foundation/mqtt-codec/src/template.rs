@@ -261,6 +261,11 @@ impl PublishTemplate {
         self.id_at != 0
     }
 
+    /// The position of the packet identifier's two bytes in the packet.
+    pub fn packet_id_at(&self) -> Option<usize> {
+        self.needs_packet_id().then_some(self.id_at)
+    }
+
     /// Appends the whole packet to `out`.
     ///
     /// # Panics

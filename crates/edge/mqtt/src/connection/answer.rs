@@ -350,7 +350,12 @@ fn is_answered(answer: &Answer, is_v5: bool) -> bool {
 
 /// Encodes a successful acknowledgement and gives its length: four bytes in all versions, five if a
 /// v5 client learns that there were no matching subscribers.
-fn short(answer: &Answer, is_v5: bool, client_packet_max: u32) -> Option<([u8; 5], usize)> {
+#[inline]
+pub(super) fn short(
+    answer: &Answer,
+    is_v5: bool,
+    client_packet_max: u32,
+) -> Option<([u8; 5], usize)> {
     let first = match answer.kind {
         AckKind::Puback => 0x40,
         AckKind::Pubrec => 0x50,

@@ -249,6 +249,7 @@ impl Shard {
     /// Ends a connection. Sends the last bytes, informs the services, and frees the slot when all
     /// have answered.
     pub(crate) fn end(&mut self, seat: Seat, ending: Ending) {
+        self.copy_series();
         let Some(connection) = self.connection(seat) else {
             return;
         };

@@ -17,6 +17,7 @@ use bifrust_model::{EventKind, Message, Qos, Settings, Topic};
 use bifrust_mqtt_codec::{PacketId, Publish, ReasonCode};
 use bytestring::ByteString;
 use judge::{Verdict, check_features};
+use pipeline::waits_for_copy;
 use refuse::Refusal;
 
 use super::{Ending, Pause, model_qos};
@@ -198,7 +199,11 @@ impl Shard {
         if publication.message.retain && self.tallies.has_limits() {
             self.charge_retained(seat, &publication.message);
         }
-        let needs_store = self.waits_for_copy(&publication.message, token.is_some());
+        let needs_store = waits_for_copy(
+            &self.edge.services.retain,
+            &publication.message,
+            token.is_some(),
+        );
         let Some(session) = self.session(seat) else {
             return;
         };

@@ -66,6 +66,10 @@ impl Shard {
     /// Handles what has arrived before the broker ends the connection. Acknowledgements in it save
     /// repeated messages later.
     pub(crate) fn read_last(&mut self, seat: Seat) {
+        // The report of the last bytes may still be on its way from another worker.
+        if let Some(transport) = self.connection(seat).and_then(|it| it.transport.as_mut()) {
+            transport.socket_mut().assume_readable();
+        }
         self.resume(seat, Pause::Turn);
         // Other clients may have caused this pause. The client stays in `paused_by_quota`, so no new one begins.
         self.resume(seat, Pause::Quota);
@@ -360,7 +364,10 @@ impl Shard {
                         used += frame.total_len();
                         self.heard(seat);
                         self.work += PACKET_WORK;
-                        self.handle(seat, frame, Body::Borrowed(&buffer[start..used]));
+                        let body = &buffer[start..used];
+                        if !self.take_shortcut(seat, frame.first, body) {
+                            self.handle(seat, frame, Body::Borrowed(body));
+                        }
                         continue;
                     }
                     Ok(Next::Part(total)) => Stop::Incomplete(total),
@@ -426,6 +433,12 @@ impl Shard {
     fn handle_packet(&mut self, seat: Seat, packet: Packet) -> Result<(), Ending> {
         if self.is_observed {
             self.observe_packet(seat, &packet);
+        }
+        if matches!(
+            packet,
+            Packet::Subscribe(_) | Packet::Unsubscribe(_) | Packet::Pingreq
+        ) {
+            self.copy_series();
         }
         match packet {
             Packet::Publish(publish) => self.handle_publish(seat, publish),

@@ -60,6 +60,10 @@ impl Handoff {
 /// A message to a shard.
 pub(crate) enum Mail {
     Arrived(Arrival),
+    /// A worker that no longer runs the shard got a report about this socket.
+    Ready {
+        slot: u32,
+    },
     /// For the matching connected subscribers of this shard.
     Publish(Arc<Publication>),
     /// For the chosen member of a shared subscription.

@@ -70,11 +70,16 @@ impl Window {
 
     /// Whether a message with this sequence number may be sent now.
     pub(crate) fn has_room(&self, seq: u64) -> bool {
-        let is_id_free = self
-            .entries
-            .front()
-            .is_none_or(|(first, _)| seq.saturating_sub(*first) < SPAN);
-        self.in_flight < u32::from(self.limit) && is_id_free
+        self.has_room_for(seq, 1)
+    }
+
+    /// The same for `count` messages, with the numbers from `seq` on.
+    #[inline]
+    pub(crate) fn has_room_for(&self, seq: u64, count: usize) -> bool {
+        let end = seq + count as u64;
+        let are_ids_free =
+            (self.entries.front()).is_none_or(|(first, _)| end.saturating_sub(*first) <= SPAN);
+        self.in_flight as usize + count <= self.limit.into() && are_ids_free
     }
 
     /// Number of messages that count against the client's Receive Maximum.
@@ -83,6 +88,7 @@ impl Window {
     }
 
     /// Records that a QoS 1 or 2 message was sent.
+    #[inline]
     pub(crate) fn sent(&mut self, seq: u64, qos: Qos) {
         let progress = match qos {
             Qos::ExactlyOnce => Progress::AwaitPubrec,
@@ -96,6 +102,7 @@ impl Window {
         self.insert(seq, Progress::AwaitPubcomp);
     }
 
+    #[inline]
     fn insert(&mut self, seq: u64, progress: Progress) {
         self.in_flight += 1;
         if self.entries.back().is_none_or(|(last, _)| *last < seq) {
@@ -110,6 +117,19 @@ impl Window {
     /// message.
     pub(crate) fn puback(&mut self, id: u16) -> Result<Option<u64>, WrongAck> {
         self.step(id, Progress::AwaitPuback, Progress::Finishing)
+    }
+
+    /// Like [`puback`](Self::puback) followed by [`done`](Self::done), if the PUBACK is for the oldest message. Otherwise
+    /// returns false and changes nothing.
+    #[inline]
+    pub(crate) fn finish_oldest(&mut self, id: u16) -> bool {
+        let is_oldest = matches!(self.entries.front(), Some((seq, Progress::AwaitPuback)) if packet_id(*seq) == id);
+        if is_oldest {
+            self.in_flight -= 1;
+            self.entries.pop_front();
+            self.drop_finished();
+        }
+        is_oldest
     }
 
     pub(crate) fn pubrec(&mut self, id: u16) -> Result<Pubrec, WrongAck> {
@@ -178,6 +198,11 @@ impl Window {
             self.entries[at].1 = Progress::Free;
             self.in_flight -= 1;
         }
+        self.drop_finished();
+    }
+
+    #[inline]
+    fn drop_finished(&mut self) {
         while let Some((_, Progress::Free)) = self.entries.front() {
             self.entries.pop_front();
         }

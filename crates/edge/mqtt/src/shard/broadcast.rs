@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bifrust_model::{Message, Qos};
 
 use super::Shard;
+use super::series::Series;
 
 /// A message with this many receivers in a shard is a broadcast.
 const RECEIVERS_MIN: usize = 32;
@@ -30,8 +31,10 @@ const BYTES_MAX: usize = 8 << 10;
 #[derive(Default)]
 pub(super) struct Broadcasts {
     slots: Vec<u32>,
+    /// The latest messages, if they are not copied to their receivers yet.
+    pub(super) series: Option<Series>,
     /// Bytes of the messages since the last pass; each message counts once.
-    bytes: usize,
+    pub(super) bytes: usize,
     /// The sum of the gaps of `slots`.
     gap: Duration,
     /// `None` before the first pass.
@@ -41,7 +44,15 @@ pub(super) struct Broadcasts {
 impl Broadcasts {
     /// When the next pass is due, if connections wait for it.
     pub(super) fn due(&self) -> Option<Instant> {
-        self.next_pass.filter(|_| !self.slots.is_empty())
+        self.next_pass.filter(|_| self.has_waiting())
+    }
+
+    fn has_waiting(&self) -> bool {
+        !self.slots.is_empty() || self.series.is_some()
+    }
+
+    fn is_due(&self, now: Instant) -> bool {
+        self.bytes >= BYTES_MAX || self.next_pass.is_none_or(|due| due <= now)
     }
 
     fn add(&mut self, slot: u32, qos: Qos) {
@@ -51,7 +62,7 @@ impl Broadcasts {
 
     /// Returns the waiting connections if their pass is due.
     fn take_due(&mut self, now: Instant) -> Option<Vec<u32>> {
-        if self.bytes < BYTES_MAX && self.next_pass.is_some_and(|due| now < due) {
+        if !self.is_due(now) {
             return None;
         }
         let earliest = now.checked_sub(BURST).unwrap_or(now);
@@ -87,18 +98,32 @@ impl Shard {
 
     /// Writes to the connections with broadcasts, if their pass is due.
     pub(super) fn flush_broadcasts(&mut self) {
-        if self.broadcasts.slots.is_empty() {
+        if !self.broadcasts.has_waiting() {
             return;
         }
-        let slots = self.broadcasts.take_due(Instant::now());
-        for slot in slots.unwrap_or_default() {
-            // The slot may have a new connection by now.
-            if let Some(connection) = self.connections.get_mut(slot as usize)
-                && std::mem::take(&mut connection.has_broadcast)
-            {
-                self.flush_connection(slot);
-            }
+        let now = Instant::now();
+        if self.broadcasts.is_due(now)
+            && let Some(series) = self.broadcasts.series.take()
+        {
+            self.deliver_series(&series, true);
         }
+        for slot in self.broadcasts.take_due(now).unwrap_or_default() {
+            self.flush_broadcast(slot);
+        }
+    }
+
+    /// Writes to a connection if it still waits for a pass. The slot may have a new connection by now.
+    pub(super) fn flush_broadcast(&mut self, slot: u32) {
+        if let Some(connection) = self.connections.get_mut(slot as usize)
+            && std::mem::take(&mut connection.has_broadcast)
+        {
+            self.flush_connection(slot);
+        }
+    }
+
+    /// Whether broadcasts wait to be copied to their receivers.
+    pub(crate) fn has_series(&self) -> bool {
+        self.broadcasts.series.is_some()
     }
 }
 

@@ -12,6 +12,7 @@ use bifrust_mqtt_codec::{
 use bytes::BytesMut;
 
 use super::Shard;
+use super::receiver::delivered_qos;
 use super::turns::DELIVERY_WORK;
 use crate::connection::{Connection, Ending, codec_qos};
 use crate::fault::{Fault, planted};
@@ -26,7 +27,7 @@ use crate::subscriptions::{LocalMatch, Target};
 pub(crate) const OUT_MAX: usize = 64 << 10;
 
 /// Payloads above this size in bytes are not copied into the socket's buffer.
-const COPY_MAX: usize = 8 << 10;
+pub(crate) const COPY_MAX: usize = 8 << 10;
 
 const QUEUE_FULL: &str = "the session's queue is full";
 
@@ -39,7 +40,7 @@ pub(crate) enum Unsent {
 }
 
 /// Caches the encoded message for receivers with equal options. Unused for a single receiver.
-struct Templates<'a> {
+pub(super) struct Templates<'a> {
     message: &'a Message,
     expiry: Option<u32>,
     /// By version, QoS and RETAIN; `None` for a single receiver.
@@ -51,31 +52,47 @@ struct Templates<'a> {
 }
 
 impl<'a> Templates<'a> {
-    fn new(message: &'a Message, expiry: Option<u32>, receivers: usize) -> Self {
+    pub(super) fn new(
+        message: &'a Message,
+        expiry: Option<u32>,
+        receivers: usize,
+        is_broadcast: bool,
+    ) -> Self {
         Self {
             message,
             expiry,
             made: (receivers > 1).then(Default::default),
-            is_broadcast: false,
+            is_broadcast,
             charge: None,
         }
     }
 
-    fn get(&mut self, version: Version, qos: Qos, retain: bool) -> Option<Rc<PublishTemplate>> {
+    #[inline]
+    fn get(&mut self, version: Version, qos: Qos, retain: bool) -> Option<&Rc<PublishTemplate>> {
         let is_v5 = version == Version::V5;
         let at = usize::from(is_v5) * 6 + usize::from(qos.level()) * 2 + usize::from(retain);
         let made = &mut self.made.as_mut()?[at];
         if made.is_none() {
-            let head = head(self.message, version, qos, retain, self.expiry, &[]);
-            *made = PublishTemplate::from_head(&head, &self.message.payload)
-                .ok()
-                .map(Rc::new);
+            *made = template(self.message, version, qos, retain, self.expiry);
         }
-        made.clone()
+        made.as_ref()
     }
 }
 
-fn head<'a>(
+#[cold]
+fn template(
+    message: &Message,
+    version: Version,
+    qos: Qos,
+    retain: bool,
+    expiry: Option<u32>,
+) -> Option<Rc<PublishTemplate>> {
+    let head = head(message, version, qos, retain, expiry, &[]);
+    let template = PublishTemplate::from_head(&head, &message.payload);
+    template.ok().map(Rc::new)
+}
+
+pub(super) fn head<'a>(
     message: &'a Message,
     version: Version,
     qos: Qos,
@@ -93,7 +110,7 @@ fn head<'a>(
 
 impl Shard {
     /// Delivers a publication to its matching sessions.
-    pub(crate) fn deliver_live(&mut self, publication: &Arc<Publication>, local: &LocalMatch) {
+    pub(crate) fn deliver_live(&mut self, publication: &Arc<Publication>, local: &Arc<LocalMatch>) {
         let message = &publication.message;
         let Ok(expiry) = self.left_of(message) else {
             self.metrics.dropped(Drop::Expired);
@@ -105,24 +122,37 @@ impl Shard {
         {
             self.charge_copies(first.slot, local.targets.len(), message);
         }
-        let mut templates = Templates::new(message, expiry, local.targets.len());
-        templates.is_broadcast = self.begin_broadcast(message, local.targets.len());
-        for target in &local.targets {
-            if self.withholds(target.slot, message) {
-                continue;
-            }
-            if target.has_no_local
-                && !planted(Fault::NoLocalIgnored)
-                && self.is_own(target, message)
-            {
-                let (tenant, topic) = (publication.tenant.number, message.topic.as_str());
-                if let Some(own) = self.subscriptions.own_target(target.slot, tenant, topic) {
-                    self.deliver_to(publication, &own, &mut templates);
-                }
-                continue;
-            }
-            self.deliver_to(publication, target, &mut templates);
+        let is_broadcast = self.begin_broadcast(message, local.targets.len());
+        if is_broadcast && self.join_series(publication, local) {
+            return;
         }
+        self.copy_series();
+        let mut templates = Templates::new(message, expiry, local.targets.len(), is_broadcast);
+        for target in &local.targets {
+            self.deliver_if_wanted(publication, target, &mut templates);
+        }
+    }
+
+    /// Delivers to one session, unless its ACL or No Local forbids that.
+    #[inline]
+    pub(super) fn deliver_if_wanted(
+        &mut self,
+        publication: &Arc<Publication>,
+        target: &Target,
+        templates: &mut Templates<'_>,
+    ) {
+        let message = &publication.message;
+        if self.withholds(target.slot, message) {
+            return;
+        }
+        if target.has_no_local && !planted(Fault::NoLocalIgnored) && self.is_own(target, message) {
+            let (tenant, topic) = (publication.tenant.number, message.topic.as_str());
+            if let Some(own) = self.subscriptions.own_target(target.slot, tenant, topic) {
+                self.deliver_to(publication, &own, templates);
+            }
+            return;
+        }
+        self.deliver_to(publication, target, templates);
     }
 
     fn is_own(&mut self, target: &Target, message: &Message) -> bool {
@@ -160,11 +190,7 @@ impl Shard {
             return false;
         };
         let message = &publication.message;
-        let qos = if planted(Fault::QosNotLowered) {
-            message.qos
-        } else {
-            message.qos.min(target.qos)
-        };
+        let qos = delivered_qos(message.qos, target);
         let retain =
             message.retain && (target.retain_as_published || planted(Fault::RetainPassedOn));
         let is_free = session.queue.is_empty()
@@ -173,7 +199,7 @@ impl Shard {
             // Topic aliases and subscription identifiers differ between clients.
             let is_alike = session.known_topics().is_none() && target.ids.is_none();
             let template = is_alike.then(|| templates.get(version, qos, retain));
-            let template = template.flatten();
+            let template = template.flatten().cloned();
             self.write_live(target, qos, retain, templates, template);
             return true;
         }
@@ -230,13 +256,7 @@ impl Shard {
             }
         };
         if written.is_ok() {
-            if qos != Qos::AtMostOnce
-                && let Some(session) = connection.session()
-            {
-                session.next_seq += 1;
-                session.window.sent(seq, qos);
-            }
-            connection.untallied = connection.untallied.wrapping_add(1);
+            let _ = connection.number_deliveries(qos, 1); // It returns `id`.
             if self.metrics.sent(qos) {
                 self.time_delivery(message);
             }

@@ -166,7 +166,7 @@ impl Shard {
         let Some(connection) = self.connection(seat) else {
             return;
         };
-        if connection.is_retrying {
+        if connection.is_retrying || connection.session().is_none_or(|it| it.durable.is_none()) {
             return;
         }
         let pace = connection.pace();

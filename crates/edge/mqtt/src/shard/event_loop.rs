@@ -1,31 +1,47 @@
-//! One turn of a shard: it asks the kernel which sockets are ready, handles its mail, reads, and writes.
+//! One turn of a shard: it handles its mail, reads from the sockets that are ready, and writes.
 
-use std::os::fd::{AsFd as _, BorrowedFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::Waker;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use mio::Events;
+use rustix::event::epoll::EventFlags;
 
 use super::timer::STEP_MS;
 use super::{READ_BUFFER, Shard};
 use crate::connection::Ending;
+use crate::epoll::Source;
 
 impl Shard {
-    /// Becomes readable when one of the shard's sockets is ready.
-    pub(crate) fn sockets_fd(&self) -> BorrowedFd<'_> {
-        self.sockets.registry().as_fd()
+    /// Records a report of the kernel about a socket, which is then served in the next turn.
+    pub(crate) fn note_ready(&mut self, slot: u32, flags: EventFlags) {
+        self.reports.add(slot as usize);
+        if let Some(connection) = self.connections.get_mut(slot as usize)
+            && let Some(transport) = &mut connection.transport
+        {
+            let socket = transport.socket_mut();
+            socket.note(flags);
+            if socket.is_readable() || connection.is_write_blocked {
+                self.wake(slot);
+            }
+        }
     }
 
-    /// Notes that a socket may be ready.
-    pub(crate) fn note_ready(&mut self) {
-        self.may_have_events = true;
+    /// Registers a socket with the worker that runs the shard now. The slot may have a new connection, which does no harm.
+    pub(super) fn register_again(&mut self, slot: u32) {
+        let shard = self.id;
+        if let Some(seat) = self.seat(slot)
+            && let Some(transport) = &mut self.connections[slot as usize].transport
+            && let Err(error) =
+                (transport.socket_mut()).register_again(&self.epoll, Source::Socket { shard, slot })
+        {
+            let ending = Ending::lost(format!("cannot watch the socket: {error}"));
+            self.end(seat, ending);
+        }
     }
 
     /// Whether the shard needs a turn. If not, `waker` is woken by its next mail.
     pub(crate) fn has_work(&self, waker: &Waker) -> bool {
-        self.may_have_events
-            || self.must_flush
+        self.must_flush
             || !self.woken.is_empty()
             || self.turns.has_waiting()
             || self.post.has_waiting()
@@ -38,10 +54,10 @@ impl Shard {
     }
 
     /// Handles mail, ready sockets and timers. With `posts`, sends its mail to the other shards before any write.
-    pub(crate) fn begin_turn(&mut self, events: &mut Events, posts: bool) {
+    pub(crate) fn begin_turn(&mut self, posts: bool) {
         self.is_in_turn = true;
         self.guarded(|shard| {
-            shard.read_all(events);
+            shard.read_all();
             if posts {
                 shard.post_all_outgoing();
             }
@@ -84,13 +100,10 @@ impl Shard {
         );
     }
 
-    fn read_all(&mut self, events: &mut Events) {
+    fn read_all(&mut self) {
         self.refresh_clock();
         self.end_doomed();
         let is_tick = self.now_ms / STEP_MS != self.ticked_ms / STEP_MS;
-        if self.may_have_events || is_tick {
-            self.take_events(events);
-        }
         // A connection that has to wait in this turn continues in the next, after quiet ones were seen.
         let has_waiting = self.turns.has_waiting();
         self.take_mail();
@@ -105,27 +118,6 @@ impl Shard {
         self.run_visits();
         if is_tick {
             self.tick();
-        }
-    }
-
-    fn take_events(&mut self, events: &mut Events) {
-        self.may_have_events = false;
-        // Sockets that a signal or a full list leaves out stay ready, and the worker sees them again.
-        let _ = self.sockets.poll(events, Some(Duration::ZERO));
-        for event in events.iter() {
-            let slot = event.token().0;
-            self.reports.add(slot);
-            let Some(connection) = self.connections.get_mut(slot) else {
-                continue;
-            };
-            let Some(transport) = &mut connection.transport else {
-                continue;
-            };
-            let socket = transport.socket_mut();
-            socket.note(event);
-            if socket.is_readable() || connection.is_write_blocked {
-                self.wake(u32::try_from(slot).unwrap_or(u32::MAX));
-            }
         }
     }
 

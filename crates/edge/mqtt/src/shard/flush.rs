@@ -6,10 +6,10 @@ use std::num::NonZeroU64;
 
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Packet, ReasonCode, encode_within};
-use mio::Token;
 
 use super::{HANDSHAKES_PER_TURN, Shard};
 use crate::connection::{Ending, LINGER_MS, Pause, Phase};
+use crate::epoll::Source;
 use crate::mailbox::Seat;
 use crate::metrics::Way;
 use crate::shard::timer::{STEP_MS, Timer};
@@ -127,9 +127,10 @@ impl Shard {
                 Ok(()) => self.return_buffer(slot),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     connection.is_write_blocked = true;
+                    let shard = self.id;
                     if let Some(transport) = &mut connection.transport
                         && let Err(error) = (transport.socket_mut())
-                            .watch_writes(self.sockets.registry(), Token(slot as usize))
+                            .watch_writes(&self.epoll, Source::Socket { shard, slot })
                     {
                         return self.write_failed(slot, &error);
                     }

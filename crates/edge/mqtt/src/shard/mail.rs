@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use bifrust_fair_queue::{FairQueue, Weights};
-use mio::Token;
 
 use super::Shard;
 use super::turns::{DELIVERY_WORK, Owner, SOCKET_WORK};
+use crate::epoll::Source;
 use crate::mailbox::{Arrival, Completion, Handed, Mail, Seat};
 use crate::transport::{Socket, Transport};
 
@@ -109,8 +109,9 @@ impl Shard {
             Some(listener) if !self.is_stopping => listener,
             _ => return self.turn_away(listener),
         };
-        let slot = Token(self.connections.vacant_key());
-        let socket = Socket::register(stream, self.sockets.registry(), slot);
+        let slot = u32::try_from(self.connections.vacant_key()).unwrap_or(u32::MAX);
+        let shard = self.id;
+        let socket = Socket::register(stream, &self.epoll, Source::Socket { shard, slot });
         match socket.and_then(|socket| Transport::new(settled, socket, peer)) {
             Ok(transport) => self.admit(listener, transport),
             Err(error) => {
@@ -156,7 +157,10 @@ impl Shard {
                 handed.add(&publication, 1);
             }
             Mail::Arrived(arrival) => self.arrive(arrival),
-            other => self.handle_mail(other),
+            page => {
+                self.copy_series();
+                self.handle_mail(page);
+            }
         }
         self.work += DELIVERY_WORK; // publishes without receivers cost a lookup too
     }
@@ -175,6 +179,7 @@ impl Shard {
                 deliveries,
             } => self.pushed(to, epoch, deliveries),
             Mail::Kick { to } => self.kicked(to),
+            Mail::Ready { slot } => self.register_again(slot),
             Mail::Completed { to, what, ticket } => {
                 self.stores.end(ticket);
                 self.complete(to, what);

@@ -89,6 +89,7 @@ impl Shard {
 
     /// Delivers a message to a member in this shard, or passes it on if the member cannot take it.
     pub(crate) fn deliver_shared(&mut self, to: Seat, shared: Shared) {
+        self.copy_series();
         if self.tallies.has_limits() && self.session(to).is_some() {
             self.charge_copies(to.slot, 1, &shared.publication.message);
         }
@@ -389,6 +390,7 @@ impl Shard {
         tenant: TenantNumber,
         filter: &TopicFilter,
     ) -> Option<(usize, RouteStep)> {
+        self.copy_series();
         let removed = if filter.is_shared() {
             self.subscriptions.leave(seat, filter)
         } else {

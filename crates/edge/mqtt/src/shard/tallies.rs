@@ -113,6 +113,12 @@ impl Tallies {
         self.limited > 0
     }
 
+    /// Whether this tenant has quotas.
+    #[inline]
+    pub(crate) fn is_limited(&self, id: TallyId) -> bool {
+        self.has_limits() && self.all[id.0 as usize].limits.is_some()
+    }
+
     /// Counts a write to a connection that had `unsent` bytes of MQTT before it.
     #[inline]
     pub(super) fn count_write(&mut self, connection: &mut Connection, unsent: usize) {

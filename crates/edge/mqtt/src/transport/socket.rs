@@ -6,12 +6,14 @@
 use std::cell::Cell;
 use std::io::{self, IoSlice, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
-use std::os::fd::AsRawFd as _;
 
-use mio::event::Event;
-use mio::unix::SourceFd;
-use mio::{Interest, Registry, Token};
+use rustix::event::epoll::EventFlags;
 use rustix::net::SendFlags;
+
+use crate::epoll::{Epoll, Source};
+
+/// What the kernel reports about every socket: new bytes, and the end of the stream.
+const READS: EventFlags = (EventFlags::IN.union(EventFlags::RDHUP)).union(EventFlags::ET);
 
 pub(crate) struct Socket {
     stream: TcpStream,
@@ -21,45 +23,53 @@ pub(crate) struct Socket {
     is_writable: Cell<bool>,
     /// Whether the kernel also reports when the socket has room again.
     has_write_reports: bool,
+    /// The worker that gets the reports.
+    worker: u8,
 }
 
 impl Socket {
-    /// Has the kernel report under `token` when a non-blocking socket can be read, until the socket is dropped.
-    pub(crate) fn register(
-        stream: TcpStream,
-        registry: &Registry,
-        token: Token,
-    ) -> io::Result<Self> {
-        registry.register(
-            &mut SourceFd(&stream.as_raw_fd()),
-            token,
-            Interest::READABLE,
-        )?;
+    /// Has the kernel report when a non-blocking socket can be read, until the socket is dropped.
+    pub(crate) fn register(stream: TcpStream, epoll: &Epoll, source: Source) -> io::Result<Self> {
+        epoll.add(&stream, source, READS)?;
         Ok(Self {
             stream,
             is_readable: false,
             is_ended: false,
             is_writable: Cell::new(true),
             has_write_reports: false,
+            worker: epoll.worker(),
         })
+    }
+
+    /// Has the kernel report to this worker from now on, beginning with the socket's present state.
+    pub(crate) fn register_again(&mut self, epoll: &Epoll, source: Source) -> io::Result<()> {
+        let mut flags = READS;
+        flags.set(EventFlags::OUT, self.has_write_reports);
+        epoll.take_over(self.worker, &self.stream, source, flags)?;
+        self.worker = epoll.worker();
+        Ok(())
     }
 
     /// Has the kernel also report when the socket has room. Most sockets are never full, and asking from the start would
     /// cost each new one a report.
-    pub(crate) fn watch_writes(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
+    pub(crate) fn watch_writes(&mut self, epoll: &Epoll, source: Source) -> io::Result<()> {
         if std::mem::replace(&mut self.has_write_reports, true) {
             return Ok(());
         }
-        let interest = Interest::READABLE | Interest::WRITABLE;
-        registry.reregister(&mut SourceFd(&self.stream.as_raw_fd()), token, interest)
+        self.register_again(epoll, source)
     }
 
     /// Records a report of the kernel.
-    pub(crate) fn note(&mut self, event: &Event) {
-        self.is_ended |= event.is_read_closed() || event.is_error();
-        self.is_readable |= event.is_readable() || self.is_ended;
-        *self.is_writable.get_mut() |=
-            event.is_writable() || event.is_write_closed() || event.is_error();
+    pub(crate) fn note(&mut self, flags: EventFlags) {
+        let is_broken = flags.intersects(EventFlags::HUP | EventFlags::ERR);
+        self.is_ended |= is_broken || flags.contains(EventFlags::RDHUP);
+        self.is_readable |= flags.contains(EventFlags::IN) || self.is_ended;
+        *self.is_writable.get_mut() |= is_broken || flags.contains(EventFlags::OUT);
+    }
+
+    /// Lets the next read ask the kernel, although no report has arrived.
+    pub(crate) fn assume_readable(&mut self) {
+        self.is_readable = true;
     }
 
     pub(crate) fn is_readable(&self) -> bool {

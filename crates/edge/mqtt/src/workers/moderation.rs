@@ -11,7 +11,7 @@ use std::time::Duration;
 const GAP: Duration = Duration::from_micros(200);
 
 /// A load is heavy from this many reports of ready sockets per second,
-const REPORTS_MIN: f32 = 40_000.0;
+const REPORTS_MIN: f32 = 20_000.0;
 
 /// if they concern at least this many sockets.
 const SOCKETS_MIN: u32 = 32;
@@ -54,9 +54,9 @@ mod tests {
 
     #[test]
     fn only_many_packets_of_many_clients_cause_a_pause() {
-        assert_eq!(gap_after(16, 1_001), Some(GAP));
-        assert_eq!(gap_after(1_000, 1_001), Some(GAP));
+        assert_eq!(gap_after(16, 501), Some(GAP));
+        assert_eq!(gap_after(1_000, 501), Some(GAP));
         assert_eq!(gap_after(15, 100_000), None);
-        assert_eq!(gap_after(1_000, 999), None);
+        assert_eq!(gap_after(1_000, 499), None);
     }
 }

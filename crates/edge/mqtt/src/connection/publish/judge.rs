@@ -95,11 +95,7 @@ impl Shard {
             return refused(topic);
         };
         let version = auth.version();
-        let bit = 1 << (qos.level() * 2 + u8::from(retain));
-        if let Some(memo) = &session.memo
-            && memo.access.0 == version
-            && memo.access.1 & bit != 0
-        {
+        if (session.memo.as_ref()).is_some_and(|memo| memo.permits(version, qos, retain)) {
             return Verdict::Allowed(topic);
         }
         let action = Action::Publish {
@@ -113,10 +109,7 @@ impl Shard {
                     && (session.grant()).is_none_or(|grant| grant.permissions.are_fixed())
                     && let Some(memo) = &mut session.memo
                 {
-                    if memo.access.0 != version {
-                        memo.access = (version, 0);
-                    }
-                    memo.access.1 |= bit;
+                    memo.permit(version, qos, retain);
                 }
                 if self.is_granted(seat, access, bypass) {
                     Verdict::Allowed(topic)

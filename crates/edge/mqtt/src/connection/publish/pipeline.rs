@@ -9,7 +9,7 @@ use bifrust_inbox::{InboundId, InboxError};
 use bifrust_model::{EventKind, Hlc, Message, Qos, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::Access;
-use bifrust_retain::RetainError;
+use bifrust_retain::{Retain, RetainError};
 
 use super::refuse::Refusal;
 use super::{PIPELINE_MAX, is_unkeepable};
@@ -42,17 +42,6 @@ impl Shard {
         }
     }
 
-    /// Whether a message is routed only after its retained copy is stored.
-    ///
-    /// On a single node, new subscriptions wait for the copies of QoS 0 messages that are under way, so these messages
-    /// are routed at once. Other nodes do not know of these copies: a client there could get the message live, subscribe
-    /// again, and then get the older retained message.
-    pub(super) fn waits_for_copy(&self, message: &Message, is_answered: bool) -> bool {
-        let is_shared = || self.edge.services.retain.is_shared();
-        let is_kept = message.retain && message.weight() <= DURABLE_MAX;
-        message.retain && is_answered || is_kept && is_shared()
-    }
-
     /// Stores the retained copy before the message is routed, unless the message need not wait.
     fn store_copy(&mut self, seat: Seat, number: u64) {
         let edge = self.edge.clone();
@@ -65,30 +54,35 @@ impl Shard {
         if !waiting.publication.message.retain || waiting.is_stored {
             return self.match_waiting(seat, number);
         }
-        let is_answered = waiting.token.is_some();
-        let publication = waiting.publication.clone();
-        // `publish_begun` has given it the stamp of the first attempt, which it has to keep.
-        let is_dated_back = waiting.is_repeated && publication.key.is_some();
-        if !self.waits_for_copy(&publication.message, is_answered) {
+        let Publication {
+            tenant, message, ..
+        } = &waiting.publication;
+        if !waits_for_copy(&edge.services.retain, message, waiting.token.is_some()) {
+            let publication = waiting.publication.clone();
             self.store_unasked(seat, &publication);
             return self.match_waiting(seat, number);
         }
-        let waiting = (self.publisher(seat)).and_then(|session| session.inbound.get(number));
-        if let Some(waiting) = waiting {
-            waiting.stage = Stage::Store;
-        }
-        let Publication {
-            tenant, message, ..
-        } = publication;
-        let done = self.store_reply(seat, tenant.number, message.weight(), move |result| {
+        waiting.stage = Stage::Store;
+        let (tenant, bytes) = (tenant.number, message.weight());
+        let done = self.store_reply(seat, tenant, bytes, move |result| {
             Completion::Retained(number, result)
         });
+        let waiting = (self.publisher(seat)).and_then(|session| session.inbound.get(number));
+        let waiting = waiting.expect("it was found above");
+        let Publication {
+            tenant,
+            message,
+            key,
+            ..
+        } = &waiting.publication;
+        // `publish_begun` has given it the stamp of the first attempt, which it has to keep.
+        let is_dated_back = waiting.is_repeated && key.is_some();
         if is_dated_back {
             let stamp = message.stamp;
             let stored = move |result: Result<_, _>| done(result.map(|_| stamp));
-            (edge.services.retain).store(&tenant, &message, Box::new(stored));
+            (edge.services.retain).store(tenant, message, Box::new(stored));
         } else {
-            edge.keeper.keep(&tenant, &message, done);
+            edge.keeper.keep(tenant, message, done);
         }
         self.wait_for_stores(seat);
     }
@@ -421,6 +415,16 @@ impl Shard {
             self.resume(seat, Pause::Publish);
         }
     }
+}
+
+/// Whether a message is routed only after its retained copy is stored.
+///
+/// On a single node, new subscriptions wait for the copies of QoS 0 messages that are under way, so these messages
+/// are routed at once. Other nodes do not know of these copies: a client there could get the message live, subscribe
+/// again, and then get the older retained message.
+pub(super) fn waits_for_copy(retain: &Retain, message: &Message, is_answered: bool) -> bool {
+    let is_kept = message.retain && message.weight() <= DURABLE_MAX;
+    message.retain && is_answered || is_kept && retain.is_shared()
 }
 
 /// Whether the failed command has certainly not been applied.

@@ -1,0 +1,176 @@
+//! Asks the kernel which sockets are ready. Each worker has one epoll instance, so that a single system call lets it
+//! sleep and tells it what to do.
+//!
+//! A shard that moves to another worker leaves its sockets registered with the old one. That worker passes the next report
+//! of a socket on by mail, and the shard then registers the socket with its new worker. So idle sockets cost nothing
+//! when a shard moves.
+
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::buffer::spare_capacity;
+use rustix::event::Timespec;
+use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
+use rustix::io::Errno;
+
+/// Maximum number of reports that a worker takes from the kernel at once. The others come with the next call.
+const REPORTS_MAX: usize = 4096;
+
+/// What a report is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    Socket {
+        shard: u16,
+        slot: u32,
+    },
+    /// The listener with this index.
+    Listener(u32),
+    /// The eventfd that wakes the worker.
+    Bell,
+}
+
+const LISTENER: u16 = u16::MAX - 1;
+const BELL: u16 = u16::MAX;
+
+impl Source {
+    fn encode(self) -> EventData {
+        let (high, low) = match self {
+            Self::Socket { shard, slot } => (shard, slot),
+            Self::Listener(index) => (LISTENER, index),
+            Self::Bell => (BELL, 0),
+        };
+        EventData::new_u64(u64::from(high) << 32 | u64::from(low))
+    }
+
+    fn decode(data: EventData) -> Self {
+        match ((data.u64() >> 32) as u16, data.u64() as u32) {
+            (BELL, _) => Self::Bell,
+            (LISTENER, index) => Self::Listener(index),
+            (shard, slot) => Self::Socket { shard, slot },
+        }
+    }
+}
+
+/// The epoll instance of one worker, with access to those of the others.
+#[derive(Clone)]
+pub(crate) struct Epoll {
+    all: Arc<[OwnedFd]>,
+    worker: u8,
+}
+
+impl Epoll {
+    /// One for each of `count` workers.
+    pub(crate) fn for_workers(count: usize) -> io::Result<Vec<Self>> {
+        let all = (0..count).map(|_| epoll::create(CreateFlags::CLOEXEC));
+        let all: Arc<[_]> = all.collect::<Result<_, _>>()?;
+        let of = |worker| {
+            let all = all.clone();
+            Self { all, worker }
+        };
+        Ok((0..=u8::MAX).take(count).map(of).collect())
+    }
+
+    pub(crate) fn worker(&self) -> u8 {
+        self.worker
+    }
+
+    fn own(&self) -> &OwnedFd {
+        &self.all[usize::from(self.worker)]
+    }
+
+    /// Registers a file until it is closed or removed. If it is ready already, that is reported too.
+    pub(crate) fn add(&self, file: impl AsFd, source: Source, flags: EventFlags) -> io::Result<()> {
+        Ok(epoll::add(self.own(), file, source.encode(), flags)?)
+    }
+
+    /// Like [`add`](Self::add), for a file that is registered with the worker `from`, which may be this one.
+    pub(crate) fn take_over(
+        &self,
+        from: u8,
+        file: impl AsFd,
+        source: Source,
+        flags: EventFlags,
+    ) -> io::Result<()> {
+        if from == self.worker {
+            return Ok(epoll::modify(self.own(), file, source.encode(), flags)?);
+        }
+        self.add(&file, source, flags)?;
+        Ok(epoll::delete(&self.all[usize::from(from)], file)?)
+    }
+
+    pub(crate) fn remove(&self, file: impl AsFd) {
+        let _ = epoll::delete(self.own(), file); // This fails only if the file is not registered.
+    }
+
+    /// Sleeps until a file is ready, at most for `timeout`, which is rounded up to whole milliseconds.
+    pub(crate) fn wait(&self, ready: &mut Ready, timeout: Option<Duration>) {
+        let mut timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
+        ready.0.clear();
+        // A signal ends the call without reports, even if files are ready.
+        while epoll::wait(self.own(), spare_capacity(&mut ready.0), timeout.as_ref())
+            == Err(Errno::INTR)
+        {
+            timeout = Some(Timespec::default());
+        }
+    }
+}
+
+/// The reports of the last [`Epoll::wait`].
+pub(crate) struct Ready(Vec<Event>);
+
+impl Ready {
+    pub(crate) fn new() -> Self {
+        Self(Vec::with_capacity(REPORTS_MAX))
+    }
+
+    pub(crate) fn pop_all(&mut self) -> impl Iterator<Item = (Source, EventFlags)> {
+        (self.0.drain(..)).map(|event| (Source::decode(event.data), event.flags))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+    use std::os::unix::net::UnixStream;
+
+    use super::*;
+
+    const FLAGS: EventFlags = EventFlags::IN.union(EventFlags::ET);
+    const SOCKET: Source = Source::Socket {
+        shard: 63,
+        slot: u32::MAX,
+    };
+
+    fn reports(epoll: &Epoll) -> Vec<Source> {
+        let mut ready = Ready::new();
+        epoll.wait(&mut ready, Some(Duration::ZERO));
+        ready.pop_all().map(|(source, _)| source).collect()
+    }
+
+    #[test]
+    fn a_report_names_its_source() {
+        for source in [SOCKET, Source::Listener(7), Source::Bell] {
+            assert_eq!(Source::decode(source.encode()), source);
+        }
+    }
+
+    #[test]
+    fn a_worker_that_takes_a_socket_over_learns_of_unread_bytes() {
+        let epolls = Epoll::for_workers(2).unwrap();
+        let (socket, mut peer) = UnixStream::pair().unwrap();
+        epolls[0].add(&socket, SOCKET, FLAGS).unwrap();
+        peer.write_all(b"a").unwrap();
+        assert_eq!(reports(&epolls[0]), [SOCKET]);
+        // The shard may have moved on, or back, before it gets the report.
+        for (from, to) in [(0, 0), (0, 1), (1, 0)] {
+            assert_eq!(reports(&epolls[to]), []);
+            epolls[to].take_over(from, &socket, SOCKET, FLAGS).unwrap();
+            assert_eq!(reports(&epolls[to]), [SOCKET]);
+            peer.write_all(b"b").unwrap();
+            assert_eq!(reports(&epolls[1 - to]), []);
+            assert_eq!(reports(&epolls[to]), [SOCKET]);
+        }
+    }
+}
