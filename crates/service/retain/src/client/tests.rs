@@ -163,6 +163,19 @@ fn clears_are_forgotten_in_time_and_remembered_over_a_restart() {
 }
 
 #[test]
+fn a_stored_topic_is_not_taken_for_a_new_one_before_or_after_a_restart() {
+    let store = Store::memory(&keyspaces());
+    for stamp in [10, 20] {
+        let bed = Bed::over(store.clone());
+        bed.store("a", "newer", Hlc(stamp));
+        bed.store("a", "older", Hlc(stamp - 1));
+        assert_eq!(bed.page("a", None, 1, 0).messages[0].payload, "newer");
+        assert_eq!(bed.topics.value(), 1);
+        bed.node.stop();
+    }
+}
+
+#[test]
 fn a_topic_too_long_for_a_key_is_refused() {
     let bed = Bed::new();
     let long = message(&"a/".repeat(33_000), "x", Hlc(1));
