@@ -7,6 +7,7 @@ pub(crate) mod deliver;
 mod durable;
 mod event_loop;
 mod flush;
+mod keep_alive;
 mod mail;
 mod quotas;
 pub(crate) mod receiver;
@@ -498,30 +499,6 @@ impl Shard {
             }
             Timer::Route => {}
         }
-    }
-
-    /// Ends a client that was silent for one and a half times its keep alive (MQTT-3.1.2-22).
-    fn check_keep_alive(&mut self, seat: Seat) {
-        let now_ms = self.now_ms;
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        if !matches!(connection.phase, Phase::Serving(_)) {
-            return;
-        }
-        let allowed = u64::from(connection.keep_alive) * 1500;
-        if connection.pauses.has(Pause::Output) {
-            self.press(seat);
-        }
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        let alive = connection.alive_ms(now_ms);
-        if alive + allowed > now_ms {
-            self.wheel.arm(alive + allowed, seat, Timer::KeepAlive);
-            return;
-        }
-        self.end(seat, Ending::idle());
     }
 
     fn end_cut_off(&mut self) {

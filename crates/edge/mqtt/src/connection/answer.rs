@@ -251,6 +251,7 @@ impl Shard {
 
     fn send_answer(&mut self, seat: Seat, answer: Answer) {
         if answer.kind == AckKind::Pingresp {
+            self.copy_series();
             return self.send_packet(seat, &Packet::Pingresp);
         }
         let Some(packet_id) = PacketId::new(answer.packet_id) else {

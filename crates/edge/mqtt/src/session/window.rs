@@ -256,6 +256,20 @@ mod tests {
     }
 
     #[test]
+    fn only_the_oldest_message_of_qos_1_finishes_in_one_step() {
+        let mut window = Window::new(4);
+        (1..=3).for_each(|seq| window.sent(seq, Qos::AtLeastOnce));
+        window.sent(4, Qos::ExactlyOnce);
+        assert!(!window.finish_oldest(2) && !window.finish_oldest(0));
+        assert_eq!(window.puback(2), Ok(Some(2)));
+        window.done(2);
+        assert!(window.finish_oldest(1) && window.finish_oldest(3));
+        assert!(!window.finish_oldest(4));
+        assert!(window.has_room_for(5, 3) && !window.has_room_for(5, 4));
+        assert!(window.has_room_for(65_537, 2) && !window.has_room_for(65_537, 3));
+    }
+
+    #[test]
     fn exactly_once_takes_its_three_steps() {
         let mut window = Window::new(10);
         window.sent(1, Qos::ExactlyOnce);

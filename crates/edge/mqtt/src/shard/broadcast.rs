@@ -34,7 +34,7 @@ pub(super) struct Broadcasts {
     /// The latest messages, if they are not copied to their receivers yet.
     pub(super) series: Option<Series>,
     /// Bytes of the messages since the last pass; each message counts once.
-    pub(super) bytes: usize,
+    bytes: usize,
     /// The sum of the gaps of `slots`.
     gap: Duration,
     /// `None` before the first pass.

@@ -4,8 +4,8 @@
 //! Copying each message as it arrives would visit every receiver once per message, and would fill a buffer for each. A series
 //! checks a receiver once, and writes its bytes while they are in the processor's cache.
 //!
-//! Clients must not notice the delay. So the shard calls [`Shard::copy_series`] before it delivers anything else, answers a
-//! request, removes a subscription or ends a connection.
+//! Clients must not notice the delay. So the shard calls [`Shard::copy_series`] before it delivers anything else, handles a
+//! SUBSCRIBE, answers a PINGREQ, removes a subscription or ends a connection.
 
 use std::sync::Arc;
 
@@ -22,10 +22,18 @@ use crate::subscriptions::{LocalMatch, Target};
 /// Maximum number of messages in a series. It bounds the time for which the copies occupy the shard.
 const MESSAGES_MAX: usize = 32;
 
+/// Maximum bytes of the messages in a series.
+const BYTES_MAX: usize = COPY_MAX;
+
+/// A receiver gets a series before it can acknowledge any of it. So there is none unless a session's queue holds this many
+/// series. By their bytes, the smallest queue does.
+const PER_QUEUE_MIN: usize = 8;
+
 /// Messages of one QoS, without RETAIN and expiry.
 pub(super) struct Series {
     receivers: Arc<LocalMatch>,
     publications: Vec<Arc<Publication>>,
+    bytes: usize,
 }
 
 impl Shard {
@@ -36,15 +44,21 @@ impl Shard {
         receivers: &Arc<LocalMatch>,
     ) -> bool {
         let message = &publication.message;
-        if message.retain || message.expiry_seconds.is_some() || message.weight() > COPY_MAX {
+        let (bytes, settings) = (message.weight(), publication.tenant.settings.load());
+        if message.retain
+            || message.expiry_seconds.is_some()
+            || bytes > BYTES_MAX
+            || (settings.session_inbox_size as usize) < PER_QUEUE_MIN * MESSAGES_MAX
+        {
             return false;
         }
         if let Some(series) = &mut self.broadcasts.series
             && Arc::ptr_eq(&series.receivers, receivers)
             && series.publications[0].message.qos == message.qos
             && series.publications.len() < MESSAGES_MAX
-            && self.broadcasts.bytes <= COPY_MAX
+            && series.bytes + bytes <= BYTES_MAX
         {
+            series.bytes += bytes;
             series.publications.push(publication.clone());
             return true;
         }
@@ -52,6 +66,7 @@ impl Shard {
         self.broadcasts.series = Some(Series {
             receivers: receivers.clone(),
             publications: vec![publication.clone()],
+            bytes,
         });
         true
     }
@@ -60,7 +75,10 @@ impl Shard {
     #[inline]
     pub(crate) fn copy_series(&mut self) {
         if let Some(series) = self.broadcasts.series.take() {
+            // A panic here would lose the messages of other clients, so it must not count as the reader's.
+            let reading = self.reading.take();
             self.deliver_series(&series, false);
+            self.reading = reading;
         }
     }
 

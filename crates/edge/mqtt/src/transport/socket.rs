@@ -67,9 +67,9 @@ impl Socket {
         *self.is_writable.get_mut() |= is_broken || flags.contains(EventFlags::OUT);
     }
 
-    /// Lets the next read ask the kernel, although no report has arrived.
+    /// Lets reads ask the kernel until it has nothing more, although no report has arrived.
     pub(crate) fn assume_readable(&mut self) {
-        self.is_readable = true;
+        (self.is_readable, self.is_ended) = (true, true);
     }
 
     pub(crate) fn is_readable(&self) -> bool {

@@ -3,11 +3,12 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::num::NonZeroU16;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bifrust_mqtt_codec::{
     Ack, Connect, Packet, PacketId, Publish, PublishProperties, Qos, ReasonCode, Subscribe,
-    Subscription, SubscriptionOptions, Version, Will, decode, encode, peek,
+    Subscription, SubscriptionOptions, Unsubscribe, Version, Will, decode, encode, peek,
 };
 use bytes::BytesMut;
 
@@ -32,8 +33,15 @@ impl Client {
     }
 
     pub(crate) fn send(&mut self, packet: &Packet) {
+        self.send_all(std::slice::from_ref(packet));
+    }
+
+    /// Sends the packets with one write, so that the server handles them in one turn.
+    pub(crate) fn send_all(&mut self, packets: &[Packet]) {
         let mut out = BytesMut::new();
-        encode(packet, self.version, &mut out).unwrap();
+        for packet in packets {
+            encode(packet, self.version, &mut out).unwrap();
+        }
         self.stream.write_all(&out).unwrap();
     }
 
@@ -149,6 +157,22 @@ impl Client {
         publish
     }
 
+    /// Expects the messages of [`numbered`], and acknowledges each before it reads the next.
+    pub(crate) fn expect_numbered(
+        &mut self,
+        topic: &str,
+        numbers: RangeInclusive<u16>,
+    ) -> Vec<Publish> {
+        let expect = |n: u16| self.expect(topic, &n.to_string());
+        numbers.map(expect).collect()
+    }
+
+    pub(crate) fn expect_pubacks(&mut self, ids: RangeInclusive<u16>) {
+        for id in ids {
+            assert_eq!(self.read(), Packet::Puback(ack(id)));
+        }
+    }
+
     /// The next packet. PUBRELs before it are answered.
     fn read_completing(&mut self) -> Packet {
         loop {
@@ -193,6 +217,20 @@ pub(crate) fn publish(topic: &str, qos: Qos, id: u16, payload: &str) -> Publish 
         payload: payload.to_owned().into(),
         properties: PublishProperties::default(),
     }
+}
+
+/// Messages whose payloads are their numbers, which are also their packet identifiers.
+pub(crate) fn numbered(topic: &str, qos: Qos, numbers: RangeInclusive<u16>) -> Vec<Packet> {
+    let packet = |n: u16| Packet::Publish(publish(topic, qos, n, &n.to_string()));
+    numbers.map(packet).collect()
+}
+
+pub(crate) fn unsubscribe(filter: &str) -> Packet {
+    Packet::Unsubscribe(Unsubscribe {
+        packet_id: packet_id(78),
+        filters: vec![filter.to_owned().into()],
+        user_properties: Default::default(),
+    })
 }
 
 /// A client with a persistent session.

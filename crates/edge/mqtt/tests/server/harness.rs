@@ -331,6 +331,11 @@ impl Broker {
         self.rules.version.fetch_add(1, Ordering::SeqCst);
     }
 
+    pub(crate) fn forbid_publishing(&self, topic: &str) {
+        (self.rules.no_topic).store(Some(Arc::new(topic.to_owned())));
+        self.rules.version.fetch_add(1, Ordering::SeqCst);
+    }
+
     /// Revokes the access of this client.
     pub(crate) fn ban(&self, client: &str) {
         self.rules

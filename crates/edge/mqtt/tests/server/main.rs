@@ -17,5 +17,7 @@ mod redirect;
 mod retained;
 mod review;
 mod room;
+mod series;
+mod shortcut;
 mod transient;
 mod websocket;

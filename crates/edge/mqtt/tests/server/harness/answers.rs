@@ -20,6 +20,8 @@ pub(super) struct Rules {
     pub(super) version: AtomicU64,
     /// No client may subscribe to this filter.
     pub(super) no_filter: ArcSwapOption<String>,
+    /// No client may publish to this topic.
+    pub(super) no_topic: ArcSwapOption<String>,
     /// This client must be disconnected.
     pub(super) no_client: ArcSwapOption<String>,
 }
@@ -61,9 +63,12 @@ impl Auth for AllClients {
             Action::Publish { topic, .. } => topic,
             Action::Subscribe { filter, .. } | Action::Unsubscribe { filter } => filter,
         };
-        let no_filter = self.rules.no_filter.load_full();
-        let is_taken = matches!(action, Action::Subscribe { .. })
-            && no_filter.is_some_and(|filter| *filter == topic);
+        let taken = match action {
+            Action::Publish { .. } => self.rules.no_topic.load_full(),
+            Action::Subscribe { .. } => self.rules.no_filter.load_full(),
+            Action::Unsubscribe { .. } => None,
+        };
+        let is_taken = taken.is_some_and(|taken| *taken == topic);
         let access = if topic.starts_with("unknown") {
             Err(AuthError::Failed("access check failed".to_owned()))
         } else {
