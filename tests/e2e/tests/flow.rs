@@ -342,9 +342,12 @@ fn a_stream_of_broadcasts_is_written_in_passes_and_keeps_the_order() {
         both.extend([text.clone(), "direct".to_owned()]);
         all.push(text);
     }
-    // 250 connections at QoS 1 give gaps of 10 ms, except in the first 50 ms.
+    // 250 connections at QoS 1 give gaps of 10 ms, except in the first 50 ms. They double without acknowledgements.
     let total: Duration = times.iter().sum();
-    assert!(total > Duration::from_millis(900), "no gaps: {times:?}");
+    assert!(
+        total > Duration::from_millis(1_800),
+        "short gaps: {times:?}"
+    );
     // Without a timer of its own, the pass after each burst would wait for the shard's next tick, 250 ms later.
     let slow = times.iter().filter(|time| time.as_millis() > 150).count();
     assert!(slow <= 4, "{times:?}");

@@ -87,6 +87,11 @@ impl Window {
         self.in_flight
     }
 
+    /// The sequence number of the oldest unfinished message.
+    pub(crate) fn oldest(&self) -> Option<u64> {
+        self.entries.front().map(|(seq, _)| *seq)
+    }
+
     /// Records that a QoS 1 or 2 message was sent.
     #[inline]
     pub(crate) fn sent(&mut self, seq: u64, qos: Qos) {

@@ -3,6 +3,9 @@
 //! A write costs as much as some dozen copies. A shard that wrote to all receivers after every turn would spend its
 //! time in the kernel, and its other clients would wait behind that. So a steady stream of such messages is written in
 //! passes, with a gap that grows with the number of connections. Short bursts are written at once.
+//!
+//! The gap may double while the receivers have not acknowledged the last pass. They are slow or far away, so an earlier
+//! write would reach them hardly sooner.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +21,7 @@ const RECEIVERS_MIN: usize = 32;
 /// at QoS 1 and 2, where each write also causes a read.
 const GAP_PER_CONNECTION: Duration = Duration::from_micros(20);
 
-/// Maximum time from one pass to the next.
+/// Maximum time from one pass to the next, if the receivers keep up.
 const GAP_MAX: Duration = Duration::from_millis(10);
 
 /// After a quiet time, passes whose gaps add up to this follow each other at once.
@@ -26,6 +29,12 @@ const BURST: Duration = Duration::from_millis(50);
 
 /// Bytes of messages from which a pass is due at once. Larger writes would save little more.
 const BYTES_MAX: usize = 8 << 10;
+
+/// Number of connections at the end of a pass whose acknowledgements stand for those of all.
+const SAMPLE: usize = 8;
+
+/// Time after which a pass that waits for acknowledgements checks them again.
+const RECHECK: Duration = Duration::from_millis(1);
 
 /// The connections that wait for the next pass, and when it is due.
 #[derive(Default)]
@@ -39,6 +48,10 @@ pub(super) struct Broadcasts {
     gap: Duration,
     /// `None` before the first pass.
     next_pass: Option<Instant>,
+    /// Until when the next pass may wait for acknowledgements.
+    latest_pass: Option<Instant>,
+    /// The last connections of the last pass, each with the sequence number behind its last message.
+    sample: Vec<(u32, u64)>,
 }
 
 impl Broadcasts {
@@ -60,6 +73,13 @@ impl Broadcasts {
         self.gap += GAP_PER_CONNECTION * if qos == Qos::AtMostOnce { 1 } else { 2 };
     }
 
+    /// Lets a pass that is due wait a little longer, unless it has waited long enough.
+    fn postpone(&mut self, now: Instant) {
+        if let Some(latest) = self.latest_pass.filter(|latest| now < *latest) {
+            self.next_pass = Some(latest.min(now + RECHECK));
+        }
+    }
+
     /// Returns the waiting connections if their pass is due.
     fn take_due(&mut self, now: Instant) -> Option<Vec<u32>> {
         if !self.is_due(now) {
@@ -67,7 +87,8 @@ impl Broadcasts {
         }
         let earliest = now.checked_sub(BURST).unwrap_or(now);
         let from = (self.next_pass).map_or(earliest, |due| due.clamp(earliest, now));
-        self.next_pass = Some(from + std::mem::take(&mut self.gap).min(GAP_MAX));
+        let gap = std::mem::take(&mut self.gap).min(GAP_MAX);
+        (self.next_pass, self.latest_pass) = (Some(from + gap), Some(from + 2 * gap));
         self.bytes = 0;
         Some(std::mem::take(&mut self.slots))
     }
@@ -102,14 +123,32 @@ impl Shard {
             return;
         }
         let now = Instant::now();
+        if self.broadcasts.is_due(now) && self.are_receivers_behind() {
+            self.broadcasts.postpone(now);
+        }
         if self.broadcasts.is_due(now)
             && let Some(series) = self.broadcasts.series.take()
         {
             self.deliver_series(&series, true);
         }
-        for slot in self.broadcasts.take_due(now).unwrap_or_default() {
-            self.flush_broadcast(slot);
+        let Some(slots) = self.broadcasts.take_due(now) else {
+            return;
+        };
+        for slot in &slots {
+            self.flush_broadcast(*slot);
         }
+        let last = slots.into_iter().rev().take(SAMPLE);
+        let sample = last.filter_map(|slot| Some((slot, self.session_at(slot)?.next_seq)));
+        self.broadcasts.sample = sample.collect();
+    }
+
+    /// Whether most of the sampled receivers have not acknowledged the last pass.
+    fn are_receivers_behind(&mut self) -> bool {
+        let is_behind = |(slot, end): &&(u32, u64)| {
+            let session = (self.connections.get_mut(*slot as usize)).and_then(|it| it.session());
+            session.is_some_and(|session| session.window.oldest().is_some_and(|seq| seq < *end))
+        };
+        self.broadcasts.sample.iter().filter(is_behind).count() > SAMPLE / 2
     }
 
     /// Writes to a connection if it still waits for a pass. The slot may have a new connection by now.
@@ -159,6 +198,23 @@ mod tests {
             let later = start + Duration::from_secs(60);
             assert_eq!(passes(&mut broadcasts, connections, qos, later), burst);
         }
+    }
+
+    #[test]
+    fn a_pass_waits_for_acknowledgements_for_one_more_gap_but_not_in_a_burst() {
+        let (mut broadcasts, start) = (Broadcasts::default(), Instant::now() + BURST);
+        let mut times = Vec::new();
+        while times.len() < 8 {
+            let now = broadcasts.next_pass.map_or(start, |due| due.max(start));
+            if broadcasts.slots.is_empty() {
+                (0..250).for_each(|slot| broadcasts.add(slot, Qos::AtLeastOnce));
+            }
+            broadcasts.postpone(now);
+            if broadcasts.take_due(now).is_some() {
+                times.push((now - start).as_millis());
+            }
+        }
+        assert_eq!(times, [0, 0, 0, 0, 0, 10, 30, 50]);
     }
 
     #[test]
