@@ -3,9 +3,9 @@
 
 pub(crate) mod client;
 mod deferral;
-pub(crate) mod ledger;
 pub(crate) mod log;
 pub(crate) mod node;
 pub(crate) mod range;
 pub(crate) mod seat;
 pub(crate) mod worker;
+pub(crate) mod writer;

@@ -7,7 +7,7 @@ use bifrust_model::TenantNumber;
 use bifrust_storage::{Read, StorageError, Store};
 use bytes::Bytes;
 
-use crate::alone::ledger::SharedLedger;
+use crate::alone::writer::SharedWriter;
 use crate::counts::Counters;
 use crate::queue::intake::{Intake, Offered};
 use crate::queue::proposal::{Done, Proposal};
@@ -32,7 +32,7 @@ pub(crate) struct Target<C: Coprocessor> {
     pub(crate) start: Bytes,
     pub(crate) intake: Arc<Intake<C>>,
     pub(crate) worker: Waker,
-    pub(crate) ledger: Arc<SharedLedger>,
+    pub(crate) writer: Arc<SharedWriter>,
 }
 
 impl<C: Coprocessor> Clone for Client<C> {
@@ -99,7 +99,7 @@ impl<C: Coprocessor> Client<C> {
         done: Then<Result<C::Answer, QueryError>>,
     ) {
         let job = CaughtUp {
-            ledger: self.target(key).ledger.clone(),
+            writer: self.target(key).writer.clone(),
             job: QueryJob::<C> { query, done },
         };
         self.shared.queries.submit(lane_of(key), Box::new(job));
@@ -114,13 +114,13 @@ impl<C: Coprocessor> Client<C> {
 
 /// A query that also sees the rows that were deferred.
 struct CaughtUp<C: Coprocessor> {
-    ledger: Arc<SharedLedger>,
+    writer: Arc<SharedWriter>,
     job: QueryJob<C>,
 }
 
 impl<C: Coprocessor> Job for CaughtUp<C> {
     fn prepare(&self) -> Result<(), StorageError> {
-        self.ledger.catch_up()
+        self.writer.catch_up()
     }
 
     fn run(self: Box<Self>, read: &dyn Read) {

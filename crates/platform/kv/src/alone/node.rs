@@ -7,10 +7,10 @@ use bifrust_model::NodeId;
 use bifrust_storage::{Store, WriteBatch};
 
 use crate::alone::client::{Client, Shared, Target};
-use crate::alone::ledger::{Ledger, SharedLedger};
 use crate::alone::range::Range;
 use crate::alone::seat::Seat;
 use crate::alone::worker::{Bell, Worker};
+use crate::alone::writer::{SharedWriter, Writer};
 use crate::backup::{LocalPart, Service, Source};
 use crate::counts::{Counters, Counts};
 use crate::descriptor::Descriptor;
@@ -42,7 +42,7 @@ struct Owner {
 struct Hosting {
     services: Vec<Service>,
     ranges: Vec<RangeSummary>,
-    ledgers: Vec<Arc<SharedLedger>>,
+    writers: Vec<Arc<SharedWriter>>,
     is_stopped: bool,
 }
 
@@ -88,15 +88,15 @@ impl Node {
             return Err(OpenError::AlreadyHosted(C::NAME));
         }
         let descriptor = owner.descriptor::<C>()?;
-        let (mut range, ledger) = owner.recovered(&descriptor, coprocessor)?;
-        let ledger = Arc::new(SharedLedger::new(ledger, owner.store.clone()));
+        let (mut range, writer) = owner.recovered(&descriptor, coprocessor)?;
+        let writer = Arc::new(SharedWriter::new(writer, owner.store.clone()));
         let outbox = Arc::new(Outbox::new(effects));
         outbox.at_once(range.lead(&*owner.store.snapshot())?);
         let worker = &owner.workers[hosting.services.len() % owner.workers.len()];
         hosting.services.push(Service::of::<C>());
         (hosting.ranges).push(RangeSummary::alone(C::NAME, &descriptor));
-        hosting.ledgers.push(ledger.clone());
-        let target = owner.seat(worker, descriptor, range, ledger, outbox);
+        hosting.writers.push(writer.clone());
+        let target = owner.seat(worker, descriptor, range, writer, outbox);
         Ok(Client::new(Shared {
             ranges: vec![target],
             store: owner.store.clone(),
@@ -116,7 +116,7 @@ impl Node {
         let (rows, services) = {
             let hosting = owner.hosting();
             // All ranges wait, so that the rows of all services show the same moment.
-            let held = hosting.ledgers.iter().map(|ledger| ledger.hold());
+            let held = hosting.writers.iter().map(|writer| writer.hold());
             let _held = held.collect::<Result<Vec<_>, _>>()?;
             (owner.store.snapshot(), hosting.services.clone())
         };
@@ -189,15 +189,15 @@ impl Owner {
         &self,
         descriptor: &Descriptor,
         coprocessor: C,
-    ) -> Result<(Range<C>, Ledger), OpenError> {
+    ) -> Result<(Range<C>, Writer), OpenError> {
         let read = self.store.read();
-        let (mut range, ledger, unapplied) = Range::open(read, descriptor.id, coprocessor)?;
-        let first = ledger.last_index() + 1 - unapplied.len() as u64;
+        let (mut range, writer, unapplied) = Range::open(read, descriptor.id, coprocessor)?;
+        let first = writer.last_index() + 1 - unapplied.len() as u64;
         for (index, entry) in (first..).zip(unapplied) {
-            let batch = range.recover(read, &ledger, index, entry)?;
+            let batch = range.recover(read, &writer, index, entry)?;
             self.store.write_unsynced(batch)?;
         }
-        Ok((range, ledger))
+        Ok((range, writer))
     }
 
     fn seat<C: Coprocessor>(
@@ -205,7 +205,7 @@ impl Owner {
         worker: &Worker,
         descriptor: Descriptor,
         range: Range<C>,
-        ledger: Arc<SharedLedger>,
+        writer: Arc<SharedWriter>,
         outbox: Arc<Outbox<C::Effect>>,
     ) -> Target<C> {
         let limit = Usage {
@@ -219,7 +219,7 @@ impl Owner {
         let intake = Arc::new(Intake::new(limit, gather));
         let make = |bell: Bell| Seat {
             range,
-            ledger: ledger.clone(),
+            writer: writer.clone(),
             intake: intake.clone(),
             outbox,
             store: self.store.clone(),
@@ -234,7 +234,7 @@ impl Owner {
             start: descriptor.bounds.start,
             intake,
             worker: Arc::new(bell).into(),
-            ledger,
+            writer,
         }
     }
 

@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use bifrust_fair_queue::Usage;
 use bifrust_storage::{Read, StorageError, WriteBatch};
 
-use crate::alone::ledger::Ledger;
 use crate::alone::log::Log;
+use crate::alone::writer::Writer;
 use crate::census::Census;
 use crate::descriptor::RangeId;
 use crate::queue::proposal::{Proposal, Replies};
@@ -33,15 +33,15 @@ pub(crate) struct Applied<C: Coprocessor> {
 }
 
 impl<C: Coprocessor> Range<C> {
-    /// Opens the range at the end of its log, and returns its ledger and the entries that are not applied yet.
+    /// Opens the range at the end of its log, and returns its writer and the entries that are not applied yet.
     /// Pass them to [`recover`](Self::recover) in order, and write each result, before any other call.
     pub(crate) fn open(
         read: &dyn Read,
         id: RangeId,
         coprocessor: C,
-    ) -> Result<(Self, Ledger, Vec<Entry>), OpenError> {
+    ) -> Result<(Self, Writer, Vec<Entry>), OpenError> {
         let (log, unapplied) = Log::open(read, id, meta::progress(read, id)?)?;
-        Ok((Self { id, coprocessor }, Ledger::new(log), unapplied))
+        Ok((Self { id, coprocessor }, Writer::new(log), unapplied))
     }
 
     /// Applies an entry whose rows were deferred when the process ended. Returns the changed rows. There are no callers
@@ -49,7 +49,7 @@ impl<C: Coprocessor> Range<C> {
     pub(crate) fn recover(
         &mut self,
         read: &dyn Read,
-        ledger: &Ledger,
+        writer: &Writer,
         index: u64,
         entry: Entry,
     ) -> Result<WriteBatch, OpenError> {
@@ -65,7 +65,7 @@ impl<C: Coprocessor> Range<C> {
         }
         let mut batch = WriteBatch::new();
         rows.finish(&mut batch)?;
-        ledger.note_progress(&mut batch, index);
+        writer.note_progress(&mut batch, index);
         Ok(batch)
     }
 
@@ -83,16 +83,16 @@ impl<C: Coprocessor> Range<C> {
     pub(crate) fn apply(
         &mut self,
         read: &dyn Read,
-        ledger: &mut Ledger,
+        writer: &mut Writer,
         proposals: &mut VecDeque<Proposal<C>>,
         enough: Usage,
         may_defer: bool,
     ) -> Result<Applied<C>, StorageError> {
-        let mut rows = match ledger.take_deferred() {
+        let mut rows = match writer.take_deferred() {
             Some(deferred) => Rows::with(read, deferred),
             None => Rows::new(read, C::KEYSPACES),
         };
-        let mut commands = (may_defer && ledger.wants_commands()).then(Vec::new);
+        let mut commands = (may_defer && writer.wants_commands()).then(Vec::new);
         let mut effects = Vec::new();
         let (mut at_once, mut durable) = (Replies::new(), Replies::new());
         while let Some(proposal) = proposals.pop_front() {
@@ -113,7 +113,7 @@ impl<C: Coprocessor> Range<C> {
         let written = rows.written();
         match rows.into_changes() {
             Ok(changes) => Ok(Applied {
-                batch: ledger.append(commands, changes, written),
+                batch: writer.append(commands, changes, written),
                 at_once,
                 durable,
                 effects,

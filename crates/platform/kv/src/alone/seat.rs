@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bifrust_fair_queue::Usage;
 use bifrust_storage::{Store, WriteBatch};
 
-use crate::alone::ledger::SharedLedger;
 use crate::alone::range::Range;
 use crate::alone::worker::{Bell, Hosted, Pace, Turn};
+use crate::alone::writer::SharedWriter;
 use crate::counts::Counters;
 use crate::queue::Queue;
 use crate::queue::intake::{Intake, Pending};
@@ -18,7 +18,7 @@ use crate::{Config, Coprocessor, ExecuteError, gather_wakes};
 
 pub(crate) struct Seat<C: Coprocessor> {
     pub(crate) range: Range<C>,
-    pub(crate) ledger: Arc<SharedLedger>,
+    pub(crate) writer: Arc<SharedWriter>,
     pub(crate) intake: Arc<Intake<C>>,
     pub(crate) outbox: Arc<Outbox<C::Effect>>,
     pub(crate) store: Store,
@@ -63,7 +63,7 @@ impl<C: Coprocessor> Hosted for Seat<C> {
 
     fn finish(&mut self) {
         // After an error, the next start applies the log.
-        let _ = self.ledger.catch_up();
+        let _ = self.writer.catch_up();
     }
 
     fn fail(&mut self, what: &str) {
@@ -82,11 +82,11 @@ impl<C: Coprocessor> Seat<C> {
         };
         // On a full disk, deleted rows must free their space.
         let may_defer = self.store.admits_writes();
-        let ledger = self.ledger.clone();
-        let written = ledger.write(|ledger| {
+        let writer = self.writer.clone();
+        let written = writer.write(|writer| {
             let (read, proposals) = (self.store.read(), &mut self.queue.batch);
             let waiting = proposals.len();
-            let applied = self.range.apply(read, ledger, proposals, enough, may_defer);
+            let applied = self.range.apply(read, writer, proposals, enough, may_defer);
             self.counters.batch(waiting - proposals.len());
             let applied = applied.map_err(|error| format!("cannot apply commands: {error}"))?;
             let written = if applied.durable.is_empty() {

@@ -52,14 +52,14 @@ fn keys(read: &dyn Read, ks: Keyspace) -> Vec<Bytes> {
 #[test]
 fn a_batch_contains_the_rows_one_log_entry_and_the_progress() {
     let (engine, id) = engine();
-    let (mut range, mut ledger, unapplied) = Range::open(&engine, id, Toy).unwrap();
+    let (mut range, mut writer, unapplied) = Range::open(&engine, id, Toy).unwrap();
     assert!(unapplied.is_empty());
     let (mut proposals, told): (VecDeque<_>, Vec<_>) = ["+a", "+b", "-a", "+c"]
         .map(|text| proposal(text, Ack::Durable))
         .into_iter()
         .unzip();
     let applied = range
-        .apply(&engine, &mut ledger, &mut proposals, MUCH, true)
+        .apply(&engine, &mut writer, &mut proposals, MUCH, true)
         .unwrap();
     assert!(proposals.is_empty() && applied.at_once.is_empty());
     assert_eq!(applied.effects, ["+a", "+b", "-a", "+c"]);
@@ -76,12 +76,12 @@ fn a_batch_contains_the_rows_one_log_entry_and_the_progress() {
 #[test]
 fn commands_that_write_many_rows_are_spread_over_batches() {
     let (engine, id) = engine();
-    let (mut range, mut ledger, _) = Range::open(&engine, id, Toy).unwrap();
+    let (mut range, mut writer, _) = Range::open(&engine, id, Toy).unwrap();
     let all = || (0..10).map(|n| proposal(&format!("+{n}"), Ack::Applied).0);
     let mut left = |enough| {
         let mut proposals: VecDeque<_> = all().collect();
         range
-            .apply(&engine, &mut ledger, &mut proposals, enough, true)
+            .apply(&engine, &mut writer, &mut proposals, enough, true)
             .unwrap();
         proposals.len()
     };
@@ -94,12 +94,12 @@ fn commands_that_write_many_rows_are_spread_over_batches() {
 fn a_reopened_range_continues_without_replaying_entries() {
     let (engine, id) = engine();
     for n in 0..30 {
-        let (mut range, mut ledger, unapplied) = Range::open(&engine, id, Toy).unwrap();
+        let (mut range, mut writer, unapplied) = Range::open(&engine, id, Toy).unwrap();
         assert!(unapplied.is_empty());
-        assert_eq!(ledger.last_index(), n);
+        assert_eq!(writer.last_index(), n);
         let (proposal, _told) = proposal(&format!("+{n}"), Ack::Applied);
         let applied = range
-            .apply(&engine, &mut ledger, &mut [proposal].into(), MUCH, true)
+            .apply(&engine, &mut writer, &mut [proposal].into(), MUCH, true)
             .unwrap();
         engine.write(applied.batch).unwrap();
         applied.at_once.give();
@@ -119,11 +119,11 @@ fn log_entries_that_were_not_applied_are_applied_at_open() {
         log.append(&mut batch, vec![Text(text.to_owned()).encode()]);
         engine.write(batch).unwrap();
     }
-    let (mut range, ledger, unapplied) = Range::open(&engine, id, Toy).unwrap();
-    assert_eq!((ledger.last_index(), unapplied.len()), (3, 3));
+    let (mut range, writer, unapplied) = Range::open(&engine, id, Toy).unwrap();
+    assert_eq!((writer.last_index(), unapplied.len()), (3, 3));
     for (index, entry) in (1..).zip(unapplied) {
         engine
-            .write(range.recover(&engine, &ledger, index, entry).unwrap())
+            .write(range.recover(&engine, &writer, index, entry).unwrap())
             .unwrap();
     }
     assert_eq!(keys(&engine, TOY), ["b"]);
@@ -135,13 +135,13 @@ fn log_entries_that_were_not_applied_are_applied_at_open() {
 fn apply_each(
     engine: &impl Engine,
     range: &mut Range<Toy>,
-    ledger: &mut Ledger,
+    writer: &mut Writer,
     texts: &[&str],
     may_defer: bool,
 ) {
     for text in texts {
         let mut proposals = [proposal(text, Ack::Durable).0].into();
-        let applied = range.apply(engine, ledger, &mut proposals, MUCH, may_defer);
+        let applied = range.apply(engine, writer, &mut proposals, MUCH, may_defer);
         engine.write(applied.unwrap().batch).unwrap();
     }
 }
@@ -149,17 +149,17 @@ fn apply_each(
 #[test]
 fn brief_rows_stay_in_memory_and_leave_no_tombstones() {
     let (engine, id) = engine();
-    let (mut range, mut ledger, _) = Range::open(&engine, id, Toy).unwrap();
+    let (mut range, mut writer, _) = Range::open(&engine, id, Toy).unwrap();
     apply_each(
         &engine,
         &mut range,
-        &mut ledger,
+        &mut writer,
         &["*a", "*b", "-a", "*c", "-b", "+d"],
         true,
     );
     assert_eq!(keys(&engine, TOY), ["a"]);
     assert_eq!(meta::progress(&engine, id).unwrap().applied, 1);
-    let batch = ledger.catch_up().unwrap();
+    let batch = writer.catch_up().unwrap();
     let written = batch.iter().filter(|op| op.keyspace() == TOY);
     assert_eq!(
         written.map(|op| op.key().clone()).collect::<Vec<_>>(),
@@ -174,7 +174,7 @@ fn brief_rows_stay_in_memory_and_leave_no_tombstones() {
 fn deferred_rows_come_back_from_the_log_after_a_crash_at_any_point() {
     for count in [1, 2, 3, 1_024, 1_025, 1_026, 1_500] {
         let (engine, id) = engine();
-        let (mut range, mut ledger, _) = Range::open(&engine, id, Toy).unwrap();
+        let (mut range, mut writer, _) = Range::open(&engine, id, Toy).unwrap();
         let mut expected = std::collections::BTreeSet::new();
         for n in 0..count {
             // Each row is deleted three commands later.
@@ -182,7 +182,7 @@ fn deferred_rows_come_back_from_the_log_after_a_crash_at_any_point() {
             apply_each(
                 &engine,
                 &mut range,
-                &mut ledger,
+                &mut writer,
                 &[&format!("{sign}{key}")],
                 true,
             );
@@ -190,11 +190,11 @@ fn deferred_rows_come_back_from_the_log_after_a_crash_at_any_point() {
             expected.extend((sign == '*').then(|| key.to_string()));
         }
         assert!(keys(&engine, RAFT_LOG).len() <= 1_024 + 9);
-        let (mut range, ledger, unapplied) = Range::open(&engine, id, Toy).unwrap();
+        let (mut range, writer, unapplied) = Range::open(&engine, id, Toy).unwrap();
         assert_eq!(unapplied.len() as i64, (count - 1) % 1_024);
-        let first = ledger.last_index() + 1 - unapplied.len() as u64;
+        let first = writer.last_index() + 1 - unapplied.len() as u64;
         for (index, entry) in (first..).zip(unapplied) {
-            let batch = range.recover(&engine, &ledger, index, entry);
+            let batch = range.recover(&engine, &writer, index, entry);
             engine.write(batch.unwrap()).unwrap();
         }
         assert_eq!(keys(&engine, TOY), Vec::from_iter(expected), "{count}");
@@ -204,9 +204,9 @@ fn deferred_rows_come_back_from_the_log_after_a_crash_at_any_point() {
 #[test]
 fn a_batch_that_may_not_be_deferred_stores_earlier_rows_too() {
     let (engine, id) = engine();
-    let (mut range, mut ledger, _) = Range::open(&engine, id, Toy).unwrap();
-    apply_each(&engine, &mut range, &mut ledger, &["*a", "*b"], true);
-    apply_each(&engine, &mut range, &mut ledger, &["-a"], false);
+    let (mut range, mut writer, _) = Range::open(&engine, id, Toy).unwrap();
+    apply_each(&engine, &mut range, &mut writer, &["*a", "*b"], true);
+    apply_each(&engine, &mut range, &mut writer, &["-a"], false);
     assert_eq!(keys(&engine, TOY), ["b"]);
     assert_eq!(meta::progress(&engine, id).unwrap().applied, 3);
 }
@@ -214,35 +214,35 @@ fn a_batch_that_may_not_be_deferred_stores_earlier_rows_too() {
 #[test]
 fn a_row_that_the_store_would_refuse_keeps_its_command_out_of_the_log() {
     let (engine, id) = engine();
-    let (mut range, mut ledger, _) = Range::open(&engine, id, Toy).unwrap();
-    apply_each(&engine, &mut range, &mut ledger, &["*a", "*b"], true);
+    let (mut range, mut writer, _) = Range::open(&engine, id, Toy).unwrap();
+    apply_each(&engine, &mut range, &mut writer, &["*a", "*b"], true);
     let mut empty_key = [proposal("*", Ack::Durable).0].into();
-    let applied = range.apply(&engine, &mut ledger, &mut empty_key, MUCH, true);
+    let applied = range.apply(&engine, &mut writer, &mut empty_key, MUCH, true);
     assert!(matches!(applied, Err(StorageError::KeyEmpty)));
-    assert!(ledger.catch_up().is_none() && ledger.last_index() == 2);
+    assert!(writer.catch_up().is_none() && writer.last_index() == 2);
 }
 
 #[test]
 fn the_log_entry_of_an_undecodable_command_is_named() {
     let (engine, id) = engine();
-    let (mut range, ledger, _) = Range::open(&engine, id, Toy).unwrap();
+    let (mut range, writer, _) = Range::open(&engine, id, Toy).unwrap();
     let entry = Entry {
         term: 1,
         commands: vec![Bytes::from_static(&[9, 9])],
         ..Entry::default()
     };
-    let error = range.recover(&engine, &ledger, 4, entry).err().unwrap();
+    let error = range.recover(&engine, &writer, 4, entry).err().unwrap();
     assert!(error.to_string().contains("log entry 4"), "{error}");
 }
 
 #[test]
 fn a_dropped_reply_reports_an_unknown_outcome() {
     let (engine, id) = engine();
-    let (mut range, mut ledger, _) = Range::open(&engine, id, Toy).unwrap();
+    let (mut range, mut writer, _) = Range::open(&engine, id, Toy).unwrap();
     let (proposal, told) = proposal("+a", Ack::Durable);
     drop(
         range
-            .apply(&engine, &mut ledger, &mut [proposal].into(), MUCH, true)
+            .apply(&engine, &mut writer, &mut [proposal].into(), MUCH, true)
             .unwrap(),
     );
     assert_eq!(told.try_recv().unwrap(), Err(ExecuteError::Unknown));
@@ -270,14 +270,14 @@ impl Read for Broken {
 #[test]
 fn after_a_read_error_the_batch_is_refused() {
     let (engine, id) = engine();
-    let (mut range, mut ledger, _) = Range::open(&engine, id, Toy).unwrap();
+    let (mut range, mut writer, _) = Range::open(&engine, id, Toy).unwrap();
     let (first, told_first) = proposal("+a", Ack::Durable);
     let (second, told_second) = proposal("+b", Ack::Applied);
     assert!(
         range
             .apply(
                 &Broken,
-                &mut ledger,
+                &mut writer,
                 &mut [first, second].into(),
                 MUCH,
                 true

@@ -15,7 +15,7 @@ use crate::rows::changes::Changes;
 use crate::rows::meta::{self, Progress};
 
 /// Builds the batches of one range. Write each of them before the next call.
-pub(crate) struct Ledger {
+pub(crate) struct Writer {
     log: Log,
     progress_key: Bytes,
     deferral: Deferral,
@@ -23,7 +23,7 @@ pub(crate) struct Ledger {
     deferred: Option<Changes>,
 }
 
-impl Ledger {
+impl Writer {
     pub(crate) fn new(log: Log) -> Self {
         Self {
             progress_key: meta::progress_key(log.range()),
@@ -97,18 +97,18 @@ impl Ledger {
     }
 }
 
-/// The ledger of a range, for its worker, reader threads and backups.
-pub(crate) struct SharedLedger {
-    ledger: Mutex<Ledger>,
+/// The writer of a range, for its worker, reader threads and backups.
+pub(crate) struct SharedWriter {
+    writer: Mutex<Writer>,
     /// Whether the store lacks rows of commands that were replied to. Without any, queries need not wait for the worker.
     has_deferred: AtomicBool,
     store: Store,
 }
 
-impl SharedLedger {
-    pub(crate) fn new(ledger: Ledger, store: Store) -> Self {
+impl SharedWriter {
+    pub(crate) fn new(writer: Writer, store: Store) -> Self {
         Self {
-            ledger: Mutex::new(ledger),
+            writer: Mutex::new(writer),
             has_deferred: AtomicBool::new(false),
             store,
         }
@@ -117,12 +117,12 @@ impl SharedLedger {
     /// Runs `write`, which builds a batch and writes it. After an error, the range must not be used again.
     pub(crate) fn write<T, E>(
         &self,
-        write: impl FnOnce(&mut Ledger) -> Result<T, E>,
+        write: impl FnOnce(&mut Writer) -> Result<T, E>,
     ) -> Result<T, E> {
-        let mut ledger = self.lock();
+        let mut writer = self.lock();
         // The deferred rows may include those of an entry that is not in the log.
-        let written = write(&mut ledger).inspect_err(|_| drop(ledger.take_deferred()))?;
-        (self.has_deferred).store(ledger.deferred.is_some(), Ordering::Release);
+        let written = write(&mut writer).inspect_err(|_| drop(writer.take_deferred()))?;
+        (self.has_deferred).store(writer.deferred.is_some(), Ordering::Release);
         Ok(written)
     }
 
@@ -135,20 +135,20 @@ impl SharedLedger {
     }
 
     /// The same, and keeps the range from writing until the result is dropped.
-    pub(crate) fn hold(&self) -> Result<MutexGuard<'_, Ledger>, StorageError> {
-        let mut ledger = self.lock();
-        match ledger.catch_up() {
+    pub(crate) fn hold(&self) -> Result<MutexGuard<'_, Writer>, StorageError> {
+        let mut writer = self.lock();
+        match writer.catch_up() {
             // Needs no sync, because the log has the commands.
             Some(batch) => self.store.write_unsynced(batch)?,
             None if self.has_deferred.load(Ordering::Acquire) => return Err(StorageError::Failed),
             None => {}
         }
         self.has_deferred.store(false, Ordering::Release);
-        Ok(ledger)
+        Ok(writer)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Ledger> {
+    fn lock(&self) -> MutexGuard<'_, Writer> {
         // A command that panics has taken the deferred rows with it, so they are never stored in part.
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
