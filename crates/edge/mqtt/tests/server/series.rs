@@ -113,6 +113,22 @@ fn no_other_message_overtakes_a_series() {
 }
 
 #[test]
+fn a_message_on_the_shortcut_does_not_overtake_an_acknowledged_broadcast() {
+    let (broker, mut crowd) = crowd();
+    let [mut to_all, mut to_one] = ["p1", "p2"].map(|id| broker.client(Version::V5, id));
+    let (reader, _) = &mut crowd[0];
+    reader.subscribe("one", Qos::AtMostOnce);
+    // So many that the burst ends, and series wait for their pass.
+    for id in 1..=200 {
+        to_all.publish_acked("all", QOS_1, id, "");
+        to_one.publish_acked("one", QOS_1, id, "");
+    }
+    for topic in ["all", "one"].repeat(200) {
+        reader.expect(topic, "");
+    }
+}
+
+#[test]
 fn a_series_arrives_before_an_answer_and_before_the_end() {
     let (broker, _crowd) = crowd();
     // A server never gets a PINGRESP, so it ends the connection.

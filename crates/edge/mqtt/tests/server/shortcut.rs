@@ -28,8 +28,8 @@ impl Pair {
         let (mut subscriber, _) = broker.connect(subscriber);
         subscriber.subscribe("t", QOS_1);
         let mut publisher = broker.client(publisher, "p");
-        for id in 1..=4 {
-            publisher.publish_acked("t", QOS_1, id, "");
+        for qos in [Qos::AtMostOnce, QOS_1].repeat(4) {
+            publisher.publish_acked("t", qos, 1, "");
             subscriber.expect("t", "");
         }
         subscriber.expect_nothing();
@@ -221,6 +221,22 @@ fn a_lowered_maximum_qos_applies_to_the_next_message() {
         matches!(pair.publisher.read(), Packet::Disconnect(it) if it.reason == ReasonCode::QOS_NOT_SUPPORTED)
     );
     pair.subscriber.expect_nothing();
+}
+
+#[test]
+fn every_message_counts_against_the_publishers_rate() {
+    let settings = Settings {
+        msg_pub_per_sec: 100,
+        ..Settings::default()
+    };
+    let broker = Broker::with(settings, 1);
+    let [mut publisher, mut subscriber] = ["p", "s"].map(|id| broker.client(Version::V5, id));
+    subscriber.subscribe("t", QOS_1);
+    for _ in 0..4 {
+        publisher.publish_acked("t", QOS_1, 1, "");
+    }
+    publisher.send_all(&numbered("t", QOS_1, 1..=150));
+    broker.await_event(EventKind::ExceedPubRate, 1);
 }
 
 #[test]
