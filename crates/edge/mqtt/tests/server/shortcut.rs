@@ -210,6 +210,16 @@ fn neither_a_message_nor_its_puback_overtakes_one_that_waits_for_the_store() {
 }
 
 #[test]
+fn the_pubacks_of_a_persistent_session_reach_its_store() {
+    let mut pair = Pair::of(Version::V5, staying(Version::V5, "s"));
+    pair.stream(QOS_1);
+    pair.subscriber.expect_nothing();
+    let (mut again, _) = pair.broker.connect(staying(Version::V5, "s"));
+    pair.publisher.publish_acked("t", QOS_1, 1, "new");
+    again.expect("t", "new");
+}
+
+#[test]
 fn a_lowered_maximum_qos_applies_to_the_next_message() {
     let mut pair = Pair::new();
     pair.broker.change(Settings {
