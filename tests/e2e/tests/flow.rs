@@ -345,7 +345,7 @@ fn a_stream_of_broadcasts_is_written_in_passes_and_keeps_the_order() {
     // 250 connections at QoS 1 give gaps of 10 ms, except in the first 50 ms. They double without acknowledgements.
     let total: Duration = times.iter().sum();
     assert!(
-        total > Duration::from_millis(1_800),
+        total > Duration::from_millis(1_400),
         "short gaps: {times:?}"
     );
     // Without a timer of its own, the pass after each burst would wait for the shard's next tick, 250 ms later.

@@ -53,7 +53,8 @@ series that shows the tenant at that moment, so `other` never falls. [Metering](
 
 Histograms have buckets from 0.1 ms to 3 s, and round each value up to 0.1 ms. Each connection shard times its first message of each QoS every 250 ms,
 and then one in 1,024. The delivery time includes the wait for a client that is away, and the difference between the clocks of two nodes.
-It ends before the write to the socket, which can wait up to 10 ms in a steady stream of messages to many receivers.
+It ends before the write to the socket. In a steady stream of messages to many receivers, that write can wait up to 20 ms; the time includes this wait
+only for some of the messages.
 
 | Metric | Type | Labels | What it counts |
 |---|---|---|---|
