@@ -118,7 +118,7 @@ fn a_message_on_the_shortcut_does_not_overtake_an_acknowledged_broadcast() {
     let [mut to_all, mut to_one] = ["p1", "p2"].map(|id| broker.client(Version::V5, id));
     let (reader, _) = &mut crowd[0];
     reader.subscribe("one", Qos::AtMostOnce);
-    // So many that the burst ends, and series wait for their pass.
+    // 200 rounds outlast the burst, so that series wait for their pass.
     for id in 1..=200 {
         to_all.publish_acked("all", QOS_1, id, "");
         to_one.publish_acked("one", QOS_1, id, "");
