@@ -258,7 +258,7 @@ async fn open(
         udp: advertised,
         rpc: advertised,
         protocol: if around.shares_data {
-            bifrust_registry::PROTOCOL
+            bifrust_cluster::PROTOCOL_0_2
         } else {
             PROTOCOL_VERSION
         },

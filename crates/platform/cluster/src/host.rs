@@ -14,6 +14,10 @@ pub const PROTOCOL_VERSION_MIN: u16 = 1;
 /// nodes of version 0.1.0 do.
 pub const SHARING_PROTOCOL: u16 = 2;
 
+/// [`Host::protocol`] of release 0.2.0, which this program announces if it shares its data. Its new commands and
+/// requests are sent only once the cluster version has reached it.
+pub const PROTOCOL_0_2: u16 = 4;
+
 /// The id of a cluster: drawn once, when the cluster is formed; never zero.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ClusterId(NonZeroU128);

@@ -57,8 +57,8 @@ use bifrust_model::record::RecordError;
 use bifrust_model::{TenantName, TenantNumber};
 use bytes::Bytes;
 
-/// The protocol version that this program announces if it shares its data. Programs of version 2 share data with it,
-/// but cannot read its commands for declared changes.
+/// The cluster version that declared changes and metering need. Programs of version 2 share data, but cannot read
+/// these commands.
 pub const PROTOCOL: u16 = 3;
 
 /// The keyspaces that the storage engine has to open for this service.
