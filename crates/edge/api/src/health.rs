@@ -16,6 +16,10 @@ pub enum Readiness {
     CutOff,
     /// The node moves its clients to other nodes, because an operator wants to stop it.
     Draining,
+    /// No range of one of the services has had a leader for a while, so requests of clients fail.
+    Leaderless,
+    /// The node replaces a lost one, and is still fetching its copies of the data.
+    Fetching,
 }
 
 impl Readiness {
@@ -26,6 +30,8 @@ impl Readiness {
             Self::Stopping => "stopping",
             Self::Draining => "draining",
             Self::CutOff => "cut off from the other nodes",
+            Self::Leaderless => "the cluster's data has no leader",
+            Self::Fetching => "fetching copies",
         }
     }
 }
@@ -38,6 +44,8 @@ pub struct Health(Arc<State>);
 struct State {
     readiness: AtomicU8,
     is_draining: AtomicBool,
+    is_leaderless: AtomicBool,
+    is_fetching: AtomicBool,
 }
 
 impl Health {
@@ -56,6 +64,16 @@ impl Health {
         self.0.is_draining.store(is_draining, Ordering::Release);
     }
 
+    /// Sets whether a node that would be ready is [`Readiness::Leaderless`] instead.
+    pub fn set_leaderless(&self, is_leaderless: bool) {
+        self.0.is_leaderless.store(is_leaderless, Ordering::Release);
+    }
+
+    /// Sets whether a node that would be ready is [`Readiness::Fetching`] instead.
+    pub fn set_fetching(&self, is_fetching: bool) {
+        self.0.is_fetching.store(is_fetching, Ordering::Release);
+    }
+
     /// Sets the state, if it was `before`.
     pub fn change(&self, before: Readiness, after: Readiness) {
         let (before, after, order) = (before as u8, after as u8, Ordering::AcqRel);
@@ -67,6 +85,8 @@ impl Health {
         match self.0.readiness.load(Ordering::Acquire) {
             0 => Readiness::Starting,
             1 if self.0.is_draining.load(Ordering::Acquire) => Readiness::Draining,
+            1 if self.0.is_leaderless.load(Ordering::Acquire) => Readiness::Leaderless,
+            1 if self.0.is_fetching.load(Ordering::Acquire) => Readiness::Fetching,
             1 => Readiness::Ready,
             2 => Readiness::Stopping,
             _ => Readiness::CutOff,
