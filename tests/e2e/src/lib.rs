@@ -23,6 +23,7 @@ pub mod fetch;
 pub mod network;
 pub mod nodes;
 pub mod numbers;
+pub mod page;
 pub mod peer;
 pub mod relay;
 pub mod secure;

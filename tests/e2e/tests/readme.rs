@@ -2,12 +2,13 @@
 //! node like the one that its first command starts; blocks of other pages start their own nodes.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use bifrust_e2e::broker::{Output, bifrust, run_command};
+use bifrust_e2e::broker::{bifrust, run_command};
+use bifrust_e2e::page::{Page, blocks};
 use bifrust_e2e::{Broker, Carrier, fetch};
 use bifrust_pauses::unless_paused;
 use tempfile::TempDir;
@@ -18,15 +19,6 @@ fn root() -> PathBuf {
 
 fn readme() -> String {
     fs::read_to_string(root().join("README.md")).expect("a README")
-}
-
-/// The blocks whose fence has exactly the text `kind`.
-fn blocks(text: &str, kind: &str) -> Vec<String> {
-    let fence = format!("```{kind}\n");
-    let parts = text.split(&fence).skip(1);
-    parts
-        .map(|part| part.split("```").next().unwrap_or_default().to_owned())
-        .collect()
 }
 
 #[test]
@@ -94,7 +86,7 @@ fn its_tour_works() {
 fn three_nodes_on_one_machine_are_one_broker() {
     // A node that does not answer for 200 ms is suspected and no longer alive.
     unless_paused(Duration::from_millis(200), || {
-        let output = run_page("docs/cluster.md", "127.0.1.");
+        let output = Page::read("docs/cluster.md").run("127.0.1.");
         let count = |word| output.stdout.matches(word).count();
         let expected = (1, 3 + 2, 3);
         let found = (count("hello from node 1\n"), count("alive"), count("left"));
@@ -104,7 +96,7 @@ fn three_nodes_on_one_machine_are_one_broker() {
 
 #[test]
 fn a_node_starts_from_the_backup_of_another_one() {
-    let output = run_page("docs/backup.md", "127.0.2.");
+    let output = Page::read("docs/backup.md").run("127.0.2.");
     assert_eq!(output.stdout, "kept for the worker\n", "{output:?}");
 }
 
@@ -114,44 +106,13 @@ fn a_certificate_lets_its_device_in_until_it_is_revoked() {
         fetch::skip("certificates of clients in docs/transports.md", &why);
         return;
     }
-    let output = run_page("docs/transports.md", "127.0.3.");
+    let output = Page::read("docs/transports.md").run("127.0.3.");
     assert_eq!(
         output.stdout, "added acme/pump-7\nbifrust.toml: ok\non\n",
         "{output:?}"
     );
     let refused = output.stderr.lines().last().unwrap_or_default();
     assert!(refused.contains("CertificateRevoked"), "{output:?}");
-}
-
-/// Runs the blocks of a page as one script, which starts its own nodes. Their addresses begin with
-/// `network` in the page, and are replaced by unused ones.
-fn run_page(name: &str, network: &str) -> Output {
-    let text = fs::read_to_string(root().join(name)).expect("it is there");
-    let script = blocks(&text, "sh run").concat();
-    assert!(!script.is_empty(), "{name} has commands to run");
-    // The page's addresses belong to the reader's network; these are unused ones.
-    let part = || fastrand::u8(2..=250);
-    let script = script.replace(network, &format!("127.{}.{}.", part(), part()));
-    let work = TempDir::new().expect("a folder");
-    let mut bash = Command::new("timeout");
-    bash.args([
-        "--kill-after=5",
-        "120",
-        "bash",
-        "-emuo",
-        "pipefail",
-        "-c",
-        &script,
-    ]);
-    let search = std::env::var("PATH").expect("a PATH");
-    // The program in BIFRUST_BIN may have another name.
-    let named = TempDir::new().expect("a folder");
-    symlink(bifrust(), named.path().join("bifrust")).expect("a link");
-    bash.env("PATH", format!("{}:{search}", named.path().display()))
-        .current_dir(work.path());
-    let output = run_command(&mut bash, "");
-    assert_eq!(output.code, 0, "{output:?}");
-    output
 }
 
 /// What a block of the tour must print.
