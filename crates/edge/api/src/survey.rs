@@ -68,16 +68,21 @@ pub(crate) struct Range {
     pub(crate) voters: Vec<String>,
     /// Nodes whose replica does not count yet, or no longer.
     pub(crate) learners: Vec<String>,
+    /// During a change of replicas: the voters that are being added.
+    #[serde(default)]
+    pub(crate) joining: Vec<String>,
+    /// During a change of replicas: the voters that are being removed.
+    #[serde(default)]
+    pub(crate) leaving: Vec<String>,
     /// Upper bound of its size; null if it was not measured.
-    bytes: Option<u64>,
+    pub(crate) bytes: Option<u64>,
 }
 
 impl Range {
     fn of(range: RangeSummary) -> Self {
         let hex = |key: &[u8]| key.iter().map(|byte| format!("{byte:02x}")).collect();
-        let nodes = |votes: bool| {
-            let replicas = range.replicas.iter();
-            let chosen = replicas.filter(|one| (one.role != Role::Learner) == votes);
+        let nodes = |is_chosen: fn(Role) -> bool| {
+            let chosen = range.replicas.iter().filter(|one| is_chosen(one.role));
             chosen.map(|one| one.node.to_string()).collect()
         };
         Self {
@@ -87,8 +92,10 @@ impl Range {
             end: range.bounds.end.as_deref().map(hex),
             leader: range.leader.map(|node| node.to_string()),
             term: range.term,
-            voters: nodes(true),
-            learners: nodes(false),
+            voters: nodes(|role| role != Role::Learner),
+            learners: nodes(|role| role == Role::Learner),
+            joining: nodes(|role| role == Role::Joining),
+            leaving: nodes(|role| matches!(role, Role::Leaving | Role::Retiring)),
             bytes: range.bytes,
         }
     }

@@ -13,8 +13,10 @@ mod data;
 mod drain;
 mod figures;
 mod messages;
+mod newcomer;
 mod others;
 mod reach;
+mod replaced;
 mod stamps;
 
 use std::collections::HashSet;
@@ -45,6 +47,7 @@ use crate::cluster::{Ended, WhenEnded};
 pub(crate) use data::{Data, SERVICES, keep_own_data, wait_for_cluster, wait_for_ranges};
 pub(crate) use drain::{Drainer, Offer};
 use messages::MEMBERS_WANTED;
+pub(crate) use newcomer::{FetchingMark, Newcomer};
 use reach::Reach;
 pub(crate) use stamps::clock;
 

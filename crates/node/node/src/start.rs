@@ -141,6 +141,8 @@ fn open(
         None => Data::Own,
     };
     let shares = data != Data::Own;
+    let fetching = sharing::FetchingMark::of(&config.data, data);
+    let fetching = fetching.map_err(StartError::service("kv"))?;
     node.join(&config, this, shares, &store, &meters)?;
     let clock = Clock::new();
     let timekeeper = Timekeeper::start(&store, &clock, bifrust_inbox::last_attached);
@@ -280,6 +282,16 @@ fn open(
             registry::follow_cluster_version(services.registry.clone(), part.cluster().clone());
         background.handle.spawn(versions);
         registry::wait_until_read(&services.registry);
+        if let Some(mark) = fetching {
+            let newcomer = sharing::Newcomer {
+                mark,
+                cluster: part.cluster().clone(),
+                nodes: nodes.clone(),
+                ranges: ranges.clone(),
+                health: node.health.clone(),
+            };
+            newcomer.start(&background.handle);
+        }
     }
     if let (Some(first), Some(passwords)) = (&config.first_user, node.passwords()) {
         crate::first_user::add(first, &services.registry, &passwords)

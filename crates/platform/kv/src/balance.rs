@@ -117,7 +117,8 @@ pub enum Health {
     Up,
     /// The cluster has not seen the node for this long. It may come back.
     Down(Duration),
-    /// The node left, or an operator removed it.
+    /// The cluster does not see the node, and does not wait for it: an operator has evicted it, or an empty node has
+    /// joined to take its place.
     Gone,
 }
 
@@ -299,7 +300,9 @@ impl Decision<'_> {
         let learners = self.living(Role::Learner).into_iter();
         let learner = learners.min_by_key(|one| self.load(one.node))?;
         let from = self.fullest_follower()?;
-        if self.replicas(from.node) <= self.replicas(learner.node) {
+        // A node that is being drained was allowed to stop as a learner; as a voter it might be needed.
+        let is_better = self.replicas(from.node) > self.replicas(learner.node);
+        if !is_better || self.nodes.get(&learner.node)?.is_draining {
             return None;
         }
         let mut target = self.without(&[from]);

@@ -88,7 +88,7 @@ mod wakes;
 mod wire;
 
 pub use balance::balancer::Balancer;
-pub use balance::load::{Hosted, Placement, Shares, hosting_row};
+pub use balance::load::{Hosted, Placement, Shares, Stores, hosting_row};
 pub use balance::rulebook::RuleBook;
 pub use census::Subtotals;
 pub use clock::{Clock, Clocks};

@@ -1,7 +1,9 @@
 //! The ranges of a node as its services see them: on this node alone, or shared with other nodes.
 
+use std::collections::BTreeSet;
+
 use bifrust_fair_queue::Weights;
-use bifrust_model::TenantNumber;
+use bifrust_model::{NodeId, TenantNumber};
 use bifrust_storage::Store;
 use bytes::Bytes;
 
@@ -137,6 +139,14 @@ impl Node {
     pub fn set_draining(&self, is_draining: bool) {
         if let Ranges::Shared(node) = &self.0 {
             node.set_draining(is_draining);
+        }
+    }
+
+    /// Sets the nodes whose place this one takes: while they are down, their replicas are replaced without waiting for
+    /// their return. Has no effect on ranges that no other node has.
+    pub fn set_replaces(&self, nodes: BTreeSet<NodeId>) {
+        if let Ranges::Shared(node) = &self.0 {
+            node.set_replaces(nodes);
         }
     }
 

@@ -7,6 +7,7 @@ mod client;
 mod first;
 mod routed;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::{Duration, Instant};
@@ -66,6 +67,7 @@ struct Owner {
     balancer: Mutex<Option<tokio::task::JoinHandle<()>>>,
     is_draining: Arc<AtomicBool>,
     placement: tokio::sync::watch::Sender<Placement>,
+    replaces: tokio::sync::watch::Sender<BTreeSet<NodeId>>,
 }
 
 /// A service with ranges on this node.
@@ -135,7 +137,9 @@ impl Node {
         )?;
         let is_draining = Arc::new(AtomicBool::new(false));
         let placement = tokio::sync::watch::Sender::new(others.placement.clone());
+        let replaces = tokio::sync::watch::Sender::default();
         let balancer = Balancer::new(id, cluster, driver.clone())
+            .replacing(replaces.subscribe())
             .drained_while(is_draining.clone())
             .storing(placement.subscribe());
         let balancer = others.runtime.spawn(balancer.run(Arc::new(book)));
@@ -157,6 +161,7 @@ impl Node {
                 balancer: Mutex::new(Some(balancer)),
                 is_draining,
                 placement,
+                replaces,
             }),
         })
     }
@@ -200,6 +205,10 @@ impl Node {
 
     pub(crate) fn set_draining(&self, is_draining: bool) {
         (self.owner.is_draining).store(is_draining, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_replaces(&self, nodes: BTreeSet<NodeId>) {
+        self.owner.replaces.send_replace(nodes);
     }
 
     pub(crate) fn set_placement(&self, placement: Option<Placement>) {

@@ -1,7 +1,5 @@
 //! The nodes and ranges of the cluster.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
@@ -9,6 +7,7 @@ use utoipa_axum::routes;
 use super::Routes;
 use super::page::MissingNode;
 use crate::extract::{Json, Running};
+use crate::replicas::Replicas;
 use crate::survey::{AskRanges, AskState, NodeState, Range};
 
 pub(super) fn routes() -> Routes {
@@ -69,18 +68,7 @@ struct RangeList {
     responses((status = 200, description = "The ranges", body = RangeList)))]
 async fn list_ranges(Running(broker): Running) -> Json<RangeList> {
     let answers = broker.nodes.ask_all(&AskRanges).await;
-    // Of the replicas of a range, the leader of the latest term knows best.
-    let mut best = BTreeMap::new();
-    for (node, ranges) in answers.answered {
-        for range in ranges {
-            let rank = (range.term, range.leader == Some(node.to_string()));
-            let key = (range.service.clone(), range.id.clone());
-            if best.get(&key).is_none_or(|(known, _)| *known < rank) {
-                best.insert(key, (rank, range));
-            }
-        }
-    }
-    let mut items: Vec<_> = best.into_values().map(|(_, range)| range).collect();
+    let mut items: Vec<_> = Replicas::new(answers.answered).ranges().cloned().collect();
     items.sort_by(|a, b| (&a.service, &a.start).cmp(&(&b.service, &b.start)));
     Json(RangeList {
         items,

@@ -49,7 +49,7 @@ impl Reach {
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut judge = Judge::default();
         while let Ok((status, _)) = cluster.status().await {
-            let nodes = Nodes::of(&status);
+            let nodes = Nodes::of(&super::replaced::leave_out(&cluster, status).await);
             let may_serve = judge.may_serve(clock.boot_ms(), nodes);
             if self.may_serve.swap(may_serve, Ordering::Relaxed) != may_serve {
                 tell(may_serve, nodes);
@@ -81,7 +81,7 @@ fn tell(may_serve: bool, Nodes { reached, known }: Nodes) {
 #[derive(Clone, Copy, Debug)]
 struct Nodes {
     reached: usize,
-    /// Without those that have left or were evicted.
+    /// Without those that have left, were evicted or were replaced.
     known: usize,
 }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bifrust_cluster::{Cluster, Snapshot};
+use bifrust_cluster::{Cluster, Departure, MemberStanding, Snapshot};
 use bifrust_model::NodeId;
 use tokio::sync::{oneshot, watch};
 use tokio::time::MissedTickBehavior;
@@ -40,6 +40,7 @@ pub struct Balancer {
     driver: Driver,
     is_draining: Arc<AtomicBool>,
     placement: watch::Receiver<Placement>,
+    replaces: watch::Receiver<BTreeSet<NodeId>>,
     published: Option<Load>,
     history: History,
 }
@@ -53,6 +54,7 @@ impl Balancer {
             driver,
             is_draining: Arc::default(),
             placement: watch::channel(Placement::All).1,
+            replaces: watch::channel(BTreeSet::new()).1,
             published: None,
             history: History::default(),
         }
@@ -69,6 +71,13 @@ impl Balancer {
     #[must_use]
     pub fn storing(mut self, placement: watch::Receiver<Placement>) -> Self {
         self.placement = placement;
+        self
+    }
+
+    /// The nodes whose place this one takes. Leaders that do not see them replace their replicas at once.
+    #[must_use]
+    pub fn replacing(mut self, nodes: watch::Receiver<BTreeSet<NodeId>>) -> Self {
+        self.replaces = nodes;
         self
     }
 
@@ -95,7 +104,9 @@ impl Balancer {
                 },
                 ..Load::new(&ranges, &seen, self.is_draining.load(Ordering::Relaxed))
             };
+            let own = own.replacing(&self.replaces.borrow());
             self.publish_load(&own).await;
+            self.history.evicted = evicted(&self.cluster).await;
             let now = Instant::now();
             let nodes = self.history.update(now, (self.node, own), &seen, &ranges);
             if let Err(error) = book.exchange().await {
@@ -136,11 +147,21 @@ impl Balancer {
     }
 }
 
+/// The nodes that an operator has evicted, and that have not been started again.
+async fn evicted(cluster: &Cluster) -> BTreeSet<NodeId> {
+    let members = cluster.status().await.map(|(status, _)| status.members);
+    (members.into_iter().flatten())
+        .filter(|member| member.standing == MemberStanding::Departed(Departure::Evicted))
+        .map(|member| member.host.node.id)
+        .collect()
+}
+
 /// What the balancer remembers between two rounds.
 #[derive(Debug, Default)]
 struct History {
     /// Nodes with replicas of ranges here that the cluster does not see, and since when.
     missing_since: BTreeMap<NodeId, Instant>,
+    evicted: BTreeSet<NodeId>,
     /// When leadership of a range may be transferred again.
     next_transfer: Option<Instant>,
     rates: Rates,
@@ -187,8 +208,13 @@ impl History {
         let since = missing.map(|node| (node, *self.missing_since.get(&node).unwrap_or(&now)));
         self.missing_since = since.collect();
         for (node, since) in &self.missing_since {
+            let has_successor = self.loads.values().any(|load| load.is_replacing(*node));
             let view = NodeView {
-                health: Health::Down(now.saturating_duration_since(*since)),
+                health: if has_successor || self.evicted.contains(node) {
+                    Health::Gone
+                } else {
+                    Health::Down(now.saturating_duration_since(*since))
+                },
                 replicas: 0,
                 leads: 0,
                 is_draining: false,

@@ -1,6 +1,6 @@
 //! What the nodes of a cluster publish about their ranges.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bifrust_cluster::{HostView, RowKey, RowKind, RowName, Snapshot};
 use bifrust_model::{NodeId, record};
@@ -43,6 +43,9 @@ pub(super) struct Load {
     /// from before the failure of another node.
     #[prost(uint32, optional, tag = "9")]
     pub(super) spare_of_draining: Option<u32>,
+    /// Of a node that has joined empty: the ids of the unreachable nodes whose place it takes.
+    #[prost(bytes = "bytes", repeated, tag = "10")]
+    pub(super) replaces: Vec<Bytes>,
 }
 
 impl Load {
@@ -70,6 +73,7 @@ impl Load {
             has_no_store: false,
             only: Vec::new(),
             spare_of_draining: spare_of_all.filter(|_| is_draining).map(number),
+            replaces: Vec::new(),
         }
     }
 
@@ -77,6 +81,22 @@ impl Load {
     pub(super) fn should_store(&self, service: &str) -> bool {
         let is_chosen = self.only.is_empty() || self.only.iter().any(|one| one == service);
         is_chosen && !self.has_no_store
+    }
+
+    /// The same load, of a node that takes the place of `nodes`.
+    pub(super) fn replacing(self, nodes: &BTreeSet<NodeId>) -> Self {
+        let ids = nodes
+            .iter()
+            .map(|node| node.0.to_be_bytes().to_vec().into());
+        Self {
+            replaces: ids.collect(),
+            ..self
+        }
+    }
+
+    /// Whether the node takes the place of `node`.
+    pub(super) fn is_replacing(&self, node: NodeId) -> bool {
+        (self.replaces.iter()).any(|id| id[..] == node.0.to_be_bytes())
     }
 
     /// What a node has published.
@@ -115,6 +135,28 @@ pub enum Placement {
     Only(Vec<String>),
     /// None: the node only serves clients.
     None,
+}
+
+/// What the nodes of a cluster are willing to store, as far as they have published it.
+pub struct Stores(BTreeMap<NodeId, Load>);
+
+impl Stores {
+    /// Reads what the nodes in `seen` have published.
+    pub fn of(seen: &Snapshot) -> Self {
+        let hosts = seen.hosts.iter();
+        let loads = hosts.filter_map(|(id, host)| Some((*id, Load::of(host)?)));
+        Self(loads.collect())
+    }
+
+    /// Whether `node` has published what it stores, and is not being drained.
+    pub fn is_available(&self, node: NodeId) -> bool {
+        self.0.get(&node).is_some_and(|load| !load.is_draining)
+    }
+
+    /// Whether `node` takes new replicas of a service.
+    pub fn takes(&self, node: NodeId, service: &str) -> bool {
+        self.is_available(node) && (self.0.get(&node)).is_some_and(|it| it.should_store(service))
+    }
 }
 
 /// The ranges of a cluster, as far as its nodes have published them.

@@ -107,6 +107,17 @@ fn a_dead_voter_is_removed_only_when_another_replaces_it() {
 }
 
 #[test]
+fn a_move_to_a_node_ends_when_that_node_is_drained() {
+    let moving = range(&[Voter, Voter, Voter, Learner]);
+    let mut views = [up(8, 0), up(9, 0), up(8, 0), up(1, 0)];
+    let moved = change(&nodes(&views), &moving);
+    assert_eq!(moved, [(1, Voter), (3, Voter), (4, Voter)]);
+    views[3].is_draining = true;
+    let kept = change(&nodes(&views), &moving);
+    assert_eq!(kept, [(1, Voter), (2, Voter), (3, Voter)]);
+}
+
+#[test]
 fn a_surplus_voter_is_removed_but_never_the_leader() {
     let nodes = nodes(&[up(9, 0), up(2, 0), up(5, 0), up(3, 0)]);
     let found = change(&nodes, &range(&[Voter; 4]));

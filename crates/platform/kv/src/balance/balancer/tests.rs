@@ -112,6 +112,27 @@ fn a_node_is_replaced_when_it_has_been_missing_for_as_long_as_the_rules_say() {
 }
 
 #[test]
+fn a_missing_node_is_replaced_at_once_if_it_was_evicted_or_has_a_successor() {
+    let (rules, ranges) = (Rules::default(), leading(1));
+    let adds_learner = |live: &[u128], evicted: &[u128], succeeded: &[u128]| {
+        let ids = |ids: &[u128]| ids.iter().copied().map(NodeId).collect();
+        let mut history = History {
+            evicted: ids(evicted),
+            ..History::default()
+        };
+        let load = own(&ranges, false).1.replacing(&ids(succeeded));
+        let now = Instant::now();
+        let nodes = history.update(now, (OWN, load), &seen(live), &ranges);
+        let steps = history.steps(now, &rules, nodes, OWN, &ranges);
+        matches!(&steps[..], [(_, Step::Change { replicas, .. })] if replicas.len() == 4)
+    };
+    assert!(!adds_learner(&[1, 2, 4], &[5], &[6]));
+    assert!(adds_learner(&[1, 2, 4], &[3], &[]));
+    assert!(adds_learner(&[1, 2, 4], &[], &[3]));
+    assert!(!adds_learner(&[1, 2, 3, 4], &[3], &[3]), "it is back");
+}
+
+#[test]
 fn leadership_is_spread_evenly_with_pauses_for_other_nodes_to_publish_their_load() {
     let (rules, ranges) = (Rules::default(), leading(6));
     let mut history = History::default();
