@@ -199,6 +199,11 @@ impl Secret {
 }
 
 fn read_text(path: &Path) -> Result<String, String> {
+    let text = decode_text(read_bytes(path)?);
+    text.map_err(|error| format!("{}:{}: {error}", path.display(), error.line))
+}
+
+fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
     let (mut bytes, shown) = (Vec::new(), path.display());
     std::fs::File::open(path)
         .and_then(|file| file.take(INPUT_BYTES_MAX + 1).read_to_end(&mut bytes))
@@ -206,7 +211,7 @@ fn read_text(path: &Path) -> Result<String, String> {
     if bytes.len() as u64 > INPUT_BYTES_MAX {
         return Err(format!("{shown} is larger than {INPUT_BYTES_MAX} bytes"));
     }
-    decode_text(bytes).map_err(|error| format!("{shown}:{}: {error}", error.line))
+    Ok(bytes)
 }
 
 /// Checks a user name from a token or a service.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bifrust_tls_files::{FileError, Purpose, certificates};
+use bifrust_tls_files::{FileError, Purpose, certificates, system_authorities};
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, RootCertStore};
 use ureq::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
@@ -111,7 +111,7 @@ fn is_loopback(url: &Uri) -> bool {
 fn authorities(ca_file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     let authorities = match ca_file {
         Some(file) => certificates(file, &[Purpose::ServerAuth])?,
-        None => rustls_native_certs::load_native_certs().certs,
+        None => system_authorities(),
     };
     if authorities.is_empty() {
         return Err(ConfigError::NoAuthorities);

@@ -56,19 +56,12 @@ fn each<T>(
     let blocks = pem::blocks(&text);
     let mut taken = Vec::new();
     let mut refused = None;
-    for block in blocks.iter().filter(|block| LABELS.contains(&block.label)) {
-        let der: CertificateDer<'static> = block.decode(LABELS[0])?;
-        let (settings, _) =
-            Any::from_der(&der).map_err(|error| block.damaged(&error.to_string()))?;
-        let is_refused = |purpose: &&Purpose| !purpose.is_allowed(settings);
-        if block.label == TRUSTED
-            && let Some(purpose) = purposes.iter().find(is_refused)
-        {
-            refused.get_or_insert((block, purpose));
-            continue;
+    for block in &blocks {
+        match of_block(block, purposes)? {
+            Entry::Trusted(certificate) => taken.push(take(block, certificate)?),
+            Entry::Refused(purpose) => refused = refused.or(Some((block, purpose))),
+            Entry::Other => {}
         }
-        let len = der.len() - settings.len();
-        taken.push(take(block, der[..len].to_vec().into())?);
     }
     if taken.is_empty() {
         return Err(match refused {
@@ -80,6 +73,31 @@ fn each<T>(
         });
     }
     Ok(taken)
+}
+
+/// What a block of a file with certificates is.
+pub(crate) enum Entry {
+    Trusted(CertificateDer<'static>),
+    /// A certificate whose trust settings do not allow this purpose.
+    Refused(Purpose),
+    /// No certificate.
+    Other,
+}
+
+pub(crate) fn of_block(block: &Block<'_>, purposes: &[Purpose]) -> io::Result<Entry> {
+    if !LABELS.contains(&block.label) {
+        return Ok(Entry::Other);
+    }
+    let der: CertificateDer<'static> = block.decode(LABELS[0])?;
+    let (settings, _) = Any::from_der(&der).map_err(|error| block.damaged(&error.to_string()))?;
+    let is_refused = |purpose: &&Purpose| !purpose.is_allowed(settings);
+    if block.label == TRUSTED
+        && let Some(purpose) = purposes.iter().find(is_refused)
+    {
+        return Ok(Entry::Refused(*purpose));
+    }
+    let len = der.len() - settings.len();
+    Ok(Entry::Trusted(der[..len].to_vec().into()))
 }
 
 impl Purpose {

@@ -6,10 +6,10 @@ use std::path::Path;
 
 use rustls::pki_types::PrivateKeyDer;
 use x509_parser::asn1_rs::{Any, FromDer as _, Oid};
-use x509_parser::x509::AlgorithmIdentifier;
+use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
-use crate::pem::Block;
+use crate::pem::{self, Block};
 use crate::{certificates, invalid, revocation};
 
 /// What a file should have.
@@ -17,6 +17,7 @@ use crate::{certificates, invalid, revocation};
 pub(crate) enum Wanted {
     Certificate,
     Key,
+    PublicKey,
     RevocationList,
 }
 
@@ -45,6 +46,12 @@ pub(crate) fn instead_of(
     bytes: &[u8],
     blocks: &[Block<'_>],
 ) -> io::Error {
+    if let ([], Some(line)) = (blocks, pem::commented_line(&pem::text(bytes))) {
+        return invalid(format!(
+            "expected {wanted} in PEM, but the block at line {line} is commented out; remove the characters before \
+             -----BEGIN"
+        ));
+    }
     // The block that can be converted counts, then any that is known.
     let rank = |found: &Found| {
         let is_known = *found != Found::Unknown;
@@ -73,7 +80,7 @@ pub(crate) fn instead_of(
 /// The command that makes of `FILE` what is wanted, if it is in there.
 fn command(wanted: Wanted, found: Found, is_der: bool) -> Option<&'static str> {
     let command = match (wanted, found, is_der) {
-        (Wanted::Certificate, Found::Certificate, _) => {
+        (Wanted::Certificate | Wanted::PublicKey, Found::Certificate, _) => {
             "openssl x509 -inform der -in FILE -out NEW.pem"
         }
         (Wanted::Certificate, Found::Certificates, false) => {
@@ -89,6 +96,9 @@ fn command(wanted: Wanted, found: Found, is_der: bool) -> Option<&'static str> {
         }
         (Wanted::Key, Found::EncryptedKey, false) => "openssl pkey -in FILE -out NEW.pem",
         (Wanted::Key, Found::OpenSshKey, _) => "ssh-keygen -p -N '' -m PEM -f FILE",
+        (Wanted::PublicKey, Found::PublicKey, true) => {
+            "openssl pkey -pubin -inform der -in FILE -out NEW.pem"
+        }
         (Wanted::RevocationList, Found::RevocationList, _) => {
             "openssl crl -inform der -in FILE -out NEW.pem"
         }
@@ -126,6 +136,9 @@ fn of_der(bytes: &[u8]) -> Found {
     if parse_x509_crl(bytes).is_ok() {
         return Found::RevocationList;
     }
+    if SubjectPublicKeyInfo::from_der(bytes).is_ok() {
+        return Found::PublicKey;
+    }
     let Ok((_, whole)) = Any::from_der(bytes) else {
         return Found::Unknown;
     };
@@ -147,6 +160,7 @@ impl fmt::Display for Wanted {
         f.write_str(match self {
             Self::Certificate => "a certificate",
             Self::Key => "a private key",
+            Self::PublicKey => "a public key or a certificate",
             Self::RevocationList => "a revocation list",
         })
     }

@@ -1,19 +1,21 @@
 //! Reads certificates, keys and revocation lists from files, and converts them for rustls. Accepts
-//! the many ways in which people save such files.
+//! the many ways in which people save such files. No other code of the program reads PEM.
 //!
 //! ```text
-//! file -> pem: text, blocks with their lines -> certificates, identity, revocation -> rustls
+//! file -> pem: text, blocks with their lines -> certificates, system, identity, revocation, public_keys
 //!                   '- no block of the right kind -> contents: what the file is, and what converts it
 //! ```
 //!
-//! A certificate or list that cannot be read is an error with its line. Text outside blocks and blocks of
-//! other kinds are skipped, as OpenSSL does.
+//! A certificate or list that cannot be read is an error with its line. Text outside blocks, blocks that are
+//! commented out and blocks of other kinds are skipped, as OpenSSL does.
 
 mod certificates;
 mod contents;
 mod identity;
 mod pem;
+mod public_keys;
 mod revocation;
+mod system;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,7 +25,9 @@ use rustls::crypto::CryptoProvider;
 
 pub use self::certificates::{Purpose, authorities, certificates};
 pub use self::identity::{identity, node_identity};
+pub use self::public_keys::{KeyKind, PublicKey, public_keys};
 pub use self::revocation::{ClientCheck, RevocationList, client_check};
+pub use self::system::system_authorities;
 
 /// The cryptography of TLS connections: ring, which builds with a C compiler alone.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange")]

@@ -10,6 +10,10 @@ const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
 
+/// What editors put before a marker without showing it: a byte-order mark, what `text` makes of that of UTF-16, a space
+/// of no width, and a byte-order mark that was taken for Latin-1.
+const UNSEEN: &str = "\u{feff}\u{fffd}\u{200b}ï»¿ÿþ";
+
 /// The shortest line of base64 that is taken for a part of a block without a first marker; 64 characters are usual.
 const BASE64_LINE_MIN: usize = 40;
 
@@ -40,7 +44,9 @@ impl Block<'_> {
                 "{BEGIN}{own}{DASHES} or {END}{own}{DASHES} is missing"
             ))
         })?;
-        let body: String = body.split_whitespace().collect();
+        // Lines with a colon are headers (RFC 1421), such as `Comment: ...`.
+        let lines = body.split(['\n', '\r']).filter(|line| !line.contains(':'));
+        let body: String = lines.flat_map(str::split_whitespace).collect();
         let pem = format!("{BEGIN}{label}{DASHES}\n{body}\n{END}{label}{DASHES}\n");
         T::from_pem_slice(pem.as_bytes()).map_err(|error| self.damaged(&error.to_string()))
     }
@@ -61,7 +67,7 @@ impl Block<'_> {
 
 /// All blocks, in order.
 pub(crate) fn blocks(text: &str) -> Vec<Block<'_>> {
-    let line_end = if text.contains('\n') { '\n' } else { '\r' };
+    let line_end = line_end(text);
     let mut blocks = Vec::new();
     let mut open: Option<Block<'_>> = None;
     // Whether the last marker was a commented BEGIN: its END is skipped even if that is not commented.
@@ -101,6 +107,17 @@ pub(crate) fn blocks(text: &str) -> Vec<Block<'_>> {
     }
     blocks.extend(open);
     blocks
+}
+
+/// The line of the first block that is commented out.
+pub(crate) fn commented_line(text: &str) -> Option<usize> {
+    let mut markers = markers(text).into_iter();
+    let marker = markers.find(|marker| marker.is_begin && marker.is_text)?;
+    Some(1 + text[..marker.start].matches(line_end(text)).count())
+}
+
+fn line_end(text: &str) -> char {
+    if text.contains('\n') { '\n' } else { '\r' }
 }
 
 struct Marker<'a> {
@@ -146,9 +163,10 @@ fn markers(text: &str) -> Vec<Marker<'_>> {
 /// files that were joined without a line end, and an END may follow base64.
 fn may_precede(before: &str, is_begin: bool) -> bool {
     let line = before.rsplit(['\n', '\r']).next().unwrap_or_default();
-    let is_blank = |char: char| char == '-' || !char.is_ascii_graphic();
-    line.chars()
-        .all(|char| is_blank(char) || !is_begin && is_base64(char))
+    let is_blank = |char: char| char.is_whitespace() || char.is_control() || UNSEEN.contains(char);
+    let is_comment = line.trim_start_matches(is_blank).starts_with("-- ");
+    let may_be = |char| is_blank(char) || char == '-' || !is_begin && is_base64(char);
+    !is_comment && line.chars().all(may_be)
 }
 
 /// Whether the text has a line of base64 that is at least this long.

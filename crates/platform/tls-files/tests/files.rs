@@ -6,7 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use bifrust_tls_files::{FileError, Purpose, client_check, identity, node_identity};
+use bifrust_tls_files::{
+    FileError, KeyKind, Purpose, client_check, identity, node_identity, public_keys,
+};
 use proptest::prelude::*;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
@@ -338,4 +340,81 @@ fn a_revocation_list_is_overdue_when_its_next_update_has_passed() {
         told.contains("expired.crl.pem: line 1") && told.contains("CN=a"),
         "{told}"
     );
+}
+
+#[test]
+fn a_block_that_is_commented_out_counts_in_no_kind_of_file() {
+    type Count = fn(&Path) -> usize;
+    let kinds: [(&str, &str, Count); 4] = [
+        ("version-1.pem", "a.pem", |path| {
+            certificates(path).unwrap().len()
+        }),
+        ("version-1.key", "a.key", |path| {
+            identity(&made("a.pem"), path).unwrap().cert.len()
+        }),
+        ("expired.crl.pem", "current.crl.pem", |path| {
+            client_check(&made("a.pem"), Some(path), true)
+                .unwrap()
+                .lists
+                .len()
+        }),
+        ("version-1.pem", "public.pem", |path| {
+            public_keys(&fs::read(path).unwrap()).unwrap().len()
+        }),
+    ];
+    for (retired, current, count) in kinds {
+        for sign in ["#", "  # ", "//", ";", "-- ", "\u{ff03}", "old: "] {
+            let first_line = format!("{sign}{}", text(retired));
+            let lines = text(retired);
+            let each_line = lines
+                .lines()
+                .map(|line| format!("{sign}{line}\n"))
+                .collect();
+            for retired in [first_line, each_line] {
+                for contents in [retired.clone() + &text(current), text(current) + &retired] {
+                    assert_eq!(saved(&contents, count), 1, "{contents}");
+                }
+            }
+        }
+    }
+    let only = format!("\n#{}", text("a.pem"));
+    assert!(told(saved(&only, certificates)).contains("line 2 is commented out"));
+    assert_eq!(public_keys(only.as_bytes()).unwrap(), []);
+}
+
+#[test]
+fn a_public_key_is_read_alone_and_from_its_certificate_however_the_file_was_saved() {
+    let clean = text("public.pem");
+    let plain = public_keys(clean.as_bytes()).unwrap().remove(0);
+    assert_eq!((plain.kind, plain.bytes.len()), (KeyKind::Ec, 65));
+    let cases: [Vec<u8>; 9] = [
+        text("a.pem").into(),
+        text("trusted.pem").into(),
+        utf16(&clean, u16::to_le_bytes),
+        format!("ï»¿{clean}").into(),
+        clean.replace('\n', " ").into(),
+        clean.replace('\n', "\r").into(),
+        clean.replacen('\n', "\nComment: of 2026\n\n", 1).into(),
+        [b"Schl\xfcssel\n", clean.as_bytes()].concat(),
+        (text("current.crl.pem") + &clean).into(),
+    ];
+    for contents in cases {
+        let keys = public_keys(&contents).unwrap().into_iter();
+        let keys: Vec<_> = keys.map(|key| key.bytes).collect();
+        assert_eq!(keys, [&plain.bytes[..]], "{}", contents.escape_ascii());
+    }
+    for (contents, why) in [
+        (
+            clean.clone() + &text("a.key"),
+            "line 5: this is a private key",
+        ),
+        (
+            clean.replacen("MFk", "AAA", 1),
+            "line 1: this PUBLIC KEY is damaged",
+        ),
+        (text("current.crl.pem"), "found a revocation list"),
+    ] {
+        let told = public_keys(contents.as_bytes()).unwrap_err().to_string();
+        assert!(told.contains(why), "{told}");
+    }
 }

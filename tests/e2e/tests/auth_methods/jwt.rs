@@ -182,6 +182,32 @@ fn each_algorithm_verifies_with_its_own_kind_of_key_only() {
 }
 
 #[test]
+fn a_key_that_is_commented_out_admits_no_token() {
+    let Some(mut issuer) = Issuer::start() else {
+        return;
+    };
+    let folder = TempDir::new().unwrap();
+    let file = folder.path().join("keys.pem");
+    let [retired, current] = ["rsa", "p256"].map(|key| issuer.pem(key));
+    fs::write(&file, format!("#{retired}{current}")).unwrap();
+    let bed = Bed::new(&["t"], &format!("[auth.jwt.t]\nkey_file = {file:?}"));
+    assert_eq!(bed.code(&issuer.login("RS256", "rsa")), WRONG);
+    assert_eq!(bed.code(&issuer.login("ES256", "p256")), 0);
+
+    // The last key can be withdrawn too: such a file does not count as damaged.
+    fs::write(&file, format!("#{retired}#{current}")).unwrap();
+    wait_until("no key is left", || {
+        bed.code(&issuer.login("ES256", "p256")) == WRONG
+    });
+    let config = format!("[listen]\nauth = [\"t\"]\n[auth.jwt.t]\nkey_file = {file:?}");
+    let (status, log) = Broker::builder().strict().config(config).run_to_end();
+    assert!(
+        status.code() == Some(2) && log.contains("commented out"),
+        "{log}"
+    );
+}
+
+#[test]
 fn claims_are_checked_and_give_the_identity() {
     let Some(mut issuer) = Issuer::start() else {
         return;

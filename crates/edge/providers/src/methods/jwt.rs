@@ -321,7 +321,7 @@ mod tests {
 
         #[test]
         fn any_text_is_refused_as_a_key_file(text in "(\\{\"keys\":\\[|-----BEGIN PUBLIC KEY-----\n)?\\PC*") {
-            prop_assert!(keys::of_file(&text).is_err());
+            prop_assert!(keys::of_file(text.into()).is_err());
         }
     }
 }

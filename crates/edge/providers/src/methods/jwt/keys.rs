@@ -1,8 +1,13 @@
 //! Parses the keys that verify tokens: PEM, JWKS (RFC 7517) or a secret.
 
+use std::io::ErrorKind;
+
+use bifrust_tls_files::{KeyKind, PublicKey, public_keys};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind, Header};
 use serde_json::Value;
+
+use crate::text_file::decode_text;
 
 /// Maximum number of keys. A token without a key id is tried with each one.
 const KEYS_MAX: usize = 100;
@@ -61,34 +66,31 @@ pub(super) fn of_secret(secret: &str) -> Result<Vec<Key>, String> {
     limited(Key::new(key, None).into_iter().collect())
 }
 
-/// The keys in a file, which has PEM or a JWKS.
-pub(super) fn of_file(text: &str) -> Result<Vec<Key>, String> {
-    if text.trim_start().starts_with('{') {
-        return of_jwks(text, true);
+/// The keys in a file, which has PEM or a JWKS. The list is empty if the file withdraws all keys.
+pub(super) fn of_file(bytes: Vec<u8>) -> Result<Vec<Key>, String> {
+    // Byte-order marks and the zeros of UTF-16 are not graphic.
+    if bytes.iter().find(|byte| byte.is_ascii_graphic()) == Some(&b'{') {
+        let text = decode_text(bytes).map_err(|error| format!("line {}: {error}", error.line))?;
+        return of_jwks(&text, true);
     }
-    if text.contains("PRIVATE KEY-----") {
-        return Err(
-            "it has a private key; give the public one: openssl pkey -pubout -in FILE".to_owned(),
-        );
-    }
-    let blocks = text.split("-----BEGIN").skip(1).take(KEYS_MAX + 1);
-    let keys = blocks.enumerate().map(|(index, block)| {
-        let pem = format!("-----BEGIN{block}").into_bytes();
-        let key = DecodingKey::from_rsa_pem(&pem)
-            .or_else(|_| DecodingKey::from_ec_pem(&pem))
-            .or_else(|_| DecodingKey::from_ed_pem(&pem));
-        key.ok().and_then(|key| Key::new(key, None)).ok_or_else(|| {
-            let number = index + 1;
-            format!("PEM block {number} is no public key or certificate of the kinds {SUPPORTED}")
-        })
-    });
-    let keys = keys.collect::<Result<Vec<_>, _>>()?;
-    if keys.is_empty() {
-        return Err(
-            "it is neither PEM nor a JWKS; use secret_file for the secret of HS256".to_owned(),
-        );
-    }
-    limited(keys)
+    let found = public_keys(&bytes).map_err(|error| match error.kind() {
+        ErrorKind::NotFound => format!(
+            "it is neither PEM nor a JWKS with keys: {error}; the secret of HS256 goes into secret_file"
+        ),
+        _ => error.to_string(),
+    })?;
+    limited(found.iter().map(of_public_key).collect::<Result<_, _>>()?)
+}
+
+fn of_public_key(found: &PublicKey) -> Result<Key, String> {
+    let key = match found.kind {
+        KeyKind::Rsa => Some(DecodingKey::from_rsa_der(&found.bytes)),
+        KeyKind::Ec => Some(DecodingKey::from_ec_der(&found.bytes)),
+        KeyKind::Ed25519 => Some(DecodingKey::from_ed_der(&found.bytes)),
+        KeyKind::Other => None,
+    };
+    let key = key.and_then(|key| Key::new(key, None));
+    key.ok_or_else(|| format!("line {}: this key is not one of {SUPPORTED}", found.line))
 }
 
 /// The usable keys of a JWKS; others are skipped (RFC 7517, 5). A JWKS that anybody can fetch has no secrets.

@@ -11,7 +11,7 @@ use bifrust_plugin_api::Counter;
 use tokio::sync::watch;
 
 use super::keys::{self, Key};
-use crate::methods::{INPUT_BYTES_MAX, Secret, Surroundings, read_text};
+use crate::methods::{INPUT_BYTES_MAX, Secret, Surroundings, read_bytes};
 use crate::text_file::decode_text;
 
 /// Time between two reads of a file.
@@ -77,7 +77,8 @@ impl Source {
             && first.is_empty()
         {
             return Err(format!(
-                "{}: its list \"keys\" is empty; add a key",
+                "{}: its list \"keys\" is empty, or each PEM block is commented out by characters before \
+                 -----BEGIN; add a key",
                 path.display()
             ));
         }
@@ -173,7 +174,7 @@ fn read_of(source: KeySource) -> Result<(Read, Duration), String> {
         }
         KeySource::File(path) => {
             let read = move || {
-                let keys = keys::of_file(&read_text(&path)?);
+                let keys = keys::of_file(read_bytes(&path)?);
                 keys.map_err(|error| format!("{}: {error}", path.display()))
             };
             (Box::new(read), FILE_INTERVAL)
