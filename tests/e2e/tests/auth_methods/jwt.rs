@@ -297,6 +297,62 @@ fn claims_are_checked_and_give_the_identity() {
 }
 
 #[test]
+fn rules_are_found_in_nested_claims_and_permit_nothing_if_they_are_not_found() {
+    let Some(mut issuer) = Issuer::start() else {
+        return;
+    };
+    // Whether a token may use the topics `mine` and `other`.
+    let (all, mine, none) = ([true, true], [true, false], [false, false]);
+    let acl = json!({"pub": ["mine"], "sub": ["mine"]});
+    let rule_list = json!([{"permission": "allow", "action": "all", "topic": "mine"}]);
+    let nested = [
+        (json!({ "acl": acl }), [mine, mine]),
+        (json!({"acl.pub": ["#"], "acl": acl}), [all, mine]),
+        (json!({"acl": {"sub": ["mine"]}}), [none, mine]),
+        (json!({ "acl": rule_list }), [none, none]),
+        (json!({"publish": ["#"]}), [none, none]),
+    ];
+    let unnamed = [
+        (json!({}), [all, all]),
+        (json!({"publish": ["mine"]}), [mine, all]),
+        (json!({ "acl": acl }), [none, none]),
+        (json!({ "acl": rule_list }), [none, none]),
+        (json!({"acl": acl, "publish": ["mine"]}), [mine, none]),
+    ];
+    let with_dots = [
+        (
+            json!({"a.example/mqtt": {"user": "eve", "pub": ["mine"]}}),
+            [mine, all],
+        ),
+        (json!({"a.example/mqtt": {"user": "eve"}}), [none, all]),
+    ];
+    for (config, cases) in [
+        (
+            "publish_claim = 'acl.pub'\nsubscribe_claim = 'acl.sub'",
+            &nested[..],
+        ),
+        ("", &unnamed),
+        (
+            "publish_claim = 'a.example/mqtt.pub'\nuser_claim = 'a.example/mqtt.user'",
+            &with_dots,
+        ),
+    ] {
+        let bed = Bed::new(&["t"], &method("t", config));
+        for (claims, expected) in cases {
+            let mut client = (bed.broker).connect(&login("any", &issuer.token(claims.clone())));
+            let topics = ["mine", "other"];
+            let permitted = [
+                topics.map(|topic| publish(&mut client, topic) == 0),
+                topics.map(|topic| client.subscribe_all(&[Filter::new(topic, 0)]) == [0]),
+            ];
+            assert_eq!(permitted, *expected, "{config}: {claims}");
+        }
+        let log = bed.broker.log();
+        assert_eq!(log.matches("may publish to no topic").count(), 1, "{log}");
+    }
+}
+
+#[test]
 fn a_connection_ends_with_its_token_unless_it_is_renewed() {
     let Some(mut issuer) = Issuer::start() else {
         return;

@@ -1,5 +1,6 @@
 //! Verifies JSON Web Tokens, on threads of their own, so that signatures never delay a connection shard.
 
+mod claims;
 mod crypto;
 mod keys;
 mod source;
@@ -9,23 +10,22 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use bifrust_model::{ClientId, TenantName};
 use bifrust_plugin_api::{AuthError, Refusal};
 use bytes::Bytes;
 use jsonwebtoken::Validation;
 use jsonwebtoken::errors::ErrorKind;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
+pub use self::claims::ClaimNames;
+use self::claims::{Claims, Notices, identity};
 use self::keys::Key;
 pub use self::source::KeySource;
 use self::source::Source;
 use super::pool::{Lane, Pool, Size};
-use super::{Applicant, Identity, Outcome, Rules, Surroundings, unix_time, user_name};
+use super::{Applicant, Outcome, Surroundings};
 
 /// The niceness of the threads, which gives priority to connections.
 const NICENESS: i32 = 5;
-
-type Claims = Map<String, Value>;
 
 /// Configuration of a JWT method.
 #[derive(Clone, Debug)]
@@ -46,21 +46,6 @@ pub struct JwtConfig {
     pub threads: usize,
     /// Maximum number of waiting tokens.
     pub queue_max: usize,
-}
-
-/// The names of the claims that describe a client.
-#[derive(Clone, Debug)]
-pub struct ClaimNames {
-    /// Its tenant.
-    pub tenant: String,
-    /// Its user.
-    pub user: String,
-    /// Its client identifier.
-    pub client_id: String,
-    /// Its rules for publishing.
-    pub publish: String,
-    /// Its rules for subscribing.
-    pub subscribe: String,
 }
 
 /// A JWT method.
@@ -84,14 +69,15 @@ impl JwtAuth {
         };
         let source = Source::open(&config.keys, around)?;
         let config = Arc::new(config.clone());
+        let notices = Arc::new(Notices::of_method(around.name));
         let pool = Pool::new(size, around, move || {
             // Linux has a niceness per thread. If this fails, verifying competes with connections.
             let _ = rustix::process::setpriority_process(None, NICENESS);
-            let config = config.clone();
+            let (config, notices) = (config.clone(), notices.clone());
             Box::new(move |tokens: &[(Bytes, Arc<Vec<Key>>)]| {
                 let outcomes = tokens
                     .iter()
-                    .map(|(token, keys)| verify(&config, keys, token));
+                    .map(|(token, keys)| verify(&config, keys, token, &notices));
                 Ok(outcomes.collect())
             })
         });
@@ -136,7 +122,7 @@ fn wrong(why: String) -> Outcome {
 }
 
 /// `None` if no key fits the token. The chain checks the expiry, so that it can report an expired token for its tenant.
-fn verify(config: &JwtConfig, keys: &[Key], token: &[u8]) -> Option<Outcome> {
+fn verify(config: &JwtConfig, keys: &[Key], token: &[u8], notices: &Notices) -> Option<Outcome> {
     // The issuer comes first, because a later method may support an algorithm that this one does not.
     if let Some(issuer) = &config.issuer
         && let Some(unverified) = unverified_claims(token)
@@ -162,7 +148,7 @@ fn verify(config: &JwtConfig, keys: &[Key], token: &[u8]) -> Option<Outcome> {
     for key in keys.iter().filter(|key| key.fits(&header)) {
         match jsonwebtoken::decode::<Claims>(token, &key.key, &validation) {
             Ok(verified) => {
-                let identity = identity(config, &verified.claims);
+                let identity = identity(config, &verified.claims, notices);
                 return Some(identity.map_or_else(wrong, |it| Outcome::Allow(Arc::new(it))));
             }
             Err(error) if *error.kind() == ErrorKind::InvalidSignature => {
@@ -197,55 +183,6 @@ fn refusal(config: &JwtConfig, error: &ErrorKind) -> Outcome {
     })
 }
 
-/// The identity in verified claims.
-fn identity(config: &JwtConfig, claims: &Claims) -> Result<Identity, String> {
-    let names = &config.claims;
-    let has = |name: &String| claims.get(name).is_some_and(|value| !value.is_null());
-    if let Some(name) = config
-        .required
-        .iter()
-        .chain([&names.user])
-        .find(|it| !has(it))
-    {
-        return Err(format!("the token lacks the claim {name:?}"));
-    }
-    let rules = Rules::new(
-        claim(claims, &names.publish, list)?.as_deref(),
-        claim(claims, &names.subscribe, list)?.as_deref(),
-    );
-    let seconds = |value: &Value| value.as_f64().ok_or_else(|| "it is no number".to_owned());
-    Ok(Identity {
-        tenant: claim(claims, &names.tenant, |value| {
-            TenantName::new(text(value)?).map_err(|error| error.to_string())
-        })?,
-        user: claim(claims, &names.user, |value| user_name(text(value)?))?,
-        client_id: claim(claims, &names.client_id, |value| {
-            ClientId::new(text(value)?).map_err(|error| error.to_string())
-        })?,
-        expires: claim(claims, "exp", seconds)?.map(|it| unix_time(it) + config.leeway),
-        rules: Arc::new(rules.map_err(|error| format!("a rule of the token is invalid: {error}"))?),
-        context: None,
-    })
-}
-
-/// Parses a claim, if the token has it.
-fn claim<T>(
-    claims: &Claims,
-    name: &str,
-    parse: impl FnOnce(&Value) -> Result<T, String>,
-) -> Result<Option<T>, String> {
-    let parsed = claims.get(name).map(parse).transpose();
-    parsed.map_err(|error| format!("the claim {name:?} is invalid: {error}"))
-}
-
-fn text(value: &Value) -> Result<&str, String> {
-    value.as_str().ok_or_else(|| "it is no text".to_owned())
-}
-
-fn list(value: &Value) -> Result<Vec<String>, String> {
-    serde_json::from_value(value.clone()).map_err(|_| "it is no list of texts".to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -275,14 +212,17 @@ mod tests {
                 tenant: "tenant".to_owned(),
                 user: "sub".to_owned(),
                 client_id: "clientid".to_owned(),
-                publish: "publish".to_owned(),
-                subscribe: "subscribe".to_owned(),
+                publish: None,
+                subscribe: None,
             },
             threads: 1,
             queue_max: 1,
         };
         let keys = keys::of_secret(SECRET).unwrap();
-        matches!(verify(&config, &keys, token), Some(Outcome::Allow(_)))
+        matches!(
+            verify(&config, &keys, token, &Notices::of_method("t")),
+            Some(Outcome::Allow(_))
+        )
     }
 
     #[test]
