@@ -2,9 +2,11 @@
 //!
 //! ```text
 //! Host -> who is the caller -> rate limit -> role and tenant -> query -> operation -> audit log
+//! the legacy routes, with checks of their own -------------------------------> audit log
 //! ```
 
 mod audit;
+pub(crate) mod proxy;
 mod rate;
 mod rule;
 mod under_way;
@@ -74,6 +76,16 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    /// Root, or the user that the node runs as.
+    pub(crate) fn local(user: u32) -> Self {
+        Self {
+            name: format!("uid:{user}"),
+            role: Role::Admin,
+            tenant: None,
+            key: None,
+        }
+    }
+
     /// Fails if the caller's key was deleted since the guard saw it, also with its tenant. For requests that have waited.
     pub(crate) fn confirm(&self, registry: &Registry) -> Result<(), Problem> {
         match &self.key {
@@ -95,6 +107,11 @@ impl Caller {
 const UNKNOWN_KEY: Problem = Problem::fixed(
     StatusCode::UNAUTHORIZED,
     "this API key is unknown, deleted or expired",
+);
+
+const TOO_MANY_FAILURES: Problem = Problem::fixed(
+    StatusCode::TOO_MANY_REQUESTS,
+    "this address has sent too many requests without a valid API key",
 );
 
 /// What shares a rate limit.
@@ -135,23 +152,18 @@ impl Guard {
             Ok(()) => self.identify(peer, headers).await,
             Err(problem) => Err(problem),
         };
-        let now = Instant::now();
         let caller = caller.map_err(|problem| {
-            let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-            if problem.status.is_server_error() || failures.take(peer.ip(), now) {
+            if problem.status.is_server_error() || self.may_fail(peer) {
                 problem
             } else {
-                Problem::fixed(
-                    StatusCode::TOO_MANY_REQUESTS,
-                    "this address has sent too many requests without a valid API key",
-                )
+                TOO_MANY_FAILURES
             }
         })?;
         let Some(account) = caller.account() else {
             return Ok(caller);
         };
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
-        if requests.take(account, now) {
+        if requests.take(account, Instant::now()) {
             return Ok(caller);
         }
         let limit = self.shared.access.requests_per_second;
@@ -159,6 +171,12 @@ impl Guard {
             "more than {limit} requests per second; send fewer, or raise api.requests_per_second"
         );
         Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, why))
+    }
+
+    /// Counts a request without valid credentials. Returns whether its address is within the limit for them.
+    fn may_fail(&self, peer: Peer) -> bool {
+        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        failures.take(peer.ip(), Instant::now())
     }
 
     /// Refuses unknown host names. A web page could otherwise reach this port through a name that its owner points to
@@ -195,20 +213,16 @@ impl Guard {
             return caller.ok_or(UNKNOWN_KEY);
         }
         // A proxy on this machine may run as the node's user, so its TCP connections prove nothing.
-        let is_local = peer.ip().is_none()
-            || (self.shared.access.is_dev && peer.is_local() && !is_from_web_page(headers));
+        let is_direct = !is_from_web_page(headers) && proxy::forwarding_header(headers).is_none();
+        let is_local =
+            peer.ip().is_none() || (self.shared.access.is_dev && peer.is_local() && is_direct);
         let user = if is_local {
             peer.our_user().await
         } else {
             None
         };
         match user {
-            Some(user) => Ok(Caller {
-                name: format!("uid:{user}"),
-                role: Role::Admin,
-                tenant: None,
-                key: None,
-            }),
+            Some(user) => Ok(Caller::local(user)),
             None => Err(unknown(
                 "send an API key as `Authorization: Bearer KEY`; to get one, run `bifrust key create` on the node's \
                  machine, as root or as the node's user",
@@ -274,6 +288,32 @@ impl Guard {
         self.outcomes.of(response.status()).add(1);
         response
     }
+
+    /// Records a request to a legacy route. If the route's checks identify the caller, they put it into the response.
+    async fn record(&self, peer: Peer, request: Request, next: Next) -> Response {
+        let (parts, body) = request.into_parts();
+        let mut record = Record::of(peer, &parts);
+        let is_change = !parts.method.is_safe();
+        let place = match self.audit.reserve() {
+            Err(problem) if is_change => return problem.into_response(),
+            place => place.ok().flatten(),
+        };
+        let response = next.run(Request::from_parts(parts, body)).await;
+        let status = response.status();
+        if is_change || is_denial(status) {
+            match response.extensions().get::<Caller>() {
+                Some(caller) => record.set_caller(caller),
+                // Otherwise anybody could fill the log.
+                None if !status.is_success() && !self.may_fail(peer) => {
+                    return TOO_MANY_FAILURES.into_response();
+                }
+                None => {}
+            }
+            record.set_response(&response);
+            Audit::write(record, place);
+        }
+        response
+    }
 }
 
 /// The middleware in front of all operations.
@@ -284,9 +324,34 @@ pub(crate) async fn check(
     next: Next,
 ) -> Response {
     let failed = guard.outcomes.failed.clone();
-    // In its own task, so that an operation is completed and recorded even if the caller disconnects.
-    let served = tokio::spawn(async move { guard.serve(peer, request, next).await });
-    served.await.unwrap_or_else(|_| {
+    to_its_end(
+        async move { guard.serve(peer, request, next).await },
+        failed,
+    )
+    .await
+}
+
+/// The middleware in front of the legacy routes.
+pub(crate) async fn record(
+    State(guard): State<Arc<Guard>>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let failed = guard.outcomes.failed.clone();
+    to_its_end(
+        async move { guard.record(peer, request, next).await },
+        failed,
+    )
+    .await
+}
+
+/// Serves a request in its own task, so that it is completed and recorded even if the caller disconnects.
+async fn to_its_end(
+    serve: impl Future<Output = Response> + Send + 'static,
+    failed: Counter,
+) -> Response {
+    tokio::spawn(serve).await.unwrap_or_else(|_| {
         failed.add(1);
         let why = "the operation failed unexpectedly; the node's log has the reason";
         Problem::fixed(StatusCode::INTERNAL_SERVER_ERROR, why).into_response()
@@ -294,7 +359,7 @@ pub(crate) async fn check(
 }
 
 /// Whether a browser sent the request for a page, and not for an address that its user typed.
-fn is_from_web_page(headers: &HeaderMap) -> bool {
+pub(crate) fn is_from_web_page(headers: &HeaderMap) -> bool {
     let site = headers.get("sec-fetch-site");
     headers.contains_key(header::ORIGIN) || site.is_some_and(|site| site != "none")
 }

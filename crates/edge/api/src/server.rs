@@ -51,6 +51,8 @@ pub struct Config {
     pub address: SocketAddr,
     /// Who may use the management API.
     pub access: Access,
+    /// Whether `/cluster`, `/backup` and `/restore` answer.
+    pub has_legacy_routes: bool,
     /// Makes the port speak HTTPS only.
     pub tls: Option<Tls>,
     /// The services, once they run.
@@ -240,7 +242,7 @@ fn router(shared: Shared, audit: Audit) -> Router {
     let guard = Guard::new(&shared, Rules::from_document(&document), audit);
     let operations = operations
         .route_layer(DefaultBodyLimit::max(v1::BODY_BYTES_MAX))
-        .route_layer(middleware::from_fn_with_state(guard, guard::check));
+        .route_layer(middleware::from_fn_with_state(guard.clone(), guard::check));
     let json = [(header::CONTENT_TYPE, "application/json")];
     Router::new()
         .route("/", get(ENDPOINTS))
@@ -252,7 +254,7 @@ fn router(shared: Shared, audit: Audit) -> Router {
             get((json, Bytes::from(document.to_string()))),
         )
         .route("/docs", get(Html(Bytes::from(docs::page(&document)))))
-        .merge(legacy::routes())
+        .merge(legacy::routes(&shared, guard))
         .merge(operations)
         .fallback(unknown)
         .layer(middleware::from_fn(compat::as_in_bifromq))
@@ -308,6 +310,7 @@ mod tests {
                 audit_file: None,
                 is_dev: false,
             },
+            has_legacy_routes: true,
             tls: None,
             broker: BrokerSlot::default(),
             meters: Arc::default(),
@@ -340,14 +343,12 @@ mod tests {
 
     fn request(address: SocketAddr, what: &str, header: &str) -> String {
         let mut stream = TcpStream::connect(address).unwrap();
-        write!(
-            stream,
-            "{what} HTTP/1.1\r\nHost: x\r\n{header}Connection: close\r\n\r\n"
-        )
-        .unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer
+        write!(stream, "{what} HTTP/1.1\r\nHost: {address}\r\n{header}\r\n").unwrap();
+        // The server closes the connection after its answer to this second request.
+        write!(stream, "HEAD / HTTP/1.0\r\n\r\n").unwrap();
+        let mut answers = String::new();
+        stream.read_to_string(&mut answers).unwrap();
+        answers[..answers.rfind("HTTP/1.0").unwrap()].to_owned()
     }
 
     #[test]

@@ -424,6 +424,7 @@ fn open_api(
     let server = bifrust_api::Server::start(bifrust_api::Config {
         address,
         access: config.api_access.clone(),
+        has_legacy_routes: !config.chains.refuses_legacy_routes,
         tls: tls.transpose()?,
         broker: broker.clone(),
         meters: meters.clone(),

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use super::assemble::Assembly;
+use super::values::Value;
 use super::{Config, IdentityFiles, TlsFiles};
 
 /// The default of `api.requests_per_second`.
@@ -19,6 +20,12 @@ impl Assembly<'_> {
             audit_file: self.values.text("api.audit_file").map(PathBuf::from),
             is_dev,
         }
+    }
+
+    pub(super) fn has_legacy_routes(&self) -> bool {
+        let key = "api.legacy_routes";
+        self.values.fall_back(key, Value::Switch(true));
+        self.values.get(key) != Some(&Value::Switch(false))
     }
 
     pub(super) fn api_tls(&mut self) -> Option<TlsFiles> {

@@ -25,6 +25,8 @@ pub struct Chains {
     pub(crate) tenants: HashMap<TenantName, ChainNames>,
     /// The chain of `[listen]`, which all listeners may override.
     default: Option<ChainNames>,
+    /// `api.legacy_routes = false`. It is here because `Config` and its `api_access` cannot get new fields.
+    pub(crate) refuses_legacy_routes: bool,
 }
 
 impl Chains {
@@ -120,6 +122,7 @@ impl Assembly<'_> {
             listeners: of_listeners.collect(),
             tenants: of_tenants.collect(),
             default: self.chain("listen.auth"),
+            refuses_legacy_routes: !self.has_legacy_routes(),
         };
         for kind in ["http", "jwt", "ldap"] {
             let prefix = format!("auth.{kind}.");

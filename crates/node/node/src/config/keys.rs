@@ -176,6 +176,11 @@ pub(super) fn known() -> Vec<Key> {
             "file that gets a JSON line for each change and each denied request",
         ),
         (
+            "api.legacy_routes",
+            Switch,
+            "whether /cluster, /backup and /restore answer programs on this machine without a key, as in 0.1.0; turn it off if anything forwards connections to this port",
+        ),
+        (
             "cluster.bind",
             AddressOrOff,
             "the address for other nodes of the cluster, on UDP and TCP; off if left out",
