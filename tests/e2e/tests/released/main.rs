@@ -174,11 +174,11 @@ fn check_retained(number: usize, node: &Broker) {
 
 #[test]
 fn a_config_and_a_users_file_of_0_1_0_work_unchanged() {
-    let users = include_str!("../fixtures/users-0.1.0.toml");
+    let users = include_str!("../../fixtures/users-0.1.0.toml");
     let folder = TempDir::with_prefix("bifrust-released-").expect("a folder");
     let file = folder.path().join("users.toml");
     fs::write(&file, users).expect("the users file is written");
-    let config = include_str!("../fixtures/config-0.1.0.toml");
+    let config = include_str!("../../fixtures/config-0.1.0.toml");
     let config = config.replace("\"users.toml\"", &format!("{file:?}"));
     let broker = Broker::builder().strict().config(config).start();
     for (user, password) in [("default/alice", "geheim-ä"), ("default/bob", "pass")] {
