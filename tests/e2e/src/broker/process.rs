@@ -35,14 +35,21 @@ impl Broker {
     }
 
     /// Stops some of its nodes in order. If `drains`, each one moves its clients to the others first, unless it runs the
-    /// program before an upgrade, which may not know how.
+    /// program before an upgrade, and that does not know how.
     pub fn stop_nodes(&mut self, nodes: &[usize], drains: bool) {
         for node in nodes {
             let process = self.process(*node);
             let api = process.api().to_string();
-            if drains && (binary::first().is_none() || process.starts > 1) {
+            if drains {
                 let drained = process.run_cli(&["cluster", "drain", "--api", &api]);
-                assert_eq!(drained.code, 0, "{drained:?}\n{}", process.log());
+                let is_first = binary::first().is_some() && process.starts == 1;
+                let is_unknown =
+                    is_first && drained.stderr.contains("does not have this operation");
+                assert!(
+                    drained.code == 0 || is_unknown,
+                    "{drained:?}\n{}",
+                    process.log()
+                );
             }
             process.signal_one(Signal::TERM);
             let mut child = process.child.take().expect("the broker runs");

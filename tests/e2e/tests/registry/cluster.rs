@@ -159,31 +159,30 @@ fn a_placement_rule_replaces_the_roles_of_the_config() {
     wait_for_ranges(0);
 }
 
+/// With an earlier program in `BIFRUST_FIRST_BIN`, the restarts are an upgrade.
 #[test]
-#[ignore = "needs a program of protocol version 2 in BIFRUST_FIRST_BIN"]
-fn changes_are_refused_until_the_last_node_is_upgraded() {
+fn tenants_are_created_and_suspended_throughout_a_rolling_restart() {
     let mut cluster = Broker::builder().nodes(3).start();
     nodes::wait_for_voters(&cluster);
-    assert_eq!(nodes::status(&cluster)["version"], 2);
     let of_tenant = |number: usize| Connect::v5("c").user(format!("t{number}/u"));
-    let suspend = |cluster: &Broker| Api::of(cluster).send("POST", "/v1/tenants/t0/suspend", b"");
     for node in 0..3 {
-        // Old and new programs give numbers to tenants, and share their messages.
+        // Nodes before and after their restart give numbers to tenants, and share their messages.
         let mut writer = Client::connect(cluster.tcp_of(0), &of_tenant(node));
         writer.publish(&Publish::new("kept", "text").qos(1).retain());
         let mut reader = Client::connect(cluster.tcp_of(2), &of_tenant(node));
         reader.subscribe("kept", 1);
         assert_eq!(reader.receive().text(), "text");
         cluster.stop_nodes(&[node], false);
-        if node > 0 {
-            assert!(suspend(&cluster).problem(409).contains("older program"));
-        }
+        let other = Api::at(cluster.api_of((node + 1) % 3));
+        let suspend = format!("/v1/tenants/t{node}/suspend");
+        until("the suspension", || {
+            other.send("POST", &suspend, b"").status == 200
+        });
         cluster.restart_nodes(&[node]).expect("the node starts");
         nodes::wait_for_voters(&cluster);
+        until("the restarted node knows the suspension", || {
+            code(cluster.tcp_of(node), &of_tenant(node)) == BANNED
+        });
     }
-    until("version 3", || suspend(&cluster).status == 200);
-    until("the suspension", || {
-        code(cluster.tcp_of(2), &of_tenant(0)) == BANNED
-    });
     assert_eq!(Api::at(cluster.api_of(2)).list("/v1/tenants").len(), 3);
 }

@@ -1,6 +1,8 @@
-//! What version 0.1.0 wrote works unchanged: the data folder of a node that was killed while it served clients, alone
-//! and as the first node of a cluster; the folders of a cluster, whose nodes each have data of their own; a config file
-//! with every setting that has a default; and a users file.
+//! What the release 325b7c5 wrote works unchanged: the data folder of a node that was killed while it served clients,
+//! alone and as the first node of a cluster; the folders of a cluster, whose nodes each have data of their own; a config
+//! file with every setting that has a default; and a users file. The module `a8edb4e` tests the release after it.
+
+mod a8edb4e;
 
 use std::fs;
 use std::process::Command;
