@@ -141,3 +141,13 @@ tests:
       - eval_time: 55m
         expr: 'sum by (job, instance) (ALERTS{alertname="BifrustFileDescriptorsLow", alertstate="firing"})'
         exp_samples: [{labels: '{job="mqtt", instance="a"}', value: 1}]
+  # One mismatch is enough.
+  - interval: 1m
+    input_series:
+      - {series: 'bifrust_kv_log_mismatches_total{job="mqtt", instance="a"}', values: 0x20 1x39}
+      - {series: 'bifrust_kv_log_mismatches_total{job="mqtt", instance="b"}', values: 0x60}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'ALERTS{alertname="BifrustLogMismatch", alertstate="firing"}', exp_samples: []}
+      - eval_time: 55m
+        expr: 'sum by (job, instance) (ALERTS{alertname="BifrustLogMismatch", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt", instance="a"}', value: 1}]

@@ -98,3 +98,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses over 90 % of its file descriptors."
           description: Raise the hard limit of open files, or add a node; each connection takes one.
+      - alert: BifrustLogMismatch
+        expr: increase(bifrust_kv_log_mismatches_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The log of a replica on {{ $labels.instance }} does not fit that of another node."
+          description: Run `bifrust cluster check`; acknowledged messages may be missing on some nodes.

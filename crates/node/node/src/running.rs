@@ -269,6 +269,10 @@ impl RunningNode {
             "Batches that commands were applied in.",
         );
         let refused = counted("bifrust_kv_refused", "Commands refused.");
+        let mismatches = counted(
+            "bifrust_kv_log_mismatches",
+            "Messages between replicas that show logs which do not fit together. Above 0, replicas may differ.",
+        );
         let parts = self.parts.clone();
         let health = self.health.clone();
         Box::new(move || {
@@ -291,6 +295,7 @@ impl RunningNode {
                     (&commands, counts.commands),
                     (&batches, counts.batches),
                     (&refused, counts.refused),
+                    (&mismatches, counts.log_mismatches),
                 ];
                 for (counter, count) in pairs {
                     counter.add(count.saturating_sub(counter.value()));

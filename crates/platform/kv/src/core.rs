@@ -134,6 +134,20 @@ pub enum Event {
         /// The reason.
         why: Refusal,
     },
+    /// The leader of a range did not send an append, because its entries do not follow its index.
+    Withheld(RangeId),
+}
+
+impl Event {
+    /// Whether the event shows that the logs of a range break the rules of Raft. Correct replicas
+    /// on sound disks never cause one.
+    pub fn is_log_mismatch(&self) -> bool {
+        match self {
+            Self::Refused { why, .. } => *why == Refusal::Beyond,
+            Self::Withheld(_) => true,
+            _ => false,
+        }
+    }
 }
 
 impl Work {
@@ -366,6 +380,8 @@ impl Core {
             self.unsynced.push_back((number, waiting));
         }
         work.events = std::mem::take(&mut self.events);
+        let mismatches = work.events.iter().filter(|one| one.is_log_mismatch());
+        mismatches.for_each(|_| self.counters.log_mismatch());
         work
     }
 

@@ -11,6 +11,8 @@ pub struct Counts {
     pub batches: u64,
     /// Commands that were refused. None of them was applied.
     pub refused: u64,
+    /// Messages between replicas that showed logs which break the rules of Raft.
+    pub log_mismatches: u64,
 }
 
 #[derive(Default)]
@@ -18,6 +20,7 @@ pub(crate) struct Counters {
     commands: AtomicU64,
     batches: AtomicU64,
     refused: AtomicU64,
+    log_mismatches: AtomicU64,
 }
 
 impl Counters {
@@ -30,11 +33,16 @@ impl Counters {
         self.refused.fetch_add(1, Ordering::Relaxed);
     }
 
+    pub(crate) fn log_mismatch(&self) {
+        self.log_mismatches.fetch_add(1, Ordering::Relaxed);
+    }
+
     pub(crate) fn counts(&self) -> Counts {
         Counts {
             commands: self.commands.load(Ordering::Relaxed),
             batches: self.batches.load(Ordering::Relaxed),
             refused: self.refused.load(Ordering::Relaxed),
+            log_mismatches: self.log_mismatches.load(Ordering::Relaxed),
         }
     }
 }

@@ -20,6 +20,8 @@ pub enum Fault {
     ReadsUnconfirmed,
     /// When log entries are replaced, old ones beyond the new end of the log stay on disk.
     ReplacedEntriesStay,
+    /// Entries that are sent again join a waiting append without entries, which keeps its index.
+    AppendsMerged,
     /// The log is cut beyond the applied index.
     CutPastApplied,
     /// Rows are written without the applied index that belongs to them.
@@ -126,7 +128,7 @@ pub enum Fault {
 
 impl Fault {
     /// All faults that the simulation of ranges has to find.
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 33] = [
         Self::AnswersBeforeSync,
         Self::AnswersOvertakeSync,
         Self::VoteNotWritten,
@@ -135,6 +137,7 @@ impl Fault {
         Self::CountedBeforeSync,
         Self::ReadsUnconfirmed,
         Self::ReplacedEntriesStay,
+        Self::AppendsMerged,
         Self::CutPastApplied,
         Self::AppliedNotWritten,
         Self::SnapshotWithoutIndex,

@@ -90,6 +90,8 @@ pub(crate) struct Ready {
     /// Whether other replicas or clients rely on what is written.
     pub(crate) needs_sync: bool,
     pub(crate) messages: Vec<Message>,
+    /// Whether an append was left out, because its entries do not follow its index.
+    pub(crate) has_withheld: bool,
     /// When the messages may be sent.
     pub(crate) send_time: SendTime,
     /// To be applied.
@@ -115,8 +117,8 @@ pub enum Refusal {
     /// The sender is not a replica of the range.
     #[error("the sender is not a replica of the range")]
     UnknownSender,
-    /// The message shows that this replica once acknowledged entries which its log no longer has:
-    /// the log has lost data.
+    /// The sender counts on entries that this replica's log lacks. Either this log has lost data,
+    /// or the sender has stored entries that its leader never wrote.
     #[error("the message refers to log entries that this replica does not have")]
     Beyond,
 }
@@ -160,7 +162,9 @@ impl Group {
             max_committed_size_per_ready: config.apply_bytes_max as u64,
             check_quorum: true,
             pre_vote: true,
-            batch_append: true,
+            // The crate would add entries that it sends again to a waiting append without entries,
+            // and keep the index of that append.
+            batch_append: planted(Fault::AppendsMerged),
             // Entries tell the commit index too. `tell_commit` sends it when none follow.
             skip_bcast_commit: true,
             ..raft::Config::default()
@@ -298,7 +302,11 @@ impl Group {
     /// Asks a quorum whether this replica still leads. The answer appears in `Ready::reads` under
     /// the same number.
     pub(crate) fn confirm(&mut self, reads: u64) {
-        self.raw.read_index(message::context(reads).to_vec());
+        // A leader that a change has made a learner is about to hand over. If one voter is left,
+        // the crate would take this replica for it, and ask no other.
+        if self.is_voter() {
+            self.raw.read_index(message::context(reads).to_vec());
+        }
     }
 
     /// Makes another replica the leader once its log is complete.
@@ -331,11 +339,14 @@ impl Group {
         } else {
             SendTime::AfterSync
         };
-        let messages = if self.leads() {
+        let mut messages = if self.leads() {
             raft.take_messages()
         } else {
             raft.take_persisted_messages()
         };
+        let count = messages.len();
+        messages.retain(|one| message::is_consecutive(one) || planted(Fault::AppendsMerged));
+        let has_withheld = messages.len() < count;
         let messages = messages.into_iter();
         let reads = raft.take_read_states().into_iter();
         let ready = Ready {
@@ -347,6 +358,7 @@ impl Group {
             messages: messages
                 .filter_map(|message| message::from_raft(self.range, message))
                 .collect(),
+            has_withheld,
             send_time,
             committed: raft.committed_entries().iter().map(Entry::from).collect(),
             reads: reads

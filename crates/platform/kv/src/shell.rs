@@ -2,6 +2,7 @@
 //! way of a command or query to the node that leads its range.
 
 pub(crate) mod driver;
+mod event_log;
 pub(crate) mod links;
 pub(crate) mod reader;
 pub(crate) mod recovery;

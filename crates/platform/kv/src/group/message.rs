@@ -476,6 +476,13 @@ pub(super) fn to_raft(message: Message) -> Option<RaftMessage> {
     Some(raft)
 }
 
+/// Whether the entries of a message follow its index without a gap. Our format has no indexes of
+/// entries, so the receiver would store any others in the wrong place.
+pub(super) fn is_consecutive(raft: &RaftMessage) -> bool {
+    let mut expected = (raft.index + 1..).zip(&raft.entries);
+    expected.all(|(index, entry)| entry.index == index)
+}
+
 /// Converts a message from the `raft` crate; `None` for kinds that replicas do not send each other,
 /// since proposals and reads are made at the leader.
 pub(super) fn from_raft(range: u64, mut raft: RaftMessage) -> Option<Message> {

@@ -4,8 +4,8 @@ use bifrust_model::NodeId;
 
 use super::message::{Append, AppendRejected, Sent, TimeoutNow, Vote};
 use super::*;
-use crate::RangeId;
 use crate::config::Replication;
+use crate::{RangeId, Role};
 
 const RANGE: u64 = 7;
 
@@ -125,6 +125,91 @@ fn a_replica_that_has_lost_acknowledged_entries_refuses_later_ones() {
     };
     let refused = group.step(message(2, 3, Body::Heartbeat(heartbeat)));
     assert_eq!(refused, Err(Refusal::Beyond));
+}
+
+/// Replica 1 leads term 2. Replica 2 has acknowledged its first entry, with the index 2.
+fn leader() -> Group {
+    let mut group = fresh(1, 3);
+    group.campaign();
+    for is_pre_vote in [true, false] {
+        settle(&mut group);
+        let vote = Vote {
+            is_pre_vote,
+            is_granted: true,
+            commit: Position::default(),
+        };
+        group.step(message(2, 2, Body::Vote(vote))).unwrap();
+    }
+    settle(&mut group);
+    group.step(accepted(2)).unwrap();
+    settle(&mut group);
+    group
+}
+
+fn accepted(index: u64) -> Message {
+    let accepted = AppendAccepted { index, commit: 0 };
+    message(2, 2, Body::AppendAccepted(accepted))
+}
+
+/// Entry 3 is slow on its way to replica 2. An answer to a heartbeat and the rejection of an append
+/// that has overtaken the entry arrive in the same turn.
+fn resend(group: &mut Group) -> Ready {
+    group.propose(Bytes::from_static(b"slow")).unwrap();
+    settle(group);
+    let rejected = AppendRejected {
+        index: 3,
+        hint: Position { index: 2, term: 2 },
+        commit: 2,
+    };
+    let reply = Body::HeartbeatReply(Heartbeat::default());
+    for body in [reply, Body::AppendRejected(rejected)] {
+        group.step(message(2, 2, body)).unwrap();
+    }
+    group.ready().unwrap()
+}
+
+/// The index and the number of entries of each append.
+fn appends(ready: &Ready) -> Vec<(u64, usize)> {
+    let append = |message: &Message| match &message.body {
+        Some(Body::Append(append)) => Some((append.after.index, append.entries.len())),
+        _ => None,
+    };
+    ready.messages.iter().filter_map(append).collect()
+}
+
+#[test]
+fn entries_that_are_sent_again_keep_their_index() {
+    let ready = resend(&mut leader());
+    assert_eq!(appends(&ready), [(3, 0), (2, 1)]);
+    assert!(!ready.has_withheld);
+}
+
+#[test]
+fn an_append_whose_entries_do_not_follow_its_index_is_not_sent() {
+    let mut group = leader();
+    group.raw.set_batch_append(true);
+    let ready = resend(&mut group);
+    assert_eq!(appends(&ready), []);
+    assert!(ready.has_withheld);
+}
+
+#[test]
+fn an_acknowledgement_beyond_the_log_of_the_leader_is_refused() {
+    assert_eq!(leader().step(accepted(3)), Err(Refusal::Beyond));
+}
+
+#[test]
+fn a_leader_that_has_become_a_learner_confirms_no_read() {
+    let mut group = leader();
+    let nodes = [1, 2, 3].map(NodeId);
+    let whole = Descriptor::whole(RangeId(RANGE), &nodes);
+    let target = [(nodes[0], Role::Learner), (nodes[1], Role::Voter)];
+    let joint = whole.towards(&target).unwrap();
+    group.change(&whole, &joint).unwrap();
+    group.change(&joint, &joint.arrived()).unwrap();
+    assert!(group.leads());
+    group.confirm(1);
+    assert!(group.ready().is_none_or(|ready| ready.reads.is_empty()));
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::ops::Range;
 use bifrust_storage::Read;
 
 use super::{Output, Replica, Stopped};
+use crate::core::Event;
 use crate::fault::{Fault, planted};
 use crate::group::{Message, Ready, SendTime, State};
 use crate::rows::log;
@@ -43,6 +44,9 @@ impl<C: Coprocessor> Replica<C> {
         // The remaining replicas must not forget the change in a crash: the removed ones may be
         // deleted by then.
         ready.needs_sync |= ready.committed.iter().any(|entry| entry.is_change);
+        if ready.has_withheld {
+            out.events.push(Event::Withheld(self.descriptor.id));
+        }
         let messages = std::mem::take(&mut ready.messages);
         self.promise(turn, &ready, messages, out);
         for (number, index) in ready.reads {

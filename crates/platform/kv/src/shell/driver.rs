@@ -10,8 +10,9 @@ use bifrust_model::NodeId;
 use bifrust_rpc::HeldCredit;
 use bifrust_storage::{Read, StorageError, Store};
 
+use crate::shell::event_log::EventLog;
 use crate::shell::join;
-use crate::{Core, Disk, Event, Message, RangeId};
+use crate::{Core, Disk, Message, RangeId};
 
 /// Time between two ticks.
 const TICK: Duration = Duration::from_millis(100);
@@ -196,6 +197,7 @@ impl Mail {
 
 fn run(mailbox: &Arc<Mailbox>, store: &Store, mut links: impl Links, mut core: Core) {
     let mut tick = Instant::now() + TICK;
+    let mut log = EventLog::default();
     loop {
         let until = if core.has_work() {
             Instant::now()
@@ -229,7 +231,7 @@ fn run(mailbox: &Arc<Mailbox>, store: &Store, mut links: impl Links, mut core: C
             tick = Instant::now() + TICK;
         }
         if core.has_work()
-            && let Err(error) = turn(mailbox, store, &mut links, &mut core)
+            && let Err(error) = turn(mailbox, store, &mut links, &mut core, &mut log)
         {
             tracing::error!(%error, "all replicas on this node stop: their rows could not be written to disk");
             return core.close();
@@ -242,6 +244,7 @@ fn turn(
     store: &Store,
     links: &mut impl Links,
     core: &mut Core,
+    log: &mut EventLog,
 ) -> Result<(), StorageError> {
     let mut work = core.turn(store);
     for (to, message) in std::mem::take(&mut work.messages) {
@@ -255,42 +258,9 @@ fn turn(
     } else if !batch.is_empty() {
         store.write_unsynced(batch)?;
     }
-    work.events.iter().for_each(report);
+    work.events.iter().for_each(|event| log.write(event));
     work.finish();
     Ok(())
-}
-
-fn report(event: &Event) {
-    match event {
-        Event::Stopped { range, why } => {
-            tracing::error!(
-                range = range.0,
-                why,
-                "the replica of a range on this node has stopped"
-            );
-        }
-        Event::OpenFailed(why) => tracing::error!(why, "a replica could not be opened"),
-        Event::Split { range, child } => {
-            tracing::info!(range = range.0, child = child.0, "a range has been split");
-        }
-        Event::SplitRefused { range, why } => {
-            tracing::info!(range = range.0, %why, "a split of a range was refused");
-        }
-        Event::Recovered { range, lost } => {
-            tracing::warn!(
-                range = range.0,
-                ?lost,
-                "an operator recovered a range: the replica here is its only voter"
-            );
-        }
-        Event::Deleted(range) => tracing::info!(
-            range = range.0,
-            "deleted a replica that its range no longer needs"
-        ),
-        Event::Refused { range, from, why } => {
-            tracing::debug!(range = range.0, %from, %why, "refused a message for a replica");
-        }
-    }
 }
 
 impl Disk for Store {
