@@ -32,6 +32,8 @@ pub(crate) struct Node {
 pub(crate) struct Life {
     pub(crate) core: Core,
     doors: Doors,
+    /// Whether a turn is taking its time. The next one begins at its end.
+    pub(crate) is_busy: bool,
     /// The last turn that waits for a sync.
     pub(crate) wanted: u64,
     /// The turn and the number of batches that the running sync covers.
@@ -121,6 +123,7 @@ impl Life {
         Self {
             core,
             doors,
+            is_busy: false,
             wanted: 0,
             syncing: None,
             synced: 0,

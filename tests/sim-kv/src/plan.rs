@@ -29,6 +29,10 @@ pub struct Plan {
     pub scale: usize,
     /// Maximum size of the entries in one message; a single entry may exceed it.
     pub message_bytes_max: usize,
+    /// Longest duration of a node's turn. All that arrives meanwhile is handled together in the next one.
+    pub turn: Duration,
+    /// Messages above this size take a slower lane, so that smaller ones overtake them.
+    pub fast_lane_bytes_max: usize,
     /// Number of nodes with replicas at the beginning.
     pub founders: usize,
     /// Whether an operator adds, moves and removes replicas, and splits ranges.
@@ -163,6 +167,7 @@ impl Plan {
                 fault: Fault::SlowPieces(Duration::from_millis(rng.u64(200..3_000))),
             });
         }
+        let (turn, fast_lane_bytes_max) = turns_and_lanes(seed);
         Self {
             nodes,
             services: services(seed),
@@ -170,6 +175,8 @@ impl Plan {
             logs,
             scale: 1,
             message_bytes_max: [1, 1, 1_000, 1_000_000][rng.usize(0..4)],
+            turn,
+            fast_lane_bytes_max,
             founders: rng.usize(3..=nodes),
             operator: match rng.u8(0..8) {
                 0..4 => Operator::Busy,
@@ -211,6 +218,8 @@ impl Plan {
             logs: Logs::Long,
             scale: 1,
             message_bytes_max: 1_000_000,
+            turn: Duration::ZERO,
+            fast_lane_bytes_max: usize::MAX,
             founders: nodes,
             operator: Operator::Away,
             faults: Vec::new(),
@@ -252,6 +261,14 @@ fn services(seed: u64) -> Vec<Kind> {
     rng.shuffle(&mut services);
     let real = &services[..rng.usize(1..3)];
     [&[Kind::Registers], real].concat()
+}
+
+/// In two of three seeds, turns take time. Half of all seeds have a slow lane.
+fn turns_and_lanes(seed: u64) -> (Duration, usize) {
+    let mut rng = fastrand::Rng::with_seed(seed ^ 0x7475_726e);
+    let turn = Duration::from_millis([0, 1, 4][rng.usize(0..3)]);
+    let fast_lane_bytes_max = [60, 200, usize::MAX, usize::MAX][rng.usize(0..4)];
+    (turn, fast_lane_bytes_max)
 }
 
 /// In one of four seeds, the disk of a node is full for a while.

@@ -79,6 +79,10 @@ enum Event {
         node: usize,
         start: u64,
     },
+    TurnEnds {
+        node: usize,
+        start: u64,
+    },
     Client {
         client: usize,
     },
@@ -269,6 +273,7 @@ impl World {
                 stamp,
             } => self.deliver(from, to, bytes, stamp),
             Event::Synced { node, start } => self.synced(node, start),
+            Event::TurnEnds { node, start } => self.end_turn(node, start),
             Event::Client { client } => self.go_on(client),
             Event::Ask {
                 client,
@@ -330,6 +335,7 @@ impl World {
             Event::Copy { node, want, .. } => (11, *node, 0, &want.key),
             Event::Mail(mail) => (12, mail.node().unwrap_or(0), mail.number(), &[]),
             Event::Guest { node, number } => (13, node.unwrap_or(0), *number, &[]),
+            Event::TurnEnds { node, start } => (14, *node, *start, &[]),
         };
         let numbers = [self.now.as_nanos() as u64, u64::from(kind), a as u64, b];
         for number in numbers {
@@ -347,7 +353,9 @@ impl Event {
     /// The node that handles this event; a paused node handles it later.
     fn node(&self) -> Option<usize> {
         match self {
-            Self::Tick { node, .. } | Self::Synced { node, .. } => Some(*node),
+            Self::Tick { node, .. } | Self::Synced { node, .. } | Self::TurnEnds { node, .. } => {
+                Some(*node)
+            }
             Self::Message { to, .. } => Some(*to),
             Self::Ask { node, .. } | Self::Copy { node, .. } => Some(*node),
             Self::Mail(mail) => mail.node(),

@@ -1,15 +1,23 @@
-//! The simulation finds a fault that breaks the order of messages. The command `planted` tries all others.
+//! The simulation finds faults that break the order of messages and log entries. The command `planted` tries all others.
 #![cfg(feature = "planted-faults")]
 
 use bifrust_kv::fault::{Fault, plant};
 
-/// Seeds within which it has to be found.
+/// Seeds within which each has to be found.
 const SEEDS: u64 = 50;
 
 #[test]
 fn messages_applied_without_the_one_before_them_are_found() {
     plant(Some(Fault::GapsIgnored));
     let is_found = (0..SEEDS).any(|seed| bifrust_sim_kv::run_publisher(seed).is_err());
+    plant(None);
+    assert!(is_found);
+}
+
+#[test]
+fn entries_that_are_merged_into_a_waiting_append_are_found() {
+    plant(Some(Fault::AppendsMerged));
+    let is_found = (0..SEEDS).any(|seed| bifrust_sim_kv::run(seed).is_err());
     plant(None);
     assert!(is_found);
 }

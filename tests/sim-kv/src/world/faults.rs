@@ -13,6 +13,9 @@ use crate::service::Kind;
 /// Number of ranges of a service from which the operator stops splitting.
 const RANGES_MAX: usize = 4;
 
+/// A message in the slow lane takes up to this much longer.
+const SLOW_LANE: Duration = Duration::from_millis(10);
+
 /// What the network does to a message.
 pub(super) struct Weather {
     /// It takes up to this long.
@@ -60,6 +63,9 @@ impl World {
             {
                 latest = latest.max(*delay);
             }
+        }
+        if bytes.len() > self.plan.fast_lane_bytes_max {
+            latest += SLOW_LANE;
         }
         let program = self.nodes[from]
             .life

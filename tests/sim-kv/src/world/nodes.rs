@@ -148,14 +148,29 @@ impl World {
         self.after(down, Event::Start(node));
     }
 
-    /// Runs turns of a node until it is idle.
+    /// A turn has taken its time.
+    pub(super) fn end_turn(&mut self, node: usize, start: u64) -> Result<(), Broken> {
+        let found = &mut self.nodes[node];
+        let is_current = found.starts == start;
+        if let Some(life) = found.life.as_mut().filter(|_| is_current) {
+            life.is_busy = false;
+        }
+        self.turns(node)
+    }
+
+    /// Runs turns of a node until it is idle, or busy with a turn that takes time.
     pub(super) fn turns(&mut self, node: usize) -> Result<(), Broken> {
         for _ in 0..TURNS_MAX {
             let found = &mut self.nodes[node];
-            let Some(life) = found.life.as_mut().filter(|life| life.core.has_work()) else {
+            let life = found.life.as_mut();
+            let Some(life) = life.filter(|life| !life.is_busy && life.core.has_work()) else {
                 return self.checks.owners.check();
             };
             let mut work = life.core.turn(&found.disk);
+            // The check of bounds has to see both parts of a split, and the next turn opens the new one.
+            let has_split = (work.events.iter()).any(|one| matches!(one, Told::Split { .. }));
+            let takes_time = !self.plan.turn.is_zero() && !has_split;
+            life.is_busy = takes_time;
             if work.needs_sync {
                 life.wanted = work.number;
             }
@@ -174,6 +189,11 @@ impl World {
             self.answer_queries(node);
             self.look(node)?;
             self.sync(node);
+            if takes_time {
+                let takes = self.plan.turn.mul_f64(self.rng.f64());
+                let start = self.nodes[node].starts;
+                self.after(takes, Event::TurnEnds { node, start });
+            }
             self.take_answers()?;
         }
         Err((
@@ -190,6 +210,13 @@ impl World {
         }
         for event in std::mem::take(&mut work.events) {
             match event {
+                Told::Withheld(_)
+                | Told::Refused {
+                    why: Refusal::Beyond,
+                    ..
+                } => {
+                    return Err(("log matching", format!("node {node}: {event:?}")));
+                }
                 Told::Stopped { range, why } => {
                     let what = format!("range {} on node {node}: {why}", range.0);
                     return Err(("nothing stops", what));
@@ -231,9 +258,6 @@ impl World {
                         "node {node} refused a message of {from} on {}: {why}",
                         range.0
                     );
-                    if why == Refusal::Beyond {
-                        return Err(("nothing stops", what));
-                    }
                     self.tell(what);
                 }
             }
