@@ -151,3 +151,14 @@ tests:
       - eval_time: 55m
         expr: 'sum by (job, instance) (ALERTS{alertname="BifrustLogMismatch", alertstate="firing"})'
         exp_samples: [{labels: '{job="mqtt", instance="a"}', value: 1}]
+  # All nodes with a replica of the range report the same difference.
+  - interval: 1m
+    input_series:
+      - {series: 'bifrust_kv_differing_ranges{job="mqtt", instance="a"}', values: 0x20 1x39}
+      - {series: 'bifrust_kv_differing_ranges{job="mqtt", instance="b"}', values: 0x20 1x39}
+      - {series: 'bifrust_kv_differing_ranges{job="other", instance="c"}', values: 0x60}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'ALERTS{alertname="BifrustReplicasDiffer", alertstate="firing"}', exp_samples: []}
+      - eval_time: 55m
+        expr: 'sum by (job, instance) (ALERTS{alertname="BifrustReplicasDiffer", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt"}', value: 1}]

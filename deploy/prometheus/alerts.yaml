@@ -104,3 +104,9 @@ groups:
         annotations:
           summary: "The log of a replica on {{ $labels.instance }} does not fit that of another node."
           description: Run `bifrust cluster check`; acknowledged messages may be missing on some nodes.
+      - alert: BifrustReplicasDiffer
+        expr: max by (job) (bifrust_kv_differing_ranges) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Nodes of {{ $labels.job }} have different copies of the same data."
+          description: Run `bifrust cluster check`, choose the node whose rows are right, and run `bifrust cluster repair`.

@@ -39,6 +39,7 @@ nav:
       - docs/backup.md
       - docs/upgrades.md
       - docs/troubleshooting.md
+      - docs/checking-replicas.md
       - docs/lost-majority.md
       - SECURITY.md
   - Manage:

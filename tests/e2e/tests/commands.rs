@@ -61,6 +61,8 @@ const CALLS: &[(&str, &str, i32)] = &[
     ("usage export", "", 0),
     ("tenant delete", "acme --yes", 0),
     ("cluster status", "", 1),
+    ("cluster check", "", 1),
+    ("cluster repair", "--keep ab --yes", 1),
     ("cluster drain", "", 1),
     ("cluster resume", "", 1),
     ("cluster leave", "", 1),

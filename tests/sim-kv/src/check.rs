@@ -8,6 +8,7 @@
 //! | leader completeness | a leader's log has every entry that was committed before its term |
 //! | committed entries stay | replicas agree on every committed entry, and a replica loses the knowledge of one only by a crash |
 //! | state machine agreement | replicas that applied the same entries have the same keys and rows |
+//! | checks find no difference | the product's own comparison of replicas agrees with that |
 //! | one range per key | no key is owned by two ranges or by none, and no row of a node by two replicas or by none |
 //! | stale steps do nothing | a range splits only if it has the bounds that it was asked for |
 //! | sleepers have everything | when a leader sleeps, no replica lacks an entry of its log |

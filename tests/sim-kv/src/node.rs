@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bifrust_kv::{Config, Core, Disk, OpenError, RangeId};
+use bifrust_kv::{Config, Core, Disk, Hashing, OpenError, RangeId};
 use bifrust_model::NodeId;
 use bifrust_storage::{Engine, Journaled, Read, StorageError};
 
@@ -34,6 +34,8 @@ pub(crate) struct Life {
     doors: Doors,
     /// Whether a turn is taking its time. The next one begins at its end.
     pub(crate) is_busy: bool,
+    /// Snapshots of checks that wait to be hashed.
+    pub(crate) hashings: Vec<Hashing>,
     /// The last turn that waits for a sync.
     pub(crate) wanted: u64,
     /// The turn and the number of batches that the running sync covers.
@@ -124,6 +126,7 @@ impl Life {
             core,
             doors,
             is_busy: false,
+            hashings: Vec::new(),
             wanted: 0,
             syncing: None,
             synced: 0,

@@ -19,6 +19,8 @@ pub struct Report {
     pub snapshots: u64,
     /// Number of times that a sleeping range was observed.
     pub slept: u64,
+    /// Number of times that a replica hashed its rows for a check.
+    pub digests: u64,
     /// Changes of replicas, two steps each, of the range with most of them.
     pub member_changes: u64,
     /// Ranges that split off from others.
@@ -46,6 +48,7 @@ pub struct Histogram {
     with_leader_change: u64,
     with_snapshot: u64,
     with_sleep: u64,
+    with_check: u64,
     with_member_change: u64,
     with_split: u64,
     with_crash: u64,
@@ -81,6 +84,7 @@ impl Histogram {
             self.with_leader_change,
             self.with_snapshot,
             self.with_sleep,
+            self.with_check,
             self.with_member_change,
             self.with_split,
             self.with_crash,
@@ -102,6 +106,7 @@ impl Histogram {
         self.with_leader_change += u64::from(report.leader_changes > 0);
         self.with_snapshot += u64::from(report.snapshots > 0);
         self.with_sleep += u64::from(report.slept > 0);
+        self.with_check += u64::from(report.digests > 0);
         self.with_member_change += u64::from(report.member_changes > 0);
         self.with_split += u64::from(report.splits > 0);
         self.with_crash += u64::from(report.crashes > 0);
@@ -131,6 +136,7 @@ impl fmt::Display for Histogram {
         )?;
         writeln!(f, "snapshot      {:>3} %", percent(self.with_snapshot))?;
         writeln!(f, "slept         {:>3} %", percent(self.with_sleep))?;
+        writeln!(f, "checked       {:>3} %", percent(self.with_check))?;
         writeln!(f, "member change {:>3} %", percent(self.with_member_change))?;
         writeln!(f, "split         {:>3} %", percent(self.with_split))?;
         writeln!(f, "crash         {:>3} %", percent(self.with_crash))?;

@@ -19,6 +19,7 @@ use crate::report::Report;
 use crate::service::{CLIENTS, Kind, Service, Want};
 
 mod clients;
+mod comparisons;
 mod end;
 mod faults;
 pub mod guest;
@@ -111,6 +112,8 @@ enum Event {
     FaultEnds(usize),
     Start(usize),
     Operate,
+    /// The nodes look after their checks.
+    Round,
 }
 
 impl World {
@@ -176,6 +179,7 @@ impl World {
         for node in 0..world.plan.nodes {
             world.after(Duration::from_millis(node as u64), Event::Start(node));
         }
+        world.after(comparisons::ROUND, Event::Round);
         if world.plan.operator != Operator::Away {
             world.after(Duration::from_secs(3), Event::Operate);
         }
@@ -315,6 +319,7 @@ impl World {
             }
             Event::Start(node) => self.start(node),
             Event::Operate => self.operate(),
+            Event::Round => self.round(),
         }
     }
 
@@ -336,6 +341,7 @@ impl World {
             Event::Mail(mail) => (12, mail.node().unwrap_or(0), mail.number(), &[]),
             Event::Guest { node, number } => (13, node.unwrap_or(0), *number, &[]),
             Event::TurnEnds { node, start } => (14, *node, *start, &[]),
+            Event::Round => (15, 0, 0, &[]),
         };
         let numbers = [self.now.as_nanos() as u64, u64::from(kind), a as u64, b];
         for number in numbers {

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -48,6 +49,7 @@ struct Inner {
     refused: Mutex<Vec<RefusedLink>>,
     waiting: Mutex<Option<String>>,
     differing: Mutex<Vec<(NodeId, &'static str)>>,
+    replicas_differ: AtomicBool,
     share: OnceLock<Box<ShareData>>,
     drains: OnceLock<Box<dyn Drains>>,
 }
@@ -80,6 +82,11 @@ impl ClusterSlot {
         (self.0.differing.lock())
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
+    }
+
+    /// Sets whether a check has found a range whose replicas have different rows.
+    pub fn set_replicas_differ(&self, differ: bool) {
+        self.0.replicas_differ.store(differ, Ordering::Relaxed);
     }
 
     /// Sets what makes a node with data of its own share it. Further calls have no effect.
@@ -176,6 +183,8 @@ pub(crate) struct Shown {
     version: Option<u16>,
     /// Number of clients of the responding node; null while it starts.
     clients: Option<usize>,
+    /// Whether the replicas of a range have different rows; `GET /v1/cluster/check` shows them.
+    replicas_differ: bool,
     /// All known nodes by id.
     nodes: Vec<ShownNode>,
     /// Links that this node or another one has refused in the last 30 s.
@@ -250,6 +259,7 @@ impl Shown {
             may_fail: hosted.may_fail,
             version: status.version(),
             clients: None,
+            replicas_differ: false,
             nodes,
             refused,
         }
@@ -284,7 +294,12 @@ pub(crate) async fn get_cluster(State(slot): State<ClusterSlot>) -> Result<Json<
     let differing = slot.differing();
     let shown = Shown::new(&status, waiting, &differing, refused.collect(), &hosted);
     let clients = slot.0.drains.get().map(|drains| drains.clients());
-    Ok(Json(Shown { clients, ..shown }))
+    let replicas_differ = slot.0.replicas_differ.load(Ordering::Relaxed);
+    Ok(Json(Shown {
+        clients,
+        replicas_differ,
+        ..shown
+    }))
 }
 
 /// Move the clients and leaderships of this node to other nodes

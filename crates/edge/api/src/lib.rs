@@ -53,4 +53,4 @@ pub use server::{Access, Config, Server, StartError};
 pub use socket::connect_locally;
 pub use survey::serve_survey;
 pub use usage::UsageChanges;
-pub use v1::serve_diagnosis;
+pub use v1::{serve_checks, serve_diagnosis};

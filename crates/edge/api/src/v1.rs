@@ -15,6 +15,7 @@
 //! comment is the operation's summary, and the rest its description.
 
 mod caller;
+mod checks;
 mod clients;
 mod entry;
 mod explain;
@@ -36,6 +37,7 @@ use std::sync::Arc;
 use bifrust_mqtt::{Diagnosis, Mailboxes};
 use utoipa_axum::router::OpenApiRouter;
 
+pub use self::checks::serve_checks;
 use crate::nodes::Nodes;
 use crate::server::Shared;
 use crate::{backup, cluster, compat, intake};
@@ -51,6 +53,7 @@ pub(crate) fn routes() -> Routes {
     let topics = [
         backup::routes(),
         caller::routes(),
+        checks::routes(),
         clients::routes(),
         cluster::routes(),
         compat::routes(),

@@ -414,6 +414,14 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Compare the replicas of all data; exits with 1 if some differ or could not be compared
+    Check {
+        /// A JSON object
+        #[arg(long)]
+        json: bool,
+    },
+    /// Replace the replicas that `check` has found to differ by copies of those on one node
+    Repair(crate::cluster::repair::RepairArguments),
     /// Move the node's clients and leaderships to the other nodes, then say that it can be stopped
     ///
     /// The node accepts no clients until `resume`, or until it is started again.

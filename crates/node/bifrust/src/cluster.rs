@@ -1,5 +1,8 @@
 //! `bifrust cluster`: queries and commands for a running node.
 
+mod check;
+pub(crate) mod repair;
+
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -23,6 +26,8 @@ pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
             "this node can be stopped: it has no clients, and the other nodes have its data\n"
                 .to_owned()
         }
+        ClusterCommand::Check { json } => return check::run(&node.with_v1(), *json),
+        ClusterCommand::Repair(repair) => return repair::run(&node.with_v1(), repair),
         ClusterCommand::Resume => {
             node.post("cluster/resume", None)?;
             "this node accepts clients\n".to_owned()
@@ -120,6 +125,9 @@ struct Cluster {
     may_fail: Option<usize>,
     /// Missing in answers of older nodes.
     clients: Option<usize>,
+    /// Missing in answers of older nodes.
+    #[serde(default)]
+    replicas_differ: bool,
     nodes: Vec<Node>,
     /// Missing in answers of older nodes.
     #[serde(default)]
@@ -179,6 +187,9 @@ impl Cluster {
                     "any {count} nodes may fail: the others have their data"
                 ),
             };
+        }
+        if self.replicas_differ {
+            text.push_str("replicas of the data differ: `bifrust cluster check` shows them\n");
         }
         let width = |node: &Node| node.address.to_string().len();
         let width = self.nodes.iter().map(width).max().unwrap_or_default();

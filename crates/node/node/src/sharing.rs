@@ -9,6 +9,7 @@
 
 mod absent;
 mod catch_up;
+mod checks;
 mod data;
 mod drain;
 mod figures;
@@ -44,6 +45,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::cluster::{Ended, WhenEnded};
 
+pub(crate) use checks::Checks;
 pub(crate) use data::{Data, SERVICES, keep_own_data, wait_for_cluster, wait_for_ranges};
 pub(crate) use drain::{Drainer, Offer};
 use messages::MEMBERS_WANTED;

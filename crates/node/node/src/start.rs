@@ -275,6 +275,18 @@ fn open(
     inbox.start();
     let background =
         sharing::Runtime::start("registry").map_err(StartError::service("registry"))?;
+    if let Some((part, driver)) = node.part().zip(ranges.driver()) {
+        bifrust_api::serve_checks(&nodes, &driver);
+        let checks = sharing::Checks {
+            this: this.id,
+            driver,
+            cluster: part.cluster().clone(),
+            registry: services.registry.clone(),
+            clock: services.clock.clone(),
+            api: node.cluster_slot.clone(),
+        };
+        background.handle.spawn(checks.run(&*watch_meters));
+    }
     if let Some(part) = node.part().filter(|_| shares) {
         let expect = config.cluster.as_ref().and_then(|cluster| cluster.expect);
         sharing::wait_for_ranges(part.cluster(), expect, is_creator, &node.cluster_slot);

@@ -19,12 +19,15 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::counts::Counters;
 use crate::descriptor::Descriptor;
-use crate::group::{Body, Message, Refusal};
+use crate::group::{Body, Message};
 use crate::replica::{Disk, Driven, Output, Stopped, Turn, Wake};
 use crate::rows::meta;
-use crate::{Bounds, ChangeError, Config, RangeId, Replica, Role, SplitError, Status};
+use crate::{Bounds, ChangeError, Config, Hashing, RangeId, Replica, Role, SplitError, Status};
 
+mod checks;
+mod event;
 mod recovery;
+mod repair;
 mod report;
 mod samples;
 mod services;
@@ -32,12 +35,17 @@ mod size;
 mod sleep;
 mod survey;
 
+pub use checks::{ChecksSummary, RangeChecks};
+pub use event::Event;
 pub(crate) use recovery::INQUIRIES_MAX;
 pub use recovery::Intent;
+pub use repair::{RepairError, RepairState};
 pub use report::{RecoveryError, RecoveryReport, Survivor};
 pub use survey::RangeInfo;
 
+use checks::Checks;
 use recovery::Recovery;
+use repair::Repairs;
 use services::{EarlyRequest, Hosted, Joining};
 use size::Sizes;
 use sleep::Sleepers;
@@ -68,6 +76,8 @@ pub struct Core {
     joining: Vec<Joining>,
     recovery: Recovery,
     sizes: Sizes,
+    checks: Checks,
+    repairs: Repairs,
     /// How many ids were drawn for new ranges.
     drawn: u64,
     events: Vec<Event>,
@@ -87,67 +97,9 @@ pub struct Work {
     pub messages: Vec<(NodeId, Message)>,
     /// Events for the operator.
     pub events: Vec<Event>,
+    /// Rows to be hashed, followed by [`Core::handle_hashed`]. Each replaces earlier ones of its range.
+    pub hashings: Vec<Hashing>,
     then: Vec<Box<dyn FnOnce() + Send>>,
-}
-
-/// Something that an operator should know.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
-    /// A replica has stopped. The other replicas of its range go on.
-    Stopped {
-        /// Its range.
-        range: RangeId,
-        /// The error that stopped it.
-        why: String,
-    },
-    /// A range was split.
-    Split {
-        /// The range that was split; it keeps the keys before the split key.
-        range: RangeId,
-        /// The new range.
-        child: RangeId,
-    },
-    /// A split of a range was refused.
-    SplitRefused {
-        /// The range.
-        range: RangeId,
-        /// The reason.
-        why: SplitError,
-    },
-    /// An operator gave up the majority of a range. The replica here is its only voter now.
-    Recovered {
-        /// The range.
-        range: RangeId,
-        /// The nodes that were given up as lost.
-        lost: Vec<NodeId>,
-    },
-    /// A replica that its range no longer needs was deleted.
-    Deleted(RangeId),
-    /// A replica on this node could not be opened.
-    OpenFailed(String),
-    /// A message from another node was refused.
-    Refused {
-        /// The range that the message names.
-        range: RangeId,
-        /// The node that sent it.
-        from: NodeId,
-        /// The reason.
-        why: Refusal,
-    },
-    /// The leader of a range did not send an append, because its entries do not follow its index.
-    Withheld(RangeId),
-}
-
-impl Event {
-    /// Whether the event shows that the logs of a range break the rules of Raft. Correct replicas
-    /// on sound disks never cause one.
-    pub fn is_log_mismatch(&self) -> bool {
-        match self {
-            Self::Refused { why, .. } => *why == Refusal::Beyond,
-            Self::Withheld(_) => true,
-            _ => false,
-        }
-    }
 }
 
 impl Work {
@@ -182,6 +134,8 @@ impl Core {
             joining: Vec::new(),
             recovery: Recovery::default(),
             sizes: Sizes::default(),
+            checks: Checks::default(),
+            repairs: Repairs::default(),
             drawn: 0,
             events: Vec::new(),
             counters: Arc::default(),
@@ -207,6 +161,9 @@ impl Core {
         let range = RangeId(message.range);
         if let Some(body @ (Body::RangeQuestion(_) | Body::RangeState(_))) = message.body {
             return self.handle_range_question(from, range, body);
+        }
+        if let Some(Body::DigestReport(report)) = message.body {
+            return self.handle_digest_report(from, range, report);
         }
         let taken = if self.replicas.contains_key(&range) {
             self.with(range, |replica| replica.receive(from, message))
@@ -252,9 +209,12 @@ impl Core {
         self.recovered(turn);
     }
 
-    /// Makes another replica the leader of the range, if the one here leads.
+    /// Makes another replica the leader of the range, if the one here leads and is not
+    /// being copied by a repair.
     pub fn transfer(&mut self, range: RangeId, to: u64) {
-        self.with(range, |replica| replica.transfer(to));
+        if self.repairs.state(range) != Some(RepairState::Running) {
+            self.with(range, |replica| replica.transfer(to));
+        }
     }
 
     /// Starts a change of the range's replicas, if the one here leads. `configuration` is the
@@ -307,7 +267,7 @@ impl Core {
     pub fn has_work(&self) -> bool {
         let joins = !self.invitations.is_empty() || !self.joining.is_empty();
         let joins = joins || !self.vote_requests.is_empty() || self.recovery.has_work();
-        let joins = joins || self.sizes.is_due;
+        let joins = joins || self.sizes.is_due || self.checks.has_work();
         let says = !self.events.is_empty() || !self.sleepers.heartbeats.is_empty();
         joins || says || !self.due.is_empty()
     }
@@ -322,6 +282,7 @@ impl Core {
             needs_sync: false,
             messages: std::mem::take(&mut self.sleepers.heartbeats),
             events: Vec::new(),
+            hashings: Vec::new(),
             then: Vec::new(),
         };
         let mut waiting = Vec::new();
@@ -354,6 +315,8 @@ impl Core {
                     self.sleepers.forget(range);
                     self.due.remove(&range);
                     self.forget(range);
+                    self.checks.forget(range);
+                    self.repairs.forget(range);
                     self.events.push(Event::Deleted(range));
                 }
                 Some(Err(error)) => {
@@ -365,16 +328,10 @@ impl Core {
             if out.needs_sync {
                 waiting.push(range);
             }
-            work.batch.append(&mut out.batch);
-            work.messages.append(&mut out.messages);
-            work.then.append(&mut out.then);
-            self.events.append(&mut out.events);
-            out.applied
-                .iter()
-                .for_each(|commands| self.counters.batch(*commands));
-            self.register_split(range, out.split_off);
+            self.collect(range, out, &mut work);
         }
         self.note_ranges(&mut work.batch);
+        self.checks.flush(&mut work);
         if !waiting.is_empty() {
             work.needs_sync = true;
             self.unsynced.push_back((number, waiting));
@@ -383,6 +340,22 @@ impl Core {
         let mismatches = work.events.iter().filter(|one| one.is_log_mismatch());
         mismatches.for_each(|_| self.counters.log_mismatch());
         work
+    }
+
+    /// Adds what a replica's turn has produced to the work of all.
+    fn collect(&mut self, range: RangeId, mut out: Output, work: &mut Work) {
+        work.batch.append(&mut out.batch);
+        work.messages.append(&mut out.messages);
+        work.then.append(&mut out.then);
+        self.events.append(&mut out.events);
+        out.applied
+            .iter()
+            .for_each(|commands| self.counters.batch(*commands));
+        self.register_split(range, out.split_off);
+        if let Some(hashing) = out.hashing {
+            self.begin_comparison(&hashing);
+            work.hashings.push(hashing);
+        }
     }
 
     /// State of the range's replica; `None` if it is not here, or has stopped.

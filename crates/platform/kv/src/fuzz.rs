@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::rows::{log, meta, streams};
 use crate::shell::router::{frames, wire};
-use crate::{Wire, backup, descriptor, group};
+use crate::{Wire, backup, check, descriptor, group};
 
 /// Checks the encoding of a service's commands.
 pub fn check_command<C: Wire + Debug + PartialEq>(bytes: &Bytes) {
@@ -21,6 +21,7 @@ pub fn check_records(bytes: &[u8]) {
     log::check_entry(&bytes);
     descriptor::check_descriptor(&bytes);
     meta::check_rows(&bytes);
+    check::check_records(&bytes);
     streams::check_row(&bytes);
     wire::check_headers(&bytes);
     frames::check(&bytes);

@@ -19,6 +19,7 @@
 //! | `queue` | commands on their way in, where tenants take turns, and effects on their way out |
 //! | `rows` | the rows that a command sees, and the rows that ranges keep for themselves: log, descriptor, progress |
 //! | `census` | reads the rows of a range page by page when a node begins to lead it |
+//! | `check` | compares the rows of a range's replicas |
 //! | `stream` | how the commands of a node keep their order on the way to a range, each applied at most once |
 //! | `sender` | the sending side of streams: the commands of a node to all ranges of a service |
 //! | `search` | which node to ask for the leader of a range, and when |
@@ -60,6 +61,7 @@ mod alone;
 pub mod backup;
 pub mod balance;
 mod census;
+mod check;
 mod clock;
 mod config;
 mod coprocessor;
@@ -91,9 +93,11 @@ pub use balance::balancer::Balancer;
 pub use balance::load::{Hosted, Placement, Shares, Stores, hosting_row};
 pub use balance::rulebook::RuleBook;
 pub use census::Subtotals;
+pub use check::{Compared, Comparison, Comparisons, Digest, Hashing, Round};
 pub use clock::{Clock, Clocks};
 pub use config::{Config, Replication};
 pub use coprocessor::{Ack, Coprocessor, Then};
+pub use core::{ChecksSummary, RangeChecks, RepairError, RepairState};
 pub use core::{Core, Event, Intent, RangeInfo, RecoveryError, RecoveryReport, Survivor, Work};
 pub use counts::Counts;
 pub use descriptor::{ChangeError, RangeId, Replica, Role, SplitError};

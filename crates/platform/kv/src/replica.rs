@@ -11,6 +11,7 @@ use bifrust_model::NodeId;
 use bifrust_model::record::RecordError;
 use bifrust_storage::{Keyspace, Read, StorageError, WriteBatch};
 
+use crate::check::Check;
 use crate::core::Event;
 use crate::descriptor::{ChangeError, Descriptor, RangeId, Role, SplitError};
 use crate::group::{Body, Group, Message, Position, Refusal, State};
@@ -18,9 +19,10 @@ use crate::queue::Queue;
 use crate::queue::outbox::Outbox;
 use crate::rows::meta::Progress;
 use crate::rows::streams::Streams;
-use crate::{Config, Coprocessor, OpenError, group};
+use crate::{Config, Coprocessor, Hashing, OpenError, group};
 
 mod apply;
+mod check;
 mod frame;
 mod handle;
 mod incoming;
@@ -87,6 +89,9 @@ pub(crate) trait Driven: Send {
     /// Proposes to split the range, if this replica leads it.
     fn split(&mut self, boundary: u64, key: &[u8], child: RangeId) -> Result<(), SplitError>;
 
+    /// Proposes a check; false if this replica does not lead.
+    fn check(&mut self, check: Check) -> bool;
+
     /// Starts an election now if the range has no leader.
     fn campaign(&mut self);
 
@@ -148,6 +153,8 @@ pub(crate) struct Output {
     pub(crate) events: Vec<Event>,
     /// Number of commands in each log entry that this replica applied as the leader.
     pub(crate) applied: Vec<usize>,
+    /// The rows as of a check entry.
+    pub(crate) hashing: Option<Hashing>,
 }
 
 impl Output {
@@ -238,6 +245,8 @@ pub(crate) struct Replica<C: Coprocessor> {
     sleep: Sleep,
     /// Position of the last entry whose changes are in the rows, or will be after this turn.
     applied: Position,
+    /// Index and content of the check entry that the last turn has applied.
+    applied_check: Option<(u64, Check)>,
     /// The commands that were applied of each stream, as of that entry.
     streams: Streams,
     /// The term for which the coprocessor was told to lead.
@@ -306,6 +315,7 @@ impl<C: Coprocessor> Replica<C> {
             || leads_next
             || self.has_news_of_leadership()
             || self.is_obsolete
+            || self.applied_check.is_some()
             || self.has_gathered()
             || !self.messages.is_empty()
             || !self.node_messages.is_empty();
@@ -392,6 +402,7 @@ impl<C: Coprocessor> Driven for Replica<C> {
 
     fn turn(&mut self, number: u64, disk: &dyn Disk, out: &mut Output) -> Result<Turn, Stopped> {
         let read = disk.read();
+        self.snapshot_for_check(disk, out);
         if !self.is_leading() || self.is_obsolete {
             self.resign();
         }
@@ -456,6 +467,10 @@ impl<C: Coprocessor> Driven for Replica<C> {
         } else {
             self.propose_split(boundary, key, child)
         }
+    }
+
+    fn check(&mut self, check: Check) -> bool {
+        self.propose_check(check)
     }
 
     fn campaign(&mut self) {

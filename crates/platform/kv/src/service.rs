@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::backup::Source;
 use crate::testing::host::Host;
 use crate::{
-    Ack, CallHandler, Chain, Clock, Config, Coprocessor, Counts, ExecuteError, OpenError,
+    Ack, CallHandler, Chain, Clock, Config, Coprocessor, Counts, Driver, ExecuteError, OpenError,
     OtherNodes, Placement, QueryError, RangeId, RangeSummary, Then, Wire, alone, shared,
 };
 
@@ -165,6 +165,14 @@ impl Node {
             Ranges::Alone(node) => done(node.ranges()),
             Ranges::Shared(node) => node.ranges(done),
             Ranges::Simulated(_) => done(Vec::new()),
+        }
+    }
+
+    /// The thread that drives the replicas, if other nodes share the ranges. Checks and repairs are calls to it.
+    pub fn driver(&self) -> Option<Driver> {
+        match &self.0 {
+            Ranges::Shared(node) => Some(node.driver().clone()),
+            Ranges::Alone(_) | Ranges::Simulated(_) => None,
         }
     }
 

@@ -226,6 +226,10 @@ impl Node {
         self.owner.driver.call(move |core| done(summarise(core)));
     }
 
+    pub(crate) fn driver(&self) -> &Driver {
+        &self.owner.driver
+    }
+
     pub(crate) fn counts(&self) -> Counts {
         self.owner.counters.counts()
     }

@@ -3,6 +3,7 @@
 
 pub(crate) mod driver;
 mod event_log;
+mod hasher;
 pub(crate) mod links;
 pub(crate) mod reader;
 pub(crate) mod recovery;

@@ -208,8 +208,15 @@ impl World {
             let to = self.nodes.iter().position(|one| one.id == to);
             self.send(node, to.expect("all nodes are known"), &message);
         }
+        self.hash_later(node, &mut work.hashings);
         for event in std::mem::take(&mut work.events) {
             match event {
+                Told::Differs(_) | Told::Repaired(..) => {
+                    return Err((
+                        "checks find no difference",
+                        format!("node {node}: {event:?}"),
+                    ));
+                }
                 Told::Withheld(_)
                 | Told::Refused {
                     why: Refusal::Beyond,

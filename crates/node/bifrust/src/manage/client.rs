@@ -117,6 +117,12 @@ impl Client {
         Ok(self)
     }
 
+    /// For operations that have no route outside `/v1`.
+    pub(crate) fn with_v1(mut self) -> Self {
+        self.prefix = "v1/";
+        self
+    }
+
     pub(crate) fn get(&self, path: &str, query: Query<'_>) -> anyhow::Result<Value> {
         self.send(Method::GET, path, query, None)
     }

@@ -104,6 +104,7 @@ impl Core {
         let ranges = meta::ranges(read, C::NAME)?;
         for range in &ranges {
             let replica = service.open(self, read, *range)?;
+            self.checks.load(read, *range)?;
             self.replicas.insert(*range, replica);
             self.due.insert(*range);
         }

@@ -12,6 +12,7 @@ use crate::testing::toy::{TOY, Text, Toy, all_keyspaces};
 use crate::{ExecuteError, Handle, RAFT_LOG};
 
 mod census;
+mod check;
 mod recovery;
 mod size;
 mod sleep;
@@ -45,6 +46,10 @@ struct Cluster {
     dead: Vec<usize>,
     /// Nodes that have led the range at any time.
     led: BTreeSet<usize>,
+    /// Snapshots of checks that wait to be hashed, by node.
+    hashings: Vec<(usize, Hashing)>,
+    /// The time of the last round of checks.
+    now_ms: u64,
 }
 
 impl Cluster {
@@ -80,6 +85,8 @@ impl Cluster {
             away: None,
             dead: Vec::new(),
             led: BTreeSet::new(),
+            hashings: Vec::new(),
+            now_ms: 0,
         }
     }
 
@@ -98,6 +105,7 @@ impl Cluster {
         let (core, disk, _) = &mut self.nodes[at];
         let mut work = core.turn(disk);
         self.events.append(&mut work.events);
+        (self.hashings).extend(work.hashings.drain(..).map(|one| (at, one)));
         disk.0.write(std::mem::take(&mut work.batch)).unwrap();
         if work.needs_sync {
             disk.0.sync().unwrap();

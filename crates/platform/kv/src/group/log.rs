@@ -7,6 +7,7 @@ use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::message::Position;
+use crate::rows::log::is_check;
 
 pub(super) struct Log {
     /// Position of the entry before the first kept one.
@@ -128,12 +129,16 @@ impl Storage for Log {
             return Err(Error::Store(StorageError::Unavailable));
         }
         let max_size = max_size.into().unwrap_or(u64::MAX);
-        let mut total = 0;
+        let (mut total, mut has_check) = (0, false);
         let wanted = (low..high).filter_map(|index| self.get(index));
         let fitting = wanted.take_while(|entry| {
             let is_first = total == 0;
             total += size(entry) as u64 + 1;
-            is_first || total <= max_size
+            let fits = is_first || total <= max_size && !has_check;
+            // The committed entries of a turn are such a limited read. They end with a check, so that its
+            // snapshot can be taken before the next entry changes the rows.
+            has_check = max_size < u64::MAX && is_check(&entry.data);
+            fits
         });
         Ok(fitting.cloned().collect())
     }

@@ -7,6 +7,7 @@ use raft::eraftpb::{Message as RaftMessage, MessageType};
 
 use super::entry::{body, entry, is_change};
 use super::range_state::{RangeQuestion, RangeState};
+use crate::check::DigestReport;
 
 const VERSION: u8 = 1;
 
@@ -38,7 +39,7 @@ pub struct Message {
     /// Kind and content of the message.
     #[prost(
         oneof = "Body",
-        tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 21, 22, 23, 24, 25"
+        tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 21, 22, 23, 24, 25, 26"
     )]
     pub body: Option<Body>,
 }
@@ -100,6 +101,9 @@ pub enum Body {
     /// Node to node: the state of the range.
     #[prost(message, tag = "25")]
     RangeState(RangeState),
+    /// Node to node: the digest of a replica's rows.
+    #[prost(message, tag = "26")]
+    DigestReport(DigestReport),
 }
 
 /// Position of an entry in a log.
@@ -306,7 +310,9 @@ impl Message {
                 invalid("node heartbeat that names a range")
             };
         }
-        if let Some(Body::RangeQuestion(_) | Body::RangeState(_)) = self.body {
+        if let Some(Body::RangeQuestion(_) | Body::RangeState(_) | Body::DigestReport(_)) =
+            self.body
+        {
             return match (self.from, self.to, self.term) {
                 (0, 0, 0) => Ok(()),
                 _ => invalid("question about a range that names a replica"),
@@ -364,7 +370,7 @@ impl Message {
                 Body::TimeoutNow(_) | Body::Join(_) | Body::Excluded(_) | Body::NodeHeartbeat(_),
             )
             | None => 0,
-            Some(Body::RangeQuestion(_) | Body::RangeState(_)) => 0,
+            Some(Body::RangeQuestion(_) | Body::RangeState(_) | Body::DigestReport(_)) => 0,
         }
     }
 }
@@ -471,7 +477,7 @@ pub(super) fn to_raft(message: Message) -> Option<RaftMessage> {
             return None;
         }
         Body::Sleep(_) | Body::Asleep(_) | Body::NodeHeartbeat(_) => return None,
-        Body::RangeQuestion(_) | Body::RangeState(_) => return None,
+        Body::RangeQuestion(_) | Body::RangeState(_) | Body::DigestReport(_) => return None,
     };
     Some(raft)
 }

@@ -56,6 +56,10 @@ impl<C: Coprocessor> Replica<C> {
                 continue;
             }
             let entry = log::read(entry.body)?;
+            if let Some(check) = entry.check {
+                self.applied_check = Some((index, check));
+                continue;
+            }
             if let Some(split) = entry.split {
                 let is_leading = self.is_leading();
                 if self.split_off(split, &mut rows, read, out)? && is_leading {

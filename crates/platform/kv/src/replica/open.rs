@@ -51,6 +51,7 @@ impl<C: Coprocessor> Replica<C> {
             resume: None,
             handle: Handle::new(&config, &descriptor),
             applied: group.applied_position(),
+            applied_check: None,
             streams: Streams::load(read, range)?,
             queue: Queue::new(config.weights.clone()),
             descriptor,

@@ -8,6 +8,7 @@ use bifrust_storage::{Direction, Read, WriteBatch};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 
+use crate::check::Check;
 use crate::descriptor::{Descriptor, RangeId, Split};
 use crate::stream::Run;
 use crate::{OpenError, RAFT_LOG, group, prefix_end};
@@ -36,7 +37,13 @@ pub(crate) struct Entry {
     /// The places of the commands in the streams of their senders; none in ranges with one voter.
     #[prost(message, repeated, tag = "6")]
     pub(crate) runs: Vec<Run>,
+    /// Instead of commands: each replica hashes its rows.
+    #[prost(message, optional, tag = "7")]
+    pub(crate) check: Option<Check>,
 }
+
+/// The first byte of the encoded field `check`: its tag, and the wire type of messages.
+const CHECK_FIELD: u8 = 7 << 3 | 2;
 
 /// The body of an entry with commands: the entry without its term, which is known only once the
 /// entry is in the log.
@@ -66,6 +73,20 @@ pub(crate) fn split_body(split: Split) -> Bytes {
         ..Entry::default()
     };
     entry.encode_to_vec().into()
+}
+
+/// The body of an entry at which each replica hashes its rows.
+pub(crate) fn check_body(check: Check) -> Bytes {
+    let entry = Entry {
+        check: Some(check),
+        ..Entry::default()
+    };
+    entry.encode_to_vec().into()
+}
+
+/// Whether [`check_body`] has made the body. No other field is set in such an entry.
+pub(crate) fn is_check(body: &[u8]) -> bool {
+    body.first() == Some(&CHECK_FIELD)
 }
 
 /// The descriptor after the change of replicas in `body`.
@@ -172,12 +193,14 @@ mod tests {
         #[test]
         fn entries_round_trip(
             term: u64, commands: Vec<Vec<u8>>, change: Option<Vec<u8>>, boundary: u64,
-            split: Option<(u64, Vec<u8>, u64)>,
+            split: Option<(u64, Vec<u8>, u64)>, check: Option<(u64, bool)>,
         ) {
             let commands = commands.into_iter().map(Bytes::from).collect();
             let split = split.map(|(boundary, key, child)| Split { boundary, key: key.into(), child });
             let change = change.map(Bytes::from);
-            let entry = Entry { term, commands, change, boundary, split, runs: Vec::new() };
+            let check = check.map(|(time_ms, is_urgent)| Check { time_ms, is_urgent });
+            prop_assert!(check.is_none_or(|check| is_check(&check_body(check))));
+            let entry = Entry { term, commands, change, boundary, split, runs: Vec::new(), check };
             let bytes = record::encode(ENTRY_VERSION, &entry);
             prop_assert_eq!(decode(RangeId(7), 1, bytes).unwrap(), entry);
         }

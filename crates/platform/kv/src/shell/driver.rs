@@ -11,6 +11,7 @@ use bifrust_rpc::HeldCredit;
 use bifrust_storage::{Read, StorageError, Store};
 
 use crate::shell::event_log::EventLog;
+use crate::shell::hasher::Hasher;
 use crate::shell::join;
 use crate::{Core, Disk, Message, RangeId};
 
@@ -82,10 +83,14 @@ impl Driver {
         };
         open(&mut core, &driver)?;
         let mailbox = driver.mailbox.clone();
+        let hashed = driver.clone();
+        let hasher = Hasher::start(store.clone(), move |hashing, digest| {
+            hashed.call(move |core| core.handle_hashed(&hashing, digest));
+        })?;
         let thread = thread::Builder::new()
             .name("kv-replicas".to_owned())
             .spawn(move || {
-                run(&mailbox, &store, links, core);
+                run(&mailbox, &store, links, &hasher, core);
                 mailbox.close();
             })?;
         *driver.thread.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
@@ -195,7 +200,13 @@ impl Mail {
     }
 }
 
-fn run(mailbox: &Arc<Mailbox>, store: &Store, mut links: impl Links, mut core: Core) {
+fn run(
+    mailbox: &Arc<Mailbox>,
+    store: &Store,
+    mut links: impl Links,
+    hasher: &Hasher,
+    mut core: Core,
+) {
     let mut tick = Instant::now() + TICK;
     let mut log = EventLog::default();
     loop {
@@ -231,7 +242,7 @@ fn run(mailbox: &Arc<Mailbox>, store: &Store, mut links: impl Links, mut core: C
             tick = Instant::now() + TICK;
         }
         if core.has_work()
-            && let Err(error) = turn(mailbox, store, &mut links, &mut core, &mut log)
+            && let Err(error) = turn(mailbox, store, &mut links, hasher, &mut core, &mut log)
         {
             tracing::error!(%error, "all replicas on this node stop: their rows could not be written to disk");
             return core.close();
@@ -243,6 +254,7 @@ fn turn(
     mailbox: &Arc<Mailbox>,
     store: &Store,
     links: &mut impl Links,
+    hasher: &Hasher,
     core: &mut Core,
     log: &mut EventLog,
 ) -> Result<(), StorageError> {
@@ -259,6 +271,7 @@ fn turn(
         store.write_unsynced(batch)?;
     }
     work.events.iter().for_each(|event| log.write(event));
+    work.hashings.drain(..).for_each(|one| hasher.add(one));
     work.finish();
     Ok(())
 }

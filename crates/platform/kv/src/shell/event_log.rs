@@ -61,6 +61,17 @@ fn write_line(event: &Event) {
             "another node refers to log entries that this replica does not have, so the replicas of the range may \
              differ; run `bifrust cluster check`"
         ),
+        Event::Differs(range) => tracing::error!(
+            range = range.0,
+            "the replicas of a range have different rows; `bifrust cluster check` shows them"
+        ),
+        Event::Repaired(range, Ok(())) => tracing::info!(
+            range = range.0,
+            "repaired a range: its replicas are now copies of the one on this node"
+        ),
+        Event::Repaired(range, Err(why)) => {
+            tracing::warn!(range = range.0, %why, "the repair of a range has ended early");
+        }
         Event::Withheld(range) => tracing::error!(
             range = range.0,
             "a message to a replica was not sent, because its log entries do not follow its index; this is a bug, \

@@ -1,0 +1,157 @@
+//! Compares the replicas of all ranges, and repairs those that differ.
+
+mod node;
+
+use std::collections::BTreeMap;
+
+use axum::http::StatusCode;
+use bifrust_cluster::PROTOCOL_0_2;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+pub use self::node::serve_checks;
+use self::node::{AskChecks, BeginCheck, BeginRepair, CheckedRange, Outcome};
+use super::Routes;
+use super::page::MissingNode;
+use crate::broker::Broker;
+use crate::extract::{Json, Running};
+use crate::nodes::NoAnswer;
+use crate::problem::Problem;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(get_check, begin_check))
+        .routes(routes!(repair_range))
+}
+
+#[derive(Serialize, ToSchema)]
+struct CheckReport {
+    /// By service and id.
+    items: Vec<CheckedRange>,
+    /// Nodes that did not answer. A range is missing only if all its replicas are on these nodes.
+    missing_nodes: Vec<MissingNode>,
+}
+
+/// The start of a check.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct CheckStart {
+    /// The nodes' time in milliseconds; ranges with at least this `checked_at_ms` count as checked. Leave it out to
+    /// check all ranges. Send the one of an earlier answer to continue that check after nodes have restarted.
+    since_ms: Option<u64>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct RepairOrder {
+    /// The id of a range whose replicas differ.
+    #[schema(pattern = "^[0-9a-f]{16}$")]
+    range: String,
+    /// The id of the node whose replica is kept.
+    #[schema(pattern = "^[0-9a-f]{32}$")]
+    keep: String,
+}
+
+/// The ranges of all nodes, each as the replica with the latest comparison knows it, and the nodes without an answer.
+async fn gather(
+    broker: &Broker,
+) -> Result<(Vec<CheckedRange>, Vec<(bifrust_model::NodeId, NoAnswer)>), Problem> {
+    if broker.services.others.is_none() {
+        return Err(Problem::conflict(
+            "this node shares its data with no other, so there are no replicas to compare",
+        ));
+    }
+    if broker.services.registry.cluster_version() < PROTOCOL_0_2 {
+        return Err(Problem::conflict(
+            "replicas can be compared once all nodes run version 0.2.0 or later; upgrade or evict the others",
+        ));
+    }
+    let answers = broker.nodes.ask_all(&AskChecks).await;
+    let mut best: BTreeMap<_, (_, CheckedRange)> = BTreeMap::new();
+    for (rank, mut range) in answers.answered.into_iter().flat_map(|(_, ranges)| ranges) {
+        let key = (range.service.clone(), range.id.clone());
+        if let Some((known_rank, known)) = best.get_mut(&key) {
+            // Only the node with the kept replica knows of a repair.
+            range.repairs.append(&mut known.repairs);
+            if rank <= *known_rank {
+                known.repairs = range.repairs;
+                continue;
+            }
+        }
+        best.insert(key, (rank, range));
+    }
+    let ranges = best.into_values().map(|(_, range)| range);
+    Ok((ranges.collect(), answers.missing))
+}
+
+/// Show the last comparison of each range's replicas
+///
+/// Answers 409 on a node that shares no data, and while a node runs a version before 0.2.0.
+#[utoipa::path(get, path = "/v1/cluster/check", tag = "cluster", security(("key" = ["viewer"])),
+    responses((status = 200, description = "The ranges", body = CheckReport)))]
+async fn get_check(Running(broker): Running) -> Result<Json<CheckReport>, Problem> {
+    let (items, missing) = gather(&broker).await?;
+    let missing_nodes = MissingNode::all(&missing);
+    Ok(Json(CheckReport {
+        items,
+        missing_nodes,
+    }))
+}
+
+/// Compare the replicas of all ranges now
+///
+/// Each replica hashes its rows as of the same log entry. `GET` shows the results.
+#[utoipa::path(post, path = "/v1/cluster/check", tag = "cluster", security(("key" = ["operator"])),
+    request_body = CheckStart, responses((status = 200, description = "The check has begun", body = CheckStart)))]
+async fn begin_check(
+    Running(broker): Running,
+    Json(start): Json<CheckStart>,
+) -> Result<Json<CheckStart>, Problem> {
+    let (ranges, _) = gather(&broker).await?;
+    // Later than each earlier check, also one that a node with a faster clock has led.
+    let earlier = ranges.iter().filter_map(|range| range.checked_at_ms);
+    let after_all = earlier.max().map_or(0, |last| last.saturating_add(1));
+    let now_ms = broker.services.clock.now_ms().max(after_all);
+    let since_ms = start.since_ms.map_or(now_ms, |given| given.min(now_ms));
+    broker.nodes.ask_all(&BeginCheck { since_ms }).await;
+    let since_ms = Some(since_ms);
+    Ok(Json(CheckStart { since_ms }))
+}
+
+/// Replace the replicas of a range that differ from the one on a node
+///
+/// What only the others have is lost. They are replaced one at a time, while the range serves. `GET /v1/cluster/check`
+/// shows the progress; check again afterwards.
+#[utoipa::path(post, path = "/v1/cluster/repair", tag = "cluster", security(("key" = ["admin"])),
+    request_body = RepairOrder, responses((status = 204, description = "The repair has begun")))]
+async fn repair_range(
+    Running(broker): Running,
+    Json(order): Json<RepairOrder>,
+) -> Result<StatusCode, Problem> {
+    let (ranges, missing) = gather(&broker).await?;
+    let range = ranges.iter().find(|range| range.id == order.range);
+    let range = range.ok_or_else(|| {
+        Problem::not_found("no range has this id; `bifrust cluster check` names those that differ")
+    })?;
+    if range.outcome != Outcome::Different {
+        return Err(Problem::conflict(
+            "no difference between the replicas of this range is known; run `bifrust cluster check` first",
+        ));
+    }
+    if !range.nodes.contains(&order.keep) {
+        let nodes = range.nodes.join(", ");
+        return Err(Problem::conflict(format!(
+            "the node to keep has no replica of this range; these have one: {nodes}"
+        )));
+    }
+    let has_replica = |node: String| range.nodes.contains(&node);
+    if let Some((node, why)) = missing.iter().find(|one| has_replica(one.0.to_string())) {
+        return Err(Problem::conflict(format!(
+            "node {node} {why}; a repair needs all nodes that have a replica of the range"
+        )));
+    }
+    let RepairOrder { range, keep } = order;
+    broker.nodes.ask_all(&BeginRepair { range, keep }).await;
+    Ok(StatusCode::NO_CONTENT)
+}

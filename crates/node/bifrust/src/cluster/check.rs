@@ -1,0 +1,221 @@
+//! `bifrust cluster check`: has all replicas compared, waits, and shows the result.
+
+use std::fmt::Write as _;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::manage::Client;
+
+/// Time between two looks at a check or repair.
+pub(super) const LOOK_EVERY: Duration = Duration::from_millis(300);
+
+/// If no range is being checked for this long, the request is sent again: a node that has restarted has forgotten it.
+const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
+
+/// If no check begins or runs for this long, the other ranges have no leader.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(30);
+
+/// The command gives up when the same ranges were checked this many times in vain.
+const ATTEMPTS_MAX: usize = 10;
+
+#[derive(Deserialize)]
+pub(super) struct Report {
+    pub(super) items: Vec<Range>,
+    missing_nodes: Vec<MissingNode>,
+    /// The answer of the node.
+    #[serde(skip)]
+    json: Value,
+    /// Results from before this time do not count.
+    #[serde(skip)]
+    since_ms: u64,
+}
+
+#[derive(Deserialize)]
+struct MissingNode {
+    node: String,
+    reason: String,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Range {
+    pub(super) id: String,
+    pub(super) service: String,
+    pub(super) nodes: Vec<String>,
+    outcome: String,
+    checked_at_ms: Option<u64>,
+    is_running: bool,
+    unchecked_nodes: Vec<String>,
+    digests: Vec<Digest>,
+    pub(super) repairs: Vec<Repair>,
+}
+
+#[derive(Deserialize)]
+struct Digest {
+    node: String,
+    hash: String,
+    rows: u64,
+    bytes: u64,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Repair {
+    pub(super) keep: String,
+    pub(super) is_running: bool,
+    pub(super) error: Option<String>,
+}
+
+pub(super) fn run(node: &Client, is_json: bool) -> anyhow::Result<ExitCode> {
+    let report = check(node)?;
+    let text = if is_json {
+        format!("{}\n", report.json)
+    } else {
+        report.in_words()
+    };
+    std::io::Write::write_all(&mut std::io::stdout(), text.as_bytes())?;
+    Ok(ExitCode::from(u8::from(!report.is_clean())))
+}
+
+/// Checks all ranges, as far as their nodes run.
+pub(super) fn check(node: &Client) -> anyhow::Result<Report> {
+    let start = node.post("cluster/check", None)?;
+    let since_ms = start["since_ms"]
+        .as_u64()
+        .context("could not read the node's answer")?;
+    let (mut active, mut asked) = (Instant::now(), Instant::now());
+    let (mut last_left, mut last_begun, mut attempts) = (0, None, 0);
+    loop {
+        std::thread::sleep(LOOK_EVERY);
+        let report = Report {
+            since_ms,
+            ..Report::read(node)?
+        };
+        let left = report
+            .items
+            .iter()
+            .filter(|one| !report.is_done(one))
+            .count();
+        if left == 0 {
+            return Ok(report);
+        }
+        let begun = report
+            .items
+            .iter()
+            .filter_map(|one| one.checked_at_ms)
+            .max();
+        if left != last_left {
+            eprintln!("{left} of {} ranges are left to check", report.items.len());
+            (last_left, attempts, active) = (left, 0, Instant::now());
+        }
+        if begun != last_begun {
+            (last_begun, attempts, active) = (begun, attempts + 1, Instant::now());
+        }
+        if report
+            .items
+            .iter()
+            .any(|one| one.is_running && report.is_fresh(one))
+        {
+            active = Instant::now();
+        } else if active.elapsed() >= GIVE_UP_AFTER || attempts > ATTEMPTS_MAX * left {
+            return Ok(report);
+        } else if active.max(asked).elapsed() >= ASK_AGAIN_AFTER {
+            asked = Instant::now();
+            node.post("cluster/check", Some(&json!({"since_ms": since_ms})))?;
+        }
+    }
+}
+
+impl Range {
+    pub(super) fn differs(&self) -> bool {
+        self.outcome == "different"
+    }
+}
+
+impl Report {
+    pub(super) fn read(node: &Client) -> anyhow::Result<Self> {
+        let json = node.get("cluster/check", &[])?;
+        let report = Self::deserialize(&json).context("could not read the node's answer")?;
+        Ok(Self { json, ..report })
+    }
+
+    fn is_fresh(&self, range: &Range) -> bool {
+        range.checked_at_ms >= Some(self.since_ms)
+    }
+
+    /// Whether the range was checked, and another attempt would reach no further replica.
+    fn is_done(&self, range: &Range) -> bool {
+        let is_missing = |node: &String| self.missing_nodes.iter().any(|one| one.node == *node);
+        self.is_fresh(range) && !range.is_running && range.unchecked_nodes.iter().all(is_missing)
+    }
+
+    fn is_equal(&self, range: &Range) -> bool {
+        self.is_fresh(range) && range.outcome == "equal"
+    }
+
+    /// Whether all replicas of all ranges were compared, and are equal.
+    pub(super) fn is_clean(&self) -> bool {
+        self.missing_nodes.is_empty() && self.items.iter().all(|one| self.is_equal(one))
+    }
+
+    pub(super) fn in_words(&self) -> String {
+        let mut text = String::new();
+        for MissingNode { node, reason } in &self.missing_nodes {
+            let _ = writeln!(text, "node {node} {reason}");
+        }
+        let (differing, others): (Vec<_>, Vec<_>) =
+            self.items.iter().partition(|one| one.differs());
+        let unchecked: Vec<_> = others.iter().filter(|one| !self.is_equal(one)).collect();
+        for range in &unchecked {
+            let why = if self.is_fresh(range) {
+                format!(
+                    "was compared without the replica on {}",
+                    range.unchecked_nodes.join(" and ")
+                )
+            } else {
+                "was not compared; `bifrust status --ranges` shows whether it has a leader"
+                    .to_owned()
+            };
+            let _ = writeln!(text, "range {} ({}) {why}", range.id, range.service);
+        }
+        for range in &differing {
+            let _ = writeln!(
+                text,
+                "range {} ({}): the replicas differ",
+                range.id, range.service
+            );
+            for Digest {
+                node,
+                hash,
+                rows,
+                bytes,
+            } in &range.digests
+            {
+                let _ = writeln!(
+                    text,
+                    "  node {node}  hash {hash}  {rows} rows  {bytes} bytes"
+                );
+            }
+        }
+        let all = self.items.len();
+        let _ = match differing.len() {
+            0 if self.is_clean() => writeln!(
+                text,
+                "no difference: the replicas of all {all} ranges are equal"
+            ),
+            0 => writeln!(
+                text,
+                "no difference so far, but the check is incomplete: {} of {all} ranges were compared on all their nodes",
+                all - unchecked.len()
+            ),
+            count => writeln!(
+                text,
+                "the replicas of {count} of {all} ranges differ; choose the node whose rows are right, and run `bifrust \
+                 cluster repair --keep NODE`"
+            ),
+        };
+        text
+    }
+}

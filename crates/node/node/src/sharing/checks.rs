@@ -1,0 +1,94 @@
+//! Gives the checks and repairs of this node's ranges their rounds, and reports differences.
+
+use std::time::{Duration, Instant};
+
+use bifrust_api::ClusterSlot;
+use bifrust_cluster::{Cluster, PROTOCOL_0_2};
+use bifrust_kv::{Clock, Driver, Hosted, Round};
+use bifrust_model::NodeId;
+use bifrust_plugin_api::{Meter, Meters};
+use bifrust_registry::Registry;
+use tokio::sync::oneshot;
+
+use crate::cluster::published;
+
+/// Under this name, nodes publish for how many of their ranges the replicas differ.
+const ROW: &str = "differing";
+
+/// Time between two checks of a range in the background.
+const PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A check in the background begins only this long after the node's start, and after the last check on this node.
+const PAUSE: Duration = Duration::from_secs(60);
+
+/// Time between two rounds, and the same while an operator waits.
+const ROUND: Duration = Duration::from_secs(1);
+const AWAITED_ROUND: Duration = Duration::from_millis(100);
+
+/// What the rounds need of a node.
+pub(crate) struct Checks {
+    pub(crate) this: NodeId,
+    pub(crate) driver: Driver,
+    pub(crate) cluster: Cluster,
+    pub(crate) registry: Registry,
+    pub(crate) clock: Clock,
+    pub(crate) api: ClusterSlot,
+}
+
+impl Checks {
+    /// The task that runs the rounds until the replicas stop.
+    pub(crate) fn run(self, meters: &dyn Meters) -> impl Future<Output = ()> + use<> {
+        let gauge = meters.gauge(Meter::new(
+            "bifrust_kv_differing_ranges",
+            "Ranges with a replica on this node whose replicas have different rows.",
+        ));
+        let period = super::number_of_test("BIFRUST_TEST_CHECK_EVERY_MS");
+        let period = period.map_or(PERIOD, Duration::from_millis);
+        async move {
+            let (mut last_check, mut published) = (Instant::now(), 0);
+            loop {
+                let may_begin = last_check.elapsed() >= PAUSE.min(period)
+                    && self.registry.cluster_version() >= PROTOCOL_0_2;
+                let round = self.round(may_begin.then_some(period));
+                let (tell, told) = oneshot::channel();
+                (self.driver)
+                    .call(move |core| tell.send(core.handle_round(&round)).unwrap_or_default());
+                let Ok(summary) = told.await else {
+                    return;
+                };
+                if summary.is_running {
+                    last_check = Instant::now();
+                }
+                let differing = summary.differing as u64;
+                gauge.set(differing.cast_signed());
+                if differing != published
+                    && published::publish(&self.cluster, ROW, [differing]).await
+                {
+                    published = differing;
+                }
+                let others = published::of_others(&self.cluster.landscape().load(), ROW, self.this);
+                (self.api)
+                    .set_replicas_differ(differing > 0 || others.iter().any(|one| one.1 != [0]));
+                tokio::time::sleep(if summary.is_awaited {
+                    AWAITED_ROUND
+                } else {
+                    ROUND
+                })
+                .await;
+            }
+        }
+    }
+
+    fn round(&self, period: Option<Duration>) -> Round {
+        let landscape = self.cluster.landscape();
+        let hosted = Hosted::of(&landscape.load()).by.into_iter();
+        let draining = hosted.filter(|(_, shares)| shares.is_draining);
+        let topology = landscape.topology();
+        Round {
+            now_ms: self.clock.now_ms(),
+            up: topology.hosts.keys().copied().chain([self.this]).collect(),
+            draining: draining.map(|(node, _)| node).collect(),
+            period_ms: period.map(|period| period.as_millis() as u64),
+        }
+    }
+}
