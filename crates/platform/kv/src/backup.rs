@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! Node::back_up -> Source   reads snapshots (`part`), also of other nodes (`exports`), a piece for each request
+//!       Stopped ->   |      the same for the store of a node that is not running
 //!                    |  bytes (`format`), over a link or into a file
 //!                  Reader   checks the length and checksum of each piece
 //!                    |
@@ -19,6 +20,7 @@ mod format;
 pub(crate) mod part;
 mod restore;
 mod source;
+mod stopped;
 
 #[cfg(test)]
 mod tests;
@@ -29,3 +31,4 @@ pub use format::{FORMAT_VERSION, Header, Next, Piece, RangeHeader, ReadError, Re
 pub(crate) use part::{LocalPart, Service};
 pub use restore::{RestoreError, restore};
 pub use source::Source;
+pub use stopped::Stopped;

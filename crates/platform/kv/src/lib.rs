@@ -109,7 +109,7 @@ pub use rows::tombstones::{Stamped, Tombstones};
 pub use rows::{Iter, Rows, next_key, prefix_end};
 pub use sender::Chain;
 pub use service::{Client, InRange, Node};
-pub use shared::{OtherNodes, adopt, found, has_ranges};
+pub use shared::{OtherNodes, adopt, found, has_ranges, has_restored_rows};
 pub use shell::driver::{Driver, Links};
 pub use shell::links::{LinkCounts, Peers, REPLICAS_SERVICE, RpcLinks};
 pub use shell::recovery::{Scope, recover};

@@ -39,6 +39,7 @@ mod split;
 mod traffic;
 
 pub use handle::Handle;
+pub(crate) use install::is_under_way as is_installing;
 pub(crate) use outgoing::RowRecord;
 
 use incoming::Incoming;

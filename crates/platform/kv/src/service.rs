@@ -10,8 +10,9 @@ use bytes::Bytes;
 use crate::backup::Source;
 use crate::testing::host::Host;
 use crate::{
-    Ack, CallHandler, Chain, Clock, Config, Coprocessor, Counts, Driver, ExecuteError, OpenError,
-    OtherNodes, Placement, QueryError, RangeId, RangeSummary, Then, Wire, alone, shared,
+    Ack, CallHandler, Chain, Clock, Config, Coprocessor, Counts, Driver, ExecuteError, Intent,
+    OpenError, OtherNodes, Placement, QueryError, RangeId, RangeSummary, RecoveryReport, Then,
+    Wire, alone, shared,
 };
 
 /// The ranges of a node, until [`Node::stop`] is called or the last clone is dropped. Cheap to clone.
@@ -104,6 +105,15 @@ impl Node {
             Ranges::Alone(node) => node.back_up(program, users),
             Ranges::Shared(node) => node.back_up(program, users),
             Ranges::Simulated(_) => Err(OpenError::NotHere),
+        }
+    }
+
+    /// Reports what is left of the leaderless ranges with a replica on this node if the `lost` nodes never come back.
+    /// With [`Intent::Recover`], makes each of these replicas the only voter of its range if its report allows that.
+    pub async fn recover(&self, lost: &[NodeId], intent: Intent) -> Vec<RecoveryReport> {
+        match &self.0 {
+            Ranges::Shared(node) => node.recover(lost, intent).await,
+            Ranges::Alone(_) | Ranges::Simulated(_) => Vec::new(),
         }
     }
 

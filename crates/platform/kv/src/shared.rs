@@ -5,6 +5,7 @@ mod backup;
 mod caught_up;
 mod client;
 mod first;
+mod recovery;
 mod routed;
 
 use std::collections::BTreeSet;
@@ -28,7 +29,7 @@ use crate::{
 };
 
 pub(crate) use client::{Client, Leaders};
-pub use first::{adopt, found, has_ranges};
+pub use first::{adopt, found, has_ranges, has_restored_rows};
 use routed::Routed;
 
 /// What shared ranges need of the cluster.

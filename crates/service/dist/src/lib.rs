@@ -69,6 +69,11 @@ pub use share::{
     Taken, hash_publisher,
 };
 
+/// Applies the commands of this service to its rows, for a backup of a node that is not running.
+pub fn coprocessor() -> impl bifrust_kv::Coprocessor {
+    store::Routes::default()
+}
+
 /// The keyspaces that the storage engine has to open for this service.
 pub fn keyspaces() -> &'static [bifrust_storage::Keyspace] {
     <store::Routes as bifrust_kv::Coprocessor>::KEYSPACES

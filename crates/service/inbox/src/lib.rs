@@ -43,6 +43,11 @@ pub use session::{Cause, Detach, InboundId, Open, Opened, SessionRef, Settle, Su
 pub use stored::{EndedSessions, PendingWills, QueueSize, SessionPage, Sessions, StoredSession};
 pub use will::{Will, WillSender};
 
+/// Applies the commands of this service to its rows, for a backup of a node that is not running.
+pub fn coprocessor() -> impl bifrust_kv::Coprocessor {
+    store::Store::within(Config::default().heads_bytes_max)
+}
+
 /// The keyspaces that the storage engine has to open for this service.
 pub fn keyspaces() -> &'static [bifrust_storage::Keyspace] {
     <store::Store as bifrust_kv::Coprocessor>::KEYSPACES

@@ -61,6 +61,11 @@ use bytes::Bytes;
 /// these commands.
 pub const PROTOCOL: u16 = 3;
 
+/// Applies the commands of this service to its rows, for a backup of a node that is not running.
+pub fn coprocessor() -> impl bifrust_kv::Coprocessor {
+    store::Names
+}
+
 /// The keyspaces that the storage engine has to open for this service.
 pub fn keyspaces() -> &'static [bifrust_storage::Keyspace] {
     <store::Names as bifrust_kv::Coprocessor>::KEYSPACES

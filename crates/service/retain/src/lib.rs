@@ -36,6 +36,11 @@ pub use page::{Cursor, Page, PageLimit};
 pub use schema::body::decode as message_of_row;
 pub use store::BODY as MESSAGES;
 
+/// Applies the commands of this service to its rows, for a backup of a node that is not running.
+pub fn coprocessor() -> impl bifrust_kv::Coprocessor {
+    store::Last::default()
+}
+
 /// The keyspaces that the storage engine has to open for this service.
 pub fn keyspaces() -> &'static [bifrust_storage::Keyspace] {
     <store::Last as bifrust_kv::Coprocessor>::KEYSPACES

@@ -99,22 +99,18 @@ impl LocalPart {
         }
         Ok(parts)
     }
-}
 
-impl Part for LocalPart {
-    fn header(&self) -> RangeHeader {
-        let keyspaces = self.service.keyspaces.iter();
-        RangeHeader {
-            service: self.service.name.to_owned(),
-            id: self.id,
-            start: self.bounds.start.clone(),
-            end: self.bounds.end.clone(),
-            applied: self.applied,
-            keyspaces: keyspaces.map(|ks| ks.0.to_owned()).collect(),
-        }
+    pub(super) fn rows(&self) -> &dyn Read {
+        &*self.rows
     }
 
-    fn page(&self, mut at: Place, bytes_min: usize) -> Result<Page, StorageError> {
+    /// Like [`Part::page`], for the rows that `scan` finds between two keys.
+    pub(super) fn page_of<'a>(
+        &self,
+        mut at: Place,
+        bytes_min: usize,
+        scan: impl Fn(Keyspace, Bound<&[u8]>, Bound<&[u8]>) -> bifrust_storage::Rows<'a>,
+    ) -> Result<Page, StorageError> {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while let Some(&ks) = self.service.keyspaces.get(at.keyspace as usize) {
             let start = at
@@ -122,7 +118,7 @@ impl Part for LocalPart {
                 .as_deref()
                 .map_or(Bound::Unbounded, Bound::Excluded);
             let (start, end) = self.bounds.clip(start, Bound::Unbounded);
-            for row in self.rows.range(ks, start, end, Direction::Forward) {
+            for row in scan(ks, start, end) {
                 let (key, value) = row?;
                 if bytes >= bytes_min || (bytes > 0 && value.len() > PAGE_BYTES) {
                     let next = Some(at);
@@ -142,5 +138,25 @@ impl Part for LocalPart {
             (at.keyspace, at.after) = (at.keyspace + 1, None);
         }
         Ok(Page { rows, next: None })
+    }
+}
+
+impl Part for LocalPart {
+    fn header(&self) -> RangeHeader {
+        let keyspaces = self.service.keyspaces.iter();
+        RangeHeader {
+            service: self.service.name.to_owned(),
+            id: self.id,
+            start: self.bounds.start.clone(),
+            end: self.bounds.end.clone(),
+            applied: self.applied,
+            keyspaces: keyspaces.map(|ks| ks.0.to_owned()).collect(),
+        }
+    }
+
+    fn page(&self, from: Place, bytes: usize) -> Result<Page, StorageError> {
+        self.page_of(from, bytes, |ks, start, end| {
+            self.rows.range(ks, start, end, Direction::Forward)
+        })
     }
 }

@@ -60,7 +60,7 @@ pub enum RecoveryError {
     #[error("the replica on node {0} still has a leader, so there is nothing to recover")]
     Led(NodeId),
     /// Start the node, or name it as lost.
-    #[error("node {0} does not answer: start it, or name it as lost in the command")]
+    #[error("node {0} does not answer and is not among the lost nodes; start it, or try again")]
     Silent(NodeId),
     /// The replica has stopped, or is installing a snapshot.
     #[error("the replica on node {0} is not ready")]

@@ -98,7 +98,7 @@ impl Step {
     }
 }
 
-pub(super) fn is_under_way(read: &dyn Read, range: RangeId) -> Result<bool, OpenError> {
+pub(crate) fn is_under_way(read: &dyn Read, range: RangeId) -> Result<bool, OpenError> {
     Ok(state(read, range)?.is_some())
 }
 

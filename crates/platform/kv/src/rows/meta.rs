@@ -15,6 +15,8 @@ const VERSION: u8 = 1;
 
 const CREATED: &[u8] = b"founded/";
 
+const EXCLUDED: &[u8] = b"left/";
+
 const NEXT_RANGE_KEY: &[u8] = b"next-range";
 
 const RULES_KEY: &[u8] = b"rules";
@@ -282,8 +284,14 @@ pub(crate) fn excluded_replica(read: &dyn Read, range: RangeId) -> Result<(u64, 
     Ok(found.map_or((0, false), |found| (found.replica, found.is_obsolete)))
 }
 
+/// Whether any range has stopped including a replica on this node.
+pub(crate) fn has_excluded_replicas(read: &dyn Read) -> Result<bool, StorageError> {
+    let first = read.seek(KV_META, EXCLUDED, Bound::Unbounded)?;
+    Ok(first.is_some_and(|(key, _)| key.starts_with(EXCLUDED)))
+}
+
 fn excluded_key(range: RangeId) -> Bytes {
-    key(b"left/", &range.0.to_be_bytes())
+    key(EXCLUDED, &range.0.to_be_bytes())
 }
 
 /// Writes the range's descriptor.

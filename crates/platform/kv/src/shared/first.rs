@@ -1,9 +1,10 @@
-//! The first replicas of ranges that nodes share: new ones, or the ranges of a node that had no cluster.
+//! The first replicas of ranges that nodes share: new ones, those for a restored backup, or the ranges of a node that had no cluster.
 
+use std::ops::Bound::Unbounded;
 use std::sync::mpsc;
 
 use bifrust_model::NodeId;
-use bifrust_storage::{StorageError, Store, WriteBatch};
+use bifrust_storage::{Direction, Keyspace, StorageError, Store, WriteBatch};
 
 use crate::rows::log;
 use crate::rows::meta::{self, Progress};
@@ -13,6 +14,21 @@ use crate::{Core, OpenError, RangeId};
 pub fn has_ranges(store: &Store, services: &[&str]) -> Result<bool, OpenError> {
     for service in services {
         if !meta::ranges(store.read(), service)?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether a store without ranges has rows in these keyspaces that no replica has left behind. Only a restore writes
+/// such rows: a backup has no ranges.
+pub fn has_restored_rows(store: &Store, keyspaces: &[Keyspace]) -> Result<bool, OpenError> {
+    if meta::has_excluded_replicas(store.read())? {
+        return Ok(false);
+    }
+    for ks in keyspaces {
+        let mut rows = (store.read()).range(*ks, Unbounded, Unbounded, Direction::Forward);
+        if rows.next().transpose()?.is_some() {
             return Ok(true);
         }
     }
