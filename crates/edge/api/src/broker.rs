@@ -66,15 +66,28 @@ pub(crate) async fn answer<T: Send + 'static>(
 
 /// The [`Broker`], set once the node has started. Clones share it.
 #[derive(Clone, Default)]
-pub struct BrokerSlot(Arc<OnceLock<Arc<Broker>>>);
+pub struct BrokerSlot {
+    broker: Arc<OnceLock<Arc<Broker>>>,
+    sharing_nodes: Arc<OnceLock<Nodes>>,
+}
 
 impl BrokerSlot {
     /// Sets the services. Further calls have no effect.
     pub fn set(&self, broker: Broker) {
-        let _ = self.0.set(Arc::new(broker)); // as said above
+        let _ = self.broker.set(Arc::new(broker)); // as said above
     }
 
     pub(crate) fn get(&self) -> Option<Arc<Broker>> {
-        self.0.get().cloned()
+        self.broker.get().cloned()
+    }
+
+    /// Sets the way to the nodes that share their data, which works while the start still waits for a majority. Further
+    /// calls have no effect.
+    pub fn set_sharing_nodes(&self, nodes: Nodes) {
+        let _ = self.sharing_nodes.set(nodes); // as said above
+    }
+
+    pub(crate) fn sharing_nodes(&self) -> Option<Nodes> {
+        self.sharing_nodes.get().cloned()
     }
 }

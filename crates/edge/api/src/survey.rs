@@ -25,7 +25,8 @@ impl NodeRequest for AskState {
 /// What a node reports about itself.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct NodeState {
-    /// `starting`, `ready`, `draining`, `cut off from the other nodes` or `stopping`.
+    /// `starting`, `ready`, `draining`, `fetching copies`, `cut off from the other nodes`, `the cluster's data has no
+    /// leader` or `stopping`.
     readiness: String,
     /// The version of its program.
     version: String,

@@ -62,6 +62,7 @@ pub(crate) fn routes() -> Routes {
         keys::routes(),
         messages::routes(),
         placement::routes(),
+        crate::recovery::routes(),
         retained::routes(),
         state::routes(),
         subscriptions::routes(),

@@ -103,7 +103,7 @@ pub(crate) enum Command {
     },
     /// Show and change the cluster of a running node
     Cluster(ClusterArguments),
-    /// Back up all data of a running node into one file
+    /// Back up all data of a node into one file
     ///
     /// The node continues to serve clients. The backup has the state of a single moment: sessions with their
     /// subscriptions and queues, retained messages, tenants, and the users file. It does not contain the config and
@@ -112,6 +112,11 @@ pub(crate) enum Command {
     /// The file appears only when it is complete, checked and synced; then it replaces an older file of that name. It
     /// contains the messages of all users, so only its owner can read it. Only root, the user that the node runs as,
     /// and API keys with the role admin can create it.
+    ///
+    /// With --data, the command reads the folder of a node that is stopped, also one of a cluster that has lost its
+    /// majority. Run it as the user that the node runs as.
+    ///
+    /// Exit codes: 2 config, 3 data folder locked.
     Backup(BackupArguments),
     /// Fill the data folder of a new node from a backup
     ///
@@ -438,6 +443,15 @@ pub(crate) enum ClusterCommand {
     Resume,
     /// Let the node leave: the others no longer wait for it, and it stops
     Leave,
+    /// Let the cluster go on after the nodes with most copies of some data were lost for good
+    ///
+    /// Shows what would be lost, and asks. Then the nodes that do not answer are given up, each range without a
+    /// majority goes on from its most complete copy, and the remaining nodes restart. Any remaining node can run the
+    /// command, also one that is not ready. Start every node that can be started first, and never use the command
+    /// while the others may only be cut off.
+    ///
+    /// Exit code 1 if some data is still unavailable.
+    Recover(crate::recover::Arguments),
     /// Make a node with data of its own share it with the cluster, from its next start on
     Share,
     /// Evict another node: it stops if it still runs, and the others no longer wait for it
@@ -496,6 +510,7 @@ fn loopback(text: &str) -> Result<Ipv4Addr, String> {
   bifrust backup --to /backups/monday.bifrust
   bifrust backup --to monday.bifrust --rate 20
   bifrust backup --to - | ssh elsewhere 'cat > monday.bifrust'
+  bifrust backup --to monday.bifrust --data /var/lib/bifrust
   bifrust restore --from monday.bifrust --data new")]
 pub(crate) struct BackupArguments {
     /// File to write, or - for stdout
@@ -505,8 +520,32 @@ pub(crate) struct BackupArguments {
     /// limit]
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rate: Option<u32>,
+    /// Read the data folder of a stopped node instead of asking a running one
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["api", "api_key_file", "cafile", "context"])]
+    pub(crate) data: Option<PathBuf>,
+    /// Config file of the stopped node, which names its users file; by default as for `bifrust start`
+    #[arg(long, value_name = "FILE", requires = "data")]
+    config: Option<PathBuf>,
+    /// Write a backup even if the folder has only a part of its cluster's data
+    #[arg(long, requires = "data")]
+    pub(crate) incomplete: bool,
     #[command(flatten)]
     pub(crate) remote: Remote,
+}
+
+impl BackupArguments {
+    /// The config of the stopped node.
+    pub(crate) fn sources(&self) -> anyhow::Result<Sources> {
+        sources_of_folder(&self.config, &self.data)
+    }
+}
+
+fn sources_of_folder(config: &Option<PathBuf>, data: &Option<PathBuf>) -> anyhow::Result<Sources> {
+    let flags = Flags {
+        data: data.clone(),
+        ..Flags::default()
+    };
+    Ok(Sources::of_process(config_file(config).as_deref(), flags)?)
 }
 
 #[derive(Args, Debug)]
@@ -537,13 +576,6 @@ pub(crate) struct RestoreArguments {
 impl RestoreArguments {
     /// The config of the new node.
     pub(crate) fn sources(&self) -> anyhow::Result<Sources> {
-        let flags = Flags {
-            data: self.data.clone(),
-            ..Flags::default()
-        };
-        Ok(Sources::of_process(
-            config_file(&self.config).as_deref(),
-            flags,
-        )?)
+        sources_of_folder(&self.config, &self.data)
     }
 }

@@ -1,5 +1,7 @@
-//! `bifrust backup`: reads all stored data from a running node, part by part, and writes it to a
-//! file.
+//! `bifrust backup`: reads all stored data from a running node or from the folder of a stopped one, part by part, and
+//! writes it to a file.
+
+mod folder;
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -14,7 +16,6 @@ use bifrust_kv::backup::{Next, Reader, Totals};
 use ureq::http::Method;
 
 use crate::arguments::BackupArguments;
-use crate::manage::Client;
 
 /// Time between two progress lines.
 pub(crate) const TOLD_EVERY: Duration = Duration::from_secs(5);
@@ -27,15 +28,11 @@ const MIB: u64 = 1024 * 1024;
 
 pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<ExitCode> {
     let mut target = Target::open(&arguments.to)?;
-    let node = arguments.remote.client_of_own_node()?;
-    let head = node.bytes(Method::POST, "backup", &[])?;
-    let mut reader = Reader::begin(&mut &head[..])?;
-    let path = format!("backup/{}", reader.header().id);
-    let copied = target
-        .write(&head)
-        .and_then(|()| copy(&node, &path, &mut reader, &mut target, arguments.rate));
-    let _ = node.delete(&path, &[]); // if this fails, the node gives up after a minute
-    let totals = copied?;
+    let (reader, totals) = if arguments.data.is_some() {
+        copy_folder(arguments, &mut target)?
+    } else {
+        copy_running(arguments, &mut target)?
+    };
     target.finish()?;
     eprintln!(
         "{}: {} of node {}; the config and certificates are not in it",
@@ -46,9 +43,38 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn copy(
-    node: &Client,
-    path: &str,
+fn copy_running(
+    arguments: &BackupArguments,
+    target: &mut Target,
+) -> anyhow::Result<(Reader, Totals)> {
+    let node = arguments.remote.client_of_own_node()?;
+    let head = node.bytes(Method::POST, "backup", &[])?;
+    let mut reader = Reader::begin(&mut &head[..])?;
+    let path = format!("backup/{}", reader.header().id);
+    let piece = |number| node.bytes(Method::GET, &format!("{path}/{number}"), &[]);
+    let copied = target
+        .write(&head)
+        .and_then(|()| copy(piece, &mut reader, target, arguments.rate));
+    let _ = node.delete(&path, &[]); // if this fails, the node gives up after a minute
+    Ok((reader, copied?))
+}
+
+fn copy_folder(
+    arguments: &BackupArguments,
+    target: &mut Target,
+) -> anyhow::Result<(Reader, Totals)> {
+    let mut backup = folder::open(arguments)?;
+    let head = backup.source.head();
+    let mut reader = Reader::begin(&mut &head[..])?;
+    target.write(&head)?;
+    let piece = |number| backup.source.piece(number)?.context("a piece is missing");
+    let totals = copy(piece, &mut reader, target, arguments.rate)?;
+    Ok((reader, totals))
+}
+
+/// Checks and writes the pieces that `piece` returns by their number.
+fn copy<P: AsRef<[u8]>>(
+    mut piece: impl FnMut(u64) -> anyhow::Result<P>,
     reader: &mut Reader,
     target: &mut Target,
     rate: Option<u32>,
@@ -57,9 +83,10 @@ fn copy(
     let mut told = began;
     let mut written = 0;
     for number in 1_u64.. {
-        let piece = node.bytes(Method::GET, &format!("{path}/{number}"), &[])?;
-        let next = reader.read(&mut &piece[..])?;
-        target.write(&piece)?;
+        let piece = piece(number)?;
+        let piece = piece.as_ref();
+        let next = reader.read(&mut &*piece)?;
+        target.write(piece)?;
         if let Next::End(totals) = next {
             return Ok(totals);
         }

@@ -38,6 +38,7 @@ pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
              again\n"
                 .to_owned()
         }
+        ClusterCommand::Recover(arguments) => return crate::recover::run(&node, arguments),
         ClusterCommand::Share => {
             node.post("cluster/share", None)?;
             "this node shares its data with the cluster from its next start on: restart it, then let the others \

@@ -6,7 +6,8 @@
 //!                   -> publish, subscribe    over `client`, blocking sockets
 //!                   -> manage   tenants, clients and messages of a running node
 //!                   -> cluster  asks a running node
-//!                   -> backup   copies what a running node has stored
+//!                   -> recover  lets a cluster go on without its lost nodes
+//!                   -> backup   copies what a node has stored
 //!                   -> restore  `node::restore` into an empty folder
 //!                   -> config   what `node::config` says about a file
 //!                   -> import   converts Mosquitto's files
@@ -33,6 +34,7 @@ mod manual;
 mod password;
 mod publish;
 mod ready_file;
+mod recover;
 mod restore;
 mod restore_tenant;
 mod service_manager;

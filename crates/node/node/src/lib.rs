@@ -16,6 +16,7 @@
 
 mod acls;
 mod auth;
+mod backup;
 mod bridge;
 mod builder;
 mod certificates;
@@ -38,6 +39,7 @@ mod start;
 mod tenant;
 
 pub use auth::check_auth;
+pub use backup::{FolderBackup, FolderBackupError, back_up_folder};
 pub use builder::Builder;
 pub use certificates::{CertificateError, certificate_warnings, check_certificates};
 pub use cluster::{ClusterError, Ended};

@@ -196,10 +196,10 @@ impl RunningNode {
         self.when_ended.call(Box::new(told));
     }
 
-    /// Whether the node has ended with [`Ended::Failed`] only because its cluster could not reach it for ten minutes.
-    /// The caller should stop it and start it again; `bifrust start` does that.
+    /// Whether the node has ended with [`Ended::Failed`] only because its cluster could not reach it for ten minutes,
+    /// or has recovered from a lost majority. The caller should stop it and start it again; `bifrust start` does that.
     pub fn must_restart(&self) -> bool {
-        self.parts.dist.get().is_some_and(Dist::is_given_up)
+        self.when_ended.asks_for_restart() || self.parts.dist.get().is_some_and(Dist::is_given_up)
     }
 
     /// The first bound address of this transport.

@@ -13,10 +13,12 @@ mod checks;
 mod data;
 mod drain;
 mod figures;
+mod leaders;
 mod messages;
 mod newcomer;
 mod others;
 mod reach;
+mod recovery;
 mod replaced;
 mod stamps;
 
@@ -48,9 +50,11 @@ use crate::cluster::{Ended, WhenEnded};
 pub(crate) use checks::Checks;
 pub(crate) use data::{Data, SERVICES, keep_own_data, wait_for_cluster, wait_for_ranges};
 pub(crate) use drain::{Drainer, Offer};
+pub(crate) use leaders::watch_leaders;
 use messages::MEMBERS_WANTED;
 pub(crate) use newcomer::{FetchingMark, Newcomer};
 use reach::Reach;
+pub(crate) use recovery::serve_recovery;
 pub(crate) use stamps::clock;
 
 type Then<T> = Box<dyn FnOnce(T) + Send>;

@@ -137,7 +137,7 @@ fn open(
         incarnation: Incarnation(store.manifest().incarnation),
     };
     let data = match config.cluster {
-        Some(_) => Data::of(&store, &config.data).map_err(StartError::service("kv"))?,
+        Some(_) => Data::prepare(&store, &config.data).map_err(StartError::service("kv"))?,
         None => Data::Own,
     };
     let shares = data != Data::Own;
@@ -289,6 +289,12 @@ fn open(
     }
     if let Some(part) = node.part().filter(|_| shares) {
         let expect = config.cluster.as_ref().and_then(|cluster| cluster.expect);
+        let (cluster, health) = (part.cluster(), &node.health);
+        sharing::serve_recovery(&nodes, &ranges, cluster, (health, &node.when_ended));
+        broker.set_sharing_nodes(nodes.clone());
+        let leaders =
+            sharing::watch_leaders(this.id, cluster.clone(), ranges.clone(), health.clone());
+        background.handle.spawn(leaders);
         sharing::wait_for_ranges(part.cluster(), expect, is_creator, &node.cluster_slot);
         let versions =
             registry::follow_cluster_version(services.registry.clone(), part.cluster().clone());

@@ -29,6 +29,7 @@ pub(crate) struct WhenEnded(Mutex<State>);
 #[derive(Default)]
 struct State {
     ended: Option<Ended>,
+    asks_for_restart: bool,
     told: Option<Box<dyn FnOnce(Ended) + Send>>,
 }
 
@@ -40,6 +41,16 @@ impl WhenEnded {
 
     pub(crate) fn tell(&self, ended: Ended) {
         self.change(|state| state.ended = state.ended.or(Some(ended)));
+    }
+
+    /// Ends the node with [`Ended::Failed`], so that it is started again.
+    pub(crate) fn ask_for_restart(&self) {
+        self.change(|state| state.asks_for_restart |= state.ended.is_none());
+        self.tell(Ended::Failed);
+    }
+
+    pub(crate) fn asks_for_restart(&self) -> bool {
+        (self.0.lock().unwrap_or_else(PoisonError::into_inner)).asks_for_restart
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {
@@ -67,10 +78,13 @@ pub(super) struct Surroundings {
 
 impl bifrust_cluster::Surroundings for Surroundings {
     fn persist(&self, cluster: ClusterId, founders: &[NodeId]) -> io::Result<()> {
-        if let Some(node) = self.shared_by
-            && sharing::creates_ranges(node, founders)
-        {
-            bifrust_kv::found(&self.store, node, &sharing::SERVICES).map_err(io::Error::other)?;
+        if let Some(node) = self.shared_by {
+            // Before the cluster's id: a folder with an id and without this mark has a cluster of its own.
+            self.store.share()?;
+            if sharing::creates_ranges(node, founders) {
+                bifrust_kv::found(&self.store, node, &sharing::SERVICES)
+                    .map_err(io::Error::other)?;
+            }
         }
         self.store.name_cluster(Id(cluster.number()))?;
         self.rpc.set_cluster(cluster);

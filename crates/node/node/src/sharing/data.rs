@@ -7,9 +7,11 @@ use bifrust_api::ClusterSlot;
 use bifrust_cluster::Cluster;
 use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::{Hosted, OpenError};
+use bifrust_model::NodeId;
 use bifrust_storage::{Id, Store};
 
 use crate::cluster::knows_others;
+use crate::start::service_keyspaces;
 
 /// The services with shared ranges, by their names on disk.
 pub(crate) const SERVICES: [&str; 4] = ["registry", "dist", "retain", "inbox"];
@@ -36,14 +38,22 @@ pub(crate) enum Data {
 }
 
 impl Data {
-    /// Looks into the store of the data folder `folder`.
-    pub(crate) fn of(store: &Store, folder: &Path) -> Result<Self, OpenError> {
-        if !bifrust_kv::has_ranges(store, &SERVICES)? {
-            return Ok(Self::None);
-        }
+    /// Looks into the store of the data folder `folder`, and creates the ranges if it was restored from a backup.
+    pub(crate) fn prepare(store: &Store, folder: &Path) -> Result<Self, OpenError> {
         let manifest = store.manifest();
-        // Without `[cluster]`, a node has a cluster of its own from its first start on.
+        // Without `[cluster]`, a node has a cluster of its own from its first start on. So has a restored folder.
         let has_others = manifest.cluster_id == Id(0) || knows_others(folder);
+        if !bifrust_kv::has_ranges(store, &SERVICES)? {
+            // Such a node never forms a cluster, which is when others create their ranges. The first condition holds
+            // for a backup without rows, the second one also after an earlier version has marked the folder as shared.
+            let is_first = (!manifest.is_shared() && !has_others)
+                || bifrust_kv::has_restored_rows(store, &service_keyspaces())?;
+            if !is_first {
+                return Ok(Self::None);
+            }
+            bifrust_kv::found(store, NodeId(manifest.node_id.0), &SERVICES)?;
+            return Ok(Self::Shared);
+        }
         Ok(if !manifest.is_shared() && has_others {
             Self::Own
         } else {
@@ -135,7 +145,8 @@ fn reason_to_wait(hosted: Hosted, expect: Option<u16>, is_creator: bool) -> Opti
     }
     if hosted.led < SERVICES.len() {
         return Some(
-            "too few of the nodes that store the cluster's data can be reached; start the others"
+            "too few of the nodes that store the cluster's data can be reached; start the others, or run \
+             `bifrust cluster recover` if they are lost for good"
                 .to_owned(),
         );
     }
@@ -148,7 +159,6 @@ fn reason_to_wait(hosted: Hosted, expect: Option<u16>, is_creator: bool) -> Opti
 #[cfg(test)]
 mod tests {
     use bifrust_kv::Shares;
-    use bifrust_model::NodeId;
 
     use super::*;
 

@@ -1,0 +1,170 @@
+//! Lets a cluster go on after ranges have lost the majority of their voters for good.
+//!
+//! ```text
+//! GET:  all nodes list their ranges --> who is lost --> all nodes examine their leaderless replicas
+//! POST: the same for the named nodes, and the best replica of each range becomes its only voter
+//!       --> all nodes evict the lost ones, and restart
+//! ```
+//!
+//! A recovered range may lack writes that were committed. Nodes have the results of such writes in memory (tenants,
+//! routes, leases, the numbers of commands), so all of them restart and read the rows anew.
+//!
+//! Both operations work on a node that still waits in its start.
+
+mod report;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use bifrust_cluster::Cluster;
+use bifrust_kv::Intent;
+use bifrust_model::NodeId;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+use self::report::{Finding, Recovery, node_id};
+use crate::declared::fields::NodeName;
+use crate::extract::Json;
+use crate::nodes::{NodeRequest, Nodes};
+use crate::problem::Problem;
+use crate::server::Shared;
+use crate::survey::AskRanges;
+use crate::v1::Routes;
+
+pub(crate) fn routes() -> Routes {
+    Routes::new().routes(routes!(get_recovery, recover_cluster))
+}
+
+/// Asks a node what is left of its leaderless ranges, and perhaps to recover those of which it has the best replica.
+#[derive(Serialize, Deserialize)]
+struct Examine {
+    lost: Vec<u128>,
+    recovers: bool,
+}
+
+impl NodeRequest for Examine {
+    const NAME: &'static str = "recovery.examine";
+    /// A node needs two seconds for each 256 ranges.
+    const TIMEOUT: Duration = Duration::from_secs(40);
+    type Answer = Vec<Finding>;
+}
+
+/// Tells a node that ranges were recovered without these nodes.
+#[derive(Serialize, Deserialize)]
+struct Recovered {
+    lost: Vec<u128>,
+}
+
+impl NodeRequest for Recovered {
+    const NAME: &'static str = "recovery.finish";
+    type Answer = ();
+}
+
+/// Makes this node take part in recoveries. `restart` must not block, and must leave time to answer the request.
+pub fn serve_recovery(
+    nodes: &Nodes,
+    ranges: bifrust_kv::Node,
+    cluster: Cluster,
+    restart: impl Fn() + Send + Sync + 'static,
+) {
+    let own = nodes.own();
+    nodes.serve(move |Examine { lost, recovers }| {
+        let (ranges, lost) = (ranges.clone(), Vec::from_iter(lost.into_iter().map(NodeId)));
+        let intent = if recovers {
+            Intent::Recover
+        } else {
+            Intent::Look
+        };
+        async move {
+            let reports = ranges.recover(&lost, intent).await;
+            reports.iter().map(|one| Finding::of(own, one)).collect()
+        }
+    });
+    let restart = Arc::new(restart);
+    nodes.serve(move |Recovered { lost }| {
+        let (cluster, restart) = (cluster.clone(), restart.clone());
+        async move {
+            for node in lost {
+                // Otherwise they would count among the nodes of which this one must reach half. A node that has
+                // restarted since they were lost does not know them.
+                let _ = cluster.evict(NodeId(node)).await;
+            }
+            restart();
+        }
+    });
+}
+
+fn nodes_of(shared: &Shared) -> Result<Nodes, Problem> {
+    shared.cluster.cluster()?;
+    shared.broker.sharing_nodes().ok_or(Problem::fixed(
+        StatusCode::CONFLICT,
+        "this node has not joined a cluster yet, or shares its data with no other; use a node that has the cluster's data",
+    ))
+}
+
+/// Show what a recovery from a lost majority would do
+///
+/// Changes nothing. Nodes that do not answer count as lost. Takes a few seconds if ranges have no leader. Answers 404
+/// if the node has no cluster.
+#[utoipa::path(get, path = "/v1/cluster/recovery", tag = "cluster", security(("key" = ["admin"])),
+    responses((status = 200, description = "The lost nodes, and the ranges without a majority", body = Recovery)))]
+async fn get_recovery(State(shared): State<Shared>) -> Result<Json<Recovery>, Problem> {
+    let nodes = nodes_of(&shared)?;
+    let survey = nodes.ask_all(&AskRanges).await;
+    let lost = report::silent_nodes(&survey);
+    let examine = Examine {
+        lost: lost.iter().map(|node| node.0).collect(),
+        recovers: false,
+    };
+    let found = nodes.ask_all(&examine).await;
+    Ok(Json(Recovery::new(&lost, &survey, &found)))
+}
+
+/// The nodes to give up.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct LostNodes {
+    /// Their ids, as `GET /v1/cluster/recovery` lists them.
+    #[schema(value_type = Vec<String>, example = json!(["4f1c0a5e9b7d4c2a8e6f1b3d5a7c9e0f"]))]
+    lost: Vec<NodeName>,
+}
+
+/// Give up lost nodes, and let their ranges go on with the replicas that are left
+///
+/// Writes that only the lost nodes have are gone for good. If a range was recovered, the lost nodes are evicted, and
+/// all others restart after the answer. Answers 409 if a named node answers.
+#[utoipa::path(post, path = "/v1/cluster/recovery", tag = "cluster", security(("key" = ["admin"])),
+    request_body = LostNodes,
+    responses((status = 200, description = "The ranges that were recovered, and those that were not", body = Recovery)))]
+async fn recover_cluster(
+    State(shared): State<Shared>,
+    Json(LostNodes { lost }): Json<LostNodes>,
+) -> Result<Json<Recovery>, Problem> {
+    let lost = lost.iter().filter_map(|node| node_id(&node.0)).collect();
+    // In a task of its own: the nodes must restart even if the caller's connection breaks.
+    let recovered = tokio::spawn(recover(nodes_of(&shared)?, lost)).await;
+    recovered.map_err(|_| Problem::unavailable("the node is stopping"))?
+}
+
+async fn recover(nodes: Nodes, lost: Vec<NodeId>) -> Result<Json<Recovery>, Problem> {
+    let survey = nodes.ask_all(&AskRanges).await;
+    if let Some((node, _)) = (survey.answered.iter()).find(|(node, _)| lost.contains(node)) {
+        let why = format!("node {node} answers, so it is not lost; nothing was changed");
+        return Err(Problem::new(StatusCode::CONFLICT, why));
+    }
+    let ids: Vec<_> = lost.iter().map(|node| node.0).collect();
+    let examine = Examine {
+        lost: ids.clone(),
+        recovers: true,
+    };
+    let found = nodes.ask_all(&examine).await;
+    let mut recovery = Recovery::new(&lost, &survey, &found);
+    if recovery.has_recoverable() {
+        let told = nodes.ask_all(&Recovered { lost: ids }).await;
+        recovery.add_missing(&lost, &told.missing);
+    }
+    Ok(Json(recovery))
+}
