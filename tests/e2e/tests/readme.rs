@@ -95,9 +95,11 @@ fn three_nodes_on_one_machine_are_one_broker() {
 }
 
 #[test]
-fn a_node_starts_from_the_backup_of_another_one() {
+fn a_node_and_a_cluster_start_from_the_backups_of_another_node() {
     let output = Page::read("docs/backup.md").run("127.0.2.");
-    assert_eq!(output.stdout, "kept for the worker\n", "{output:?}");
+    let expected =
+        "kept for the worker\nany node may fail: the others have its data\nkept for the worker\n";
+    assert_eq!(output.stdout, expected, "{output:?}");
 }
 
 #[test]

@@ -68,17 +68,18 @@ impl Chart {
     pub(crate) fn render(&self, values: &Value) -> Manifests {
         let rendered = self.template(values);
         assert_eq!(rendered.code, 0, "{rendered:?}");
+        self.parse(&rendered.stdout)
+    }
+
+    pub(crate) fn parse(&self, yaml: &str) -> Manifests {
         let to_json =
             "import json, sys, yaml; json.dump(list(yaml.safe_load_all(sys.stdin)), sys.stdout)";
-        let json = output_of(
-            Command::new(&self.python).args(["-c", to_json]),
-            &rendered.stdout,
-        );
+        let json = output_of(Command::new(&self.python).args(["-c", to_json]), yaml);
         Manifests(serde_json::from_str(&json).expect("JSON"))
     }
 
     /// Validates strictly: unknown fields are errors.
-    fn validate(&self, objects: &[&Value]) -> Output {
+    pub(crate) fn validate(&self, objects: &[&Value]) -> Output {
         let place = TempDir::new().expect("a folder");
         let file = place.path().join("manifests.yaml");
         let documents: Vec<_> = objects.iter().map(ToString::to_string).collect();

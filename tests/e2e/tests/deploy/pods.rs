@@ -1,5 +1,7 @@
 //! Starts the pods of the rendered chart as a kubelet would: with their variables, volumes, probes and pre-stop hook.
 
+mod restore;
+
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::process::Command;
