@@ -26,6 +26,8 @@ pub enum Activity<'a> {
         /// Whether the client had been authenticated. If not, the event names what it claimed.
         is_authenticated: bool,
     },
+    /// A CONNECT was accepted.
+    Connected,
     /// A connection that had been accepted has ended.
     Disconnected,
     /// A subscription was granted with this QoS.
@@ -36,8 +38,9 @@ pub enum Activity<'a> {
 
 /// Receives activities. Must not block.
 pub trait ActivitySink: Send + Sync {
-    /// Receives an activity with the event that it belongs to.
-    fn accept(&self, activity: Activity<'_>, event: &Event);
+    /// Receives an activity with the event that it belongs to. `epoch` is the number of the client's connection, if it
+    /// has one. It increases with each connection of the client, on whichever node.
+    fn accept(&self, activity: Activity<'_>, epoch: Option<u64>, event: &Event);
 }
 
 /// Receives spans. Must not block.
@@ -130,9 +133,14 @@ impl TraceParent {
 
 impl Services {
     /// Reports an activity. Creates the event only if there is a receiver.
-    pub(crate) fn report(&self, activity: Activity<'_>, event: impl FnOnce() -> Event) {
+    pub(crate) fn report(
+        &self,
+        activity: Activity<'_>,
+        epoch: Option<u64>,
+        event: impl FnOnce() -> Event,
+    ) {
         if let Some(sink) = &self.exports.activities {
-            sink.accept(activity, &event());
+            sink.accept(activity, epoch, &event());
         }
     }
 
@@ -141,6 +149,7 @@ impl Services {
         &self,
         activity: Activity<'_>,
         client: &Arc<ClientInfo>,
+        epoch: Option<u64>,
         detail: &str,
     ) {
         let kind = if matches!(activity, Activity::Subscribed(..)) {
@@ -148,7 +157,7 @@ impl Services {
         } else {
             EventKind::UnsubAcked
         };
-        self.report(activity, || {
+        self.report(activity, epoch, || {
             let event = Event::new(kind, self.clock.event_stamp());
             event.client(client).detail(detail)
         });

@@ -34,6 +34,7 @@ use bytes::BytesMut;
 use slab::Slab;
 
 use crate::connection::observe::{Exchanges, is_trouble, subject};
+use crate::connection::publish::Holds;
 use crate::connection::review::Reviews;
 use crate::connection::spans::Spans;
 use crate::connection::{Connection, Ending, Pause, Phase};
@@ -122,6 +123,8 @@ pub(crate) struct Shard {
     outgoing: Vec<Vec<Mail>>,
     /// Publishes for subscribers on other nodes.
     pub(crate) for_others: Vec<Outgoing>,
+    /// What the publishes of new connections wait for.
+    pub(crate) holds: Holds,
     /// Publishers that wait for durable stores or other shards.
     waiting_for_stores: Vec<Seat>,
     /// Bytes on their way to durable stores.
@@ -212,6 +215,7 @@ impl Shard {
             doomed: Vec::new(),
             outgoing: (0..shards).map(|_| Vec::new()).collect(),
             for_others: Vec::new(),
+            holds: Holds::default(),
             waiting_for_stores: Vec::new(),
             stores,
             lookups: 0,
@@ -479,6 +483,7 @@ impl Shard {
                 self.leave_socket(seat)
             }
             Timer::Linger => self.end(seat, Ending::lost("the client no longer reads")),
+            Timer::Hold => self.check_holds(seat),
             Timer::Leave => self.leave_at_last(seat),
             Timer::Stall => self.check_stall(seat),
             Timer::Press => self.press(seat),

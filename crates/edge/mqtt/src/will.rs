@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, OnceLock};
 
-use bifrust_dist::{Publication, RoutingKey};
-use bifrust_inbox::{Will, WillSender};
-use bifrust_model::{Event, EventKind, Tenant};
+use bifrust_dist::{MatchError, Matched, Publication, PublishError, RoutingKey};
+use bifrust_inbox::{Will, WillClaim, WillSender};
+use bifrust_model::{Event, EventKind, Message, Tenant};
 use bifrust_plugin_api::{Access, Action, Answer};
 use bifrust_registry::Standing;
 use bifrust_retain::RetainError;
@@ -35,13 +35,20 @@ struct Sender {
 }
 
 impl WillSender for Sender {
-    fn send(&self, tenant: Arc<Tenant>, will: Will, key: RoutingKey, done: Then<bool>) {
+    fn send(
+        &self,
+        tenant: Arc<Tenant>,
+        will: Will,
+        key: RoutingKey,
+        claim: WillClaim,
+        done: Then<bool>,
+    ) {
         if self.services.registry.standing(tenant.number) == Standing::Deleted {
             // Its name may belong to a new tenant, whose rules and traces must not see this will.
             return done(true);
         }
         if will.is_permitted {
-            return decide(&self.services, &tenant, (will, key), Ok(true), done);
+            return decide(&self.services, &tenant, (will, key, claim), Ok(true), done);
         }
         let action = Action::Publish {
             topic: will.message.topic.as_str(),
@@ -49,13 +56,15 @@ impl WillSender for Sender {
             retain: will.message.retain,
         };
         match self.services.auth.access(&will.client, action) {
-            Answer::Now(access) => decide(&self.services, &tenant, (will, key), access, done),
+            Answer::Now(access) => {
+                decide(&self.services, &tenant, (will, key, claim), access, done)
+            }
             Answer::Later(answer) => {
                 let services = self.services.clone();
                 let (done, undone) = either(done);
                 let job = Box::pin(async move {
                     let access = answer.await;
-                    decide(&services, &tenant, (will, key), access, done);
+                    decide(&services, &tenant, (will, key, claim), access, done);
                 });
                 let waiting = self.waiting.get_or_init(start_waiting);
                 if waiting.try_send(job).is_err() {
@@ -115,7 +124,7 @@ fn start_waiting() -> mpsc::Sender<Job> {
 fn decide(
     services: &Arc<Services>,
     tenant: &Arc<Tenant>,
-    (will, key): (Will, RoutingKey),
+    (will, key, claim): (Will, RoutingKey, WillClaim),
     access: Access,
     done: Then<bool>,
 ) {
@@ -145,22 +154,39 @@ fn decide(
     message.stamp = services.clock.stamp();
     message.date_back(will.message.stamp.min(message.stamp));
     if !message.retain {
-        publish(services, tenant, (will, key), message, done);
+        publish(services, tenant, (will, key, claim), message, done);
         return;
     }
     let (services, tenant) = (services.clone(), tenant.clone());
+    claim.clone().confirm(Box::new(move |is_valid| {
+        if is_valid {
+            keep(services, tenant, (will, key, claim), message, done);
+        } else {
+            lose_claim(&services, &will, done);
+        }
+    }));
+}
+
+/// Stores the retained copy, then publishes.
+fn keep(
+    services: Arc<Services>,
+    tenant: Arc<Tenant>,
+    (will, key, claim): (Will, RoutingKey, WillClaim),
+    message: Message,
+    done: Then<bool>,
+) {
     let retain = services.retain.clone();
     let copy = message.clone();
     retain.store(
         &tenant.clone(),
         &copy,
         Box::new(move |result| match result {
-            Ok(_) => publish(&services, &tenant, (will, key), message, done),
+            Ok(_) => publish(&services, &tenant, (will, key, claim), message, done),
             // Repeating it would not help, and current subscribers need the will.
             Err(RetainError::Quota(exceeded)) => {
                 let why = format!("{exceeded}; the will is published but not retained");
                 report(&services, EventKind::OutOfTenantResource, &will, &why);
-                publish(&services, &tenant, (will, key), message, done);
+                publish(&services, &tenant, (will, key, claim), message, done);
             }
             Err(error) => {
                 report(
@@ -178,8 +204,8 @@ fn decide(
 fn publish(
     services: &Arc<Services>,
     tenant: &Arc<Tenant>,
-    (will, key): (Will, RoutingKey),
-    message: bifrust_model::Message,
+    (will, key, claim): (Will, RoutingKey, WillClaim),
+    message: Message,
     done: Then<bool>,
 ) {
     let publication = Arc::new(Publication {
@@ -188,17 +214,37 @@ fn publish(
         key: Some(key),
         chain: None,
     });
-    let told = services.clone();
-    services.dist.publish(
-        publication,
-        Box::new(move |result| {
-            match &result {
-                Ok(()) => report(&told, EventKind::WillDisted, &will, ""),
-                Err(error) => report(&told, EventKind::WillDistError, &will, &error.to_string()),
+    let (told, topic) = (services.clone(), publication.message.topic.clone());
+    let found = move |matched: Result<Arc<Matched>, MatchError>| {
+        let matched = match matched {
+            Ok(matched) => matched,
+            Err(error) => return conclude(&told, &will, Err(error.into()), done),
+        };
+        // After the lookup, which may have waited for another node.
+        claim.confirm(Box::new(move |is_valid| {
+            if !is_valid {
+                return lose_claim(&told, &will, done);
             }
-            done(result.is_ok());
-        }),
-    );
+            let dist = told.dist.clone();
+            let sent = move |result| conclude(&told, &will, result, done);
+            dist.send(&publication, &matched, Box::new(sent));
+        }));
+    };
+    (services.dist).match_topic(tenant.number, &topic, Box::new(found));
+}
+
+fn conclude(services: &Services, will: &Will, result: Result<(), PublishError>, done: Then<bool>) {
+    match &result {
+        Ok(()) => report(services, EventKind::WillDisted, will, ""),
+        Err(error) => report(services, EventKind::WillDistError, will, &error.to_string()),
+    }
+    done(result.is_ok());
+}
+
+fn lose_claim(services: &Services, will: &Will, done: Then<bool>) {
+    let why = "this node took too long; another node has sent the will, or it is sent later";
+    report(services, EventKind::WillDistError, will, why);
+    done(false);
 }
 
 /// Emits an event about a will, and passes it to the node's diagnosis.

@@ -58,6 +58,7 @@ impl EventType {
     pub(crate) fn of(activity: Activity<'_>) -> Self {
         match activity {
             Activity::Refused { .. } => Self::Refused,
+            Activity::Connected => Self::Kind(EventKind::ClientConnected),
             Activity::Disconnected => Self::Disconnected,
             Activity::Subscribed(..) => Self::Subscribed,
             Activity::Unsubscribed(_) => Self::Unsubscribed,

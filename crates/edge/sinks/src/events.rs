@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use bifrust_model::{Event, TenantName};
+use bifrust_model::{Event, EventKind, TenantName};
 use bifrust_mqtt::{Activity, ActivitySink};
 use bifrust_plugin_api::{EventSet, EventSink};
 
@@ -54,18 +54,29 @@ impl EventSink for Inlets {
     }
 
     fn accept(&self, event: &Event) {
-        let activity = None;
-        self.0
-            .iter()
-            .for_each(|inlet| inlet.offer(Report { event, activity }));
+        if event.kind == EventKind::ClientConnected {
+            return; // It also arrives as an activity, which has the epoch.
+        }
+        let (activity, epoch) = (None, None);
+        self.0.iter().for_each(|inlet| {
+            inlet.offer(Report {
+                event,
+                activity,
+                epoch,
+            })
+        });
     }
 }
 
 impl ActivitySink for Inlets {
-    fn accept(&self, activity: Activity<'_>, event: &Event) {
+    fn accept(&self, activity: Activity<'_>, epoch: Option<u64>, event: &Event) {
         let activity = Some(activity);
-        self.0
-            .iter()
-            .for_each(|inlet| inlet.offer(Report { event, activity }));
+        self.0.iter().for_each(|inlet| {
+            inlet.offer(Report {
+                event,
+                activity,
+                epoch,
+            })
+        });
     }
 }

@@ -29,6 +29,8 @@ const TIME_MS_MAX: u64 = 253_402_300_799_999;
 pub(crate) struct Report<'a> {
     pub(crate) event: &'a Event,
     pub(crate) activity: Option<Activity<'a>>,
+    /// The number of the client's connection.
+    pub(crate) epoch: Option<u64>,
 }
 
 impl Report<'_> {
@@ -102,6 +104,7 @@ impl Report<'_> {
             at_ms: event.at.millis(),
             tenant: event.tenant.clone(),
             client: self.client(),
+            epoch: self.epoch,
             peer: event.peer,
             topic: self.topic().map(Into::into),
             qos: match self.activity {
@@ -145,6 +148,7 @@ pub(crate) struct Record {
     at_ms: u64,
     tenant: Option<TenantName>,
     client: Option<Arc<ClientInfo>>,
+    epoch: Option<u64>,
     peer: Option<SocketAddr>,
     /// A copy: a `Topic` shares its memory with the payload, and would keep all of it.
     topic: Option<Box<str>>,
@@ -179,6 +183,8 @@ struct Json<'a> {
     client: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     user: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    epoch: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     peer: Option<SocketAddr>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -218,6 +224,8 @@ impl Queued<Record> {
             tenant: record.tenant.as_ref().map(TenantName::as_str),
             client: client.map(|client| client.client.as_str()),
             user: client.and_then(|client| client.user.as_deref()),
+            // As text, because JavaScript rounds numbers of this size. With equal lengths, texts sort like numbers.
+            epoch: record.epoch.map(|epoch| format!("{epoch:020}")),
             peer: client.and_then(|client| client.peer).or(record.peer),
             // The version of a client without a connection is not known.
             protocol: (client.filter(|client| client.peer.is_some()))

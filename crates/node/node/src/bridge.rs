@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use bifrust_dist::{Deliverer, Matched, Pick, Publication, PublishError, RoutingKey, Then};
-use bifrust_inbox::{Will, WillSender};
+use bifrust_inbox::{Will, WillClaim, WillSender};
 use bifrust_model::Tenant;
 
 /// A callback target, read without a lock, that can be removed.
@@ -46,9 +46,16 @@ impl Deliverer for Bridge<dyn Deliverer> {
 }
 
 impl WillSender for Bridge<dyn WillSender> {
-    fn send(&self, tenant: Arc<Tenant>, will: Will, key: RoutingKey, done: Then<bool>) {
+    fn send(
+        &self,
+        tenant: Arc<Tenant>,
+        will: Will,
+        key: RoutingKey,
+        claim: WillClaim,
+        done: Then<bool>,
+    ) {
         match &*self.0.load() {
-            Some(target) => target.send(tenant, will, key, done),
+            Some(target) => target.send(tenant, will, key, claim, done),
             // The will stays stored; the next start sends it.
             None => done(false),
         }

@@ -46,7 +46,14 @@ impl Owner for Ends {
 }
 
 impl WillSender for Ends {
-    fn send(&self, _: Arc<Tenant>, _: Will, _: RoutingKey, done: Then<bool>) {
+    fn send(
+        &self,
+        _: Arc<Tenant>,
+        _: Will,
+        _: RoutingKey,
+        _: bifrust_inbox::WillClaim,
+        done: Then<bool>,
+    ) {
         done(true);
     }
 }

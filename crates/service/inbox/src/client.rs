@@ -119,6 +119,7 @@ impl Inbox {
             losses: OnceLock::new(),
             online: Online::new(),
             presence: Presence::new(node.is_shared()),
+            awaited: Mutex::default(),
             timer: Timer::new(clock.clone(), &config),
             clock,
             reporting,

@@ -38,10 +38,10 @@ pub use delivery::{Delivery, Fetched, Owner, PageLimit, Push, Queued, Source, pa
 pub use error::InboxError;
 pub use latest::last_attached;
 pub use loss::{Loss, LossObserver};
-pub use server::OtherNodes;
+pub use server::{OtherNodes, WillClaim};
 pub use session::{Cause, Detach, InboundId, Open, Opened, SessionRef, Settle, Subscribed};
 pub use stored::{EndedSessions, PendingWills, QueueSize, SessionPage, Sessions, StoredSession};
-pub use will::{Will, WillSender};
+pub use will::{EarlierWill, Will, WillSender};
 
 /// Applies the commands of this service to its rows, for a backup of a node that is not running.
 pub fn coprocessor() -> impl bifrust_kv::Coprocessor {

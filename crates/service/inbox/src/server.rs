@@ -2,6 +2,7 @@
 //! online sessions, acts on the effects of commands, and runs scheduled tasks.
 
 mod agenda;
+mod awaited;
 mod chores;
 mod counting;
 mod effects;
@@ -14,8 +15,10 @@ mod presence;
 mod routes;
 mod timer;
 mod turns;
+mod wills;
 
 pub(crate) use agenda::{Agenda, Chore, Outcome};
+pub(crate) use awaited::Awaited;
 pub(crate) use chores::Chores;
 pub(crate) use counting::count_effects;
 pub(crate) use effects::{Hub, Pushes, Reporting};
@@ -27,3 +30,4 @@ pub(crate) use presence::Presence;
 pub(crate) use routes::{RouteEnd, Routes, Tenants};
 pub(crate) use timer::Timer;
 pub(crate) use turns::Turns;
+pub use wills::WillClaim;

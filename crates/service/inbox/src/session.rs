@@ -6,7 +6,7 @@ use bifrust_dist::{RoutingKey, StoredPick};
 use bifrust_model::{ClientId, ClientInfo, Hlc, SessionKey, Subscription, Tenant};
 use bifrust_session_dict::ConnectionRef;
 
-use crate::Will;
+use crate::{EarlierWill, Will};
 
 /// The parts of a CONNECT that concern the session.
 #[derive(Clone, Debug)]
@@ -38,6 +38,8 @@ pub struct Opened {
     pub epoch: u64,
     /// The session's number. Each session of a client has a different one.
     pub incarnation: u64,
+    /// Hold the connection's publishes to the topics of these wills until [`crate::Inbox::await_will`] answers.
+    pub earlier_wills: Vec<EarlierWill>,
     /// False for a transient session, which has no rows here except for its will. The fields below
     /// are meaningless then, and only [`crate::Inbox::detach`] may be called for it.
     pub is_durable: bool,

@@ -17,6 +17,7 @@ mod queue;
 mod settle;
 mod subscribe;
 mod sweep;
+mod take_over;
 mod tidy;
 mod will;
 mod wire;
@@ -205,6 +206,7 @@ impl Coprocessor for Store {
         let mut subscribed = None;
         let reply = match command {
             Command::Attach(command) => attach::apply(heads, rows, *command, effects),
+            Command::TakeOver(command) => take_over::apply(heads, rows, *command, effects),
             Command::Detach(command) => detach::apply(heads, rows, &command, effects),
             Command::Subscribe(command) => {
                 let head = heads.owned(rows, &command.session, command.epoch);
@@ -319,7 +321,9 @@ impl Coprocessor for Store {
     /// that resumes a session, since the client will empty its queue.
     fn frees_space(command: &Command) -> bool {
         match command {
-            Command::Attach(attach) => !attach.clean_start && attach.will.is_none(),
+            Command::Attach(attach) | Command::TakeOver(attach) => {
+                !attach.clean_start && attach.will.is_none()
+            }
             Command::Subscribe(_)
             | Command::SubscribeStored(_)
             | Command::EndRetained(_)

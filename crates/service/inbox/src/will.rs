@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bifrust_dist::RoutingKey;
 use bifrust_kv::Then;
-use bifrust_model::{ClientInfo, Message, Tenant};
+use bifrust_model::{ClientInfo, Message, Tenant, Topic};
+
+use crate::WillClaim;
 
 /// A client's will, with the data needed to publish it later.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,10 +22,27 @@ pub struct Will {
     pub is_permitted: bool,
 }
 
+/// The will of an earlier connection of a client, which may not be sent yet. The new connection's publishes to its
+/// topic wait for it (guarantee C10).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EarlierWill {
+    /// The number of the earlier connection.
+    pub epoch: u64,
+    /// The will's topic.
+    pub topic: Topic,
+}
+
 /// Publishes wills when they are due.
 pub trait WillSender: Send + Sync {
     /// Publishes `will` in `tenant`. Persistent sessions use `key` to recognise a repetition. The
     /// result is true if the will was published or is forbidden, and false if it has to be sent
-    /// again later.
-    fn send(&self, tenant: Arc<Tenant>, will: Will, key: RoutingKey, done: Then<bool>);
+    /// again later. Confirm `claim` right before the will is stored or handed to receivers.
+    fn send(
+        &self,
+        tenant: Arc<Tenant>,
+        will: Will,
+        key: RoutingKey,
+        claim: WillClaim,
+        done: Then<bool>,
+    );
 }

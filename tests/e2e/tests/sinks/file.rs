@@ -65,6 +65,13 @@ fn the_default_types_tell_the_life_of_a_client() {
             "0000-00-00T00:00:00.000Z"
         );
     }
+    // The events of a connection have its epoch, and the next connection has a higher one.
+    let epochs: Vec<_> = (events.iter().map(|it| it["epoch"].as_str().unwrap())).collect();
+    assert!(epochs[..5].iter().all(|epoch| *epoch == epochs[0]));
+    assert!(
+        epochs[4] < epochs[5] && epochs[5] == epochs[6],
+        "{epochs:?}"
+    );
 
     // A crash may cut the last line. The numbers of the next start belong to another stream.
     fs::write(broker.home().join("events"), "{\"cut").unwrap();

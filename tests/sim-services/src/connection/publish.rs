@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bifrust_dist::{KeyedPicks, Publication, PublishError, RoutingKey};
-use bifrust_inbox::{Cause, InboundId, InboxError, SessionRef, Will};
+use bifrust_inbox::{Cause, InboundId, InboxError, SessionRef, Will, WillClaim};
 use bifrust_kv::Then;
 use bifrust_model::{Qos, Tenant};
 use bifrust_retain::RetainError;
@@ -233,6 +233,7 @@ impl Brokers {
         world: &mut World,
         running: Running,
         (tenant, will, key): (Arc<Tenant>, Will, RoutingKey),
+        claim: WillClaim,
         done: Then<bool>,
     ) -> Result<(), Broken> {
         let message = published(&will.message);
@@ -250,8 +251,14 @@ impl Brokers {
                 key: Some(key),
                 chain: None,
             };
-            let sent = Box::new(move |sent: Result<(), _>| done(sent.is_ok()));
-            program.dist.publish(Arc::new(publication), sent);
+            let dist = program.dist.clone();
+            claim.confirm(Box::new(move |is_valid| {
+                if !is_valid {
+                    return done(false);
+                }
+                let sent = Box::new(move |sent: Result<(), _>| done(sent.is_ok()));
+                dist.publish(Arc::new(publication), sent);
+            }));
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bifrust_dist::{Deliverer, Matched, Pick, Publication, PublishError, RoutingKey};
-use bifrust_inbox::{Cause, Delivery, Inbox, Owner, Will, WillSender};
+use bifrust_inbox::{Cause, Delivery, Inbox, Owner, Will, WillClaim, WillSender};
 use bifrust_kv::Then;
 use bifrust_model::{NodeRef, SessionKey, Tenant, TenantNumber};
 use bifrust_session_dict::{Claims, ConnectionRef, Connections, Question, Surroundings};
@@ -67,6 +67,10 @@ impl bifrust_dist::OtherNodes for Ends {
 impl bifrust_inbox::OtherNodes for Ends {
     fn push(&self, to: NodeRef, _: TenantNumber, frame: Bytes) {
         self.tell(to, Message::Pushes(frame));
+    }
+
+    fn settle_wills(&self) -> bool {
+        true
     }
 
     fn lead(&self) {
@@ -186,10 +190,17 @@ impl Owner for Ends {
 }
 
 impl WillSender for Ends {
-    fn send(&self, tenant: Arc<Tenant>, will: Will, key: RoutingKey, done: Then<bool>) {
+    fn send(
+        &self,
+        tenant: Arc<Tenant>,
+        will: Will,
+        key: RoutingKey,
+        claim: WillClaim,
+        done: Then<bool>,
+    ) {
         let running = self.running;
         self.outbox.push(0, move |brokers, world| {
-            brokers.send_will(world, running, (tenant, will, key), done)
+            brokers.send_will(world, running, (tenant, will, key), claim, done)
         });
     }
 }

@@ -335,6 +335,7 @@ impl Shard {
         // First send this session's publishes to the other shards: its next connection may be on
         // any of them and must publish behind them (guarantee C6).
         self.post_all_outgoing();
+        self.drop_holds(seat, key);
         let me = self.reference(seat);
         self.edge.services.dict.release(key, me);
     }

@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use bifrust_inbox::{Cause, Detach, InboxError, Open, Opened, SessionRef, Will};
 use bifrust_model::{
-    ClientId, ClientInfo, EventKind, Message, Protocol, SessionKey, Settings, Tenant, Topic,
+    ClientId, ClientInfo, EventKind, Message, Protocol, SessionKey, Settings, Tenant, TenantNumber,
+    Topic,
 };
 use bifrust_mqtt_codec::{Connect, Frame, ReasonCode, Version, decode_connect};
 use bifrust_plugin_api::{
@@ -272,6 +273,11 @@ impl Shard {
             Phase::Connecting(connecting) => Some(connecting),
             _ => None,
         }
+    }
+
+    /// The tenant of a client that is being connected.
+    pub(crate) fn connecting_tenant(&mut self, seat: Seat) -> Option<TenantNumber> {
+        Some(self.connecting(seat)?.accepted.as_ref()?.tenant.number)
     }
 
     pub(crate) fn authenticated(&mut self, seat: Seat, answer: AuthAnswer) {

@@ -464,7 +464,12 @@ impl Shard {
                 }
                 _ => continue,
             };
-            (self.edge.services).report_filter(activity, &session.client, detail);
+            (self.edge.services).report_filter(
+                activity,
+                &session.client,
+                Some(session.epoch),
+                detail,
+            );
         }
     }
 }

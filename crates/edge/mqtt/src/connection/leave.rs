@@ -42,7 +42,7 @@ impl Shard {
             ..Event::new(ending.event, services.clock.event_stamp()).client(&session.client)
         };
         services.events.emit(ending.event, event);
-        services.report(Activity::Disconnected, event);
+        services.report(Activity::Disconnected, Some(session.epoch), event);
         self.record_end(&session.client, ending);
         let expiry = ending.expiry_seconds.unwrap_or(session.expiry_seconds);
         if expiry == 0 {

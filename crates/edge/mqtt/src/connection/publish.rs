@@ -1,12 +1,13 @@
 //! PUBLISH from a client: checks the packet and keeps the order of delivery.
 //!
-//! Most publishes are routed at once. A publish that has to wait for something (a permission, a
+//! Most publishes are routed at once. A publish that has to wait for something (a permission, an earlier will, a
 //! durable QoS 2 identifier, its retained copy, the lookup of its receivers) enters the session's
 //! pipeline, and all later ones wait behind it, which keeps the order (MQTT-4.6.0-6). A retained
 //! publish is stored before it is routed: a client that subscribes in between finds it in the
 //! store, gets it live, or both (guarantee C3 in docs/guarantees.md). Only QoS 0 publishes on a
 //! single node are routed at once, see `barrier`.
 
+mod hold;
 mod judge;
 mod picks;
 mod pipeline;
@@ -29,6 +30,7 @@ use crate::session::aliases::Meaning;
 use crate::session::inbound::{Seen, Stage, Waiting};
 use crate::shard::{DURABLE_MAX, Shard};
 
+pub(crate) use hold::Holds;
 pub(super) use judge::is_bridge_state;
 pub(crate) use judge::is_reserved;
 pub(crate) use picks::Orphan;
@@ -209,7 +211,7 @@ impl Shard {
         };
         let needs_row = session.durable.is_some() && publication.message.qos == Qos::ExactlyOnce;
         let mut is_stored = false;
-        if !is_asked && !needs_row && !needs_store && session.inbound.is_clear() {
+        if !is_asked && !needs_row && !needs_store && session.inbound.is_open() {
             if publication.message.retain {
                 self.store_unasked(seat, &publication);
             }

@@ -106,6 +106,7 @@ impl Shard {
         let Some(session) = connection.and_then(|connection| connection.session()) else {
             return false;
         };
+        // No will holds this topic back (guarantee C10): the memo has receivers only after a publish to it was routed.
         session.inbound.is_clear()
             && (qos == Qos::AtMostOnce
                 || session.acks.is_empty()

@@ -120,6 +120,8 @@ pub(crate) enum Completion {
     Claimed(Claim),
     Attached(Box<Result<Opened, InboxError>>),
     Detached(Result<(), InboxError>),
+    /// The will with this epoch has been sent. Without an epoch: the mail that waited at the connect is delivered.
+    HoldEnded(TenantNumber, Option<u64>),
     /// Whether a publish is permitted. The number is its place in the inbound pipeline.
     PublishAccess(u64, Access),
     /// Whether a filter of a SUBSCRIBE or UNSUBSCRIBE is permitted. The number is its index in the

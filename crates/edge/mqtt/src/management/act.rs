@@ -231,6 +231,7 @@ impl Services {
             self.report_filter(
                 Activity::Subscribed(&filter, options.qos),
                 &client,
+                None,
                 BY_OPERATOR,
             );
         }
@@ -265,7 +266,7 @@ impl Services {
         let existed = call(|done| self.inbox.unsubscribe_stored(session, old, done)).await?;
         self.emit(EventKind::UnsubAcked, &client, BY_OPERATOR.to_owned());
         Ok(if existed.contains(&true) {
-            self.report_filter(Activity::Unsubscribed(&filter), &client, BY_OPERATOR);
+            self.report_filter(Activity::Unsubscribed(&filter), &client, None, BY_OPERATOR);
             SubscriptionOutcome::Removed
         } else {
             SubscriptionOutcome::Absent

@@ -1,6 +1,7 @@
 //! Publishes from the client: their QoS 2 identifiers, the number that counts against the Receive
 //! Maximum, and their order.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use ahash::RandomState;
@@ -14,6 +15,8 @@ use super::fifo::Fifo;
 pub(crate) enum Stage {
     /// The answer of the permission check.
     Access,
+    /// The will of an earlier connection to be sent.
+    Will,
     /// Its QoS 2 identifier to become durable.
     Begin,
     /// Its retained copy to become durable.
@@ -87,10 +90,22 @@ pub(crate) struct Inbound {
     ids: Option<Box<HashMap<u16, Seen, RandomState>>>,
     /// Number of publishes that count against the Receive Maximum.
     unanswered: u32,
+    /// Whether some publishes may have to wait for the will of an earlier connection. The shard knows which.
+    pub(crate) has_holds: bool,
 }
 
 impl Inbound {
-    /// Whether the pipeline is empty, so that a publish may be routed at once.
+    /// Whether a publish to any topic may be routed at once.
+    pub(crate) fn is_open(&self) -> bool {
+        self.is_clear() && !self.has_holds
+    }
+
+    /// The numbers of the publishes in the pipeline.
+    pub(crate) fn numbers(&self) -> Range<u64> {
+        self.first..self.next_number()
+    }
+
+    /// Whether the pipeline is empty.
     pub(crate) fn is_clear(&self) -> bool {
         self.waiting.is_empty()
     }

@@ -79,6 +79,23 @@ impl Shard {
                 what: Completion::RetainedPage(tenant, ..),
                 ..
             } => lanes.push(Some(tenant), 1, mail),
+            // The will may be among the earlier publishes, and the held ones must not overtake it (guarantee C10).
+            Mail::Completed {
+                what: Completion::HoldEnded(tenant, _),
+                ..
+            } => lanes.push(Some(tenant), 1, mail),
+            // So may a will that was sent before its client connected again.
+            Mail::Completed {
+                to,
+                what: Completion::Attached(_),
+                ..
+            } => {
+                let tenant = self.connecting_tenant(to);
+                if let Some(tenant) = tenant.filter(|tenant| lanes.cost_of(&Some(*tenant)) > 0) {
+                    lanes.push(Some(tenant), 1, self.hold_behind_mail(to, tenant));
+                }
+                self.handle_mail(mail);
+            }
             Mail::Arrived(arrival) => {
                 let owner = self.owner_of_listener(arrival.listener);
                 lanes.push(owner, 1, Mail::Arrived(arrival));
@@ -209,6 +226,7 @@ impl Shard {
             Completion::Claimed(claim) => self.claimed(to, claim),
             Completion::Attached(result) => self.attached(to, *result),
             Completion::Detached(result) => self.detached(to, result),
+            Completion::HoldEnded(_, epoch) => self.end_hold(to, epoch),
             Completion::PublishAccess(number, access) => self.publish_access(to, number, access),
             Completion::FilterAccess(at, access) => self.filter_access(to, at, access),
             Completion::Begun(number, result) => self.publish_begun(to, number, result),

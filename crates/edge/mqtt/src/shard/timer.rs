@@ -19,6 +19,8 @@ pub(crate) enum Timer {
     Expiry,
     /// An acknowledgement may have waited too long.
     Publish,
+    /// A publish may have waited too long for the will of an earlier connection.
+    Hold,
     /// The time for the peer to read the last bytes is over.
     Linger,
     /// The time for delivering the publishes of an ended session is over.

@@ -21,3 +21,4 @@ mod series;
 mod shortcut;
 mod transient;
 mod websocket;
+mod wills;

@@ -137,6 +137,11 @@ impl bifrust_inbox::OtherNodes for Sharing {
     fn away(&self) -> Vec<(NodeRef, u64)> {
         self.absent.away(Instant::now())
     }
+
+    fn settle_wills(&self) -> bool {
+        let version = self.services.get().map(|it| it.registry.cluster_version());
+        version >= Some(bifrust_cluster::PROTOCOL_0_2)
+    }
 }
 
 impl Connections for Sharing {

@@ -6,11 +6,12 @@ use bifrust_dist::RoutingKey;
 use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::{ExecuteError, Then};
 use bifrust_model::{Hlc, SessionKey, Subscription, TopicFilter};
+use bifrust_session_dict::ConnectionRef;
 
 use super::{CLIENT_BYTES_MAX, Inbox, refusal};
 use crate::schema::Prefix;
 use crate::store::{self, Answer, Attached, Command, Ownership, Query, Reply, WillFate};
-use crate::{Detach, InboundId, InboxError, Open, Opened, SessionRef};
+use crate::{Detach, EarlierWill, InboundId, InboxError, Open, Opened, SessionRef};
 
 /// Subscriptions read per page.
 const PAGE: usize = 1024;
@@ -40,12 +41,17 @@ impl Inbox {
         if request.expiry_seconds > 0 || request.will.is_some() {
             return self.take(session, request, done);
         }
-        if !self.hub().presence.may_exist(&session) {
+        let settles_wills = self.hub().settles_wills(&session);
+        if !settles_wills && !self.hub().presence.may_exist(&session) {
             return done(Ok(self.without_rows()));
         }
         let inbox = self.clone();
         let key = Prefix::new(&session);
-        let query = Query::Exists(session.clone());
+        let query = if settles_wills {
+            Query::HasRows(session.clone())
+        } else {
+            Query::Exists(session.clone())
+        };
         let answered = move |answer| match answer {
             Ok(Answer::Exists(false)) => done(Ok(inbox.without_rows())),
             Ok(_) => inbox.take(session, request, done),
@@ -55,7 +61,7 @@ impl Inbox {
         client.query(key.as_bytes(), query, Box::new(answered));
     }
 
-    /// The result for a transient session without a will, of a client without a stored session.
+    /// The result for a transient session without a will, of a client without a stored session or will.
     /// Nothing is stored for it.
     fn without_rows(&self) -> Opened {
         let epoch = self.hub().clock.stamp().0;
@@ -63,6 +69,7 @@ impl Inbox {
             session_present: false,
             epoch,
             incarnation: epoch,
+            earlier_wills: Vec::new(),
             is_durable: false,
             subscriptions: Vec::new(),
             owed: Vec::new(),
@@ -78,7 +85,12 @@ impl Inbox {
         let owner = request.owner;
         self.release_will(&session, &request.client.user);
         let again = planted(Fault::RefusedAttachesRepeated).then(|| request.clone());
-        let command = Command::Attach(Box::new(store::Attach {
+        let kind = if self.hub().settles_wills(&session) {
+            Command::TakeOver
+        } else {
+            Command::Attach
+        };
+        let command = kind(Box::new(store::Attach {
             session: session.clone(),
             stamp: self.hub().clock.stamp(),
             user: request.client.user.clone(),
@@ -91,28 +103,12 @@ impl Inbox {
         let inbox = self.clone();
         let lane = session.clone();
         let replied = move |result: Result<Reply, ExecuteError>| match result {
-            Ok(Reply::Attached(attached)) if attached.is_durable => {
-                inbox.hub().note_attached(&Ownership {
-                    session: session.clone(),
-                    incarnation: attached.incarnation,
-                    epoch: attached.epoch,
-                    owner,
-                    next_seq: attached.next_seq,
-                    sent_before: attached.sent_before,
-                    floor: attached.floor,
-                });
-                if attached.session_present {
-                    inbox.resume(session, attached, done);
-                } else {
-                    done(Ok(opened(attached, Held::default())));
-                }
-            }
             Ok(Reply::Attached(attached)) => {
-                if has_will {
-                    let online = &inbox.hub().online;
-                    online.attach_transient(session, attached.epoch);
-                }
-                done(Ok(opened(attached, Held::default())));
+                inbox.open_attached(session, owner, has_will, attached, done)
+            }
+            Ok(Reply::TakenOver { attached, wills }) => {
+                let done = inbox.with_wills(&session, wills, done);
+                inbox.open_attached(session, owner, has_will, attached, done);
             }
             Ok(reply) => match again {
                 Some(again) => inbox.take(session, again, done),
@@ -121,6 +117,66 @@ impl Inbox {
             Err(error) => done(Err(error.into())),
         };
         self.execute(&lane, command, Box::new(replied));
+    }
+
+    /// Records the connection that a command has given the session to, and completes its request.
+    fn open_attached(
+        &self,
+        session: SessionKey,
+        owner: ConnectionRef,
+        has_will: bool,
+        attached: Attached,
+        done: Then<Result<Opened, InboxError>>,
+    ) {
+        if attached.is_durable {
+            self.hub().note_attached(&Ownership {
+                session: session.clone(),
+                incarnation: attached.incarnation,
+                epoch: attached.epoch,
+                owner,
+                next_seq: attached.next_seq,
+                sent_before: attached.sent_before,
+                floor: attached.floor,
+            });
+            if attached.session_present {
+                return self.resume(session, attached, done);
+            }
+        } else if has_will {
+            self.hub().online.attach_transient(session, attached.epoch);
+        }
+        done(Ok(opened(attached, Held::default())));
+    }
+
+    /// Starts to send the wills of earlier connections, and adds them to what `done` gets.
+    fn with_wills(
+        &self,
+        session: &SessionKey,
+        earlier_wills: Vec<EarlierWill>,
+        done: Then<Result<Opened, InboxError>>,
+    ) -> Then<Result<Opened, InboxError>> {
+        for will in &earlier_wills {
+            self.hub().look_at_will((session.clone(), will.epoch), 0);
+        }
+        Box::new(move |result| {
+            done(result.map(|opened| Opened {
+                earlier_wills,
+                ..opened
+            }));
+        })
+    }
+
+    /// Calls `done` when one of [`Opened::earlier_wills`] has reached its receivers or is gone. If the node that
+    /// sends it does not answer, this node sends it.
+    pub fn await_will(&self, session: &SessionKey, epoch: u64, by: ConnectionRef, done: Then<()>) {
+        let (hub, will) = (self.hub(), (session.clone(), epoch));
+        hub.awaited()
+            .wait(will.clone(), by, done, hub.clock.boot_ms());
+        hub.look_at_will(will, 0);
+    }
+
+    /// Drops the callback of [`Self::await_will`], because its connection has ended.
+    pub fn stop_awaiting_will(&self, session: &SessionKey, epoch: u64, by: ConnectionRef) {
+        self.hub().awaited().cancel(&(session.clone(), epoch), by);
     }
 
     /// The will of the former connection is due if that was on a node which has been away for long enough.
@@ -285,6 +341,7 @@ fn opened(attached: Attached, held: Held) -> Opened {
         session_present: attached.session_present,
         epoch: attached.epoch,
         incarnation,
+        earlier_wills: Vec::new(),
         is_durable: attached.is_durable,
         subscriptions: held.all,
         owed: held.owed,

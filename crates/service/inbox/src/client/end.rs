@@ -96,6 +96,7 @@ impl Ending {
             let inbox = self.inbox.clone();
             let discard: Start<(SessionKey, u64), _> = Arc::new(move |(key, epoch), done| {
                 let session = key.clone();
+                inbox.hub().presence.will_gone(&key, epoch);
                 inbox.expect_done(&key, Command::WillSent(WillSent { session, epoch }), done);
             });
             let discarded = move |results: Vec<Result<(), InboxError>>| match (

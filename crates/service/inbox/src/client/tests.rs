@@ -4,6 +4,7 @@ mod groups;
 mod sessions;
 mod stored;
 mod subscriptions;
+mod takeovers;
 mod wills;
 
 use std::collections::HashSet;
@@ -195,6 +196,7 @@ impl Tenants for OneTenant {
 struct Ends {
     pushes: Mutex<Sender<Push>>,
     wills: Mutex<Sender<(Will, RoutingKey, Then<bool>)>>,
+    claims: Mutex<Sender<crate::WillClaim>>,
 }
 
 impl Owner for Ends {
@@ -209,7 +211,15 @@ impl Owner for Ends {
 }
 
 impl WillSender for Ends {
-    fn send(&self, _tenant: Arc<Tenant>, will: Will, key: RoutingKey, done: Then<bool>) {
+    fn send(
+        &self,
+        _tenant: Arc<Tenant>,
+        will: Will,
+        key: RoutingKey,
+        claim: crate::WillClaim,
+        done: Then<bool>,
+    ) {
+        self.claims.lock().unwrap().send(claim).unwrap();
         self.wills.lock().unwrap().send((will, key, done)).unwrap();
     }
 }
@@ -225,6 +235,7 @@ struct Bed {
     pushes: Receiver<Push>,
     events: Receiver<Event>,
     wills: Receiver<(Will, RoutingKey, Then<bool>)>,
+    claims: Receiver<crate::WillClaim>,
 }
 
 impl Bed {
@@ -267,9 +278,11 @@ impl Bed {
         .unwrap();
         let (push, pushes) = mpsc::channel();
         let (will, wills) = mpsc::channel();
+        let (claim, claims) = mpsc::channel();
         let ends = Arc::new(Ends {
             pushes: Mutex::new(push),
             wills: Mutex::new(will),
+            claims: Mutex::new(claim),
         });
         inbox.bind(ends.clone(), ends);
         inbox.start();
@@ -282,6 +295,7 @@ impl Bed {
             incarnation,
             pushes,
             wills,
+            claims,
             events,
         }
     }

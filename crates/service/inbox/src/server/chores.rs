@@ -3,20 +3,18 @@
 
 use std::sync::{Arc, OnceLock};
 
-use bifrust_dist::{RouteError, RoutingKey};
-use bifrust_kv::fault::{Fault, planted};
+use bifrust_dist::RouteError;
 use bifrust_kv::{Ack, Client, ExecuteError, Then};
 use bifrust_model::{ClientId, NodeRef, SessionKey, TopicFilter};
 use bytes::Bytes;
 
 use super::{AsOf, Chore, Hub, Mender, Outcome, RouteEnd};
+use crate::WillSender;
 use crate::gather::{Start, gather};
 use crate::schema::Prefix;
 use crate::store::{
-    Answer, ClaimWill, Command, Detach, Due, Expire, Query, Reply, Store, Sweep, Tidy, WillFate,
-    WillSent,
+    Answer, Command, Detach, Due, Expire, Query, Reply, Store, Sweep, Tidy, WillFate,
 };
-use crate::{Will, WillSender};
 
 /// Deadlines read per page.
 const SCAN_PAGE: usize = 1024;
@@ -47,10 +45,12 @@ impl Chores {
             Chore::Lose { session, epoch } => self.lose(session, epoch, self.reporting(chore)),
             Chore::Expire { session, epoch } => self.expire(session, epoch, self.reporting(chore)),
             Chore::SendWill { session, epoch } => {
-                self.find_will(session, epoch, self.reporting(chore));
+                let will = (session, epoch);
+                self.find_will(will.clone(), self.reporting_will(chore, will));
             }
             Chore::ForgetWill { session, epoch } => {
-                self.forget_will(session, epoch, self.reporting(chore));
+                let will = (session, epoch);
+                self.forget_will(will.clone(), self.reporting_will(chore, will));
             }
             Chore::Sweep {
                 session,
@@ -87,7 +87,7 @@ impl Chores {
         Box::new(move |outcome| hub.timer.finish(chore, outcome))
     }
 
-    fn execute(
+    pub(super) fn execute(
         &self,
         session: &SessionKey,
         command: Command,
@@ -99,7 +99,7 @@ impl Chores {
     }
 
     /// Executes a command and ignores its reply. Only an error counts as a failure.
-    fn settle(&self, session: &SessionKey, command: Command, done: Then<Outcome>) {
+    pub(super) fn settle(&self, session: &SessionKey, command: Command, done: Then<Outcome>) {
         let replied = move |result: Result<Reply, ExecuteError>| {
             done(if result.is_ok() {
                 Outcome::Done
@@ -197,91 +197,6 @@ impl Chores {
             session: session.clone(),
             epoch,
             stamp: self.hub.clock.stamp(),
-        });
-        self.settle(&session, command, done);
-    }
-
-    fn find_will(&self, session: SessionKey, epoch: u64, done: Then<Outcome>) {
-        let chores = self.clone();
-        let key = Prefix::new(&session);
-        let query = Query::Will {
-            session: session.clone(),
-            epoch,
-        };
-        let found = move |answer| match answer {
-            Ok(Answer::Will(Some((will, sender)))) => {
-                chores.claim_will(session, epoch, (will, sender), done);
-            }
-            Ok(Answer::Will(None)) => done(Outcome::Done), // Cancelled or already sent.
-            _ => done(Outcome::Failed),
-        };
-        self.client.query(key.as_bytes(), query, Box::new(found));
-    }
-
-    /// Ensures that only one of the nodes that share the sessions sends the will.
-    fn claim_will(
-        &self,
-        session: SessionKey,
-        epoch: u64,
-        (will, sender): (Will, Option<NodeRef>),
-        done: Then<Outcome>,
-    ) {
-        let node = self.hub.node.get().copied();
-        let is_shared = self.hub.others.get().is_some() && !planted(Fault::WillsUnclaimed);
-        let Some(node) = node.filter(|_| is_shared) else {
-            return self.send_will(session, epoch, will, done);
-        };
-        let command = Command::ClaimWill(ClaimWill {
-            session: session.clone(),
-            epoch,
-            node,
-            ended: sender.filter(|sender| self.hub.is_lost(sender)),
-        });
-        let (chores, of) = (self.clone(), session.clone());
-        let claimed = move |reply| match reply {
-            Ok(Reply::Done) => chores.send_will(of, epoch, will, done),
-            Ok(_) => done(Outcome::Done), // Another node sends it, or has done so.
-            Err(_) => done(Outcome::Failed),
-        };
-        self.execute(&session, command, Box::new(claimed));
-    }
-
-    fn send_will(&self, session: SessionKey, epoch: u64, will: Will, done: Then<Outcome>) {
-        let (Some(tenant), Some(sender)) =
-            (self.hub.tenants.tenant(session.tenant), self.wills.get())
-        else {
-            return done(Outcome::Failed);
-        };
-        let chores = self.clone();
-        let sent = move |is_done: bool| {
-            let hub = &chores.hub;
-            if !is_done {
-                // The sender has already reported the reason.
-                hub.reporting.metrics.wills_failed.add(1);
-                return done(Outcome::Failed);
-            }
-            hub.reporting.metrics.wills_sent.add(1);
-            // Deletion is a chore of its own, so that a failure does not send the will again.
-            let forgetting = chores.clone();
-            forgetting.forget_will(
-                session.clone(),
-                epoch,
-                Box::new(move |outcome| {
-                    if outcome == Outcome::Failed {
-                        let forget = Chore::ForgetWill { session, epoch };
-                        chores.hub.timer.add_now(forget);
-                    }
-                    done(Outcome::Done);
-                }),
-            );
-        };
-        sender.send(tenant, will, RoutingKey::of_will(epoch), Box::new(sent));
-    }
-
-    fn forget_will(&self, session: SessionKey, epoch: u64, done: Then<Outcome>) {
-        let command = Command::WillSent(WillSent {
-            session: session.clone(),
-            epoch,
         });
         self.settle(&session, command, done);
     }

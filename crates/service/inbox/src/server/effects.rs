@@ -2,7 +2,7 @@
 
 use std::fmt::Arguments;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use ahash::RandomState;
 use bifrust_kv::Clock;
@@ -15,7 +15,7 @@ use bifrust_usage::Usage;
 use hashbrown::HashMap;
 
 use super::others::{Away, OtherNodes};
-use super::{Chore, Online, Presence, Tenants, Timer};
+use super::{Awaited, Chore, Online, Presence, Tenants, Timer};
 use crate::metrics::Metrics;
 use crate::store::{Discarded, Effect, EndCause};
 use crate::{Delivery, Loss, LossObserver, Owner, Push};
@@ -32,6 +32,7 @@ pub(crate) struct Reporting {
 pub(crate) struct Hub {
     pub(crate) online: Online,
     pub(crate) presence: Presence,
+    pub(crate) awaited: Mutex<Awaited>,
     pub(crate) timer: Timer,
     pub(crate) clock: Clock,
     pub(crate) reporting: Reporting,
@@ -115,7 +116,10 @@ impl Hub {
                     session,
                     epoch,
                     at_ms,
-                } => self.timer.add(at_ms, Chore::SendWill { session, epoch }),
+                } => {
+                    self.presence.will_left(&session, epoch);
+                    self.look_at_will((session, epoch), at_ms);
+                }
                 Effect::SweepDue {
                     session,
                     incarnation,

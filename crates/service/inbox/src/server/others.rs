@@ -27,6 +27,9 @@ pub trait OtherNodes: Send + Sync {
 
     /// The nodes that do not answer but may come back with their connections, and for how many milliseconds.
     fn away(&self) -> Vec<(NodeRef, u64)>;
+
+    /// Whether all nodes know the command and the query that settle earlier wills at a connect: cluster version 4.
+    fn settle_wills(&self) -> bool;
 }
 
 /// Messages for other nodes, in order.
@@ -81,6 +84,14 @@ impl Hub {
         let others = self.others.get();
         let mut away = others.map(|others| others.away()).into_iter().flatten();
         self.is_lost(owner) || away.any(|(node, _)| node == *owner)
+    }
+
+    /// Whether a connect of this client has to look for the wills of its earlier connections, and can do so.
+    pub(crate) fn settles_wills(&self, session: &SessionKey) -> bool {
+        match self.others.get() {
+            Some(others) => others.settle_wills(),
+            None => self.presence.may_have_will(session),
+        }
     }
 
     pub(crate) fn look_for_lost(&self) {

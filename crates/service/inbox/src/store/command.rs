@@ -10,7 +10,7 @@ use bifrust_session_dict::ConnectionRef;
 use bytes::Bytes;
 
 use crate::schema::{EntryHeader, Prefix};
-use crate::{Cause, Subscribed, Will};
+use crate::{Cause, EarlierWill, Subscribed, Will};
 
 /// An entry of the range's log.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,6 +38,8 @@ pub(crate) enum Command {
     /// Like `SubscribeStored`.
     UnsubscribeStored(Unsubscribe),
     End(End),
+    /// Like `Attach`, and settles the wills of earlier connections. Needs cluster version 4.
+    TakeOver(Box<Attach>),
 }
 
 /// Gives a session to a connection.
@@ -234,14 +236,14 @@ pub(crate) struct WillSent {
     pub(crate) epoch: u64,
 }
 
-/// Lets one of the nodes that share the sessions send a will that is due. Two nodes may try: the old and the new
-/// leader of the range.
+/// Lets one of the nodes that share the sessions send a will that is due. Several may try: the old and the new
+/// leader of the range, and the node of the client's next connection.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ClaimWill {
     pub(crate) session: SessionKey,
     pub(crate) epoch: u64,
     pub(crate) node: NodeRef,
-    /// A node that had claimed the will and has ended.
+    /// A node that had claimed the will and loses the claim, because it has ended or takes too long.
     pub(crate) ended: Option<NodeRef>,
 }
 
@@ -282,6 +284,11 @@ pub(crate) enum Reply {
     Done,
     Fenced,
     Attached(Attached),
+    /// The same, if earlier connections of the client had left wills.
+    TakenOver {
+        attached: Attached,
+        wills: Vec<EarlierWill>,
+    },
     OtherUser,
     /// A bound was reached. Nothing has changed.
     Refused,

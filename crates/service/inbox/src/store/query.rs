@@ -20,6 +20,8 @@ use crate::{Delivery, PageLimit, QueueSize, SessionPage, Will};
 pub(crate) enum Query {
     /// Asks whether the client has a stored session.
     Exists(SessionKey),
+    /// Asks whether the client has a stored session or a will. Needs cluster version 4.
+    HasRows(SessionKey),
     /// Returns the latest change of a session's subscriptions.
     RouteChange(SessionKey),
     /// Reads subscriptions of a session, after the given filter.
@@ -131,6 +133,7 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             let meta = read.get(META, &Prefix::new(&session).meta())?;
             Ok(Answer::Exists(meta.is_some()))
         }
+        Query::HasRows(session) => has_rows(read, &session).map(Answer::Exists),
         Query::RouteChange(session) => {
             let row = read.get(DEADLINE, &Prefix::new(&session).due_session())?;
             let row = row.map(|value| readable(SessionDeadline::decode(value)));
@@ -185,6 +188,16 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             incarnation,
         } => listing::queue_size(read, &session, incarnation).map(Answer::QueueSize),
     }
+}
+
+fn has_rows(read: &dyn Read, session: &SessionKey) -> Result<bool, StorageError> {
+    let prefix = Prefix::new(session);
+    if read.get(META, &prefix.meta())?.is_some() {
+        return Ok(true);
+    }
+    let range = prefix.all_due_wills();
+    let mut wills = read.range(DEADLINE, range.start(), range.end(), Direction::Forward);
+    Ok(wills.next().transpose()?.is_some())
 }
 
 fn subscriptions(

@@ -3,6 +3,7 @@ mod ownership;
 mod queue;
 mod repetition;
 mod subscriptions;
+mod takeovers;
 mod wills;
 
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use std::num::{NonZeroU16, NonZeroU32};
 
 use bifrust_inbox::{Opened, SessionRef};
-use bifrust_model::EventKind;
+use bifrust_model::{Event, EventKind};
 use bifrust_mqtt_codec::{
     Connack, ConnackProperties, Packet, Qos, REMAINING_LENGTH_MAX, ReasonCode, Version,
     encode_within,
@@ -13,6 +13,7 @@ use bytes::BytesMut;
 use super::{Accepted, Connecting};
 use crate::connection::review::JudgedBy;
 use crate::connection::{Authenticated, Pause, Phase};
+use crate::exports::Activity;
 use crate::fault::{Fault, planted};
 use crate::mailbox::Seat;
 use crate::retained::Scans;
@@ -75,6 +76,7 @@ impl Shard {
         let tally = connection.tally;
         self.tallies.get(tally).traffic.connects += 1;
         self.note_acl(seat.slot);
+        self.hold_for_wills(seat, opened.earlier_wills);
         self.send_packet(seat, &Packet::Connack(connack));
         if (opened.subscriptions.iter()).any(|subscription| subscription.filter.is_shared()) {
             self.attend_inbox(seat);
@@ -88,17 +90,7 @@ impl Shard {
             // 4.4: repeat PUBREL in the original order, before new messages.
             self.send_pubrel(seat, packet_id(seq), ReasonCode::SUCCESS);
         }
-        self.emit_client(&client, EventKind::ClientConnected, |event| {
-            let session = if opened.session_present {
-                "resumed"
-            } else {
-                "new"
-            };
-            event.detail(format!(
-                "{session} session, session expiry {} s, keep alive {} s",
-                accepted.expiry_seconds, accepted.keep_alive
-            ))
-        });
+        self.report_connected(&accepted, opened.epoch, opened.session_present);
         if let Some(spans) = &mut self.spans {
             spans.end_connect(seat, ReasonCode::SUCCESS, || Some(client.clone()));
         }
@@ -125,6 +117,20 @@ impl Shard {
         if is_kicked {
             self.kicked(seat);
         }
+    }
+
+    fn report_connected(&self, accepted: &Accepted, epoch: u64, is_resumed: bool) {
+        let (services, kind) = (&self.edge.services, EventKind::ClientConnected);
+        let event = || {
+            let session = if is_resumed { "resumed" } else { "new" };
+            let event = Event::new(kind, services.clock.event_stamp()).client(&accepted.client);
+            event.detail(format!(
+                "{session} session, session expiry {} s, keep alive {} s",
+                accepted.expiry_seconds, accepted.keep_alive
+            ))
+        };
+        services.events.emit(kind, event);
+        services.report(Activity::Connected, Some(epoch), event);
     }
 }
 

@@ -168,7 +168,7 @@ impl Shard {
         // A method that denies a client may name it too; then `detail` is only for the operator.
         let is_authenticated = applicant.is_granted && refused.told.is_none();
         edge.services
-            .report(Activity::Refused { is_authenticated }, event);
+            .report(Activity::Refused { is_authenticated }, None, event);
         if let Some(spans) = &mut self.spans {
             spans.end_connect(seat, refused.reason, || applicant.info().map(Arc::new));
         }

@@ -1,4 +1,4 @@
-//! The pipeline of publishes that wait, in order of arrival: for a permission, a durable QoS 2
+//! The pipeline of publishes that wait, in order of arrival: for a permission, an earlier will, a durable QoS 2
 //! identifier, a durable retained copy, or the lookup of their receivers. It continues after the
 //! connection has ended.
 
@@ -21,6 +21,17 @@ use crate::shard::{DURABLE_MAX, Shard};
 impl Shard {
     /// Requests what the publish needs before it can be routed.
     pub(super) fn prepare(&mut self, seat: Seat, number: u64) {
+        let Some(session) = self.publisher(seat) else {
+            return;
+        };
+        if session.inbound.has_holds {
+            return self.hold_or_prepare(seat, number);
+        }
+        self.prepare_unheld(seat, number);
+    }
+
+    /// The same for a publish that waits for no will.
+    pub(super) fn prepare_unheld(&mut self, seat: Seat, number: u64) {
         let Some(session) = self.publisher(seat) else {
             return;
         };

@@ -20,7 +20,7 @@ pub(super) fn will(delay_seconds: u32) -> Will {
     }
 }
 
-fn will_times(bed: &Bed<Store>) -> Vec<(u64, Option<u64>)> {
+pub(super) fn will_times(bed: &Bed<Store>) -> Vec<(u64, Option<u64>)> {
     let Answer::Deadlines { found, .. } = bed.query(Query::Deadlines {
         from: None,
         limit: 99,

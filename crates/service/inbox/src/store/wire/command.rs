@@ -83,6 +83,7 @@ by_kind! {
         19 => SubscribeStored(subscribe)
         20 => UnsubscribeStored(unsubscribe)
         21 => End(end)
+        22 => TakeOver(attach)
     }
 }
 

@@ -7,7 +7,7 @@ use bifrust_dist::RoutingKey;
 use bifrust_model::record::RecordError;
 use bifrust_model::{
     ClientId, Hlc, Incarnation, NodeId, NodeRef, SessionKey, Subscription, SubscriptionOptions,
-    TenantNumber, TopicFilter,
+    TenantNumber, Topic, TopicFilter,
 };
 use bifrust_session_dict::ConnectionRef;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -283,6 +283,16 @@ impl Field for ClientId {
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
         Self::new(&from.text()?).map_err(|_| RecordError::Invalid("client"))
+    }
+}
+
+impl Field for Topic {
+    fn put(&self, out: &mut BytesMut) {
+        put_bytes(out, self.as_str().as_bytes());
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        Self::new(from.text()?).map_err(|_| RecordError::Invalid("topic"))
     }
 }
 

@@ -37,6 +37,7 @@ by_kind! {
         8 => Deadlines { from, limit }
         9 => Sessions { prefix, from, limit }
         10 => QueueSize { session, incarnation }
+        11 => HasRows(session)
     }
 }
 
@@ -54,7 +55,7 @@ mod tests {
 
     fn any_query() -> impl Strategy<Value = Query> {
         (
-            0u8..10,
+            0u8..11,
             any_session(),
             any::<[u64; 5]>(),
             any::<[usize; 2]>(),
@@ -66,6 +67,7 @@ mod tests {
                 let [limit, bytes] = limits;
                 match kind {
                     0 => Query::Exists(session),
+                    10 => Query::HasRows(session),
                     1 => Query::RouteChange(session),
                     2 => Query::Subscriptions {
                         session,

@@ -6,9 +6,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
-use crate::Subscribed;
 use crate::schema::Reader;
 use crate::store::command::{Attached, Reply};
+use crate::{EarlierWill, Subscribed};
 
 const VERSION: u8 = 1;
 
@@ -43,6 +43,7 @@ by_kind! {
         9 => Inbound { generation, incarnation, is_routed, begun, floor, picks }
         10 => Released { incarnation, floor }
         11 => Swept { more }
+        12 => TakenOver { attached, wills }
     }
     Subscribed, "result of a subscription" {
         1 => New
@@ -53,6 +54,7 @@ by_kind! {
 }
 
 in_order! {
+    EarlierWill { epoch, topic }
     Attached {
         session_present, epoch, incarnation, is_durable, inbound, released, first_seq, next_seq,
         sent_before, floor
@@ -61,7 +63,7 @@ in_order! {
 
 #[cfg(test)]
 mod tests {
-    use bifrust_model::Hlc;
+    use bifrust_model::{Hlc, Topic};
     use proptest::prelude::*;
 
     use super::*;
@@ -139,7 +141,14 @@ mod tests {
                 results,
                 was_unrouted,
             });
+        let will = (any::<u64>(), "[a-z/]{1,9}").prop_map(|(epoch, topic)| EarlierWill {
+            epoch,
+            topic: Topic::new(topic.into()).unwrap(),
+        });
+        let taken_over = (any_attached(), proptest::collection::vec(will, 0..3))
+            .prop_map(|(attached, wills)| Reply::TakenOver { attached, wills });
         prop_oneof![
+            taken_over,
             any_small(),
             any_attached().prop_map(Reply::Attached),
             subscribed,

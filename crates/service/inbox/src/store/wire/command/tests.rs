@@ -21,11 +21,16 @@ fn any_attach() -> impl Strategy<Value = Command> {
         any::<[u32; 3]>(),
         proptest::option::of("[a-z]{0,4}"),
         proptest::option::of(any_will()),
-        any::<bool>(),
+        any::<[bool; 2]>(),
     )
         .prop_map(
-            |(session, numbers, id, shorts, ints, user, will, clean_start)| {
-                Command::Attach(Box::new(Attach {
+            |(session, numbers, id, shorts, ints, user, will, [clean_start, takes_over])| {
+                let kind = if takes_over {
+                    Command::TakeOver
+                } else {
+                    Command::Attach
+                };
+                kind(Box::new(Attach {
                     session,
                     stamp: Hlc(numbers[0]),
                     user: user.map(Into::into),

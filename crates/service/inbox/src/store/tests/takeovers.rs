@@ -1,0 +1,97 @@
+//! What a new connection does to the wills of earlier ones.
+
+use super::wills::{will, will_times};
+use super::*;
+
+fn on_node(id: u128, attach: Attach) -> Attach {
+    let mut owner = attach.owner;
+    owner.node.id = NodeId(id);
+    Attach { owner, ..attach }
+}
+
+fn with_will(ms: u64, expiry_seconds: u32, delay: u32) -> Attach {
+    Attach {
+        will: Some(will(delay)),
+        expiry_seconds,
+        ..attach_at(ms)
+    }
+}
+
+fn take_over(attach: Attach) -> Command {
+    Command::TakeOver(Box::new(attach))
+}
+
+/// The epochs of the wills that a reply names.
+fn named(reply: &Reply) -> Vec<u64> {
+    match reply {
+        Reply::TakenOver { wills, .. } => wills.iter().map(|will| will.epoch).collect(),
+        Reply::Attached(_) => Vec::new(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn the_will_of_a_connection_whose_node_is_silent_is_due_at_the_next_connect() {
+    for (old_expiry, new_expiry) in [(0, 0), (0, 100), (100, 0), (100, 100)] {
+        let mut bed = Bed::new(Store::default());
+        let (reply, _) = bed.apply(take_over(with_will(10, old_expiry, 0)));
+        assert!(named(&reply).is_empty());
+        assert_eq!(bed.query(Query::HasRows(session())), Answer::Exists(true));
+        let new = on_node(2, with_will(20, new_expiry, 0));
+        let ((reply, _), (repeated, _)) = bed.apply_twice(take_over(new));
+        assert_eq!([named(&reply), named(&repeated)], [[at(10).0]; 2]);
+        assert_eq!(will_times(&bed), [(at(10).0, Some(20)), (at(20).0, None)]);
+    }
+}
+
+#[test]
+fn the_released_command_leaves_the_will_of_a_transient_session_alone() {
+    let mut bed = Bed::new(Store::default());
+    for ms in [10, 20] {
+        attached(bed.apply(Command::Attach(Box::new(with_will(ms, 0, 0)))));
+    }
+    assert_eq!(will_times(&bed), [(at(10).0, None), (at(20).0, None)]);
+}
+
+#[test]
+fn a_late_connect_is_refused_and_leaves_the_will_of_the_newer_one() {
+    let mut bed = Bed::new(Store::default());
+    bed.apply(take_over(with_will(90_000, 0, 0)));
+    let (reply, _) = bed.apply(take_over(on_node(2, with_will(10, 0, 0))));
+    assert_eq!(reply, Reply::Fenced);
+    assert_eq!(will_times(&bed), [(at(90_000).0, None)]);
+    // After a restart, an earlier stamp only shows that the clock was set back.
+    let restarted = Attach {
+        owner: connection(2, 0),
+        ..attach_at(10)
+    };
+    assert_eq!(named(&bed.apply(take_over(restarted)).0), [at(90_000).0]);
+}
+
+#[test]
+fn a_delayed_will_is_cancelled_unless_a_node_has_claimed_it() {
+    for is_claimed in [false, true] {
+        let mut bed = Bed::new(Store::default());
+        let epoch = attached(bed.apply(take_over(with_will(10, 100, 1)))).epoch;
+        bed.apply(Command::Detach(Box::new(detach_at(20, epoch))));
+        if is_claimed {
+            bed.apply(Command::ClaimWill(ClaimWill {
+                session: session(),
+                epoch,
+                node: connection(1, 0).node,
+                ended: None,
+            }));
+        }
+        assert_eq!(named(&bed.apply(take_over(attach_at(1_000))).0), [epoch]);
+        assert_eq!(will_times(&bed).len(), usize::from(is_claimed));
+    }
+}
+
+#[test]
+fn a_will_without_a_delay_stays_if_its_connection_ends_while_the_connect_is_under_way() {
+    let mut bed = Bed::new(Store::default());
+    let epoch = attached(bed.apply(take_over(with_will(10, 100, 0)))).epoch;
+    bed.apply(Command::Detach(Box::new(detach_at(30, epoch))));
+    assert_eq!(named(&bed.apply(take_over(attach_at(20))).0), [epoch]);
+    assert_eq!(will_times(&bed), [(epoch, Some(30))]);
+}
