@@ -49,7 +49,7 @@ impl Commit {
         })
     }
 
-    /// Such as `0.1.0+20260131.1234.g0123abcd`. dpkg sorts it after that of each ancestor. The day keeps that order
+    /// Such as `0.2.0+20260131.1234.g0123abcd`. dpkg sorts it after that of each ancestor. The day keeps that order
     /// between shallow clones, whose count is too low.
     pub(super) fn package_version(&self) -> String {
         let day: String = (self.time.chars().filter(char::is_ascii_digit).take(8)).collect();

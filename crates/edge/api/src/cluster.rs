@@ -179,7 +179,7 @@ pub(crate) struct Shown {
     node: String,
     /// Number of nodes that can fail at present, whichever they are, without making data unavailable.
     may_fail: usize,
-    /// The cluster version: the lowest protocol version of the members that share data; null if none does.
+    /// The cluster version: the protocol version that all members which share data read; null if none does. It never decreases.
     version: Option<u16>,
     /// Number of clients of the responding node; null while it starts.
     clients: Option<usize>,
@@ -424,6 +424,7 @@ mod tests {
         let status = Status {
             own: host(2),
             cluster: ClusterId::new(7),
+            stored_version: None,
             waiting: None,
             members: members
                 .map(|(id, standing)| MemberStatus {
@@ -472,6 +473,7 @@ mod tests {
         let status = Status {
             own: with(4, 4),
             cluster: ClusterId::new(7),
+            stored_version: None,
             waiting: None,
             members: (members.map(|(host, standing)| MemberStatus { host, standing })).into(),
         };

@@ -13,6 +13,7 @@ mod known;
 mod numbers;
 pub(crate) mod published;
 mod surroundings;
+pub(crate) mod version;
 
 use std::io;
 use std::net::SocketAddr;
@@ -228,7 +229,7 @@ async fn open(
     let named = ClusterId::new(around.store.manifest().cluster_id.0);
     let files =
         (around.shares_data).then(|| Files::new(around.fingerprints.clone(), around.api.clone()));
-    let links = Arc::new(Links::new(around.api));
+    let links = Arc::new(Links::new(around.api.clone()));
     let rpc = Rpc::new(Setup {
         config: bifrust_rpc::Config {
             encryption: config.encryption,
@@ -270,6 +271,7 @@ async fn open(
     })?;
     let core = CoreConfig {
         cluster: named,
+        version: version::stored(around.store),
         expect: config.expect,
         probe_period: config.times.probe,
         suspicion: config.times.suspicion,
@@ -282,6 +284,7 @@ async fn open(
     let surroundings = Surroundings {
         store: around.store.clone(),
         rpc: rpc.clone(),
+        api: around.api,
         when_ended: around.when_ended.clone(),
         shared_by: around.shares_data.then_some(around.node.id),
     };

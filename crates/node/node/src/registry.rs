@@ -1,12 +1,11 @@
-//! Connects the registry to the rest of the node: passes on its users and placement rules, tells it the cluster
-//! version, and removes the data of deleted tenants.
+//! Connects the registry to the rest of the node: passes on its users and placement rules, and removes the data
+//! of deleted tenants.
 
 mod deletions;
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use bifrust_cluster::Cluster;
 use bifrust_model::NodeId;
 use bifrust_providers::{PasswordAuth, UserChange};
 use bifrust_registry::{Item, Kind, Registry, Target};
@@ -15,7 +14,7 @@ pub(crate) use deletions::Deletions;
 
 use crate::config::placement_of;
 
-/// Interval between two looks at the versions of the other nodes, and between two attempts to read the registry.
+/// Interval between two attempts to read the registry.
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Applies the registry's users, and the placement rule of this node, now and whenever they change. There are no
@@ -74,16 +73,5 @@ pub(crate) fn wait_until_read(registry: &Registry) {
             "this node serves no clients yet, because it cannot read the tenant registry"
         );
         std::thread::sleep(INTERVAL);
-    }
-}
-
-/// Keeps the registry's cluster version up to date, until the membership ends.
-pub(crate) async fn follow_cluster_version(registry: Registry, cluster: Cluster) {
-    let mut changes = tokio::time::interval(INTERVAL);
-    changes.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    while let Ok((status, _)) = cluster.status().await {
-        // A node without a cluster knows no other node yet, so its own version proves nothing.
-        registry.set_cluster_version(status.cluster.and_then(|_| status.version()).unwrap_or(0));
-        changes.tick().await;
     }
 }

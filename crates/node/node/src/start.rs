@@ -36,6 +36,7 @@ use crate::bridge::Bridge;
 use crate::builder::{Builder, Providers};
 use crate::certificates::Certificates;
 use crate::cluster::Ended;
+use crate::cluster::version::{self, Version};
 use crate::config::Config;
 use crate::error::StartError;
 use crate::management::Management;
@@ -165,6 +166,7 @@ fn open(
     };
     let registry = Registry::open_with(&ranges, settings, &registry_config(&config))
         .map_err(StartError::service("registry"))?;
+    registry.set_cluster_version(version::at_start(&store, shares));
     node.set_registry(registry.clone());
     registry::watch(&registry, node.passwords(), ranges.clone(), this.id);
     let dist = Dist::open_with(&ranges, this, &dist_config(&config), &*meters)
@@ -295,10 +297,9 @@ fn open(
         let leaders =
             sharing::watch_leaders(this.id, cluster.clone(), ranges.clone(), health.clone());
         background.handle.spawn(leaders);
+        let version = Version::new(part.cluster(), &store, &ranges, &services.registry);
+        background.handle.spawn(version.run());
         sharing::wait_for_ranges(part.cluster(), expect, is_creator, &node.cluster_slot);
-        let versions =
-            registry::follow_cluster_version(services.registry.clone(), part.cluster().clone());
-        background.handle.spawn(versions);
         registry::wait_until_read(&services.registry);
         if let Some(mark) = fetching {
             let newcomer = sharing::Newcomer {

@@ -11,6 +11,8 @@ pub struct CoreConfig {
     pub own: Host,
     /// The cluster id stored in the data folder; `None` for an empty folder.
     pub cluster: Option<ClusterId>,
+    /// The cluster version stored in the data folder, if any. Nodes that share data and read less are refused.
+    pub version: Option<u16>,
     /// The secret that all nodes share; a node with this key may join.
     pub key: ClusterKey,
     /// Number of empty nodes that form a new cluster, 1 to [`crate::EXPECT_MAX`]; `None`: this node
@@ -46,6 +48,7 @@ impl CoreConfig {
         Self {
             own,
             cluster: None,
+            version: None,
             key,
             expect: None,
             seeds: Vec::new(),

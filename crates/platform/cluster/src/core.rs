@@ -31,6 +31,7 @@ mod exchange;
 mod intake;
 mod send;
 mod status;
+mod version;
 mod view;
 
 pub use departure::EvictError;
@@ -394,6 +395,7 @@ impl Core {
 
     /// Turns the results of the membership protocol into effects, and publishes changed snapshots.
     fn settle(&mut self, now: Duration, effects: &mut Vec<Effect>) {
+        self.evict_too_old(now, effects);
         let outcome = std::mem::take(&mut self.swim.outcome);
         if self.cluster.is_none() || self.stopped.is_some() {
             return;

@@ -79,6 +79,8 @@ pub enum Event {
         /// The packet's protocol version, if that is the reason.
         version: Option<u16>,
     },
+    /// This node refused or evicted another one, whose program is too old.
+    TooOld(TooOld),
     /// Another node refused this one.
     RefusedBy {
         /// The address that this node had contacted.
@@ -86,6 +88,27 @@ pub enum Event {
         /// The reason.
         reason: Refusal,
     },
+}
+
+/// A host whose program is older than the cluster version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TooOld {
+    /// The host.
+    pub host: Host,
+    /// The stored cluster version.
+    pub version: u16,
+}
+
+/// Both nodes show this text.
+impl fmt::Display for TooOld {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "the program of node {} is too old for this cluster: it reads protocol version {}, and the cluster \
+             version is {}; install the release of the other nodes on it",
+            self.host.node.id, self.host.protocol, self.version
+        )
+    }
 }
 
 impl fmt::Display for Event {
@@ -125,6 +148,7 @@ impl fmt::Display for Event {
                 ),
                 (reason, _) => write!(f, "refused a node at {address}: {reason}"),
             },
+            Self::TooOld(old) => write!(f, "refused a node at {}: {old}", old.host.udp),
             Self::RefusedBy { address, reason } => {
                 write!(f, "the node at {address} refuses this node: {reason}")
             }
@@ -137,7 +161,7 @@ impl fmt::Display for Refusal {
         match self {
             Self::ForeignCluster(theirs) => write!(f, "it belongs to another cluster, {theirs}"),
             Self::Version { min, max } => {
-                write!(f, "it supports only protocol versions {min} to {max}")
+                write!(f, "it supports only protocol versions {min} to {max}; run the same release on both nodes")
             }
             Self::Departed => f.write_str(
                 "the refused node has left the cluster or was evicted; it can join again after a restart",
@@ -167,7 +191,7 @@ pub struct Counters {
     pub message_bytes_out: u64,
     /// Packets that were not authenticated with the cluster key.
     pub unauthentic: u64,
-    /// Packets of a protocol version that this program does not support.
+    /// Packets of a protocol version that this program does not support, or of a program that is too old.
     pub other_version: u64,
     /// Authentic packets that could not be decoded.
     pub malformed: u64,

@@ -11,7 +11,7 @@ pub const PROTOCOL_VERSION: u16 = 1;
 pub const PROTOCOL_VERSION_MIN: u16 = 1;
 
 /// [`Host::protocol`] of a node that shares its data with others. Nodes with data of their own have 1, as all
-/// nodes of version 0.1.0 do.
+/// nodes of release 325b7c5 do.
 pub const SHARING_PROTOCOL: u16 = 2;
 
 /// [`Host::protocol`] of release 0.2.0, which this program announces if it shares its data. Its new commands and

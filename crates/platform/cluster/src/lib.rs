@@ -36,7 +36,7 @@ pub use bifrust_model::{Incarnation, NodeId, NodeRef};
 pub use config::CoreConfig;
 pub use core::{Core, EvictError, MemberStanding, MemberStatus, Status};
 pub use departures::Departure;
-pub use effect::{Counters, Effect, Event};
+pub use effect::{Counters, Effect, Event, TooOld};
 pub use forming::{EXPECT_MAX, Waiting};
 pub use host::{
     ClusterId, Host, InvalidClusterId, PROTOCOL_0_2, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN,

@@ -40,7 +40,7 @@ const BOUND_BYTES: usize = 24 + 24 + 16 + 8;
 pub enum Refusal {
     /// The refusing node belongs to this other cluster.
     ForeignCluster(ClusterId),
-    /// The refusing node supports only these packet versions.
+    /// The refusing node supports only these versions of packets, or accepts only these in [`Host::protocol`].
     Version {
         /// The lowest version.
         min: u16,

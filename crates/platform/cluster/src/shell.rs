@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use crate::{
-    ClusterId, Core, CoreConfig, Counters, Departure, Effect, Event, EvictError, Landscape,
+    ClusterId, Core, CoreConfig, Counters, Departure, Effect, Event, EvictError, Host, Landscape,
     LandscapeWriter, LinkSender, RowError, RowKey, ServiceName, Status,
 };
 
@@ -60,6 +60,8 @@ enum Mail {
     Leave(oneshot::Sender<()>),
     Evict(NodeId, oneshot::Sender<Result<(), EvictError>>),
     Status(oneshot::Sender<(Status, Counters)>),
+    Version(u16),
+    OlderHost(oneshot::Sender<Option<Host>>),
     Seeds(Vec<SocketAddr>),
     Persisted(ClusterId, io::Result<()>),
 }
@@ -149,6 +151,17 @@ impl Cluster {
     pub async fn set_addresses(&self, udp: SocketAddr, rpc: SocketAddr) -> Result<(), Gone> {
         let sent = self.mailbox.send(Mail::Addresses(udp, rpc)).await;
         sent.map_err(|_| Gone)
+    }
+
+    /// Sets the cluster version, which must be on disk. Older programs are refused from then on.
+    pub async fn set_version(&self, version: u16) -> Result<(), Gone> {
+        let sent = self.mailbox.send(Mail::Version(version)).await;
+        sent.map_err(|_| Gone)
+    }
+
+    /// A node that shares data and runs an older program than this one; see [`Core::older_host`].
+    pub async fn older_host(&self) -> Result<Option<Host>, Gone> {
+        self.call(Mail::OlderHost).await
     }
 
     /// Leaves the cluster; this ends the task.
@@ -262,6 +275,10 @@ impl Shell {
                 let mut counters = core.counters();
                 counters.packets_unsent = self.unsent;
                 let _ = done.send((core.status(), counters));
+            }
+            Mail::Version(version) => core.handle_version(now, version, effects),
+            Mail::OlderHost(done) => {
+                let _ = done.send(core.older_host(now));
             }
             Mail::Seeds(seeds) => core.handle_seeds(now, seeds),
             Mail::Persisted(cluster, result) => {

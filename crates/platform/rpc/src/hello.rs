@@ -16,6 +16,7 @@ mod message;
 mod tests;
 
 use std::fmt;
+use std::sync::Arc;
 
 use bifrust_cluster::{ClusterId, ClusterKey, NodeRef};
 use bytes::{Buf, Bytes, BytesMut};
@@ -204,6 +205,9 @@ enum Awaits {
     Nothing,
 }
 
+/// Nodes whose program is too old for the cluster, each with the explanation that it gets.
+pub(crate) type TooOld = Arc<Vec<(NodeRef, String)>>;
+
 /// The state of one end of the handshake.
 #[derive(Debug)]
 pub struct Handshake {
@@ -216,6 +220,7 @@ pub struct Handshake {
     own_hello: Bytes,
     peer_hello: Bytes,
     peer: Option<Peer>,
+    too_old: TooOld,
 }
 
 impl Handshake {
@@ -235,7 +240,13 @@ impl Handshake {
             own_hello: Bytes::new(),
             peer_hello: Bytes::new(),
             peer: None,
+            too_old: TooOld::default(),
         }
+    }
+
+    /// Makes the handshake refuse these nodes.
+    pub(crate) fn refusing(self, too_old: TooOld) -> Self {
+        Self { too_old, ..self }
     }
 
     /// Writes the first message if this node is the dialler. The listener waits for it.
@@ -361,6 +372,9 @@ impl Handshake {
             let text =
                 format!("this node belongs to cluster {ours} and the peer to cluster {theirs}");
             return Err(Refusal::own(Reason::Cluster, text));
+        }
+        if let Some((_, text)) = self.too_old.iter().find(|(node, _)| *node == fields.node) {
+            return Err(Refusal::own(Reason::Version, text));
         }
         if fields.node.id == own.node.id {
             let text = format!("node {} connected to itself", own.node.id);

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use crate::config::{Config, Encryption};
 use crate::error::CallError;
 use crate::event::{Event, Observer};
-use crate::hello::{Identity, Peer, Refusal};
+use crate::hello::{Identity, Peer, Refusal, TooOld};
 use crate::metrics::Metrics;
 use crate::node::Node;
 use crate::service::{Service, SharedClock};
@@ -64,6 +64,7 @@ pub(crate) struct Inner {
     pub(crate) dispatcher: Dispatcher,
     pub(crate) own: NodeRef,
     identity: ArcSwap<Identity>,
+    too_old: ArcSwap<Vec<(NodeRef, String)>>,
     tls: Option<Tls>,
     observer: Arc<dyn Observer>,
     runtime: Handle,
@@ -83,6 +84,9 @@ struct RecentRefusals {
 /// A refusal is reported at most once in this time for each address and reason.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 const REFUSALS_MAX: usize = 256;
+
+/// Number of nodes with a too old program that are remembered.
+const TOO_OLD_MAX: usize = 64;
 
 /// The links to one peer. The first is for consensus, the others are for everything else.
 pub(crate) struct PeerLinks {
@@ -132,6 +136,7 @@ impl Rpc {
             },
             own: identity.node,
             identity: ArcSwap::from_pointee(identity),
+            too_old: ArcSwap::default(),
             tls,
             observer,
             runtime,
@@ -168,6 +173,16 @@ impl Rpc {
             let mut identity = Identity::clone(identity);
             identity.cluster = Some(cluster);
             identity
+        });
+    }
+
+    /// Refuses new links with this incarnation of a node, whose program is too old for the cluster. The node logs and
+    /// shows `text`; the refusal that it gets from the membership has no room for one.
+    pub fn refuse_too_old(&self, node: NodeRef, text: &str) {
+        self.inner.too_old.rcu(|known| {
+            let others = known.iter().filter(|(other, _)| other.id != node.id);
+            let all = std::iter::once((node, text.to_owned())).chain(others.cloned());
+            all.take(TOO_OLD_MAX).collect::<Vec<_>>()
         });
     }
 
@@ -303,6 +318,10 @@ impl Inner {
 
     pub(crate) fn identity(&self) -> Identity {
         Identity::clone(&self.identity.load())
+    }
+
+    pub(crate) fn too_old(&self) -> TooOld {
+        self.too_old.load_full()
     }
 
     /// TLS for connections with this address, or `None` if they are plain.

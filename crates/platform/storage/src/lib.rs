@@ -36,7 +36,7 @@ pub use config::{Config, FatalHandler, FjallConfig, FreeSpaceFloor, SyncMode};
 pub use disk::open_fjall;
 pub use engine::{Direction, Engine, KEY_BYTES_MAX, Read, Row, Rows, VALUE_BYTES_MAX, check_row};
 pub use error::{OpenError, StorageError};
-pub use manifest::{FORMAT_VERSION, FreshCluster, Id, Manifest};
+pub use manifest::{FORMAT_0_2, FORMAT_VERSION, FreshCluster, Id, Manifest};
 pub use memory::{Journaled, open_memory};
 pub use restoring::Restoring;
 pub use store::{Done, Store};

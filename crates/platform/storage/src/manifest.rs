@@ -6,14 +6,21 @@ use std::{
     io::{self, Read as _, Write as _},
     path::Path,
     str::FromStr,
+    sync::{Mutex, PoisonError},
 };
 
 use serde::{Deserialize, Serialize};
 
 use crate::{OpenError, folder::sync_folder};
 
-/// The highest format version that this program reads: the ranges have replicas on several nodes.
-pub const FORMAT_VERSION: u64 = 2;
+/// The highest format version that this program reads.
+pub const FORMAT_VERSION: u64 = FORMAT_0_2;
+
+/// The format of a node whose cluster has the version of release 0.2.0. It is how a folder stores that version.
+pub const FORMAT_0_2: u64 = 3;
+
+/// The lowest format of a node whose ranges have replicas on several nodes.
+pub(crate) const SHARED_FORMAT: u64 = 2;
 
 /// The format of a node that shares its data with no other.
 const OWN_FORMAT: u64 = 1;
@@ -154,6 +161,9 @@ impl Manifest {
 
     /// Reads the manifest of an open folder and changes it.
     pub(crate) fn update(folder: &Path, change: impl FnOnce(&mut Self)) -> io::Result<()> {
+        // Several threads change the manifest, and none may undo the change of another.
+        static UPDATING: Mutex<()> = Mutex::new(());
+        let _updating = UPDATING.lock().unwrap_or_else(PoisonError::into_inner);
         let text = fs::read(folder.join(MANIFEST_FILE))?;
         let mut manifest = Self::parse(&text).map_err(io::Error::other)?;
         change(&mut manifest);

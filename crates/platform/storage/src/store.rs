@@ -16,8 +16,8 @@ use std::{
 };
 
 use crate::{
-    Config, Engine, FORMAT_VERSION, FatalHandler, FreeSpaceFloor, Id, Keyspace, Manifest,
-    OpenError, Read, StorageError, WriteBatch,
+    Config, Engine, FatalHandler, FreeSpaceFloor, Id, Keyspace, Manifest, OpenError, Read,
+    StorageError, WriteBatch,
     folder::{self, FolderLock},
     open_fjall, open_memory, restoring,
     space::{self, SpaceProbe},
@@ -247,9 +247,15 @@ impl Store {
     /// Marks the folder as one whose ranges have replicas on several nodes. Older programs, which do not know such
     /// ranges, refuse it from then on. Blocks until it is on disk.
     pub fn share(&self) -> io::Result<()> {
+        self.raise_format(crate::manifest::SHARED_FORMAT)
+    }
+
+    /// Raises the format version of the folder, so that programs which read only lower ones refuse it. Never lowers it.
+    /// Blocks until it is on disk.
+    pub fn raise_format(&self, format: u64) -> io::Result<()> {
         match &self.owner.folder {
             Some(folder) => Manifest::update(folder, |manifest| {
-                manifest.format_version = manifest.format_version.max(FORMAT_VERSION);
+                manifest.format_version = manifest.format_version.max(format);
             }),
             None => Ok(()),
         }

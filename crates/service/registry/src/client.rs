@@ -160,7 +160,7 @@ impl Registry {
         self.is_leader.load(Ordering::Relaxed)
     }
 
-    /// The lowest protocol version among the nodes that share the ranges; 0 until it is set. Commands that older
+    /// The cluster version, which never decreases; 0 until it is set. Commands that older
     /// programs cannot read need [`PROTOCOL`].
     pub fn cluster_version(&self) -> u16 {
         self.cluster_version.load(Ordering::Relaxed)

@@ -5,6 +5,7 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 
 use bifrust_api::ClusterSlot;
 use bifrust_cluster::{Cluster, ClusterId, Departure, Event, NodeId, NodeRef};
+use bifrust_rpc::hello::{Reason, Refusal};
 use bifrust_rpc::{ClusterMessages, Logged, Observer, Rpc};
 use bifrust_storage::{Id, Store};
 use bytes::Bytes;
@@ -71,6 +72,7 @@ impl WhenEnded {
 pub(super) struct Surroundings {
     pub(super) store: Store,
     pub(super) rpc: Rpc,
+    pub(super) api: ClusterSlot,
     pub(super) when_ended: std::sync::Arc<WhenEnded>,
     /// This node, if it shares its data.
     pub(super) shared_by: Option<NodeId>,
@@ -93,6 +95,12 @@ impl bifrust_cluster::Surroundings for Surroundings {
 
     fn told(&self, event: &Event) {
         match event {
+            Event::TooOld(old) => {
+                tracing::warn!("cluster: {event}");
+                self.rpc.refuse_too_old(old.host.node, &old.to_string());
+                let refusal = Refusal::own(Reason::Version, old.to_string());
+                (self.api).handle_refused_link(old.host.rpc, refusal.to_string());
+            }
             Event::Waiting(_)
             | Event::HostDown { how: None, .. }
             | Event::Rejoined

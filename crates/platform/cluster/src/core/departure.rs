@@ -54,16 +54,29 @@ impl Core {
             .map(|member| member.host)
             .find(|host| host.node.id == node)
             .ok_or(EvictError::Unknown)?;
-        if let Some(departed) = self.departures.depart(host.node, Departure::Evicted) {
-            let mut all: Vec<Host> = self.swim.active().map(|member| member.host).collect();
-            if !all.contains(&host) {
-                all.push(host);
-            }
-            self.tell_departure(now, &all, departed, effects);
-            self.swim.depart(now, host.node);
+        if self.evict_host(now, host, effects) {
             self.settle(now, effects);
         }
         Ok(())
+    }
+
+    /// Evicts a host and tells all nodes. Returns false if it was evicted before.
+    pub(super) fn evict_host(
+        &mut self,
+        now: Duration,
+        host: Host,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let Some(departed) = self.departures.depart(host.node, Departure::Evicted) else {
+            return false;
+        };
+        let mut all: Vec<Host> = self.swim.active().map(|member| member.host).collect();
+        if !all.contains(&host) {
+            all.push(host);
+        }
+        self.tell_departure(now, &all, departed, effects);
+        self.swim.depart(now, host.node);
+        true
     }
 
     pub(super) fn stop(&mut self, how: Departure, effects: &mut Vec<Effect>) {

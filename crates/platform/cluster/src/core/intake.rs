@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use crate::{
-    ClusterId, Core, Effect, Event, Host, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Refusal,
+    ClusterId, Core, Effect, Event, Host, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Refusal, TooOld,
     forming::Sight,
     message,
     packet::{Bound, Challenge, Hello, OpenError, Packet, Proof},
@@ -73,7 +73,7 @@ impl Core {
             return;
         }
         if let Some(reason) = self.refusal(&hello.from, hello.cluster) {
-            self.tell_refused(now, from, reason, None, effects);
+            self.tell_refused_host(now, from, &hello.from, reason, effects);
             let nonce = hello.nonce;
             self.send(from, &Packet::Refuse { nonce, reason }, effects);
             return;
@@ -106,7 +106,7 @@ impl Core {
         };
         let host = challenge.from;
         if let Some(reason) = self.refusal(&host, challenge.cluster) {
-            self.tell_refused(now, from, reason, None, effects);
+            self.tell_refused_host(now, from, &host, reason, effects);
             return;
         }
         if !self.meet(now, &host, challenge.cluster, challenge.count, effects) {
@@ -145,7 +145,7 @@ impl Core {
             return;
         }
         if let Some(reason) = self.refusal(&host, proof.cluster) {
-            self.tell_refused(now, from, reason, None, effects);
+            self.tell_refused_host(now, from, &host, reason, effects);
             return;
         }
         if self.meet(now, &host, proof.cluster, proof.count, effects) {
@@ -162,6 +162,9 @@ impl Core {
         }
         if self.departures.ended(host.node).is_some() {
             return Some(Refusal::Departed);
+        }
+        if let Some(refusal) = self.refusal_as_too_old(host) {
+            return Some(refusal);
         }
         let known = self.peers.incarnation(host.node.id);
         known
@@ -368,6 +371,25 @@ impl Core {
         }
         if reason == Refusal::Departed {
             self.stop(crate::Departure::Evicted, effects);
+        }
+    }
+
+    /// Reports the refusal of a host whose packet could be read.
+    fn tell_refused_host(
+        &mut self,
+        now: Duration,
+        address: SocketAddr,
+        host: &Host,
+        reason: Refusal,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Refusal::Version { min: version, .. } = reason else {
+            return self.tell_refused(now, address, reason, None, effects);
+        };
+        self.counters.other_version += 1;
+        if self.is_news(now, address) {
+            let host = *host;
+            effects.push(Effect::Event(Event::TooOld(TooOld { host, version })));
         }
     }
 

@@ -1,6 +1,6 @@
 //! The state of the cluster as one node sees it, for operators.
 
-use crate::{ClusterId, Core, Departure, Host, Waiting, message::Standing};
+use crate::{ClusterId, Core, Departure, Host, PROTOCOL_0_2, Waiting, message::Standing};
 
 /// Another node of the cluster, for operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +31,8 @@ pub struct Status {
     pub own: Host,
     /// The cluster's id, if this node has a cluster.
     pub cluster: Option<ClusterId>,
+    /// The cluster version in this node's data folder, if it has one.
+    pub stored_version: Option<u16>,
     /// Why this node has no cluster.
     pub waiting: Option<Waiting>,
     /// All other known nodes.
@@ -38,14 +40,25 @@ pub struct Status {
 }
 
 impl Status {
-    /// The cluster version: the lowest protocol version of the nodes that share data, `None` if none does. Nodes that
-    /// are down or have left count, because they may come back with the same program.
+    /// The cluster version: all nodes that share data read it, and it never decreases. `None` if no node shares data.
+    ///
+    /// A version from [`PROTOCOL_0_2`] on counts only once it is stored. Earlier ones were never stored: they are the
+    /// lowest that a node announces, unless it was evicted.
     pub fn version(&self) -> Option<u16> {
+        if self.stored_version.is_some() {
+            return self.stored_version;
+        }
         let evicted = MemberStanding::Departed(Departure::Evicted);
         let members = (self.members.iter()).filter(|member| member.standing != evicted);
         let hosts = members.map(|member| &member.host).chain([&self.own]);
         let sharing = hosts.filter(|host| host.shares_data());
-        sharing.map(|host| host.protocol).min()
+        let lowest = sharing.map(|host| host.protocol).min()?;
+        // A node with data of its own stores no version, and only shows what the others announce.
+        Some(if self.own.shares_data() {
+            lowest.min(PROTOCOL_0_2 - 1)
+        } else {
+            lowest
+        })
     }
 }
 
@@ -67,6 +80,7 @@ impl Core {
         Status {
             own: self.swim.own(),
             cluster: self.cluster,
+            stored_version: self.config.version,
             waiting: waiting.flatten(),
             members,
         }

@@ -298,3 +298,68 @@ fn only_a_few_packets_wait_for_a_host_that_does_not_answer() {
         "bifrust_cluster_waiting_dropped"
     );
 }
+
+/// A node of cluster 9 whose program reads `protocol`, with the cluster version in its folder.
+fn program(id: u8, protocol: u16, version: Option<u16>) -> Core {
+    let mut config = config(id, 1, Some(9));
+    config.own.protocol = protocol;
+    config.version = version;
+    Core::new(config, at(0), id.into())
+}
+
+#[test]
+fn a_program_that_is_older_than_the_stored_version_is_refused_and_both_say_so() {
+    let (mut old, mut new) = (program(1, 3, None), program(2, 4, Some(4)));
+    let asked = timeout(&mut old, at(0));
+    let (_, told) = settle(at(0), &mut [&mut old, &mut new], asked);
+    let (host, address) = (old.own(), new.own().udp);
+    let reason = Refusal::Version { min: 4, max: 4 };
+    let too_old = Event::TooOld(crate::TooOld { host, version: 4 });
+    assert!(told.contains(&too_old), "{told:?}");
+    assert!(told.contains(&Event::RefusedBy { address, reason }));
+    // The other direction: the old program is a seed.
+    let asked = timeout(&mut new, at(0));
+    settle(at(0), &mut [&mut old, &mut new], asked);
+    assert_eq!(new.status().members, []);
+    assert_eq!(old.status().members, []);
+}
+
+#[test]
+fn a_node_with_data_of_its_own_is_never_too_old() {
+    let (mut own, mut new) = (program(1, 1, None), program(2, 4, Some(4)));
+    let asked = timeout(&mut own, at(0));
+    settle(at(0), &mut [&mut own, &mut new], asked);
+    assert_eq!(new.status().members[0].standing, MemberStanding::Alive);
+    assert_eq!(new.older_host(at(0)), None);
+}
+
+#[test]
+fn an_old_program_that_joined_just_before_the_version_was_stored_is_stopped() {
+    let (mut old, mut new) = (program(1, 3, None), program(2, 4, None));
+    assert_eq!(new.status().version(), Some(3), "it knows no node yet");
+    let asked = timeout(&mut old, at(0));
+    settle(at(0), &mut [&mut old, &mut new], asked);
+    assert_eq!(new.older_host(at(0)), Some(old.own()));
+
+    let (mut effects, from) = (Vec::new(), new.own().udp);
+    new.handle_version(at(1), 4, &mut effects);
+    new.handle_version(at(1), 3, &mut effects);
+    let effects = effects.into_iter().map(|effect| (from, effect)).collect();
+    let (_, told) = settle(at(1), &mut [&mut old, &mut new], effects);
+    assert!(told.iter().any(|event| matches!(event, Event::TooOld(_))));
+    assert_eq!(old.stopped, Some(Departure::Evicted));
+    assert_eq!(new.topology().hosts.len(), 1);
+    assert_eq!(new.status().version(), Some(4));
+}
+
+#[test]
+fn an_old_program_counts_from_its_handshake_on() {
+    let mut empty = config(1, 1, None);
+    empty.own.protocol = 3;
+    let (mut old, mut new) = (Core::new(empty, at(0), 1), program(2, 4, None));
+    let asked = timeout(&mut old, at(0));
+    settle(at(0), &mut [&mut old, &mut new], asked);
+    assert_eq!(new.status().members, [], "it still writes the cluster's id");
+    assert_eq!(new.older_host(at(1_000)), Some(old.own()));
+    assert_eq!(new.older_host(at(60_000)), None);
+}

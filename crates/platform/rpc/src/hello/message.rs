@@ -43,7 +43,7 @@ pub(super) struct Hello {
     windows: Vec<u32>,
     #[prost(uint32, tag = "8")]
     requests: u32,
-    /// The number of streams and the window of each. This version has no streams, but version 0.1.0
+    /// The number of streams and the window of each. This version has no streams, but release 325b7c5
     /// refuses a hello without these fields.
     #[prost(uint32, tag = "9")]
     streams: u32,

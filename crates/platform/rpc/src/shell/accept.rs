@@ -100,7 +100,11 @@ async fn serve(
     let (timeout, identity) = (inner.config.hello_timeout, inner.identity());
     let handshake = async {
         match &link {
-            Some(_) => connection.handshake(Role::Listener, identity).await,
+            Some(_) => {
+                connection
+                    .handshake(Role::Listener, identity, inner.too_old())
+                    .await
+            }
             None => {
                 connection
                     .refuse_full("this node has reached its limit of accepted links")

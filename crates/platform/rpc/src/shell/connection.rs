@@ -77,6 +77,7 @@ impl Connection {
         &mut self,
         role: Role,
         identity: Identity,
+        too_old: crate::hello::TooOld,
     ) -> Result<Peer, Refusal> {
         self.handshake_tls().await?;
         let binding = match self.wire.tls() {
@@ -90,7 +91,7 @@ impl Connection {
                 format!("the system provides no random bytes: {error}"),
             )
         })?;
-        let mut handshake = Handshake::new(role, identity, nonce, binding);
+        let mut handshake = Handshake::new(role, identity, nonce, binding).refusing(too_old);
         let mut message = BytesMut::new();
         handshake.start(&mut message);
         loop {

@@ -89,7 +89,10 @@ async fn connect(
         let tls = tls.map_err(|error| Refusal::own(Reason::Tls, error.to_string()))?;
         let mut connection = Connection::new(stream, tls);
         let role = Role::Dialler(wanted);
-        match connection.handshake(role, inner.identity()).await {
+        match connection
+            .handshake(role, inner.identity(), inner.too_old())
+            .await
+        {
             Ok(found) => Ok((connection, found)),
             Err(refusal) => {
                 connection.close().await;

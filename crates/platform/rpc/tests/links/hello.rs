@@ -175,3 +175,18 @@ async fn other_protocols_are_refused_and_counted() {
     let b = Member::start(identity(2), patient()).await;
     assert!(b.to(&a).call(to(ECHO, "x"), LONG).await.is_ok());
 }
+
+#[tokio::test]
+async fn a_node_whose_program_is_too_old_is_told_so_until_its_next_start() {
+    let a = Member::start(identity(1), patient()).await;
+    let old = Member::start(identity(2), patient()).await;
+    a.rpc.refuse_too_old(old.id, "upgrade it");
+    let refusal = old.rpc.probe(a.address).await.unwrap_err();
+    let (reason, text) = (Reason::Version, "upgrade it".to_owned());
+    assert_eq!(refusal, Refusal::Theirs { reason, text });
+
+    let mut upgraded = identity(2);
+    upgraded.node.incarnation.0 += 1;
+    let upgraded = Member::start(upgraded, patient()).await;
+    assert!(upgraded.rpc.probe(a.address).await.is_ok());
+}

@@ -97,7 +97,7 @@ impl Mending {
         let client = self.mender.client.clone();
         let as_of = AsOf {
             changed_at: match self.changed_at {
-                // Not known: version 0.1.0 forgot it when the client connected again. The change was earlier.
+                // Not known: release 325b7c5 forgot it when the client connected again. The change was earlier.
                 0 => Hlc(self.epoch),
                 changed_at => Hlc(changed_at),
             },

@@ -1,0 +1,316 @@
+//! Raises the cluster version once all nodes run a program that reads it, and stores it in the data folder.
+//!
+//! A node that has just started, or is cut off, does not know all nodes. So each node publishes whether it *agrees*:
+//! whether it knows the programs of all nodes that it shares a range with, and knows no older one. A node with replicas
+//! raises the version when all visible nodes agree. The others then read it in that node's row, and store it too.
+
+use std::time::{Duration, Instant};
+
+use bifrust_cluster::{
+    Cluster, Gone, Host, MemberStanding, NodeId, PROTOCOL_0_2, RowKey, RowKind, RowName, Snapshot,
+    Status,
+};
+use bifrust_kv::{RangeSummary, Role};
+use bifrust_registry::Registry;
+use bifrust_storage::{FORMAT_0_2, Store};
+use tokio::sync::oneshot;
+
+/// Under this name, a node publishes its stored version and the one that it agrees to: 2 bytes each, 0 for none.
+const ROW: &str = "version";
+
+/// Time between two looks, unless the topology changes before.
+const LOOK: Duration = Duration::from_millis(250);
+
+/// Time that a node which has been in a cluster before gives the nodes that it knew to answer. Those that only serve
+/// clients are named in no range.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+
+/// How long after its start a node waits for an unknown node that has replicas. The membership forgets a node that is
+/// down after the same time.
+const UNKNOWN_FOR: Duration = Duration::from_secs(60 * 60);
+
+/// Time between two log lines about why the version stays, and before the first.
+const SAY_EVERY: Duration = Duration::from_secs(60);
+
+/// The cluster version that the data folder had when it was opened.
+pub(crate) fn stored(store: &Store) -> Option<u16> {
+    (store.manifest().format_version >= FORMAT_0_2).then_some(PROTOCOL_0_2)
+}
+
+/// The version that a node may use before it has heard from others. One that shares no data needs only its own program.
+pub(crate) fn at_start(store: &Store, shares_data: bool) -> u16 {
+    if shares_data {
+        stored(store).unwrap_or_default()
+    } else {
+        PROTOCOL_0_2
+    }
+}
+
+/// Why a node does not agree to a higher version.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Objection {
+    #[error("node {} at {} runs an older program, or did when it was last seen; upgrade or evict it", .0.node.id, .0.udp)]
+    Older(Host),
+    #[error("node {0} has replicas, and has not been seen since this node started; start it")]
+    Unknown(NodeId),
+    #[error("this node reaches too few of the others")]
+    CutOff,
+}
+
+/// Checks that this node knows the nodes that it shares ranges with. `running` is the time since its start.
+fn check_ranges(
+    status: &Status,
+    ranges: &[RangeSummary],
+    running: Duration,
+) -> Result<(), Objection> {
+    let standing = |node| {
+        if node == status.own.node.id {
+            return Some(MemberStanding::Alive);
+        }
+        let member = status.members.iter().find(|it| it.host.node.id == node);
+        member.map(|member| member.standing)
+    };
+    // A replica that still waits for its rows names no replicas.
+    for range in ranges.iter().filter(|range| !range.replicas.is_empty()) {
+        let mut nodes = range.replicas.iter().map(|replica| replica.node);
+        if let Some(node) = nodes.find(|node| standing(*node).is_none())
+            && running < UNKNOWN_FOR
+        {
+            return Err(Objection::Unknown(node));
+        }
+        let voters = range.replicas.iter().filter(|it| it.role == Role::Voter);
+        let alive = (voters.clone()).filter(|it| standing(it.node) == Some(MemberStanding::Alive));
+        if alive.count() <= voters.count() / 2 {
+            return Err(Objection::CutOff);
+        }
+    }
+    Ok(())
+}
+
+/// What a node publishes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Published {
+    stored: u16,
+    agreed: u16,
+}
+
+impl Published {
+    fn key() -> RowKey {
+        RowKey {
+            kind: RowKind::Topology,
+            name: RowName::new(ROW).expect("the name is short"),
+        }
+    }
+
+    fn encode(self) -> Vec<u8> {
+        [self.stored, self.agreed].map(u16::to_be_bytes).concat()
+    }
+
+    /// Later programs may append fields.
+    fn decode(value: &[u8]) -> Option<Self> {
+        let [stored, agreed] = value.as_chunks().0.first_chunk()?.map(u16::from_be_bytes);
+        Some(Self { stored, agreed })
+    }
+
+    /// What each visible node that shares data has published, including this one.
+    fn of_all(seen: &Snapshot) -> Vec<Self> {
+        let key = Self::key();
+        let sharing = seen.hosts.values().filter(|view| view.host.shares_data());
+        let rows = sharing.map(|view| Self::decode(&view.rows.get(&key)?.value));
+        rows.map(Option::unwrap_or_default).collect()
+    }
+}
+
+/// Whether a node has to store the version of its program. `may_raise`: it agrees, and has replicas, so that it is not
+/// alone with nodes that know no range.
+fn must_store(all: &[Published], may_raise: bool) -> bool {
+    let is_raised = all.iter().any(|it| it.stored == PROTOCOL_0_2);
+    is_raised || (may_raise && all.iter().all(|it| it.agreed >= PROTOCOL_0_2))
+}
+
+/// Raises and stores the cluster version of a node that shares its data, and passes it to the registry.
+pub(crate) struct Version {
+    cluster: Cluster,
+    store: Store,
+    ranges: bifrust_kv::Node,
+    registry: Registry,
+    started: Instant,
+    said: Instant,
+    published: Option<Published>,
+}
+
+impl Version {
+    /// All services must be open, because only then does `ranges` list all replicas.
+    pub(crate) fn new(
+        cluster: &Cluster,
+        store: &Store,
+        ranges: &bifrust_kv::Node,
+        registry: &Registry,
+    ) -> Self {
+        Self {
+            cluster: cluster.clone(),
+            store: store.clone(),
+            ranges: ranges.clone(),
+            registry: registry.clone(),
+            started: Instant::now(),
+            said: Instant::now(),
+            published: None,
+        }
+    }
+
+    /// Runs until the version of this program is stored, or the membership has ended.
+    pub(crate) async fn run(mut self) -> Result<(), Gone> {
+        let mut topology = self.cluster.landscape().watch_topology();
+        loop {
+            let (status, _) = self.cluster.status().await?;
+            (self.registry).set_cluster_version(status.version().unwrap_or_default());
+            if let Some(stored) = status.stored_version {
+                let agreed = stored;
+                return self.publish(Published { stored, agreed }).await;
+            }
+            let may_raise = self.agree(&status).await?;
+            let all = Published::of_all(&topology.borrow_and_update());
+            if must_store(&all, may_raise) && self.store().await {
+                self.cluster.set_version(PROTOCOL_0_2).await?;
+            } else if let Ok(Err(_)) = tokio::time::timeout(LOOK, topology.changed()).await {
+                return Err(Gone);
+            }
+        }
+    }
+
+    /// Publishes whether this node agrees to the version of its program. Returns whether it may raise the version.
+    async fn agree(&mut self, status: &Status) -> Result<bool, Gone> {
+        let (tell, told) = oneshot::channel();
+        (self.ranges).ranges(Box::new(move |ranges| drop(tell.send(ranges))));
+        let ranges = told.await.map_err(|_| Gone)?;
+        let running = self.started.elapsed();
+        let checked = match self.cluster.older_host().await? {
+            Some(host) => Err(Objection::Older(host)),
+            None => check_ranges(status, &ranges, running),
+        };
+        if let Err(objection) = &checked
+            && self.is_time_to_say()
+        {
+            tracing::info!("the cluster version is not raised to {PROTOCOL_0_2} yet: {objection}");
+        }
+        let has_waited = running >= ANSWERS_WITHIN || !self.store.manifest().is_shared();
+        let agrees = checked.is_ok() && has_waited;
+        let agreed = if agrees { PROTOCOL_0_2 } else { 0 };
+        self.publish(Published { stored: 0, agreed }).await?;
+        Ok(agrees && ranges.iter().any(|range| !range.replicas.is_empty()))
+    }
+
+    async fn publish(&mut self, own: Published) -> Result<(), Gone> {
+        if self.published != Some(own) {
+            let put = self.cluster.put_row(Published::key(), own.encode().into());
+            self.published = put.await?.ok().map(|()| own);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the version is on disk. If not, the next look tries again.
+    async fn store(&mut self) -> bool {
+        let store = self.store.clone();
+        let stored = tokio::task::spawn_blocking(move || store.raise_format(FORMAT_0_2)).await;
+        let stored = stored.unwrap_or_else(|error| Err(error.into()));
+        match &stored {
+            Ok(()) => tracing::info!(
+                "the cluster version is {PROTOCOL_0_2} from now on: older programs can neither join the cluster nor \
+                 open this data folder"
+            ),
+            Err(error) if self.is_time_to_say() => {
+                tracing::warn!(%error, "could not store the cluster version in the data folder");
+            }
+            Err(_) => {}
+        }
+        stored.is_ok()
+    }
+
+    fn is_time_to_say(&mut self) -> bool {
+        let is_time = self.said.elapsed() >= SAY_EVERY;
+        if is_time {
+            self.said = Instant::now();
+        }
+        is_time
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bifrust_cluster::{ClusterId, Departure, Incarnation, MemberStatus, NodeRef};
+    use bifrust_kv::{Bounds, RangeId, Replica};
+
+    use super::*;
+
+    fn host(id: u128) -> Host {
+        Host {
+            node: NodeRef {
+                id: NodeId(id),
+                incarnation: Incarnation(1),
+            },
+            revision: 0,
+            udp: ([127, 0, 0, 1], 1).into(),
+            rpc: ([127, 0, 0, 1], 1).into(),
+            protocol: PROTOCOL_0_2,
+        }
+    }
+
+    /// Checks node 1, which shares a range with the nodes 2 and 3, and knows the first of them in these states.
+    fn check(others: &[MemberStanding], running: Duration) -> Result<(), Objection> {
+        let member = |(id, standing): (u128, &MemberStanding)| MemberStatus {
+            host: host(id),
+            standing: *standing,
+        };
+        let status = Status {
+            own: host(1),
+            cluster: ClusterId::new(7),
+            stored_version: None,
+            waiting: None,
+            members: (2..).zip(others).map(member).collect(),
+        };
+        let voter = |id: u64| Replica {
+            id,
+            node: NodeId(id.into()),
+            role: Role::Voter,
+        };
+        let range = RangeSummary {
+            id: RangeId(1),
+            service: "inbox",
+            bounds: Bounds::default(),
+            replicas: (1..=3).map(voter).collect(),
+            leader: None,
+            term: 1,
+            bytes: None,
+        };
+        check_ranges(&status, &[range], running)
+    }
+
+    #[test]
+    fn a_node_with_replicas_that_was_not_seen_is_waited_for_an_hour() {
+        let (alive, soon) = (MemberStanding::Alive, Duration::from_secs(100));
+        assert_eq!(check(&[alive], soon), Err(Objection::Unknown(NodeId(3))));
+        assert_eq!(check(&[alive], UNKNOWN_FOR), Ok(()));
+        assert_eq!(check(&[alive, MemberStanding::Down], soon), Ok(()));
+        let evicted = MemberStanding::Departed(Departure::Evicted);
+        assert_eq!(check(&[alive, evicted], soon), Ok(()));
+    }
+
+    #[test]
+    fn a_node_that_is_cut_off_never_agrees() {
+        assert_eq!(check(&[], UNKNOWN_FOR * 9), Err(Objection::CutOff));
+    }
+
+    #[test]
+    fn the_version_is_stored_when_all_agree_or_one_has_stored_it() {
+        let published = |stored, agreed| Published { stored, agreed };
+        let (agrees, objects) = (published(0, PROTOCOL_0_2), published(0, 0));
+        assert!(must_store(&[agrees, agrees], true));
+        assert!(!must_store(&[agrees, agrees], false));
+        assert!(!must_store(&[agrees, objects], true));
+        let raised = published(PROTOCOL_0_2, PROTOCOL_0_2);
+        assert!(must_store(&[objects, raised], false));
+        let longer = [agrees.encode(), vec![9]].concat();
+        assert_eq!(Published::decode(&longer), Some(agrees));
+        assert_eq!(Published::decode(&[0, 4, 0]), None);
+    }
+}
