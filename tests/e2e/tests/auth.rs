@@ -445,6 +445,8 @@ fn wills_are_checked_when_they_are_published() {
         assert_eq!(watcher.receive().text(), "yes");
     }
     watcher.expect_silence();
+    let refused = "bifrust_messages_dropped_total{reason=\"will_refused\"}";
+    broker.wait_metric(refused, VERSIONS.len() as f64);
 }
 
 #[test]

@@ -9,6 +9,7 @@
 //! each connect and each dropped message, also while no trace runs.
 
 mod entry;
+mod first_drops;
 mod history;
 mod traces;
 
@@ -21,6 +22,7 @@ use bifrust_model::{ClientId, EventKind, TenantName};
 use bifrust_registry::Registry;
 
 pub use entry::{Entry, Step};
+use first_drops::FirstDrops;
 pub use history::Trouble;
 use history::{History, Sampler};
 use traces::Traces;
@@ -39,6 +41,7 @@ struct Inner {
     traces: Traces,
     history: Mutex<History>,
     sampler: Sampler,
+    first_drops: Mutex<FirstDrops>,
 }
 
 /// What an entry is about. It decides whether the entry is created at all.
@@ -59,6 +62,7 @@ impl Diagnosis {
             traces: Traces::default(),
             history: Mutex::default(),
             sampler: Sampler::default(),
+            first_drops: Mutex::default(),
         }))
     }
 
@@ -133,12 +137,13 @@ impl Diagnosis {
                 client: loss.client.map(ClientId::as_str),
                 topic: loss.topic,
             };
-            diagnosis.record_sample(subject, loss.kind, || Entry {
+            let kind = loss.kind.unwrap_or(EventKind::Qos0Dropped); // Any kind of drop will do.
+            diagnosis.record_sample(subject, kind, || Entry {
                 client: subject.client.map(Into::into),
                 topic: loss.topic.map(Into::into),
-                event: Some(loss.kind),
+                event: loss.kind,
                 detail: loss.why.to_string(),
-                ..Entry::new(Step::of(loss.kind))
+                ..Entry::new(Step::of(kind))
             });
         })
     }
@@ -158,13 +163,21 @@ impl Diagnosis {
         is_wanted
     }
 
-    /// Adds trouble to the history, and to the traces that want it.
+    /// Logs how many first drops the log has left out, when that is due.
+    pub(crate) fn advance_log(&self) {
+        lock(&self.0.first_drops).advance(self.0.clock.boot_ms());
+    }
+
+    /// Adds trouble to the history, and to the traces that want it. Logs the first drop of a session.
     pub(crate) fn record(&self, tenant: &TenantName, entry: Entry) {
         self.trace(entry.subject(tenant), || entry.clone());
         let number = self.0.registry.known(tenant).map(|tenant| tenant.number);
         // Without a number, anything but a refusal concerns a deleted tenant, and a later one of its name must not see it.
         if number.is_some() || entry.step == Step::Refused {
             let entry = self.complete(entry);
+            if let Some(client) = first_drops::loser(&entry) {
+                lock(&self.0.first_drops).log(self.0.clock.boot_ms(), tenant, client, &entry);
+            }
             lock(&self.0.history).add(number, tenant, entry);
         }
     }

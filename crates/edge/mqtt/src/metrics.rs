@@ -52,9 +52,11 @@ pub(crate) enum Drop {
     Unfinished,
     /// The receiver's connection ended before the message was sent.
     Disconnected,
+    /// A will was due, and its client had no permission to publish it.
+    WillRefused,
 }
 
-const DROPS: [(Drop, &str); 9] = [
+const DROPS: [(Drop, &str); 10] = [
     (Drop::Full, "full"),
     (Drop::Expired, "expired"),
     (Drop::Oversize, "oversize"),
@@ -64,7 +66,18 @@ const DROPS: [(Drop, &str); 9] = [
     (Drop::Memberless, "no_member"),
     (Drop::Unfinished, "unfinished"),
     (Drop::Disconnected, "disconnected"),
+    (Drop::WillRefused, "will_refused"),
 ];
+
+/// The counter of messages that were dropped for this reason.
+pub(crate) fn dropped_counter(meters: &dyn Meters, why: Drop) -> Counter {
+    let reason = DROPS.iter().find(|(drop, _)| *drop == why);
+    let meter = Meter::new(
+        "bifrust_messages_dropped",
+        "Messages that did not reach a receiver.",
+    );
+    meters.counter(meter.label("reason", reason.map_or("", |(_, reason)| *reason)))
+}
 
 /// Why a connection was refused below MQTT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -210,13 +223,7 @@ impl Metrics {
             ),
             slowed_in: slowed("in"),
             slowed_out: slowed("out"),
-            dropped: DROPS.map(|(_, reason)| {
-                let meter = Meter::new(
-                    "bifrust_messages_dropped",
-                    "Messages that did not reach a receiver.",
-                );
-                Tally::new(meters.counter(meter.label("reason", reason)))
-            }),
+            dropped: DROPS.map(|(why, _)| Tally::new(dropped_counter(meters, why))),
             refused: REFUSALS.map(|(why, _)| Tally::new(refused_counter(meters, why))),
         }
     }
@@ -278,8 +285,12 @@ impl Metrics {
     }
 
     pub(crate) fn dropped(&mut self, reason: Drop) {
+        self.dropped_several(reason, 1);
+    }
+
+    pub(crate) fn dropped_several(&mut self, reason: Drop, copies: usize) {
         if let Some(at) = DROPS.iter().position(|(drop, _)| *drop == reason) {
-            self.dropped[at].gathered += 1;
+            self.dropped[at].gathered += copies as u64;
         }
     }
 

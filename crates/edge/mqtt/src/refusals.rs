@@ -109,7 +109,7 @@ fn advance(limit: &mut LineLimit, packet: &str, now_ms: u64) {
 
 /// The beginning of a text that the client chose. The log escapes line breaks and control
 /// characters in it.
-fn short(text: &str) -> Cow<'_, str> {
+pub(crate) fn short(text: &str) -> Cow<'_, str> {
     match text.char_indices().nth(VALUE_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]).into(),
         None => text.into(),

@@ -428,6 +428,7 @@ impl Shard {
         self.tallies.publish();
         if self.id == 0 {
             self.edge.refusals.advance(self.now_ms);
+            self.edge.services.diagnosis.advance_log();
             self.edge.services.dist.tidy(self.now_ms);
         }
     }

@@ -144,6 +144,8 @@ fn decide(
     if !is_allowed {
         let why = "no permission to publish the will to this topic";
         report(services, EventKind::PubActionDisallow, &will, why);
+        crate::metrics::dropped_counter(&*services.meters, crate::metrics::Drop::WillRefused)
+            .add(1);
         done(true);
         return;
     }

@@ -14,6 +14,7 @@ pub struct Parcel {
     /// The messages. The channel does not look at them.
     pub body: Bytes,
     /// Whether the messages wait for a node that stands still. Otherwise they are dropped when it does not answer.
+    /// Those that wait have no other way to their receivers, so the channel counts them as dropped if they do not arrive.
     pub waits: bool,
 }
 
@@ -80,6 +81,8 @@ pub struct Done<W> {
     pub waiter: Option<W>,
     /// Number of messages in the parcel.
     pub messages: u32,
+    /// [`Parcel::waits`].
+    pub waits: bool,
     /// How it ended.
     pub outcome: Outcome,
 }
@@ -99,6 +102,7 @@ impl<W> Open<W> {
         Done {
             waiter: self.waiter,
             messages: self.messages,
+            waits: self.waits,
             outcome,
         }
     }
@@ -109,6 +113,7 @@ impl<W> Open<W> {
         Some(Done {
             waiter: Some(waiter),
             messages: self.messages,
+            waits: self.waits,
             outcome: Outcome::Waiting,
         })
     }

@@ -191,6 +191,7 @@ impl<W> Sender<W> {
             Err(outcome) => done.push(Done {
                 waiter,
                 messages,
+                waits,
                 outcome,
             }),
         }

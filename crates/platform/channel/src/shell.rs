@@ -106,6 +106,12 @@ impl Channels {
         Self(inner)
     }
 
+    /// Counts messages of clients as dropped that were in a parcel which does not [wait](crate::Parcel::waits), and
+    /// has ended like this. Only the sender knows which messages of such a parcel have no other way.
+    pub fn count_dropped(&self, outcome: crate::Outcome, messages: u32) {
+        self.0.metrics.dropped(outcome, messages);
+    }
+
     /// The channel to a node. It is opened if there is none. A changed address applies to the next batch.
     pub fn to(&self, node: NodeRef, address: SocketAddr) -> Arc<Peer> {
         let inner = &self.0;

@@ -61,6 +61,8 @@ struct Inner {
     seed: AtomicU64,
     /// Counts groups skipped because of the tenant's `MaxGroupFanout`, for the same messages.
     groups_left_out: Counter,
+    /// Counts the same groups among all dropped messages.
+    dropped: Counter,
     deliverers: OnceLock<Deliverers>,
     /// How messages about leases reach other nodes.
     others: OnceLock<Arc<dyn OtherNodes>>,
@@ -199,6 +201,13 @@ impl Dist {
                 "bifrust_dist_groups_left_out",
                 "Groups beyond MaxGroupFanout that got no copy of a will or a $SYS message.",
             )),
+            dropped: meters.counter(
+                Meter::new(
+                    "bifrust_messages_dropped",
+                    "Messages that did not reach a receiver.",
+                )
+                .label("reason", "group_fanout"),
+            ),
             deliverers: OnceLock::new(),
             others: OnceLock::new(),
             leading,

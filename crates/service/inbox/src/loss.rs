@@ -11,8 +11,8 @@ pub struct Loss<'a> {
     pub tenant: &'a TenantName,
     /// The client of the session; `None` if the loss concerns several.
     pub client: Option<&'a ClientId>,
-    /// The kind of the event that reports it.
-    pub kind: EventKind,
+    /// The kind of the event that reports it, if there is one.
+    pub kind: Option<EventKind>,
     /// The topic of the message, if it is known.
     pub topic: Option<&'a str>,
     /// What happened, as a sentence.

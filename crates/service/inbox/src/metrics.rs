@@ -3,6 +3,18 @@
 use bifrust_model::Qos;
 use bifrust_plugin_api::{Counter, Gauge, Meter, Meters};
 
+use crate::store::Overflow;
+
+/// Counts drops in `bifrust_messages_dropped`, and in the older metric that has only drops of this kind.
+#[derive(Clone, Debug)]
+pub(crate) struct Drops([Counter; 2]);
+
+impl Drops {
+    pub(crate) fn add(&self, messages: u64) {
+        self.0.iter().for_each(|counter| counter.add(messages));
+    }
+}
+
 /// Handles of the metrics.
 #[derive(Clone, Debug)]
 pub(crate) struct Metrics {
@@ -10,15 +22,19 @@ pub(crate) struct Metrics {
     pub(crate) online: Gauge,
     /// Messages refused by full queues or removed from them, by QoS.
     overflowed: [Counter; 3],
+    /// Of those, the ones that were refused.
+    refused: Counter,
+    /// Of those, the ones that were removed.
+    removed: Counter,
     /// Copies not delivered because a message matched more persistent sessions than
     /// `MaxPersistentFanout`.
-    pub(crate) fanout_throttled: Counter,
+    pub(crate) fanout_throttled: Drops,
     /// Copies not delivered because they would exceed `MaxPersistentFanoutBytes`.
-    pub(crate) fanout_bytes_throttled: Counter,
+    pub(crate) fanout_bytes_throttled: Drops,
     /// QoS 0 messages not queued for a session that is offline.
-    pub(crate) unqueued: Counter,
+    pub(crate) unqueued: Drops,
     /// Messages of shared subscriptions lost because the session of the picked member ended.
-    pub(crate) unfinished: Counter,
+    pub(crate) unfinished: Drops,
     /// Messages that were queued when their session ended.
     pub(crate) session_ended: Counter,
     /// Queued messages that expired before they were sent.
@@ -48,28 +64,36 @@ impl Metrics {
             );
             meters.counter(meter.label("reason", reason))
         };
+        let drops =
+            |reason, name, help| Drops([dropped(reason), meters.counter(Meter::new(name, help))]);
         Self {
             online: meters.gauge(Meter::new(
                 "bifrust_inbox_sessions_online",
                 "Persistent sessions with a connection.",
             )),
             overflowed: [overflowed("0"), overflowed("1"), overflowed("2")],
-            fanout_throttled: meters.counter(Meter::new(
+            refused: dropped("persistent_full"),
+            removed: dropped("persistent_oldest"),
+            fanout_throttled: drops(
+                "persistent_fanout",
                 "bifrust_inbox_fanout_throttled",
                 "Copies not delivered to persistent sessions beyond MaxPersistentFanout.",
-            )),
-            fanout_bytes_throttled: meters.counter(Meter::new(
+            ),
+            fanout_bytes_throttled: drops(
+                "persistent_fanout_bytes",
                 "bifrust_inbox_fanout_bytes_throttled",
                 "Copies not delivered to persistent sessions beyond MaxPersistentFanoutBytes.",
-            )),
-            unqueued: meters.counter(Meter::new(
+            ),
+            unqueued: drops(
+                "offline_qos0",
                 "bifrust_inbox_qos0_unqueued",
                 "QoS 0 messages dropped because the session was offline and queues no QoS 0.",
-            )),
-            unfinished: meters.counter(Meter::new(
+            ),
+            unfinished: drops(
+                "member_ended",
                 "bifrust_inbox_group_unfinished",
                 "Messages of shared subscriptions lost because the picked member's session ended.",
-            )),
+            ),
             session_ended: dropped("session_ended"),
             expired: dropped("expired"),
             wills_sent: meters.counter(Meter::new("bifrust_inbox_wills_sent", "Wills sent.")),
@@ -84,7 +108,11 @@ impl Metrics {
         }
     }
 
-    pub(crate) fn overflowed(&self, qos: Qos) {
+    pub(crate) fn overflowed(&self, qos: Qos, lost: Overflow) {
         self.overflowed[usize::from(qos.level())].add(1);
+        match lost {
+            Overflow::Newest => self.refused.add(1),
+            Overflow::Oldest => self.removed.add(1),
+        }
     }
 }

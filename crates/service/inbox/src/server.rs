@@ -6,6 +6,7 @@ mod awaited;
 mod chores;
 mod counting;
 mod effects;
+mod losses;
 mod mender;
 mod moves;
 mod online;

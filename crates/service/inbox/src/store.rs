@@ -30,7 +30,7 @@ use std::sync::Arc;
 use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::stream::Span;
 use bifrust_kv::{Coprocessor, Rows};
-use bifrust_model::{Message, Qos, SessionKey, TenantNumber};
+use bifrust_model::{Message, Qos, SessionKey, TenantNumber, Topic, TopicFilter};
 use bifrust_session_dict::ConnectionRef;
 use bifrust_storage::{Keyspace, Read, StorageError};
 use bifrust_usage::RangeRows;
@@ -79,12 +79,20 @@ pub(crate) enum Effect {
         epoch: u64,
         delivery: Delivery,
     },
-    /// A message was refused by a full queue. Without `message`, an old one was removed to make
-    /// room.
+    /// A full queue has lost a message. It has no topic if its row could not be decoded.
     Overflowed {
         session: SessionKey,
         qos: Qos,
-        message: Option<Arc<Message>>,
+        lost: Overflow,
+        topic: Option<Topic>,
+    },
+    /// A QoS 0 message was not queued, because its session is offline.
+    Unqueued,
+    /// A message for a member of a group was not queued, because the member's session has ended.
+    MemberEnded {
+        tenant: TenantNumber,
+        group: TopicFilter,
+        message: Arc<Message>,
     },
     /// A session without a connection expires at `at_ms`.
     SessionDue {
@@ -120,6 +128,15 @@ pub(crate) enum Effect {
         session: SessionKey,
         incarnation: u64,
     },
+}
+
+/// Which message a full queue loses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Overflow {
+    /// The new one is refused.
+    Newest,
+    /// The oldest one of QoS 0 is removed to make room.
+    Oldest,
 }
 
 /// Why a session ended without a connection that could report it.

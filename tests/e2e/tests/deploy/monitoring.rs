@@ -189,6 +189,25 @@ fn dashboards_and_alerts_name_only_metrics_and_labels_that_exist() {
 }
 
 #[test]
+fn no_dashboard_shows_a_drop_twice() {
+    let older = [
+        "bifrust_inbox_overflowed",
+        "bifrust_inbox_qos0_unqueued",
+        "bifrust_inbox_fanout",
+        "bifrust_inbox_group_unfinished",
+        "bifrust_dist_groups_left_out",
+        "bifrust_channel_messages",
+    ];
+    for file in fs::read_dir(in_repository("deploy/grafana")).expect("the dashboards") {
+        let path = file.expect("a file").path();
+        let json = fs::read_to_string(&path).expect("text");
+        let has_older = older.iter().any(|name| json.contains(name));
+        let has_all = json.contains("bifrust_messages_dropped");
+        assert!(!(has_older && has_all), "{}", path.display());
+    }
+}
+
+#[test]
 fn promtool_accepts_the_alerts_and_each_one_fires_in_a_test() {
     if !has_prometheus() {
         return;

@@ -65,7 +65,7 @@ impl bifrust_dist::OtherNodes for Ends {
 }
 
 impl bifrust_inbox::OtherNodes for Ends {
-    fn push(&self, to: NodeRef, _: TenantNumber, frame: Bytes) {
+    fn push(&self, to: NodeRef, _: TenantNumber, frame: Bytes, _: u32) {
         self.tell(to, Message::Pushes(frame));
     }
 

@@ -50,10 +50,8 @@ pub(crate) struct Outgoing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Offered {
     Taken,
-    /// The message was added, after this number of older QoS 0 messages had been dropped.
-    Dropped(usize),
-    /// A QoS 0 message exceeded the limit. The number of dropped messages includes it.
-    Refused(usize),
+    /// A QoS 0 message exceeded the limit.
+    Refused,
     /// A QoS 1 or 2 message exceeded the limit. The session's connection must end, since such
     /// messages may not be lost silently.
     Overflow,
@@ -76,9 +74,17 @@ struct Waiting {
 }
 
 impl Queue {
-    pub(crate) fn offer(&mut self, item: Outgoing, charge: Charge, settings: &Settings) -> Offered {
+    /// Adds a message. Older QoS 0 messages that are dropped to make room for it go to `removed`, even if that does
+    /// not suffice.
+    pub(crate) fn offer(
+        &mut self,
+        item: Outgoing,
+        charge: Charge,
+        settings: &Settings,
+        mut removed: impl FnMut(Outgoing),
+    ) -> Offered {
         let weight = item.body.weight() as u64;
-        let mut dropped = 0;
+        let mut has_dropped = false;
         loop {
             let has_room = self.has_room(weight, settings);
             if self.takes(weight, &charge, settings) {
@@ -88,22 +94,20 @@ impl Queue {
                 return Offered::Overflow;
             }
             // If other queues have filled the shard's memory, emptying this queue does not help.
-            let may_help = !has_room || dropped == 0;
+            let may_help = !has_room || !has_dropped;
             let may_fit =
                 may_help && settings.qos0_drop_oldest && weight <= settings.session_inbox_bytes;
             let waiting = self.0.as_mut().filter(|_| may_fit);
-            if !waiting.is_some_and(|waiting| waiting.drop_oldest_qos0()) {
-                return Offered::Refused(dropped + 1);
-            }
-            dropped += 1;
+            let Some(oldest) = waiting.and_then(|waiting| waiting.drop_oldest_qos0()) else {
+                return Offered::Refused;
+            };
+            removed(oldest);
+            has_dropped = true;
         }
         let waiting = self.0.get_or_insert_default();
         waiting.bytes += weight;
         waiting.places.push_back(Some((item, charge)));
-        match dropped {
-            0 => Offered::Taken,
-            dropped => Offered::Dropped(dropped),
-        }
+        Offered::Taken
     }
 
     /// Whether the session's limits and the shard's memory leave room.
@@ -167,28 +171,26 @@ impl Waiting {
         Some(item)
     }
 
-    /// Drops the oldest QoS 0 message; false if there is none. Its place stays empty until it
+    /// Removes the oldest QoS 0 message, if there is one. Its place stays empty until it
     /// reaches the front or most places are empty, which avoids moving the other messages each
     /// time.
-    fn drop_oldest_qos0(&mut self) -> bool {
+    fn drop_oldest_qos0(&mut self) -> Option<Outgoing> {
         let is_qos0 = |(item, _): &(Outgoing, Charge)| item.qos == Qos::AtMostOnce;
         let mut places = self.places.iter().enumerate().skip(self.qos0_from);
         let found = places.find(|(_, place)| place.as_ref().is_some_and(is_qos0));
         self.qos0_from = found.map_or(self.places.len(), |(at, _)| at);
         if self.qos0_from == 0 {
-            return self.pop().is_some();
+            return self.pop();
         }
         let place = self.places.get_mut(self.qos0_from);
-        let Some((item, _)) = place.and_then(Option::take) else {
-            return false;
-        };
+        let (item, _) = place.and_then(Option::take)?;
         self.bytes -= item.body.weight() as u64;
         self.gone += 1;
         if self.gone > self.places.len() / 2 {
             self.places.retain(Option::is_some);
             (self.gone, self.qos0_from) = (0, 0);
         }
-        true
+        Some(item)
     }
 }
 
@@ -221,7 +223,7 @@ mod tests {
 
     fn offer(queue: &mut Queue, item: Outgoing, settings: &Settings) -> Offered {
         let charge = Room::of(usize::MAX).charge(&item.body);
-        queue.offer(item, charge, settings)
+        queue.offer(item, charge, settings, drop)
     }
 
     #[test]
@@ -232,7 +234,7 @@ mod tests {
         let message = item(Qos::AtLeastOnce, &[0; 1000]);
         let mut offer = |queue: &mut Queue| {
             let charge = room.charge(&message.body);
-            queue.offer(message.clone(), charge, &settings)
+            queue.offer(message.clone(), charge, &settings, drop)
         };
         while offer(&mut large) == Offered::Taken {}
         assert_eq!(offer(&mut small), Offered::Taken);
@@ -257,12 +259,12 @@ mod tests {
             let item = item(Qos::AtMostOnce, payload);
             let charge = room.charge(&item.body);
             others.push(charge.clone());
-            assert_eq!(queue.offer(item, charge, &settings), Offered::Taken);
+            assert_eq!(queue.offer(item, charge, &settings, drop), Offered::Taken);
         }
         let _rest = room.reserve(4096 - room.used()).unwrap();
         let item = item(Qos::AtMostOnce, b"5");
         let charge = room.charge(&item.body);
-        queue.offer(item, charge, &settings);
+        queue.offer(item, charge, &settings, drop);
         assert_eq!(queue.len(), 3);
     }
 
@@ -294,7 +296,7 @@ mod tests {
         );
         assert_eq!(
             offer(&mut queue, item(Qos::AtMostOnce, b"b"), &settings),
-            Offered::Refused(1)
+            Offered::Refused
         );
         assert_eq!(
             offer(&mut queue, item(Qos::AtLeastOnce, b"c"), &settings),
@@ -304,10 +306,14 @@ mod tests {
             qos0_drop_oldest: true,
             ..settings
         };
+        let (newest, mut removed) = (item(Qos::AtMostOnce, b"d"), Vec::new());
+        let charge = Room::of(usize::MAX).charge(&newest.body);
+        let note = |oldest: Outgoing| removed.push(oldest.body.payload.clone());
         assert_eq!(
-            offer(&mut queue, item(Qos::AtMostOnce, b"d"), &drop_oldest),
-            Offered::Dropped(1)
+            queue.offer(newest, charge, &drop_oldest, note),
+            Offered::Taken
         );
+        assert_eq!(removed, ["a"]);
         assert_eq!(&*queue.pop().unwrap().body.payload, b"d");
         assert_eq!((queue.len(), queue.bytes()), (0, 0));
     }

@@ -5,11 +5,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bifrust_dist::Publication;
-use bifrust_model::{Event, EventKind, Expiry, Message, Qos};
+use bifrust_model::{Event, EventKind, Expiry, Message, Qos, Topic};
 use bifrust_mqtt_codec::{
     PacketId, PublishHead, PublishTemplate, ReasonCode, Version, encode_publish,
 };
 use bytes::BytesMut;
+use smallvec::SmallVec;
 
 use super::Shard;
 use super::receiver::delivered_qos;
@@ -30,6 +31,7 @@ pub(crate) const OUT_MAX: usize = 64 << 10;
 pub(crate) const COPY_MAX: usize = 8 << 10;
 
 const QUEUE_FULL: &str = "the session's queue is full";
+const OLDEST_REMOVED: &str = "the session's queue is full and removed its oldest QoS 0 message";
 
 /// Why a message was not written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,7 +115,7 @@ impl Shard {
     pub(crate) fn deliver_live(&mut self, publication: &Arc<Publication>, local: &Arc<LocalMatch>) {
         let message = &publication.message;
         let Ok(expiry) = self.left_of(message) else {
-            self.metrics.dropped(Drop::Expired);
+            (self.metrics).dropped_several(Drop::Expired, local.targets.len());
             return;
         };
         self.work += DELIVERY_WORK * local.targets.len() as u64;
@@ -291,17 +293,22 @@ impl Shard {
         let settings = session.tenant.settings.load();
         let qos = item.qos;
         let topic = item.body.topic.clone();
-        let offered = session.queue.offer(item, charge, &settings);
+        let mut oldest: SmallVec<[Topic; 1]> = SmallVec::new();
+        let removed = |item: Outgoing| oldest.push(item.body.topic.clone());
+        let offered = session.queue.offer(item, charge, &settings, removed);
         drop(settings);
         let seat = Seat { slot, generation };
+        for topic in oldest {
+            self.metrics.dropped(Drop::Full);
+            let describe = |event: Event| event.topic(&topic).detail(OLDEST_REMOVED);
+            self.emit(seat, EventKind::Qos0Dropped, describe);
+        }
         let describe = |event: Event| event.topic(&topic).detail(QUEUE_FULL);
         match offered {
             Offered::Taken => self.mark_dirty(slot),
-            Offered::Dropped(count) | Offered::Refused(count) => {
-                for _ in 0..count {
-                    self.metrics.dropped(Drop::Full);
-                    self.emit(seat, dropped_kind(qos), describe);
-                }
+            Offered::Refused => {
+                self.metrics.dropped(Drop::Full);
+                self.emit(seat, dropped_kind(qos), describe);
                 self.mark_dirty(slot);
             }
             Offered::Overflow => {
@@ -317,7 +324,7 @@ impl Shard {
                 );
             }
         }
-        matches!(offered, Offered::Taken | Offered::Dropped(_))
+        offered == Offered::Taken
     }
 
     /// Moves queued messages to the socket's buffer while there is room.

@@ -10,6 +10,7 @@ use super::deliver::OUT_MAX;
 use super::timer::Timer;
 use crate::connection::{Connection, Ending};
 use crate::mailbox::{Completion, Seat};
+use crate::metrics::Drop;
 use crate::session::Session;
 use crate::session::durable::Pace;
 use crate::session::queue::{Body, Outgoing};
@@ -37,16 +38,13 @@ impl Connection {
 impl Shard {
     /// Takes new entries of the session's queue that became durable while the client is connected.
     pub(crate) fn pushed(&mut self, seat: Seat, epoch: u64, mut deliveries: Vec<Delivery>) {
-        let Some(connection) = self.connection(seat) else {
-            return;
+        let pace = self.connection(seat).map(Connection::pace);
+        let session = self.session(seat).filter(|session| session.epoch == epoch);
+        let (Some(pace), Some(session)) = (pace, session) else {
+            // The next connection finds the others in the queue.
+            let unqueued = deliveries.iter().filter(|it| it.seq == 0).count();
+            return self.metrics.dropped_several(Drop::Disconnected, unqueued);
         };
-        let pace = connection.pace();
-        let Some(session) = connection.session() else {
-            return;
-        };
-        if session.epoch != epoch {
-            return;
-        }
         if let Some(scans) = &mut session.scans {
             scans.note_entries(&deliveries);
         }

@@ -36,17 +36,29 @@ impl Shard {
             return Picks::new();
         }
         let max = publication.tenant.settings.load().max_group_fanout as usize;
-        if matched.groups.len() > max {
-            let left_out = matched.groups.len() - max;
-            self.metrics.dropped(Drop::Fanout);
-            self.emit(seat, EventKind::GroupFanoutThrottled, |event| {
-                event.topic(&publication.message.topic).detail(format!(
-                    "{left_out} shared subscriptions did not get the message: MaxGroupFanout is {max}"
-                ))
-            });
-        }
+        self.leave_out_groups(seat, &publication.message.topic, matched, max);
         let seed = self.next_seed();
         matched.pick_members(&publication.message.publisher, seed, max)
+    }
+
+    /// Counts and reports the matching groups beyond the first `max`, which do not get a message.
+    pub(crate) fn leave_out_groups(
+        &mut self,
+        seat: Seat,
+        topic: &bifrust_model::Topic,
+        matched: &Matched,
+        max: usize,
+    ) {
+        let left_out = matched.groups.len().saturating_sub(max);
+        if left_out == 0 {
+            return;
+        }
+        self.metrics.dropped_several(Drop::Fanout, left_out);
+        self.emit(seat, EventKind::GroupFanoutThrottled, |event| {
+            event.topic(topic).detail(format!(
+                "{left_out} shared subscriptions did not get the message: MaxGroupFanout is {max}"
+            ))
+        });
     }
 
     /// The next seed for choosing members.

@@ -90,6 +90,12 @@ impl bifrust_dist::OtherNodes for Sharing {
 }
 
 impl Sharing {
+    fn count_dropped(&self, outcome: Outcome, messages: u32) {
+        if let Some(channels) = self.channels.get() {
+            channels.count_dropped(outcome, messages);
+        }
+    }
+
     /// This node decides about sessions from now on.
     pub(super) fn lead_sessions(&self) {
         let Some(services) = self.services.get() else {
@@ -103,7 +109,7 @@ impl Sharing {
 }
 
 impl bifrust_inbox::OtherNodes for Sharing {
-    fn push(&self, to: NodeRef, tenant: TenantNumber, frame: Bytes) {
+    fn push(&self, to: NodeRef, tenant: TenantNumber, frame: Bytes, unqueued: u32) {
         if let Some(address) = self.address(to) {
             let parcel = Parcel {
                 tenant: tenant.0,
@@ -116,10 +122,13 @@ impl bifrust_inbox::OtherNodes for Sharing {
                 if outcome != Outcome::Handled
                     && let Some(sharing) = own.upgrade()
                 {
+                    sharing.count_dropped(outcome, unqueued);
                     sharing.catch_up(to);
                 }
             });
             self.send(Lane::Publishes, (to, address), [(parcel, answered)]);
+        } else {
+            self.count_dropped(Outcome::Down, unqueued);
         }
     }
 

@@ -134,6 +134,9 @@ impl Peer {
         let (due_ms, has_relief) = self.settle(core);
         for done in done {
             self.metrics.ended(done.outcome, done.messages);
+            if done.waits {
+                self.metrics.dropped(done.outcome, done.messages);
+            }
             if let Some(waiter) = done.waiter {
                 waiter(done.outcome);
             }

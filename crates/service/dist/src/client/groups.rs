@@ -119,6 +119,7 @@ impl Dist {
         let max = publication.tenant.settings.load().max_group_fanout as usize;
         let left_out = matched.groups.len().saturating_sub(max);
         self.0.groups_left_out.add(left_out as u64);
+        self.0.dropped.add(left_out as u64);
         let seed = self.0.seed.fetch_add(1, Ordering::Relaxed);
         matched.pick_members(&publication.message.publisher, seed, max)
     }

@@ -156,7 +156,7 @@ impl Inbox {
             observe(crate::Loss {
                 tenant: &publication.tenant.name,
                 client: None,
-                kind,
+                kind: Some(kind),
                 topic: Some(publication.message.topic.as_str()),
                 why: format_args!(
                     "{left_out} persistent sessions did not get it: {setting} is {bound}"

@@ -90,7 +90,7 @@ impl Inbox {
         let settled = expired.into_iter().map(Settle::Done).collect();
         let settled_then = move |result: Result<(), InboxError>| match result {
             Ok(()) => {
-                inbox.hub().reporting.metrics.expired.add(count);
+                inbox.hub().expired(&of.key(), count);
                 inbox.fetched(&of, deliveries, next, done);
             }
             Err(error) => done(Err(error)),

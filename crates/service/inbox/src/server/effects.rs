@@ -1,14 +1,11 @@
 //! Acts on the effects of commands once they are durable: pushes to connections, timers, events.
 
-use std::fmt::Arguments;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use ahash::RandomState;
 use bifrust_kv::Clock;
-use bifrust_model::{
-    ClientInfo, Event, EventKind, Message, NodeRef, Protocol, Qos, SessionKey, Topic,
-};
+use bifrust_model::{NodeRef, SessionKey};
 use bifrust_plugin_api::Events;
 use bifrust_session_dict::ConnectionRef;
 use bifrust_usage::Usage;
@@ -17,8 +14,8 @@ use hashbrown::HashMap;
 use super::others::{Away, OtherNodes};
 use super::{Awaited, Chore, Online, Presence, Tenants, Timer};
 use crate::metrics::Metrics;
-use crate::store::{Discarded, Effect, EndCause};
-use crate::{Delivery, Loss, LossObserver, Owner, Push};
+use crate::store::Effect;
+use crate::{Delivery, LossObserver, Owner, Push};
 
 /// Where events and metrics are reported.
 pub(crate) struct Reporting {
@@ -99,8 +96,15 @@ impl Hub {
                 Effect::Overflowed {
                     session,
                     qos,
+                    lost,
+                    topic,
+                } => self.overflowed(&session, qos, lost, topic),
+                Effect::Unqueued => self.reporting.metrics.unqueued.add(1),
+                Effect::MemberEnded {
+                    tenant,
+                    group,
                     message,
-                } => self.overflowed(&session, qos, message.as_deref()),
+                } => self.member_ended(tenant, &message, &group),
                 Effect::Ended {
                     session,
                     cause,
@@ -165,112 +169,6 @@ impl Hub {
         if self.online.attach(ownership) {
             self.reporting.metrics.online.add(1);
         }
-    }
-
-    /// Reports the end of a session that has no connection which could report it.
-    fn ended(&self, session: &SessionKey, cause: EndCause, queued: u32) {
-        let kind = EventKind::MqttSessionStop;
-        let cause = match cause {
-            EndCause::Expired => "its client did not come back within the session expiry",
-            EndCause::CleanStart => "its client connected with Clean Start",
-            EndCause::ConnectionLost => "its connection was lost and its session expiry is 0",
-            EndCause::Operator => "an operator ended it",
-        };
-        self.lost(
-            session,
-            kind,
-            None,
-            format_args!("the session ended with {queued} messages in its queue: {cause}"),
-        );
-        self.reporting.events.emit(kind, || {
-            self.event(kind, session).detail(format!(
-                "session {:?} has ended with {queued} messages in its queue: {cause}",
-                session.client
-            ))
-        });
-    }
-
-    /// Counts and reports messages deleted with their session.
-    fn discarded(&self, session: &SessionKey, messages: Vec<Discarded>) {
-        let now_ms = self.clock.now_ms();
-        for message in messages {
-            if message.expires_ms.is_some_and(|at| at <= now_ms) {
-                self.reporting.metrics.expired.add(1);
-                continue;
-            }
-            self.reporting.metrics.session_ended.add(1);
-            let kind = dropped_kind(message.qos);
-            self.reporting.events.emit(kind, || {
-                let mut event = self.event(kind, session);
-                event.topic = Topic::new(message.topic.into()).ok();
-                event.detail(format!(
-                    "session {:?} ended before its client acknowledged the message",
-                    session.client
-                ))
-            });
-        }
-    }
-
-    fn lost(&self, session: &SessionKey, kind: EventKind, topic: Option<&str>, why: Arguments<'_>) {
-        if let Some(observe) = self.losses.get()
-            && let Some(tenant) = self.tenants.tenant(session.tenant)
-        {
-            observe(Loss {
-                tenant: &tenant.name,
-                client: Some(&session.client),
-                kind,
-                topic,
-                why,
-            });
-        }
-    }
-
-    /// Creates an event with the tenant and client id of the session.
-    fn event(&self, kind: EventKind, session: &SessionKey) -> Event {
-        let event = Event::new(kind, self.clock.event_stamp());
-        let Some(tenant) = self.tenants.tenant(session.tenant) else {
-            return event;
-        };
-        // Effects do not carry the user, and a session does not store its client's address and protocol version.
-        event.client(&Arc::new(ClientInfo {
-            tenant: tenant.name.clone(),
-            user: None,
-            client: session.client.clone(),
-            peer: None,
-            protocol: Protocol::V5,
-        }))
-    }
-
-    fn overflowed(&self, session: &SessionKey, qos: Qos, message: Option<&Message>) {
-        self.reporting.metrics.overflowed(qos);
-        let what = match message {
-            Some(_) => "refused the newest",
-            None => "removed its oldest",
-        };
-        let (level, topic) = (qos.level(), message.map(|it| it.topic.as_str()));
-        self.lost(
-            session,
-            EventKind::Overflowed,
-            topic,
-            format_args!("the session's queue is full and {what} QoS {level} message"),
-        );
-        self.reporting.events.emit(EventKind::Overflowed, || {
-            let mut event = self.event(EventKind::Overflowed, session);
-            event.topic = message.map(|message| message.topic.clone());
-            event.detail(format!(
-                "the queue of session {:?} is full and {what} QoS {level} message",
-                session.client
-            ))
-        });
-    }
-}
-
-/// The kind of event for a message that did not reach a receiver.
-pub(super) fn dropped_kind(qos: Qos) -> EventKind {
-    match qos {
-        Qos::AtMostOnce => EventKind::Qos0Dropped,
-        Qos::AtLeastOnce => EventKind::Qos1Dropped,
-        Qos::ExactlyOnce => EventKind::Qos2Dropped,
     }
 }
 

@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use bifrust_dist::Publication;
 use bifrust_kv::Then;
-use bifrust_model::{Event, Expiry, Message, Qos, SessionKey, Tenant, TopicFilter};
+use bifrust_model::{Expiry, Message, Qos, SessionKey, Tenant, TopicFilter};
 
 use super::chores::{Chores, SWEEP_ROWS};
-use super::effects::dropped_kind;
-use super::{Hub, Outcome, RouteEnd};
+use super::{Outcome, RouteEnd};
 use crate::InboxError;
 use crate::gather::{Start, gather};
 use crate::schema::{Entry, Prefix};
@@ -66,6 +65,7 @@ impl Chores {
             };
             let message = entry.message;
             if message.expiry(hub.clock.now_ms()) == Expiry::Expired {
+                hub.reporting.metrics.expired.add(1);
                 return done(Ok(()));
             }
             if entry.header.qos == Qos::ExactlyOnce {
@@ -89,18 +89,5 @@ impl Chores {
             });
             routes.pass_on(&end, publication, group, passed);
         })
-    }
-}
-
-impl Hub {
-    fn unfinished(&self, tenant: &Tenant, message: &Message, group: &TopicFilter, detail: &str) {
-        self.reporting.metrics.unfinished.add(1);
-        let kind = dropped_kind(message.qos);
-        self.reporting.events.emit(kind, || {
-            Event::new(kind, self.clock.event_stamp())
-                .tenant(&tenant.name)
-                .topic(&message.topic)
-                .detail(format!("{group}: {detail}"))
-        });
     }
 }

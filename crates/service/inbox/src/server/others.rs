@@ -15,8 +15,9 @@ use crate::{Delivery, Push};
 pub trait OtherNodes: Send + Sync {
     /// Sends a frame of messages to a node, which passes it to [`Inbox::handle_pushes`](crate::Inbox::handle_pushes).
     /// Frames arrive in the order of these calls. A node that cannot be reached gets none: its sessions read their
-    /// queues again when they connect.
-    fn push(&self, to: NodeRef, tenant: TenantNumber, frame: Bytes);
+    /// queues again when they connect. But `unqueued` messages of the frame are in no queue, and have to be counted as
+    /// dropped then.
+    fn push(&self, to: NodeRef, tenant: TenantNumber, frame: Bytes, unqueued: u32);
 
     /// This node leads the sessions from now on. All nodes have to call
     /// [`Inbox::change_leader`](crate::Inbox::change_leader).
@@ -120,7 +121,9 @@ impl Hub {
         };
         for (node, pushes) in away.0 {
             if let Some(first) = pushes.first() {
-                others.push(node, first.session.tenant, encode_pushes(&pushes));
+                let deliveries = pushes.iter().flat_map(|push| &push.deliveries);
+                let unqueued = deliveries.map(|it| u32::from(it.seq == 0)).sum();
+                others.push(node, first.session.tenant, encode_pushes(&pushes), unqueued);
             }
         }
     }

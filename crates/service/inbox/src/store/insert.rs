@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bifrust_kv::Rows;
 use bifrust_kv::fault::{Fault, planted};
-use bifrust_model::{ClientId, Message, Qos, SessionKey, TenantNumber};
+use bifrust_model::{ClientId, Message, Qos, SessionKey, TenantNumber, Topic};
 use bytes::Bytes;
 
 use super::census::Queued;
@@ -12,9 +12,9 @@ use super::command::{Bounds, Insert, InsertRetained, Keyed};
 use super::head::{Head, readable};
 use super::heads::{Heads, Named};
 use super::tidy::keep_waiting;
-use super::{Effect, Reply};
+use super::{Effect, Overflow, Reply};
 use crate::Delivery;
-use crate::schema::{BODY, EntryHeader, META, Seen, SeenWills};
+use crate::schema::{BODY, Entry, EntryHeader, META, Seen, SeenWills};
 
 /// Number of new QoS 2 publishers of a session after which records that are no longer needed are
 /// deleted.
@@ -41,6 +41,12 @@ pub(super) fn apply(
             .find(rows, named)
             .filter(|head| head.meta.incarnation == target.incarnation);
         let Some(head) = found else {
+            // Its own subscriptions ended with the session, but a group goes on.
+            effects.extend(target.header.group.map(|group| Effect::MemberEnded {
+                tenant: command.tenant,
+                group,
+                message: command.message.clone(),
+            }));
             continue;
         };
         let mut place = Place {
@@ -166,6 +172,7 @@ impl Place<'_> {
         let message = values.message;
         let is_unqueued = header.qos == Qos::AtMostOnce && self.head.meta.owner.is_some();
         if header.qos == Qos::AtMostOnce && !is_unqueued && !self.bounds.queues_qos0 {
+            effects.push(Effect::Unqueued);
             return false;
         }
         let publisher = &message.publisher;
@@ -177,7 +184,8 @@ impl Place<'_> {
             return false;
         }
         if !is_unqueued && !self.make_room(rows, header.qos, header.value_len(message), effects) {
-            self.overflow(header.qos, Some(message), effects);
+            let topic = Some(message.topic.clone());
+            self.overflow(header.qos, Overflow::Newest, topic, effects);
             return false;
         }
         let has_taken = key.is_some();
@@ -281,8 +289,11 @@ impl Place<'_> {
             };
             self.head.queue.remove(seq);
             let row = self.head.prefix.entry(self.head.meta.incarnation, seq);
+            // The row is deleted in any case, so a damaged one must not stop the range.
+            let entry = rows.get(BODY, &row).and_then(|it| Entry::decode(it).ok());
+            let topic = entry.map(|entry| entry.message.topic.clone());
             rows.delete(BODY, row);
-            self.overflow(qos, None, effects);
+            self.overflow(qos, Overflow::Oldest, topic, effects);
         }
         true
     }
@@ -313,11 +324,12 @@ impl Place<'_> {
         });
     }
 
-    fn overflow(&self, qos: Qos, message: Option<&Arc<Message>>, effects: &mut Vec<Effect>) {
+    fn overflow(&self, qos: Qos, lost: Overflow, topic: Option<Topic>, effects: &mut Vec<Effect>) {
         effects.push(Effect::Overflowed {
             session: self.session(),
             qos,
-            message: message.cloned(),
+            lost,
+            topic,
         });
     }
 

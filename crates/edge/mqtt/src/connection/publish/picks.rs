@@ -39,6 +39,7 @@ impl Shard {
     pub(super) fn keep_picks(&mut self, seat: Seat, number: u64, matched: &Arc<Matched>) {
         let inbox = self.edge.services.inbox.clone();
         let seed = self.next_seed();
+        self.leave_out_groups_once(seat, number, matched);
         let Some(session) = self.publisher(seat) else {
             return;
         };
@@ -63,6 +64,21 @@ impl Shard {
             Completion::Picked(number, orphan, result)
         });
         inbox.store_picks(&reference, key, &stored, done);
+    }
+
+    /// Counts the groups beyond `MaxGroupFanout`, unless members were chosen before: a publish is matched again when
+    /// routes change, and when its client repeats it.
+    fn leave_out_groups_once(&mut self, seat: Seat, number: u64, matched: &Matched) {
+        let Some(session) = self.publisher(seat) else {
+            return;
+        };
+        let max = session.tenant.settings.load().max_group_fanout as usize;
+        if let Some(waiting) = session.inbound.get(number)
+            && waiting.picks.is_none()
+        {
+            let topic = waiting.publication.message.topic.clone();
+            self.leave_out_groups(seat, &topic, matched, max);
+        }
     }
 
     /// The chosen members have been stored, or that failed.

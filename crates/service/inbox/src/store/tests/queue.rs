@@ -83,7 +83,8 @@ fn a_full_queue_refuses_the_newest_and_says_so() {
     assert!(matches!(
         &effects[..],
         [Effect::Overflowed {
-            message: Some(_),
+            lost: crate::store::Overflow::Newest,
+            topic: Some(_),
             ..
         }]
     ));
@@ -187,4 +188,15 @@ fn expired_messages_are_named_unless_their_delivery_may_have_begun() {
         panic!("not entries");
     };
     assert_eq!((deliveries.len(), expired, next), (1, vec![2], 3));
+}
+
+#[test]
+fn a_message_for_a_group_is_reported_if_its_member_has_ended() {
+    let mut bed = Bed::new(Store::default());
+    let opened = attached(bed.apply(Command::Attach(Box::new(attach_at(10)))));
+    let mut late = insert(opened.incarnation + 1, "a", Qos::AtLeastOnce);
+    assert_eq!(bed.apply(Command::Insert(late.clone())).1, []);
+    late.targets[0].header.group = bifrust_model::TopicFilter::new("$share/g/t".into()).ok();
+    let (_, effects) = bed.apply(Command::Insert(late));
+    assert!(matches!(&effects[..], [Effect::MemberEnded { .. }]));
 }

@@ -1,0 +1,173 @@
+//! Counts and reports what persistent sessions lose. Effects reach only the leader of a range, so each loss counts on
+//! one node.
+
+use std::fmt::Arguments;
+use std::sync::Arc;
+
+use bifrust_model::{
+    ClientInfo, Event, EventKind, Message, Protocol, Qos, SessionKey, Tenant, TenantNumber, Topic,
+    TopicFilter,
+};
+
+use super::Hub;
+use crate::Loss;
+use crate::store::{Discarded, EndCause, Overflow};
+
+impl Hub {
+    /// Reports the end of a session that has no connection which could report it.
+    pub(super) fn ended(&self, session: &SessionKey, cause: EndCause, queued: u32) {
+        let kind = EventKind::MqttSessionStop;
+        let cause = match cause {
+            EndCause::Expired => "its client did not come back within the session expiry",
+            EndCause::CleanStart => "its client connected with Clean Start",
+            EndCause::ConnectionLost => "its connection was lost and its session expiry is 0",
+            EndCause::Operator => "an operator ended it",
+        };
+        self.lost(
+            session,
+            Some(kind),
+            None,
+            format_args!("the session ended with {queued} messages in its queue: {cause}"),
+        );
+        self.reporting.events.emit(kind, || {
+            self.event(kind, session).detail(format!(
+                "session {:?} has ended with {queued} messages in its queue: {cause}",
+                session.client
+            ))
+        });
+    }
+
+    /// Counts and reports messages deleted with their session.
+    pub(super) fn discarded(&self, session: &SessionKey, messages: Vec<Discarded>) {
+        let now_ms = self.clock.now_ms();
+        for message in messages {
+            if message.expires_ms.is_some_and(|at| at <= now_ms) {
+                self.reporting.metrics.expired.add(1);
+                continue;
+            }
+            self.reporting.metrics.session_ended.add(1);
+            let kind = dropped_kind(message.qos);
+            let why = format_args!("the session ended before its client acknowledged the message");
+            self.lost(session, Some(kind), Some(&message.topic), why);
+            self.reporting.events.emit(kind, || {
+                let mut event = self.event(kind, session);
+                event.topic = Topic::new(message.topic.into()).ok();
+                event.detail(format!(
+                    "session {:?} ended before its client acknowledged the message",
+                    session.client
+                ))
+            });
+        }
+    }
+
+    /// Counts messages that expired in a queue. They have no events.
+    pub(crate) fn expired(&self, session: &SessionKey, messages: u64) {
+        self.reporting.metrics.expired.add(messages);
+        let why = format_args!("{messages} messages expired in the session's queue");
+        self.lost(session, None, None, why);
+    }
+
+    /// Counts and reports a message of a group whose member's session ended before it was queued.
+    pub(super) fn member_ended(
+        &self,
+        tenant: TenantNumber,
+        message: &Message,
+        group: &TopicFilter,
+    ) {
+        if let Some(tenant) = self.tenants.tenant(tenant) {
+            self.unfinished(&tenant, message, group, "its member's session has ended");
+        }
+    }
+
+    /// Counts and reports a message of a group that no other member gets.
+    pub(super) fn unfinished(
+        &self,
+        tenant: &Tenant,
+        message: &Message,
+        group: &TopicFilter,
+        detail: &str,
+    ) {
+        self.reporting.metrics.unfinished.add(1);
+        let kind = dropped_kind(message.qos);
+        self.reporting.events.emit(kind, || {
+            Event::new(kind, self.clock.event_stamp())
+                .tenant(&tenant.name)
+                .topic(&message.topic)
+                .detail(format!("{group}: {detail}"))
+        });
+    }
+
+    fn lost(
+        &self,
+        session: &SessionKey,
+        kind: Option<EventKind>,
+        topic: Option<&str>,
+        why: Arguments<'_>,
+    ) {
+        if let Some(observe) = self.losses.get()
+            && let Some(tenant) = self.tenants.tenant(session.tenant)
+        {
+            observe(Loss {
+                tenant: &tenant.name,
+                client: Some(&session.client),
+                kind,
+                topic,
+                why,
+            });
+        }
+    }
+
+    /// Creates an event with the tenant and client id of the session.
+    fn event(&self, kind: EventKind, session: &SessionKey) -> Event {
+        let event = Event::new(kind, self.clock.event_stamp());
+        let Some(tenant) = self.tenants.tenant(session.tenant) else {
+            return event;
+        };
+        // Effects do not carry the user, and a session does not store its client's address and protocol version.
+        event.client(&Arc::new(ClientInfo {
+            tenant: tenant.name.clone(),
+            user: None,
+            client: session.client.clone(),
+            peer: None,
+            protocol: Protocol::V5,
+        }))
+    }
+
+    pub(super) fn overflowed(
+        &self,
+        session: &SessionKey,
+        qos: Qos,
+        lost: Overflow,
+        topic: Option<Topic>,
+    ) {
+        self.reporting.metrics.overflowed(qos, lost);
+        let what = match lost {
+            Overflow::Newest => "refused the newest",
+            Overflow::Oldest => "removed its oldest",
+        };
+        let level = qos.level();
+        self.lost(
+            session,
+            Some(EventKind::Overflowed),
+            topic.as_ref().map(Topic::as_str),
+            format_args!("the session's queue is full and {what} QoS {level} message"),
+        );
+        self.reporting.events.emit(EventKind::Overflowed, || {
+            let mut event = self.event(EventKind::Overflowed, session);
+            event.topic = topic;
+            event.detail(format!(
+                "the queue of session {:?} is full and {what} QoS {level} message",
+                session.client
+            ))
+        });
+    }
+}
+
+/// The kind of event for a message that did not reach a receiver.
+fn dropped_kind(qos: Qos) -> EventKind {
+    match qos {
+        Qos::AtMostOnce => EventKind::Qos0Dropped,
+        Qos::AtLeastOnce => EventKind::Qos1Dropped,
+        Qos::ExactlyOnce => EventKind::Qos2Dropped,
+    }
+}
