@@ -79,7 +79,7 @@ fn suspensions_and_revoked_rights_reach_the_clients_of_all_nodes_within_a_second
 #[test]
 fn a_node_that_was_away_has_all_changes_before_it_serves() {
     let (mut cluster, apis) = three();
-    assert_eq!(nodes::status(&cluster)["version"], 3);
+    until("version 4", || nodes::status(&cluster)["version"] == 4);
     for user in ["deleted/u", "suspended/u"] {
         run(&apis[0], &format!("user add --user {user}"), "secret");
     }
