@@ -238,7 +238,8 @@ fn an_operator_lets_nodes_leave_and_puts_them_out() {
         .as_str()
         .expect("an id")
         .to_owned();
-    let evicted = steer(&nodes[0], &["evict", &out[..12]]);
+    // Two of three nodes would be gone.
+    let evicted = steer(&nodes[0], &["evict", &out[..12], "--force"]);
     assert_eq!(evicted.code, 0, "{}", evicted.stderr);
     assert_eq!(nodes[2].wait_end(formed_within()).code(), Some(5));
     wait_for(

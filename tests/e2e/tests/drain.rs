@@ -1,11 +1,15 @@
-//! `bifrust cluster drain` and `resume`: a node moves its clients to the others before it is stopped.
+//! `bifrust cluster drain` and `resume`: a node moves its clients to the others before it is stopped. Drains, leaves
+//! and evictions keep the majority of each range.
 
+use std::thread;
 use std::time::{Duration, Instant};
 
-use bifrust_e2e::nodes::{status, wait_for, wait_for_voters};
+use bifrust_e2e::api::Api;
+use bifrust_e2e::broker::{Output, run_cli};
+use bifrust_e2e::nodes::{in_state, status, wait_for, wait_for_voters};
 use bifrust_e2e::wire::Properties;
 use bifrust_e2e::{Broker, Client, Connect, Packet, Property, Publish, Received, Version};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const WITHIN: Duration = Duration::from_secs(30);
 
@@ -14,6 +18,13 @@ fn cluster() -> Broker {
     let config = "[listen]\nadvertise = \"127.0.0.1\"\n";
     let broker = Broker::builder().nodes(3).config(config).start();
     wait_for_voters(&broker);
+    for node in 0..3 {
+        let began = Instant::now();
+        while Api::at(broker.api_of(node)).get("/v1/cluster").ok()["version"] != 4 {
+            assert!(began.elapsed() < WITHIN, "the record of maintenance is off");
+            thread::sleep(Duration::from_millis(50));
+        }
+    }
     broker
 }
 
@@ -89,4 +100,100 @@ fn a_node_without_others_is_not_drained() {
     let broker = Broker::builder().nodes(1).start();
     let (code, told) = command(&broker, "drain");
     assert!(code != 0 && told.contains("no cluster"), "{code} {told}");
+}
+
+/// Runs `bifrust cluster` with these words for one of the nodes.
+fn steer(broker: &Broker, node: usize, words: &str) -> Output {
+    let line = format!("cluster --api {} {words}", broker.api_of(node));
+    run_cli(&line.split(' ').collect::<Vec<_>>(), "")
+}
+
+fn id_of(broker: &Broker, node: usize) -> String {
+    let seen = Api::at(broker.api_of(node)).get("/v1/cluster").ok();
+    seen["node"].as_str().expect("an id").to_owned()
+}
+
+#[track_caller]
+fn succeeds(broker: &Broker, node: usize, words: &str) -> String {
+    let output = steer(broker, node, words);
+    assert_eq!(output.code, 0, "{output:?}");
+    output.stdout
+}
+
+#[track_caller]
+fn is_refused(broker: &Broker, node: usize, words: &str, because: &str) {
+    let output = steer(broker, node, words);
+    assert!(
+        output.code == 1 && output.stderr.contains(because),
+        "{output:?}"
+    );
+}
+
+#[test]
+fn one_of_three_nodes_is_in_maintenance_until_it_is_resumed_or_restarted() {
+    let mut broker = cluster();
+    // Both requests are under way at once.
+    let answers = thread::scope(|scope| {
+        let ask = |api| scope.spawn(move || Api::at(api).post("/v1/cluster/drain/500", &json!({})));
+        let asked = [1, 2].map(|node| ask(broker.api_of(node)));
+        asked.map(|asked| asked.join().expect("an answer").status)
+    });
+    let (first, second) = match answers {
+        [204, 409] => (1, 2),
+        [409, 204] => (2, 1),
+        other => panic!("{other:?}"),
+    };
+    let because = format!("node {} is in maintenance", id_of(&broker, first));
+    is_refused(&broker, second, "drain --timeout 1s", &because);
+    is_refused(&broker, second, "leave", &because);
+    let evict = format!("evict {}", id_of(&broker, second));
+    is_refused(&broker, 0, &evict, &because);
+    assert!(broker.ask_api("POST", "/cluster/leave").contains(&because));
+    assert_eq!(Api::at(broker.api_of(second)).get("/readyz").status, 200);
+
+    // A drain that waits begins when the other one is over.
+    thread::scope(|scope| {
+        let waiting = scope.spawn(|| succeeds(&broker, second, "drain --timeout 100s"));
+        succeeds(&broker, first, "resume");
+        assert!(waiting.join().expect("it ends").contains("can be stopped"));
+    });
+    broker.stop_nodes(&[second], false);
+    is_refused(&broker, first, "leave", "does not answer");
+    broker.restart_nodes(&[second]).expect("it starts");
+    succeeds(&broker, first, "drain --timeout 100s");
+}
+
+#[test]
+fn forced_drains_move_all_leads_to_the_third_node_and_sigterm_is_never_refused() {
+    let mut broker = cluster();
+    for node in [1, 2] {
+        let told = succeeds(&broker, node, "drain --force --timeout 100s");
+        assert!(!told.contains("can be stopped"), "{told}");
+    }
+    wait_for(&broker, WITHIN, "all leads on one node", |seen| {
+        own(seen)["leads"] == own(seen)["ranges"]
+    });
+    is_refused(&broker, 1, "drain --timeout 1s", "is in maintenance");
+
+    // Nodes that are down are evicted without a majority.
+    let [stopped, killed] = [1, 2].map(|node| id_of(&broker, node));
+    broker.stop_nodes(&[1], false);
+    broker.kill_nodes(&[2]);
+    for node in [killed, stopped] {
+        succeeds(&broker, 0, &format!("evict {node}"));
+    }
+    assert_eq!(in_state(&status(&broker), "evicted").len(), 2);
+}
+
+#[test]
+fn a_node_that_has_just_failed_counts_before_it_is_declared_down() {
+    let mut broker = cluster();
+    broker.kill_nodes(&[2]);
+    is_refused(&broker, 1, "leave", "majority");
+    let api = Api::at(broker.api_of(1));
+    api.post("/v1/cluster/leave?force=maybe", &json!({}))
+        .problem(400);
+    assert_eq!(broker.ask_api("POST", "/cluster/drain/500?force=true"), "");
+    assert_eq!(broker.ask_api("GET", "/readyz"), "draining\n");
+    succeeds(&broker, 1, "leave --force");
 }

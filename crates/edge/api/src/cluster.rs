@@ -3,18 +3,20 @@
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use axum::extract::State;
 use axum::http::StatusCode;
 use bifrust_cluster::{Cluster, Departure, EvictError, Host, MemberStanding, NodeId, Status};
 use bifrust_kv::Hosted;
-use serde::Serialize;
-use utoipa::ToSchema;
+use bifrust_registry::MAINTENANCE_PROTOCOL;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use crate::extract::{Json, Path};
+use crate::extract::{Json, Path, Query};
+use crate::maintenance::{Gatekeeper, OR_FORCE};
 use crate::problem::Problem;
 use crate::v1::Routes;
 
@@ -52,6 +54,8 @@ struct Inner {
     replicas_differ: AtomicBool,
     share: OnceLock<Box<ShareData>>,
     drains: OnceLock<Box<dyn Drains>>,
+    /// Weak, because it holds the links, which hold this slot.
+    gatekeeper: OnceLock<Weak<Gatekeeper>>,
 }
 
 struct RefusedLink {
@@ -108,6 +112,43 @@ impl ClusterSlot {
         ))
     }
 
+    pub(crate) fn set_gatekeeper(&self, gatekeeper: Weak<Gatekeeper>) {
+        let _ = self.0.gatekeeper.set(gatekeeper); // There is one call.
+    }
+
+    /// `None` until the node has opened shared ranges.
+    fn gatekeeper(&self) -> Result<Option<Arc<Gatekeeper>>, Problem> {
+        let gatekeeper = self.0.gatekeeper.get();
+        gatekeeper.map(|it| it.upgrade().ok_or(GONE)).transpose()
+    }
+
+    /// Runs `stop` unless a range needs `node`, which is this one if it is `None`.
+    async fn let_stop(
+        &self,
+        node: Option<NodeId>,
+        Forced { force }: Forced,
+        stop: impl Future<Output = Result<(), Problem>>,
+    ) -> Result<StatusCode, Problem> {
+        let (status, _) = self.cluster()?.status().await.map_err(|_| GONE)?;
+        let node = node.unwrap_or(status.own.node.id);
+        let is_forced = force.unwrap_or_default();
+        let may_vote = status.members.iter().any(|member| {
+            let is_alive = member.standing == MemberStanding::Alive;
+            member.host.node.id == node && member.host.shares_data() && is_alive
+        });
+        match self.gatekeeper()? {
+            Some(gatekeeper) => gatekeeper.let_stop(node, is_forced, stop).await?,
+            None if may_vote && !is_forced && status.version() >= Some(MAINTENANCE_PROTOCOL) => {
+                return Err(Problem::conflict(format!(
+                    "this node is starting or has data of its own, so it cannot tell whether the cluster needs node \
+                     {node}; ask another node, {OR_FORCE}"
+                )));
+            }
+            None => stop.await?,
+        }
+        Ok(StatusCode::NO_CONTENT)
+    }
+
     fn waiting(&self) -> MutexGuard<'_, Option<String>> {
         (self.0.waiting.lock()).unwrap_or_else(PoisonError::into_inner)
     }
@@ -162,7 +203,7 @@ pub(crate) fn routes() -> Routes {
         .routes(routes!(evict_node))
 }
 
-const GONE: Problem = Problem::fixed(
+pub(crate) const GONE: Problem = Problem::fixed(
     StatusCode::GONE,
     "this node takes no part in its cluster any more, and stops",
 );
@@ -302,26 +343,39 @@ pub(crate) async fn get_cluster(State(slot): State<ClusterSlot>) -> Result<Json<
     }))
 }
 
+#[derive(Clone, Copy, Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct Forced {
+    /// Act even if a range would lose its majority.
+    force: Option<bool>,
+}
+
 /// Move the clients and leaderships of this node to other nodes
 ///
-/// The node accepts no clients until it is resumed or restarted.
+/// The node accepts no clients until it is resumed or restarted. Answers 409 if a range would lose its majority when
+/// the node stops. Repeat the request to check that again.
 #[utoipa::path(post, path = "/v1/cluster/drain/{rate}", tag = "cluster", security(("key" = ["operator"])),
-    params(("rate" = u32, Path, minimum = 1, description = "Clients to move per second.")),
+    params(("rate" = u32, Path, minimum = 1, description = "Clients to move per second."), Forced),
     responses((status = 204, description = "The drain has begun")))]
 pub(crate) async fn drain_node(
     State(slot): State<ClusterSlot>,
     Path(clients_per_second): Path<NonZeroU32>,
+    Query(forced): Query<Forced>,
 ) -> Result<StatusCode, Problem> {
-    let begun = slot.drains()?.begin(clients_per_second);
-    begun.map_err(|why| Problem::new(StatusCode::CONFLICT, why))?;
-    Ok(StatusCode::NO_CONTENT)
+    let drains = slot.drains()?;
+    let begin = async { drains.begin(clients_per_second).map_err(Problem::conflict) };
+    slot.let_stop(None, forced, begin).await
 }
 
 /// Let this node accept clients again
 #[utoipa::path(post, path = "/v1/cluster/resume", tag = "cluster", security(("key" = ["operator"])),
     responses((status = 204, description = "The node accepts clients")))]
 pub(crate) async fn resume_node(State(slot): State<ClusterSlot>) -> Result<StatusCode, Problem> {
-    slot.drains()?.end();
+    let drains = slot.drains()?;
+    match slot.gatekeeper()? {
+        Some(gatekeeper) => gatekeeper.resume(|| drains.end()).await,
+        None => drains.end(),
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -339,22 +393,30 @@ pub(crate) async fn share_data(State(slot): State<ClusterSlot>) -> Result<Status
 }
 
 /// Make this node leave its cluster and stop
-#[utoipa::path(post, path = "/v1/cluster/leave", tag = "cluster", security(("key" = ["admin"])),
+///
+/// Answers 409 if a range would lose its majority.
+#[utoipa::path(post, path = "/v1/cluster/leave", tag = "cluster", security(("key" = ["admin"])), params(Forced),
     responses((status = 204, description = "The node is stopping")))]
-pub(crate) async fn leave_cluster(State(slot): State<ClusterSlot>) -> Result<StatusCode, Problem> {
-    slot.cluster()?.leave().await.map_err(|_| GONE)?;
-    Ok(StatusCode::NO_CONTENT)
+pub(crate) async fn leave_cluster(
+    State(slot): State<ClusterSlot>,
+    Query(forced): Query<Forced>,
+) -> Result<StatusCode, Problem> {
+    let cluster = slot.cluster()?;
+    let leave = async { cluster.leave().await.map_err(|_| GONE) };
+    slot.let_stop(None, forced, leave).await
 }
 
 /// Evict another node
 ///
-/// It stops if it still runs, and the others no longer wait for it.
+/// It stops if it still runs, and the others replace its copies of the data at once. Answers 409 if it runs and a range
+/// would lose its majority.
 #[utoipa::path(delete, path = "/v1/cluster/nodes/{node}", tag = "cluster", security(("key" = ["admin"])),
-    params(("node" = String, Path, pattern = "^[0-9a-f]{32}$", description = "The id of the node.")),
+    params(("node" = String, Path, pattern = "^[0-9a-f]{32}$", description = "The id of the node."), Forced),
     responses((status = 204, description = "The node was evicted")))]
 pub(crate) async fn evict_node(
     State(slot): State<ClusterSlot>,
     Path(node): Path<String>,
+    Query(forced): Query<Forced>,
 ) -> Result<StatusCode, Problem> {
     let cluster = slot.cluster()?;
     let is_id = node.len() == 32 && node.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -363,17 +425,16 @@ pub(crate) async fn evict_node(
         StatusCode::BAD_REQUEST,
         "a node's id has 32 hex digits; GET /cluster lists them",
     ))?;
-    match cluster.evict(NodeId(id)).await.map_err(|_| GONE)? {
-        Ok(()) => Ok(StatusCode::NO_CONTENT),
-        Err(EvictError::Unknown) => Err(Problem::fixed(
-            StatusCode::NOT_FOUND,
-            "no such node is known",
-        )),
-        Err(EvictError::Own) => Err(Problem::fixed(
-            StatusCode::CONFLICT,
-            "a node cannot evict itself; use `bifrust cluster leave`",
-        )),
+    let refusal = |why: EvictError| match why {
+        EvictError::Unknown => Problem::not_found(why.to_string()),
+        EvictError::Own => Problem::conflict(why.to_string()),
+    };
+    let (status, _) = cluster.status().await.map_err(|_| GONE)?;
+    if status.own.node.id == NodeId(id) {
+        return Err(refusal(EvictError::Own));
     }
+    let evict = async { (cluster.evict(NodeId(id)).await.map_err(|_| GONE)?).map_err(refusal) };
+    slot.let_stop(Some(NodeId(id)), forced, evict).await
 }
 
 #[cfg(test)]

@@ -31,6 +31,18 @@ pub struct Lacking {
     pub nodes: BTreeSet<NodeId>,
 }
 
+/// A range that would have no majority without a node.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Shortfall {
+    pub(crate) service: String,
+    /// Number of its voters.
+    pub(crate) voters: usize,
+    /// Its other voters that are in maintenance.
+    pub(crate) in_maintenance: Vec<NodeId>,
+    /// Its other voters that do not answer, or have no replica of it.
+    pub(crate) silent: Vec<NodeId>,
+}
+
 /// Ids as nodes report them, in hex.
 fn ids(nodes: &[String]) -> impl Iterator<Item = NodeId> {
     (nodes.iter()).filter_map(|id| u128::from_str_radix(id, 16).ok().map(NodeId))
@@ -83,6 +95,30 @@ impl Replicas {
     /// Whether a range has a replica on `node`.
     pub fn are_on(&self, node: NodeId) -> bool {
         self.ranges().flat_map(holders).any(|one| one == node)
+    }
+
+    /// A range in which `node` votes, and which would have no majority without it and the nodes `in_maintenance`.
+    pub(crate) fn shortfall(&self, node: NodeId, in_maintenance: &[NodeId]) -> Option<Shortfall> {
+        self.reports.values().find_map(|reports| {
+            let range = best(reports).filter(|range| ids(&range.voters).any(|one| one == node))?;
+            let others = || ids(&range.voters).filter(|one| *one != node);
+            let (answering, silent): (Vec<_>, _) =
+                others().partition(|one| reports.contains_key(one));
+            let (in_maintenance, staying): (_, Vec<_>) =
+                (answering.into_iter()).partition(|one| in_maintenance.contains(one));
+            // During a change of replicas, the old and the new voters each need a majority.
+            let has_majority = |left_out: &[String]| {
+                let votes = |one: &&NodeId| ids(left_out).all(|other| other != **one);
+                2 * staying.iter().filter(votes).count() + left_out.len() > range.voters.len()
+            };
+            let is_safe = has_majority(&range.joining) && has_majority(&range.leaving);
+            (!is_safe).then(|| Shortfall {
+                service: range.service.clone(),
+                voters: range.voters.len(),
+                in_maintenance,
+                silent,
+            })
+        })
     }
 
     /// The copies that are lacking, of the ranges that `newcomer` takes. `takes` tells whether a node takes new replicas

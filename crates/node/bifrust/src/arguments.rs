@@ -429,20 +429,28 @@ pub(crate) enum ClusterCommand {
     Repair(crate::cluster::repair::RepairArguments),
     /// Move the node's clients and leaderships to the other nodes, then say that it can be stopped
     ///
-    /// The node accepts no clients until `resume`, or until it is started again.
+    /// The node accepts no clients until `resume`, or until it is started again. The drain waits with its beginning
+    /// while a range would lose its majority without the node.
     Drain {
         /// Number of clients to move per second
         #[arg(long, value_name = "N", default_value = "500")]
         rate: NonZeroU32,
-        /// Maximum time to wait, such as 90s; the drain goes on after it [default: no limit for the clients, then 15s
-        /// for the other nodes to have all data]
+        /// Maximum time to wait, such as 90s; a drain that has begun goes on after it [default: no limit for the
+        /// clients, 15s for a majority without this node]
         #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
         timeout: Option<std::time::Duration>,
+        /// Drain even if a range loses its majority when the node stops
+        #[arg(long)]
+        force: bool,
     },
     /// Let a node that was drained accept clients again
     Resume,
     /// Let the node leave: the others no longer wait for it, and it stops
-    Leave,
+    Leave {
+        /// Leave even if a range loses its majority
+        #[arg(long)]
+        force: bool,
+    },
     /// Let the cluster go on after the nodes with most copies of some data were lost for good
     ///
     /// Shows what would be lost, and asks. Then the nodes that do not answer are given up, each range without a
@@ -458,6 +466,9 @@ pub(crate) enum ClusterCommand {
     Evict {
         /// Id of the node as `status` shows it, or a unique beginning of that id
         node: String,
+        /// Evict a running node even if a range loses its majority
+        #[arg(long)]
+        force: bool,
     },
 }
 

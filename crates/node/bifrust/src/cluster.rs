@@ -1,17 +1,17 @@
 //! `bifrust cluster`: queries and commands for a running node.
 
 mod check;
+mod drain;
 pub(crate) mod repair;
 
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::net::SocketAddr;
-use std::num::NonZeroU32;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow};
 use serde::Deserialize;
+use ureq::http::Method;
 
 use crate::arguments::{ClusterArguments, ClusterCommand};
 use crate::manage::Client;
@@ -21,19 +21,19 @@ pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
     let told = match &arguments.command {
         ClusterCommand::Status { json: true } => format!("{}\n", node.get("cluster", &[])?),
         ClusterCommand::Status { json: false } => status(&node)?.in_words(),
-        ClusterCommand::Drain { rate, timeout } => {
-            drain(&node, *rate, *timeout)?;
-            "this node can be stopped: it has no clients, and the other nodes have its data\n"
-                .to_owned()
-        }
+        ClusterCommand::Drain {
+            rate,
+            timeout,
+            force,
+        } => drain::run(&node, *rate, *timeout, *force)?.to_owned(),
         ClusterCommand::Check { json } => return check::run(&node.with_v1(), *json),
         ClusterCommand::Repair(repair) => return repair::run(&node.with_v1(), repair),
         ClusterCommand::Resume => {
             node.post("cluster/resume", None)?;
             "this node accepts clients\n".to_owned()
         }
-        ClusterCommand::Leave => {
-            node.post("cluster/leave", None)?;
+        ClusterCommand::Leave { force } => {
+            node.send(Method::POST, "cluster/leave", &forced(*force), None)?;
             "the node has left its cluster and is stopping; if it is started again, it joins \
              again\n"
                 .to_owned()
@@ -45,10 +45,10 @@ pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
              join it as docs/cluster.md describes\n"
                 .to_owned()
         }
-        ClusterCommand::Evict { node: named } => {
+        ClusterCommand::Evict { node: named, force } => {
             let cluster = status(&node)?;
             let id = cluster.meant(named)?;
-            node.delete(&format!("cluster/nodes/{id}"), &[])?;
+            node.delete(&format!("cluster/nodes/{id}"), &forced(*force))?;
             format!(
                 "node {id} was removed from the cluster; if it is started again, it joins again\n"
             )
@@ -62,59 +62,9 @@ fn status(node: &Client) -> anyhow::Result<Cluster> {
     serde_json::from_value(node.get("cluster", &[])?).context("could not read the node's answer")
 }
 
-/// Time between two looks at a node that is being drained.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-
-/// How long a drained node may wait for the other nodes to do without it, unless `--timeout` is given.
-const OTHERS_WITHIN: Duration = Duration::from_secs(15);
-
-/// Returns when the node can be stopped.
-fn drain(node: &Client, rate: NonZeroU32, timeout: Option<Duration>) -> anyhow::Result<()> {
-    let started = Instant::now();
-    node.post(&format!("cluster/drain/{rate}"), None)?;
-    let (mut has_begun, mut told, mut done_since) = (false, None, None);
-    loop {
-        if let Some(timeout) = timeout.filter(|timeout| started.elapsed() > *timeout) {
-            bail!(
-                "the drain has not ended within {}; it goes on until the node stops or `bifrust cluster resume` is run",
-                humantime::format_duration(timeout)
-            );
-        }
-        let cluster = status(node)?;
-        let own = cluster.nodes.iter().find(|one| one.id == cluster.node);
-        let own = own.ok_or_else(|| anyhow!("the node does not list itself"))?;
-        if !own.draining {
-            // The node publishes that it is draining within a second.
-            if has_begun {
-                bail!("the node accepts clients again: `bifrust cluster resume` was run");
-            }
-            std::thread::sleep(LOOK_EVERY);
-            continue;
-        }
-        has_begun = true;
-        if (cluster.clients, own.leads) == (Some(0), 0) {
-            if cluster.may_fail != Some(0) || own.ranges == 0 {
-                return Ok(());
-            }
-            let waited = done_since.get_or_insert_with(Instant::now).elapsed();
-            if timeout.is_none() && waited > OTHERS_WITHIN {
-                bail!(
-                    "this node has no clients any more, but the others need it to store data: a cluster needs more than \
-                     half of the nodes with its data; start or add others, or run `bifrust cluster resume`"
-                );
-            }
-        } else {
-            done_since = None;
-            let left = (cluster.clients.unwrap_or_default(), own.leads);
-            if told.replace(left) != Some(left) {
-                eprintln!(
-                    "{} clients and the lead of {} ranges are left",
-                    left.0, left.1
-                );
-            }
-        }
-        std::thread::sleep(LOOK_EVERY);
-    }
+/// The query of a command with `--force`. Older nodes know no such parameter, so it is sent only if needed.
+fn forced(force: bool) -> [(&'static str, Option<&'static str>); 1] {
+    [("force", force.then_some("true"))]
 }
 
 #[derive(Deserialize)]

@@ -299,6 +299,12 @@ fn open(
         background.handle.spawn(leaders);
         let version = Version::new(part.cluster(), &store, &ranges, &services.registry);
         background.handle.spawn(version.run());
+        background.handle.spawn(bifrust_api::Gatekeeper::start(
+            &node.cluster_slot,
+            part.cluster().clone(),
+            nodes.clone(),
+            services.registry.clone(),
+        ));
         sharing::wait_for_ranges(part.cluster(), expect, is_creator, &node.cluster_slot);
         registry::wait_until_read(&services.registry);
         if let Some(mark) = fetching {

@@ -17,6 +17,7 @@ use crate::tenants::Tenants;
 use crate::{Config, OpenError, PROTOCOL, RegistryError, Then};
 
 pub(crate) mod declare;
+pub(crate) mod maintenance;
 pub(crate) mod metering;
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use bifrust_model::fuzz::check_record;
 use bytes::Bytes;
 
 use crate::schema::history::{self, Head};
-use crate::schema::{command::Command, item, sequence, tenant};
+use crate::schema::{command::Command, item, maintenance, sequence, tenant};
 use crate::store::{Answer, Query, Reply};
 
 /// Any bytes decode to a key or record that encodes to the same bytes, or are rejected.
@@ -23,6 +23,7 @@ pub fn check_records(bytes: &[u8]) {
     check_record(&bytes, Query::decode, Query::encode);
     check_record(&bytes, Answer::decode, Answer::encode);
     check_record(&bytes, item::decode, item::encode);
+    check_record(&bytes, maintenance::decode, maintenance::encode);
     check_record(&bytes, history::decode, history::encode);
     check_record(&bytes, Head::read, Head::write);
     check_record(&bytes, sequence::decode, |last| sequence::encode(*last));

@@ -1,5 +1,5 @@
 //! Tenants with their numbers, what operators declare (settings, quotas, users, API keys, placement rules), the
-//! records of metering, and whether this node may accept clients.
+//! records of metering, the nodes in maintenance, and whether this node may accept clients.
 //!
 //! ```text
 //! connection --tenant(name)--> known? --yes--> Arc<Tenant>, no lock
@@ -26,6 +26,7 @@ mod follow;
 pub mod fuzz;
 mod items;
 mod lease;
+mod maintenance;
 mod metering;
 mod overrides;
 mod quota;
@@ -39,6 +40,7 @@ pub use bifrust_fair_queue::{Weight, WeightError};
 pub use bifrust_kv::Then;
 pub use client::Registry;
 pub use client::declare::{CHANGES_MAX, ITEM_BYTES_MAX};
+pub use client::maintenance::MaintenanceError;
 pub use client::metering::MeteringError;
 pub use config::Config;
 pub use declared::{
@@ -47,6 +49,7 @@ pub use declared::{
 pub use error::{ChangeError, OpenError, RegistryError};
 pub use items::{Changed, Watcher};
 pub use lease::{AlwaysHeld, NodeLease};
+pub use maintenance::{Maintenance, MaintenanceEntry};
 pub use metering::{Metered, Record, RecordsWanted, Report, TenantUse};
 pub use overrides::{OverrideError, Overrides};
 pub use quota::{Limits, Quota, Unit, UnknownQuota};
@@ -60,6 +63,9 @@ use bytes::Bytes;
 /// The cluster version that declared changes and metering need. Programs of version 2 share data, but cannot read
 /// these commands.
 pub const PROTOCOL: u16 = 3;
+
+/// The cluster version that the record of the nodes in maintenance needs.
+pub const MAINTENANCE_PROTOCOL: u16 = 4;
 
 /// Applies the commands of this service to its rows, for a backup of a node that is not running.
 pub fn coprocessor() -> impl bifrust_kv::Coprocessor {

@@ -9,10 +9,11 @@ use bytes::Bytes;
 use self::declare::Draft;
 use crate::schema::command::Command;
 use crate::schema::item::{Id, Stored};
-use crate::{Record, RecordsWanted};
+use crate::{Maintenance, Record, RecordsWanted};
 
 mod changes;
 mod declare;
+mod maintenance;
 pub(crate) mod metering;
 mod page;
 
@@ -84,6 +85,8 @@ pub(crate) enum Query {
     Items(Option<Bytes>),
     /// Reads records of metering.
     Records(RecordsWanted),
+    /// Reads the nodes in maintenance.
+    Maintenance,
     /// Reads tenants in the order of their names.
     Page {
         /// The last key that the previous page read.
@@ -106,6 +109,8 @@ pub(crate) enum Answer {
     Items(Vec<Row>),
     /// Some records of metering.
     Records(Vec<Record>),
+    /// The nodes in maintenance.
+    Maintenance(Maintenance),
     /// The history no longer has the revision.
     Forgotten,
     /// Some tenants, in the order of their names.
@@ -143,6 +148,7 @@ impl Coprocessor for Names {
             Query::Changes(after) => changes::since(read, after),
             Query::Items(after) => changes::items(read, after.as_deref()),
             Query::Records(wanted) => metering::read(read, wanted).map(Answer::Records),
+            Query::Maintenance => maintenance::read(read).map(Answer::Maintenance),
             Query::Page { after, limit } => {
                 let (tenants, next) = page::page(read, after.as_deref(), limit)?;
                 Ok(Answer::Page { tenants, next })
@@ -173,11 +179,11 @@ impl Coprocessor for Names {
         !matches!(command, Command::Declare { .. })
     }
 
-    /// An operator can delete a tenant, or remove a user or key, while the disk is nearly full.
+    /// An operator can delete a tenant, remove a user or key, or drain a node while the disk is nearly full.
     fn frees_space(command: &Command) -> bool {
         match command {
             Command::Declare { changes, .. } => changes.iter().all(|it| it.after.is_none()),
-            Command::FinishDeletion(_) => true,
+            Command::FinishDeletion(_) | Command::Maintain(_) => true,
             Command::NumberTenant { .. } | Command::Meter(_) => false,
         }
     }
@@ -198,6 +204,7 @@ fn apply(
         }
         Command::Declare { changes, bounds } => Draft::new(rows)?.declare(changes, bounds),
         Command::FinishDeletion(number) => Draft::new(rows)?.finish_deletion(number),
+        Command::Maintain(record) => maintenance::replace(rows, record),
         Command::Meter(report) => metering::add(rows, report).map(|()| Reply::Done),
     }
 }

@@ -103,3 +103,23 @@ fn ranges_cover_a_service_if_they_leave_no_gap() {
     assert!(!cover(&[]) && !cover(&[("0a", None)]));
     assert!(!cover(&[("", Some("0a")), ("0b", None)]));
 }
+
+#[test]
+fn a_node_may_stop_if_a_majority_answers_and_is_not_in_maintenance() {
+    let may_stop = |answering: &[u128], range: &Range, in_maintenance: &[u128]| {
+        let in_maintenance: Vec<_> = in_maintenance.iter().copied().map(NodeId).collect();
+        let found = agreed(answering, range).shortfall(NodeId(1), &in_maintenance);
+        found.is_none()
+    };
+    let (three, five) = (range(&[1, 2, 3], &[4]), range(&[1, 2, 3, 4, 5], &[]));
+    assert!(may_stop(&[1, 2, 3], &three, &[1, 4]));
+    assert!(!may_stop(&[1, 2, 3, 4], &three, &[2]));
+    assert!(!may_stop(&[1, 2, 4], &three, &[]), "a learner is no voter");
+    assert!(may_stop(&[1, 2, 3, 4, 5], &five, &[2]));
+    assert!(!may_stop(&[1, 2, 3, 4], &five, &[2]));
+    assert!(!may_stop(&[1, 2], &range(&[1, 2], &[]), &[]));
+    assert!(may_stop(&[1, 2], &range(&[2, 3, 4], &[1]), &[2]));
+    assert!(may_stop(&[1, 2, 3, 4], &changing(), &[]));
+    assert!(!may_stop(&[1, 2, 4], &changing(), &[]), "the old voters");
+    assert!(!may_stop(&[1, 2, 3], &changing(), &[]), "the new voters");
+}

@@ -4,7 +4,7 @@
 use std::num::NonZeroU32;
 use std::sync::{Arc, OnceLock, Weak};
 
-use bifrust_api::{Drains, Health};
+use bifrust_api::{Drains, Health, Readiness};
 use bifrust_cluster::{Cluster, HostView, RowKey, RowKind, RowName};
 use bifrust_model::{TenantName, record};
 use bifrust_mqtt::{Drain, ListenerKind, Mailboxes};
@@ -156,9 +156,14 @@ impl Drains for Drainer {
                 "no other node can be reached that could serve this node's clients".to_owned(),
             );
         }
+        let was_draining = self.health.readiness() == Readiness::Draining;
         self.set(&sharing, true);
         self.clients.begin(clients_per_second);
-        tracing::info!("this node moves its clients and the ranges that it leads to other nodes");
+        if !was_draining {
+            tracing::info!(
+                "this node moves its clients and the ranges that it leads to other nodes"
+            );
+        }
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::item::{self, Id};
 use super::metering::UseRecord;
-use super::tenant;
+use super::{maintenance, tenant};
 use crate::store::{Answer, Known, Row};
 
 const VERSION: u8 = 1;
@@ -28,6 +28,8 @@ struct Record {
     items: Vec<RowRecord>,
     #[prost(message, repeated, tag = "15")]
     records: Vec<UseRecord>,
+    #[prost(bytes = "bytes", tag = "16")]
+    maintenance: Bytes,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -52,6 +54,7 @@ const PAGE: u32 = 2;
 const ITEMS: u32 = 3;
 const FORGOTTEN: u32 = 4;
 const RECORDS: u32 = 16;
+const MAINTENANCE: u32 = 32;
 
 impl Wire for Answer {
     fn encode(&self) -> Bytes {
@@ -81,6 +84,11 @@ impl Wire for Answer {
                 .collect(),
                 ..Record::default()
             },
+            Self::Maintenance(record) => Record {
+                kind: MAINTENANCE,
+                maintenance: maintenance::encode(record),
+                ..Record::default()
+            },
             Self::Forgotten => Record {
                 kind: FORGOTTEN,
                 ..Record::default()
@@ -102,6 +110,7 @@ impl Wire for Answer {
             RECORDS => (record.records.into_iter().map(TryInto::try_into))
                 .collect::<Result<_, _>>()
                 .map(Self::Records),
+            MAINTENANCE => maintenance::decode(record.maintenance).map(Self::Maintenance),
             FORGOTTEN => Ok(Self::Forgotten),
             PAGE => {
                 let tenants = record.tenants.into_iter().map(known);
@@ -165,6 +174,7 @@ mod tests {
             any::<(u64, u64)>().prop_map(|(last, revision)| Answer::Last { last, revision }),
             prop::collection::vec(rows, 0..3).prop_map(Answer::Items),
             Just(Answer::Forgotten),
+            maintenance::tests::records().prop_map(Answer::Maintenance),
             page.prop_map(|(tenants, next)| Answer::Page {
                 tenants,
                 next: next.map(Bytes::from),

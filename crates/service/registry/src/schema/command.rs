@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::item::{self, ItemRecord};
 use super::metering::ReportRecord;
-use super::tenant;
-use crate::{Change, Report, Target};
+use super::{maintenance, tenant};
+use crate::{Change, Maintenance, Report, Target};
 
 const VERSION: u8 = 1;
 
@@ -26,6 +26,9 @@ pub(crate) enum Command {
     FinishDeletion(TenantNumber),
     /// Adds a report to the records of metering, unless it was added before.
     Meter(Report),
+    /// Replaces the nodes in maintenance, if their record still has this revision. Needs the cluster version
+    /// [`crate::MAINTENANCE_PROTOCOL`].
+    Maintain(Maintenance),
 }
 
 /// The bounds are in the command, so that all replicas use the same ones.
@@ -54,6 +57,8 @@ struct Record {
     number: u64,
     #[prost(message, optional, tag = "15")]
     report: Option<ReportRecord>,
+    #[prost(bytes = "bytes", tag = "16")]
+    maintenance: Bytes,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -75,6 +80,7 @@ const NUMBER_TENANT: u32 = 1;
 const DECLARE: u32 = 2;
 const FINISH_DELETION: u32 = 3;
 const METER: u32 = 16;
+const MAINTAIN: u32 = 32;
 
 impl Wire for Command {
     fn encode(&self) -> Bytes {
@@ -96,6 +102,11 @@ impl Wire for Command {
             Self::Meter(report) => Record {
                 kind: METER,
                 report: Some(report.into()),
+                ..Record::default()
+            },
+            Self::Maintain(record) => Record {
+                kind: MAINTAIN,
+                maintenance: maintenance::encode(record),
                 ..Record::default()
             },
             Self::FinishDeletion(number) => Record {
@@ -126,6 +137,7 @@ impl Wire for Command {
                 },
             }),
             FINISH_DELETION => tenant::checked_number(record.number).map(Self::FinishDeletion),
+            MAINTAIN => maintenance::decode(record.maintenance).map(Self::Maintain),
             METER => {
                 let report = record.report.ok_or(RecordError::Invalid("report"))?;
                 report.try_into().map(Self::Meter)
@@ -193,6 +205,7 @@ mod tests {
                 .prop_map(|(name, tenants_max)| Command::NumberTenant { name, tenants_max }),
             (prop::collection::vec(changes(), 0..3), bounds)
                 .prop_map(|(changes, bounds)| Command::Declare { changes, bounds }),
+            maintenance::tests::records().prop_map(Command::Maintain),
             (1..u64::MAX).prop_map(|number| Command::FinishDeletion(TenantNumber(number))),
         ]
     }

@@ -29,6 +29,7 @@ const PAGE: u32 = 2;
 const CHANGES: u32 = 3;
 const ITEMS: u32 = 4;
 const RECORDS: u32 = 16;
+const MAINTENANCE: u32 = 32;
 
 impl Wire for Query {
     fn encode(&self) -> Bytes {
@@ -53,6 +54,10 @@ impl Wire for Query {
                 wanted: Some((*wanted).into()),
                 ..Record::default()
             },
+            Self::Maintenance => Record {
+                kind: MAINTENANCE,
+                ..Record::default()
+            },
             Self::Items(after) => Record {
                 kind: ITEMS,
                 after: after.clone(),
@@ -66,6 +71,7 @@ impl Wire for Query {
         let record: Record = record::decode(bytes, VERSION)?;
         match record.kind {
             LAST => Ok(Self::Last),
+            MAINTENANCE => Ok(Self::Maintenance),
             PAGE => Ok(Self::Page {
                 after: record.after,
                 limit: record.limit,
@@ -88,6 +94,7 @@ mod tests {
         let page = (any::<Option<Vec<u8>>>(), any::<u32>());
         prop_oneof![
             Just(Query::Last),
+            Just(Query::Maintenance),
             any::<u64>().prop_map(Query::Changes),
             any::<Option<Vec<u8>>>().prop_map(|after| Query::Items(after.map(Bytes::from))),
             page.prop_map(|(after, limit)| Query::Page {

@@ -1,0 +1,144 @@
+//! `bifrust cluster drain`: begins a drain when the cluster can do without the node, and waits for its end.
+
+use std::num::NonZeroU32;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{anyhow, bail};
+use humantime::format_duration;
+use ureq::http::{Method, StatusCode};
+
+use super::{forced, status};
+use crate::manage::{Client, Refusal};
+
+/// Time between two looks at a node that is being drained.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// Time between two requests for a drain that the node refuses.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+
+/// How long a drain waits for the other nodes to do without this one, unless `--timeout` is given.
+const OTHERS_WITHIN: Duration = Duration::from_secs(15);
+
+struct Drain<'a> {
+    node: &'a Client,
+    rate: NonZeroU32,
+    timeout: Option<Duration>,
+    is_forced: bool,
+    started: Instant,
+}
+
+/// Returns what to tell the operator when the node has no clients and leads no range.
+pub(super) fn run(
+    node: &Client,
+    rate: NonZeroU32,
+    timeout: Option<Duration>,
+    is_forced: bool,
+) -> anyhow::Result<&'static str> {
+    let drain = Drain {
+        node,
+        rate,
+        timeout,
+        is_forced,
+        started: Instant::now(),
+    };
+    drain.ask("it could not begin")?;
+    drain.wait_for_end()?;
+    if is_forced {
+        return Ok(
+            "this node has no clients and leads no range; with --force, it was not checked whether the other nodes have a majority without it\n",
+        );
+    }
+    // Another node may have failed, or been drained by force, while the clients moved.
+    drain.ask("this node has no clients any more, but it must not be stopped")?;
+    Ok("this node can be stopped: it has no clients, and the other nodes have its data\n")
+}
+
+impl Drain<'_> {
+    /// Asks for the drain until the node finds that the others can do without it. `state` is for the error.
+    fn ask(&self, state: &str) -> anyhow::Result<()> {
+        let path = format!("cluster/drain/{}", self.rate);
+        let (since, mut told) = (Instant::now(), None);
+        loop {
+            let asked = (self.node).send(Method::POST, &path, &forced(self.is_forced), None);
+            let Err(error) = asked else {
+                return Ok(());
+            };
+            if !self.is_worth_waiting(&error) {
+                return Err(error);
+            }
+            if let Some(timeout) = self.passed_timeout() {
+                let timeout = format_duration(timeout);
+                bail!("the drain has not ended within {timeout}; {state}: {error}");
+            }
+            if self.timeout.is_none() && since.elapsed() > OTHERS_WITHIN {
+                bail!("the drain has failed; {state}: {error}");
+            }
+            let why = error.to_string();
+            if told.as_ref() != Some(&why) {
+                eprintln!("waiting: {why}");
+                told = Some(why);
+            }
+            sleep(ASK_EVERY);
+        }
+    }
+
+    /// Not for a node that has not started, or has no other node to drain to.
+    fn is_worth_waiting(&self, error: &anyhow::Error) -> bool {
+        let refusal = error.downcast_ref::<Refusal>();
+        refusal.is_some_and(|refusal| refusal.status == StatusCode::CONFLICT)
+            && status(self.node).is_ok_and(|cluster| {
+                let mut others = cluster.nodes.iter().filter(|one| one.id != cluster.node);
+                cluster.clients.is_some()
+                    && others.any(|one| one.shares_data && one.state == "alive")
+            })
+    }
+
+    fn passed_timeout(&self) -> Option<Duration> {
+        (self.timeout).filter(|timeout| self.started.elapsed() > *timeout)
+    }
+
+    fn wait_for_end(&self) -> anyhow::Result<()> {
+        let (mut has_begun, mut told, mut done_since) = (false, None, None);
+        loop {
+            if let Some(timeout) = self.passed_timeout() {
+                bail!(
+                    "the drain has not ended within {}; it goes on until the node stops or `bifrust cluster resume` is run",
+                    format_duration(timeout)
+                );
+            }
+            let cluster = status(self.node)?;
+            let own = cluster.nodes.iter().find(|one| one.id == cluster.node);
+            let own = own.ok_or_else(|| anyhow!("the node does not list itself"))?;
+            if !own.draining {
+                // The node publishes that it is draining within a second.
+                if has_begun {
+                    bail!("the node accepts clients again: `bifrust cluster resume` was run");
+                }
+                sleep(LOOK_EVERY);
+                continue;
+            }
+            has_begun = true;
+            if (cluster.clients, own.leads) == (Some(0), 0) {
+                if self.is_forced || cluster.may_fail != Some(0) || own.ranges == 0 {
+                    return Ok(());
+                }
+                let waited = done_since.get_or_insert_with(Instant::now).elapsed();
+                if self.timeout.is_none() && waited > OTHERS_WITHIN {
+                    bail!(
+                        "this node has no clients any more, but the others need it to store data: a cluster needs more \
+                         than half of the nodes with its data; start or add others, or run `bifrust cluster resume`"
+                    );
+                }
+            } else {
+                done_since = None;
+                let left = (cluster.clients.unwrap_or_default(), own.leads);
+                if told.replace(left) != Some(left) {
+                    let (clients, ranges) = left;
+                    eprintln!("{clients} clients and the lead of {ranges} ranges are left");
+                }
+            }
+            sleep(LOOK_EVERY);
+        }
+    }
+}
