@@ -3,7 +3,8 @@
 # 1, or 3 to 32. Two nodes survive no failure. Lower it by one at a time, and never below 3.
 replicas: 3
 
-# Lets `helm upgrade` go on while a pod is not ready. Set it only for the upgrade that repairs that pod.
+# Lets `helm upgrade` go on while a pod is not ready, or the previous upgrade has not finished. Set it only for the
+# upgrade that repairs that.
 upgradeWhileUnready: false
 
 image:

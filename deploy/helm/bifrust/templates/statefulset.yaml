@@ -1,28 +1,20 @@
 {{- $name := include "bifrust.name" . -}}
 {{- $namespace := .Release.Namespace -}}
-{{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6 -}}
-{{- $listeners := include "bifrust.listeners" . | fromYaml -}}
-{{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.api.tlsSecret) -}}
 {{- $replicas := int .Values.replicas -}}
-{{- $stopSeconds := 10 -}}
 {{- if eq $replicas 2 -}}
 {{- fail "replicas: two nodes survive no failure, because data needs more than half of its copies; use 1, or 3 and more" -}}
 {{- end -}}
+{{- $pod := include "bifrust.pod" . -}}
 {{- $installed := lookup "apps/v1" "StatefulSet" $namespace $name -}}
-{{- $running := dig "spec" "replicas" 0 $installed | int -}}
-{{- $ready := dig "status" "readyReplicas" 0 $installed | int -}}
-{{- if and (gt $running 1) (lt $ready $running) (not .Values.upgradeWhileUnready) -}}
-{{- fail (printf "only %d of %d pods are ready, so stopping another one could make data unavailable; repair them first, or set upgradeWhileUnready=true if this upgrade is the repair" $ready $running) -}}
-{{- end -}}
-{{- if lt $replicas (sub $running 1) -}}
-{{- fail (printf "replicas: going from %d to %d nodes at once would make data unavailable; remove one at a time, and keep three" $running $replicas) -}}
-{{- end -}}
+{{- $upgrade := dict "installed" $installed "replicas" $replicas "pod" (sha256sum $pod) "values" .Values -}}
+{{- include "bifrust.checkUpgrade" $upgrade -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   namespace: {{ $namespace }}
   labels: {{- include "bifrust.labels" . | nindent 4 }}
+  annotations: {{- include "bifrust.upgradeNotes" $upgrade | trim | nindent 4 }}
 spec:
   replicas: {{ $replicas }}
   serviceName: {{ $name }}-nodes
@@ -31,6 +23,26 @@ spec:
   selector:
     matchLabels: {{- include "bifrust.selector" . | nindent 6 }}
   template:
+{{- $pod }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.persistence.size }}
+
+{{- define "bifrust.pod" -}}
+{{- $name := include "bifrust.name" . -}}
+{{- $namespace := .Release.Namespace -}}
+{{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6 -}}
+{{- $listeners := include "bifrust.listeners" . | fromYaml -}}
+{{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.api.tlsSecret) -}}
+{{- $stopSeconds := 10 }}
     metadata:
       labels:
         {{- include "bifrust.selector" . | nindent 8 }}
@@ -179,14 +191,4 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-  volumeClaimTemplates:
-    - metadata:
-        name: data
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests:
-            storage: {{ .Values.persistence.size }}
+{{- end }}

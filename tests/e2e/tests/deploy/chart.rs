@@ -57,8 +57,18 @@ impl Chart {
 
     /// Renders the release `mqtt` in the namespace `iot`, without asking any cluster.
     fn template(&self, values: &Value) -> Output {
+        self.template_with(values, |_| {})
+    }
+
+    /// The same with further arguments and variables for Helm.
+    pub(crate) fn template_with(
+        &self,
+        values: &Value,
+        prepare: impl FnOnce(&mut Command),
+    ) -> Output {
         let mut helm = Command::new(&self.helm);
         helm.args(["template", "mqtt", "--namespace", "iot", "--values", "-"]);
+        prepare(&mut helm);
         run_command(
             helm.arg(in_repository("deploy/helm/bifrust")),
             &values.to_string(),
@@ -66,7 +76,11 @@ impl Chart {
     }
 
     pub(crate) fn render(&self, values: &Value) -> Manifests {
-        let rendered = self.template(values);
+        self.rendered(&self.template(values))
+    }
+
+    /// The objects in the output of Helm, which must have succeeded.
+    pub(crate) fn rendered(&self, rendered: &Output) -> Manifests {
         assert_eq!(rendered.code, 0, "{rendered:?}");
         self.parse(&rendered.stdout)
     }

@@ -7,6 +7,7 @@ mod first_user;
 mod health;
 mod monitoring;
 mod pods;
+mod upgrades;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
