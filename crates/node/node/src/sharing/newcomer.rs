@@ -81,7 +81,10 @@ impl Newcomer {
         let mut said: Option<Instant> = None;
         while let Ok((status, _)) = self.cluster.status().await {
             // Older leaders wait ten minutes for a node that is down, and this node would be unready for as long.
-            if status.version() < Some(PROTOCOL_0_2) {
+            // The cluster version alone would not tell: an empty node stores it only some time after it has joined.
+            if status.version() < Some(PROTOCOL_0_2)
+                && matches!(self.cluster.older_host().await, Ok(Some(_)))
+            {
                 replaced.clear();
                 break;
             }
