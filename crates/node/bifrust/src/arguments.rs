@@ -216,6 +216,10 @@ pub(crate) struct StartArguments {
     /// File to write once the node serves clients: a JSON object with pid, version and listening addresses
     #[arg(long, value_name = "FILE")]
     pub(crate) ready_file: Option<PathBuf>,
+    /// If the data folder is damaged, drop what is damaged and start; acknowledged messages may be lost. For one
+    /// start only; in a cluster only if most nodes are damaged, and on one node at a time
+    #[arg(long)]
+    pub(crate) accept_data_loss: bool,
 }
 
 /// The sources of a node's config.

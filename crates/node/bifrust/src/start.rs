@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bifrust_node::config::Transport;
-use bifrust_node::{Config, Ended, RunningNode};
+use bifrust_node::{Builder, Ended, RunningNode};
 
 use crate::arguments::StartArguments;
 use crate::ready_file::{self, Addresses};
@@ -34,7 +34,8 @@ pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<ExitCode> {
     let stop_within = Duration::from_secs(loaded.config.limits.stop_seconds);
     let data = loaded.config.data.clone();
     let mut manager = ServiceManager::of_process();
-    let node = match start(loaded.config, &wishes, &mut manager)? {
+    let builder = Builder::new(loaded.config).accept_data_loss(arguments.accept_data_loss);
+    let node = match start(builder, &wishes, &mut manager)? {
         Started::Serves(node) => *node,
         // Nothing is lost without a stop in order: what was acknowledged is on disk.
         Started::MustEnd(ended) => {
@@ -98,7 +99,11 @@ enum Started {
 }
 
 /// Starts the node on a thread of its own, because a node may wait for others of its cluster for a long time.
-fn start(config: Config, wishes: &Wishes, manager: &mut ServiceManager) -> anyhow::Result<Started> {
+fn start(
+    builder: Builder,
+    wishes: &Wishes,
+    manager: &mut ServiceManager,
+) -> anyhow::Result<Started> {
     let (asking, starting) = (wishes.clone(), wishes.clone());
     let (tell, told) = channel();
     std::thread::Builder::new()
@@ -106,7 +111,7 @@ fn start(config: Config, wishes: &Wishes, manager: &mut ServiceManager) -> anyho
         .spawn(move || {
             let _done = Done(starting);
             let when_ended = move |ended| asking.add(Asked::Ended(ended));
-            let _ = tell.send(bifrust_node::start_with(config, when_ended)); // Received below, or the process ends.
+            let _ = tell.send(builder.when_ended(when_ended).start()); // Received below, or the process ends.
         })?;
     let mut must_reload = false;
     let ended = loop {

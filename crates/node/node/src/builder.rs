@@ -29,6 +29,7 @@ pub(crate) struct Providers {
     pub(crate) settings: Option<Arc<dyn SettingsSource>>,
     pub(crate) quotas: Arc<dyn Quotas>,
     pub(crate) balancer: Arc<dyn Balancer>,
+    pub(crate) accepts_data_loss: bool,
 }
 
 impl Builder {
@@ -41,6 +42,7 @@ impl Builder {
             settings: None,
             quotas: Arc::new(Unlimited),
             balancer: Arc::new(NoRedirect),
+            accepts_data_loss: false,
         };
         Self {
             config,
@@ -87,6 +89,13 @@ impl Builder {
     /// Asks `provider` whether a client should use another server.
     pub fn balancer(mut self, provider: Arc<dyn Balancer>) -> Self {
         self.providers.balancer = Arc::new(Guarded(provider));
+        self
+    }
+
+    /// If the data folder is damaged, the node drops what is damaged and starts, like `bifrust start
+    /// --accept-data-loss`. Acknowledged messages may be lost, so an operator should decide this for one start.
+    pub fn accept_data_loss(mut self, accepts: bool) -> Self {
+        self.providers.accepts_data_loss = accepts;
         self
     }
 

@@ -22,6 +22,7 @@ mod builder;
 mod certificates;
 mod cluster;
 pub mod config;
+mod damage;
 mod error;
 mod first_user;
 mod guarded;

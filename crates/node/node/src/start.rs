@@ -38,6 +38,7 @@ use crate::certificates::Certificates;
 use crate::cluster::Ended;
 use crate::cluster::version::{self, Version};
 use crate::config::Config;
+use crate::damage;
 use crate::error::StartError;
 use crate::management::Management;
 use crate::metering::Metering;
@@ -125,7 +126,7 @@ fn open(
     let listeners = (config.listeners.iter().zip(chains))
         .map(|(listener, chain)| mqtt_listener(listener, chain, &mut certificates))
         .collect::<Result<Vec<_>, _>>()?;
-    let store = Store::open(storage_config(&config), &keyspaces())?;
+    let (store, set_aside) = damage::open_store(&config, providers.accepts_data_loss)?;
     node.set_store(store.clone());
     let syncs = Durations::new(
         &*meters,
@@ -290,6 +291,11 @@ fn open(
         background.handle.spawn(checks.run(&*watch_meters));
     }
     if let Some(part) = node.part().filter(|_| shares) {
+        if let Some(files) = set_aside {
+            let cluster = part.cluster().clone();
+            let removal = damage::remove_when_replaced(files, this.id, cluster, ranges.clone());
+            background.handle.spawn(removal);
+        }
         let expect = config.cluster.as_ref().and_then(|cluster| cluster.expect);
         let (cluster, health) = (part.cluster(), &node.health);
         sharing::serve_recovery(&nodes, &ranges, cluster, (health, &node.when_ended));

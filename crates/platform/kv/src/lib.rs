@@ -105,6 +105,7 @@ pub use error::{ExecuteError, OpenError, QueryError};
 pub use group::{Message, Refusal};
 pub use replica::{Disk, Handle, Status};
 pub use rows::bounds::Bounds;
+pub use rows::loss::mend_after_loss;
 pub use rows::tombstones::{Stamped, Tombstones};
 pub use rows::{Iter, Rows, next_key, prefix_end};
 pub use sender::Chain;

@@ -4,6 +4,7 @@
 pub(crate) mod bounds;
 pub(crate) mod changes;
 pub(crate) mod log;
+pub(crate) mod loss;
 pub(crate) mod meta;
 pub(crate) mod streams;
 pub(crate) mod tombstones;

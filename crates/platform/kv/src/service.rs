@@ -186,6 +186,14 @@ impl Node {
         }
     }
 
+    /// Whether the leaders of all ranges of the hosted services answer, on whichever nodes they are.
+    pub async fn are_all_ranges_led(&self) -> bool {
+        match &self.0 {
+            Ranges::Shared(node) => node.are_all_ranges_led().await,
+            Ranges::Alone(_) | Ranges::Simulated(_) => true,
+        }
+    }
+
     /// Counts of commands since the node started.
     pub fn counts(&self) -> Counts {
         match &self.0 {

@@ -4,6 +4,7 @@
 mod backup;
 mod caught_up;
 mod client;
+mod coverage;
 mod first;
 mod recovery;
 mod routed;
@@ -76,6 +77,7 @@ struct Hosting {
     /// Stops its threads.
     stop: Box<dyn Fn() + Send>,
     ranges: Arc<dyn backup::Ranges>,
+    coverage: Arc<dyn coverage::Coverage>,
 }
 
 /// How long a stop waits until other nodes lead the ranges of this one, and the pause between two checks.
@@ -195,6 +197,7 @@ impl Node {
         owner.services().push(Hosting {
             stop: Box::new(move || stopped.stop()),
             ranges: Arc::new(router.clone()),
+            coverage: Arc::new(router.clone()),
         });
         let leaders = Routed {
             router,

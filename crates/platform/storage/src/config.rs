@@ -2,7 +2,7 @@
 
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
-use crate::{FreshCluster, Keyspace};
+use crate::{FreshCluster, Keyspace, OnDamage};
 
 const MIB: u64 = 1024 * 1024;
 /// Space for memtables that are being flushed and for the tables of one compaction.
@@ -28,6 +28,8 @@ pub struct Config {
     pub free_space_floor: FreeSpaceFloor,
     /// Called when the store can no longer make writes durable.
     pub on_fatal: FatalHandler,
+    /// What to do if synced rows are damaged.
+    pub on_damage: OnDamage,
 }
 
 impl Config {
@@ -41,6 +43,7 @@ impl Config {
             sync_gap: Duration::from_millis(1),
             free_space_floor: FreeSpaceFloor::default(),
             on_fatal: FatalHandler::default(),
+            on_damage: OnDamage::default(),
         }
     }
 }

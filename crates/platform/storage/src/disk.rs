@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -24,21 +24,32 @@ use fjall::{
 
 use crate::{
     Direction, Engine, FjallConfig, Keyspace, Op, OpenError, Read, Rows, StorageError, SyncMode,
-    WriteBatch,
+    WriteBatch, damage,
     engine::{check_limits, clamp_bounds, is_possible_key},
-    folder::sync_folder,
+    folder::{remove_if_present, sync_folder},
 };
 
+mod checksums;
 mod journal;
+mod mark;
 mod memtables;
 mod numbered;
 mod reclaim;
+mod salvage;
+mod scan;
 mod tail;
 mod tombstones;
 mod trickle;
 
+#[cfg(test)]
+pub(crate) mod damage_tests;
+
+use checksums::Suspicion;
+pub(crate) use checksums::request_check;
 use journal::JournalSync;
+use mark::MarkFile;
 use memtables::Memtables;
+pub(crate) use salvage::salvage;
 pub(crate) use tail::whole_batches;
 use tombstones::Tombstones;
 use trickle::Trickle;
@@ -73,12 +84,7 @@ fn create(path: &Path, keyspaces: &[Keyspace], config: &FjallConfig) -> Result<(
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
     let unfinished = path.with_file_name(name);
-    match fs::remove_dir_all(&unfinished) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(OpenError::from_io(unfinished, error));
-        }
-        _ => {}
-    }
+    remove_if_present(&unfinished).map_err(|error| OpenError::from_io(&unfinished, error))?;
     drop(Disk::open(&unfinished, keyspaces, config)?);
     let parent = path.parent().unwrap_or_else(|| Path::new("."));
     sync_folder(&unfinished)
@@ -95,6 +101,8 @@ struct Disk {
     db: Database,
     path: PathBuf,
     journal: JournalSync,
+    /// The journal has a batch with at least the sequence number before this one; 0 if it has none.
+    next_seqno: AtomicU64,
     sync: SyncMode,
     leftovers: reclaim::Leftovers,
     journal_bytes_max: u64,
@@ -107,7 +115,10 @@ struct Disk {
 
 /// The opened keyspaces. There are about a dozen, for which a linear search is faster than a hash
 /// map.
-struct Tables(Vec<Table>);
+struct Tables {
+    all: Vec<Table>,
+    suspicion: Suspicion,
+}
 
 /// An opened keyspace.
 struct Table {
@@ -120,10 +131,10 @@ struct Table {
 impl Tables {
     fn find(&self, ks: Keyspace) -> Result<&Table, StorageError> {
         let is_same = |table: &&Table| std::ptr::eq(table.keyspace.0, ks.0);
-        self.0
+        self.all
             .iter()
             .find(is_same)
-            .or_else(|| self.0.iter().find(|table| table.keyspace == ks))
+            .or_else(|| self.all.iter().find(|table| table.keyspace == ks))
             .ok_or(StorageError::UnknownKeyspace(ks.0))
     }
 
@@ -140,7 +151,7 @@ impl Tables {
     }
 
     fn counted(&self) -> impl Iterator<Item = (&Table, &Tombstones)> {
-        self.0
+        self.all
             .iter()
             .filter_map(|table| Some((table, table.tombstones.as_ref()?)))
     }
@@ -148,13 +159,15 @@ impl Tables {
 
 impl Disk {
     fn open(path: &Path, keyspaces: &[Keyspace], config: &FjallConfig) -> Result<Self, OpenError> {
-        let (db, opened) = match open_database(path, keyspaces, config) {
-            Err(fjall::Error::JournalRecovery(_)) if cut_tail(path)? => {
-                open_database(path, keyspaces, config)
-            }
-            opened => opened,
-        }
-        .map_err(|error| open_error(path, error))?;
+        let io_error = |error| OpenError::from_io(path, error);
+        // First, because the engine cuts off whatever it cannot decode, even synced batches.
+        let next_seqno = scan::prepare(path)?;
+        let (db, opened) =
+            open_database(path, keyspaces, config).map_err(|error| open_error(path, error))?;
+        checksums::check_if_requested(path, &opened)?;
+        let mark = Arc::new(MarkFile::open(path).map_err(io_error)?);
+        let journal = JournalSync::new(path, mark.clone());
+        journal.sync(next_seqno).map_err(io_error)?;
         // The engine creates a folder for each keyspace and syncs its content, but not its name.
         let names = path.join("keyspaces");
         sync_folder(&names).map_err(|error| OpenError::from_io(names, error))?;
@@ -170,12 +183,15 @@ impl Disk {
         let tables: Vec<_> = tables.collect();
         let written = tables.iter().map(|table| table.rows.clone()).collect();
         Ok(Self {
-            trickle: Trickle::start(path, db.clone(), written)
-                .map_err(|error| OpenError::from_io(path, error))?,
-            tables: Arc::new(Tables(tables)),
+            trickle: Trickle::start(path, db.clone(), written, mark).map_err(io_error)?,
+            tables: Arc::new(Tables {
+                all: tables,
+                suspicion: Suspicion::new(path),
+            }),
             db,
             path: path.to_owned(),
-            journal: JournalSync::new(path),
+            journal,
+            next_seqno: AtomicU64::new(next_seqno),
             sync: config.sync,
             leftovers: reclaim::Leftovers::default(),
             journal_bytes_max: config.journal_bytes_max,
@@ -183,6 +199,12 @@ impl Disk {
             journals_freed: Mutex::default(),
             has_tombstones: AtomicBool::new(false),
         })
+    }
+
+    /// Hands the buffer of the journal to the operating system.
+    fn write_buffer(&self) -> Result<(), StorageError> {
+        let written = self.db.persist(PersistMode::Buffer);
+        written.map_err(|error| self.tables.suspicion.note(error))
     }
 
     fn journals_freed_at(&self, now: Instant) {
@@ -200,16 +222,6 @@ impl Disk {
 }
 
 type OpenedTables = Vec<(Keyspace, fjall::Keyspace)>;
-
-/// Removes an incomplete batch from the end of the journal that was written at the crash. Returns
-/// false if there is none.
-fn cut_tail(path: &Path) -> Result<bool, OpenError> {
-    let cut = || match journal::active_journal(path)? {
-        Some((_, journal)) => tail::cut(&journal),
-        None => Ok(false),
-    };
-    cut().map_err(|error| OpenError::from_io(path, error))
-}
 
 fn open_database(
     path: &Path,
@@ -288,13 +300,10 @@ fn io_or_damaged(path: &Path, source: io::Error) -> OpenError {
 }
 
 fn damaged(path: &Path, what: &str) -> OpenError {
-    OpenError::Damaged {
-        what: format!(
-            "the storage engine in {} cannot be opened: {what}",
-            path.display()
-        ),
-        mend: "restore the data folder from a backup, or move it away to start empty".to_owned(),
-    }
+    damage::error(format!(
+        "the storage engine in {} cannot be opened: {what}",
+        path.display()
+    ))
 }
 
 fn engine_error(error: fjall::Error) -> StorageError {
@@ -303,6 +312,7 @@ fn engine_error(error: fjall::Error) -> StorageError {
         fjall::Error::Poisoned => {
             StorageError::Engine("an earlier write, flush or compaction failed".to_owned())
         }
+        other if checksums::is_damage(&other) => checksums::error(&other),
         other => StorageError::Engine(format!("{other:?}")),
     }
 }
@@ -313,7 +323,10 @@ impl Read for Disk {
         if !is_possible_key(key) {
             return Ok(None);
         }
-        Ok(table.get(key).map_err(engine_error)?.map(Bytes::from))
+        let value = table
+            .get(key)
+            .map_err(|error| self.tables.suspicion.note(error))?;
+        Ok(value.map(Bytes::from))
     }
 
     fn range<'a>(
@@ -347,8 +360,10 @@ impl Read for Disk {
 
 fn rows<'a>(iter: fjall::Iter, direction: Direction, tables: Arc<Tables>) -> Rows<'a> {
     let row = move |guard: fjall::Guard| {
-        let _open = &tables; // marks this read as open for `reclaim`
-        let (key, value) = guard.into_inner().map_err(engine_error)?;
+        let tables = &tables; // owned by the closure, which marks this read as open for `reclaim`
+        let (key, value) = guard
+            .into_inner()
+            .map_err(|error| tables.suspicion.note(error))?;
         Ok((Bytes::from(key), Bytes::from(value)))
     };
     match direction {
@@ -385,7 +400,15 @@ impl Engine for Disk {
                 self.has_tombstones.store(true, Ordering::Relaxed);
             }
         }
-        changes.commit().map_err(engine_error)?;
+        if !changes.is_empty() {
+            // The engine does not tell the number of a batch. It is this one, or a higher one if
+            // another thread takes a number first.
+            let seqno = self.db.seqno();
+            changes
+                .commit()
+                .map_err(|error| self.tables.suspicion.note(error))?;
+            self.next_seqno.fetch_max(seqno + 1, Ordering::Release);
+        }
         self.trickle.note_write(bytes);
         self.memtables
             .note_write(bytes, is_bulk, &self.db, &self.tables)
@@ -395,12 +418,13 @@ impl Engine for Disk {
         // `persist` holds the lock of the journal while it waits for the disk, and every write
         // needs that lock. So only the buffer is written under the lock, and `JournalSync` waits
         // for the disk with its own file handle. Writes continue meanwhile.
-        self.db.persist(PersistMode::Buffer).map_err(engine_error)?;
+        let next_seqno = self.next_seqno.load(Ordering::Acquire);
+        self.write_buffer()?;
         match self.sync {
             SyncMode::NoneForTests => Ok(()),
             SyncMode::Fsync => self
                 .journal
-                .sync()
+                .sync(next_seqno)
                 .map_err(|error| StorageError::Engine(format!("journal sync failed: {error}"))),
         }
     }
@@ -414,14 +438,16 @@ impl Engine for Disk {
     }
 
     fn check(&self) -> Result<(), StorageError> {
+        self.tables.suspicion.check()?;
         // `fjall` has no other public function that reports a failed flush or compaction.
-        self.db.persist(PersistMode::Buffer).map_err(engine_error)
+        self.write_buffer()
     }
 
     fn reclaim(&self, room: u64) -> Result<(), StorageError> {
         self.trickle.free_at_once();
         self.trickle
             .while_compacting(|| reclaim::reclaim(self, room))
+            .inspect_err(|_| self.tables.suspicion.raise())
     }
 
     fn has_new_tombstones(&self) -> bool {
@@ -436,6 +462,7 @@ impl Engine for Disk {
     fn clear_tombstones(&self, room: u64, now: Instant) -> Result<(), StorageError> {
         self.trickle
             .while_compacting(|| tombstones::clear(self, room, now))
+            .inspect_err(|_| self.tables.suspicion.raise())
     }
 
     fn disk_bytes(&self) -> u64 {
@@ -454,11 +481,9 @@ impl Read for DiskSnapshot {
         if !is_possible_key(key) {
             return Ok(None);
         }
-        Ok(self
-            .snapshot
-            .get(table, key)
-            .map_err(engine_error)?
-            .map(Bytes::from))
+        let value = self.snapshot.get(table, key);
+        let value = value.map_err(|error| self.tables.suspicion.note(error))?;
+        Ok(value.map(Bytes::from))
     }
 
     fn range<'a>(

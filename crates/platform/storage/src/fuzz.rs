@@ -16,7 +16,7 @@ pub fn check_manifest(text: &[u8]) {
 
 /// Checks that the valid part of a journal is valid as a whole.
 pub fn check_journal(journal: &[u8]) {
-    let kept = whole_batches(journal).expect("reading memory does not fail") as usize;
-    let again = whole_batches(&journal[..kept]).expect("reading memory does not fail");
-    assert_eq!(again as usize, kept);
+    let kept = whole_batches(journal).expect("reading memory does not fail");
+    let again = whole_batches(&journal[..kept.len as usize]).expect("reading memory does not fail");
+    assert_eq!(again.len, kept.len);
 }

@@ -12,10 +12,12 @@
 //! but not synced, and stops writes when the disk is nearly full.
 //!
 //! What it never does: report a write as durable before its sync, continue after a failed sync,
-//! panic because of a long key or value, or interpret rows.
+//! drop synced rows that are damaged unless [`OnDamage`] says so, panic because of a long key or
+//! value, or interpret rows.
 
 mod batch;
 mod config;
+mod damage;
 mod disk;
 mod engine;
 mod error;
@@ -33,6 +35,7 @@ mod engine_tests;
 
 pub use batch::{Keyspace, Op, WriteBatch};
 pub use config::{Config, FatalHandler, FjallConfig, FreeSpaceFloor, SyncMode};
+pub use damage::{OnDamage, SetAside};
 pub use disk::open_fjall;
 pub use engine::{Direction, Engine, KEY_BYTES_MAX, Read, Row, Rows, VALUE_BYTES_MAX, check_row};
 pub use error::{OpenError, StorageError};

@@ -17,9 +17,9 @@ use std::{
 
 use crate::{
     Config, Engine, FatalHandler, FreeSpaceFloor, Id, Keyspace, Manifest, OpenError, Read,
-    StorageError, WriteBatch,
+    StorageError, WriteBatch, damage,
     folder::{self, FolderLock},
-    open_fjall, open_memory, restoring,
+    open_memory, restoring,
     space::{self, SpaceProbe},
 };
 
@@ -76,6 +76,7 @@ struct Shared {
     on_fatal: FatalHandler,
     /// Gets the duration of each sync.
     on_sync: OnceLock<Box<dyn Fn(Duration) + Send + Sync>>,
+    has_accepted_loss: bool,
     /// The last field, so that the folder is unlocked after the engine was closed.
     _lock: Option<FolderLock>,
 }
@@ -111,6 +112,7 @@ impl Store {
             sync_gap,
             free_space_floor,
             on_fatal,
+            on_damage,
         } = config;
         let lock = folder::lock(&data_dir)?;
         restoring::check_finished(&data_dir)?;
@@ -118,11 +120,13 @@ impl Store {
         let has_data = engine_path
             .try_exists()
             .map_err(|error| OpenError::from_io(&engine_path, error))?;
-        let manifest = Manifest::advance(&data_dir, has_data, cluster)?;
-        let engine = open_fjall(&engine_path, keyspaces, engine)?;
+        let mut manifest = Manifest::advance(&data_dir, has_data, cluster)?;
+        let (engine, has_accepted_loss) =
+            damage::open_engine(&data_dir, &mut manifest, keyspaces, &engine, on_damage)?;
         let shared = Shared {
+            has_accepted_loss,
             _lock: Some(lock),
-            ..Shared::new(Box::new(engine), unsynced_bytes_max, on_fatal)
+            ..Shared::new(engine, unsynced_bytes_max, on_fatal)
         };
         Self::start(
             shared,
@@ -261,6 +265,12 @@ impl Store {
         }
     }
 
+    /// Whether damaged rows were dropped when the store was opened, so that writes which were
+    /// reported as durable may be missing.
+    pub fn has_accepted_loss(&self) -> bool {
+        self.owner.shared.has_accepted_loss
+    }
+
     /// Whether rows survive the end of the process.
     pub fn is_disk(&self) -> bool {
         self.owner.folder.is_some()
@@ -322,6 +332,7 @@ impl Shared {
             closed: AtomicBool::new(false),
             on_fatal,
             on_sync: OnceLock::new(),
+            has_accepted_loss: false,
             _lock: None,
         }
     }

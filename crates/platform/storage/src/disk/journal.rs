@@ -8,43 +8,71 @@
 
 use std::{
     fs::File,
-    io,
+    io::{self, BufReader, Seek as _},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
 };
 
-use super::numbered::Numbered;
+use super::{
+    mark::{Mark, MarkFile},
+    numbered::Numbered,
+    tail,
+};
 
 pub(super) struct JournalSync {
     journals: Numbered,
+    active: Mutex<Option<Active>>,
+    mark: Arc<MarkFile>,
+}
+
+/// The newest journal.
+struct Active {
+    number: u64,
     /// Kept open while it is the newest: the system reports a failed write only to handles that
     /// were open at that time.
-    active: Mutex<Option<(u64, File)>>,
+    file: File,
+    /// Until it has a batch, the last batch is in an older journal, which the engine may remove.
+    has_batch: bool,
 }
 
 impl JournalSync {
     /// For the engine in `folder`.
-    pub(super) fn new(folder: &Path) -> Self {
+    pub(super) fn new(folder: &Path, mark: Arc<MarkFile>) -> Self {
         Self {
             journals: Numbered::journals(folder),
             active: Mutex::new(None),
+            mark,
         }
     }
 
-    pub(super) fn sync(&self) -> io::Result<()> {
-        let mut active = self.active.lock().unwrap_or_else(PoisonError::into_inner);
-        let (number, file) = match active.take() {
-            Some((number, file)) if self.is_newest(number, &file)? => (number, file),
+    /// Syncs the journal and moves the mark. The engine must have written a batch to the file whose
+    /// sequence number is at least `next_seqno - 1`, unless `next_seqno` is 0.
+    pub(super) fn sync(&self, next_seqno: u64) -> io::Result<()> {
+        let mut kept = self.active.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut active = match kept.take() {
+            Some(active) if self.is_newest(active.number, &active.file)? => active,
             _ => {
                 let (number, path) = newest(&self.journals)?.ok_or_else(|| {
                     io::Error::new(io::ErrorKind::NotFound, "there is no journal file")
                 })?;
-                (number, File::open(path)?)
+                Active {
+                    number,
+                    file: File::open(path)?,
+                    has_batch: false,
+                }
             }
         };
-        file.sync_data()?;
-        *active = Some((number, file));
+        if !active.has_batch {
+            active.file.rewind()?;
+            active.has_batch = tail::batch(&mut BufReader::new(&active.file), &mut 0)?.is_some();
+        }
+        active.file.sync_data()?;
+        self.mark.write(Mark {
+            journal: active.number,
+            next_seqno: if active.has_batch { next_seqno } else { 0 },
+        })?;
+        *kept = Some(active);
         Ok(())
     }
 

@@ -53,7 +53,7 @@ impl Memtables {
         db: &Database,
         tables: &Tables,
     ) -> Result<(), StorageError> {
-        if is_bulk && tables.0.iter().all(is_compaction_on_time) {
+        if is_bulk && tables.all.iter().all(is_compaction_on_time) {
             rotate_largest(tables, self.bytes_max.min(BULK_BYTES_MAX))?;
         }
         let step = self.bytes_max / CHECKS;
@@ -80,7 +80,7 @@ fn is_compaction_on_time(table: &Table) -> bool {
 
 /// Flushes the largest memtable if all of them together exceed `bytes_max`.
 fn rotate_largest(tables: &Tables, bytes_max: u64) -> Result<(), StorageError> {
-    let sizes = tables.0.iter().map(|table| {
+    let sizes = tables.all.iter().map(|table| {
         let size = table.rows.tree.active_memtable().size();
         (size, &table.rows)
     });

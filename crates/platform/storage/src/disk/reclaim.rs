@@ -60,7 +60,7 @@ pub(super) fn reclaim(disk: &Disk, room: u64) -> Result<(), StorageError> {
     // unflushed, so journals that can be removed should be removed first.
     let is_flushing = disk
         .tables
-        .0
+        .all
         .iter()
         .any(|table| table.rows.sealed_memtable_count() > 0);
     if flushed || is_flushing {
@@ -79,7 +79,7 @@ pub(super) fn drop_old_tables(disk: &Disk) -> Result<(), StorageError> {
     if has_reads(disk) {
         return Ok(());
     }
-    for table in &disk.tables.0 {
+    for table in &disk.tables.all {
         let mut versions = table.rows.tree.get_version_history_lock();
         versions
             .maintenance(table.rows.path(), visible)
@@ -97,7 +97,7 @@ type HighestSeqnos = Vec<Option<fjall::SeqNo>>;
 /// snapshots, and a memtable full of removed rows can only shrink after the check.
 fn find_dead_versions(disk: &Disk) -> Option<HighestSeqnos> {
     let highest = |table: &Table| table.rows.tree.get_highest_memtable_seqno();
-    let highest_seqnos = disk.tables.0.iter().map(highest);
+    let highest_seqnos = disk.tables.all.iter().map(highest);
     let highest_seqnos = highest_seqnos.collect();
     // Reads that start later see all of these rows.
     let is_read = has_reads(disk);
@@ -117,7 +117,7 @@ fn flush(
         .map_err(|error| StorageError::Engine(format!("journals cannot be listed: {error}")))?;
     let mut memtables: Vec<_> = disk
         .tables
-        .0
+        .all
         .iter()
         .enumerate()
         .map(|(at, table)| (table.rows.tree.active_memtable().size(), at, &table.rows))
@@ -190,9 +190,10 @@ fn compact(disk: &Disk, room: u64, are_versions_known: bool) -> Result<(), Stora
         .0
         .lock()
         .unwrap_or_else(PoisonError::into_inner);
-    leftovers.resize(disk.tables.0.len(), 0);
+    leftovers.resize(disk.tables.all.len(), 0);
     let mut left = room;
-    for (Table { keyspace, rows, .. }, leftover) in disk.tables.0.iter().zip(leftovers.iter_mut()) {
+    for (Table { keyspace, rows, .. }, leftover) in disk.tables.all.iter().zip(leftovers.iter_mut())
+    {
         let table = rows;
         let before = table.disk_space();
         let tombstones = table.tree.tombstone_count();

@@ -237,7 +237,7 @@ fn are_journals_stuck(disk: &Disk, now: Instant) -> bool {
 /// keyspace makes it look unflushed. If the keyspace gets no more writes, its journals and all
 /// later ones would stay for ever.
 fn free_journals(disk: &Disk) -> Result<(), StorageError> {
-    for table in &disk.tables.0 {
+    for table in &disk.tables.all {
         let rows = &table.rows;
         if rows.tree.active_memtable().is_empty() && rows.sealed_memtable_count() == 0 {
             flush(rows)?;

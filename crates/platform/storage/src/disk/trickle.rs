@@ -3,7 +3,8 @@
 //! The engine syncs a complete table of up to 64 MiB at once. It also removes whole journals of
 //! that size, and several tables after a compaction. Each of these operations occupies the disk for
 //! 60 to 100 ms, and every sync has to wait meanwhile. This thread starts to write tables to disk
-//! while they grow, and frees the space of removed files in steps.
+//! while they grow, and frees the space of removed files in steps. It also syncs the mark, so that
+//! no write waits for that.
 
 mod removed;
 mod tables;
@@ -22,13 +23,16 @@ use std::{
 use fjall::{Database, Keyspace};
 
 use self::{removed::Removable, tables::Tables};
-use super::numbered::Numbered;
+use super::{mark::MarkFile, numbered::Numbered};
 
 /// Time between two checks of the files.
 const CHECK_PERIOD: Duration = Duration::from_millis(10);
 
 /// Time between two checks after this time without changes.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
+
+/// Shortest time between two syncs of the mark.
+const MARK_PERIOD: Duration = Duration::from_millis(500);
 
 /// Bytes written after which the thread is woken.
 const WAKE_AFTER: u64 = 1024 * 1024;
@@ -53,13 +57,18 @@ struct Signals {
 
 impl Trickle {
     /// Starts the thread for the engine in the folder `path`.
-    pub(super) fn start(path: &Path, db: Database, keyspaces: Vec<Keyspace>) -> io::Result<Self> {
+    pub(super) fn start(
+        path: &Path,
+        db: Database,
+        keyspaces: Vec<Keyspace>,
+        mark: Arc<MarkFile>,
+    ) -> io::Result<Self> {
         let signals = Arc::new(Signals::default());
         let files = Files::of(path, db, keyspaces)?;
         let received = signals.clone();
         let thread = thread::Builder::new()
             .name("storage-trickle".to_owned())
-            .spawn(move || files.watch(&received))?;
+            .spawn(move || files.watch(&received, &mark))?;
         Ok(Self {
             signals,
             written: AtomicU64::new(0),
@@ -131,10 +140,14 @@ impl Files {
         })
     }
 
-    fn watch(mut self, signals: &Signals) {
-        let mut busy_at = Instant::now();
+    fn watch(mut self, signals: &Signals, mark: &MarkFile) {
+        let (mut busy_at, mut marked_at) = (Instant::now(), Instant::now());
         let mut are_tables_due = true;
         while !signals.is_ended.load(Ordering::Acquire) {
+            if marked_at.elapsed() >= MARK_PERIOD {
+                marked_at = Instant::now();
+                mark.sync();
+            }
             let is_compacting = signals.compactions.load(Ordering::Acquire) > 0;
             let is_writing = is_compacting || self.writes_tables();
             let is_busy = self.check(is_writing || are_tables_due) || is_writing;
@@ -153,6 +166,7 @@ impl Files {
                 busy_at = Instant::now();
             }
         }
+        mark.sync();
     }
 
     /// Checks the files. Returns whether removed files still have space to free.

@@ -1,0 +1,157 @@
+//! Makes the ranges of a store usable again after an operator has accepted the loss of synced writes.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::mpsc;
+
+use bifrust_storage::{Direction, Read, StorageError, Store, WriteBatch};
+use bytes::Bytes;
+
+use super::log;
+use super::meta::{self, Progress};
+use crate::{KV_META, OpenError, RAFT_LOG, RangeId, group, prefix_end};
+
+/// Terms that a replica skips: more than a range goes through in the time that one journal covers.
+/// So the replica cannot vote twice in a term, and a leader that counts on its lost entries steps down.
+const SKIPPED_TERMS: u64 = 1 << 20;
+
+/// The term of each stored entry, by index.
+type Terms = BTreeMap<u64, u64>;
+
+/// Closes the gaps in the logs of the ranges of these services. Call it before the ranges are opened.
+/// Returns when the changes are durable.
+pub fn mend_after_loss(store: &Store, services: &[&str]) -> Result<(), OpenError> {
+    let mut batch = WriteBatch::new();
+    for service in services {
+        for range in meta::ranges(store.read(), service)? {
+            let found = meta::progress(store.read(), range)?;
+            let terms = terms(store.read(), range)?;
+            // A range that was never shared has no commit index.
+            let is_shared = found.commit > 0 || found.is_blank;
+            let (progress, last) = if is_shared {
+                mend_shared(found, &terms)
+            } else {
+                if found.applied > 0 && !terms.contains_key(&found.applied) {
+                    log::put(&mut batch, range, &empty_entry(found));
+                }
+                (found, run_end(&terms, found.applied))
+            };
+            let kept = progress.log_first..=last;
+            for index in terms.keys().filter(|index| !kept.contains(index)) {
+                batch.delete(RAFT_LOG, log::key(range, *index));
+            }
+            batch.put(KV_META, meta::progress_key(range), progress.encode());
+        }
+    }
+    let (tell, told) = mpsc::channel();
+    store.write(batch, Box::new(move || tell.send(()).unwrap_or_default()))?;
+    told.recv()
+        .map_err(|_| OpenError::Storage(StorageError::Closed))
+}
+
+/// The progress of a replica whose log has no gap, and the index of its last entry.
+fn mend_shared(found: Progress, terms: &Terms) -> (Progress, u64) {
+    let mut progress = Progress {
+        term: found.term.saturating_add(SKIPPED_TERMS),
+        vote: 0,
+        ..found
+    };
+    let mut last = run_end(terms, found.log_first.saturating_sub(1));
+    if last < found.applied {
+        // The gap is among applied entries, which only followers that lag would need.
+        let nearest = (terms.range(found.applied..).next()).or_else(|| terms.last_key_value());
+        progress.log_first = found.applied + 1;
+        progress.before_term = nearest.map_or(found.term, |(_, term)| *term);
+        last = run_end(terms, found.applied);
+    }
+    progress.commit = found.commit.min(last);
+    (progress, last)
+}
+
+/// The index up to which entries follow `before` without a gap, and without a lower term.
+fn run_end(terms: &Terms, before: u64) -> u64 {
+    let mut last = before;
+    while terms
+        .get(&(last + 1))
+        .is_some_and(|term| Some(term) >= terms.get(&last))
+    {
+        last += 1;
+    }
+    last
+}
+
+/// Stands in for the last applied entry, which a range with one replica expects to find.
+fn empty_entry(progress: Progress) -> group::Entry {
+    group::Entry {
+        index: progress.applied,
+        term: progress.term,
+        is_change: false,
+        body: Bytes::new(),
+    }
+}
+
+fn terms(read: &dyn Read, range: RangeId) -> Result<Terms, OpenError> {
+    let start = range.0.to_be_bytes();
+    let end = prefix_end(&start);
+    let end = end.as_ref().map(Vec::as_slice);
+    let mut terms = Terms::new();
+    for row in read.range(RAFT_LOG, Bound::Included(&start), end, Direction::Forward) {
+        let (key, bytes) = row?;
+        if let Some(index) = key.last_chunk().copied().map(u64::from_be_bytes) {
+            terms.insert(index, log::decode(range, index, bytes)?.term);
+        }
+    }
+    Ok(terms)
+}
+
+#[cfg(test)]
+mod tests {
+    use bifrust_model::NodeId;
+
+    use super::*;
+    use crate::Core;
+
+    const RANGE: RangeId = RangeId(1);
+
+    /// Mends a log with the entries 2 to 9 except `lost`, of which those up to 6 are applied.
+    fn mended(commit: u64, lost: u64) -> (Progress, Vec<u64>) {
+        let store = Store::memory(crate::keyspaces());
+        let mut batch = Core::first_rows(RANGE, "notes", &[NodeId(1)]);
+        let progress = Progress {
+            applied: 6,
+            term: 3,
+            vote: 1,
+            commit,
+            ..Progress::FIRST
+        };
+        batch.put(KV_META, meta::progress_key(RANGE), progress.encode());
+        for applied in (2..=9).filter(|index| *index != lost) {
+            let entry = empty_entry(Progress {
+                applied,
+                ..progress
+            });
+            log::put(&mut batch, RANGE, &entry);
+        }
+        store.write_unsynced(batch).unwrap();
+        mend_after_loss(&store, &["notes"]).unwrap();
+        let indexes = terms(store.read(), RANGE).unwrap().into_keys().collect();
+        (meta::progress(store.read(), RANGE).unwrap(), indexes)
+    }
+
+    #[test]
+    fn a_replica_keeps_the_entries_next_to_the_applied_one_and_skips_terms() {
+        let (progress, indexes) = mended(9, 4);
+        assert_eq!(indexes, [7, 8, 9]);
+        assert_eq!((progress.log_first, progress.before_term), (7, 3));
+        assert_eq!((progress.term, progress.vote), (3 + SKIPPED_TERMS, 0));
+        let (progress, indexes) = mended(9, 8);
+        assert_eq!(indexes, [2, 3, 4, 5, 6, 7]);
+        assert_eq!((progress.log_first, progress.commit), (2, 7));
+    }
+
+    #[test]
+    fn a_range_that_is_not_shared_gets_its_applied_entry_back_and_ends_at_a_gap() {
+        assert_eq!(mended(0, 6).1, [2, 3, 4, 5, 6, 7, 8, 9]);
+        assert_eq!(mended(0, 8).1, [2, 3, 4, 5, 6, 7]);
+    }
+}

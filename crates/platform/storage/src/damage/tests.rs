@@ -1,0 +1,101 @@
+use tempfile::TempDir;
+
+use super::*;
+use crate::{
+    Config, Store,
+    disk::damage_tests::{ROWS, flip_middle, keys, row},
+};
+
+fn open(folder: &TempDir, on_damage: OnDamage) -> Result<Store, OpenError> {
+    let config = Config {
+        on_damage,
+        ..Config::new(folder.path())
+    };
+    Store::open(config, &[ROWS])
+}
+
+/// Writes ten rows from `first` on, and damages the sixth. Returns the manifest.
+fn damage(folder: &TempDir, store: Store, first: u8) -> Manifest {
+    for n in first..first + 10 {
+        store.write_unsynced(row(n, 500)).unwrap();
+    }
+    let manifest = store.manifest().clone();
+    drop(store);
+    flip_middle(&folder.path().join("engine/0.jnl"));
+    manifest
+}
+
+fn damaged_shared_folder() -> (TempDir, Manifest) {
+    let folder = TempDir::new().unwrap();
+    let store = open(&folder, OnDamage::Refuse).unwrap();
+    store.share().unwrap();
+    let manifest = damage(&folder, store, 0);
+    (folder, manifest)
+}
+
+#[test]
+fn a_folder_that_is_not_shared_opens_only_if_the_loss_is_accepted() {
+    let folder = TempDir::new().unwrap();
+    let old = damage(&folder, open(&folder, OnDamage::Refuse).unwrap(), 0);
+    for on_damage in [OnDamage::Refuse, OnDamage::SetAside] {
+        let refusal = open(&folder, on_damage).err().unwrap().to_string();
+        assert!(refusal.contains(WAYS_OUT), "{refusal}");
+    }
+    for is_first in [true, false] {
+        let store = open(&folder, OnDamage::AcceptLoss).unwrap();
+        assert_eq!(store.has_accepted_loss(), is_first);
+        assert_eq!(store.manifest().node_id, old.node_id);
+        assert_eq!(keys(store.read()), [0, 1, 2, 3, 4]);
+    }
+    open(&folder, OnDamage::Refuse).unwrap();
+}
+
+#[test]
+fn a_shared_folder_starts_empty_as_another_node_of_the_same_cluster() {
+    let (folder, old) = damaged_shared_folder();
+    let store = open(&folder, OnDamage::SetAside).unwrap();
+    let new = store.manifest().clone();
+    assert_ne!(new.node_id, old.node_id);
+    assert!(new.cluster_id == old.cluster_id && new.is_shared());
+    assert_eq!(keys(store.read()), []);
+    drop(store);
+    let refusal = open(&folder, OnDamage::Refuse).err().unwrap().to_string();
+    assert!(refusal.contains("set aside"), "{refusal}");
+    let again = open(&folder, OnDamage::SetAside)
+        .unwrap()
+        .manifest()
+        .node_id;
+    assert_eq!(again, new.node_id);
+
+    let files = SetAside::find(folder.path()).unwrap().unwrap();
+    assert_eq!(files.node_id().unwrap(), old.node_id);
+    files.remove().unwrap();
+    assert!(!files.path().exists());
+    open(&folder, OnDamage::Refuse).unwrap();
+}
+
+#[test]
+fn the_old_id_never_gets_an_empty_engine() {
+    let (folder, old) = damaged_shared_folder();
+    // A crash after the first step.
+    SetAside::at(folder.path()).take_engine(&old).unwrap();
+    let store = open(&folder, OnDamage::SetAside).unwrap();
+    assert_ne!(store.manifest().node_id, old.node_id);
+}
+
+#[test]
+fn accepting_the_loss_puts_the_first_files_back_with_their_id() {
+    let (folder, old) = damaged_shared_folder();
+    let second = damage(&folder, open(&folder, OnDamage::SetAside).unwrap(), 100);
+    let third = open(&folder, OnDamage::SetAside)
+        .unwrap()
+        .manifest()
+        .clone();
+    assert!(third.node_id != second.node_id && third.node_id != old.node_id);
+
+    let store = open(&folder, OnDamage::AcceptLoss).unwrap();
+    assert_eq!(store.manifest().node_id, old.node_id);
+    assert!(store.manifest().incarnation > third.incarnation);
+    assert_eq!(keys(store.read()), [0, 1, 2, 3, 4]);
+    assert!(SetAside::find(folder.path()).unwrap().is_none());
+}
