@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::Broker;
-use crate::broker::START_WITHIN;
+use crate::broker::{Output, START_WITHIN};
 
 /// The cluster key of all nodes, unless a test sets another one.
 pub const KEY: &str = "the secret of the nodes under test";
@@ -118,6 +118,14 @@ pub fn wait_for_voters(node: &Broker) {
     wait_for(node, START_WITHIN, "three copies", |status| {
         status["may_fail"] == 1
     });
+}
+
+/// Runs `bifrust cluster check` once the cluster version allows it.
+pub fn check_replicas(node: &Broker) -> Output {
+    wait_for(node, START_WITHIN, "cluster version 4", |status| {
+        status["version"].as_u64() >= Some(4)
+    });
+    node.run_cli(&["cluster", "check", "--api", &node.api().to_string()])
 }
 
 /// The address at which other nodes find this one.

@@ -17,6 +17,9 @@ fn fail(killed: usize, loss: Loss, percent: usize, seconds: [u64; 2]) -> Option<
         plan.env
             .push(("BIFRUST__LISTEN__ADVERTISE".into(), "127.0.0.1".into()));
     }
+    if var_os("BIFRUST_FIRST_BIN").is_some() {
+        plan.rounds = plan.rounds.max(plan.nodes as u32);
+    }
     let report = run(&plan);
     let Report {
         acknowledged,

@@ -17,7 +17,7 @@ use super::publisher::Publisher;
 use super::subscriber::{Habit, Subscriber};
 use super::{Kill, Loss, Plan, checker};
 use crate::broker::Broker;
-use crate::nodes::wait_for_voters;
+use crate::nodes::{check_replicas, wait_for_voters};
 use crate::wire::Version;
 
 use roaming::{Nodes, Seen, roam};
@@ -66,7 +66,8 @@ pub struct Report {
     pub violations: Vec<String>,
 }
 
-/// Runs a plan. Nodes that are drained have their turns in order; otherwise chance decides.
+/// Runs a plan. Nodes that are drained have their turns in order, and their replicas are compared at the end; otherwise
+/// chance decides.
 pub fn run(plan: &Plan) -> Report {
     let home = TempDir::with_prefix("bifrust-chaos-").expect("a folder");
     let mut broker = plan.builder(home.path()).start();
@@ -119,6 +120,11 @@ pub fn run(plan: &Plan) -> Report {
         report.violations.extend(subscriber.violations);
     }
     report.violations.extend(group.finish(&broker, &expected));
+    if plan.loss == Loss::Drained {
+        let checked = check_replicas(&broker);
+        println!("{}", checked.stdout.trim_end());
+        (report.violations).extend((checked.code != 0).then(|| format!("{checked:?}")));
+    }
     report
 }
 

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 
 use bifrust_e2e::authority::Authority;
-use bifrust_e2e::fetch;
+use bifrust_e2e::{Broker, Client, fetch};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -264,6 +264,32 @@ fn tls_accepts_only_a_certificate_of_the_configured_authority() {
             "default",
             UNAVAILABLE,
             "invalid peer certificate",
+        );
+    }
+}
+
+#[test]
+fn the_authorities_of_the_system_are_read_like_other_pem_files() {
+    let Some(slapd) = Slapd::start() else { return };
+    let right = fs::read_to_string(slapd.folder.path().join("ca.pem")).unwrap();
+    let (file, other) = (
+        slapd.folder.path().join("system.pem"),
+        Authority::new("other").pem(),
+    );
+    let config = format!(
+        "[listen]\nauth = [\"dir\"]\n[auth.ldap.dir]\nurl = \"ldaps://{}\"\n{USER_DN}\ntimeout_ms = 30000",
+        slapd.tls
+    );
+    for (before, code) in [("\u{feff}", 0), ("#", UNAVAILABLE)] {
+        fs::write(&file, format!("{other}{before}{right}")).unwrap();
+        let builder = Broker::builder().strict().config(&config).nodes(1);
+        let broker = builder
+            .env("SSL_CERT_FILE", file.display().to_string())
+            .start();
+        let connect = login("bob", "secret");
+        assert_eq!(
+            Client::dial(broker.tcp(), connect.version).greet(&connect),
+            code
         );
     }
 }

@@ -6,7 +6,9 @@ use std::fs;
 use std::path::Path;
 
 use bifrust_e2e::broker::run_cli;
-use bifrust_e2e::nodes::{config, free_address, restart_all, wait_for_voters, wait_formed};
+use bifrust_e2e::nodes::{
+    check_replicas, config, free_address, restart_all, status, wait_for_voters, wait_formed,
+};
 use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version};
 use tempfile::TempDir;
 
@@ -155,12 +157,20 @@ fn the_folders_of_a_cluster_open_whole_and_restart_one_by_one() {
     for number in 0..nodes.len() {
         wait_for_voters(&nodes[number]);
         check_queues(&nodes[number]);
+        // An old replica could not apply the log entry of a check.
+        if number > 0 && std::env::var_os("BIFRUST_FIRST_BIN").is_some() {
+            assert_eq!(status(&nodes[0])["version"], 3);
+            let refused = Api::of(&nodes[0]).send("POST", "/v1/cluster/check", b"");
+            assert_eq!(refused.status, 409, "{}", refused.text());
+        }
         nodes[number].terminate();
         restart_all(&mut nodes[number..=number]);
         wait_formed(&nodes.each_ref());
     }
     wait_for_voters(&nodes[0]);
     check_all(&nodes, &release.path().join("cluster-registry.toml"));
+    let checked = check_replicas(&nodes[0]);
+    assert_eq!(checked.code, 0, "{checked:?}");
 }
 
 #[test]
