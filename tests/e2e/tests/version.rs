@@ -70,7 +70,10 @@ fn refusal_of_protocol_3(seed: SocketAddr) -> Refusal {
 fn the_version_waits_for_every_node_and_then_keeps_older_programs_out() {
     let addresses = [free_address(), free_address(), free_address()];
     let mut nodes = addresses.map(|own| begin(config(own, &addresses, Some(3), KEY)));
-    nodes.iter_mut().for_each(Broker::wait_ready);
+    for node in &mut nodes {
+        node.wait_ready();
+        assert_eq!(status(node)["version"], 4, "as soon as it serves");
+    }
     wait_for_version_4(&nodes);
 
     // The folders are now as a8edb4e leaves them. Two nodes start, and cannot know which program the third one has.

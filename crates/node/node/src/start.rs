@@ -313,6 +313,7 @@ fn open(
         ));
         sharing::wait_for_ranges(part.cluster(), expect, is_creator, &node.cluster_slot);
         registry::wait_until_read(&services.registry);
+        version::wait_until_known(part.cluster(), &store, &services.registry);
         if let Some(mark) = fetching {
             let newcomer = sharing::Newcomer {
                 mark,

@@ -32,6 +32,10 @@ const UNKNOWN_FOR: Duration = Duration::from_secs(60 * 60);
 /// Time between two log lines about why the version stays, and before the first.
 const SAY_EVERY: Duration = Duration::from_secs(60);
 
+/// How long a start waits for a version that is about to be stored, and the time between two looks meanwhile.
+const STORED_WITHIN: Duration = Duration::from_secs(10);
+const STORED_LOOK: Duration = Duration::from_millis(20);
+
 /// The cluster version that the data folder had when it was opened.
 pub(crate) fn stored(store: &Store) -> Option<u16> {
     (store.manifest().format_version >= FORMAT_0_2).then_some(PROTOCOL_0_2)
@@ -43,6 +47,25 @@ pub(crate) fn at_start(store: &Store, shares_data: bool) -> u16 {
         stored(store).unwrap_or_default()
     } else {
         PROTOCOL_0_2
+    }
+}
+
+/// Waits until [`Version`] has stored a version that another node has already, or that a new cluster is about to get.
+/// Otherwise a node would begin to serve as if its cluster had older programs.
+pub(crate) fn wait_until_known(cluster: &Cluster, store: &Store, registry: &Registry) {
+    let is_coming = || {
+        let seen = cluster.landscape().topology();
+        let mut hosts = seen.hosts.values().map(|view| view.host);
+        let has_older = hosts.any(|host| host.shares_data() && host.protocol < PROTOCOL_0_2);
+        let is_new = !store.manifest().is_shared();
+        must_store(&Published::of_all(&seen), false) || (is_new && !has_older)
+    };
+    let began = Instant::now();
+    while registry.cluster_version() < PROTOCOL_0_2
+        && is_coming()
+        && began.elapsed() < STORED_WITHIN
+    {
+        std::thread::sleep(STORED_LOOK);
     }
 }
 

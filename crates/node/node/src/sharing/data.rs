@@ -32,7 +32,7 @@ pub(crate) enum Data {
     None,
     /// Data that the node shares with others, or shall share from this start on.
     Shared,
-    /// Data of its own, beside other nodes with data of theirs. Version 0.1.0 made such clusters. An operator has to
+    /// Data of its own, beside other nodes with data of theirs. Release 325b7c5 made such clusters. An operator has to
     /// choose the node whose data all of them shall have.
     Own,
 }
