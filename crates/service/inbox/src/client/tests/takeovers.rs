@@ -17,7 +17,7 @@ const PAUSED: NodeRef = NodeRef {
 struct OnePaused;
 
 impl OtherNodes for OnePaused {
-    fn push(&self, _: NodeRef, _: TenantNumber, _: Bytes) {}
+    fn push(&self, _: NodeRef, _: TenantNumber, _: Bytes, _: u32) {}
 
     fn lead(&self) {}
 
