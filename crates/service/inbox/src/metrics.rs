@@ -13,6 +13,11 @@ impl Drops {
     pub(crate) fn add(&self, messages: u64) {
         self.0.iter().for_each(|counter| counter.add(messages));
     }
+
+    #[cfg(test)]
+    pub(crate) fn value(&self) -> u64 {
+        self.0[0].value()
+    }
 }
 
 /// Handles of the metrics.
