@@ -100,7 +100,7 @@ impl Writer {
 /// The writer of a range, for its worker, reader threads and backups.
 pub(crate) struct SharedWriter {
     writer: Mutex<Writer>,
-    /// Whether the store lacks rows of commands that were replied to. Without any, queries need not wait for the worker.
+    /// Whether the store may lack rows of commands that were replied to. Without any, queries need not wait for the worker.
     has_deferred: AtomicBool,
     store: Store,
 }
@@ -120,6 +120,10 @@ impl SharedWriter {
         write: impl FnOnce(&mut Writer) -> Result<T, E>,
     ) -> Result<T, E> {
         let mut writer = self.lock();
+        if writer.wants_commands() {
+            // The sync can end, and its replies leave, before `write` returns. Queries have to wait from then on.
+            self.has_deferred.store(true, Ordering::Release);
+        }
         // The deferred rows may include those of an entry that is not in the log.
         let written = write(&mut writer).inspect_err(|_| drop(writer.take_deferred()))?;
         (self.has_deferred).store(writer.deferred.is_some(), Ordering::Release);

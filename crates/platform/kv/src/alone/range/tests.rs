@@ -1,11 +1,15 @@
 use std::ops::Bound;
 use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
 
 use bifrust_model::{NodeId, TenantNumber};
-use bifrust_storage::{Direction, Engine, Keyspace, Rows as StoredRows, open_memory};
+use bifrust_storage::{
+    Direction, Engine, Keyspace, Rows as StoredRows, StorageError, Store, open_memory,
+};
 use bytes::Bytes;
 
 use super::*;
+use crate::alone::writer::SharedWriter;
 use crate::queue::proposal::Done;
 use crate::testing::toy::{TOY, Text, Toy, all_keyspaces};
 use crate::{ExecuteError, RAFT_LOG};
@@ -199,6 +203,38 @@ fn deferred_rows_come_back_from_the_log_after_a_crash_at_any_point() {
         }
         assert_eq!(keys(&engine, TOY), Vec::from_iter(expected), "{count}");
     }
+}
+
+#[test]
+fn a_query_right_after_a_reply_sees_the_first_deferred_row() {
+    let (engine, id) = engine();
+    let store = Store::over(engine);
+    let (mut range, writer, _) = Range::open(store.read(), id, Toy).unwrap();
+    let shared = SharedWriter::new(writer, store.clone());
+    let mut write = |text: &str, after_reply: &mut dyn FnMut()| {
+        let mut proposals = VecDeque::from([proposal(text, Ack::Durable).0]);
+        let written = shared.write(|writer| {
+            let applied = range.apply(store.read(), writer, &mut proposals, MUCH, true);
+            store.write_unsynced(applied.unwrap().batch)?;
+            after_reply();
+            Ok::<_, StorageError>(())
+        });
+        written.unwrap();
+    };
+    write("*a", &mut || {});
+    let (tell, told) = channel();
+    std::thread::scope(|scope| {
+        write("*b", &mut || {
+            assert_eq!(keys(store.read(), TOY), ["a"], "the row is deferred");
+            scope.spawn(|| {
+                shared.catch_up().unwrap();
+                tell.send(keys(store.read(), TOY)).unwrap();
+            });
+            // A query that does not wait for the writer has ended by then.
+            std::thread::sleep(Duration::from_millis(100));
+        });
+    });
+    assert_eq!(told.recv().unwrap(), ["a", "b"]);
 }
 
 #[test]
