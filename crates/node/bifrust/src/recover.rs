@@ -82,7 +82,8 @@ fn confirm() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until the node has started again since it gave the answer `before`, and is ready.
+/// Waits until the node has started again since it gave the answer `before`, and is ready, and all ranges have a
+/// majority.
 fn wait_for_restart(node: &Client, before: &Value) -> anyhow::Result<()> {
     let start_of =
         |cluster: &Value| member(cluster, cluster["node"].as_str()?)?["incarnation"].as_u64();
@@ -90,13 +91,16 @@ fn wait_for_restart(node: &Client, before: &Value) -> anyhow::Result<()> {
         let has_restarted = start_of(&node.get("cluster", &[]).ok()?)? > start_of(before)?;
         let nodes = has_restarted.then(|| node.get("nodes", &[]).ok())??;
         let own = (nodes["items"].as_array()?.iter()).find(|it| it["is_this_node"] == true)?;
-        Some(own["state"]["readiness"] == "ready")
+        // The other nodes restart too, and ranges have no majority meanwhile.
+        let left = Recovery::read(node.get("cluster/recovery", &[])).ok()?;
+        Some(own["state"]["readiness"] == "ready" && left.ranges.is_empty())
     };
     let deadline = Instant::now() + READY_WITHIN;
     while is_ready() != Some(true) {
         ensure!(
             Instant::now() < deadline,
-            "the ranges are recovered, but the node is not ready after {} s; its log says what it waits for",
+            "ranges were recovered, but the cluster does not serve all data after {} s; read the node's log, and run this \
+             command again",
             READY_WITHIN.as_secs()
         );
         std::thread::sleep(ASK_EVERY);

@@ -523,6 +523,14 @@ impl Group {
         Some(self.raw.raft.leader_id).filter(|id| *id != 0)
     }
 
+    /// Ticks since the leader was last heard, if every voter would have started an election by now. Learners and
+    /// replicas without rows start none, so [`Self::leader`] names a lost leader for ever.
+    pub(crate) fn leader_silent_for(&self) -> Option<u64> {
+        let raft = &self.raw.raft;
+        let is_silent = !self.leads() && raft.election_elapsed >= 2 * raft.election_timeout();
+        is_silent.then_some(raft.election_elapsed as u64)
+    }
+
     pub(crate) fn last_index(&self) -> u64 {
         self.raw.raft.raft_log.last_index()
     }

@@ -515,17 +515,18 @@ impl<C: Coprocessor> Driven for Replica<C> {
 
     fn status(&self) -> Status {
         let State { term, commit, .. } = self.group.state();
+        let silent_for = self.group.leader_silent_for();
         Status {
             replica: self.id,
             term,
             is_leading: self.is_leading() && !self.is_installing,
-            leader: self.group.leader(),
+            leader: self.group.leader().filter(|_| silent_for.is_none()),
             commit,
             applied: self.applied.index,
             last: self.group.last_index(),
             last_term: self.group.last().term,
             ticks_without_leader: match self.group.leader() {
-                Some(_) => Some(0),
+                Some(_) => Some(silent_for.unwrap_or(0)),
                 None => self.leader_known.map(|tick| self.ticks - tick),
             },
             boundary: self.descriptor.boundary,

@@ -44,14 +44,14 @@ enum Verdict {
 
 impl Finding {
     pub(super) fn of(own: NodeId, report: &RecoveryReport) -> Self {
-        use RecoveryError::{Behind, Empty, Led, Left, Majority, NotHere};
+        use RecoveryError::{Behind, Empty, Left, Majority, NotHere};
         let replica = report.survivors.iter().find(|one| one.node == own);
         let ticks = replica.and_then(|one| one.ticks_without_leader);
         Self {
             range: format!("{:016x}", report.range.0),
             verdict: match report.outcome {
                 Ok(()) => Verdict::Recoverable,
-                Err(Majority | Led(_)) => Verdict::HasMajority,
+                Err(Majority) => Verdict::HasMajority,
                 Err(why @ (Behind(_) | Empty | Left | NotHere)) => {
                     Verdict::NotThisReplica(why.to_string())
                 }

@@ -57,7 +57,9 @@ pub enum RecoveryError {
     #[error("a majority of the range's voters still answers, so there is nothing to recover")]
     Majority,
     /// The leader may still be there.
-    #[error("the replica on node {0} still has a leader, so there is nothing to recover")]
+    #[error(
+        "the replica on node {0} still hears a leader; if that one has only just failed, try again"
+    )]
     Led(NodeId),
     /// Start the node, or name it as lost.
     #[error("node {0} does not answer and is not among the lost nodes; start it, or try again")]

@@ -77,6 +77,25 @@ fn a_survivor_continues_alone_with_all_its_rows_but_only_on_command() {
 }
 
 #[test]
+fn a_learner_notices_that_its_leader_is_lost() {
+    let mut cluster = Cluster::with(3, 4);
+    let leader = cluster.leader();
+    let roles = [Role::Voter, Role::Voter, Role::Voter, Role::Learner];
+    let target: Vec<_> = (1..).map(NodeId).zip(roles).collect();
+    let core = &mut cluster.nodes[leader].0;
+    core.change(RANGE, 1, &target).unwrap();
+    cluster.ticks(LONG);
+    assert_eq!(cluster.nodes[3].0.leaderless(None), []);
+    let lost = [leader, (leader + 1) % 3];
+    cluster.dead = lost.to_vec();
+    cluster.ticks(LONG);
+    assert_eq!(cluster.nodes[3].0.leaderless(None), [RANGE]);
+    // The logs are equal, so the node with the higher id continues.
+    assert_eq!(cluster.recover(3, &lost), Ok(()));
+    assert_eq!(cluster.leader(), 3);
+}
+
+#[test]
 fn a_range_with_a_majority_is_not_recovered() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
