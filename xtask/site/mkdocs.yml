@@ -30,7 +30,6 @@ nav:
   - README.md
   - Run:
       - docs/install.md
-      - docs/install.md
       - docs/containers.md
       - docs/kubernetes.md
       - docs/cluster.md
@@ -40,6 +39,8 @@ nav:
       - docs/upgrades.md
       - docs/troubleshooting.md
       - docs/checking-replicas.md
+      - docs/replace-node.md
+      - docs/damaged-data.md
       - docs/lost-majority.md
       - SECURITY.md
   - Manage:
