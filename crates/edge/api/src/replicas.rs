@@ -12,6 +12,9 @@ use crate::survey::{AskRanges, Range};
 #[cfg(test)]
 mod tests;
 
+/// The services whose ranges must have all keys.
+pub(crate) const SERVICES: [&str; 4] = ["registry", "dist", "retain", "inbox"];
+
 /// The service and the id of a range.
 type Key = (String, String);
 

@@ -8,11 +8,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::nodes::{Answers, NoAnswer};
+use crate::replicas::SERVICES;
 use crate::survey::Range;
 use crate::v1::page::MissingNode;
-
-/// The services whose ranges must have all keys.
-const SERVICES: [&str; 4] = ["registry", "dist", "retain", "inbox"];
 
 /// Ticks of a replica in one second.
 const TICKS_PER_SECOND: u64 = 10;

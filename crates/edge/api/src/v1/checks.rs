@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
 use bifrust_cluster::PROTOCOL_0_2;
+use bifrust_model::NodeId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
@@ -18,6 +19,7 @@ use crate::broker::Broker;
 use crate::extract::{Json, Running};
 use crate::nodes::NoAnswer;
 use crate::problem::Problem;
+use crate::replicas::{Replicas, SERVICES};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -29,7 +31,7 @@ pub(super) fn routes() -> Routes {
 struct CheckReport {
     /// By service and id.
     items: Vec<CheckedRange>,
-    /// Nodes that did not answer. A range is missing only if all its replicas are on these nodes.
+    /// Nodes that did not answer and may have replicas. A range is missing only if all its replicas are on these nodes.
     missing_nodes: Vec<MissingNode>,
 }
 
@@ -54,9 +56,7 @@ struct RepairOrder {
 }
 
 /// The ranges of all nodes, each as the replica with the latest comparison knows it, and the nodes without an answer.
-async fn gather(
-    broker: &Broker,
-) -> Result<(Vec<CheckedRange>, Vec<(bifrust_model::NodeId, NoAnswer)>), Problem> {
+async fn gather(broker: &Broker) -> Result<(Vec<CheckedRange>, Vec<(NodeId, NoAnswer)>), Problem> {
     if broker.services.others.is_none() {
         return Err(Problem::conflict(
             "this node shares its data with no other, so there are no replicas to compare",
@@ -91,7 +91,20 @@ async fn gather(
 #[utoipa::path(get, path = "/v1/cluster/check", tag = "cluster", security(("key" = ["viewer"])),
     responses((status = 200, description = "The ranges", body = CheckReport)))]
 async fn get_check(Running(broker): Running) -> Result<Json<CheckReport>, Problem> {
-    let (items, missing) = gather(&broker).await?;
+    let (items, mut missing) = gather(&broker).await?;
+    // A node that was replaced is listed as down for an hour.
+    let is_named = |node: NodeId| {
+        let named = |range: &CheckedRange| [&range.nodes[..], &range.unchecked_nodes].concat();
+        items
+            .iter()
+            .flat_map(named)
+            .any(|one| one == node.to_string())
+    };
+    if missing.iter().any(|one| !is_named(one.0))
+        && Replicas::ask(&broker.nodes).await.cover(&SERVICES)
+    {
+        missing.retain(|one| is_named(one.0));
+    }
     let missing_nodes = MissingNode::all(&missing);
     Ok(Json(CheckReport {
         items,

@@ -113,7 +113,16 @@ pub(crate) fn wait_for_ranges(
     let mut said = Instant::now();
     let reason = || {
         let seen = cluster.landscape().load();
-        reason_to_wait(Hosted::of(&seen), expect, is_creator)
+        let hosted = Hosted::of(&seen);
+        let has_own_data = seen.hosts.values().any(|view| !view.host.shares_data());
+        if hosted.holder().is_none() && !has_own_data {
+            return Some(
+                "no node that has the cluster's data can be reached; start those nodes, or see docs/damaged-data.md \
+                 if their data is damaged"
+                    .to_owned(),
+            );
+        }
+        reason_to_wait(hosted, expect, is_creator)
     };
     while let Some(reason) = reason() {
         if said.elapsed() >= SAY_EVERY {

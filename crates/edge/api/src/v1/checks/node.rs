@@ -74,7 +74,7 @@ pub(super) struct CheckedRange {
     /// Whether that check still waits for a replica.
     is_running: bool,
     /// The nodes whose digests that check lacks.
-    unchecked_nodes: Vec<String>,
+    pub(super) unchecked_nodes: Vec<String>,
     /// The digests of the check that gave the outcome.
     digests: Vec<ReplicaDigest>,
     /// The last repair of each node whose replica was to be kept, since that node's start.
