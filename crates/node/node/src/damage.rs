@@ -1,7 +1,7 @@
 //! What a node does about damaged data: it opens its store accordingly, and keeps the files that it has set aside
 //! until the cluster has replaced its replicas.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bifrust_cluster::Cluster;
 use bifrust_kv::Hosted;
@@ -39,7 +39,11 @@ pub(crate) fn open_store(
     }
     let store = Store::open(storage, &keyspaces())?;
     if store.has_accepted_loss() {
-        bifrust_kv::mend_after_loss(&store, &SERVICES).map_err(StartError::service("kv"))?;
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        bifrust_kv::mend_after_loss(&store, &SERVICES, now).map_err(StartError::service("kv"))?;
+        store
+            .note_loss_mended()
+            .map_err(StartError::service("storage"))?;
         tracing::warn!(
             "this node goes on without its damaged data, so acknowledged messages may be lost; start it without \
              --accept-data-loss from now on; in a cluster, run `bifrust cluster check` once it serves clients"

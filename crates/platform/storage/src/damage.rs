@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/engine, DIR/manifest.json      the rows in use, and the id of the node
 //! DIR/damaged/{engine, manifest.json}  the damaged rows, and the id that the node had with them
+//! DIR/replaced-N/{engine, manifest.json}  newer rows that gave way to the damaged ones at start N
 //! ```
 //!
 //! A node that has lost rows may have lost its votes and acknowledgements, so it must not take part
@@ -17,8 +18,8 @@ use std::{
 
 use crate::{
     Engine, FjallConfig, Id, Keyspace, Manifest, OpenError,
-    disk::{request_check, salvage},
-    folder::{remove_if_present, sync_folder},
+    disk::{drop_outdated_mark, note_start, request_check, salvage},
+    folder::{remove_if_present, sync_folder, write_durably},
     manifest::MANIFEST_FILE,
     open_fjall,
     store::ENGINE_FOLDER,
@@ -31,6 +32,12 @@ const SET_ASIDE_FOLDER: &str = "damaged";
 
 /// A folder gets this name before it is removed, so that a crash leaves no part of it in use.
 const REMOVED_FOLDER: &str = "damaged.removed";
+
+/// Start of the name of a folder with an engine that was used while older files were set aside.
+const REPLACED_PREFIX: &str = "replaced-";
+
+/// This file is in the engine's folder from an accepted loss until the rows are mended.
+const LOSS_FILE: &str = "loss-accepted";
 
 /// What an operator can do if no other node has the data.
 pub(crate) const WAYS_OUT: &str = "restore a backup into an empty folder (`bifrust restore`), or copy the folder and \
@@ -58,8 +65,20 @@ pub(crate) fn error(what: String) -> OpenError {
     }
 }
 
+/// Notes the next start in the engine of a locked data folder. Call it before the manifest counts
+/// that start, so that neither a crash nor a refusal looks like a start of a program without marks.
+pub(crate) fn announce_start(folder: &Path) -> io::Result<()> {
+    let text = fs::read(folder.join(MANIFEST_FILE)).unwrap_or_default();
+    let Ok(manifest) = Manifest::parse(&text) else {
+        return Ok(()); // the next step reports the manifest
+    };
+    let engine = folder.join(ENGINE_FOLDER);
+    drop_outdated_mark(&engine, manifest.incarnation)?;
+    note_start(&engine, manifest.incarnation.saturating_add(1))
+}
+
 /// Opens the engine of a locked data folder, and changes the node id in `manifest` if necessary.
-/// Also returns whether a loss was accepted.
+/// Also returns whether a loss was accepted, now or earlier, and the rows are not mended yet.
 pub(crate) fn open_engine(
     folder: &Path,
     manifest: &mut Manifest,
@@ -69,7 +88,13 @@ pub(crate) fn open_engine(
 ) -> Result<(Box<dyn Engine>, bool), OpenError> {
     let io_error = |error| OpenError::from_io(folder, error);
     let engine = folder.join(ENGINE_FOLDER);
-    let open = || Ok(Box::new(open_fjall(&engine, keyspaces, config.clone())?) as Box<dyn Engine>);
+    let start = manifest.incarnation;
+    let open = || -> Result<(Box<dyn Engine>, bool), OpenError> {
+        let opened = open_fjall(&engine, keyspaces, config.clone())?;
+        note_start(&engine, start).map_err(io_error)?;
+        let has_loss = engine.join(LOSS_FILE).try_exists().map_err(io_error)?;
+        Ok((Box::new(opened), has_loss))
+    };
     let aside = SetAside::at(folder);
     remove_if_present(&folder.join(REMOVED_FOLDER)).map_err(io_error)?;
     let is_set_aside = aside.exists().map_err(io_error)?;
@@ -92,7 +117,7 @@ pub(crate) fn open_engine(
                 tracing::error!("the data folder is damaged: {what}; check the disk");
                 aside.take_engine(manifest).map_err(io_error)?;
             }
-            opened => return Ok((opened?, false)),
+            opened => return opened,
         }
     }
     if accepts_loss {
@@ -102,7 +127,14 @@ pub(crate) fn open_engine(
         manifest.node_id = Id::random().map_err(io_error)?;
         manifest.store(folder).map_err(io_error)?;
     }
-    Ok((open()?, accepts_loss))
+    open()
+}
+
+/// Durably ends the accepted loss of a data folder.
+pub(crate) fn note_loss_mended(folder: &Path) -> io::Result<()> {
+    let engine = folder.join(ENGINE_FOLDER);
+    remove_if_present(&engine.join(LOSS_FILE))?;
+    sync_folder(&engine)
 }
 
 fn beyond_repair(error: OpenError) -> OpenError {
@@ -145,7 +177,10 @@ impl SetAside {
 
     /// Removes the files for good.
     pub fn remove(&self) -> io::Result<()> {
-        self.discard(&self.path())
+        let removed = self.folder.join(REMOVED_FOLDER);
+        fs::rename(self.path(), &removed)?;
+        sync_folder(&self.folder)?;
+        fs::remove_dir_all(removed)
     }
 
     fn at(folder: &Path) -> Self {
@@ -162,29 +197,33 @@ impl SetAside {
         self.engine().try_exists()
     }
 
-    /// Moves the engine out of use.
+    /// Moves the engine out of use, together with the id that the node has with it.
     fn take_engine(&self, manifest: &Manifest) -> io::Result<()> {
-        let engine = self.folder.join(ENGINE_FOLDER);
+        let mut target = self.path();
         if self.exists()? {
-            // The copies were not complete, so the earlier files are the ones worth keeping.
-            return self.discard(&engine);
+            // The copies are not complete, so each of the two engines may have the only copy of a row.
+            target.push(format!("{REPLACED_PREFIX}{}", manifest.incarnation));
         }
-        fs::create_dir_all(self.path())?;
-        sync_folder(&self.folder)?;
-        manifest.store(&self.path())?;
-        fs::rename(engine, self.engine())?;
+        fs::create_dir_all(&target)?;
         sync_folder(&self.path())?;
+        sync_folder(&self.folder)?;
+        manifest.store(&target)?;
+        fs::rename(self.folder.join(ENGINE_FOLDER), target.join(ENGINE_FOLDER))?;
+        sync_folder(&target)?;
         sync_folder(&self.folder)
     }
 
     /// Uses the engine in `salvaged` from now on, with the earlier node id.
     fn put_back(&self, salvaged: &Path, manifest: &mut Manifest) -> Result<(), OpenError> {
-        manifest.node_id = self.node_id()?;
+        let old_id = self.node_id()?;
         let engine = self.folder.join(ENGINE_FOLDER);
-        let swap = || {
+        let mut swap = || {
+            write_durably(&salvaged.join(LOSS_FILE), &[])?;
             if engine.try_exists()? {
-                self.discard(&engine)?;
+                self.take_engine(manifest)?;
             }
+            self.keep_replaced()?;
+            manifest.node_id = old_id;
             manifest.store(&self.folder)?;
             fs::rename(salvaged, &engine)?;
             sync_folder(&self.folder)?;
@@ -193,10 +232,20 @@ impl SetAside {
         swap().map_err(|error| OpenError::from_io(&self.folder, error))
     }
 
-    fn discard(&self, path: &Path) -> io::Result<()> {
-        let removed = self.folder.join(REMOVED_FOLDER);
-        fs::rename(path, &removed)?;
-        sync_folder(&self.folder)?;
-        fs::remove_dir_all(removed)
+    /// Moves the newer engines to the data folder, where only an operator removes them.
+    fn keep_replaced(&self) -> io::Result<()> {
+        for entry in fs::read_dir(self.path())?.collect::<io::Result<Vec<_>>>()? {
+            let name = entry.file_name();
+            if name.to_string_lossy().starts_with(REPLACED_PREFIX) {
+                let kept = self.folder.join(name);
+                fs::rename(entry.path(), &kept)?;
+                tracing::warn!(
+                    files = %kept.display(),
+                    "this node no longer uses the data that it has stored since it set its damaged files aside; it may \
+                     be the only copy of some writes, so remove these files only when the cluster has all that you need"
+                );
+            }
+        }
+        sync_folder(&self.folder)
     }
 }

@@ -48,6 +48,7 @@ use checksums::Suspicion;
 pub(crate) use checksums::request_check;
 use journal::JournalSync;
 use mark::MarkFile;
+pub(crate) use mark::{drop_outdated_mark, note_start};
 use memtables::Memtables;
 pub(crate) use salvage::salvage;
 pub(crate) use tail::whole_batches;
@@ -160,7 +161,8 @@ impl Tables {
 impl Disk {
     fn open(path: &Path, keyspaces: &[Keyspace], config: &FjallConfig) -> Result<Self, OpenError> {
         let io_error = |error| OpenError::from_io(path, error);
-        // First, because the engine cuts off whatever it cannot decode, even synced batches.
+        checksums::check_table_lists(path)?;
+        // Before the engine opens, because it cuts off whatever it cannot decode, even synced batches.
         let next_seqno = scan::prepare(path)?;
         let (db, opened) =
             open_database(path, keyspaces, config).map_err(|error| open_error(path, error))?;
@@ -168,6 +170,7 @@ impl Disk {
         let mark = Arc::new(MarkFile::open(path).map_err(io_error)?);
         let journal = JournalSync::new(path, mark.clone());
         journal.sync(next_seqno).map_err(io_error)?;
+        mark.sync(); // so that no power cut leaves new writes without a mark
         // The engine creates a folder for each keyspace and syncs its content, but not its name.
         let names = path.join("keyspaces");
         sync_folder(&names).map_err(|error| OpenError::from_io(names, error))?;

@@ -16,6 +16,24 @@ pub(crate) fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
+/// Creates or replaces a file atomically: after a crash, it has either the old or the new content.
+pub(crate) fn write_durably(path: &Path, content: &[u8]) -> io::Result<()> {
+    let unfinished = path.with_extension("tmp");
+    let mut file = File::create(&unfinished)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(unfinished, path)?;
+    path.parent().map_or(Ok(()), sync_folder)
+}
+
+/// The content of a file; `None` if it does not exist.
+pub(crate) fn read_if_present(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        content => content.map(Some),
+    }
+}
+
 /// Removes a file, or a folder with all its content.
 pub(crate) fn remove_if_present(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {

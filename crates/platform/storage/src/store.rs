@@ -23,6 +23,7 @@ use crate::{
     space::{self, SpaceProbe},
 };
 
+mod loss;
 mod writer;
 
 #[cfg(test)]
@@ -120,6 +121,9 @@ impl Store {
         let has_data = engine_path
             .try_exists()
             .map_err(|error| OpenError::from_io(&engine_path, error))?;
+        if has_data {
+            damage::announce_start(&data_dir).map_err(|it| OpenError::from_io(&engine_path, it))?;
+        }
         let mut manifest = Manifest::advance(&data_dir, has_data, cluster)?;
         let (engine, has_accepted_loss) =
             damage::open_engine(&data_dir, &mut manifest, keyspaces, &engine, on_damage)?;
@@ -263,12 +267,6 @@ impl Store {
             }),
             None => Ok(()),
         }
-    }
-
-    /// Whether damaged rows were dropped when the store was opened, so that writes which were
-    /// reported as durable may be missing.
-    pub fn has_accepted_loss(&self) -> bool {
-        self.owner.shared.has_accepted_loss
     }
 
     /// Whether rows survive the end of the process.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::mpsc;
+use std::time::Duration;
 
 use bifrust_storage::{Direction, Read, StorageError, Store, WriteBatch};
 use bytes::Bytes;
@@ -15,12 +16,15 @@ use crate::{KV_META, OpenError, RAFT_LOG, RangeId, group, prefix_end};
 /// So the replica cannot vote twice in a term, and a leader that counts on its lost entries steps down.
 const SKIPPED_TERMS: u64 = 1 << 20;
 
+/// A later time counts as this one, so that terms stay far below the limit for messages, 2^62.
+const UNIX_SECONDS_MAX: u64 = 1 << 40;
+
 /// The term of each stored entry, by index.
 type Terms = BTreeMap<u64, u64>;
 
 /// Closes the gaps in the logs of the ranges of these services. Call it before the ranges are opened.
-/// Returns when the changes are durable.
-pub fn mend_after_loss(store: &Store, services: &[&str]) -> Result<(), OpenError> {
+/// Returns when the changes are durable, and can be repeated. `now` is the time since the Unix epoch.
+pub fn mend_after_loss(store: &Store, services: &[&str], now: Duration) -> Result<(), OpenError> {
     let mut batch = WriteBatch::new();
     for service in services {
         for range in meta::ranges(store.read(), service)? {
@@ -29,7 +33,7 @@ pub fn mend_after_loss(store: &Store, services: &[&str]) -> Result<(), OpenError
             // A range that was never shared has no commit index.
             let is_shared = found.commit > 0 || found.is_blank;
             let (progress, last) = if is_shared {
-                mend_shared(found, &terms)
+                mend_shared(found, &terms, now)
             } else {
                 if found.applied > 0 && !terms.contains_key(&found.applied) {
                     log::put(&mut batch, range, &empty_entry(found));
@@ -50,9 +54,11 @@ pub fn mend_after_loss(store: &Store, services: &[&str]) -> Result<(), OpenError
 }
 
 /// The progress of a replica whose log has no gap, and the index of its last entry.
-fn mend_shared(found: Progress, terms: &Terms) -> (Progress, u64) {
+fn mend_shared(found: Progress, terms: &Terms, now: Duration) -> (Progress, u64) {
+    // The lost writes may include the skip after an earlier loss. Only the time is certain to be beyond that one.
+    let term_min = now.as_secs().min(UNIX_SECONDS_MAX) * SKIPPED_TERMS;
     let mut progress = Progress {
-        term: found.term.saturating_add(SKIPPED_TERMS),
+        term: found.term.saturating_add(SKIPPED_TERMS).max(term_min),
         vote: 0,
         ..found
     };
@@ -133,7 +139,7 @@ mod tests {
             log::put(&mut batch, RANGE, &entry);
         }
         store.write_unsynced(batch).unwrap();
-        mend_after_loss(&store, &["notes"]).unwrap();
+        mend_after_loss(&store, &["notes"], Duration::ZERO).unwrap();
         let indexes = terms(store.read(), RANGE).unwrap().into_keys().collect();
         (meta::progress(store.read(), RANGE).unwrap(), indexes)
     }
@@ -147,6 +153,16 @@ mod tests {
         let (progress, indexes) = mended(9, 8);
         assert_eq!(indexes, [2, 3, 4, 5, 6, 7]);
         assert_eq!((progress.log_first, progress.commit), (2, 7));
+    }
+
+    #[test]
+    fn a_second_loss_skips_the_terms_that_followed_the_first() {
+        let term_at = |seconds| {
+            let now = Duration::from_secs(seconds);
+            mend_shared(Progress::FIRST, &Terms::new(), now).0.term
+        };
+        assert!(term_at(1_800_000_001) > term_at(1_800_000_000) + 1_000);
+        assert!(term_at(u64::MAX) < 1 << 61);
     }
 
     #[test]

@@ -46,6 +46,7 @@ fn a_folder_that_is_not_shared_opens_only_if_the_loss_is_accepted() {
         assert_eq!(store.has_accepted_loss(), is_first);
         assert_eq!(store.manifest().node_id, old.node_id);
         assert_eq!(keys(store.read()), [0, 1, 2, 3, 4]);
+        store.note_loss_mended().unwrap();
     }
     open(&folder, OnDamage::Refuse).unwrap();
 }
@@ -98,4 +99,67 @@ fn accepting_the_loss_puts_the_first_files_back_with_their_id() {
     assert!(store.manifest().incarnation > third.incarnation);
     assert_eq!(keys(store.read()), [0, 1, 2, 3, 4]);
     assert!(SetAside::find(folder.path()).unwrap().is_none());
+}
+
+#[test]
+fn an_accepted_loss_is_reported_until_the_rows_are_mended() {
+    let (folder, _) = damaged_shared_folder();
+    for on_damage in [
+        OnDamage::AcceptLoss,
+        OnDamage::AcceptLoss,
+        OnDamage::SetAside,
+    ] {
+        assert!(open(&folder, on_damage).unwrap().has_accepted_loss());
+    }
+    let reopen = || open(&folder, OnDamage::Refuse).unwrap();
+    reopen().note_loss_mended().unwrap();
+    assert!(!reopen().has_accepted_loss());
+}
+
+#[test]
+fn accepting_the_loss_keeps_the_newer_engines_with_their_ids() {
+    let (folder, _) = damaged_shared_folder();
+    let second = damage(&folder, open(&folder, OnDamage::SetAside).unwrap(), 100);
+    let store = open(&folder, OnDamage::SetAside).unwrap();
+    store.write_unsynced(row(200, 10)).unwrap();
+    let third = store.manifest().clone();
+    drop(store);
+    drop(open(&folder, OnDamage::AcceptLoss).unwrap());
+
+    for (used, first_key) in [(second, 100), (third, 200)] {
+        let name = format!("{REPLACED_PREFIX}{}", used.incarnation + 1);
+        let config = Config {
+            on_damage: OnDamage::AcceptLoss,
+            ..Config::new(folder.path().join(name))
+        };
+        let kept = Store::open(config, &[ROWS]).unwrap();
+        assert_eq!(kept.manifest().node_id, used.node_id);
+        assert_eq!(keys(kept.read())[0], first_key);
+    }
+}
+
+#[test]
+fn damage_in_the_writes_of_a_program_without_marks_is_found_behind_an_old_mark() {
+    let folder = TempDir::new().unwrap();
+    drop(open(&folder, OnDamage::Refuse).unwrap());
+    let files = ["engine/synced", "engine/started"].map(|name| folder.path().join(name));
+    let left_behind = files.each_ref().map(|path| fs::read(path).unwrap());
+    damage(&folder, open(&folder, OnDamage::Refuse).unwrap(), 0);
+    for (path, content) in files.iter().zip(left_behind) {
+        fs::write(path, content).unwrap();
+    }
+    let refusal = open(&folder, OnDamage::Refuse).err().unwrap().to_string();
+    assert!(refusal.contains("0.jnl cannot be read"), "{refusal}");
+}
+
+#[test]
+fn refused_and_interrupted_starts_keep_the_mark() {
+    let (folder, _) = damaged_shared_folder();
+    // Only the mark reveals this.
+    fs::write(folder.path().join("engine/0.jnl"), []).unwrap();
+    for _ in 0..3 {
+        announce_start(folder.path()).unwrap();
+        let refusal = open(&folder, OnDamage::Refuse).err().unwrap().to_string();
+        assert!(refusal.contains("0.jnl cannot be read"), "{refusal}");
+    }
 }

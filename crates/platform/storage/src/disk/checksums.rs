@@ -1,4 +1,4 @@
-//! Finds damaged tables.
+//! Finds damaged tables, and damaged lists of tables.
 //!
 //! Reading all tables would make each start slow. So the engine runs until a read or a compaction
 //! meets a wrong checksum. Then it leaves a file that makes the next start check all tables, and
@@ -14,8 +14,11 @@ use std::{
 use fjall::{AbstractTree as _, LsmError, UserKey};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{OpenedTables, engine_error};
-use crate::{OpenError, StorageError, damage, folder::sync_folder};
+use super::{OpenedTables, engine_error, numbered::Numbered};
+use crate::{
+    OpenError, StorageError, damage,
+    folder::{read_if_present, sync_folder},
+};
 
 /// While this file exists in the engine's folder, each start checks all tables.
 pub(super) const REQUEST_FILE: &str = "check-tables";
@@ -110,6 +113,46 @@ pub(super) fn check_if_requested(folder: &Path, keyspaces: &OpenedTables) -> Res
         }
     }
     fs::remove_file(request).map_err(io_error)
+}
+
+/// Checks the list of tables of each keyspace. Call it before the engine opens: the engine does not
+/// check a list, and deletes the tables that are not in it.
+pub(super) fn check_table_lists(folder: &Path) -> Result<(), OpenError> {
+    let io_error = |error| OpenError::from_io(folder, error);
+    let keyspaces = match fs::read_dir(folder.join("keyspaces")) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        keyspaces => keyspaces.map_err(io_error)?,
+    };
+    for keyspace in keyspaces {
+        let keyspace = keyspace.map_err(io_error)?.path();
+        if keyspace.is_dir() && is_list_damaged(&keyspace).map_err(io_error)? {
+            return Err(damage::error(format!(
+                "the list of tables in {} is missing or does not match its checksum",
+                keyspace.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The file `current` has the number of the list, u64, and its xxh3, u128. The engine syncs a new
+/// list before it replaces that file atomically, so no crash makes them differ.
+fn is_list_damaged(keyspace: &Path) -> io::Result<bool> {
+    let tables = match Numbered::tables(keyspace).numbers() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        tables => tables?,
+    };
+    if tables.is_empty() {
+        return Ok(false); // a crash may have interrupted the creation of the keyspace
+    }
+    let current = read_if_present(&keyspace.join("current"))?.unwrap_or_default();
+    let Some((number, expected)) = current.split_first_chunk() else {
+        return Ok(true);
+    };
+    match checksum(&keyspace.join(format!("v{}", u64::from_le_bytes(*number)))) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
+        found => Ok(!expected.starts_with(&found?.to_le_bytes())),
+    }
 }
 
 /// A table that does not match its checksum.

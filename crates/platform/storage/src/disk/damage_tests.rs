@@ -1,7 +1,7 @@
 //! Tests of journals and tables that are torn or damaged.
 
 use std::{
-    fs,
+    fs, io,
     ops::Bound,
     path::{Path, PathBuf},
 };
@@ -11,8 +11,8 @@ use tempfile::TempDir;
 use super::{
     Disk,
     mark::{MARK_FILE, Mark},
-    salvage,
-    scan::scan,
+    salvage::{copy_until_damage, mend_journals, salvage},
+    scan::{FULL_BYTES, prepare, scan},
 };
 use crate::{Direction, Engine as _, FjallConfig, Keyspace, OpenError, Read, WriteBatch};
 
@@ -269,4 +269,97 @@ fn a_damaged_table_fails_the_engine_and_the_next_start_until_it_is_salvaged() {
     let keys = written.salvaged_keys();
     assert!((94..100).contains(&keys.len()), "{keys:?}");
     assert!(keys.starts_with(&[0]) && keys.ends_with(&[99]));
+}
+
+#[test]
+fn an_interrupted_salvage_still_goes_back_to_the_moment_before_the_damage() {
+    let written = Written::new(20, 20, 1_000);
+    flip_middle(&written.journal);
+    mend_journals(written.path()).unwrap();
+    assert_eq!(written.salvaged_keys(), Vec::from_iter(0..10));
+}
+
+#[test]
+fn salvage_fails_on_a_read_error_that_is_no_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = open(folder.path()).unwrap();
+    let copy =
+        |error| copy_until_damage([Err(fjall::Error::Storage(error))].into_iter(), ROWS, &disk);
+    assert!(!copy(fjall::LsmError::InvalidTrailer).unwrap());
+    copy(io::Error::other("too many open files").into()).unwrap_err();
+}
+
+#[test]
+fn an_unreadable_mark_does_not_hide_damage() {
+    let written = Written::new(20, 20, 1_000);
+    fs::write(written.path().join(MARK_FILE), []).unwrap();
+    assert!(!written.is_damaged_by(|bytes| bytes.truncate(5_000)));
+    assert!(written.is_damaged_by(|bytes| bytes[5_000] ^= 1));
+}
+
+#[test]
+fn a_damaged_list_of_tables_is_refused_and_the_tables_stay() {
+    let written = Written::new(0, 20, 1_000);
+    let table = written.flush();
+    let keyspace = table.ancestors().nth(2).unwrap();
+    // What crashes leave of a new keyspace and of a new list.
+    fs::create_dir_all(written.path().join("keyspaces/9/tables")).unwrap();
+    fs::write(keyspace.join("v99"), "half").unwrap();
+    drop(open(written.path()).unwrap());
+
+    let current = fs::read(keyspace.join("current")).unwrap();
+    let number = u64::from_le_bytes(*current.first_chunk().unwrap());
+    let list = keyspace.join(format!("v{number}"));
+    let whole = fs::read(&list).unwrap();
+    for at in 0..whole.len() {
+        let mut bytes = whole.clone();
+        bytes[at] ^= 1;
+        fs::write(&list, bytes).unwrap();
+        assert!(written.refusal().contains("list of tables"), "byte {at}");
+    }
+    fs::write(&list, whole).unwrap();
+    fs::remove_file(keyspace.join("current")).unwrap();
+    assert!(written.refusal().contains("list of tables"));
+    salvage(written.path(), &[ROWS], &FjallConfig::default()).unwrap_err();
+    assert!(table.exists());
+}
+
+#[test]
+fn an_older_journal_that_is_too_short_is_damage_until_it_is_salvaged() {
+    let written = Written::new(0, 20, 1_000);
+    let half = written.bytes.len() / 2;
+    fs::write(written.path().join("1.jnl"), []).unwrap();
+    assert!(written.is_damaged_by(Vec::clear));
+    assert!(written.is_damaged_by(|bytes| bytes[half..].fill(0)));
+    assert!(written.is_damaged_by(|bytes| bytes.truncate(half)));
+    assert_eq!(written.salvaged_keys(), Vec::from_iter(0..10));
+}
+
+#[test]
+fn an_older_journal_that_a_program_without_marks_has_cut_is_no_damage() {
+    let written = Written::new(0, 20, 1_000);
+    written.remove_mark();
+    fs::write(written.path().join("1.jnl"), []).unwrap();
+    for _ in 0..2 {
+        assert_eq!(keys(&open(written.path()).unwrap()).len(), 20);
+    }
+}
+
+#[test]
+fn a_failed_write_at_the_end_of_an_older_journal_is_no_damage() {
+    let written = Written::new(1, 2, 1_000);
+    let second = written.bytes.len() / 2;
+    let next = written.path().join("1.jnl");
+    // The second batch gets a value that fills the journal, and ends in that value.
+    let tear = |bytes: &mut Vec<u8>| {
+        bytes[second + 30..][..4].copy_from_slice(&(FULL_BYTES as u32 + 9_000).to_le_bytes());
+        bytes.extend_from_slice(&vec![1; FULL_BYTES as usize]);
+    };
+    fs::write(&next, &written.bytes[second..]).unwrap();
+    assert!(written.is_damaged_by(tear), "no write follows a failed one");
+    fs::write(&next, []).unwrap();
+    prepare(written.path()).unwrap();
+    for _ in 0..2 {
+        assert_eq!(keys(&open(written.path()).unwrap()), [0]);
+    }
 }

@@ -10,7 +10,7 @@
 //! ```
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{File, OpenOptions},
     io,
     os::unix::fs::FileExt as _,
     path::Path,
@@ -19,9 +19,32 @@ use std::{
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::folder::sync_folder;
+use crate::folder::{read_if_present, remove_if_present, sync_folder, write_durably};
 
 pub(super) const MARK_FILE: &str = "synced";
+
+/// Has the number of the last start at which a program with marks used the engine.
+const STARTED_FILE: &str = "started";
+
+/// Notes that this program uses the engine in `folder` at the node's start number `start`.
+pub(crate) fn note_start(folder: &Path, start: u64) -> io::Result<()> {
+    let (path, start) = (folder.join(STARTED_FILE), start.to_le_bytes());
+    if read_if_present(&path)?.is_some_and(|noted| noted == start) {
+        return Ok(());
+    }
+    write_durably(&path, &start)
+}
+
+/// Removes the mark unless the node's start number `last` was noted. A program without marks counts its
+/// starts too, and leaves the mark behind, so that its synced writes would count as unsynced.
+pub(crate) fn drop_outdated_mark(folder: &Path, last: u64) -> io::Result<()> {
+    let noted = read_if_present(&folder.join(STARTED_FILE))?.unwrap_or_default();
+    if noted.first_chunk().copied().map(u64::from_le_bytes) >= Some(last) {
+        return Ok(());
+    }
+    remove_if_present(&folder.join(MARK_FILE))?;
+    sync_folder(folder)
+}
 
 /// A position up to which the journal was synced. The default claims nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,14 +57,11 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// The mark of the engine in `folder`; `None` if a program without marks wrote the engine.
+    /// The mark of the engine in `folder`; `None` if a program without marks wrote the engine, or
+    /// if the mark itself is torn or damaged.
     pub(super) fn read(folder: &Path) -> io::Result<Option<Self>> {
-        match fs::read(folder.join(MARK_FILE)) {
-            // A power cut may have torn the mark itself.
-            Ok(bytes) => Ok(Some(Self::decode(&bytes).unwrap_or_default())),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        let bytes = read_if_present(&folder.join(MARK_FILE))?;
+        Ok(bytes.and_then(|bytes| Self::decode(&bytes)))
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {

@@ -13,23 +13,28 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use fjall::{AbstractTree as _, UserKey};
+use fjall::{AbstractTree as _, KvPair, UserKey};
 
 use super::{
     Disk, OpenedTables,
-    checksums::{REQUEST_FILE, damaged_tables},
+    checksums::{REQUEST_FILE, check_table_lists, damaged_tables, is_damage},
+    engine_error,
     mark::{Mark, MarkFile},
     open_database, open_error,
-    scan::{Scanned, scan},
+    scan::{Scanned, note_short, scan},
     tail::{TRAILER, batch, whole_batches},
 };
 use crate::{
     Engine as _, FjallConfig, Keyspace, OpenError, StorageError, WriteBatch,
-    folder::{remove_if_present, sync_folder},
+    folder::{read_if_present, remove_if_present, sync_folder, write_durably},
 };
 
 /// Bytes of rows that are copied in one batch.
 const BATCH_BYTES: usize = 1 << 20;
+
+/// Says where the damage in the newest journal was, from before its removal until the cut is
+/// decided: the length of the batches before it, u64, and the sequence number after them, u64.
+const CUT_FILE: &str = "cut-at";
 
 /// Drops what is damaged in the engine in `folder`. Returns the folder of the result: the same one,
 /// or one beside it. Can be repeated after a crash.
@@ -40,6 +45,7 @@ pub(crate) fn salvage(
 ) -> Result<PathBuf, OpenError> {
     let io_error = |error| OpenError::from_io(folder, error);
     let open = || open_database(folder, keyspaces, config).map_err(|it| open_error(folder, it));
+    check_table_lists(folder)?;
     if let Some(newest) = mend_journals(folder).map_err(io_error)? {
         let (db, opened) = open()?;
         let flushed = (opened.iter()).filter_map(|(_, it)| it.tree.get_highest_persisted_seqno());
@@ -49,6 +55,9 @@ pub(crate) fn salvage(
             cut(&newest).map_err(io_error)?;
         }
     }
+    remove_if_present(&folder.join(CUT_FILE))
+        .and_then(|()| sync_folder(folder))
+        .map_err(io_error)?;
     let (_db, opened) = open()?;
     let mut last_keys = Vec::new();
     for (_, rows) in &opened {
@@ -73,28 +82,41 @@ pub(crate) fn salvage(
     Ok(copy)
 }
 
-/// Removes the broken batches of all journals. Returns the newest journal if it was the only
-/// damaged one.
-fn mend_journals(folder: &Path) -> io::Result<Option<Scanned>> {
+/// Removes the broken batches of all journals. If only the newest journal was damaged, returns it
+/// as it was found at the first attempt.
+pub(super) fn mend_journals(folder: &Path) -> io::Result<Option<Scanned>> {
     let mut journals = scan(folder, Mark::read(folder)?)?;
-    for journal in journals.iter().filter(|one| one.is_damaged) {
-        remove_broken_batches(journal)?;
+    let cut_file = folder.join(CUT_FILE);
+    if let Some((newest, older)) = journals.split_last()
+        && newest.is_damaged
+        && older.iter().all(|one| !one.is_damaged)
+        && !cut_file.try_exists()?
+    {
+        let place = [newest.whole.len, newest.whole.next_seqno].map(u64::to_le_bytes);
+        write_durably(&cut_file, place.as_flattened())?;
+    }
+    note_short(&journals)?;
+    for journal in &journals {
+        if journal.is_damaged {
+            remove_broken_batches(journal)?;
+        } else {
+            truncate(journal)?;
+        }
     }
     let mark = MarkFile::open(folder)?;
     mark.write(Mark::default())?;
     mark.sync();
-    let newest = journals.pop();
-    if let Some(torn) = newest.as_ref().filter(|one| !one.is_damaged) {
-        truncate(torn)?;
-    }
-    Ok(newest.filter(|newest| newest.is_damaged && journals.iter().all(|one| !one.is_damaged)))
+    let place = read_if_present(&cut_file)?.unwrap_or_default();
+    Ok(journals.pop().and_then(|mut newest| {
+        let (len, next_seqno) = place.split_first_chunk()?;
+        newest.whole.len = u64::from_le_bytes(*len);
+        newest.whole.next_seqno = u64::from_le_bytes(*next_seqno.first_chunk()?);
+        Some(newest)
+    }))
 }
 
 fn remove_broken_batches(journal: &Scanned) -> io::Result<()> {
-    let bytes = match fs::read(&journal.path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        bytes => bytes?,
-    };
+    let bytes = read_if_present(&journal.path)?.unwrap_or_default();
     let (before, rest) = bytes.split_at(bytes.len().min(journal.whole.len as usize));
     let after = longest_run(rest, journal.whole.next_seqno)?;
     let new = journal.path.with_extension("new");
@@ -152,10 +174,13 @@ fn copy_readable(
         let mut start = Bound::Unbounded;
         let ends = last_keys.iter().cloned().map(Bound::Included);
         for end in ends.chain([Bound::Unbounded]) {
-            let part = || rows.range::<UserKey, _>((start.clone(), end.clone()));
+            let part = || {
+                rows.range::<UserKey, _>((start.clone(), end.clone()))
+                    .map(fjall::Guard::into_inner)
+            };
             // A read cannot pass a damaged block, so the rows after it are read backwards.
-            if !copy_until_error(part(), *keyspace, to)? {
-                copy_until_error(part().rev(), *keyspace, to)?;
+            if !copy_until_damage(part(), *keyspace, to)? {
+                copy_until_damage(part().rev(), *keyspace, to)?;
             }
             if let Bound::Included(key) = end {
                 start = Bound::Excluded(key);
@@ -165,16 +190,19 @@ fn copy_readable(
     to.sync()
 }
 
-/// Returns whether all rows could be read.
-fn copy_until_error(
-    rows: impl Iterator<Item = fjall::Guard>,
+/// Returns whether all rows could be read. Fails on an error that is no damage, because the rows
+/// may be readable at the next attempt.
+pub(super) fn copy_until_damage(
+    rows: impl Iterator<Item = fjall::Result<KvPair>>,
     keyspace: Keyspace,
     to: &Disk,
 ) -> Result<bool, StorageError> {
     let mut batch = WriteBatch::new();
     for row in rows {
-        let Ok((key, value)) = row.into_inner() else {
-            return to.write(batch).map(|()| false);
+        let (key, value) = match row {
+            Ok(row) => row,
+            Err(error) if is_damage(&error) => return to.write(batch).map(|()| false),
+            Err(error) => return Err(engine_error(error)),
         };
         batch.put(keyspace, key, value);
         if batch.bytes() >= BATCH_BYTES {

@@ -7,6 +7,7 @@
 //! | Journal | Synced |
 //! |---|---|
 //! | an older one | all of it: the engine syncs a journal before it creates the next one |
+//! | an older one that a failed write ends | all before that write, which was the engine's last |
 //! | the newest one | up to the [`Mark`] |
 //! | the newest one, of a program without marks | a batch whose error no lost write explains |
 
@@ -21,7 +22,13 @@ use super::{
     numbered::Numbered,
     tail::{TRAILER, Whole, whole_batches},
 };
-use crate::{OpenError, damage};
+use crate::{OpenError, damage, folder::write_durably};
+
+/// The engine begins the next journal only after it has written more bytes than this to a journal.
+pub(super) const FULL_BYTES: u64 = 64_000_000;
+
+/// A file with this extension beside an older journal says that it is short for a known reason.
+const SHORT_EXTENSION: &str = "short";
 
 /// The smallest unit that a disk writes as a whole.
 const SECTOR_BYTES: u64 = 512;
@@ -46,8 +53,8 @@ pub(super) struct Scanned {
     pub(super) is_damaged: bool,
 }
 
-/// Removes the torn end of the newest journal of the engine in `folder`, and returns the sequence
-/// number after its last batch. If a journal is damaged, fails and changes nothing.
+/// Removes the torn ends of the journals of the engine in `folder`, and returns the sequence number
+/// after the last batch of the newest one. If a journal is damaged, fails and changes nothing.
 pub(super) fn prepare(folder: &Path) -> Result<u64, OpenError> {
     let io_error = |error| OpenError::from_io(folder, error);
     let mark = Mark::read(folder).map_err(io_error)?;
@@ -59,12 +66,21 @@ pub(super) fn prepare(folder: &Path) -> Result<u64, OpenError> {
             whole.len
         )));
     }
-    let Some(newest) = journals.last() else {
-        return Ok(0);
-    };
-    remove_torn_end(newest, mark.is_some())
-        .map_err(|error| OpenError::from_io(&newest.path, error))?;
-    Ok(newest.whole.next_seqno)
+    note_short(&journals).map_err(io_error)?;
+    for journal in &journals {
+        remove_torn_end(journal, mark.is_some())
+            .map_err(|error| OpenError::from_io(&journal.path, error))?;
+    }
+    Ok(journals.last().map_or(0, |newest| newest.whole.next_seqno))
+}
+
+/// Notes the older journals whose whole batches do not fill them, so that later scans accept that.
+pub(super) fn note_short(journals: &[Scanned]) -> io::Result<()> {
+    let older = journals.iter().rev().skip(1);
+    for journal in older.filter(|one| one.whole.len <= FULL_BYTES) {
+        write_durably(&journal.path.with_extension(SHORT_EXTENSION), &[])?;
+    }
+    Ok(())
 }
 
 /// Examines all journals, the oldest first. Changes nothing.
@@ -76,22 +92,34 @@ pub(super) fn scan(folder: &Path, mark: Option<Mark>) -> io::Result<Vec<Scanned>
     };
     let newest = numbers.last().copied();
     let mut scanned = Vec::new();
-    for number in numbers {
+    let mut has_later_batch = false;
+    for number in numbers.into_iter().rev() {
         let path = journals.path(number);
         let file = File::open(&path)?;
         let whole = whole_batches(BufReader::with_capacity(READ_BYTES, &file))?;
         let is_damaged = match mark {
             Some(mark) if mark.journal == number && whole.next_seqno < mark.next_seqno => true,
-            _ if Some(number) != newest => has_data_after(&file, whole.len)?,
-            Some(_) => false,
-            None => !may_be_torn(&file, whole)?,
+            Some(_) if Some(number) == newest => false,
+            None if Some(number) == newest => !may_be_torn(&file, whole)?,
+            // The engine may begin the next journal after a write has failed, as on a full disk.
+            _ if !has_later_batch && whole.len + whole.examined > FULL_BYTES => {
+                !may_be_torn(&file, whole)?
+            }
+            _ if has_data_after(&file, whole.len)? => true,
+            // A program without marks removed such a failed write without a note.
+            None => false,
+            Some(_) => {
+                whole.len <= FULL_BYTES && !path.with_extension(SHORT_EXTENSION).try_exists()?
+            }
         };
+        has_later_batch |= whole.len > 0;
         scanned.push(Scanned {
             path,
             whole,
             is_damaged,
         });
     }
+    scanned.reverse();
     // The engine removes a journal only after it has created the next one.
     let missing = mark.filter(|mark| mark.next_seqno > 0 && Some(mark.journal) > newest);
     scanned.extend(missing.map(|mark| Scanned {
