@@ -25,6 +25,7 @@ use crate::rows::meta;
 use crate::{Bounds, ChangeError, Config, Hashing, RangeId, Replica, Role, SplitError, Status};
 
 mod checks;
+mod eras;
 mod event;
 mod recovery;
 mod repair;
@@ -44,6 +45,7 @@ pub use report::{RecoveryError, RecoveryReport, Survivor};
 pub use survey::RangeInfo;
 
 use checks::Checks;
+use eras::Arrivals;
 use recovery::Recovery;
 use repair::Repairs;
 use services::{EarlyRequest, Hosted, Joining};
@@ -75,6 +77,7 @@ pub struct Core {
     /// Replicas whose first rows are written. The next turn opens them.
     joining: Vec<Joining>,
     recovery: Recovery,
+    arrivals: Arrivals,
     sizes: Sizes,
     checks: Checks,
     repairs: Repairs,
@@ -133,6 +136,7 @@ impl Core {
             early_requests: BTreeMap::new(),
             joining: Vec::new(),
             recovery: Recovery::default(),
+            arrivals: Arrivals::default(),
             sizes: Sizes::default(),
             checks: Checks::default(),
             repairs: Repairs::default(),

@@ -185,6 +185,10 @@ impl Group {
     /// Handles a message from another replica.
     pub(crate) fn step(&mut self, message: Message) -> Result<(), Refusal> {
         self.check(&message)?;
+        if matches!(message.body, Some(Body::TimeoutNow(_))) && !self.is_durable(self.last_index())
+        {
+            return Ok(()); // It is late, because entries have followed it. See `tick` for the reason.
+        }
         let Some(message) = message::to_raft(message) else {
             return Ok(());
         };

@@ -136,8 +136,10 @@ impl Core {
         });
     }
 
-    /// Continues checks and repairs, and begins the next check. To be called at least once per second.
+    /// Does what depends on the nodes that are up: announces recoveries, continues checks and repairs, and begins the
+    /// next check. To be called at least once per second.
     pub fn handle_round(&mut self, round: &Round) -> ChecksSummary {
+        self.announce_recoveries(round);
         for range in self.checks.running.keys().copied().collect::<Vec<_>>() {
             self.ask_for_digests(range, round);
         }

@@ -213,6 +213,25 @@ fn a_leader_that_has_become_a_learner_confirms_no_read() {
 }
 
 #[test]
+fn a_sole_voter_does_not_take_over_before_its_log_is_durable() {
+    let mut group = fresh(1, 1);
+    let entry = Sent {
+        term: 2,
+        is_change: false,
+        body: Bytes::new(),
+    };
+    let append = Append {
+        after: Position { index: 1, term: 1 },
+        commit: 1,
+        entries: vec![entry],
+    };
+    for body in [Body::Append(append), Body::TimeoutNow(TimeoutNow {})] {
+        group.step(message(2, 2, body)).unwrap();
+    }
+    assert!(!group.leads());
+}
+
+#[test]
 fn terms_and_indexes_near_the_highest_number_are_refused() {
     let appended = |index| Body::AppendAccepted(AppendAccepted { index, commit: 0 });
     let differs = |index| {

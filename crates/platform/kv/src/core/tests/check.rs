@@ -3,7 +3,7 @@ use crate::{Comparisons, Round};
 
 impl Cluster {
     /// Gives each running node a round after another second, and hashes what that has begun.
-    fn round(&mut self, period_ms: Option<u64>) {
+    pub(super) fn round(&mut self, period_ms: Option<u64>) {
         self.begin_round(period_ms);
         self.hash();
     }

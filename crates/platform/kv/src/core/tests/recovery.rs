@@ -197,6 +197,34 @@ fn lost_replicas_that_return_never_lead_and_are_deleted() {
     }
 }
 
+#[test]
+fn lost_replicas_give_way_to_nodes_that_they_never_knew() {
+    let (mut cluster, left) = Cluster::without_majority(5);
+    let lost = cluster.dead.clone();
+    assert_eq!(cluster.recover(left, &lost), Ok(()));
+    for role in [Role::Learner, Role::Voter] {
+        let core = &mut cluster.nodes[left].0;
+        let target = [
+            (NodeId(3), Role::Voter),
+            (NodeId(4), role),
+            (NodeId(5), role),
+        ];
+        let configuration = core.status(RANGE).unwrap().configuration;
+        core.change(RANGE, configuration, &target).unwrap();
+        cluster.ticks(LONG);
+    }
+    (0..60).for_each(|_| cluster.round(None));
+    cluster.dead.push(left);
+    lost.iter().for_each(|at| cluster.start(*at));
+    cluster.led.clear();
+    cluster.round(None);
+    cluster.ticks(200);
+    for at in lost {
+        assert!(!cluster.led.contains(&at) && cluster.nodes[at].0.status(RANGE).is_none());
+    }
+    assert!(cluster.leads(3) || cluster.leads(4));
+}
+
 /// The operator's command was wrong: the other nodes were only out of reach.
 #[test]
 fn a_majority_that_continued_elsewhere_gives_way_to_the_recovered_range() {
