@@ -63,6 +63,7 @@ const CALLS: &[(&str, &str, i32)] = &[
     ("cluster status", "", 1),
     ("cluster check", "", 1),
     ("cluster repair", "--keep ab --yes", 1),
+    ("cluster recover", "--dry-run", 1),
     ("cluster drain", "", 1),
     ("cluster resume", "", 1),
     ("cluster leave", "", 1),

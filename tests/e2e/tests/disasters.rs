@@ -260,6 +260,9 @@ fn a_survivor_is_backed_up_while_stopped_and_recovers_while_it_waits_in_its_star
     assert!(lost.contains(&ids[1]) && lost.contains(&ids[2]) && !lost.contains(&ids[0]));
     assert_eq!(survivor.ask_api("GET", "/readyz"), "starting\n");
     succeeds(recover(survivor, &["--yes"]));
+    let log = survivor.log();
+    let (_, since) = log.split_once("has to restart").expect("a restart");
+    assert!(!since.contains("stopping"), "it was ready first: {since}");
     let mut client = survivor.connect(&worker());
     client.subscribe("more", 1);
     publish(

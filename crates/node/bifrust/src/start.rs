@@ -35,9 +35,14 @@ pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<ExitCode> {
     let data = loaded.config.data.clone();
     let mut manager = ServiceManager::of_process();
     let builder = Builder::new(loaded.config).accept_data_loss(arguments.accept_data_loss);
+    let (tell_restart, restart_told) = channel();
+    let builder = builder.before_restart(move || tell_restart.send(()).unwrap_or_default());
     let node = match start(builder, &wishes, &mut manager)? {
         Started::Serves(node) => *node,
         // Nothing is lost without a stop in order: what was acknowledged is on disk.
+        Started::MustEnd(Some(Ended::Failed)) if restart_told.try_recv().is_ok() => {
+            return Err(restart(program));
+        }
         Started::MustEnd(ended) => {
             log_end(ended);
             return Ok(code_of_end(ended, ExitCode::SUCCESS));
@@ -80,16 +85,21 @@ pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<ExitCode> {
     }
     let code = stop(node, stop_within);
     if must_restart && !wishes.has_stop() {
-        // The process keeps its id, so that service managers notice nothing.
-        let error = match program {
-            Ok(program) => Command::new(program)
-                .args(std::env::args_os().skip(1))
-                .exec(),
-            Err(error) => error,
-        };
-        return Err(error).context("could not restart this node; start it again");
+        return Err(restart(program));
     }
     Ok(code_of_end(ended, code))
+}
+
+/// Replaces this process by a new start of the program; returns only if that fails. The process keeps its id, so that
+/// service managers notice nothing.
+fn restart(program: std::io::Result<std::path::PathBuf>) -> anyhow::Error {
+    let error = match program {
+        Ok(program) => Command::new(program)
+            .args(std::env::args_os().skip(1))
+            .exec(),
+        Err(error) => error,
+    };
+    anyhow::Error::new(error).context("could not restart this node; start it again")
 }
 
 enum Started {

@@ -19,6 +19,7 @@ pub struct Builder {
     config: Config,
     providers: Providers,
     when_ended: Box<dyn FnOnce(Ended) + Send>,
+    before_restart: Box<dyn FnOnce() + Send>,
 }
 
 /// What the embedding program supplies.
@@ -48,6 +49,7 @@ impl Builder {
             config,
             providers,
             when_ended: Box::new(|_| {}),
+            before_restart: Box::new(|| {}),
         }
     }
 
@@ -106,8 +108,21 @@ impl Builder {
         self
     }
 
+    /// Calls `told` before the callback of [`Self::when_ended`], if the node ends because its cluster has recovered from
+    /// a lost majority. The caller should start it again. Unlike [`RunningNode::must_restart`], this also works while
+    /// the node still waits for other nodes.
+    pub fn before_restart(mut self, told: impl FnOnce() + Send + 'static) -> Self {
+        self.before_restart = Box::new(told);
+        self
+    }
+
     /// Starts the node; returns when it serves clients. The first nodes of a cluster wait for each other before that.
     pub fn start(self) -> Result<RunningNode, StartError> {
-        crate::start::launch(self.config, self.providers, self.when_ended)
+        crate::start::launch(
+            self.config,
+            self.providers,
+            self.when_ended,
+            self.before_restart,
+        )
     }
 }

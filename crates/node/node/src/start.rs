@@ -66,6 +66,7 @@ pub(crate) fn launch(
     config: Config,
     providers: Providers,
     when_ended: Box<dyn FnOnce(Ended) + Send>,
+    before_restart: Box<dyn FnOnce() + Send>,
 ) -> Result<RunningNode, StartError> {
     raise_fd_limit();
     let settings = Arc::new(ConfigSettings::new(
@@ -74,6 +75,7 @@ pub(crate) fn launch(
     ));
     let mut node = RunningNode::new(settings.clone(), config.limits.stop_seconds);
     node.when_ended(when_ended);
+    node.when_ended.call_before_restart(before_restart);
     if let Err(error) = open(&mut node, config, settings, providers) {
         // The node leaves its cluster because of the error, which the caller gets.
         node.when_ended(|_| {});
@@ -298,7 +300,7 @@ fn open(
         }
         let expect = config.cluster.as_ref().and_then(|cluster| cluster.expect);
         let (cluster, health) = (part.cluster(), &node.health);
-        sharing::serve_recovery(&nodes, &ranges, cluster, (health, &node.when_ended));
+        sharing::serve_recovery(&nodes, &ranges, cluster, &node.when_ended);
         broker.set_sharing_nodes(nodes.clone());
         let leaders =
             sharing::watch_leaders(this.id, cluster.clone(), ranges.clone(), health.clone());

@@ -109,7 +109,9 @@ fn repair(node: &Client, range: &str, keep: &str) -> anyhow::Result<()> {
         let why = match repair {
             Some(repair) if repair.is_running => continue,
             Some(repair) => repair.error.as_deref(),
-            None => Some("the node to keep has stopped or does not answer"),
+            None => Some(
+                "the node to keep has stopped or does not answer, or another repair keeps another node",
+            ),
         };
         match why {
             Some(why) => bail!(

@@ -31,6 +31,7 @@ pub(crate) struct WhenEnded(Mutex<State>);
 struct State {
     ended: Option<Ended>,
     asks_for_restart: bool,
+    before_restart: Option<Box<dyn FnOnce() + Send>>,
     told: Option<Box<dyn FnOnce(Ended) + Send>>,
 }
 
@@ -40,13 +41,25 @@ impl WhenEnded {
         self.change(|state| state.told = Some(told));
     }
 
+    /// Sets the callback that [`Self::ask_for_restart`] calls first.
+    pub(crate) fn call_before_restart(&self, told: Box<dyn FnOnce() + Send>) {
+        self.change(|state| state.before_restart = Some(told));
+    }
+
     pub(crate) fn tell(&self, ended: Ended) {
         self.change(|state| state.ended = state.ended.or(Some(ended)));
     }
 
     /// Ends the node with [`Ended::Failed`], so that it is started again.
     pub(crate) fn ask_for_restart(&self) {
-        self.change(|state| state.asks_for_restart |= state.ended.is_none());
+        let mut before_restart = None;
+        self.change(|state| {
+            state.asks_for_restart |= state.ended.is_none();
+            before_restart = state.before_restart.take_if(|_| state.asks_for_restart);
+        });
+        if let Some(told) = before_restart {
+            told();
+        }
         self.tell(Ended::Failed);
     }
 
