@@ -116,6 +116,14 @@ pub(crate) fn commented_line(text: &str) -> Option<usize> {
     Some(1 + text[..marker.start].matches(line_end(text)).count())
 }
 
+/// Whether the text has at least one line that begins with `#`, and otherwise only blank lines.
+pub(crate) fn has_only_comments(text: &str) -> bool {
+    let is_blank = |it: char| it.is_whitespace() || UNSEEN.contains(it);
+    let lines = text.split(['\n', '\r']);
+    let mut starts = lines.filter_map(|line| line.chars().find(|it| !is_blank(*it)));
+    starts.next() == Some('#') && starts.all(|start| start == '#')
+}
+
 fn line_end(text: &str) -> char {
     if text.contains('\n') { '\n' } else { '\r' }
 }

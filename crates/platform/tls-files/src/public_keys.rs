@@ -42,8 +42,8 @@ pub enum KeyKind {
 }
 
 /// The public keys in the contents of a file, with those of its certificates, in order. The list is empty if the file
-/// has only blocks that are commented out. Any other file without a key is an error of the kind `NotFound`. A private
-/// key is an error too, because it belongs only to the one who signs.
+/// has only comments, or blocks that are commented out. Any other file without a key, also an empty one, is an error of
+/// the kind `NotFound`. A private key is an error too, because it belongs only to the one who signs.
 pub fn public_keys(bytes: &[u8]) -> io::Result<Vec<PublicKey>> {
     let text = pem::text(bytes);
     let blocks = pem::blocks(&text);
@@ -56,8 +56,9 @@ pub fn public_keys(bytes: &[u8]) -> io::Result<Vec<PublicKey>> {
     };
     let keys = blocks.iter().filter(has_key).map(of_block);
     let keys = keys.collect::<io::Result<Vec<_>>>()?;
-    let is_commented_out = blocks.is_empty() && pem::commented_line(&text).is_some();
-    if keys.is_empty() && !is_commented_out {
+    let is_withdrawn = blocks.is_empty()
+        && (pem::commented_line(&text).is_some() || pem::has_only_comments(&text));
+    if keys.is_empty() && !is_withdrawn {
         let cause = instead_of(Wanted::PublicKey, "FILE".as_ref(), bytes, &blocks);
         return Err(io::Error::new(io::ErrorKind::NotFound, cause));
     }

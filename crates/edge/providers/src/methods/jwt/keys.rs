@@ -16,6 +16,8 @@ const RSA_BYTES_MIN: usize = 256;
 /// Size of the shortest secret that RFC 7518 allows for HS256.
 const SECRET_BYTES_MIN: usize = 32;
 const SUPPORTED: &str = "RSA with 2048 to 8192 bits, P-256, P-384 or Ed25519";
+const EMPTY_FILE: &str = "it is empty, like a file that is being written; add a key, or withdraw all keys of a \
+                          running node with a file that has only a comment, such as \"# no keys\"";
 
 /// A key, bound to the algorithms that it may verify.
 pub(super) struct Key {
@@ -69,7 +71,10 @@ pub(super) fn of_secret(secret: &str) -> Result<Vec<Key>, String> {
 /// The keys in a file, which has PEM or a JWKS. The list is empty if the file withdraws all keys.
 pub(super) fn of_file(bytes: Vec<u8>) -> Result<Vec<Key>, String> {
     // Byte-order marks and the zeros of UTF-16 are not graphic.
-    if bytes.iter().find(|byte| byte.is_ascii_graphic()) == Some(&b'{') {
+    let Some(first) = bytes.iter().find(|byte| byte.is_ascii_graphic()) else {
+        return Err(EMPTY_FILE.to_owned());
+    };
+    if *first == b'{' {
         let text = decode_text(bytes).map_err(|error| format!("line {}: {error}", error.line))?;
         return of_jwks(&text, true);
     }
@@ -133,4 +138,30 @@ fn limited(keys: Vec<Key>) -> Result<Vec<Key>, String> {
         ));
     }
     Ok(keys)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn count(text: &str) -> Result<usize, String> {
+        of_file(text.into()).map(|keys| keys.len())
+    }
+
+    #[test]
+    fn a_key_file_with_only_comments_withdraws_all_keys() {
+        for text in ["#", "# all retired\n", "\u{feff}# one\r\n\r\n  # two\r\n"] {
+            assert_eq!(count(text), Ok(0), "{text:?}");
+        }
+        for text in ["# keys\n-----BEG", "text\n# comment\n"] {
+            assert!(count(text).is_err(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn an_empty_key_file_is_an_error_that_says_how_to_withdraw_all_keys() {
+        for text in ["", " \n", "\u{feff}"] {
+            assert_eq!(count(text), Err(EMPTY_FILE.to_owned()), "{text:?}");
+        }
+    }
 }

@@ -77,8 +77,8 @@ impl Source {
             && first.is_empty()
         {
             return Err(format!(
-                "{}: its list \"keys\" is empty, or each PEM block is commented out by characters before \
-                 -----BEGIN; add a key",
+                "{}: its list \"keys\" is empty, it has only comments, or each PEM block is commented out by \
+                 characters before -----BEGIN; add a key",
                 path.display()
             ));
         }
