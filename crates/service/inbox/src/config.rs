@@ -15,7 +15,8 @@ pub struct Config {
     /// Maximum size of an insert command, 1 MiB to 64 MiB. Only a single larger message exceeds it.
     pub insert_bytes_max: usize,
     /// Maximum number of wills, expiries and cleanups that run at once, 16 to 4,096. More of them
-    /// finish the work after a restart sooner, but slow down clients meanwhile.
+    /// finish the work after a restart sooner, but slow down clients meanwhile. Wills that publishes
+    /// wait for may raise the number to twice as many.
     pub chores_max: NonZeroUsize,
     /// Pause between searches for sessions and wills that become due, 1 to 60 minutes. Shorter
     /// pauses need less memory, longer ones save reads.

@@ -252,7 +252,8 @@ impl Coprocessor for Store {
             Command::StorePicks(command) => inbound::store_picks(heads, rows, &command),
             Command::Expire(command) => expire::apply(heads, rows, &command, effects),
             Command::WillSent(command) => will::sent(rows, &command),
-            Command::ClaimWill(command) => will::claim(rows, &command),
+            Command::ClaimWill(command) => will::claim(rows, &command, false),
+            Command::ClaimWillLasting(command) => will::claim(rows, &command, true),
             Command::ReleaseWill(command) => {
                 will::release(&mut self.heads, rows, &command, effects)
             }
@@ -358,6 +359,7 @@ impl Coprocessor for Store {
             | Command::Expire(_)
             | Command::WillSent(_)
             | Command::ClaimWill(_)
+            | Command::ClaimWillLasting(_)
             | Command::ReleaseWill(_)
             | Command::Sweep(_)
             | Command::Tidy(_) => true,

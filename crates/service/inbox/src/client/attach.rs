@@ -38,8 +38,10 @@ impl Inbox {
             tenant: request.tenant.number,
             client: request.client.client.clone(),
         };
+        // Before the query: if the node is paused meanwhile, the stamp still shows that newer connections are newer.
+        let stamp = self.hub().clock.stamp();
         if request.expiry_seconds > 0 || request.will.is_some() {
-            return self.take(session, request, done);
+            return self.take(session, stamp, request, done);
         }
         let settles_wills = self.hub().settles_wills(&session);
         if !settles_wills && !self.hub().presence.may_exist(&session) {
@@ -54,7 +56,7 @@ impl Inbox {
         };
         let answered = move |answer| match answer {
             Ok(Answer::Exists(false)) => done(Ok(inbox.without_rows())),
-            Ok(_) => inbox.take(session, request, done),
+            Ok(_) => inbox.take(session, stamp, request, done),
             Err(error) => done(Err(InboxError::from(error))),
         };
         let client = &self.inner.client;
@@ -80,10 +82,16 @@ impl Inbox {
         }
     }
 
-    fn take(&self, session: SessionKey, request: Open, done: Then<Result<Opened, InboxError>>) {
+    fn take(
+        &self,
+        session: SessionKey,
+        stamp: Hlc,
+        request: Open,
+        done: Then<Result<Opened, InboxError>>,
+    ) {
         let has_will = request.will.is_some();
         let owner = request.owner;
-        self.release_will(&session, &request.client.user);
+        self.release_will(&session, stamp, &request.client.user);
         let again = planted(Fault::RefusedAttachesRepeated).then(|| request.clone());
         let kind = if self.hub().settles_wills(&session) {
             Command::TakeOver
@@ -92,7 +100,7 @@ impl Inbox {
         };
         let command = kind(Box::new(store::Attach {
             session: session.clone(),
-            stamp: self.hub().clock.stamp(),
+            stamp,
             user: request.client.user.clone(),
             owner,
             clean_start: request.clean_start,
@@ -111,7 +119,7 @@ impl Inbox {
                 inbox.open_attached(session, owner, has_will, attached, done);
             }
             Ok(reply) => match again {
-                Some(again) => inbox.take(session, again, done),
+                Some(again) => inbox.take(session, inbox.hub().clock.stamp(), again, done),
                 None => done(Err(refusal(&reply))),
             },
             Err(error) => done(Err(error.into())),
@@ -171,7 +179,7 @@ impl Inbox {
         let (hub, will) = (self.hub(), (session.clone(), epoch));
         hub.awaited()
             .wait(will.clone(), by, done, hub.clock.boot_ms());
-        hub.look_at_will(will, 0);
+        hub.look_at_watched_will(will, 0);
     }
 
     /// Drops the callback of [`Self::await_will`], because its connection has ended.
@@ -180,13 +188,13 @@ impl Inbox {
     }
 
     /// The will of the former connection is due if that was on a node which has been away for long enough.
-    fn release_will(&self, session: &SessionKey, user: &Option<Arc<str>>) {
+    fn release_will(&self, session: &SessionKey, stamp: Hlc, user: &Option<Arc<str>>) {
         let others = self.hub().others.get();
         let away = others.map(|others| others.away()).unwrap_or_default();
         if !away.is_empty() {
             let command = Command::ReleaseWill(store::ReleaseWill {
                 session: session.clone(),
-                stamp: self.hub().clock.stamp(),
+                stamp,
                 user: user.clone(),
                 away,
             });

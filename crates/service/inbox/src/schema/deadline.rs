@@ -40,6 +40,8 @@ pub(crate) struct WillDeadline {
     pub(crate) due: Option<Hlc>,
     /// Will Delay Interval in seconds.
     pub(crate) delay_seconds: u32,
+    /// Whether `owner` keeps its claim when the session ends. Set only from cluster version 4 on.
+    pub(crate) is_claim_lasting: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -69,6 +71,8 @@ struct WillRecord {
     /// Older rows have only `due_ms`.
     #[prost(uint64, optional, tag = "4")]
     due: Option<u64>,
+    #[prost(bool, tag = "5")]
+    is_claim_lasting: bool,
 }
 
 impl SessionDeadline {
@@ -116,6 +120,7 @@ impl WillDeadline {
             due_ms: None,
             due: self.due.map(|due| due.0),
             delay_seconds: self.delay_seconds,
+            is_claim_lasting: self.is_claim_lasting,
         };
         record::encode(VERSION, &record)
     }
@@ -129,6 +134,7 @@ impl WillDeadline {
                 .map(Hlc)
                 .or_else(|| record.due_ms.map(Hlc::from_millis)),
             delay_seconds: record.delay_seconds,
+            is_claim_lasting: record.is_claim_lasting,
         })
     }
 }
@@ -156,7 +162,7 @@ mod tests {
                 changed_at: numbers[3],
             };
             prop_assert_eq!(SessionDeadline::decode(session.encode()).unwrap(), session);
-            let will = WillDeadline { owner, due: due_ms.map(Hlc), delay_seconds };
+            let will = WillDeadline { owner, due: due_ms.map(Hlc), delay_seconds, is_claim_lasting: flags[1] };
             prop_assert_eq!(WillDeadline::decode(will.encode()).unwrap(), will);
         }
 

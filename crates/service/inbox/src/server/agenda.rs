@@ -70,14 +70,50 @@ pub(crate) enum Outcome {
     Failed,
 }
 
-/// The schedule, ordered by time.
+/// Chores that wait, ordered by time.
+#[derive(Debug, Default)]
+struct Waiting {
+    heap: BinaryHeap<Reverse<(u64, Chore)>>,
+    /// The earliest time of each chore in `heap`.
+    due: HashMap<Chore, u64, RandomState>,
+}
+
+impl Waiting {
+    fn add(&mut self, at_ms: u64, chore: Chore) {
+        let earliest = self.due.get(&chore).copied();
+        if earliest.is_none_or(|earliest| at_ms < earliest) {
+            self.due.insert(chore.clone(), at_ms);
+            self.heap.push(Reverse((at_ms, chore)));
+        }
+    }
+
+    /// Removes the next chore that is due.
+    fn pop(&mut self, now_ms: u64) -> Option<Chore> {
+        while self.next_at()? <= now_ms {
+            let Reverse((at_ms, chore)) = self.heap.pop()?;
+            // Otherwise it was replaced by an earlier time.
+            if self.due.get(&chore) == Some(&at_ms) {
+                self.due.remove(&chore);
+                return Some(chore);
+            }
+        }
+        None
+    }
+
+    fn next_at(&self) -> Option<u64> {
+        self.heap.peek().map(|Reverse((at_ms, _))| *at_ms)
+    }
+}
+
+/// The schedule.
 #[derive(Debug)]
 pub(crate) struct Agenda {
     running_max: usize,
     scan_every_ms: u64,
-    heap: BinaryHeap<Reverse<(u64, Chore)>>,
-    /// The earliest time of each chore in `heap`.
-    due: HashMap<Chore, u64, RandomState>,
+    ordinary: Waiting,
+    /// Wills that connections wait for. They start first, and as many again as `running_max` may run for them, so
+    /// that a flood of other wills does not hold a connection's publishes.
+    urgent: Waiting,
     running: HashSet<Chore, RandomState>,
     failures: HashMap<Chore, u32, RandomState>,
     is_scan_due_soon: bool,
@@ -89,8 +125,8 @@ impl Agenda {
         Self {
             running_max: config.chores_max.get(),
             scan_every_ms: scan_every_ms.max(1_000),
-            heap: BinaryHeap::new(),
-            due: HashMap::default(),
+            ordinary: Waiting::default(),
+            urgent: Waiting::default(),
             running: HashSet::default(),
             failures: HashMap::default(),
             is_scan_due_soon: false,
@@ -111,46 +147,48 @@ impl Agenda {
             if at_ms > now_ms.saturating_add(self.horizon_ms()) {
                 return;
             }
-            if self.heap.len() >= WAITING_MAX {
+            if self.ordinary.heap.len() >= WAITING_MAX {
                 self.scan_soon(now_ms);
                 return;
             }
         }
-        let earliest = self.due.get(&chore).copied();
-        if earliest.is_none_or(|earliest| at_ms < earliest) {
-            self.due.insert(chore.clone(), at_ms);
-            self.heap.push(Reverse((at_ms, chore)));
-        }
+        self.ordinary.add(at_ms, chore);
+    }
+
+    /// Schedules a chore that a connection waits for.
+    pub(crate) fn add_urgent(&mut self, at_ms: u64, chore: Chore) {
+        self.urgent.add(at_ms, chore);
     }
 
     /// Starts the next due chore, unless the maximum number is running.
     pub(crate) fn next(&mut self, now_ms: u64) -> Option<Chore> {
-        if self.running.len() >= self.running_max {
-            return None;
-        }
-        while let Some(Reverse((at_ms, _))) = self.heap.peek() {
-            if *at_ms > now_ms {
-                return None;
-            }
-            let Reverse((at_ms, chore)) = self.heap.pop()?;
-            let is_current = self.due.get(&chore) == Some(&at_ms);
-            if !is_current {
-                continue; // Replaced by an earlier time.
-            }
-            self.due.remove(&chore);
-            if self.running.insert(chore.clone()) {
+        loop {
+            let urgent = self.has_urgent_room().then(|| self.urgent.pop(now_ms));
+            let chore = match urgent.flatten() {
+                Some(chore) => chore,
+                None if self.has_room() => self.ordinary.pop(now_ms)?,
+                None => return None,
+            };
+            // The other list may still have had a will that is sent by now.
+            if !self.is_sent(&chore) && self.running.insert(chore.clone()) {
                 return Some(chore);
             }
         }
-        None
     }
 
-    /// When the next chore is due.
+    /// When the next chore is due that has room. The end of a running chore wakes the timer.
     pub(crate) fn next_at(&self) -> Option<u64> {
-        if self.running.len() >= self.running_max {
-            return None; // The end of a running chore wakes the timer.
-        }
-        self.heap.peek().map(|Reverse((at_ms, _))| *at_ms)
+        let urgent = self.urgent.next_at().filter(|_| self.has_urgent_room());
+        let ordinary = self.ordinary.next_at().filter(|_| self.has_room());
+        urgent.into_iter().chain(ordinary).min()
+    }
+
+    fn has_room(&self) -> bool {
+        self.running.len() < self.running_max
+    }
+
+    fn has_urgent_room(&self) -> bool {
+        self.running.len() < 2 * self.running_max
     }
 
     /// Records the end of a chore, and schedules it again if it failed.
@@ -185,7 +223,7 @@ impl Agenda {
             session: session.clone(),
             epoch: *epoch,
         };
-        self.due.contains_key(&forget) || self.running.contains(&forget)
+        self.ordinary.due.contains_key(&forget) || self.running.contains(&forget)
     }
 
     fn scan_soon(&mut self, now_ms: u64) {
@@ -264,6 +302,20 @@ mod tests {
         assert_eq!(agenda.next_at(), None);
         agenda.finish(begun[0].clone(), Outcome::Done, 1);
         assert!(agenda.next(1).is_some());
+    }
+
+    #[test]
+    fn urgent_chores_have_room_of_their_own_and_do_not_run_twice() {
+        let mut agenda = Agenda::new(&Config::default());
+        let running_max = agenda.running_max as u64;
+        (0..4 * running_max).for_each(|epoch| agenda.add(1, expire(epoch), 0));
+        while agenda.next(1).is_some() {}
+        (0..4 * running_max).for_each(|epoch| agenda.add_urgent(2, expire(epoch)));
+        assert_eq!(agenda.next_at(), Some(2));
+        let begun: Vec<_> = std::iter::from_fn(|| agenda.next(2)).collect();
+        let expected: Vec<_> = (running_max..2 * running_max).map(expire).collect();
+        assert_eq!(begun, expected);
+        assert_eq!(agenda.next_at(), None);
     }
 
     #[test]

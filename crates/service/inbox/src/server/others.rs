@@ -29,7 +29,7 @@ pub trait OtherNodes: Send + Sync {
     /// The nodes that do not answer but may come back with their connections, and for how many milliseconds.
     fn away(&self) -> Vec<(NodeRef, u64)>;
 
-    /// Whether all nodes know the command and the query that settle earlier wills at a connect: cluster version 4.
+    /// Whether all nodes know the commands and the query that settle earlier wills and keep their claims: cluster version 4.
     fn settle_wills(&self) -> bool;
 }
 

@@ -96,6 +96,12 @@ impl Timer {
         self.shared.wake.notify_one();
     }
 
+    /// Schedules a chore that a connection waits for.
+    pub(crate) fn add_urgent(&self, at_ms: u64, chore: Chore) {
+        self.shared.lock().agenda.add_urgent(at_ms, chore);
+        self.shared.wake.notify_one();
+    }
+
     /// Schedules a chore for now.
     pub(crate) fn add_now(&self, chore: Chore) {
         self.add(0, chore);

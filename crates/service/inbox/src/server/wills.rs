@@ -61,21 +61,26 @@ impl Claim {
             }
             done(is_granted);
         };
-        let command = claim_command(&self.will, self.node, None);
+        let command = self.chores.hub.claim_command(&self.will, self.node, None);
         (self.chores).execute(&self.will.0, command, Box::new(replied));
     }
 }
 
-fn claim_command((session, epoch): &WillId, node: NodeRef, from: Option<NodeRef>) -> Command {
-    Command::ClaimWill(ClaimWill {
-        session: session.clone(),
-        epoch: *epoch,
-        node,
-        ended: from,
-    })
-}
-
 impl Hub {
+    fn claim_command(&self, will: &WillId, node: NodeRef, from: Option<NodeRef>) -> Command {
+        let claim = ClaimWill {
+            session: will.0.clone(),
+            epoch: will.1,
+            node,
+            ended: from,
+        };
+        if self.others.get().is_some_and(|it| it.settle_wills()) {
+            Command::ClaimWillLasting(claim)
+        } else {
+            Command::ClaimWill(claim)
+        }
+    }
+
     pub(crate) fn awaited(&self) -> MutexGuard<'_, Awaited> {
         // No code that holds the lock can panic, so a poisoned lock is safe to use.
         self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
@@ -84,6 +89,11 @@ impl Hub {
     /// Schedules the chore that sends a will, or finds it gone.
     pub(crate) fn look_at_will(&self, (session, epoch): WillId, at_ms: u64) {
         self.timer.add(at_ms, Chore::SendWill { session, epoch });
+    }
+
+    /// The same for a will that this node watches, ahead of other chores.
+    pub(crate) fn look_at_watched_will(&self, (session, epoch): WillId, at_ms: u64) {
+        (self.timer).add_urgent(at_ms, Chore::SendWill { session, epoch });
     }
 
     /// Lets the connections that wait for this will publish.
@@ -113,7 +123,7 @@ impl Chores {
             if let Some(pause_ms) = pause_ms {
                 let has_failed = outcome == Outcome::Failed;
                 let pause_ms = if has_failed { RETRY_MS } else { pause_ms };
-                hub.look_at_will(will, hub.clock.now_ms() + pause_ms);
+                hub.look_at_watched_will(will, hub.clock.now_ms() + pause_ms);
             }
         })
     }
@@ -148,7 +158,7 @@ impl Chores {
         let step = hub.awaited().step(&id, claimer, hub.clock.boot_ms());
         match step {
             Step::Leave => done(Outcome::Done),
-            Step::Take => self.settle(&id.0, claim_command(&id, node, other), done),
+            Step::Take => self.settle(&id.0, hub.claim_command(&id, node, other), done),
             Step::Send => {
                 let claim = Arc::new(Claim {
                     chores: self.clone(),

@@ -40,6 +40,8 @@ pub(crate) enum Command {
     End(End),
     /// Like `Attach`, and settles the wills of earlier connections. Needs cluster version 4.
     TakeOver(Box<Attach>),
+    /// Like `ClaimWill`, but the claim stays when the session ends. Needs cluster version 4.
+    ClaimWillLasting(ClaimWill),
 }
 
 /// Gives a session to a connection.

@@ -26,6 +26,7 @@ pub(super) fn put(rows: &mut Rows<'_>, prefix: &Prefix, epoch: u64, will: Will, 
         owner: Some(owner),
         due: None,
         delay_seconds: will.delay_seconds,
+        is_claim_lasting: false,
     };
     rows.put(DEADLINE, prefix.due_will(epoch), deadline.encode());
     rows.put(META, prefix.will(epoch), WillRow(will).encode());
@@ -74,7 +75,8 @@ impl Release<'_> {
         // A will that is already due keeps its time if that is earlier.
         let at = will.due.map_or(at, |due| due.min(at));
         let due = WillDeadline {
-            owner: None,
+            // Without its claim, a will that is being sent would be sent by a second node too.
+            owner: will.owner.filter(|_| will.is_claim_lasting),
             due: Some(at),
             ..will
         };
@@ -130,7 +132,7 @@ pub(super) fn sent(rows: &mut Rows<'_>, command: &WillSent) -> Reply {
 }
 
 /// Lets a node send a will that is due. Refused if the will is gone, or another node is sending it.
-pub(super) fn claim(rows: &mut Rows<'_>, command: &ClaimWill) -> Reply {
+pub(super) fn claim(rows: &mut Rows<'_>, command: &ClaimWill, is_lasting: bool) -> Reply {
     let prefix = Prefix::new(&command.session);
     let found = find(rows, &prefix, command.epoch).filter(|will| will.due.is_some());
     let Some(will) = found else {
@@ -142,6 +144,7 @@ pub(super) fn claim(rows: &mut Rows<'_>, command: &ClaimWill) -> Reply {
     }
     let claimed = WillDeadline {
         owner: Some(command.node),
+        is_claim_lasting: is_lasting,
         ..will
     };
     if claimed != will {

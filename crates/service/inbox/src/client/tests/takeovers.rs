@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::*;
-use crate::store::ClaimWill;
+use crate::store::{ClaimWill, End, Expire};
 use crate::{EarlierWill, WillClaim};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -77,8 +77,7 @@ fn lose_claim() -> (Bed, SessionRef, WillClaim, Then<bool>) {
         node: PAUSED,
         ended: Some(node),
     });
-    let reply = wait(|done| bed.inbox.execute(&old.key(), command, done));
-    assert_eq!(reply.unwrap(), Reply::Done);
+    assert_eq!(execute(&bed, &old, command), Reply::Done);
     (bed, old, claim, done)
 }
 
@@ -127,4 +126,65 @@ fn the_node_of_the_next_connection_sends_a_will_that_a_paused_node_has_claimed()
     assert!(may_publish.try_recv().is_err());
     done(true);
     may_publish.recv_timeout(PATIENCE).unwrap();
+}
+
+/// Ends a persistent session while this node sends its will. No other node may then send it too.
+fn end_session_while_sending(end: impl FnOnce(&Bed, &SessionRef)) {
+    let bed = Bed::new();
+    let open = bed.open("a");
+    bed.inbox.share(open.owner.node, Arc::new(OnePaused));
+    let will = will(&open, 0);
+    let (old, _) = bed.attach(Open { will, ..open });
+    bed.detach(&old, Cause::Lost, None);
+    let _sending = bed.wills.recv_timeout(PATIENCE).unwrap();
+    end(&bed, &old);
+    let command = Command::ClaimWillLasting(ClaimWill {
+        session: old.key(),
+        epoch: old.epoch,
+        node: PAUSED,
+        ended: None,
+    });
+    assert_eq!(execute(&bed, &old, command), Reply::Fenced);
+}
+
+fn execute(bed: &Bed, session: &SessionRef, command: Command) -> Reply {
+    wait(|done| bed.inbox.execute(&session.key(), command, done)).unwrap()
+}
+
+#[test]
+fn a_clean_start_leaves_a_will_to_the_node_that_is_sending_it() {
+    for expiry_seconds in [0, 60] {
+        end_session_while_sending(|bed, _| {
+            bed.attach(Open {
+                clean_start: true,
+                expiry_seconds,
+                ..bed.open("a")
+            });
+        });
+    }
+}
+
+#[test]
+fn an_expiry_leaves_a_will_to_the_node_that_is_sending_it() {
+    end_session_while_sending(|bed, old| {
+        let expiry_ms = u64::from(bed.open("a").expiry_seconds) * 1000;
+        let command = Command::Expire(Expire {
+            session: old.key(),
+            epoch: old.epoch,
+            stamp: Hlc::from_millis(bed.inbox.hub().clock.stamp().millis() + expiry_ms + 1),
+        });
+        assert_eq!(execute(bed, old, command), Reply::Done);
+    });
+}
+
+#[test]
+fn an_operator_who_ends_a_session_leaves_its_will_to_the_node_that_is_sending_it() {
+    end_session_while_sending(|bed, old| {
+        let command = Command::End(End {
+            session: old.key(),
+            epoch: old.epoch,
+            stamp: bed.inbox.hub().clock.stamp(),
+        });
+        assert_eq!(execute(bed, old, command), Reply::Done);
+    });
 }

@@ -95,3 +95,29 @@ fn a_will_without_a_delay_stays_if_its_connection_ends_while_the_connect_is_unde
     assert_eq!(named(&bed.apply(take_over(attach_at(20))).0), [epoch]);
     assert_eq!(will_times(&bed), [(epoch, Some(30))]);
 }
+
+#[test]
+fn the_end_of_a_session_removes_only_the_claim_of_the_released_command() {
+    let kinds = [Command::ClaimWill, Command::ClaimWillLasting];
+    for (kind, expected) in kinds.into_iter().zip([Reply::Done, Reply::Fenced]) {
+        let mut bed = Bed::new(Store::default());
+        let epoch = attached(bed.apply(take_over(with_will(10, 100, 0)))).epoch;
+        bed.apply(Command::Detach(Box::new(detach_at(20, epoch))));
+        let claim = |id| {
+            let mut node = connection(1, 0).node;
+            node.id = NodeId(id);
+            kind(ClaimWill {
+                session: session(),
+                epoch,
+                node,
+                ended: None,
+            })
+        };
+        assert_eq!(bed.apply(claim(1)).0, Reply::Done);
+        bed.apply(Command::Attach(Box::new(Attach {
+            clean_start: true,
+            ..attach_at(30)
+        })));
+        assert_eq!(bed.apply(claim(2)).0, expected);
+    }
+}

@@ -83,10 +83,27 @@ in_order! {
     RouteChange { incarnation, changed_at, epoch }
     Entry { header, message }
     SessionDeadline { epoch, incarnation, owner, due_ms, is_unrouted, changed_at }
-    WillDeadline { owner, due, delay_seconds }
     SessionPage { sessions, last }
     StoredSession { key, user, incarnation, epoch, owner, node, connected_at, expiry_seconds, expires_ms, queued }
     QueueSize { messages, qos0_messages, bytes }
+}
+
+/// Without `is_claim_lasting`: only commands use it, and nodes of cluster version 3 read this answer too.
+impl Field for WillDeadline {
+    fn put(&self, out: &mut BytesMut) {
+        self.owner.put(out);
+        self.due.put(out);
+        self.delay_seconds.put(out);
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        Ok(Self {
+            owner: Field::take(from)?,
+            due: Field::take(from)?,
+            delay_seconds: Field::take(from)?,
+            is_claim_lasting: false,
+        })
+    }
 }
 
 #[cfg(test)]

@@ -84,6 +84,7 @@ by_kind! {
         20 => UnsubscribeStored(unsubscribe)
         21 => End(end)
         22 => TakeOver(attach)
+        23 => ClaimWillLasting(claim)
     }
 }
 

@@ -76,6 +76,7 @@ fn any_due() -> impl Strategy<Value = Due> {
                 1 => Due::Will {
                     epoch,
                     deadline: WillDeadline {
+                        is_claim_lasting: false,
                         owner,
                         due: due.map(Hlc),
                         delay_seconds,

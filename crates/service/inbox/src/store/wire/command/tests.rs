@@ -162,15 +162,17 @@ fn any_small() -> impl Strategy<Value = Command> {
                         max_filters: limit,
                     }),
                     4 => Command::WillSent(WillSent { session, epoch }),
-                    11 => Command::ClaimWill(ClaimWill {
-                        session,
-                        epoch,
-                        node: NodeRef {
-                            id: NodeId(u128::from(epoch)),
-                            incarnation: Incarnation(stamp.0),
+                    11 => [Command::ClaimWill, Command::ClaimWillLasting][epoch as usize % 2](
+                        ClaimWill {
+                            session,
+                            epoch,
+                            node: NodeRef {
+                                id: NodeId(u128::from(epoch)),
+                                incarnation: Incarnation(stamp.0),
+                            },
+                            ended: None,
                         },
-                        ended: None,
-                    }),
+                    ),
                     13 => Command::ReleaseWill(ReleaseWill {
                         session,
                         stamp,
@@ -281,7 +283,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_answered(kind in 0u8..23, bytes: Vec<u8>) {
+    fn any_bytes_are_answered(kind in 0u8..24, bytes: Vec<u8>) {
         let bytes = [&[VERSION, kind][..], &bytes].concat();
         let _ = Command::decode(bytes.into()); // no panic
     }
