@@ -400,6 +400,12 @@ impl Shard {
         });
     }
 
+    /// Whether the process stood still between then and this very moment.
+    pub(crate) fn has_stood_still(&mut self, since_ms: u64) -> bool {
+        self.refresh_clock();
+        (self.standstill).has_interrupted(since_ms, self.ticked_ms + STEP_MS, self.now_ms)
+    }
+
     fn tick(&mut self) {
         let due_ms = self.ticked_ms + STEP_MS;
         self.refresh_clock();

@@ -49,6 +49,8 @@ pub(crate) struct Connecting {
     grant: Option<Grant>,
     accepted: Option<Accepted>,
     is_claiming: bool,
+    /// When the session was claimed, in the shard's time.
+    claimed_ms: u64,
     is_attaching: bool,
     is_kicked: bool,
     /// The version of users and rules before authentication started.
@@ -211,6 +213,7 @@ impl Shard {
             grant: None,
             accepted: None,
             is_claiming: false,
+            claimed_ms: now_ms,
             is_attaching: false,
             is_kicked: false,
             judged_by: JudgedBy::new(edge.services.auth.version()),
@@ -388,6 +391,8 @@ impl Shard {
     fn claim(&mut self, seat: Seat) {
         let edge = self.edge.clone();
         let me = self.reference(seat);
+        self.refresh_clock();
+        let now_ms = self.now_ms;
         let Some(connecting) = self.connecting(seat) else {
             return;
         };
@@ -396,6 +401,7 @@ impl Shard {
         };
         let (key, user) = (accepted.key(), accepted.client.user.clone());
         connecting.is_claiming = true;
+        connecting.claimed_ms = now_ms;
         let done = self.reply(seat, Completion::Claimed);
         let stamp = edge.services.clock.stamp();
         edge.services.dict.claim(key, user, me, stamp, done);
@@ -432,8 +438,21 @@ impl Shard {
         }
     }
 
+    /// Whether the node stood still after the connection claimed its session. The other nodes may then have given the
+    /// session to a newer connection, which this one would rob of its will without closing it (guarantee C10).
+    fn is_claim_in_doubt(&mut self, seat: Seat) -> bool {
+        let claimed_ms = self.connecting(seat).map(|it| it.claimed_ms);
+        self.edge.services.others.is_some() && claimed_ms.is_some_and(|ms| self.has_stood_still(ms))
+    }
+
     /// Opens the session. `reserved` is the room for it, if it is new and its tenant has a limit.
     fn attach(&mut self, seat: Seat, reserved: Option<Reservation>) {
+        if self.is_claim_in_doubt(seat) {
+            let detail = "this node stood still during the CONNECT, so the session may have a newer connection; \
+                          connect again";
+            let refused = Refused::new(ReasonCode::SERVER_BUSY, EventKind::ServerBusy, detail);
+            return self.refuse_and_end(seat, &refused);
+        }
         let inbox = self.edge.services.inbox.clone();
         let stamp = self.edge.services.clock.stamp();
         let owner = self.reference(seat);
