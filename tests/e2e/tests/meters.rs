@@ -66,6 +66,11 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "bifrust_messages_withheld_total",
         "tests/e2e/tests/import/rights.rs",
     ),
+    ("bifrust_kv_differing_ranges", "tests/e2e/tests/replicas.rs"),
+    (
+        "bifrust_kv_log_mismatches_total",
+        "tests/e2e/tests/replicas.rs",
+    ),
     ("bifrust_kv_refused_total", "tests/e2e/tests/meters.rs"),
     ("bifrust_quota_exceeded_total", "tests/e2e/tests/quotas.rs"),
     (

@@ -151,6 +151,31 @@ fn a_changed_row_is_found_without_a_command() {
     });
 }
 
+/// As when a virtual machine is reset to an earlier snapshot of its disk.
+#[test]
+fn a_replica_that_has_lost_acknowledged_entries_is_an_error_with_a_metric() {
+    let mut broker = Broker::builder().nodes(3).start();
+    wait_for_voters(&broker);
+    let run = |script: &str, broker: &Broker| {
+        let output = run_script(script, broker.data(), &[]);
+        assert_eq!(output.code, 0, "{output:?}");
+    };
+    broker.stop_nodes(&[0], false);
+    run("cp -a engine ../earlier", &broker);
+    broker.restart_nodes(&[0]).expect("the node starts");
+    // This adds an entry to the log of each range.
+    assert_says(&cluster(&broker, &["check"]), 0, "no difference");
+    broker.kill_nodes(&[0]);
+    run("rm -r engine; mv ../earlier engine", &broker);
+    broker.restart_nodes(&[0]).expect("the node starts");
+    let deadline = Instant::now() + WITHIN;
+    while !(broker.log()).contains("refers to log entries that this replica does not have, so") {
+        assert!(Instant::now() < deadline, "no error was logged");
+        thread::sleep(Duration::from_millis(100));
+    }
+    assert!(broker.metric("bifrust_kv_log_mismatches_total") > 0.0);
+}
+
 /// Ends the load, also if the test fails.
 struct End<'a>(&'a AtomicBool);
 
