@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use bifrust_e2e::broker::{Output, START_WITHIN, run_cli};
-use bifrust_e2e::nodes::{KEY, config, free_address, status, wait_for, wait_for_voters};
+use bifrust_e2e::nodes::{
+    KEY, address_of, config, free_address, status, wait_for, wait_for_voters,
+};
 use bifrust_e2e::page::Page;
 use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version};
 use serde_json::json;
@@ -259,6 +261,12 @@ fn a_survivor_is_backed_up_while_stopped_and_recovers_while_it_waits_in_its_star
     let (lost, _) = (unconfirmed.stdout.split_once("would restart")).expect("two lists");
     assert!(lost.contains(&ids[1]) && lost.contains(&ids[2]) && !lost.contains(&ids[0]));
     assert_eq!(survivor.ask_api("GET", "/readyz"), "starting\n");
+    // With this node, the survivor's start goes on for seconds after the recovery, until the data has a second copy.
+    let seeds = [address_of(survivor)];
+    let empty = begin(config(free_address(), &seeds, Some(3), KEY), None);
+    wait_for(&empty, START_WITHIN, "advice", |status| {
+        (status["waiting"].as_str()).is_some_and(|why| why.contains("bifrust cluster recover"))
+    });
     succeeds(recover(survivor, &["--yes"]));
     let log = survivor.log();
     let (_, since) = log.split_once("has to restart").expect("a restart");
