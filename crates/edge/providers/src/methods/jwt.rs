@@ -260,8 +260,10 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_refused_as_a_key_file(text in "(\\{\"keys\":\\[|-----BEGIN PUBLIC KEY-----\n)?\\PC*") {
-            prop_assert!(keys::of_file(text.into()).is_err());
+        fn only_a_comment_is_a_key_file_without_keys(text in "(\\{\"keys\":\\[|-----BEGIN PUBLIC KEY-----\n)?\\PC*") {
+            let is_comment = text.trim_start().starts_with('#');
+            let count = keys::of_file(text.into()).map(|keys| keys.len());
+            prop_assert!(count.is_err() || is_comment && count == Ok(0));
         }
     }
 }
