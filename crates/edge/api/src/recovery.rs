@@ -1,7 +1,7 @@
 //! Lets a cluster go on after ranges have lost the majority of their voters for good.
 //!
 //! ```text
-//! GET:  all nodes list their ranges --> who is lost --> all nodes examine their leaderless replicas
+//! GET:  all nodes list their ranges --> lost nodes --> all nodes examine their leaderless replicas
 //! POST: the same for the named nodes, and the best replica of each range becomes its only voter
 //!       --> all nodes evict the lost ones, and restart
 //! ```

@@ -17,7 +17,7 @@ const WINDOW_MS: u64 = 10_000;
 /// to about 7,200.
 const AGAIN_MS: u64 = 60 * 60 * 1000;
 
-/// The client whose session has lost a message, if the entry says so. Other drops name the publisher, or nobody.
+/// The client whose session has lost a message, if the entry says so. Other drops name the publisher, or no client.
 pub(super) fn loser(entry: &Entry) -> Option<&str> {
     use EventKind::{Overflowed, OversizePacketDropped, Qos0Dropped, Qos1Dropped, Qos2Dropped};
     let is_of_receiver = matches!(

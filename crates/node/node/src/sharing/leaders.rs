@@ -1,4 +1,4 @@
-//! Makes this node unready while no range of a service has a leader. It may reach enough nodes and still serve nobody,
+//! Makes this node unready while no range of a service has a leader. It may reach enough nodes and still serve no client,
 //! for example after the nodes with most of the data were evicted.
 //!
 //! A node may have no replica of a service, so each node publishes the services of which it knows a leader.

@@ -1,4 +1,4 @@
-//! Asks whether every key of a service has a leader. What nodes publish cannot tell: nobody reports a range that has
+//! Asks whether every key of a service has a leader. What nodes publish cannot tell: no node reports a range that has
 //! lost all of its replicas.
 
 use std::pin::Pin;
