@@ -72,6 +72,12 @@ impl Epoll {
         Ok((0..=u8::MAX).take(count).map(of).collect())
     }
 
+    /// For shards whose connections are all in memory. Nothing may be registered with it.
+    pub(crate) fn without_sockets() -> Self {
+        let all = Arc::default();
+        Self { all, worker: 0 }
+    }
+
     pub(crate) fn worker(&self) -> u8 {
         self.worker
     }

@@ -1,7 +1,9 @@
 //! Deliberate violations of the MQTT standard. Tests of the conformance suite check that it finds
-//! each one.
+//! each one. The simulation of services does the same for faults that break a guarantee of the cluster.
 //!
 //! They exist only in builds with the feature `planted-faults`.
+
+pub(crate) use bifrust_kv::fault::Fault as ClusterFault;
 
 /// One violation. The environment variable `BIFRUST_TEST_FAULT` selects it by its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,4 +75,10 @@ pub(crate) fn planted(fault: Fault) -> bool {
     static PLANTED: OnceLock<Option<u8>> = OnceLock::new();
     let number = PLANTED.get_or_init(|| std::env::var("BIFRUST_TEST_FAULT").ok()?.parse().ok());
     *number == Some(fault as u8)
+}
+
+/// Whether a simulation has planted this fault for the current thread, with `bifrust_kv::fault::plant`.
+#[inline]
+pub(crate) fn planted_in_cluster(fault: ClusterFault) -> bool {
+    cfg!(feature = "planted-faults") && bifrust_kv::fault::planted(fault)
 }

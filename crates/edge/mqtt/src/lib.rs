@@ -12,6 +12,8 @@
 //! a disk: services send their answers to the mailbox, with the slot of the connection and the slot's
 //! generation. If another connection uses the slot by then, its generation differs and the answer is
 //! ignored.
+//!
+//! [`start`] serves TCP sockets with worker threads. [`memory`] runs the same shards without sockets, threads and clocks.
 
 mod barrier;
 mod chain;
@@ -30,6 +32,7 @@ mod line_limit;
 mod listener;
 mod mailbox;
 mod management;
+pub mod memory;
 mod metrics;
 mod network;
 mod others;
@@ -40,10 +43,9 @@ mod server;
 mod services;
 mod session;
 mod shard;
-#[doc(hidden)]
-pub mod sim;
 mod subscriptions;
 mod sys;
+mod time;
 mod tls;
 mod transport;
 mod waiter;

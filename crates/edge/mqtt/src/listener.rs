@@ -1,7 +1,7 @@
 //! Listening sockets. The first worker accepts connections and hands each to the shard with the fewest.
 
 use std::io;
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener};
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -18,6 +18,7 @@ use crate::mailbox::{Arrival, Mail};
 use crate::metrics::{Refused, refused_counter};
 use crate::network::canonical;
 use crate::server::Edge;
+use crate::transport::Stream;
 
 /// Maximum number of connections that the operating system queues until they are accepted.
 const BACKLOG: i32 = 4096;
@@ -113,7 +114,7 @@ impl Acceptor {
             match acceptfrom_with(&self.sockets[index], flags) {
                 Ok((socket, peer)) => {
                     if let Some(peer) = peer.and_then(|peer| SocketAddr::try_from(peer).ok()) {
-                        hand_over(edge, socket.into(), canonical(peer), index);
+                        hand_over(edge, Stream::Tcp(socket.into()), canonical(peer), index);
                     }
                     if !has_waiting(&self.sockets[index]) {
                         break;
@@ -150,7 +151,8 @@ fn must_pause(error: Errno, failures: u32) -> bool {
     is_shortage || failures >= ATTEMPTS_MAX
 }
 
-fn hand_over(edge: &Edge, stream: TcpStream, peer: SocketAddr, index: usize) {
+/// Gives a new connection of the listener with this index to a shard, or closes it.
+pub(crate) fn hand_over(edge: &Edge, stream: Stream, peer: SocketAddr, index: usize) {
     let listener = &edge.listeners[index];
     let proxies = &listener.proxies;
     if proxies.has_header && !proxies.trusted.iter().any(|n| n.contains(peer.ip())) {
@@ -190,7 +192,7 @@ fn turn_away(edge: &Edge, peer: SocketAddr, why: Refused, kind: EventKind, detai
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
+    use std::net::{Ipv4Addr, TcpStream};
 
     use super::*;
 

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
+use std::time::Instant;
 
 use bifrust_model::TenantNumber;
 
@@ -225,6 +226,13 @@ impl Mailboxes {
     fn wake(&self, shards: u64) {
         for shard in (0..self.boxes.len()).filter(|shard| shards >> shard & 1 == 1) {
             self.post(shard, Mail::Nothing);
+        }
+    }
+
+    /// Asks all shards to close their connections, at the latest at the deadline.
+    pub(crate) fn stop(&self, deadline: Instant) {
+        for shard in 0..self.boxes.len() {
+            self.post(shard, Mail::Stop { deadline });
         }
     }
 

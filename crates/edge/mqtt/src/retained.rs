@@ -24,9 +24,8 @@ use crate::shard::{OUT_MAX, Shard};
 mod keep;
 mod pace;
 mod scans;
-pub(crate) mod sim;
 
-pub use keep::Keeper;
+pub(crate) use keep::Keeper;
 pub(crate) use pace::Pace;
 pub(crate) use scans::Scans;
 use scans::{Found, Scan};

@@ -15,9 +15,11 @@ use crate::error::StartError;
 use crate::flapping::{Flapping, Takeover};
 use crate::listener::{self, Acceptor};
 use crate::mailbox::{Mail, Mailboxes};
+use crate::memory::LateAnswers;
 use crate::refusals::Refusals;
 use crate::retained::Keeper;
 use crate::services::Services;
+use crate::time::Time;
 use crate::waiter::Waiter;
 use crate::workers::Workers;
 
@@ -55,14 +57,57 @@ pub(crate) struct Edge {
     flapping: Mutex<Flapping>,
     takeovers_flapping: Counter,
     pub(crate) refusals: Refusals,
-    /// Where the clocks of all shards begin.
-    pub(crate) started: Instant,
-    /// Waits for the late answers of providers.
-    pub(crate) waiter: tokio::runtime::Handle,
+    pub(crate) time: Time,
+    pub(crate) host: Host,
     pub(crate) active_workers: Gauge,
 }
 
+/// What runs the shards, with its way to wait for the late answers of providers.
+pub(crate) enum Host {
+    /// Worker threads.
+    Threads(tokio::runtime::Handle),
+    /// The caller of a [`memory::Server`](crate::memory::Server).
+    Memory(LateAnswers),
+}
+
 impl Edge {
+    pub(crate) fn new(
+        config: Config,
+        services: Services,
+        mailboxes: Arc<Mailboxes>,
+        time: Time,
+        host: Host,
+    ) -> Arc<Self> {
+        let takeovers_flapping = services.meters.counter(Meter::new(
+            "bifrust_takeovers_flapping",
+            "Takeovers of sessions that were taken over at least three times within a minute.",
+        ));
+        let active_workers = services.meters.gauge(Meter::new(
+        "bifrust_workers_active",
+        "Threads that serve connections now. Under load and with spare cores, more of them work, up to `limits.shards`.",
+    ));
+        active_workers.set(1);
+        Arc::new(Self {
+            listeners: config.listeners.iter().cloned().map(Arc::new).collect(),
+            per_listener: config
+                .listeners
+                .iter()
+                .map(|_| AtomicUsize::new(0))
+                .collect(),
+            config,
+            keeper: Keeper::of(&services),
+            services,
+            mailboxes,
+            copies: Barrier::default(),
+            flapping: Mutex::default(),
+            takeovers_flapping,
+            refusals: Refusals::default(),
+            time,
+            host,
+            active_workers,
+        })
+    }
+
     /// Records that a session was taken over by another connection of its client.
     pub(crate) fn taken_over(&self, key: SessionKey, client: &ClientInfo) {
         let now_ms = self.services.clock.now_ms();
@@ -110,33 +155,10 @@ pub fn start(
         });
         sockets.push(socket);
     }
-    let per_listener = sockets.iter().map(|_| AtomicUsize::new(0)).collect();
-    let takeovers_flapping = services.meters.counter(Meter::new(
-        "bifrust_takeovers_flapping",
-        "Takeovers of sessions that were taken over at least three times within a minute.",
-    ));
-    let active_workers = services.meters.gauge(Meter::new(
-        "bifrust_workers_active",
-        "Threads that serve connections now. Under load and with spare cores, more of them work, up to `limits.shards`.",
-    ));
-    active_workers.set(1);
     let waiter = Waiter::start()?;
-    let edge = Arc::new(Edge {
-        listeners: config.listeners.iter().cloned().map(Arc::new).collect(),
-        config,
-        keeper: Keeper::of(&services),
-        services,
-        mailboxes: mailboxes.clone(),
-        copies: Barrier::default(),
-        per_listener,
-        flapping: Mutex::default(),
-        takeovers_flapping,
-        refusals: Refusals::default(),
-        started: Instant::now(),
-        waiter: waiter.runtime.clone(),
-        active_workers,
-    });
-    let (workers, threads) = Workers::start(&edge, Acceptor::new(sockets)?)?;
+    let host = Host::Threads(waiter.runtime.clone());
+    let edge = Edge::new(config, services, mailboxes.clone(), Time::of_system(), host);
+    let (workers, threads) = Workers::start(&edge, Acceptor::new(sockets)?, &waiter.runtime)?;
     Ok(Server {
         addresses,
         mailboxes,
@@ -171,9 +193,7 @@ impl Server {
     pub fn stop(self, within: Duration) -> usize {
         let deadline = Instant::now() + within;
         self.workers.acceptor.stop();
-        for shard in 0..self.mailboxes.shards() {
-            self.mailboxes.post(shard, Mail::Stop { deadline });
-        }
+        self.mailboxes.stop(deadline);
         self.threads.into_iter().for_each(join);
         join(self.waiter.stop());
         self.mailboxes.connections()

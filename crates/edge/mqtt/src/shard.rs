@@ -14,6 +14,7 @@ pub(crate) mod receiver;
 mod register;
 mod route;
 mod series;
+pub(crate) mod set;
 pub(crate) mod share;
 mod standstill;
 pub(crate) mod stores;
@@ -45,7 +46,7 @@ use crate::mailbox::{Completion, Mail, Seat, Then};
 use crate::metrics::Metrics;
 use crate::others::Outgoing;
 use crate::retained::Pace;
-use crate::server::Edge;
+use crate::server::{Edge, Host};
 use crate::session::Session;
 use crate::session::charge::Room;
 use crate::session::rate::Rate;
@@ -139,6 +140,8 @@ pub(crate) struct Shard {
     pub(crate) reviews: Reviews,
     /// Random seed for choosing members of groups.
     seed: u64,
+    /// The source of all random choices.
+    pub(crate) rng: fastrand::Rng,
     /// Messages that move from one member of a group to another.
     moving: VecDeque<Shared>,
     /// Whether the first of these messages is being moved, or its members looked up.
@@ -174,7 +177,7 @@ pub(crate) struct Shard {
 }
 
 impl Shard {
-    pub(crate) fn new(id: usize, edge: Arc<Edge>, epoll: Epoll) -> Self {
+    pub(crate) fn new(id: usize, edge: Arc<Edge>, epoll: Epoll, mut rng: fastrand::Rng) -> Self {
         let metrics = Metrics::new(&*edge.services.meters);
         let times = Times::new(&*edge.services.meters);
         let shards = edge.mailboxes.shards();
@@ -185,7 +188,8 @@ impl Shard {
         let strangers = Room::of(edge.config.max_queue_bytes / STRANGERS_PART);
         let stores = StoreLoad::new(edge.config.max_store_bytes);
         let results_max = edge.config.max_result_bytes;
-        let spans = edge.services.exports.spans.clone().map(Spans::new);
+        let spans = edge.services.exports.spans.clone();
+        let spans = spans.map(|sink| Spans::new(sink, edge.time.clone(), rng.fork()));
         let mut shard = Self {
             id: u16::try_from(id).unwrap_or(u16::MAX),
             edge: Arc::new(edge),
@@ -222,7 +226,8 @@ impl Shard {
             settings_version: 0,
             standings_version: 0,
             reviews: Reviews::default(),
-            seed: fastrand::u64(..),
+            seed: rng.u64(..),
+            rng,
             moving: VecDeque::new(),
             is_moving: false,
             balanced: 0,
@@ -247,7 +252,7 @@ impl Shard {
     }
 
     pub(crate) fn refresh_clock(&mut self) {
-        self.now_ms = u64::try_from(self.edge.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.now_ms = u64::try_from(self.edge.time.elapsed().as_millis()).unwrap_or(u64::MAX);
     }
 
     fn admit(&mut self, listener: usize, transport: Transport) {
@@ -394,10 +399,17 @@ impl Shard {
     ) {
         let done = self.reply(to, wrap);
         let timeout = self.edge.config.auth_timeout;
-        self.edge.waiter.spawn(async move {
-            let bounded = tokio::time::timeout(timeout, answer).await;
-            done(bounded.unwrap_or_else(|_| Err(Self::late())));
-        });
+        let done = move |answer: Option<_>| done(answer.unwrap_or_else(|| Err(Self::late())));
+        match &self.edge.host {
+            Host::Threads(runtime) => {
+                runtime
+                    .spawn(async move { done(tokio::time::timeout(timeout, answer).await.ok()) });
+            }
+            Host::Memory(late) => {
+                let deadline = self.edge.time.now().checked_add(timeout);
+                late.wait(answer, deadline, Box::new(done));
+            }
+        }
     }
 
     /// Whether the process stood still between then and this very moment.
@@ -586,5 +598,6 @@ mod tests {
     #[test]
     fn an_idle_connection_stays_small() {
         assert!(size_of::<Connection>() + size_of::<Session>() <= 448);
+        assert_eq!(size_of::<Option<Transport>>(), 48);
     }
 }

@@ -9,7 +9,6 @@
 mod members;
 mod numbers;
 mod route;
-pub(crate) mod sim;
 mod trie;
 
 use std::sync::Arc;
@@ -27,7 +26,7 @@ use smallvec::SmallVec;
 use crate::mailbox::Seat;
 use numbers::Numbers;
 pub(crate) use route::Route;
-pub use route::RouteStep;
+pub(crate) use route::RouteStep;
 use trie::Trie;
 
 /// For the fuzz targets: the indexes of the matching filters.

@@ -6,12 +6,15 @@
 //! ```
 //!
 //! Plain TCP has none of these layers and reads directly into the shard's buffer. The other layers
-//! allocate memory only while there are bytes to decode.
+//! allocate memory only while there are bytes to decode. Tests and simulations use a connection in memory
+//! instead of a socket, also without layers.
 
 mod certificate;
 pub(crate) mod fuzz;
 mod out;
+pub(crate) mod pipe;
 mod proxy;
+mod readiness;
 mod socket;
 mod tls;
 mod wire;
@@ -19,7 +22,7 @@ mod ws;
 
 use std::borrow::Cow;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::Arc;
 
 use bifrust_model::EventKind;
@@ -27,12 +30,16 @@ use bifrust_plugin_api::PeerTls;
 use bytes::{Buf, BytesMut};
 
 pub(crate) use out::Out;
-pub(crate) use socket::Socket;
+use out::Sink as _;
+use pipe::ServerEnd;
+use readiness::Readiness;
+use socket::Socket;
 use tls::Tls;
 use wire::Wire;
 use ws::{Fed, Ws};
 
 use crate::config::Listener;
+use crate::epoll::{Epoll, Source};
 use crate::metrics::Refused;
 use crate::network::canonical;
 
@@ -45,6 +52,13 @@ pub(crate) struct Transport {
 enum Kind {
     Tcp(Socket),
     Layered(Box<Layers>),
+    Memory(Box<ServerEnd>),
+}
+
+/// An accepted connection that no shard serves yet.
+pub(crate) enum Stream {
+    Tcp(TcpStream),
+    Memory(Box<ServerEnd>),
 }
 
 /// The result of a read.
@@ -90,11 +104,13 @@ enum End {
 }
 
 impl Transport {
-    /// The transport of an accepted connection.
+    /// The transport of an accepted connection. Its reports name `source`.
     pub(crate) fn new(
         listener: &Arc<Listener>,
-        stream: Socket,
+        stream: Stream,
         peer: SocketAddr,
+        epoll: &Epoll,
+        source: Source,
     ) -> io::Result<Self> {
         let tls = match &listener.tls {
             Some(tls) if listener.kind.has_tls() => {
@@ -104,45 +120,87 @@ impl Transport {
         };
         let ws = (listener.kind.is_websocket()).then(Ws::new);
         let header = listener.proxies.has_header.then(BytesMut::new);
-        let kind = if tls.is_none() && ws.is_none() && header.is_none() {
-            Kind::Tcp(stream)
-        } else {
-            Kind::Layered(Box::new(Layers {
-                wire: Wire { stream, tls },
-                listener: listener.clone(),
-                sender: peer.ip(),
-                header,
-                ws,
-                decoded: BytesMut::new(),
-                end: End::Open,
-            }))
+        let is_plain = tls.is_none() && ws.is_none() && header.is_none();
+        let kind = match stream {
+            Stream::Tcp(stream) if is_plain => Kind::Tcp(Socket::register(stream, epoll, source)?),
+            Stream::Tcp(stream) => {
+                let stream = Socket::register(stream, epoll, source)?;
+                Kind::Layered(Box::new(Layers {
+                    wire: Wire { stream, tls },
+                    listener: listener.clone(),
+                    sender: peer.ip(),
+                    header,
+                    ws,
+                    decoded: BytesMut::new(),
+                    end: End::Open,
+                }))
+            }
+            Stream::Memory(pipe) if is_plain => {
+                pipe.register(source);
+                Kind::Memory(pipe)
+            }
+            Stream::Memory(_) => {
+                return Err(io::Error::other(
+                    "a connection in memory needs a plain TCP listener",
+                ));
+            }
         };
         Ok(Self { kind, peer })
     }
 
-    pub(crate) fn socket(&self) -> &Socket {
+    pub(crate) fn readiness(&self) -> &Readiness {
         match &self.kind {
-            Kind::Tcp(stream) => stream,
-            Kind::Layered(layers) => &layers.wire.stream,
+            Kind::Tcp(stream) => &stream.readiness,
+            Kind::Layered(layers) => &layers.wire.stream.readiness,
+            Kind::Memory(pipe) => &pipe.readiness,
         }
     }
 
-    pub(crate) fn socket_mut(&mut self) -> &mut Socket {
+    pub(crate) fn readiness_mut(&mut self) -> &mut Readiness {
         match &mut self.kind {
-            Kind::Tcp(stream) => stream,
-            Kind::Layered(layers) => &mut layers.wire.stream,
+            Kind::Tcp(stream) => &mut stream.readiness,
+            Kind::Layered(layers) => &mut layers.wire.stream.readiness,
+            Kind::Memory(pipe) => &mut pipe.readiness,
+        }
+    }
+
+    /// Has the reports go to this worker from now on, beginning with the present state.
+    pub(crate) fn register_again(&mut self, epoll: &Epoll, source: Source) -> io::Result<()> {
+        match &mut self.kind {
+            Kind::Tcp(stream) => stream.register_again(epoll, source)?,
+            Kind::Layered(layers) => layers.wire.stream.register_again(epoll, source)?,
+            Kind::Memory(pipe) => pipe.register(source),
+        }
+        Ok(())
+    }
+
+    /// Asks for a report whenever the full socket has room again.
+    pub(crate) fn watch_writes(&mut self, epoll: &Epoll, source: Source) -> io::Result<()> {
+        match &mut self.kind {
+            Kind::Tcp(stream) => stream.watch_writes(epoll, source)?,
+            Kind::Layered(layers) => layers.wire.stream.watch_writes(epoll, source)?,
+            Kind::Memory(pipe) => pipe.watch_writes(),
+        }
+        Ok(())
+    }
+
+    /// Closes the sending direction.
+    pub(crate) fn shutdown(&self) {
+        match &self.kind {
+            Kind::Tcp(stream) => stream.shutdown(),
+            Kind::Layered(layers) => layers.wire.stream.shutdown(),
+            Kind::Memory(pipe) => pipe.shutdown(),
         }
     }
 
     /// Reads up to `max` bytes of MQTT into `buffer`; `None` if nothing has arrived.
     pub(crate) fn read(&mut self, buffer: &mut [u8], max: usize) -> Option<io::Result<Read>> {
-        match &mut self.kind {
-            Kind::Tcp(stream) => {
-                let read = stream.read(&mut buffer[..max])?;
-                Some(read.map(|n| if n == 0 { Read::End } else { Read::Bytes(n) }))
-            }
-            Kind::Layered(layers) => layers.read(&mut self.peer, buffer, max),
-        }
+        let read = match &mut self.kind {
+            Kind::Tcp(stream) => stream.read(&mut buffer[..max])?,
+            Kind::Layered(layers) => return layers.read(&mut self.peer, buffer, max),
+            Kind::Memory(pipe) => pipe.read(&mut buffer[..max])?,
+        };
+        Some(read.map(|n| if n == 0 { Read::End } else { Read::Bytes(n) }))
     }
 
     /// Writes as much of `out` as the socket accepts. Returns `Ok` if nothing is left.
@@ -150,6 +208,7 @@ impl Transport {
         match &mut self.kind {
             Kind::Tcp(stream) => out.write_to(stream),
             Kind::Layered(layers) => layers.write(out),
+            Kind::Memory(pipe) => out.write_to(&**pipe),
         }
     }
 
@@ -159,6 +218,7 @@ impl Transport {
         let layers = match &mut self.kind {
             Kind::Tcp(stream) => return out.press(stream),
             Kind::Layered(layers) => layers,
+            Kind::Memory(pipe) => return out.press(&**pipe),
         };
         let stream = &layers.wire.stream;
         match (&mut layers.wire.tls, &mut layers.ws) {
@@ -176,7 +236,7 @@ impl Transport {
     /// Bytes that the layers below MQTT still have to write. Encrypted bytes count as one.
     pub(crate) fn unwritten(&self) -> usize {
         match &self.kind {
-            Kind::Tcp(_) => 0,
+            Kind::Tcp(_) | Kind::Memory(_) => 0,
             Kind::Layered(layers) => {
                 layers.ws.as_ref().map_or(0, Ws::unwritten) + usize::from(layers.wire.has_output())
             }
@@ -186,7 +246,7 @@ impl Transport {
     /// Whether the next bytes belong to a TLS handshake, which is expensive.
     pub(crate) fn is_handshaking(&self) -> bool {
         match &self.kind {
-            Kind::Tcp(_) => false,
+            Kind::Tcp(_) | Kind::Memory(_) => false,
             Kind::Layered(layers) => {
                 let tls = layers.wire.tls.as_ref();
                 tls.is_some_and(|tls| tls.is_handshaking())
@@ -197,7 +257,7 @@ impl Transport {
     /// The facts from the TLS handshake; `None` without TLS.
     pub(crate) fn tls_facts(&self) -> Option<PeerTls> {
         match &self.kind {
-            Kind::Tcp(_) => None,
+            Kind::Tcp(_) | Kind::Memory(_) => None,
             Kind::Layered(layers) => layers.wire.tls.as_ref().map(|tls| tls.facts()),
         }
     }

@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use crate::connection::observe::subject;
 use crate::diagnosis::Entry;
 use crate::mailbox::Then;
+use crate::memory::LateAnswers;
 use crate::services::Services;
 
 /// Maximum number of outstanding permission answers; above it, wills are sent later.
@@ -20,8 +21,13 @@ const WAITING_MAX: usize = 1024;
 
 /// Publishes wills for the inbox service.
 pub fn will_sender(services: Services) -> Arc<dyn WillSender> {
+    sender(services, None)
+}
+
+pub(crate) fn sender(services: Services, late: Option<LateAnswers>) -> Arc<dyn WillSender> {
     Arc::new(Sender {
         services: Arc::new(services),
+        late,
         waiting: OnceLock::new(),
     })
 }
@@ -30,6 +36,8 @@ type Job = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
 
 struct Sender {
     services: Arc<Services>,
+    /// Replaces the thread for a server in memory.
+    late: Option<LateAnswers>,
     /// The thread that waits for slow permission answers. It starts when it is first needed.
     waiting: OnceLock<mpsc::Sender<Job>>,
 }
@@ -66,6 +74,9 @@ impl WillSender for Sender {
                     let access = answer.await;
                     decide(&services, &tenant, (will, key, claim), access, done);
                 });
+                if let Some(late) = &self.late {
+                    return late.wait(job, None, Box::new(drop));
+                }
                 let waiting = self.waiting.get_or_init(start_waiting);
                 if waiting.try_send(job).is_err() {
                     undone();

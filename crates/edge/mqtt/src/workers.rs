@@ -12,19 +12,20 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Wake, Waker};
+use std::task::Wake;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use rustix::event::epoll::EventFlags;
 use rustix::event::{EventfdFlags, eventfd};
+use tokio::runtime::Handle;
 
 use crate::epoll::{Epoll, Ready, Source};
 use crate::listener::{Acceptor, Next};
 use crate::mailbox::Mail;
 use crate::server::Edge;
 use crate::shard::Shard;
-use crate::shard::timer::STEP_MS;
+use crate::shard::set::ShardSet;
 use placement::{Load, Placement, WINDOW};
 use schedule::Schedule;
 
@@ -85,6 +86,7 @@ impl Workers {
     pub(crate) fn start(
         edge: &Arc<Edge>,
         acceptor: Acceptor,
+        runtime: &Handle,
     ) -> io::Result<(Arc<Self>, Vec<JoinHandle<()>>)> {
         let count = edge.mailboxes.shards();
         let epolls = Epoll::for_workers(count)?;
@@ -102,7 +104,8 @@ impl Workers {
         };
         let mut given: Vec<Vec<_>> = (0..count).map(|_| Vec::new()).collect();
         for id in 0..count {
-            given[0].push(Box::new(Shard::new(id, edge.clone(), epolls[0].clone())));
+            let shard = Shard::new(id, edge.clone(), epolls[0].clone(), fastrand::Rng::new());
+            given[0].push(Box::new(shard));
         }
         let placement = Placement::new(count);
         let workers = Arc::new(Self {
@@ -113,9 +116,9 @@ impl Workers {
             acceptor,
         });
         let spawn = |(id, epoll)| {
-            let workers = workers.clone();
+            let (workers, runtime) = (workers.clone(), runtime.clone());
             let thread = std::thread::Builder::new().name(format!("mqtt-worker-{id}"));
-            thread.spawn(move || Worker::new(id, epoll, workers).run())
+            thread.spawn(move || Worker::new(id, epoll, workers).run(&runtime))
         };
         let threads = epolls.into_iter().enumerate().map(spawn);
         let threads = threads.collect::<io::Result<_>>()?;
@@ -131,13 +134,10 @@ struct Worker {
     id: usize,
     workers: Arc<Workers>,
     bell: Arc<Bell>,
-    waker: Waker,
     epoll: Epoll,
-    #[expect(clippy::vec_box, reason = "shards are large, and move between lists")]
-    shards: Vec<Box<Shard>>,
+    set: ShardSet,
     /// The listeners that are not watched after an error, and until when.
     paused: Vec<(u32, Instant)>,
-    next_tick: Instant,
     /// Since when the load is measured, and how long the worker has slept in that time.
     window: (Instant, Duration),
     schedule: Schedule,
@@ -151,13 +151,11 @@ impl Worker {
         let (bell, now) = (workers.bells[id].clone(), Instant::now());
         Self {
             id,
+            set: ShardSet::new(workers.edge.time.started, bell.clone().into()),
             workers,
-            waker: bell.clone().into(),
             bell,
             epoll,
-            shards: Vec::new(),
             paused: Vec::new(),
-            next_tick: now,
             window: (now, Duration::ZERO),
             schedule: Schedule::of_this_thread(),
             polled_at: now,
@@ -165,9 +163,8 @@ impl Worker {
         }
     }
 
-    fn run(mut self) {
+    fn run(mut self, runtime: &Handle) {
         // Providers may create timers and tasks when a shard calls them.
-        let runtime = self.workers.edge.waiter.clone();
         let _context = runtime.enter();
         let mut ready = Ready::new();
         loop {
@@ -192,7 +189,7 @@ impl Worker {
     /// Under a heavy load, sleeps until the next poll is due. Neither sockets nor mail end this sleep.
     fn let_packets_gather(&mut self) {
         if let Some(gap) = self.gap
-            && !self.shards.is_empty()
+            && !self.set.shards.is_empty()
             && !self.has_work()
             && let before = Instant::now()
             && let Some(rest) = (self.polled_at + gap).checked_duration_since(before)
@@ -203,8 +200,7 @@ impl Worker {
     }
 
     fn has_work(&self) -> bool {
-        self.bell.has_news.load(Ordering::SeqCst)
-            || (self.shards.iter()).any(|shard| shard.has_work(&self.waker))
+        self.bell.has_news.load(Ordering::SeqCst) || self.set.has_work()
     }
 
     /// Sleeps until there is work, and asks the kernel what is ready. Returns when the sleep ended.
@@ -220,10 +216,8 @@ impl Worker {
             }
             Some(before)
         } else {
-            let tick = (!self.shards.is_empty()).then_some(self.next_tick);
             let pauses = self.paused.iter().map(|(_, until)| *until);
-            let shards = self.shards.iter().filter_map(|shard| shard.due());
-            pauses.chain(shards).chain(tick).min()
+            pauses.chain(self.set.due()).min()
         };
         let timeout = until.map(|until| until.saturating_duration_since(before));
         self.epoll.wait(ready, timeout);
@@ -236,7 +230,7 @@ impl Worker {
 
     /// Gives a report to the socket's shard, which may have moved to another worker.
     fn note_ready(&mut self, id: u16, slot: u32, flags: EventFlags) {
-        match self.shards.iter_mut().find(|shard| shard.id == id) {
+        match self.set.get_mut(id) {
             Some(shard) => shard.note_ready(slot, flags),
             None => (self.workers.edge.mailboxes).post(id.into(), Mail::Ready { slot }),
         }
@@ -258,7 +252,7 @@ impl Worker {
             if now < *until {
                 return true;
             }
-            *until = self.next_tick;
+            *until = self.set.next_tick;
             let socket = &self.workers.acceptor.sockets[*index as usize];
             let added = (self.epoll).add(socket, Source::Listener(*index), EventFlags::IN);
             added.is_err()
@@ -268,53 +262,33 @@ impl Worker {
     /// Takes the shards that this worker was given. Returns false if all shards of the server have ended.
     fn take_news(&mut self, now: Instant) -> bool {
         self.bell.has_news.store(false, Ordering::SeqCst);
-        if self.shards.is_empty() {
+        if self.set.shards.is_empty() {
             self.window = (now, Duration::ZERO);
             self.schedule.take();
         }
         for mut shard in std::mem::take(&mut lock(&self.workers.moves).given[self.id]) {
             shard.epoll = self.epoll.clone();
-            self.shards.push(shard);
+            self.set.shards.push(shard);
         }
         self.workers.running.load(Ordering::SeqCst) > 0
     }
 
     fn run_shards(&mut self, now: Instant) {
-        let is_tick = now >= self.next_tick;
-        if is_tick {
-            // All shards tick at the same times, so that an idle worker wakes once for them.
-            let started = self.workers.edge.started;
-            let steps = u64::try_from((now - started).as_millis()).unwrap_or(0) / STEP_MS;
-            self.next_tick = started + Duration::from_millis((steps + 1) * STEP_MS);
-        }
-        // All shards read before any writes. What one sends to another then leaves in the same turn, and the writes follow
-        // each other closely, which saves wake-ups of the clients' threads.
-        let has_several = self.shards.len() > 1;
-        for shard in &mut self.shards {
-            let is_due = shard.due().is_some_and(|due| due <= now);
-            if is_tick || is_due || shard.has_work(&self.waker) {
-                shard.begin_turn(has_several);
-            }
-        }
-        for shard in &mut self.shards {
-            shard.end_turn(has_several.then_some(&self.waker));
-        }
-        for shard in self.shards.extract_if(.., |shard| shard.has_ended()) {
-            shard.close();
-            if self.workers.running.fetch_sub(1, Ordering::SeqCst) == 1 {
-                self.workers.bells.iter().for_each(Bell::announce);
-            }
+        let ended = self.set.run(now);
+        if ended > 0 && self.workers.running.fetch_sub(ended, Ordering::SeqCst) == ended {
+            self.workers.bells.iter().for_each(Bell::announce);
         }
     }
 
     /// Reports the load of the last window, and gives shards away if the placement says so.
     fn rebalance(&mut self, now: Instant) {
         let (elapsed, slept) = (now - self.window.0, self.window.1);
-        if elapsed < WINDOW || self.shards.is_empty() {
+        if elapsed < WINDOW || self.set.shards.is_empty() {
             return;
         }
         self.window = (now, Duration::ZERO);
         let reports = self
+            .set
             .shards
             .iter_mut()
             .map(|shard| std::mem::take(&mut shard.reports));
@@ -328,11 +302,12 @@ impl Worker {
             return;
         }
         let load = Load { busy, ran, waited };
-        let Some((to, count)) = (moves.placement).report(self.id, self.shards.len(), load, elapsed)
+        let Some((to, count)) =
+            (moves.placement).report(self.id, self.set.shards.len(), load, elapsed)
         else {
             return;
         };
-        moves.given[to].extend(self.shards.drain(self.shards.len() - count..));
+        moves.given[to].extend(self.set.shards.drain(self.set.shards.len() - count..));
         self.workers
             .edge
             .active_workers

@@ -124,6 +124,10 @@ pub enum Fault {
     DrainedNodesFilled,
     /// A node refuses commands that only newer programs know, instead of leaving them to these.
     NewerCommandsRefused,
+    /// A shard sends PUBACK or PUBREC before the queues of persistent sessions have stored the message.
+    AcknowledgedBeforeStored,
+    /// A shard routes a client's publishes although the will of its earlier connection is not sent yet.
+    EarlierWillIgnored,
 }
 
 impl Fault {
@@ -165,7 +169,7 @@ impl Fault {
     ];
 
     /// Those of services on several nodes, which the simulation of ranges cannot notice.
-    pub const OF_SERVICES: [Self; 22] = [
+    pub const OF_SERVICES: [Self; 24] = [
         Self::SubackUnannounced,
         Self::LeasesForgotten,
         Self::LeasesNeverEnd,
@@ -188,6 +192,8 @@ impl Fault {
         Self::SecondCopiesRefused,
         Self::ReleasedUnstored,
         Self::RostersUnstored,
+        Self::AcknowledgedBeforeStored,
+        Self::EarlierWillIgnored,
     ];
 
     /// Those that only senders of [streams](crate::stream) notice.

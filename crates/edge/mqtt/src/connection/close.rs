@@ -379,7 +379,7 @@ impl Shard {
         if let Some(connection) = self.connection(seat)
             && let Some(transport) = &mut connection.transport
         {
-            transport.socket().shutdown();
+            transport.shutdown();
         }
     }
 

@@ -129,7 +129,7 @@ impl Shard {
         }
         let is_id_assigned = connect.client_id.is_empty();
         let client_id = if is_id_assigned {
-            assigned_id()
+            assigned_id(&mut self.rng)
         } else {
             ClientId::new(&connect.client_id)
         };
@@ -597,7 +597,7 @@ impl Shard {
 }
 
 /// A unique client identifier with 96 random bits.
-fn assigned_id() -> Result<ClientId, bifrust_model::ClientIdError> {
-    let (high, low) = (fastrand::u64(..), fastrand::u32(..));
+fn assigned_id(rng: &mut fastrand::Rng) -> Result<ClientId, bifrust_model::ClientIdError> {
+    let (high, low) = (rng.u64(..), rng.u32(..));
     ClientId::new(&format!("auto-{high:016x}{low:08x}"))
 }

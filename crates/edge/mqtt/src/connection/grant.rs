@@ -1,7 +1,7 @@
 //! Connections that have permissions of their own, from a [`Chain`]: their renewal and their expiry.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::ReasonCode;
@@ -94,7 +94,7 @@ impl Shard {
 
     /// Ends the connection if its grant has expired; otherwise sets the timer for the next check.
     pub(crate) fn check_expiry(&mut self, seat: Seat) {
-        let now_ms = self.now_ms;
+        let (now_ms, edge) = (self.now_ms, self.edge.clone());
         let Some(authenticated) = self.session(seat).and_then(|it| it.authenticated.as_mut())
         else {
             return;
@@ -103,7 +103,7 @@ impl Shard {
         let Some(expires) = expires.filter(|_| now_ms >= authenticated.check_ms) else {
             return;
         };
-        let Ok(left) = expires.duration_since(SystemTime::now()) else {
+        let Ok(left) = expires.duration_since(edge.time.wall()) else {
             let ending = Ending::of(
                 EventKind::NotAuthorizedClient,
                 ReasonCode::NOT_AUTHORIZED,

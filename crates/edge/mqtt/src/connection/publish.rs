@@ -111,7 +111,7 @@ impl Shard {
         }
         let token = await_answer(session, packet_id, qos, now_ms);
         if is_timed && let Some(token) = token {
-            self.times.start(seat, token);
+            self.times.start(seat, token, self.edge.time.now());
         }
         let verdict = if is_too_long {
             Ok(Verdict::Refused(Refusal::no_topic()))

@@ -54,7 +54,7 @@ impl Shard {
         };
         connection.is_woken = false;
         let generation = connection.generation;
-        let is_writable = |transport: &Transport| transport.socket().is_writable();
+        let is_writable = |transport: &Transport| transport.readiness().is_writable();
         if connection.is_write_blocked && connection.transport.as_ref().is_some_and(is_writable) {
             connection.is_write_blocked = false;
             self.flush_connection(slot);
@@ -68,7 +68,7 @@ impl Shard {
     pub(crate) fn read_last(&mut self, seat: Seat) {
         // The report of the last bytes may still be on its way from another worker.
         if let Some(transport) = self.connection(seat).and_then(|it| it.transport.as_mut()) {
-            transport.socket_mut().assume_readable();
+            transport.readiness_mut().assume_readable();
         }
         self.resume(seat, Pause::Turn);
         // Other clients may have caused this pause. The client stays in `paused_by_quota`, so no new one begins.
@@ -106,7 +106,7 @@ impl Shard {
     fn wait_for_turn(&mut self, owner: Owner, seat: Seat) {
         // When thousands of connections end at once, their tenant's other clients must not wait behind them.
         let transport = self.connection(seat).and_then(|it| it.transport.as_ref());
-        let owner = owner.filter(|_| !transport.is_some_and(|it| it.socket().is_ended()));
+        let owner = owner.filter(|_| !transport.is_some_and(|it| it.readiness().is_ended()));
         self.pause(seat, Pause::Turn);
         self.turns.wait(owner, seat);
     }

@@ -13,6 +13,7 @@ use crate::exports::{Request, Span, SpanSink, TraceParent};
 use crate::mailbox::Seat;
 use crate::session::acks::{AckKind, Answer};
 use crate::shard::Shard;
+use crate::time::Time;
 
 /// Maximum number of open spans of one connection. Further requests get none.
 const OPEN_MAX: usize = 16;
@@ -27,6 +28,8 @@ const CONNECT_ID: u16 = 0;
 pub(crate) struct Spans {
     sink: Arc<dyn SpanSink>,
     one_in: u32,
+    time: Time,
+    rng: fastrand::Rng,
     open: HashMap<Seat, Vec<Open>, RandomState>,
     /// The second that `sampled` is about.
     second: u64,
@@ -41,10 +44,12 @@ struct Open {
 }
 
 impl Spans {
-    pub(crate) fn new(sink: Arc<dyn SpanSink>) -> Self {
+    pub(crate) fn new(sink: Arc<dyn SpanSink>, time: Time, rng: fastrand::Rng) -> Self {
         Self {
             one_in: sink.one_in(),
             sink,
+            time,
+            rng,
             open: HashMap::default(),
             second: 0,
             sampled: HashMap::default(),
@@ -52,10 +57,10 @@ impl Spans {
     }
 
     /// Follows the client's decision if it has made one.
-    fn samples(&self, parent: Option<TraceParent>) -> bool {
+    fn samples(&mut self, parent: Option<TraceParent>) -> bool {
         match parent {
             Some(parent) => parent.is_sampled,
-            None => self.one_in > 0 && fastrand::u32(..self.one_in) == 0,
+            None => self.one_in > 0 && self.rng.u32(..self.one_in) == 0,
         }
     }
 
@@ -84,7 +89,7 @@ impl Spans {
         if open.len() < OPEN_MAX && open.iter().all(|open| open.packet_id != packet_id) {
             open.push(Open {
                 packet_id,
-                began: Instant::now(),
+                began: self.time.now(),
                 span,
             });
         }
@@ -102,7 +107,7 @@ impl Spans {
 
     fn end(&self, open: Open, reason: Option<ReasonCode>) {
         self.sink.accept(Span {
-            duration: open.began.elapsed(),
+            duration: self.time.now() - open.began,
             reason,
             ..open.span
         });
@@ -111,7 +116,8 @@ impl Spans {
     pub(super) fn begin_connect(&mut self, seat: Seat, connect: &Connect) {
         let parent = TraceParent::find(connect.properties.user_properties.iter());
         if self.samples(parent) {
-            self.begin(seat, CONNECT_ID, new_span(Request::Connect, parent));
+            let span = new_span(Request::Connect, parent, self.time.wall());
+            self.begin(seat, CONNECT_ID, span);
         }
     }
 
@@ -149,13 +155,13 @@ impl Spans {
     }
 }
 
-fn new_span(request: Request, parent: Option<TraceParent>) -> Span {
+fn new_span(request: Request, parent: Option<TraceParent>, start: SystemTime) -> Span {
     Span {
         request,
         parent,
         client: None,
         topic: None,
-        start: SystemTime::now(),
+        start,
         duration: Duration::ZERO,
         reason: None,
     }
@@ -164,7 +170,7 @@ fn new_span(request: Request, parent: Option<TraceParent>) -> Span {
 impl Shard {
     /// Begins a span if the packet has an answer and is sampled.
     pub(super) fn begin_span(&mut self, seat: Seat, packet: &Packet) {
-        let Some(spans) = &self.spans else {
+        let Some(spans) = &mut self.spans else {
             return;
         };
         let (request, packet_id, parent) = match packet {
@@ -208,7 +214,7 @@ impl Shard {
         let span = Span {
             client,
             topic: topic.map(|topic| topic[..topic.floor_char_boundary(TOPIC_MAX)].into()),
-            ..new_span(request, parent)
+            ..new_span(request, parent, self.edge.time.wall())
         };
         if let Some(spans) = &mut self.spans {
             spans.begin(seat, packet_id.get(), span);

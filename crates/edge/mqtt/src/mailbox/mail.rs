@@ -19,10 +19,11 @@ use crate::session::share::Shared;
 use crate::shard::Shard;
 use crate::shard::share::seat_of;
 use crate::shard::stores::Ticket;
+use crate::transport::Stream;
 
 /// An accepted connection.
 pub(crate) struct Arrival {
-    pub(crate) stream: std::net::TcpStream,
+    pub(crate) stream: Stream,
     pub(crate) peer: SocketAddr,
     /// Index into the configured listeners.
     pub(crate) listener: usize,

@@ -11,13 +11,13 @@ use crate::Services;
 
 /// Stores retained messages, and keeps the clock of this node up with theirs.
 #[derive(Clone)]
-pub struct Keeper {
+pub(crate) struct Keeper {
     /// Tells whether this node has a lease on the routes.
-    pub dist: Dist,
+    dist: Dist,
     /// The store.
-    pub retain: Retain,
+    retain: Retain,
     /// The clock of this node.
-    pub clock: Clock,
+    clock: Clock,
 }
 
 impl Keeper {
@@ -33,7 +33,7 @@ impl Keeper {
     ///
     /// A node that stood still, or lost its links, may have missed that the clocks of other nodes were advanced before a
     /// SUBACK. It has no lease then. An answer of the node that leads the routes advances its clock.
-    pub fn keep(
+    pub(crate) fn keep(
         &self,
         tenant: &Arc<Tenant>,
         message: &Message,

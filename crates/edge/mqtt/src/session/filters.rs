@@ -108,7 +108,7 @@ impl Filters {
         }
     }
 
-    /// Copies all subscriptions.
+    /// Copies all subscriptions, sorted by filter.
     pub(crate) fn all(&self) -> Vec<Subscription> {
         let of = |(filter, options): (&TopicFilter, &SubscriptionOptions)| Subscription {
             filter: filter.clone(),
@@ -119,15 +119,23 @@ impl Filters {
                 .iter()
                 .map(|(filter, options)| of((filter, options)))
                 .collect(),
-            Self::Many(many) => many.iter().map(of).collect(),
+            Self::Many(many) => {
+                let mut all: Vec<_> = many.iter().map(of).collect();
+                all.sort_unstable_by(|a, b| a.filter.cmp(&b.filter));
+                all
+            }
         }
     }
 
-    /// Removes and returns all filters.
+    /// Removes and returns all filters, sorted.
     pub(crate) fn drain(&mut self) -> Vec<TopicFilter> {
         match std::mem::take(self) {
             Self::Few(few) => few.into_iter().map(|(filter, _)| filter).collect(),
-            Self::Many(many) => many.into_keys().collect(),
+            Self::Many(many) => {
+                let mut all: Vec<_> = many.into_keys().collect();
+                all.sort_unstable();
+                all
+            }
         }
     }
 
@@ -177,8 +185,8 @@ mod tests {
             assert!(filters.remove(&filter(first)) && !filters.remove(&filter(first)));
             assert_eq!(filters.get(&filter(first)), None);
             assert_eq!(filters.all().len(), max - 1);
-            let mut left = filters.drain();
-            left.sort_unstable();
+            assert!(filters.all().is_sorted_by_key(|one| one.filter.clone()));
+            let left = filters.drain();
             let mut expected: Vec<_> = numbers().skip(1).map(filter).collect();
             expected.sort_unstable();
             assert_eq!((left, filters.len()), (expected, 0));

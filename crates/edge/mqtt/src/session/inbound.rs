@@ -192,11 +192,13 @@ impl Inbound {
         was_there
     }
 
-    /// Identifiers of messages that have been routed.
+    /// Identifiers of messages that have been routed, sorted.
     pub(crate) fn routed_ids(&self) -> Vec<u16> {
         let ids = self.ids.iter().flat_map(|ids| ids.iter());
         let routed = ids.filter(|(_, seen)| **seen == Seen::Routed);
-        routed.map(|(id, _)| *id).collect()
+        let mut ids: Vec<_> = routed.map(|(id, _)| *id).collect();
+        ids.sort_unstable();
+        ids
     }
 
     pub(crate) fn unanswered(&self) -> u32 {

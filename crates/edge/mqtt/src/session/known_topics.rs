@@ -18,11 +18,11 @@ pub(crate) struct KnownTopics {
 
 impl KnownTopics {
     /// Uses at most as many aliases as the client accepts (MQTT-3.1.2-26); `None` if it accepts
-    /// none.
-    pub(crate) fn new(max: u16) -> Option<Self> {
+    /// none. The seed decides which topics share an alias.
+    pub(crate) fn new(max: u16, seed: u64) -> Option<Self> {
         (max > 0).then(|| Self {
             places: vec![None; usize::from(max.min(ALIASES_MAX))].into(),
-            hasher: RandomState::new(),
+            hasher: RandomState::with_seeds(seed, !seed, 0, 0),
         })
     }
 
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn a_topic_is_known_until_another_takes_its_place() {
-        let mut known = KnownTopics::new(1).unwrap();
+        let mut known = KnownTopics::new(1, 7).unwrap();
         let (first, second) = (topic("sensors/1"), topic("sensors/2"));
         assert_eq!(known.alias(&first), Some((1, false)));
         known.learn(1, &first);
@@ -67,8 +67,8 @@ mod tests {
 
     #[test]
     fn aliases_stay_within_what_the_client_takes() {
-        assert!(KnownTopics::new(0).is_none());
-        let known = KnownTopics::new(3).unwrap();
+        assert!(KnownTopics::new(0, 7).is_none());
+        let known = KnownTopics::new(3, 7).unwrap();
         for number in 0..100 {
             let (alias, _) = known.alias(&topic(&format!("sensors/{number}"))).unwrap();
             assert!((1..=3).contains(&alias));

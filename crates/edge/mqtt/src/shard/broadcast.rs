@@ -122,7 +122,7 @@ impl Shard {
         if !self.broadcasts.has_waiting() {
             return;
         }
-        let now = Instant::now();
+        let now = self.edge.time.now();
         if self.broadcasts.is_due(now) && self.are_receivers_behind() {
             self.broadcasts.postpone(now);
         }

@@ -1,6 +1,6 @@
 //! One turn of a shard: it handles its mail, reads from the sockets that are ready, and writes.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::task::Waker;
 use std::time::Instant;
 
@@ -10,6 +10,7 @@ use super::timer::STEP_MS;
 use super::{READ_BUFFER, Shard};
 use crate::connection::Ending;
 use crate::epoll::Source;
+use crate::server::Host;
 
 impl Shard {
     /// Records a report of the kernel about a socket, which is then served in the next turn.
@@ -18,9 +19,9 @@ impl Shard {
         if let Some(connection) = self.connections.get_mut(slot as usize)
             && let Some(transport) = &mut connection.transport
         {
-            let socket = transport.socket_mut();
-            socket.note(flags);
-            if socket.is_readable() || connection.is_write_blocked {
+            let readiness = transport.readiness_mut();
+            readiness.note(flags);
+            if readiness.is_readable() || connection.is_write_blocked {
                 self.wake(slot);
             }
         }
@@ -32,7 +33,7 @@ impl Shard {
         if let Some(seat) = self.seat(slot)
             && let Some(transport) = &mut self.connections[slot as usize].transport
             && let Err(error) =
-                (transport.socket_mut()).register_again(&self.epoll, Source::Socket { shard, slot })
+                transport.register_again(&self.epoll, Source::Socket { shard, slot })
         {
             let ending = Ending::lost(format!("cannot watch the socket: {error}"));
             self.end(seat, ending);
@@ -81,8 +82,11 @@ impl Shard {
 
     /// Runs a part of a turn. A panic that a client's packet causes ends that client's connection.
     fn guarded(&mut self, part: impl FnOnce(&mut Self)) {
-        if catch_unwind(AssertUnwindSafe(|| part(self))).is_ok() {
+        let Err(panic) = catch_unwind(AssertUnwindSafe(|| part(self))) else {
             return;
+        };
+        if let Host::Memory(_) = self.edge.host {
+            resume_unwind(panic); // The test has to fail.
         }
         // The panic hook has printed the cause.
         let Some(seat) = self.reading.take() else {
@@ -132,7 +136,7 @@ impl Shard {
 
     /// Whether the shard has closed its connections for a stop, or has run out of time for that.
     pub(crate) fn has_ended(&self) -> bool {
-        let is_late = |deadline| Instant::now() >= deadline;
+        let is_late = |deadline| self.edge.time.now() >= deadline;
         self.is_stopping && (self.connections.is_empty() || self.post.stop_by.is_some_and(is_late))
     }
 

@@ -129,8 +129,8 @@ impl Shard {
                     connection.is_write_blocked = true;
                     let shard = self.id;
                     if let Some(transport) = &mut connection.transport
-                        && let Err(error) = (transport.socket_mut())
-                            .watch_writes(&self.epoll, Source::Socket { shard, slot })
+                        && let Err(error) =
+                            transport.watch_writes(&self.epoll, Source::Socket { shard, slot })
                     {
                         return self.write_failed(slot, &error);
                     }

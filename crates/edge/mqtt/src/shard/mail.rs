@@ -10,7 +10,7 @@ use super::Shard;
 use super::turns::{DELIVERY_WORK, Owner, SOCKET_WORK};
 use crate::epoll::Source;
 use crate::mailbox::{Arrival, Completion, Handed, Mail, Seat};
-use crate::transport::{Socket, Transport};
+use crate::transport::Transport;
 
 /// Maximum work for waiting mail before the shard goes on to read, or to write.
 const PER_TURN: u64 = 2048 * DELIVERY_WORK;
@@ -57,7 +57,7 @@ impl Shard {
         self.post.spare = mails;
         self.hand_on(&mut lanes);
         // Deliver what was sent before the stop request first.
-        let is_due = |deadline| lanes.is_empty() || Instant::now() >= deadline;
+        let is_due = |deadline| lanes.is_empty() || self.edge.time.now() >= deadline;
         let must_stop = self.post.stop_by.is_some_and(is_due) && !self.is_stopping;
         self.post.lanes = Some(lanes);
         if must_stop {
@@ -128,8 +128,8 @@ impl Shard {
         };
         let slot = u32::try_from(self.connections.vacant_key()).unwrap_or(u32::MAX);
         let shard = self.id;
-        let socket = Socket::register(stream, &self.epoll, Source::Socket { shard, slot });
-        match socket.and_then(|socket| Transport::new(settled, socket, peer)) {
+        let source = Source::Socket { shard, slot };
+        match Transport::new(settled, stream, peer, &self.epoll, source) {
             Ok(transport) => self.admit(listener, transport),
             Err(error) => {
                 tracing::debug!(%peer, %error, "connection lost before it was served");

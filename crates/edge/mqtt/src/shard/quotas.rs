@@ -105,7 +105,8 @@ impl Shard {
         let is_changed = |seat: &Seat, _: &mut u64| {
             (connections.get(seat.slot as usize)).is_some_and(|it| changed.contains(&it.tally))
         };
-        let ended: Vec<_> = self.paused_by_quota.extract_if(is_changed).collect();
+        let mut ended: Vec<_> = self.paused_by_quota.extract_if(is_changed).collect();
+        ended.sort_unstable_by_key(|(seat, _)| seat.slot); // The order of the map is random.
         for (seat, _) in ended {
             self.resume(seat, Pause::Quota);
         }

@@ -8,6 +8,7 @@ use bifrust_mqtt_codec::ReasonCode;
 
 use super::Shard;
 use crate::connection::Pause;
+use crate::fault::{ClusterFault, planted_in_cluster};
 use crate::mailbox::{Completion, Mail, Seat};
 use crate::metrics::Drop;
 use crate::session::acks::AckKind;
@@ -135,6 +136,9 @@ impl Shard {
         };
         let durable = self.edge.services.dist.durable();
         durable.deliver(&publication, matched, &picks, done);
+        if planted_in_cluster(ClusterFault::AcknowledgedBeforeStored) {
+            self.publish_done(seat, token, packet_id, ReasonCode::SUCCESS);
+        }
         self.wait_for_stores(seat);
     }
 

@@ -39,9 +39,9 @@ impl Times {
     }
 
     #[cold]
-    pub(crate) fn start(&mut self, seat: Seat, token: u64) {
+    pub(crate) fn start(&mut self, seat: Seat, token: u64, now: Instant) {
         if self.timed.len() < TIMED_MAX {
-            self.timed.push((seat, token, Instant::now()));
+            self.timed.push((seat, token, now));
         }
     }
 
@@ -67,8 +67,9 @@ impl Shard {
         let is_sent = |(of, token, _): &mut (Seat, u64, Instant)| {
             *of == seat && session.acks.get(*token).is_none()
         };
+        let now = self.edge.time.now();
         for (_, _, start) in self.times.timed.extract_if(.., is_sent) {
-            self.times.acknowledgement.record(start.elapsed());
+            self.times.acknowledgement.record(now - start);
         }
     }
 

@@ -14,7 +14,7 @@ pub(crate) enum Route {
 
 /// The next step for a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RouteStep {
+pub(crate) enum RouteStep {
     /// The route is up to date.
     Nothing,
     /// A call is under way; its result determines the next step.

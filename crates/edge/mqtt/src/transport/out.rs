@@ -5,10 +5,19 @@ use std::io::{self, IoSlice};
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::Socket;
-
 /// Maximum number of slices per vectored write.
 pub(super) const SLICES: usize = 16;
+
+/// Takes outgoing bytes without blocking. Writes return an error of kind `WouldBlock` while it counts as full.
+pub(super) trait Sink {
+    fn try_write(&self, bytes: &[u8]) -> io::Result<usize>;
+
+    fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize>;
+
+    /// Writes although the socket counts as full. The kernel reports a full socket as writable only after a third of
+    /// its buffer is free, which takes long if the client reads slowly.
+    fn press(&self, bytes: &[u8]) -> io::Result<usize>;
+}
 
 /// Bytes to write, in order. Uses no memory while empty.
 #[derive(Debug, Default)]
@@ -58,7 +67,7 @@ impl Out {
 
     /// Writes as much as the socket accepts. The rest stays here, with an error of kind
     /// `WouldBlock`.
-    pub(super) fn write_to(&mut self, stream: &Socket) -> io::Result<()> {
+    pub(super) fn write_to(&mut self, stream: &impl Sink) -> io::Result<()> {
         while !self.is_empty() {
             let written = match &self.front {
                 None => stream.try_write(&self.tail)?,
@@ -77,7 +86,7 @@ impl Out {
     }
 
     /// Tries to write to a socket that counts as full.
-    pub(super) fn press(&mut self, stream: &Socket) -> usize {
+    pub(super) fn press(&mut self, stream: &impl Sink) -> usize {
         let front = self.front.as_ref().and_then(|front| front.parts.front());
         let taken = stream.press(front.map_or(&self.tail, |part| part));
         let taken = taken.unwrap_or(0); // the next write returns the same error

@@ -1,15 +1,13 @@
-//! A non-blocking TCP socket, and what the kernel has reported about it.
-//!
-//! The kernel reports changes only (edge-triggered epoll). So a socket counts as readable or writable until a call shows
-//! that it is not, and needs no system call after that.
+//! A non-blocking TCP socket, registered with a worker.
 
-use std::cell::Cell;
-use std::io::{self, IoSlice, Read as _, Write as _};
+use std::io::{self, IoSlice, Write as _};
 use std::net::{Shutdown, TcpStream};
 
 use rustix::event::epoll::EventFlags;
 use rustix::net::SendFlags;
 
+use super::out::Sink;
+use super::readiness::Readiness;
 use crate::epoll::{Epoll, Source};
 
 /// What the kernel reports about every socket: new bytes, and the end of the stream.
@@ -17,10 +15,7 @@ const READS: EventFlags = (EventFlags::IN.union(EventFlags::RDHUP)).union(EventF
 
 pub(crate) struct Socket {
     stream: TcpStream,
-    is_readable: bool,
-    /// The peer has closed its side, or the connection has failed. No further report follows.
-    is_ended: bool,
-    is_writable: Cell<bool>,
+    pub(super) readiness: Readiness,
     /// Whether the kernel also reports when the socket has room again.
     has_write_reports: bool,
     /// The worker that gets the reports.
@@ -33,9 +28,7 @@ impl Socket {
         epoll.add(&stream, source, READS)?;
         Ok(Self {
             stream,
-            is_readable: false,
-            is_ended: false,
-            is_writable: Cell::new(true),
+            readiness: Readiness::new(),
             has_write_reports: false,
             worker: epoll.worker(),
         })
@@ -59,81 +52,29 @@ impl Socket {
         self.register_again(epoll, source)
     }
 
-    /// Records a report of the kernel.
-    pub(crate) fn note(&mut self, flags: EventFlags) {
-        let is_broken = flags.intersects(EventFlags::HUP | EventFlags::ERR);
-        self.is_ended |= is_broken || flags.contains(EventFlags::RDHUP);
-        self.is_readable |= flags.contains(EventFlags::IN) || self.is_ended;
-        *self.is_writable.get_mut() |= is_broken || flags.contains(EventFlags::OUT);
-    }
-
-    /// Lets reads ask the kernel until it has nothing more, although no report has arrived.
-    pub(crate) fn assume_readable(&mut self) {
-        (self.is_readable, self.is_ended) = (true, true);
-    }
-
-    pub(crate) fn is_readable(&self) -> bool {
-        self.is_readable
-    }
-
-    /// Whether the kernel has reported that the peer sends no more.
-    pub(crate) fn is_ended(&self) -> bool {
-        self.is_ended
-    }
-
-    pub(crate) fn is_writable(&self) -> bool {
-        self.is_writable.get()
-    }
-
-    /// Reads what has arrived; `None` if nothing has. A read that does not fill the buffer has emptied the socket,
-    /// which saves another system call.
+    /// Reads what has arrived; `None` if nothing has.
     pub(super) fn read(&mut self, buffer: &mut [u8]) -> Option<io::Result<usize>> {
-        if !self.is_readable {
-            return None;
-        }
-        match self.stream.read(buffer) {
-            Ok(n) => {
-                self.is_readable = n == 0 || n == buffer.len() || self.is_ended;
-                Some(Ok(n))
-            }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                (self.is_readable, self.is_ended) = (false, false);
-                None
-            }
-            Err(error) => Some(Err(error)),
-        }
-    }
-
-    pub(super) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        self.if_writable(|mut stream| stream.write(bytes))
-    }
-
-    pub(super) fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.if_writable(|mut stream| stream.write_vectored(slices))
-    }
-
-    fn if_writable(
-        &self,
-        write: impl FnOnce(&TcpStream) -> io::Result<usize>,
-    ) -> io::Result<usize> {
-        if !self.is_writable() {
-            return Err(io::ErrorKind::WouldBlock.into());
-        }
-        write(&self.stream).inspect_err(|error| {
-            self.is_writable
-                .set(error.kind() != io::ErrorKind::WouldBlock);
-        })
-    }
-
-    /// Writes although the socket counts as full. The kernel reports a full socket as writable only after a third of
-    /// its buffer is free, which takes long if the client reads slowly.
-    pub(super) fn press(&self, bytes: &[u8]) -> io::Result<usize> {
-        let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
-        Ok(rustix::net::send(&self.stream, bytes, flags)?)
+        self.readiness.read(&self.stream, buffer)
     }
 
     /// Closes the sending direction.
-    pub(crate) fn shutdown(&self) {
+    pub(super) fn shutdown(&self) {
         let _ = self.stream.shutdown(Shutdown::Write); // the peer may be gone already
+    }
+}
+
+impl Sink for Socket {
+    fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.readiness.write(|| (&self.stream).write(bytes))
+    }
+
+    fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.readiness
+            .write(|| (&self.stream).write_vectored(slices))
+    }
+
+    fn press(&self, bytes: &[u8]) -> io::Result<usize> {
+        let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
+        Ok(rustix::net::send(&self.stream, bytes, flags)?)
     }
 }

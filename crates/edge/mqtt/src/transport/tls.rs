@@ -7,6 +7,7 @@ use bifrust_plugin_api::PeerTls;
 use bytes::BytesMut;
 use rustls::{ServerConfig, ServerConnection};
 
+use super::out::Sink as _;
 use super::{Socket, certificate};
 
 /// Maximum bytes that are encrypted before the socket accepts them.

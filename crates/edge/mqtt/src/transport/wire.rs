@@ -5,7 +5,7 @@ use std::io::{self, IoSlice};
 use bytes::{Buf, BytesMut};
 
 use super::Socket;
-use super::out::{Out, SLICES};
+use super::out::{Out, SLICES, Sink as _};
 use super::tls::Tls;
 
 pub(super) struct Wire {

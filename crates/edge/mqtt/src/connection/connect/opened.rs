@@ -38,6 +38,7 @@ impl Shard {
         let (now_ms, room) = (self.now_ms, self.room.clone());
         // Messages published after CONNACK get a later stamp.
         let begun = self.edge.services.clock.stamp();
+        let alias_seed = self.rng.u64(..);
         let Some(connection) = self.connection(seat) else {
             return;
         };
@@ -65,7 +66,7 @@ impl Shard {
         session.wants_explanations = wants_explanations;
         session.is_v3_bridge = is_v3_bridge;
         session.may_set_expiry = may_set_expiry;
-        if let Some(known) = KnownTopics::new(aliases_taken) {
+        if let Some(known) = KnownTopics::new(aliases_taken, alias_seed) {
             session.topic_aliases.get_or_insert_default().to_client = Some(known);
         }
         connection.phase = Phase::Serving(Box::new(session));

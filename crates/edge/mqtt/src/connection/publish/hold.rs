@@ -9,6 +9,7 @@ use bifrust_mqtt_codec::ReasonCode;
 use hashbrown::HashMap;
 
 use crate::connection::Ending;
+use crate::fault::{ClusterFault, planted_in_cluster};
 use crate::mailbox::{Completion, Mail, Seat};
 use crate::session::inbound::Stage;
 use crate::shard::Shard;
@@ -29,7 +30,8 @@ struct Held {
 
 impl Held {
     fn covers(&self, topic: &Topic) -> bool {
-        self.is_behind_mail || self.wills.iter().any(|will| will.topic == *topic)
+        let is_covered = self.is_behind_mail || self.wills.iter().any(|will| will.topic == *topic);
+        is_covered && !planted_in_cluster(ClusterFault::EarlierWillIgnored)
     }
 }
 

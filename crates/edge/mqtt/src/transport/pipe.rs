@@ -1,0 +1,241 @@
+//! A connection in memory. Towards the shard it behaves like a non-blocking TCP socket of Linux with edge-triggered
+//! reports, so a shard that misses a report hangs here too.
+
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use rustix::event::epoll::EventFlags;
+
+use super::out::Sink;
+use super::readiness::Readiness;
+use crate::epoll::Source;
+
+/// The client's end of a connection in memory. Dropping it tells the server nothing, like a client that loses power.
+pub struct ClientEnd(Arc<Pipe>);
+
+/// The shard's end. Dropping it closes the connection.
+pub(crate) struct ServerEnd {
+    pipe: Arc<Pipe>,
+    pub(super) readiness: Readiness,
+}
+
+/// The reports that the shards have not got yet, in the order of their causes. It stands for an epoll instance.
+#[derive(Clone, Default)]
+pub(crate) struct Reports(Arc<Mutex<Vec<(Source, EventFlags)>>>);
+
+struct Pipe {
+    state: Mutex<State>,
+    reports: Reports,
+}
+
+#[derive(Default)]
+struct State {
+    to_server: VecDeque<u8>,
+    to_client: VecDeque<u8>,
+    /// Maximum length of `to_client`.
+    room: usize,
+    /// Set while a shard serves the connection.
+    source: Option<Source>,
+    has_write_reports: bool,
+    /// Whether a write has found no room since the last report of room.
+    was_full: bool,
+    has_client_closed: bool,
+    has_server_closed: bool,
+    is_reset: bool,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Reports {
+    /// A new connection that reports here. The server can write `room` bytes that the client has not read.
+    pub(crate) fn pipe(&self, room: usize) -> (ClientEnd, ServerEnd) {
+        let state = Mutex::new(State {
+            room,
+            ..State::default()
+        });
+        let reports = self.clone();
+        let pipe = Arc::new(Pipe { state, reports });
+        let readiness = Readiness::new();
+        (ClientEnd(pipe.clone()), ServerEnd { pipe, readiness })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.0).is_empty()
+    }
+
+    pub(crate) fn take(&self) -> Vec<(Source, EventFlags)> {
+        std::mem::take(&mut lock(&self.0))
+    }
+}
+
+impl State {
+    /// Like the kernel, reports a full socket as writable only after a third of its buffer is free.
+    fn is_writable(&self) -> bool {
+        self.room - self.to_client.len() >= self.room.div_ceil(3).max(1)
+    }
+
+    fn flags(&self) -> EventFlags {
+        let mut flags = EventFlags::empty();
+        flags.set(EventFlags::IN, !self.to_server.is_empty());
+        flags.set(EventFlags::RDHUP, self.has_client_closed);
+        flags.set(EventFlags::HUP | EventFlags::ERR, self.is_reset);
+        flags.set(
+            EventFlags::OUT,
+            self.has_write_reports && self.is_writable(),
+        );
+        flags
+    }
+}
+
+impl Pipe {
+    /// Changes the state, and reports the new one to the shard.
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        let mut state = lock(&self.state);
+        change(&mut state);
+        let flags = state.flags();
+        let Some(source) = state.source.filter(|_| !flags.is_empty()) else {
+            return;
+        };
+        let mut reports = lock(&self.reports.0);
+        match reports.iter_mut().find(|(of, _)| *of == source) {
+            Some((_, reported)) => *reported = flags,
+            None => reports.push((source, flags)),
+        }
+    }
+
+    /// Takes as many bytes for the client as there is room for.
+    fn send(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        let mut state = lock(&self.state);
+        if state.is_reset || state.has_server_closed {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        let before = state.to_client.len();
+        if before == state.room {
+            state.was_full = true;
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        for slice in slices {
+            let taken = slice.len().min(state.room - state.to_client.len());
+            state.to_client.extend(&slice[..taken]);
+        }
+        Ok(state.to_client.len() - before)
+    }
+}
+
+impl io::Read for &Pipe {
+    /// Bytes that arrived before a reset can still be read.
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut state = lock(&self.state);
+        match state.to_server.len() {
+            0 if state.is_reset => Err(io::ErrorKind::ConnectionReset.into()),
+            0 if state.has_client_closed => Ok(0),
+            0 => Err(io::ErrorKind::WouldBlock.into()),
+            waiting => {
+                let taken = waiting.min(buffer.len());
+                state.to_server.read_exact(&mut buffer[..taken])?;
+                Ok(taken)
+            }
+        }
+    }
+}
+
+impl ClientEnd {
+    /// Sends bytes to the server. There is no limit; see [`Self::unread`]. After [`Self::close`] or [`Self::reset`],
+    /// they are lost.
+    pub fn write(&self, bytes: &[u8]) {
+        self.0.change(|state| {
+            if !state.has_client_closed {
+                state.to_server.extend(bytes);
+            }
+        });
+    }
+
+    /// Number of bytes that the server has not read yet.
+    pub fn unread(&self) -> usize {
+        lock(&self.0.state).to_server.len()
+    }
+
+    /// Takes up to `max` of the bytes that the server has written, which makes room for more.
+    pub fn read(&self, max: usize) -> Vec<u8> {
+        let mut state = lock(&self.0.state);
+        let taken = max.min(state.to_client.len());
+        let bytes = state.to_client.drain(..taken).collect();
+        if state.was_full && state.is_writable() {
+            drop(state);
+            self.0.change(|state| state.was_full = false);
+        }
+        bytes
+    }
+
+    /// Whether the server has closed its side, and all its bytes are read.
+    pub fn has_ended(&self) -> bool {
+        let state = lock(&self.0.state);
+        state.has_server_closed && state.to_client.is_empty()
+    }
+
+    /// Closes the sending direction (FIN). The client can still read.
+    pub fn close(&self) {
+        self.0.change(|state| state.has_client_closed = true);
+    }
+
+    /// Breaks the connection (RST): what the client has not read is lost, and the server's writes fail.
+    pub fn reset(&self) {
+        self.0.change(|state| {
+            (state.has_client_closed, state.is_reset) = (true, true);
+            state.to_client.clear();
+        });
+    }
+}
+
+impl ServerEnd {
+    /// Reports from now on, beginning with the present state.
+    pub(super) fn register(&self, source: Source) {
+        self.pipe.change(|state| state.source = Some(source));
+    }
+
+    /// Also reports when there is room.
+    pub(super) fn watch_writes(&self) {
+        if !lock(&self.pipe.state).has_write_reports {
+            self.pipe.change(|state| state.has_write_reports = true);
+        }
+    }
+
+    /// Reads what has arrived; `None` if nothing has.
+    #[cold]
+    pub(super) fn read(&mut self, buffer: &mut [u8]) -> Option<io::Result<usize>> {
+        self.readiness.read(&*self.pipe, buffer)
+    }
+
+    /// Closes the sending direction.
+    pub(super) fn shutdown(&self) {
+        lock(&self.pipe.state).has_server_closed = true;
+    }
+}
+
+impl Sink for ServerEnd {
+    #[cold]
+    fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.try_write_vectored(&[IoSlice::new(bytes)])
+    }
+
+    #[cold]
+    fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.readiness.write(|| self.pipe.send(slices))
+    }
+
+    fn press(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.pipe.send(&[IoSlice::new(bytes)])
+    }
+}
+
+impl Drop for ServerEnd {
+    fn drop(&mut self) {
+        self.shutdown();
+        // The next connection in this slot must not get the reports of this one.
+        let source = lock(&self.pipe.state).source.take();
+        lock(&self.pipe.reports.0).retain(|(of, _)| Some(*of) != source);
+    }
+}
