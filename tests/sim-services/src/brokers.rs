@@ -5,16 +5,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
 use bifrust_kv::{Core, OpenError};
-use bifrust_model::{Settings, Tenant, TenantName, TenantNumber};
+use bifrust_mqtt_codec::Version;
 use bifrust_sim_kv::{Broken, Fault, Guest, Planned, Running, World};
 use bifrust_storage::{Read, Store};
 
 use crate::client::{BUSY_END, Client};
+use crate::connections::Connections;
 use crate::links::Links;
 use crate::neighbours::DOWN_AFTER;
-use crate::operation::{Restart, restarts};
 use crate::program::Program;
 use crate::record::Record;
 use crate::tally::Tally;
@@ -32,6 +31,15 @@ pub(crate) fn is_transient(client: u8) -> bool {
     client >= PERSISTENT
 }
 
+/// The version of MQTT that a client speaks. One with a persistent session and one with transient ones use 3.1.1.
+pub(crate) fn version(client: u8) -> Version {
+    if client == PERSISTENT - 1 || client == CLIENTS - 1 {
+        Version::V311
+    } else {
+        Version::V5
+    }
+}
+
 /// Time between two looks of a node at its leases, chores and neighbours.
 const TICK: Duration = Duration::from_millis(50);
 
@@ -41,26 +49,20 @@ pub(crate) type Act =
 
 /// Steps that follow from calls of a node's services. They run after the current event, unless the node's process has
 /// ended by then.
-///
-/// Services go through hash maps, whose order differs from process to process. So steps run in the order of their
-/// subjects, and those of one subject in the order of the calls.
 #[derive(Clone, Default)]
-pub(crate) struct Outbox(Arc<Mutex<Vec<(u64, Act)>>>);
+pub(crate) struct Outbox(Arc<Mutex<Vec<Act>>>);
 
 impl Outbox {
     pub(crate) fn push(
         &self,
-        subject: u64,
         act: impl FnOnce(&mut Brokers, &mut World) -> Result<(), Broken> + Send + 'static,
     ) {
         let mut acts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        acts.push((subject, Box::new(act)));
+        acts.push(Box::new(act));
     }
 
-    fn take(&self) -> Vec<Act> {
-        let mut acts = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        acts.sort_by_key(|(subject, _)| *subject);
-        acts.into_iter().map(|(_, act)| act).collect()
+    pub(crate) fn take(&self) -> Vec<Act> {
+        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -78,19 +80,18 @@ pub(crate) enum By {
 /// All brokers and clients.
 pub(crate) struct Brokers {
     pub(crate) seed: u64,
-    pub(crate) restarts: Vec<Restart>,
     /// Nanoseconds since the beginning.
     time: Arc<AtomicU64>,
     /// The instant that stands for the beginning.
     zero: Instant,
-    pub(crate) tenant: Arc<Tenant>,
     store: Store,
-    programs: Vec<Option<Program>>,
+    pub(crate) programs: Vec<Option<Program>>,
     /// Processes that have started since the last event.
     started: Vec<Running>,
     scheduled: u64,
     acts: BTreeMap<u64, (By, Act)>,
     pub(crate) links: Links,
+    pub(crate) connections: Connections,
     pub(crate) clients: Vec<Client>,
     pub(crate) record: Record,
     pub(crate) numbers: Numbers,
@@ -99,17 +100,10 @@ pub(crate) struct Brokers {
 
 impl Brokers {
     pub(crate) fn new(seed: u64, nodes: usize, tally: Arc<Mutex<Tally>>) -> Self {
-        let tenant = Tenant {
-            number: TenantNumber(1),
-            name: TenantName::new("acme").expect("a tenant's name"),
-            settings: ArcSwap::from_pointee(Settings::default()),
-        };
         Self {
             seed,
-            restarts: restarts(seed, nodes),
             time: Arc::default(),
             zero: Instant::now(),
-            tenant: Arc::new(tenant),
             // The services only ask it whether the disk has room.
             store: Store::memory(&[]),
             programs: (0..nodes).map(|_| None).collect(),
@@ -117,6 +111,7 @@ impl Brokers {
             scheduled: 0,
             acts: BTreeMap::new(),
             links: Links::default(),
+            connections: Connections::default(),
             clients: (0..CLIENTS).map(Client::new).collect(),
             record: Record::default(),
             numbers: Numbers::default(),
@@ -140,9 +135,19 @@ impl Brokers {
         self.zero + now
     }
 
-    /// Virtual time since the beginning.
-    pub(crate) fn now(&self) -> Duration {
-        Duration::from_nanos(self.time.load(Ordering::Relaxed))
+    /// The process on a random node, if one runs there.
+    pub(crate) fn any_process(&mut self, world: &mut World) -> Option<Running> {
+        let node = world.random().usize(0..self.programs.len());
+        self.program_on(node).map(|program| program.running)
+    }
+
+    /// Forgets the process on a node, which has ended.
+    fn end_process(&mut self, node: usize) {
+        if let Some(program) = self.programs[node].take() {
+            self.connections.end_process(program.running);
+            let now = Duration::from_nanos(self.time.load(Ordering::Relaxed));
+            self.record.end_process(now);
+        }
     }
 
     pub(crate) fn after(
@@ -171,6 +176,7 @@ impl Brokers {
         let Some(program) = self.program(running) else {
             return Ok(());
         };
+        program.find_tenant();
         program.dist.renew_leases();
         program.service.begin_chores();
         self.run_channels(world, running)?;
@@ -194,13 +200,13 @@ impl Guest for Brokers {
         core: &mut Core,
         read: &dyn Read,
     ) -> Result<bifrust_sim_kv::Program, OpenError> {
-        self.programs[running.node] = None;
+        self.end_process(running.node);
         let program = Program::open(
             running,
             self.seed,
             (self.time.clone(), self.zero),
             self.store.clone(),
-            self.tenant.clone(),
+            self.programs.len(),
         )?;
         program.host.serve(core, read)?;
         let (host, clock) = (program.host.clone(), program.clock.clone());
@@ -224,7 +230,7 @@ impl Guest for Brokers {
         if self.scheduled == 0 {
             self.schedule_restarts(world);
             self.meet_tenants(world, 0);
-            self.intrude(world, u32::MAX);
+            self.intrude(world);
             for client in 0..CLIENTS {
                 let first = Duration::from_millis(1_500 + 20 * u64::from(client));
                 self.after(world, first, By::Client, move |brokers, world| {
@@ -243,7 +249,7 @@ impl Guest for Brokers {
                 };
                 let running = program.running;
                 if !world.is_running(running) {
-                    self.programs[node] = None;
+                    self.end_process(node);
                     continue;
                 }
                 let (arrivals, requests, acts) = (
@@ -265,17 +271,23 @@ impl Guest for Brokers {
                 }
             }
             if is_idle {
-                return Ok(());
+                break;
             }
         }
+        for node in 0..self.programs.len() {
+            if let Some(running) = self.program_on(node).map(|program| program.running) {
+                self.plan_turn(world, running);
+            }
+        }
+        Ok(())
     }
 
     fn end(&mut self, world: &mut World) -> Result<(), Broken> {
         for client in &self.clients {
             client.check_end(world.now())?;
         }
-        self.record.check_end()?;
         let plan = world.plan();
+        self.record.check_end(plan.calm, world.now())?;
         // A node that went off just before `calm` is still thought to serve its members.
         let is_off = |planned: &Planned| matches!(planned.fault, Fault::Off(_));
         let since = if plan.faults.iter().any(is_off) {
@@ -286,6 +298,7 @@ impl Guest for Brokers {
         let steady = self.record.check_ordered(since, plan.quiet - BUSY_END)?;
         self.count(|tally| {
             tally.steady = steady;
+            tally.ordered_wills = self.record.ordered_wills();
             tally.tenants = self.numbers.count();
             tally.messages = self.record.acknowledged();
         });

@@ -3,25 +3,20 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use bifrust_model::Qos;
+use bifrust_mqtt_codec::{Qos, Version};
 use bifrust_sim_kv::{Broken, Running, World};
 
-use crate::brokers::{Brokers, By, CLIENTS, PERSISTENT, is_transient};
-use crate::packet::{Filter, GROUPS, Publish, Published, ToBroker, ToClient};
-use crate::record::{PLACES, TOPICS};
+use crate::brokers::{Brokers, By, PERSISTENT, is_transient, version};
+use crate::packet::{
+    FIRST_MIXED, Filter, GROUPS, PLACES, Publish, Published, STATUS, TOPICS, ToBroker,
+};
+use crate::record::End;
 
+mod connect;
 mod take;
-mod transient;
-
-/// Time that a packet takes between a client and its broker.
-const WAY: Duration = Duration::from_micros(300);
 
 /// How long a client waits for an answer before it tries another node.
 const PATIENCE: Duration = Duration::from_secs(6);
-
-/// Longest time for which a node is cut off because a client connects to it. The client gives up before, and connects to
-/// another node.
-const CUT_OFF_MAX: Duration = Duration::from_secs(9);
 
 /// Clients are as busy as before for this long before they publish their last messages, because there are faults then.
 pub(crate) const BUSY_END: Duration = Duration::from_secs(1);
@@ -37,15 +32,21 @@ const CALMER: u8 = 8;
 /// One in this many publishes has RETAIN.
 const RETAINED_ONE_IN: u8 = 8;
 
+/// The clients that subscribe to wills. Not all do: a will makes a connection read its queue, which hides a message that
+/// was not pushed to it.
+const WATCHERS: [u8; 4] = [5, 6, 9, 10];
+
 pub(crate) struct Client {
     id: u8,
     link: Option<Link>,
-    /// Number of connections so far.
-    connections: u32,
     pub(crate) has_session: bool,
+    /// Whether its session has subscribed to wills.
+    watches: bool,
     published: u32,
     /// Publishes without their last acknowledgement, in order.
     open: VecDeque<Outgoing>,
+    /// Identifiers of the publishes on this connection that have no PUBACK or PUBREC, in order.
+    unanswered: VecDeque<u16>,
     /// Identifiers of QoS 2 messages that were received and not released.
     received: BTreeSet<u16>,
     /// The SUBSCRIBE or UNSUBSCRIBE without an answer.
@@ -93,7 +94,8 @@ impl Client {
         Self {
             id,
             link: None,
-            connections: 0,
+            watches: false,
+            unanswered: VecDeque::new(),
             has_session: false,
             published: 0,
             open: VecDeque::new(),
@@ -147,129 +149,103 @@ impl Brokers {
         self.after(world, pause, By::Client, move |brokers, world| {
             brokers.act(world, client)
         });
-        let is_quiet = now >= quiet;
-        let is_narrow = crate::is_narrow(self.seed);
-        let found = &mut self.clients[usize::from(client)];
+        let found = &self.clients[usize::from(client)];
         let Some(link) = found.link else {
             self.connect(world, client);
             return Ok(());
         };
         if !world.is_running(link.running) {
-            return self.end_link(client, now);
+            return self.end_link(world, client, End::Lost, Duration::ZERO);
         }
         if found.is_tired(now) {
             return self.vanish(world, client);
         }
-        if !link.is_open || is_quiet {
+        if !link.is_open || now >= quiet {
             return Ok(());
         }
         // Then the first message after the standstill is one that follows a subscription.
-        if is_narrow && world.is_paused(link.running.node) {
+        if crate::is_narrow(self.seed) && world.is_paused(link.running.node) {
             return Ok(());
         }
+        if WATCHERS.contains(&client) && !found.watches && found.request.is_none() {
+            // The queue of a persistent session could hold the retained messages for any time.
+            let wants_retained = is_transient(client);
+            self.request(world, client, Filter::Topic(STATUS), Some(wants_retained));
+            return Ok(());
+        }
+        self.act_at_random(world, client)
+    }
+
+    fn act_at_random(&mut self, world: &mut World, client: u8) -> Result<(), Broken> {
+        let found = &self.clients[usize::from(client)];
+        let (has_room, is_v5) = (
+            found.open.len() < PUBLISHES_MAX,
+            version(client) == Version::V5,
+        );
+        let (now, calm, quiet) = (world.now(), world.plan().calm, world.plan().quiet);
         let is_calm = is_transient(client) && world.random().u8(0..CALMER) > 0;
+        let topic = world.random().u8(0..TOPICS);
         match world.random().u8(0..100) {
             0..40 | 97.. if is_calm => {}
-            0..40 if found.open.len() < PUBLISHES_MAX => {
-                let topic = world.random().u8(0..TOPICS);
+            0..40 if has_room => {
+                let mut publish = self.draft(client, topic, any_qos(world));
                 // A client that does not repeat a publish may leave a retained copy whose live ones never come.
-                let may_retain = !is_transient(client);
-                let has_retain = may_retain && world.random().u8(0..RETAINED_ONE_IN) == 0;
-                let place = has_retain.then(|| world.random().u8(0..PLACES));
-                self.publish(world, client, topic, place);
+                if !is_transient(client) && world.random().u8(0..RETAINED_ONE_IN) == 0 {
+                    publish.place = Some(world.random().u8(0..PLACES));
+                }
+                // MQTT 3 cannot refuse a publish.
+                publish.is_forbidden = is_v5 && now < calm && world.random().u8(0..64) == 0;
+                self.publish(world, publish);
             }
             40..55 if found.request.is_none() => {
-                let request = Request {
-                    filter: self.any_filter(world, client),
-                    subscribes: world.random().u8(0..5) > 1,
-                    // At the end, they would make connections read their queues, which hides a message that was not
-                    // pushed to them.
-                    wants_retained: now < quiet - BUSY_END && world.random().bool(),
-                    since: now,
-                };
-                self.clients[usize::from(client)].request = Some(request);
-                if request.subscribes {
-                    let wants_retained = request.wants_retained;
-                    (self.record).subscribing(client, request.filter, wants_retained);
-                } else {
-                    self.record.unsubscribing(client, request.filter);
+                let filter = self.any_filter(world, client, topic);
+                // At the end, they would make connections read their queues, which hides a message that was not pushed
+                // to them. MQTT 3 always asks for them.
+                let wants_retained = !is_v5 || now < quiet - BUSY_END && world.random().bool();
+                let subscribes = world.random().u8(0..5) > 1;
+                self.request(world, client, filter, subscribes.then_some(wants_retained));
+            }
+            55 if has_room => {
+                for _ in 0..world.random().u8(1..4) {
+                    let publish = self.draft(client, topic, Qos::AtMostOnce);
+                    self.publish(world, publish);
                 }
-                self.send_to_broker(world, client, request.packet());
             }
             97 | 98 => return self.vanish(world, client),
-            99 => {
-                self.send_to_broker(world, client, ToBroker::Disconnect);
-                return self.end_link(client, now);
-            }
+            99 => return self.disconnect(world, client),
             _ => {}
         }
         Ok(())
     }
 
-    /// What a client subscribes to next. Only persistent sessions join groups.
-    fn any_filter(&self, world: &mut World, client: u8) -> Filter {
-        let may_join = crate::has_groups(self.seed) && !is_transient(client);
+    /// What a client subscribes to next. Members of groups need MQTT 5, to tell by which subscription a message came.
+    fn any_filter(&self, world: &mut World, client: u8, topic: u8) -> Filter {
+        let may_join = crate::has_groups(self.seed) && version(client) == Version::V5;
         if may_join && world.random().bool() {
-            Filter::Group(world.random().u8(0..GROUPS))
-        } else if may_join && crate::has_bursts(self.seed) {
+            let first = if is_transient(client) { FIRST_MIXED } else { 0 };
+            Filter::Group(world.random().u8(first..GROUPS))
+        } else if crate::has_bursts(self.seed) && !is_transient(client) {
             // Then messages of a topic often go to other ranges than the one before them.
             Filter::Topic(client % TOPICS)
         } else {
-            Filter::Topic(world.random().u8(0..TOPICS))
+            Filter::Topic(topic)
         }
     }
 
-    fn connect(&mut self, world: &mut World, client: u8) {
-        let nodes = world.node_ids().len();
-        let node = world.random().usize(0..nodes);
-        let Some(running) = self.program_on(node).map(|program| program.running) else {
-            return;
-        };
-        let found = &mut self.clients[usize::from(client)];
-        found.connections += 1;
-        // Different from the numbers of all other connections.
-        let number = found.connections * u32::from(CLIENTS) + u32::from(client);
-        found.link = Some(Link {
-            running,
-            number,
-            is_open: false,
+    /// Sends SUBSCRIBE, with or without the wish for retained messages, or UNSUBSCRIBE for `None`.
+    fn request(&mut self, world: &mut World, client: u8, filter: Filter, retained: Option<bool>) {
+        let request = Request {
+            filter,
+            subscribes: retained.is_some(),
+            wants_retained: retained == Some(true),
             since: world.now(),
-        });
-        self.count(|tally| tally.connects += 1);
-        let has_time = world.now() + CUT_OFF_MAX < world.plan().calm;
-        if crate::is_narrow(self.seed) && has_time && world.random().u8(0..30) == 0 {
-            let soon = Duration::from_micros(world.random().u64(0..12_000));
-            self.after(world, soon, By::Client, move |_, world| {
-                let beyond = (CUT_OFF_MAX - PATIENCE).mul_f64(world.random().f64());
-                world.cut_off(node, PATIENCE + beyond);
-                Ok(())
-            });
-        }
-        world.report(format!("client {client} connects to node {node}: {number}"));
-        self.after(world, WAY, By::Process(running), move |brokers, world| {
-            if brokers.is_draining(node, world.now()) {
-                brokers.send_packet(world, client, number, ToClient::Closed);
-            } else {
-                brokers.open(running, client, number);
-            }
-            Ok(())
-        });
-    }
-
-    /// The client loses its connection, and its broker notices later.
-    fn vanish(&mut self, world: &mut World, client: u8) -> Result<(), Broken> {
-        let Some(link) = self.clients[usize::from(client)].link else {
-            return Ok(());
         };
-        let Link {
-            running, number, ..
-        } = link;
-        let later = Duration::from_millis(world.random().u64(0..3_000));
-        self.after(world, later, By::Process(running), move |brokers, _| {
-            brokers.lose(running, number, bifrust_inbox::Cause::Lost);
-            Ok(())
-        });
-        self.end_link(client, world.now())
+        self.clients[usize::from(client)].request = Some(request);
+        match retained {
+            Some(wants_retained) => self.record.subscribing(client, filter, wants_retained),
+            None => self.record.unsubscribing(client, filter),
+        }
+        self.send_to_broker(world, client, request.packet());
     }
 
     /// A subscription has just begun or ended: some clients publish to the topic at once.
@@ -280,69 +256,71 @@ impl Brokers {
             let has_room = is_open && found.open.len() < WITH_PROBES_MAX;
             let is_quiet = world.now() >= world.plan().quiet;
             if has_room && !is_quiet && world.random().u8(0..3) == 0 {
-                self.publish(world, client, topic, None);
+                self.publish_any(world, client, topic);
             }
         }
     }
 
-    fn publish(&mut self, world: &mut World, client: u8, topic: u8, place: Option<u8>) {
+    /// The next publish of a client, without RETAIN.
+    fn draft(&mut self, client: u8, topic: u8, qos: Qos) -> Publish {
         let found = &mut self.clients[usize::from(client)];
         found.published += 1;
-        let qos = [Qos::AtLeastOnce, Qos::ExactlyOnce][world.random().usize(0..2)];
-        let publish = Publish {
-            id: found.free_id(),
+        Publish {
+            id: if qos == Qos::AtMostOnce {
+                0
+            } else {
+                found.free_id()
+            },
             message: Published {
                 publisher: client,
                 number: found.published,
             },
             topic,
             qos,
-            place,
+            place: None,
+            is_forbidden: false,
             is_repeated: false,
+        }
+    }
+
+    fn publish_any(&mut self, world: &mut World, client: u8, topic: u8) {
+        let publish = self.draft(client, topic, any_qos(world));
+        self.publish(world, publish);
+    }
+
+    fn publish(&mut self, world: &mut World, publish: Publish) {
+        let client = publish.message.publisher;
+        let found = &mut self.clients[usize::from(client)];
+        let Some(link) = found.link else {
+            return;
         };
-        found.open.push_back(Outgoing {
-            publish,
-            is_received: false,
-            since: world.now(),
-        });
-        self.record.begin(publish, world.now());
+        if publish.qos != Qos::AtMostOnce {
+            found.open.push_back(Outgoing {
+                publish,
+                is_received: false,
+                since: world.now(),
+            });
+        }
+        self.record.begin(publish, link.number, world.now());
         self.send_to_broker(world, client, ToBroker::Publish(publish));
     }
 
     /// Sends a packet to the client's broker, if there is a connection.
     fn send_to_broker(&mut self, world: &mut World, client: u8, packet: ToBroker) {
-        let Some(link) = self.clients[usize::from(client)].link else {
+        let found = &mut self.clients[usize::from(client)];
+        let Some(link) = found.link else {
             return;
         };
-        world.report(format!("client {client} sends {packet:?}"));
-        let Link {
-            running, number, ..
-        } = link;
-        let program = self.program(running);
-        let connection = program.and_then(|program| program.connections.get_mut(&number));
-        if let Some(connection) = connection {
-            connection.arrived.push_back(packet);
-            self.after(world, WAY, By::Process(running), move |brokers, world| {
-                brokers.receive(world, running, number)
-            });
+        if let ToBroker::Publish(publish) = packet
+            && publish.qos != Qos::AtMostOnce
+        {
+            found.unanswered.push_back(publish.id);
         }
+        self.send(world, link.number, packet);
     }
+}
 
-    /// Sends a packet from a broker to the client of a connection.
-    pub(crate) fn send_packet(
-        &mut self,
-        world: &mut World,
-        client: u8,
-        number: u32,
-        packet: ToClient,
-    ) {
-        self.after(world, WAY, By::Client, move |brokers, world| {
-            let link = brokers.clients[usize::from(client)].link;
-            if link.is_some_and(|link| link.number == number) {
-                brokers.take(world, client, packet)
-            } else {
-                Ok(())
-            }
-        });
-    }
+/// A QoS with acknowledgements.
+fn any_qos(world: &mut World) -> Qos {
+    [Qos::AtLeastOnce, Qos::ExactlyOnce][world.random().usize(0..2)]
 }

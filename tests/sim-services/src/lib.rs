@@ -1,22 +1,27 @@
 //! Nodes that share their data, in one thread on virtual time.
 //!
 //! ```text
-//! simulated clients --> connection.rs --> inbox, dist --> kv client --> requests.rs --> simulated ranges
-//!        ^                                  |    ^                                      (tests/sim-kv)
-//!        '------------- pushes -------------'    '--- leases, notices, pushes: links.rs --- other nodes
+//! simulated clients <-- MQTT bytes --> shards --> inbox, dist, retain --> requests.rs --> simulated ranges
+//!                     (connections.rs)   ^             ^                                  (tests/sim-kv)
+//!                                        '-------------'--- live.rs, links.rs --- other nodes
 //! ```
 //!
-//! The services, their coprocessors and the replicas are the product's own code. `record.rs` lists what must hold.
+//! The shards, the services, their coprocessors and the replicas are the product's own code. `record.rs` lists what must
+//! hold.
 
+mod auth;
 mod brokers;
 mod client;
 mod clocks;
-mod connection;
+mod connections;
+mod intruders;
 mod links;
 mod live;
 mod neighbours;
 mod operation;
 mod packet;
+#[cfg(feature = "planted-faults")]
+pub mod planted;
 mod program;
 mod record;
 mod requests;
@@ -24,7 +29,7 @@ mod tally;
 mod tenants;
 
 use std::fmt;
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 pub use bifrust_sim_kv::Plan;
@@ -42,7 +47,7 @@ impl fmt::Display for Violation {
             f,
             "seed {} after {:.3?}: {}: {}
 \
-             see it again: cargo run --release -p bifrust-sim-services -- replay {}",
+             see it again: cargo run -p bifrust-sim-services -- replay {}",
             found.seed, found.at, found.name, found.what, found.seed
         )
     }
@@ -63,27 +68,6 @@ fn has_groups(seed: u64) -> bool {
 /// connected: in half of the seeds with shared groups. Nodes then send messages while they learn where ranges are.
 fn has_bursts(seed: u64) -> bool {
     seed % 4 == 2
-}
-
-/// The seeds that may find a planted fault.
-#[cfg(feature = "planted-faults")]
-pub fn seeds_for(fault: bifrust_kv::fault::Fault) -> impl Iterator<Item = u64> {
-    use bifrust_kv::fault::Fault;
-    let is_of_groups = matches!(
-        fault,
-        Fault::PicksForgotten | Fault::OrderedGroupsMixed | Fault::SecondCopiesRefused
-    );
-    (0..).filter(move |seed| {
-        if matches!(fault, Fault::PartsTogether | Fault::ChainsUnbroken) {
-            has_bursts(*seed)
-        } else if matches!(fault, Fault::ReleasedUnstored | Fault::RostersUnstored) {
-            operation::is_operated(*seed)
-        } else if is_of_groups {
-            has_groups(*seed)
-        } else {
-            is_narrow(*seed)
-        }
-    })
 }
 
 /// The plan of a seed: faults as in the simulation of ranges, and some that only services notice.
@@ -133,33 +117,24 @@ pub fn plan(seed: u64) -> Plan {
     plan
 }
 
-/// Runs one seed to its end.
+/// Runs one seed to its end. A panic is a violation too, so that its seed is known.
 pub fn run(seed: u64) -> Result<Tally, Violation> {
-    run_plan(plan(seed), seed).0
+    std::panic::catch_unwind(|| run_plan(plan(seed), seed).0).unwrap_or_else(|_| {
+        Err(Violation(bifrust_sim_kv::Violation {
+            seed,
+            at: Duration::ZERO,
+            name: "nothing panics",
+            what: "the panic is printed above".to_owned(),
+        }))
+    })
 }
 
 /// Runs a plan to its end. Also returns the world, for inspection.
 pub fn run_plan(plan: Plan, seed: u64) -> (Result<Tally, Violation>, World) {
-    use_fixed_hashes();
     let tally = Arc::new(Mutex::new(Tally::default()));
     let brokers = brokers::Brokers::new(seed, plan.nodes, tally.clone());
     let (result, world) = World::run_guest(plan, seed, Box::new(brokers));
     let seen = *tally.lock().unwrap_or_else(PoisonError::into_inner);
     let result = result.map(|report| seen.with(&report));
     (result.map_err(Violation), world)
-}
-
-/// Services go through some of their hash maps. With the same hashes in each process, the order is the same.
-fn use_fixed_hashes() {
-    struct Fixed;
-    impl ahash::random_state::RandomSource for Fixed {
-        fn gen_hasher_seed(&self) -> usize {
-            1
-        }
-    }
-    static SET: Once = Once::new();
-    SET.call_once(|| {
-        // Fails if something has used a hash before: then only this process repeats its seeds.
-        let _ = ahash::random_state::set_random_source(Fixed);
-    });
 }

@@ -87,7 +87,7 @@ impl<T: Send + 'static> Reply<T> {
         let Self {
             outbox, at, number, ..
         } = self;
-        outbox.push(number, move |brokers, world| {
+        outbox.push(move |brokers, world| {
             let answer = complete(world, at.node);
             brokers.answer(world, at, number, Box::new(answer));
             Ok(())
@@ -328,9 +328,7 @@ impl Brokers {
             program.handle_topology();
         }
         for back in changed.back {
-            if crate::has_groups(self.seed) {
-                self.tell(world, running, back, Message::MembersWanted);
-            }
+            self.tell(world, running, back, Message::MembersWanted);
             self.catch_up(world, running, back);
         }
     }

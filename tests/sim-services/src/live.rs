@@ -2,21 +2,20 @@
 //! the product. Simulated requests take the place of their links.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
-use bifrust_channel::publishes::{self, Turn};
-use bifrust_channel::{Answer, Done, Head, Memory, Receiver, Sender, Terms, Transmission, Verdict};
-use bifrust_dist::{LiveTarget, Publication, PublishError, share_done};
+use bifrust_channel::{
+    Answer, Done, Head, Memory, Parcel, Receiver, Sender, Terms, Transmission, Verdict, publishes,
+};
+use bifrust_dist::share_done;
 use bifrust_kv::Then;
-use bifrust_model::{Message, NodeId, NodeRef};
+use bifrust_model::{NodeId, NodeRef, TenantNumber};
 use bifrust_sim_kv::{Broken, Running, World};
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 
 use crate::brokers::Brokers;
-use crate::connection::published;
 use crate::links::Outcome;
-use crate::packet::Published;
+use crate::packet::{Published, published};
 use crate::program::{node_ref, place};
 
 /// Requests of this lane keep their order. No range has this number.
@@ -36,14 +35,31 @@ pub(crate) struct Channels {
 struct Channel {
     number: u64,
     sender: Sender<Waiter>,
-    /// Messages that wait for a node that stands still, in order. Their publishers have got an acknowledgement.
-    waiting: VecDeque<Published>,
+    /// The messages of the parcels that wait for a node that stands still, in order. Their publishers have got an
+    /// acknowledgement.
+    waiting: VecDeque<Vec<Published>>,
 }
 
-/// A message whose publisher waits for an acknowledgement.
+/// A parcel whose sender waits for its outcome.
 struct Waiter {
-    message: Published,
-    done: Then<Result<(), PublishError>>,
+    messages: Vec<Published>,
+    /// Gets whether the other node has handled it.
+    done: Then<bool>,
+}
+
+/// The messages in a parcel. One that does not wait is for a member of a group, and begins with two bytes and a list of
+/// members.
+fn messages_in(parcel: &Parcel) -> Vec<Published> {
+    let mut body = parcel.body.clone();
+    if !parcel.waits {
+        body.advance(2);
+        let members = body.get_u32_le();
+        body.advance(members as usize);
+    }
+    let identify = |publish: publishes::Publish| published(&publish.message.payload);
+    let messages = publishes::read(&body).map(|publish| identify(publish.ok()?));
+    let messages: Option<_> = messages.collect();
+    messages.expect("clients have published them")
 }
 
 impl Channels {
@@ -68,71 +84,46 @@ impl Channels {
 }
 
 impl Brokers {
-    /// Delivers a message to the transient sessions of these nodes. `done` is called when each node has the message, or
-    /// does not answer.
-    pub(crate) fn deliver_live(
+    /// Sends publishes to the transient sessions of a node. `done` is called when it has them, or does not answer.
+    pub(crate) fn publish_live(
         &mut self,
         world: &mut World,
         running: Running,
-        publication: &Publication,
-        nodes: &[LiveTarget],
-        done: Then<Result<(), PublishError>>,
+        to: NodeRef,
+        parcels: Vec<Parcel>,
+        done: Then<()>,
     ) -> Result<(), Broken> {
-        let dones = share_done(done, nodes.len());
-        for (target, done) in nodes.iter().zip(dones) {
-            if target.node == node_ref(running) {
-                self.deliver_here(world, running, publication.message.clone())?;
-                done(Ok(()));
-            } else {
-                self.send_live(world, running, target, publication, done)?;
-            }
+        let dones = share_done(Box::new(move |_| done(())), parcels.len());
+        for (parcel, done) in parcels.into_iter().zip(dones) {
+            self.send_parcel(world, running, to, parcel, Box::new(move |_| done(Ok(()))))?;
         }
         Ok(())
     }
 
-    fn deliver_here(
+    /// Sends a parcel to a node. `done` gets whether that has handled it.
+    pub(crate) fn send_parcel(
         &mut self,
         world: &mut World,
         running: Running,
-        message: Message,
+        to: NodeRef,
+        parcel: Parcel,
+        done: Then<bool>,
     ) -> Result<(), Broken> {
-        let tenant = self.tenant.number;
+        let messages = messages_in(&parcel);
         let Some(program) = self.program(running) else {
             return Ok(());
         };
-        let message = Arc::new(message);
-        for (number, granted) in program.filters.matches(tenant, &message.topic) {
-            self.take_live(world, running, number, &message, granted)?;
-        }
-        Ok(())
-    }
-
-    fn send_live(
-        &mut self,
-        world: &mut World,
-        running: Running,
-        target: &LiveTarget,
-        publication: &Publication,
-        done: Then<Result<(), PublishError>>,
-    ) -> Result<(), Broken> {
-        let message = published(&publication.message);
-        let Some(program) = self.program(running) else {
-            return Ok(());
-        };
-        if !program.is_live(target.node) {
-            done(Ok(())); // Its sessions have ended with it.
-            return self.drop_live(world, target.node, message);
+        if !program.is_live(to) {
+            done(false); // Its sessions have ended with it.
+            let mut lost = messages.into_iter().filter(|_| parcel.waits);
+            return lost.try_for_each(|message| self.drop_live(world, to, message));
         }
         let now_ms = program.clock.boot_ms();
-        let mut turn = Turn::default();
-        let tenant = publication.tenant.number;
-        turn.add(tenant, target.shards, &publication.message);
-        let parcel = turn.take().next().expect("a message was added");
         let mut ended = Vec::new();
-        let sender = &mut program.channels.to(target.node).sender;
-        sender.push(now_ms, parcel, Waiter { message, done }, &mut ended);
-        self.end_live(world, running, target.node, ended)?;
-        self.run_channel(world, running, target.node)
+        let sender = &mut program.channels.to(to).sender;
+        sender.push(now_ms, parcel, Waiter { messages, done }, &mut ended);
+        self.end_live(world, running, to, ended)?;
+        self.run_channel(world, running, to)
     }
 
     /// Sends what a channel has to send now.
@@ -202,9 +193,9 @@ impl Brokers {
             place(to),
             Some(LANE),
             Duration::from_millis(timeout_ms),
-            move |brokers, world, at, reply| {
+            move |brokers, _, at, reply| {
                 let from = node_ref(running);
-                let answer = brokers.receive_batch(world, at, (from, to), &head, &payload)?;
+                let answer = brokers.receive_batch(at, (from, to), &head, &payload)?;
                 reply.give(move |_, _| answer);
                 Ok(())
             },
@@ -233,7 +224,6 @@ impl Brokers {
     /// Handles a batch of another node. There is no answer if it is for an earlier process of this node.
     fn receive_batch(
         &mut self,
-        world: &mut World,
         at: Running,
         (from, to): (NodeRef, NodeRef),
         head: &Head,
@@ -254,10 +244,9 @@ impl Brokers {
         }
         if verdict == Verdict::Handle {
             let malformed = |error: &dyn std::fmt::Display| ("the simulator", error.to_string());
-            for (_, body) in head.parcels(payload).map_err(|error| malformed(&error))? {
-                for publish in publishes::read(&body) {
-                    let publish = publish.map_err(|error| malformed(&error))?;
-                    self.deliver_here(world, at, publish.message)?;
+            for (tenant, body) in head.parcels(payload).map_err(|error| malformed(&error))? {
+                if let Some(tenant) = program.registry.by_number(TenantNumber(tenant)) {
+                    program.mailboxes().take_parcel(to, &tenant, body);
                 }
             }
         }
@@ -273,30 +262,33 @@ impl Brokers {
         ended: Vec<Done<Waiter>>,
     ) -> Result<(), Broken> {
         for Done {
-            waiter, outcome, ..
+            waiter,
+            outcome,
+            waits,
+            ..
         } in ended
         {
             let Some(program) = self.program(running) else {
                 return Ok(());
             };
             let waiting = &mut program.channels.to(to).waiting;
-            let message = match waiter {
-                Some(Waiter { message, done }) => {
-                    done(Ok(()));
-                    Some(message)
+            let messages = match waiter {
+                Some(Waiter { messages, done }) => {
+                    done(outcome == bifrust_channel::Outcome::Handled);
+                    messages
                 }
-                None => waiting.pop_front(),
+                None => waiting.pop_front().unwrap_or_default(),
             };
-            let Some(message) = message else {
-                continue;
-            };
-            match outcome {
-                bifrust_channel::Outcome::Handled => {}
-                bifrust_channel::Outcome::Waiting => {
-                    waiting.push_back(message);
-                    self.record.wait(message);
+            if outcome == bifrust_channel::Outcome::Waiting {
+                waiting.push_back(messages.clone());
+            }
+            for message in messages {
+                match outcome {
+                    bifrust_channel::Outcome::Handled => {}
+                    bifrust_channel::Outcome::Waiting => self.record.wait(message),
+                    _ if waits => self.drop_live(world, to, message)?,
+                    _ => self.record.doubt_member(message),
                 }
-                _ => self.drop_live(world, to, message)?,
             }
         }
         Ok(())

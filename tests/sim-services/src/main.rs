@@ -30,7 +30,7 @@ enum Command {
         #[arg(long)]
         fault: Option<String>,
     },
-    /// Runs seeds with each fault that can be planted into the services, until it is found.
+    /// Runs seeds with each fault that can be planted into the shards and services, until it is found.
     #[cfg(feature = "planted-faults")]
     Planted {
         /// How many seconds of processor time each may take to be found.
@@ -39,6 +39,9 @@ enum Command {
         /// Only this one.
         #[arg(long)]
         only: Option<String>,
+        /// Begins at this seed, and not at the one that is known to find the fault.
+        #[arg(long)]
+        from: Option<u64>,
     },
 }
 
@@ -57,13 +60,18 @@ fn main() -> ExitCode {
             replay(seed)
         }
         #[cfg(feature = "planted-faults")]
-        Command::Planted { seconds, only } => planted(seconds, only.as_deref()),
+        Command::Planted {
+            seconds,
+            only,
+            from,
+        } => planted(seconds, only.as_deref(), from),
     }
 }
 
 #[cfg(feature = "planted-faults")]
-fn planted(seconds: u64, only: Option<&str>) -> ExitCode {
-    use bifrust_kv::fault::{Fault, plant};
+fn planted(seconds: u64, only: Option<&str>, from: Option<u64>) -> ExitCode {
+    use bifrust_kv::fault::Fault;
+    use bifrust_sim_services::planted::{find, seeds_for};
     use rustix::time::{ClockId, clock_gettime};
     let used = || clock_gettime(ClockId::ProcessCPUTime).tv_sec.unsigned_abs();
     let mut missed = 0;
@@ -72,18 +80,14 @@ fn planted(seconds: u64, only: Option<&str>) -> ExitCode {
         if only.is_some_and(|only| only != name) {
             continue;
         }
-        plant(Some(fault));
-        let start = used();
-        let seeds = bifrust_sim_services::seeds_for(fault);
-        let seeds = seeds.take_while(|_| used() - start < seconds);
-        let mut runs = (1..).zip(seeds.map(bifrust_sim_services::run));
-        let found = runs.find_map(|(count, run)| Some((count, run.err()?)));
-        let (count, told) = found
-            .as_ref()
-            .map_or((0, "not found"), |(count, violation)| {
-                (*count, violation.0.name)
-            });
-        println!("| {name} | {told} | {count} | {} s", used() - start);
+        let (start, mut count) = (used(), 0);
+        let seeds = seeds_for(fault, from).take_while(|_| used() - start < seconds);
+        let found = find(fault, seeds.inspect(|_| count += 1));
+        let told = found.as_ref().map_or_else(
+            || "not found".to_owned(),
+            |violation| format!("seed {}: {}", violation.0.seed, violation.0.name),
+        );
+        println!("| {name} | {told} | {count} seeds | {} s", used() - start);
         missed += usize::from(found.is_none());
     }
     println!("{missed} missed");

@@ -13,8 +13,15 @@ pub(crate) const DOWN_AFTER: Duration = Duration::from_millis(2_500);
 /// The connections of a node that was down for this long count as lost, as in the node's program.
 pub(crate) const GRACE: Duration = Duration::from_secs(15);
 
+/// A node that reaches fewer than half of the nodes for this long closes its clients, as in the node's program.
+const CUT_OFF: Duration = Duration::from_secs(8);
+
 pub(crate) struct Neighbours {
     own: NodeRef,
+    /// Number of nodes in the cluster.
+    nodes: usize,
+    /// Since when fewer than half of them are up.
+    cut_off: Option<Duration>,
     time: Arc<AtomicU64>,
     started: Duration,
     heard: BTreeMap<NodeId, (Incarnation, Duration)>,
@@ -36,9 +43,11 @@ pub(crate) struct Changed {
 }
 
 impl Neighbours {
-    pub(crate) fn new(own: NodeRef, time: Arc<AtomicU64>) -> Self {
+    pub(crate) fn new(own: NodeRef, nodes: usize, time: Arc<AtomicU64>) -> Self {
         let mut neighbours = Self {
             own,
+            nodes,
+            cut_off: None,
             time,
             started: Duration::ZERO,
             heard: BTreeMap::new(),
@@ -122,11 +131,19 @@ impl Neighbours {
         self.up.clone()
     }
 
+    /// Whether this node may serve clients.
+    pub(crate) fn may_serve(&self) -> bool {
+        self.cut_off
+            .is_none_or(|since| self.now() < since + CUT_OFF)
+    }
+
     pub(crate) fn look(&mut self) -> Changed {
         let now = self.now();
         let up: Vec<_> = (self.known().into_iter())
             .filter(|node| self.is_up(*node))
             .collect();
+        let is_cut_off = 2 * (1 + up.len()) < self.nodes;
+        self.cut_off = is_cut_off.then(|| self.cut_off.unwrap_or(now));
         let back = up.iter().filter(|node| !self.up.contains(node));
         let back: Vec<_> = back.copied().collect();
         let is_over = self.looks_at.take_if(|at| *at <= now).is_some();

@@ -1,22 +1,26 @@
 //! What an operator does to a cluster that serves clients: adds a node, and restarts the nodes one after the other.
 
+use std::num::NonZeroU32;
 use std::ops::Range;
 use std::time::Duration;
 
-use bifrust_inbox::Cause;
-use bifrust_sim_kv::{Fault, Operator, Plan, Planned, Running, World};
+use bifrust_sim_kv::{Fault, Operator, Plan, Planned, World};
 
 use crate::brokers::{Brokers, By};
+use crate::program::Program;
 
 /// How long a node moves its clients to others before it is stopped.
 const DRAINS_FOR: Duration = Duration::from_secs(3);
 
-/// Pause between two connections that a draining node ends.
-const NEXT_CLIENT: Duration = Duration::from_millis(200);
+/// Number of clients that a draining node moves in a second.
+const CLIENTS_PER_SECOND: NonZeroU32 = NonZeroU32::new(5).expect("it is not 0");
+
+/// How long before its stop a node without clients returns its leases.
+const RETURNS_BEFORE: Duration = Duration::from_millis(400);
 
 /// A node that is drained and then started again.
 #[derive(Clone, Debug)]
-pub(crate) struct Restart {
+struct Restart {
     node: usize,
     drains: Range<Duration>,
 }
@@ -27,7 +31,7 @@ pub(crate) fn is_operated(seed: u64) -> bool {
 }
 
 /// The restarts of a seed, in order. All nodes have their turn, unless the faults end before.
-pub(crate) fn restarts(seed: u64, nodes: usize) -> Vec<Restart> {
+fn restarts(seed: u64, nodes: usize) -> Vec<Restart> {
     if !is_operated(seed) {
         return Vec::new();
     }
@@ -71,49 +75,29 @@ pub(crate) fn add_to(plan: &mut Plan, seed: u64) {
 }
 
 impl Brokers {
-    /// Begins the restarts.
+    /// Schedules the drains before the restarts.
     pub(crate) fn schedule_restarts(&mut self, world: &mut World) {
-        for restart in restarts(self.seed, world.plan().nodes) {
-            self.after(
-                world,
-                restart.drains.start,
-                By::Node(restart.node),
-                move |brokers, world| {
-                    brokers.drain(world, restart.node);
+        let calm = world.plan().calm;
+        for Restart { node, drains } in restarts(self.seed, world.plan().nodes) {
+            let mut at = |at, act: fn(&Program)| {
+                self.after(world, at, By::Node(node), move |brokers, _| {
+                    if let Some(program) = brokers.program_on(node) {
+                        act(program);
+                    }
                     Ok(())
-                },
-            );
+                });
+            };
+            at(drains.start, |program| {
+                program.drain.begin(CLIENTS_PER_SECOND)
+            });
+            at(drains.end, |program| program.drain.end());
+            if drains.end < calm {
+                at(drains.end - RETURNS_BEFORE, |program| {
+                    if program.server.connections() == 0 {
+                        program.dist.return_leases(Box::new(|()| ()));
+                    }
+                });
+            }
         }
-    }
-
-    /// Whether a node accepts no clients, because it is about to be stopped.
-    pub(crate) fn is_draining(&self, node: usize, now: Duration) -> bool {
-        let mut restarts = self.restarts.iter();
-        restarts.any(|restart| restart.node == node && restart.drains.contains(&now))
-    }
-
-    /// Ends one connection after the other. A node without any returns its leases shortly before it stops.
-    fn drain(&mut self, world: &mut World, node: usize) {
-        if !self.is_draining(node, world.now()) {
-            return;
-        }
-        let soon = world.now() + 2 * NEXT_CLIENT;
-        let stops_soon = !self.is_draining(node, soon) && soon < world.plan().calm;
-        let program = self.program_on(node);
-        if let Some(program) = program
-            .as_ref()
-            .filter(|one| stops_soon && one.connections.is_empty())
-        {
-            program.dist.return_leases(Box::new(|()| ()));
-        }
-        let next: Option<(Running, u32)> =
-            program.and_then(|program| Some((program.running, program.next_to_move()?)));
-        if let Some((running, number)) = next {
-            self.close(world, running, number, Cause::Lost);
-        }
-        self.after(world, NEXT_CLIENT, By::Node(node), move |brokers, world| {
-            brokers.drain(world, node);
-            Ok(())
-        });
     }
 }

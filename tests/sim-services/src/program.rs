@@ -1,33 +1,43 @@
-//! A process on a node: the services' own code, and what connects it with the simulation.
+//! A process on a node: the shards and services of the product, and what connects them with the simulation.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use bifrust_dist::Dist;
-use bifrust_inbox::Inbox;
+use bifrust_dist::{Deliverer, Dist};
 use bifrust_inbox::sim::Service;
+use bifrust_inbox::{Inbox, WillSender};
 use bifrust_kv::testing::host::Host;
 use bifrust_kv::{Clock, Clocks, OpenError};
-use bifrust_model::{Hlc, Incarnation, NodeId, NodeRef, Tenant};
-use bifrust_mqtt::sim::{Keeper, LiveFilters};
-use bifrust_plugin_api::NoMeters;
+use bifrust_model::{Hlc, Incarnation, NodeId, NodeRef};
+use bifrust_mqtt::memory::{LateAnswers, Server};
+use bifrust_mqtt::{
+    Config, Diagnosis, Drain, Exports, Listener, ListenerKind, LiveSessions, Mailboxes, Services,
+};
+use bifrust_plugin_api::{Events, NoMeters, NoRedirect, Unlimited};
 use bifrust_registry::Registry;
 use bifrust_session_dict::{Claims, Dict};
 use bifrust_sim_kv::Running;
 use bifrust_storage::Store;
+use bifrust_usage::Usage;
 
+use crate::auth::Provider;
 use crate::brokers::Outbox;
-use crate::connection::Connection;
 use crate::links::Message;
 use crate::live::Channels;
 use crate::neighbours::Neighbours;
 use crate::requests::Requests;
+use crate::tenants::of_clients;
 
 mod ends;
+mod observers;
 
-use ends::{Ends, Stored};
+use ends::Ends;
+use observers::{Observer, Reports};
+
+/// Number of shards in a process.
+const SHARDS: usize = 2;
 
 /// Wall time at the beginning, in milliseconds since 1970.
 const EPOCH_MS: u64 = 1_700_000_000_000;
@@ -44,18 +54,26 @@ pub(crate) struct Program {
     pub(crate) registry: Registry,
     pub(crate) dist: Dist,
     pub(crate) service: Service,
-    pub(crate) keeper: Keeper,
+    pub(crate) server: Server,
+    /// Whether a turn of the shards is scheduled.
+    pub(crate) has_turn: bool,
+    pub(crate) drain: Drain,
     pub(crate) outbox: Outbox,
     pub(crate) requests: Requests,
     pub(crate) neighbours: Arc<Mutex<Neighbours>>,
-    pub(crate) connections: BTreeMap<u32, Connection>,
-    /// The subscriptions of transient sessions.
-    pub(crate) filters: LiveFilters,
     pub(crate) channels: Channels,
     pub(crate) dict: Dict,
     ends: Arc<Ends>,
-    stored: Arc<Stored>,
+    observers: Observers,
+    /// Whether the registry is being asked for the tenant of the clients.
+    is_finding: Arc<AtomicBool>,
 }
+
+/// Those of live sessions, of persistent sessions, and of wills.
+type Observers = (
+    [Arc<Observer<dyn Deliverer>>; 2],
+    Arc<Observer<dyn WillSender>>,
+);
 
 impl Program {
     pub(crate) fn open(
@@ -63,7 +81,7 @@ impl Program {
         seed: u64,
         (time, zero): (Arc<AtomicU64>, Instant),
         store: Store,
-        tenant: Arc<Tenant>,
+        nodes: usize,
     ) -> Result<Self, OpenError> {
         let node = node_ref(running);
         let mut rng = fastrand::Rng::with_seed(seed ^ running.node as u64);
@@ -77,84 +95,72 @@ impl Program {
         let host = Host::new(node.id, clock.clone(), store, move || {
             zero + Duration::from_nanos(now.load(Ordering::Relaxed))
         });
-        let ranges = host.node();
-        let damaged = |error: &dyn std::fmt::Display| OpenError::Damaged(error.to_string());
-        let registry = bifrust_registry::sim::open(&ranges).map_err(|error| damaged(&error))?;
-        let dist = Dist::open(&ranges, node, &NoMeters).map_err(|error| damaged(&error))?;
-        let service = Service::open(&ranges, dist.clone(), tenant);
-        let service = service.map_err(|error| damaged(&error))?;
-        let retain = bifrust_retain::sim::open(&ranges).map_err(|error| damaged(&error))?;
-        let keeper = Keeper {
-            dist: dist.clone(),
-            retain,
-            clock: clock.clone(),
-        };
-        let neighbours = Arc::new(Mutex::new(Neighbours::new(node, time)));
-        let outbox = Outbox::default();
-        let (dict, claims) = (Dict::new(), Claims::default());
         let ends = Arc::new(Ends {
             running,
             zero,
-            outbox: outbox.clone(),
-            neighbours: neighbours.clone(),
-            claims: claims.clone(),
+            outbox: Outbox::default(),
+            neighbours: Arc::new(Mutex::new(Neighbours::new(node, nodes, time))),
+            claims: Claims::default(),
+            mailboxes: Mailboxes::new(SHARDS),
         });
-        let stored = Arc::new(Stored(Mutex::new(Some(service.inbox.clone()))));
-        dist.share(ends.clone());
-        dist.bind(ends.clone(), stored.clone());
-        service.inbox.share(node, ends.clone());
-        service.inbox.bind(ends.clone(), ends.clone());
-        let answering = dict.clone();
-        let answers = move |_, from, question, done| answering.answer(from, question, done);
-        service.inbox.answer_questions(Arc::new(answers));
-        let surroundings = Arc::downgrade(&ends);
-        claims.connect(surroundings);
-        dict.share(Arc::new(claims));
-        dict.bind(ends.clone());
-        service.inbox.start();
+        let seed = rng.u64(..) ^ running.start;
+        let (services, service) = open_services(&host, &ends, seed)?;
+        let late = LateAnswers::default();
+        let observers = connect(&services, &ends, &late);
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let config = Config {
+            listeners: vec![Listener::new(ListenerKind::Tcp, address)],
+            ..Config::default()
+        };
+        let (mailboxes, now) = (ends.mailboxes.clone(), ends.neighbours().now());
         Ok(Self {
+            server: Server::start(config, services.clone(), mailboxes, late, seed, now),
+            has_turn: false,
             running,
             node,
             host,
             clock,
-            registry,
-            dist,
+            registry: services.registry,
+            dist: services.dist,
+            dict: services.dict,
+            drain: services.drain,
             service,
-            keeper,
-            outbox,
+            outbox: ends.outbox.clone(),
             requests: Requests::new(seed, running),
-            neighbours,
-            connections: BTreeMap::new(),
-            filters: LiveFilters::default(),
+            neighbours: ends.neighbours.clone(),
             channels: Channels::default(),
-            dict,
             ends,
-            stored,
+            observers,
+            is_finding: Arc::default(),
         })
+    }
+
+    /// Asks for the tenant of the clients until it is known. On a real node, a thread reads all tenants.
+    pub(crate) fn find_tenant(&self) {
+        if self.is_finding.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let is_finding = self.is_finding.clone();
+        let found = move |found: Result<_, _>| is_finding.store(found.is_ok(), Ordering::Relaxed);
+        self.registry.tenant(&of_clients(), Box::new(found));
+    }
+
+    pub(crate) fn mailboxes(&self) -> &Mailboxes {
+        &self.ends.mailboxes
     }
 
     pub(crate) fn inbox(&self) -> &Inbox {
         &self.service.inbox
     }
 
-    /// The connection that is ended next while the node is drained.
-    pub(crate) fn next_to_move(&self) -> Option<u32> {
-        let mut connections = self.connections.iter();
-        connections.find_map(|(number, connection)| connection.is_open().then_some(*number))
-    }
-
     /// The other nodes that this one can reach.
     pub(crate) fn others(&self) -> Vec<NodeRef> {
-        let neighbours = self.neighbours.lock();
-        neighbours.unwrap_or_else(PoisonError::into_inner).up()
+        self.ends.neighbours().up()
     }
 
     /// Whether the sessions of a node have not ended, as far as this one knows.
     pub(crate) fn is_live(&self, node: NodeRef) -> bool {
-        let neighbours = self.neighbours.lock();
-        neighbours
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_live(node)
+        self.ends.neighbours().is_live(node)
     }
 
     /// Makes all further stamps later than one of another node.
@@ -202,8 +208,7 @@ impl Program {
 
     /// Nodes have come or gone.
     pub(crate) fn handle_topology(&self) {
-        let neighbours = self.neighbours.lock();
-        let up = neighbours.unwrap_or_else(PoisonError::into_inner).up();
+        let up = self.others();
         let is_lost = |node: &NodeRef| *node != self.node && !up.contains(node);
         self.dict.release_lost(|owner| is_lost(&owner.node));
         self.dist.forget_members(is_lost);
@@ -211,13 +216,88 @@ impl Program {
     }
 }
 
+/// Opens the services of a process, without their threads.
+fn open_services(
+    host: &Host,
+    ends: &Arc<Ends>,
+    seed: u64,
+) -> Result<(Services, Service), OpenError> {
+    let (ranges, running, node) = (host.node(), ends.running, node_ref(ends.running));
+    let damaged = |error: &dyn std::fmt::Display| OpenError::Damaged(error.to_string());
+    let events = Events::new(vec![Box::new(Reports(running, ends.outbox.clone()))]);
+    let registry = bifrust_registry::sim::open(&ranges).map_err(|error| damaged(&error))?;
+    let config = bifrust_dist::Config {
+        hash_seed: Some(seed),
+        ..bifrust_dist::Config::default()
+    };
+    let dist =
+        Dist::open_with(&ranges, node, &config, &NoMeters).map_err(|error| damaged(&error))?;
+    let service = Service::open(&ranges, dist.clone(), registry.clone(), events.clone());
+    let service = service.map_err(|error| damaged(&error))?;
+    let services = Services {
+        auth: Arc::new(Provider::new(running, ends.outbox.clone(), seed)),
+        acls: None,
+        balancer: Arc::new(NoRedirect),
+        quotas: Arc::new(Unlimited),
+        usage: Usage::new(registry.clone(), &NoMeters),
+        diagnosis: Diagnosis::new(registry.clone(), ranges.clock().clone()),
+        registry,
+        dict: Dict::new(),
+        dist,
+        inbox: service.inbox.clone(),
+        retain: bifrust_retain::sim::open(&ranges).map_err(|error| damaged(&error))?,
+        clock: ranges.clock().clone(),
+        events,
+        exports: Exports::default(),
+        meters: Arc::new(NoMeters),
+        node,
+        others: Some(ends.clone()),
+        lease: ends.clone(),
+        drain: Drain::default(),
+    };
+    Ok((services, service))
+}
+
+/// Connects the services with each other, with the shards and with the other nodes, as a node does at its start.
+fn connect(services: &Services, ends: &Arc<Ends>, late: &LateAnswers) -> Observers {
+    let Services {
+        dist, inbox, dict, ..
+    } = services;
+    let live: Arc<dyn Deliverer> = Arc::new(LiveSessions {
+        node: services.node,
+        mailboxes: ends.mailboxes.clone(),
+        others: ends.clone(),
+    });
+    let [live, durable] =
+        [live, inbox.deliverer()].map(|target| Observer::of(target, ends.running, &ends.outbox));
+    let wills = Observer::of(
+        late.will_sender(services.clone()),
+        ends.running,
+        &ends.outbox,
+    );
+    dist.share(ends.clone());
+    dist.bind(live.clone(), durable.clone());
+    inbox.share(services.node, ends.clone());
+    inbox.bind(ends.mailboxes.clone(), wills.clone());
+    let answering = dict.clone();
+    let answers = move |_, from, question, done| answering.answer(from, question, done);
+    inbox.answer_questions(Arc::new(answers));
+    let surroundings = Arc::downgrade(ends);
+    ends.claims.connect(surroundings);
+    dict.share(Arc::new(ends.claims.clone()));
+    dict.bind(ends.clone());
+    inbox.start();
+    ([live, durable], wills)
+}
+
 impl Drop for Program {
     fn drop(&mut self) {
         // Services refer to each other.
-        let stored = self.stored.0.lock();
-        let inbox = stored.unwrap_or_else(PoisonError::into_inner).take();
-        drop(inbox);
+        let (deliverers, wills) = &self.observers;
+        deliverers.iter().for_each(|observer| observer.cut());
+        wills.cut();
         self.host.close();
+        drop(self.outbox.take());
     }
 }
 

@@ -2,44 +2,48 @@
 //!
 //! | name | what |
 //! |---|---|
-//! | acknowledged messages arrive | a message that was published after a SUBACK and acknowledged reaches the subscriber (C1, C2, C9) |
+//! | acknowledged messages arrive | a message that was published after a SUBACK and acknowledged reaches the subscriber, and so does a will that was sent (C1, C2, C9) |
 //! | refused messages do not arrive | no subscriber gets a message that was refused (C1) |
 //! | UNSUBACK takes effect | a message that was published after an UNSUBACK does not arrive (C2) |
-//! | exactly once | no persistent session gets a QoS 2 message twice (C5), and no session gets any message twice that neither its publisher nor the broker has repeated |
+//! | exactly once | no persistent session gets a QoS 2 message or a will twice (C5), and no session gets any message twice that neither its publisher nor the broker has repeated |
 //! | messages reach nodes that answer | messages for transient sessions on other nodes are dropped only while there are faults, and each drop is reported (C1, C7) |
-//! | order is kept | a subscriber gets the messages of a publisher to a topic in order; a transient one or a member of a group, if each was sent once (C6) |
-//! | one member gets it | of each group, one member gets an acknowledged message; another one only gets a QoS 1 message that its publisher has repeated (C1, C5) |
+//! | order is kept | a subscriber gets the messages of a publisher to a topic in order; a transient one or a member of a group, if each was sent once; with QoS 0, those of one connection (C6) |
+//! | acknowledgements keep the order | PUBACK and PUBREC come in the order of the publishes (C6) |
+//! | one member gets it | of each group, one member gets an acknowledged message; another one only gets a QoS 1 message that its publisher has repeated, or that has moved from a transient member (C1, C5) |
+//! | drops of groups are reported | a group with transient members loses a message only with an event, or with a process (C7) |
 //! | ordered groups keep the member | the messages of a publisher go to the same member while none joins, leaves, connects or disconnects (C6) |
 //! | sessions stay | a client finds its session on every node (C4, C9) |
+//! | a session has one connection | without faults, the older connection is closed before the newer one gets CONNACK (C4) |
 //! | sessions belong to their users | another user never gets a stored session, whatever fails meanwhile (C4, C8) |
+//! | only what is permitted happens | a wrong password never gets in, and a publish is neither acknowledged nor delivered if its permission is refused, fails or never comes (C8) |
+//! | refusals are reported | each reason code that refuses a CONNECT or a PUBLISH, or ends a connection, has an event (C7) |
 //! | a tenant has one number | all nodes give a tenant the same number, and no other tenant has it |
-//! | a will is sent by one node | while a node that has sent a will runs, no other node sends it, unless it has not reached that for 15 s |
+//! | wills are sent when they are due | a connection that is lost has its will; not so after a DISCONNECT without faults, or if the client is back within the delay (C10) |
+//! | wills precede later publishes | a subscriber gets a will before the "online" of the client's later connections, and the will does not replace it as the retained message (C10) |
+//! | a will is sent by one node | while a node that has sent a will runs, no other node sends it, unless it has not reached that for 15 s or the client has waited there for the will |
 //! | a will is sent once | a will that is sent again has the same key, by which sessions know it |
 //! | retained messages arrive | a subscriber that asks for retained messages gets the last one of each topic, or a newer one (C3) |
 //! | retained messages keep their place | after a live message, no older retained one of its topic arrives on the same connection (C3) |
 //! | live messages arrive once | a message that was published after the SUBACK does not arrive as a retained one, too (C3) |
+//! | packets are valid | all that a broker writes can be decoded |
 //! | healing | soon after the last fault, everything has an answer |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bifrust_dist::RoutingKey;
-use bifrust_model::Qos;
-use bifrust_sim_kv::{Broken, Running};
+use bifrust_mqtt_codec::Qos;
+use bifrust_sim_kv::Broken;
 
 use crate::brokers::{CLIENTS, is_transient};
-use crate::neighbours::GRACE;
-use crate::packet::{Filter, Publish, Published, WILLS};
+use crate::packet::{Filter, Publish, Published, STATUS};
 
 mod groups;
+mod reports;
 mod retained;
 mod transient;
+mod wills;
 
-/// Number of topics.
-pub(crate) const TOPICS: u8 = 4;
-
-/// Number of retained messages per topic.
-pub(crate) const PLACES: u8 = 8;
+pub(crate) use wills::End;
 
 #[derive(Default)]
 pub(crate) struct Record {
@@ -47,16 +51,19 @@ pub(crate) struct Record {
     /// Messages without an outcome.
     open: BTreeSet<Published>,
     interests: BTreeMap<(u8, Filter), Interest>,
-    /// The processes that have sent wills, when, and the keys of the wills.
-    wills: BTreeMap<Published, (Running, Duration, RoutingKey)>,
-    /// When a process has last reached a node.
-    reached: BTreeMap<(Running, usize), Duration>,
+    wills: wills::Known,
     /// First deliveries by subscriber, number of its ended sessions, publisher, subscription and QoS.
     orders: BTreeMap<(u8, u32, u8, Filter, Qos), Vec<Published>>,
     /// Number of transient sessions of a client that have ended.
     ended_sessions: BTreeMap<u8, u32>,
     changes: Vec<groups::Change>,
     retained: retained::Known,
+    /// When processes have ended.
+    ended_processes: Vec<Duration>,
+    /// Number of events that no client has seen the reason code of yet, by connection and code.
+    reported: BTreeMap<(u32, u8), u32>,
+    /// Number of events about dropped messages, by group.
+    group_drops: BTreeMap<Filter, usize>,
 }
 
 struct Sent {
@@ -64,6 +71,9 @@ struct Sent {
     qos: Qos,
     /// Which of the topic's retained messages it replaces.
     place: Option<u8>,
+    is_forbidden: bool,
+    /// The connection on which it was sent first.
+    connection: u32,
     since: Duration,
     /// When it was acknowledged.
     until: Option<Duration>,
@@ -123,7 +133,8 @@ impl Record {
         let Filter::Topic(topic) = filter else {
             return self.joining(client, filter);
         };
-        self.retained.ask(client, topic, wants_retained);
+        // A will has the stamp of the time when it became due, which no client knows. `wills.rs` checks them.
+        (self.retained).ask(client, topic, wants_retained && topic != STATUS);
         if is_transient(client) {
             // Messages from before may still wait for its node.
             self.messages.values_mut().for_each(|sent| {
@@ -150,11 +161,6 @@ impl Record {
             Filter::Topic(topic) => self.retained.ask(client, topic, false),
             Filter::Group(_) => self.change_member(client, Some(filter), now),
         }
-    }
-
-    /// The client has another connection.
-    pub(crate) fn reconnected(&mut self, client: u8) {
-        self.retained.reconnected(client);
     }
 
     pub(crate) fn unsubscribing(&mut self, client: u8, filter: Filter) {
@@ -191,12 +197,14 @@ impl Record {
         clients.collect()
     }
 
-    pub(crate) fn begin(&mut self, publish: Publish, now: Duration) {
+    pub(crate) fn begin(&mut self, publish: Publish, connection: u32, now: Duration) {
         let filter = Filter::Topic(publish.topic);
         let sent = Sent {
             topic: publish.topic,
             qos: publish.qos,
             place: publish.place,
+            is_forbidden: publish.is_forbidden,
+            connection,
             since: now,
             until: None,
             attempts: 1,
@@ -246,6 +254,15 @@ impl Record {
         }
     }
 
+    /// A client has got a message, by whatever subscription.
+    pub(crate) fn check_permitted(&self, client: u8, message: Published) -> Result<(), Broken> {
+        if (self.messages.get(&message)).is_some_and(|sent| sent.is_forbidden) {
+            let what = format!("client {client} got {message:?}, which had no permission");
+            return Err(("only what is permitted happens", what));
+        }
+        Ok(())
+    }
+
     /// A client has got a message that it did not have yet, as far as it can tell.
     pub(crate) fn deliver(
         &mut self,
@@ -254,9 +271,6 @@ impl Record {
         qos: Qos,
         is_repeated: bool,
     ) -> Result<(), Broken> {
-        if message.publisher >= WILLS {
-            return Ok(());
-        }
         let Some(sent) = self.messages.get_mut(&message) else {
             let what = format!("client {client} got {message:?}, which no client has published");
             return Err(("the simulator", what));
@@ -272,8 +286,14 @@ impl Record {
         self.retained.note_live(client, message, sent);
         if sent.got.insert(client) {
             let topic = Filter::Topic(sent.topic);
-            self.note_order(client, topic, message, qos);
-        } else if qos == Qos::ExactlyOnce && !is_transient(client)
+            if !message.is_will() {
+                self.note_order(client, topic, message, qos);
+            }
+            if topic == Filter::Topic(STATUS) {
+                self.order_status(client, message)?;
+            }
+        } else if (qos == Qos::ExactlyOnce || message.is_will() && !is_repeated)
+            && !is_transient(client)
             || sent.attempts == 1 && !is_repeated
         {
             let what = format!("client {client} got {message:?} twice");
@@ -294,30 +314,9 @@ impl Record {
         self.orders.entry(order).or_default().push(message);
     }
 
-    /// A process has reached a node.
-    pub(crate) fn reach(&mut self, from: Running, node: usize, now: Duration) {
-        self.reached.insert((from, node), now);
-    }
-
-    /// A process sends a will. Returns the other one that has sent it before, unless that has truly been out of reach
-    /// for so long that it counts as lost. What the nodes believe does not matter here.
-    pub(crate) fn send_will(
-        &mut self,
-        will: Published,
-        by: Running,
-        key: RoutingKey,
-        now: Duration,
-    ) -> Result<Option<Running>, Broken> {
-        let Some((earlier, sent, former)) = self.wills.insert(will, (by, now, key)) else {
-            return Ok(None);
-        };
-        if former != key {
-            let what = format!("{will:?} is sent as {key:?} after {former:?}");
-            return Err(("a will is sent once", what));
-        }
-        let reached = self.reached.get(&(earlier, by.node)).copied();
-        let is_lost = now >= reached.unwrap_or_default().max(sent) + GRACE;
-        Ok(Some(earlier).filter(|earlier| *earlier != by && !is_lost))
+    /// Number of wills that had to arrive before the publishes of later connections.
+    pub(crate) fn ordered_wills(&self) -> u64 {
+        self.wills.ordered
     }
 
     /// Number of acknowledged messages.
@@ -326,9 +325,10 @@ impl Record {
         self.messages.values().filter(is_acknowledged).count() as u64
     }
 
-    pub(crate) fn check_end(&self) -> Result<(), Broken> {
+    pub(crate) fn check_end(&self, calm: Duration, now: Duration) -> Result<(), Broken> {
         self.check_retained()?;
-        self.check_groups()?;
+        self.check_groups(calm)?;
+        self.check_wills(now)?;
         for (message, sent) in &self.messages {
             let is_acknowledged = sent.outcome == Some(Outcome::Acknowledged);
             let mut missing = sent.due.difference(&sent.got);
@@ -340,7 +340,11 @@ impl Record {
                 return Err(("acknowledged messages arrive", what));
             }
         }
-        for ((client, _, _, filter, _), messages) in &self.orders {
+        self.check_orders()
+    }
+
+    fn check_orders(&self) -> Result<(), Broken> {
+        for ((client, _, _, filter, qos), messages) in &self.orders {
             let is_plain = |message: &&Published| {
                 let sent = &self.messages[message];
                 let is_once = sent.attempts == 1 && !sent.has_waited;
@@ -349,9 +353,15 @@ impl Record {
                     && !sent.was_refused
                     && sent.due.contains(client);
                 (is_once || is_stored) && sent.outcome == Some(Outcome::Acknowledged)
+                    || *qos == Qos::AtMostOnce
             };
             let plain: Vec<_> = messages.iter().filter(is_plain).collect();
-            if let Some(pair) = plain.windows(2).find(|pair| pair[0] > pair[1]) {
+            // Without an acknowledgement, a client cannot tell when a node that stood still handles a publish.
+            let is_swapped = |pair: &&[&Published]| {
+                let connection = |at: usize| self.messages[pair[at]].connection;
+                pair[0] > pair[1] && (*qos != Qos::AtMostOnce || connection(0) == connection(1))
+            };
+            if let Some(pair) = plain.windows(2).find(is_swapped) {
                 let what = format!("client {client} got {:?} before {:?}", pair[0], pair[1]);
                 return Err(("order is kept", what));
             }

@@ -16,12 +16,18 @@ pub struct Tally {
     pub retained: u64,
     /// Those of them that the client got as a member of a shared group.
     pub shared: u64,
+    /// Those of them with QoS 0.
+    pub unconfirmed: u64,
+    /// Publishes that were refused.
+    pub refusals: u64,
     /// Messages that an ordered group had to give to the same member as the one before.
     pub steady: u64,
     /// Connections that clients have opened.
     pub connects: u64,
     /// Wills that were sent.
     pub wills: u64,
+    /// Wills that a subscriber had to get before the publishes of later connections.
+    pub ordered_wills: u64,
     /// Tenants that got a number.
     pub tenants: u64,
     /// Connections that were refused because their session belongs to another user.
@@ -34,6 +40,8 @@ pub struct Tally {
     pub crashes: u64,
     /// Hash of all events in their order.
     pub trace: u64,
+    /// Hash of all bytes between clients and brokers, with their times.
+    pub bytes: u64,
 }
 
 impl Tally {
@@ -73,6 +81,9 @@ impl Histogram {
         self.all.retained += seen.retained;
         self.all.shared += seen.shared;
         self.all.steady += seen.steady;
+        self.all.unconfirmed += seen.unconfirmed;
+        self.all.refusals += seen.refusals;
+        self.all.ordered_wills += seen.ordered_wills;
         self.all.connects += seen.connects;
         self.all.wills += seen.wills;
         self.all.tenants += seen.tenants;
@@ -85,7 +96,9 @@ impl Histogram {
 
 impl Seen for Histogram {
     fn is_telling(&self) -> bool {
-        let has_all = self.all.wills > 0
+        let has_all = self.all.ordered_wills > 0
+            && self.all.unconfirmed > 0
+            && self.all.refusals > 0
             && self.all.retained > 0
             && self.all.steady > 0
             && self.all.tenants > 0
@@ -101,7 +114,7 @@ impl fmt::Display for Histogram {
         let each = |count: u64| count / seeds;
         write!(
             f,
-            "per seed: {} acknowledged messages, {} deliveries ({} retained, {} of groups), {} connections, {} wills, {} crashes\n\
+            "per seed: {} acknowledged messages, {} deliveries ({} retained, {} of groups, {} with QoS 0), {} refused publishes, {} connections, {} wills ({} deliveries in order), {} crashes\n\
              {} messages per seed that ordered groups had to give to the same member as the one before\n\
              {} new tenants and {} refused connections of another user per seed\n\
              {} of {} seeds had too few messages, {} a change of leaders, {} a split",
@@ -109,8 +122,11 @@ impl fmt::Display for Histogram {
             each(self.all.deliveries),
             each(self.all.retained),
             each(self.all.shared),
+            each(self.all.unconfirmed),
+            each(self.all.refusals),
             each(self.all.connects),
             each(self.all.wills),
+            each(self.all.ordered_wills),
             each(self.all.crashes),
             each(self.all.steady),
             each(self.all.tenants),

@@ -12,6 +12,11 @@ use crate::brokers::{Brokers, By};
 /// Time between two new tenants.
 const NEW_EVERY: Duration = Duration::from_secs(3);
 
+/// The tenant of all clients. It is the first one, whose keys are those at which the simulated ranges are split.
+pub(crate) fn of_clients() -> TenantName {
+    TenantName::new("acme").expect("a tenant's name")
+}
+
 /// The numbers that nodes were given, by tenant.
 #[derive(Default)]
 pub(crate) struct Numbers(BTreeMap<u64, TenantNumber>);
@@ -53,16 +58,15 @@ impl Brokers {
     }
 
     fn meet_tenant(&mut self, node: usize, tenant: u64) {
-        let Some(program) = self.program_on(node) else {
+        let program = self.program_on(node);
+        let Some(program) = program.filter(|it| it.registry.known(&of_clients()).is_some()) else {
             return;
         };
         let name = TenantName::new(&format!("tenant-{tenant}")).expect("a tenant's name");
         let outbox = program.outbox.clone();
         let found = move |found: Result<Arc<Tenant>, _>| {
             if let Ok(found) = found {
-                outbox.push(0, move |brokers, _| {
-                    brokers.numbers.note(tenant, found.number)
-                });
+                outbox.push(move |brokers, _| brokers.numbers.note(tenant, found.number));
             }
         };
         program.registry.tenant(&name, Box::new(found));

@@ -188,7 +188,7 @@ impl Dist {
         Self(Arc::new(Inner {
             range,
             indexes: Indexes::new(config.index_bytes_max, meters),
-            recent: Recent::new(),
+            recent: config.hash_seed.map_or_else(Recent::new, Recent::with_seed),
             cache: Cache::new(config, meters),
             absent: Absent::new(config.gaps_bytes_max, meters),
             this,

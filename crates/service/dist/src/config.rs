@@ -22,6 +22,9 @@ pub struct Config {
     /// How long another node must be down before the routes to its live sessions are removed. Until then a new leader
     /// of routes waits three seconds for the node's lease to end.
     pub give_up_after: Duration,
+    /// Fixes the hash that decides which topics are cached, so that a simulation repeats itself. With `None` it is
+    /// random, and no client can choose topics that keep others out of the cache.
+    pub hash_seed: Option<u64>,
 }
 
 impl Config {
@@ -34,6 +37,7 @@ impl Config {
             cache_bytes_max: positive(cache_bytes),
             gaps_bytes_max: gaps_bytes,
             give_up_after: Duration::from_secs(600),
+            hash_seed: None,
         }
     }
 }

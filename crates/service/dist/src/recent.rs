@@ -36,6 +36,14 @@ impl Recent {
         }
     }
 
+    /// No topics, and the same hashes in each process.
+    pub fn with_seed(seed: u64) -> Self {
+        Self {
+            hasher: RandomState::with_seeds(seed, 0, 0, 0),
+            ..Self::new()
+        }
+    }
+
     /// Remembers the topic. Returns whether it was remembered already. Another topic may be taken for
     /// it, once in 65,536 times.
     pub fn note(&self, tenant: TenantNumber, topic: &str) -> bool {

@@ -1,93 +1,63 @@
 //! What a client does with the packets that it gets.
 
-use bifrust_inbox::Source;
-use bifrust_model::Qos;
+use std::time::Duration;
+
+use bifrust_mqtt_codec::Qos;
 use bifrust_sim_kv::{Broken, World};
 
-use crate::brokers::{Brokers, is_transient};
-use crate::packet::{Publish, ToBroker, ToClient};
-use crate::record::TOPICS;
-
-use super::{BUSY_END, PUBLISHES_MAX};
+use crate::brokers::Brokers;
+use crate::packet::{Delivery, Filter, STATUS, ToBroker, ToClient};
+use crate::record::End;
 
 impl Brokers {
-    /// The client handles a packet.
-    pub(super) fn take(
+    /// The client handles a packet, unless it has left the connection with this number.
+    pub(crate) fn take(
         &mut self,
         world: &mut World,
         client: u8,
+        number: u32,
         packet: ToClient,
     ) -> Result<(), Broken> {
-        world.report(format!("client {client} gets {packet:?}"));
         let found = &mut self.clients[usize::from(client)];
+        let Some(link) = found.link.filter(|link| link.number == number) else {
+            return Ok(());
+        };
+        world.report(format!("client {client} gets {packet:?}"));
         match packet {
             ToClient::Connack { session_present } => {
-                return self.resume(world, client, session_present);
+                self.connected(world, client, link, session_present)?;
             }
-            ToClient::Closed => return self.end_link(client, world.now()),
-            ToClient::Puback(id) | ToClient::Refused(id) | ToClient::Pubcomp(id) => {
-                let Some(at) = found.open.iter().position(|open| open.publish.id == id) else {
-                    return Ok(());
+            ToClient::NotConnected(reason) | ToClient::Disconnect(reason) => {
+                self.record.check_reported(client, number, reason)?;
+                self.end_link(world, client, End::Lost, Duration::ZERO)?;
+            }
+            ToClient::Closed => self.end_link(world, client, End::Lost, Duration::ZERO)?,
+            ToClient::Puback(id) | ToClient::Pubrec(id) => {
+                self.take_answer(world, client, id, packet)?;
+            }
+            ToClient::Refused(id, reason) => {
+                self.record.check_reported(client, number, reason)?;
+                self.count(|tally| tally.refusals += 1);
+                self.take_answer(world, client, id, packet)?;
+            }
+            ToClient::Pubcomp(id) => found.open.retain(|open| open.publish.id != id),
+            ToClient::Suback(is_done) | ToClient::Unsuback(is_done) => {
+                let Some(request) = found.request.take() else {
+                    let what = format!("client {client} got {packet:?} without a request");
+                    return Err(("acknowledgements keep the order", what));
                 };
-                let Some(open) = found.open.remove(at) else {
-                    return Ok(());
-                };
-                match packet {
-                    ToClient::Puback(_) => {
-                        self.record.acknowledge(open.publish.message, world.now())
-                    }
-                    ToClient::Refused(_) => self.record.refuse(open.publish.message)?,
-                    _ => {}
-                }
-            }
-            ToClient::Pubrec(id) => {
-                let mut open = found.open.iter_mut();
-                if let Some(open) = open.find(|open| open.publish.id == id) {
-                    open.is_received = true;
-                    self.record.acknowledge(open.publish.message, world.now());
-                }
-                self.send_to_broker(world, client, ToBroker::Pubrel(id));
-            }
-            ToClient::Suback(is_granted) => {
-                if let Some(request) = found.request.take() {
-                    (self.record).subscribed(client, request.filter, is_granted, world.now());
-                    if is_granted {
-                        self.probe(world, request.filter.topic());
-                    }
-                }
-            }
-            ToClient::Unsuback => {
-                if let Some(request) = found.request.take() {
+                if request.subscribes {
+                    (self.record).subscribed(client, request.filter, is_done, world.now());
+                } else if is_done {
                     (self.record).unsubscribed(client, request.filter, world.now());
+                }
+                if request.filter == Filter::Topic(STATUS) {
+                    found.watches = is_done;
+                } else if is_done {
                     self.probe(world, request.filter.topic());
                 }
             }
-            ToClient::Publish {
-                id,
-                qos,
-                message,
-                source,
-                group,
-                is_repeated,
-            } => {
-                let is_new = qos != Qos::ExactlyOnce || found.received.insert(id);
-                if is_new && source == Source::Retained {
-                    self.record.deliver_retained(client, message, is_repeated)?;
-                    self.count(|tally| tally.retained += 1);
-                } else if let Some(group) = group.filter(|_| is_new) {
-                    (self.record).deliver_share(client, group, message, qos, is_repeated)?;
-                    self.count(|tally| tally.shared += 1);
-                } else if is_new {
-                    (self.record).deliver(client, message, qos, is_repeated)?;
-                }
-                let answer = if qos == Qos::ExactlyOnce {
-                    ToBroker::Pubrec(id)
-                } else {
-                    ToBroker::Puback(id)
-                };
-                self.send_to_broker(world, client, answer);
-                self.count(|tally| tally.deliveries += 1);
-            }
+            ToClient::Publish(delivery) => self.take_delivery(world, client, delivery)?,
             ToClient::Pubrel(id) => {
                 found.received.remove(&id);
                 self.send_to_broker(world, client, ToBroker::Pubcomp(id));
@@ -96,54 +66,71 @@ impl Brokers {
         Ok(())
     }
 
-    /// The client is connected: repeats what has no answer, in order.
-    fn resume(
+    /// Handles PUBACK or PUBREC.
+    fn take_answer(
         &mut self,
         world: &mut World,
         client: u8,
-        session_present: bool,
+        id: u16,
+        answer: ToClient,
     ) -> Result<(), Broken> {
         let found = &mut self.clients[usize::from(client)];
-        if let Some(link) = &mut found.link {
-            link.is_open = true;
+        let first = found.unanswered.pop_front();
+        let at = found.open.iter().position(|open| open.publish.id == id);
+        let Some(at) = at.filter(|_| first == Some(id)) else {
+            let what = format!("client {client} got {answer:?} while it waited for {first:?}");
+            return Err(("acknowledgements keep the order", what));
+        };
+        let publish = found.open[at].publish;
+        if let ToClient::Pubrec(_) = answer {
+            found.open[at].is_received = true;
+            self.send_to_broker(world, client, ToBroker::Pubrel(id));
+        } else {
+            found.open.remove(at);
         }
-        if found.has_session && !session_present {
-            let what = format!("the session of client {client} is gone");
-            return Err(("sessions stay", what));
+        if let ToClient::Refused(..) = answer {
+            return self.record.refuse(publish.message);
         }
-        if session_present && is_transient(client) {
-            let what = format!("client {client} got a session that ended with its connection");
-            return Err(("sessions stay", what));
+        if publish.is_forbidden {
+            let what = format!("{:?} was acknowledged without permission", publish.message);
+            return Err(("only what is permitted happens", what));
         }
-        found.has_session = !is_transient(client);
-        self.record.reconnected(client);
-        let mut packets = Vec::new();
-        for open in &found.open {
-            packets.push(if open.is_received {
-                ToBroker::Pubrel(open.publish.id)
+        self.record.acknowledge(publish.message, world.now());
+        Ok(())
+    }
+
+    fn take_delivery(
+        &mut self,
+        world: &mut World,
+        client: u8,
+        delivery: Delivery,
+    ) -> Result<(), Broken> {
+        let Delivery {
+            id,
+            qos,
+            message,
+            is_repeated,
+            ..
+        } = delivery;
+        let found = &mut self.clients[usize::from(client)];
+        if qos != Qos::ExactlyOnce || found.received.insert(id) {
+            self.record.check_permitted(client, message)?;
+            if delivery.is_retained {
+                self.record.deliver_retained(client, message, is_repeated)?;
+                self.count(|tally| tally.retained += 1);
+            } else if let Some(group) = delivery.group {
+                (self.record).deliver_share(client, group, message, qos, is_repeated)?;
+                self.count(|tally| tally.shared += 1);
             } else {
-                self.record.repeat(open.publish.message);
-                ToBroker::Publish(Publish {
-                    is_repeated: true,
-                    ..open.publish
-                })
-            });
-        }
-        if let Some(request) = &found.request {
-            if request.subscribes {
-                (self.record).subscribing(client, request.filter, request.wants_retained);
-            }
-            packets.push(request.packet());
-        }
-        for packet in packets {
-            self.send_to_broker(world, client, packet);
-        }
-        if crate::has_bursts(self.seed) && world.now() < world.plan().quiet - BUSY_END {
-            let topic = world.random().u8(0..TOPICS);
-            while self.clients[usize::from(client)].open.len() < PUBLISHES_MAX {
-                self.publish(world, client, topic, None);
+                (self.record).deliver(client, message, qos, is_repeated)?;
             }
         }
+        match qos {
+            Qos::AtMostOnce => self.count(|tally| tally.unconfirmed += 1),
+            Qos::AtLeastOnce => self.send_to_broker(world, client, ToBroker::Puback(id)),
+            Qos::ExactlyOnce => self.send_to_broker(world, client, ToBroker::Pubrec(id)),
+        }
+        self.count(|tally| tally.deliveries += 1);
         Ok(())
     }
 }

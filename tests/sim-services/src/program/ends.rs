@@ -1,12 +1,13 @@
-//! What the services of a process call, and what delivers messages to its sessions.
+//! What the services and the shards of a process call to reach other nodes.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bifrust_dist::{Deliverer, Matched, Pick, Publication, PublishError, RoutingKey};
-use bifrust_inbox::{Cause, Delivery, Inbox, Owner, Will, WillClaim, WillSender};
+use bifrust_channel::Parcel;
 use bifrust_kv::Then;
-use bifrust_model::{NodeRef, SessionKey, Tenant, TenantNumber};
+use bifrust_model::{Hlc, NodeRef, SessionKey, TenantNumber};
+use bifrust_mqtt::{Figures, Mailboxes};
+use bifrust_registry::NodeLease;
 use bifrust_session_dict::{Claims, ConnectionRef, Connections, Question, Surroundings};
 use bifrust_sim_kv::Running;
 use bytes::Bytes;
@@ -16,34 +17,110 @@ use crate::links::Message;
 use crate::neighbours::Neighbours;
 use crate::program::node_ref;
 
-/// What the services of a process call.
+/// What the services and the shards of a process call.
 pub(super) struct Ends {
     pub(super) running: Running,
     pub(super) zero: Instant,
     pub(super) outbox: Outbox,
     pub(super) neighbours: Arc<Mutex<Neighbours>>,
     pub(super) claims: Claims,
+    pub(super) mailboxes: Arc<Mailboxes>,
 }
 
 impl Ends {
+    pub(super) fn neighbours(&self) -> MutexGuard<'_, Neighbours> {
+        (self.neighbours.lock()).unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn tell(&self, to: NodeRef, message: Message) {
         let running = self.running;
-        self.outbox.push(0, move |brokers, world| {
+        self.outbox.push(move |brokers, world| {
             brokers.tell(world, running, to, message);
             Ok(())
         });
     }
 
     pub(super) fn tell_all(&self, message: &Message) {
-        let neighbours = self
-            .neighbours
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        let others = neighbours.known();
-        drop(neighbours);
+        let others = self.neighbours().known();
         for other in others {
             self.tell(other, message.clone());
         }
+    }
+
+    /// Sends a message about a connection to its node. Returns false if that node has ended.
+    fn tell_owner(
+        &self,
+        verb: &'static str,
+        message: fn(Bytes) -> Message,
+        key: &SessionKey,
+        connection: ConnectionRef,
+    ) -> bool {
+        if !self.neighbours().is_live(connection.node) {
+            return false;
+        }
+        let question = Question::Release {
+            key: key.clone(),
+            connection,
+        };
+        let (running, client) = (self.running, key.client.clone());
+        self.outbox.push(move |brokers, world| {
+            let (node, other) = (running.node, super::place(connection.node));
+            world.report(format!(
+                "node {node} {verb} client {client} on node {other}"
+            ));
+            brokers.tell(world, running, connection.node, message(question.encode()));
+            Ok(())
+        });
+        true
+    }
+}
+
+impl bifrust_mqtt::OtherNodes for Ends {
+    fn publish(&self, to: NodeRef, parcels: Vec<Parcel>, done: Then<()>) {
+        let running = self.running;
+        self.outbox
+            .push(move |brokers, world| brokers.publish_live(world, running, to, parcels, done));
+    }
+
+    fn hand_over(&self, to: NodeRef, parcel: Parcel, done: Then<bool>) {
+        let running = self.running;
+        self.outbox
+            .push(move |brokers, world| brokers.send_parcel(world, running, to, parcel, done));
+    }
+
+    fn is_live(&self, node: NodeRef) -> bool {
+        self.neighbours().is_up(node)
+    }
+
+    fn advance_clocks(&self, _: Hlc, done: Then<()>) {
+        let running = self.running;
+        self.outbox.push(move |brokers, world| {
+            brokers.advance_clocks(world, running, done);
+            Ok(())
+        });
+    }
+
+    fn sum_figures(&self, _: Figures) -> Option<Figures> {
+        None
+    }
+
+    // The few messages of a seed never fill a channel.
+    fn must_wait(&self, _: NodeRef, _: TenantNumber) -> bool {
+        false
+    }
+
+    fn must_wait_for_any(&self, _: TenantNumber) -> bool {
+        false
+    }
+
+    fn server(&self, _: u16, _: u32) -> Option<String> {
+        None
+    }
+}
+
+impl NodeLease for Ends {
+    fn is_held(&self) -> bool {
+        self.neighbours().may_serve()
     }
 }
 
@@ -57,10 +134,7 @@ impl bifrust_dist::OtherNodes for Ends {
     }
 
     fn is_up(&self, node: &NodeRef) -> bool {
-        let neighbours = self.neighbours.lock();
-        neighbours
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_up(*node)
+        self.neighbours().is_up(*node)
     }
 }
 
@@ -75,7 +149,8 @@ impl bifrust_inbox::OtherNodes for Ends {
 
     fn lead(&self) {
         let running = self.running;
-        self.outbox.push(0, move |brokers, _| {
+        self.outbox.push(move |brokers, world| {
+            world.report(format!("node {} leads sessions", running.node));
             if let Some(program) = brokers.program(running) {
                 program.lead_sessions();
             }
@@ -84,15 +159,11 @@ impl bifrust_inbox::OtherNodes for Ends {
     }
 
     fn is_live(&self, node: NodeRef) -> bool {
-        let neighbours = self.neighbours.lock();
-        neighbours
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_live(node)
+        self.neighbours().is_live(node)
     }
 
     fn away(&self) -> Vec<(NodeRef, u64)> {
-        let neighbours = self.neighbours.lock();
-        neighbours.unwrap_or_else(PoisonError::into_inner).away()
+        self.neighbours().away()
     }
 }
 
@@ -114,42 +185,14 @@ impl Connections for Ends {
     }
 }
 
-impl Ends {
-    /// Sends a message about a connection to its node. Returns false if that node has ended.
-    fn tell_owner(
-        &self,
-        verb: &'static str,
-        message: fn(Bytes) -> Message,
-        key: &SessionKey,
-        connection: ConnectionRef,
-    ) -> bool {
-        if !bifrust_inbox::OtherNodes::is_live(self, connection.node) {
-            return false;
-        }
-        let question = Question::Release {
-            key: key.clone(),
-            connection,
-        };
-        let (running, subject) = (self.running, connection.generation.into());
-        self.outbox.push(subject, move |brokers, world| {
-            world.report(format!("node {} {verb} {connection:?}", running.node));
-            brokers.tell(world, running, connection.node, message(question.encode()));
-            Ok(())
-        });
-        true
-    }
-}
-
 impl Surroundings for Ends {
     fn now(&self) -> Instant {
-        let neighbours = self.neighbours.lock();
-        let now = neighbours.unwrap_or_else(PoisonError::into_inner).now();
-        self.zero + now
+        self.zero + self.neighbours().now()
     }
 
     fn after(&self, pause: Duration, then: Box<dyn FnOnce() + Send>) {
         let running = self.running;
-        self.outbox.push(0, move |brokers, world| {
+        self.outbox.push(move |brokers, world| {
             brokers.after(world, pause, By::Process(running), move |_, _| {
                 then();
                 Ok(())
@@ -160,8 +203,7 @@ impl Surroundings for Ends {
 
     fn ask_leader(&self, key: &SessionKey, question: Bytes, done: Then<Option<Bytes>>) {
         let (running, key) = (self.running, key.clone());
-        let subject = key.client.as_str().bytes().map(u64::from).sum();
-        self.outbox.push(subject, move |brokers, _| {
+        self.outbox.push(move |brokers, _| {
             if let Some(program) = brokers.program(running) {
                 program.inbox().ask_leader(&key, question, done);
             }
@@ -169,85 +211,7 @@ impl Surroundings for Ends {
         });
     }
 
-    fn kick(&self, _: &SessionKey, connection: ConnectionRef) {
-        let running = self.running;
-        self.outbox
-            .push(connection.generation.into(), move |brokers, world| {
-                brokers.close(world, running, connection.generation, Cause::TakenOver);
-                Ok(())
-            });
-    }
-}
-
-impl Owner for Ends {
-    fn push(&self, to: ConnectionRef, epoch: u64, deliveries: Vec<Delivery>) {
-        let running = self.running;
-        self.outbox
-            .push(to.generation.into(), move |brokers, world| {
-                brokers.pushed(world, running, to.generation, epoch, deliveries)
-            });
-    }
-}
-
-impl WillSender for Ends {
-    fn send(
-        &self,
-        tenant: Arc<Tenant>,
-        will: Will,
-        key: RoutingKey,
-        claim: WillClaim,
-        done: Then<bool>,
-    ) {
-        let running = self.running;
-        self.outbox.push(0, move |brokers, world| {
-            brokers.send_will(world, running, (tenant, will, key), claim, done)
-        });
-    }
-}
-
-/// The transient sessions of all nodes.
-impl Deliverer for Ends {
-    fn deliver(
-        &self,
-        publication: &Arc<Publication>,
-        matched: &Arc<Matched>,
-        _: &[Pick],
-        done: Then<Result<(), PublishError>>,
-    ) {
-        let (running, publication, matched) = (self.running, publication.clone(), matched.clone());
-        self.outbox.push(0, move |brokers, world| {
-            brokers.deliver_live(world, running, &publication, &matched.live, done)
-        });
-    }
-
-    fn admits(&self) -> bool {
-        true
-    }
-}
-
-/// The persistent sessions, until the process ends.
-pub(super) struct Stored(pub(super) Mutex<Option<Inbox>>);
-
-impl Deliverer for Stored {
-    fn deliver(
-        &self,
-        publication: &Arc<Publication>,
-        matched: &Arc<Matched>,
-        picks: &[Pick],
-        done: Then<Result<(), PublishError>>,
-    ) {
-        let inbox = self
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
-        match inbox {
-            Some(inbox) => Deliverer::deliver(&inbox, publication, matched, picks, done),
-            None => done(Err(PublishError::Refused)),
-        }
-    }
-
-    fn admits(&self) -> bool {
-        true
+    fn kick(&self, key: &SessionKey, connection: ConnectionRef) {
+        self.mailboxes.kick(key, connection);
     }
 }

@@ -3,14 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bifrust_model::Qos;
+use bifrust_mqtt_codec::Qos;
 use bifrust_sim_kv::Broken;
 
-use super::{Interest, Outcome, Record, refused};
-use crate::packet::{Filter, GROUPS, Published, WILLS};
+use super::{Interest, Outcome, Record, Sent, refused};
+use crate::brokers::is_transient;
+use crate::packet::{FIRST_MIXED, Filter, GROUPS, Published};
 
 /// Time after which all nodes know of a change of members, while there are no faults.
 const KNOWN_AFTER: Duration = Duration::from_millis(300);
+
+/// How long after its acknowledgement a message may be only in the memory of a node, on its way between transient
+/// members: during faults, and after them.
+const MOVES_FOR: (Duration, Duration) = (Duration::from_secs(25), Duration::from_secs(4));
 
 /// A client has joined or left a group, or, without a group, has connected or disconnected.
 pub(super) struct Change {
@@ -29,6 +34,16 @@ pub(super) struct Share {
     pub(super) got: BTreeSet<u8>,
     /// Whether no client has joined or left from its publish to its acknowledgement.
     is_certain: bool,
+    /// Clients that have got it, and from which it cannot move on: persistent ones, and those that got it with QoS 2.
+    keepers: BTreeSet<u8>,
+    /// Whether the node of a transient member has not confirmed it. That member may have it, and another one gets it.
+    is_in_doubt: bool,
+}
+
+impl Share {
+    fn is_lost(&self) -> bool {
+        !self.due.is_empty() && self.got.is_empty()
+    }
 }
 
 impl Record {
@@ -41,6 +56,8 @@ impl Record {
                 due: self.with(group, Interest::Held),
                 barred: self.with(group, Interest::None),
                 got: BTreeSet::new(),
+                keepers: BTreeSet::new(),
+                is_in_doubt: false,
                 is_certain: self.with(group, Interest::Unknown).is_empty(),
             };
             (group, share)
@@ -62,7 +79,27 @@ impl Record {
         open.filter_map(move |sent| sent.shares.get_mut(&group))
     }
 
+    /// A process has ended.
+    pub(crate) fn end_process(&mut self, now: Duration) {
+        self.ended_processes.push(now);
+    }
+
+    /// The node of a transient member has not confirmed a message.
+    pub(crate) fn doubt_member(&mut self, message: Published) {
+        let sent = self.messages.get_mut(&message).into_iter();
+        for share in sent.flat_map(|sent| sent.shares.values_mut()) {
+            share.is_in_doubt = true;
+        }
+    }
+
     pub(super) fn joining(&mut self, client: u8, group: Filter) {
+        if group.is_mixed() {
+            // Messages from before may still move.
+            let all = self.messages.values_mut();
+            for share in all.filter_map(|sent| sent.shares.get_mut(&group)) {
+                share.barred.remove(&client);
+            }
+        }
         for share in self.open_shares(group) {
             share.barred.remove(&client);
             share.is_certain = false;
@@ -85,9 +122,6 @@ impl Record {
         qos: Qos,
         is_repeated: bool,
     ) -> Result<(), Broken> {
-        if message.publisher >= WILLS {
-            return Ok(());
-        }
         let group = Filter::Group(group);
         let found = self.messages.get_mut(&message);
         let found = found.filter(|sent| sent.shares.contains_key(&group));
@@ -108,7 +142,15 @@ impl Record {
             return Err(("UNSUBACK takes effect", what));
         }
         let may_move = of_publish == Qos::AtLeastOnce && attempts > 1;
-        if !share.got.insert(client) {
+        if group.is_mixed() {
+            share.got.insert(client);
+            let keeps = qos == Qos::ExactlyOnce || !is_transient(client);
+            let is_again = keeps && !share.keepers.insert(client) && !is_repeated;
+            if (is_again || share.keepers.len() > 1) && attempts == 1 && !share.is_in_doubt {
+                let what = format!("clients {:?} got {message:?} from {group:?}", share.keepers);
+                return Err(("one member gets it", what));
+            }
+        } else if !share.got.insert(client) {
             if qos == Qos::ExactlyOnce || attempts == 1 && !is_repeated {
                 let what = format!("client {client} got {message:?} twice from {group:?}");
                 return Err(("exactly once", what));
@@ -123,11 +165,14 @@ impl Record {
     }
 
     /// Checks that groups have lost nothing.
-    pub(super) fn check_groups(&self) -> Result<(), Broken> {
+    pub(super) fn check_groups(&self, calm: Duration) -> Result<(), Broken> {
+        for group in (FIRST_MIXED..GROUPS).map(Filter::Group) {
+            self.check_mixed(group, calm)?;
+        }
         for (message, sent) in &self.messages {
             let is_acknowledged = sent.outcome == Some(Outcome::Acknowledged);
             let mut shares = sent.shares.iter().filter(|_| is_acknowledged);
-            let lost = shares.find(|(_, share)| !share.due.is_empty() && share.got.is_empty());
+            let lost = shares.find(|(group, share)| !group.is_mixed() && share.is_lost());
             if let Some((group, share)) = lost {
                 let what = format!(
                     "none of {:?} got {message:?} with {:?} from {group:?}",
@@ -135,6 +180,27 @@ impl Record {
                 );
                 return Err(("one member gets it", what));
             }
+        }
+        Ok(())
+    }
+
+    /// Checks that a group with transient members has reported as many drops as it has lost messages, apart from those
+    /// that may have ended with a process.
+    fn check_mixed(&self, group: Filter, calm: Duration) -> Result<(), Broken> {
+        let is_lost = |sent: &Sent| {
+            let (Some(share), Some(until)) = (sent.shares.get(&group), sent.until) else {
+                return false;
+            };
+            let latest = (until + MOVES_FOR.0).min(until.max(calm + MOVES_FOR.1) + MOVES_FOR.1);
+            let moves = sent.since..latest;
+            share.is_lost() && !self.ended_processes.iter().any(|at| moves.contains(at))
+        };
+        let lost = self.messages.iter().filter(|(_, sent)| is_lost(sent));
+        let lost: Vec<_> = lost.map(|(message, _)| message).collect();
+        let reported = self.group_drops.get(&group).copied().unwrap_or_default();
+        if lost.len() > reported {
+            let what = format!("{group:?} has reported {reported} drops, and lost {lost:?}");
+            return Err(("drops of groups are reported", what));
         }
         Ok(())
     }
@@ -148,7 +214,9 @@ impl Record {
         for (message, sent) in &self.messages {
             let is_within = sent.since >= since && sent.until.is_some_and(|end| end < until);
             let shares = (sent.shares.iter()).filter(|_| is_within && sent.attempts == 1);
-            for (group, share) in shares.filter(|(group, _)| group.is_ordered()) {
+            for (group, share) in
+                shares.filter(|(group, _)| group.is_ordered() && !group.is_mixed())
+            {
                 let Some(member) = share.got.first().filter(|_| share.is_certain) else {
                     continue;
                 };

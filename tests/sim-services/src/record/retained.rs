@@ -6,7 +6,7 @@ use std::time::Duration;
 use bifrust_sim_kv::Broken;
 
 use super::{Outcome, Record, Sent};
-use crate::packet::Published;
+use crate::packet::{Published, STATUS};
 
 #[derive(Default)]
 pub(super) struct Known {
@@ -98,6 +98,9 @@ impl Record {
         is_repeated: bool,
     ) -> Result<(), Broken> {
         let found = self.messages.get(&message);
+        if found.is_some_and(|sent| sent.topic == STATUS) {
+            return self.check_retained_status(client, message);
+        }
         let Some((sent, place)) = found.and_then(|sent| Some((sent, sent.place?))) else {
             let what = format!("client {client} got {message:?}, which has no RETAIN");
             return Err(("the simulator", what));

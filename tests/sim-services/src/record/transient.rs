@@ -11,7 +11,7 @@ use crate::packet::Published;
 const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
 
 impl Record {
-    /// When a message was published; `None` for a will.
+    /// When a message was published.
     pub(crate) fn since(&self, message: Published) -> Option<Duration> {
         self.messages.get(&message).map(|sent| sent.since)
     }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bifrust_dist::Dist;
 use bifrust_kv::Node;
-use bifrust_model::{Tenant, TenantNumber};
 use bifrust_plugin_api::{Events, NoMeters};
+use bifrust_registry::Registry;
 
 use crate::metrics::Metrics;
-use crate::server::{Chores, Reporting, Tenants};
+use crate::server::{Chores, Reporting};
 use crate::{Config, Inbox, OpenError};
 
 /// The service of a simulated node, without threads.
@@ -18,24 +18,21 @@ pub struct Service {
     chores: Chores,
 }
 
-struct OneTenant(Arc<Tenant>);
-
-impl Tenants for OneTenant {
-    fn tenant(&self, number: TenantNumber) -> Option<Arc<Tenant>> {
-        (number == self.0.number).then(|| self.0.clone())
-    }
-}
-
 impl Service {
-    /// Opens the sessions of a single tenant.
-    pub fn open(node: &Node, dist: Dist, tenant: Arc<Tenant>) -> Result<Self, OpenError> {
+    /// Opens the sessions. What tenants have stored is not counted, because that needs a thread.
+    pub fn open(
+        node: &Node,
+        dist: Dist,
+        registry: Registry,
+        events: Events,
+    ) -> Result<Self, OpenError> {
         let clock = node.clock().clone();
         let reporting = Reporting {
-            events: Events::new(Vec::new()),
+            events,
             metrics: Metrics::new(&NoMeters),
             usage: None,
         };
-        let (routes, tenants) = (Arc::new(dist), Arc::new(OneTenant(tenant)));
+        let (routes, tenants) = (Arc::new(dist), Arc::new(registry));
         let (inbox, chores) =
             Inbox::assemble(node, routes, tenants, clock, reporting, Config::default())?;
         Ok(Self { inbox, chores })

@@ -1,17 +1,15 @@
-//! The simulation finds each fault that is planted into the services.
-#![cfg(feature = "planted-faults")]
+//! The simulation finds each fault that is planted into the shards and services.
 
-use bifrust_kv::fault::{Fault, plant};
+use bifrust_kv::fault::Fault;
+use bifrust_sim_services::planted::{find, seeds_for};
 
-/// Seeds within which each has to be found.
+/// Seeds within which each has to be found. The first one finds it, unless the product or the simulator has changed.
 const SEEDS: usize = 150;
 
 fn is_found(fault: Fault) -> bool {
-    plant(Some(fault));
-    let mut seeds = bifrust_sim_services::seeds_for(fault).take(SEEDS);
-    let is_found = seeds.any(|seed| bifrust_sim_services::run(seed).is_err());
-    plant(None);
-    is_found
+    let found = find(fault, seeds_for(fault, None).take(SEEDS));
+    // Otherwise the seed has found something else.
+    found.is_some_and(|violation| bifrust_sim_services::run(violation.0.seed).is_ok())
 }
 
 #[test]
@@ -122,4 +120,14 @@ fn ordered_groups_that_change_the_member_are_found() {
 #[test]
 fn missing_copies_for_members_with_a_plain_subscription_are_found() {
     assert!(is_found(Fault::SecondCopiesRefused));
+}
+
+#[test]
+fn acknowledgements_of_shards_before_the_message_is_stored_are_found() {
+    assert!(is_found(Fault::AcknowledgedBeforeStored));
+}
+
+#[test]
+fn publishes_that_overtake_an_earlier_will_are_found() {
+    assert!(is_found(Fault::EarlierWillIgnored));
 }

@@ -1,0 +1,36 @@
+//! Searches for the seeds that find planted faults.
+
+use bifrust_kv::fault::{Fault, plant};
+
+use crate::operation::is_operated;
+use crate::{Violation, has_bursts, has_groups, is_narrow, run};
+
+/// A seed that finds the fault. Any change of the bytes or the times in a seed can outdate it, which only makes the
+/// search longer. `planted --from 0` prints new ones.
+fn known_seed(fault: Fault) -> u64 {
+    match fault {
+        Fault::SubackUnannounced => 3,
+        _ => 0,
+    }
+}
+
+/// The seeds that may find a fault, from `first` on, or from one that is known to find it.
+pub fn seeds_for(fault: Fault, first: Option<u64>) -> impl Iterator<Item = u64> {
+    let is_fitting = match fault {
+        Fault::PartsTogether | Fault::ChainsUnbroken => has_bursts,
+        Fault::ReleasedUnstored | Fault::RostersUnstored => is_operated,
+        Fault::PicksForgotten | Fault::OrderedGroupsMixed | Fault::SecondCopiesRefused => {
+            has_groups
+        }
+        _ => is_narrow,
+    };
+    (first.unwrap_or_else(|| known_seed(fault))..).filter(move |seed| is_fitting(*seed))
+}
+
+/// Runs seeds with a fault planted, until one of them fails.
+pub fn find(fault: Fault, mut seeds: impl Iterator<Item = u64>) -> Option<Violation> {
+    plant(Some(fault));
+    let found = seeds.find_map(|seed| run(seed).err());
+    plant(None);
+    found
+}

@@ -1,0 +1,41 @@
+//! The seeds that run in every test.
+
+use std::ops::Range;
+use std::process::Command;
+
+use bifrust_sim::seeds::Seen as _;
+use bifrust_sim_services::{Histogram, Tally, run};
+
+fn passed(seed: u64) -> Tally {
+    run(seed).unwrap_or_else(|violation| panic!("{violation}"))
+}
+
+fn find_nothing(seeds: Range<u64>) {
+    let mut seen = Histogram::default();
+    seeds.for_each(|seed| seen.add(&passed(seed)));
+    assert!(seen.is_telling(), "{seen}");
+}
+
+#[test]
+fn a_seed_gives_the_same_bytes_each_time() {
+    assert_eq!(passed(1), passed(1));
+}
+
+#[test]
+fn a_seed_gives_the_same_bytes_in_another_process() {
+    let mut replay = Command::new(env!("CARGO_BIN_EXE_bifrust-sim-services"));
+    let output = replay.args(["replay", "6"]).output().unwrap();
+    let printed = String::from_utf8(output.stdout).unwrap();
+    let expected = format!("nothing found; {:?}", passed(6));
+    assert_eq!(printed.lines().last(), Some(&*expected));
+}
+
+#[test]
+fn the_seeds_0_to_2_find_nothing() {
+    find_nothing(0..3);
+}
+
+#[test]
+fn the_seeds_3_to_5_find_nothing() {
+    find_nothing(3..6);
+}
