@@ -128,7 +128,6 @@ impl Shard {
             let released = move |result| Completion::Released(token, id, reason, result);
             let inbox = &self.edge.services.inbox;
             inbox.release_inbound(&reference, id, self.reply(seat, released));
-            self.watch_answers(seat);
             self.limit_reading(seat);
             return;
         }
@@ -174,7 +173,6 @@ impl Shard {
         }
         self.lend_buffer(seat.slot);
         let mut has_sent = false;
-        let mut is_waiting = false;
         while let Some(connection) = self.connection(seat) {
             let is_v5 = connection.is_v5();
             let Some(session) = connection.session() else {
@@ -182,7 +180,6 @@ impl Shard {
             };
             let client_packet_max = session.client_packet_max;
             let Some(answer) = session.acks.pop() else {
-                is_waiting = !session.acks.is_empty();
                 break;
             };
             if is_answered(&answer, is_v5) {
@@ -206,13 +203,11 @@ impl Shard {
                 self.time_acknowledgements(seat);
             }
         }
-        if is_waiting {
-            self.watch_answers(seat);
-        }
         self.limit_reading(seat);
     }
 
-    /// Stops reading while too many packets of the client are unanswered.
+    /// Limits the unanswered packets of a client: stops reading while they are too many, and watches the time that the
+    /// oldest one waits.
     pub(super) fn limit_reading(&mut self, seat: Seat) {
         let now_ms = self.now_ms;
         let Some(connection) = self.connection(seat) else {
@@ -222,13 +217,18 @@ impl Shard {
         let Some(session) = connection.session() else {
             return;
         };
-        let max = session.receive_max;
+        let (max, is_waiting) = (session.receive_max, !session.acks.is_empty());
         // v3 has no Receive Maximum that the client could exceed, so reading stops instead.
         let is_full = !is_v5 && session.inbound.unanswered() >= max.into();
-        if is_full || session.acks.len() > usize::from(max) + ANSWERS_EXTRA {
+        let is_full = is_full || session.acks.len() > usize::from(max) + ANSWERS_EXTRA;
+        let needs_timer = is_waiting && !connection.is_publish_timed;
+        if is_full {
             connection.pause(Pause::Window, now_ms);
         } else if connection.unpause(Pause::Window, now_ms) {
             self.wake(seat.slot);
+        }
+        if needs_timer {
+            self.watch_answers(seat);
         }
     }
 
