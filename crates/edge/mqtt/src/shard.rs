@@ -27,7 +27,7 @@ use std::cell::LazyCell;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use bifrust_dist::RouteCalls;
+use bifrust_dist::{Recent, RouteCalls};
 use bifrust_model::{ClientInfo, Event, EventKind, TenantNumber};
 use bifrust_plugin_api::{AuthError, Later};
 use bifrust_session_dict::ConnectionRef;
@@ -188,6 +188,11 @@ impl Shard {
         let strangers = Room::of(edge.config.max_queue_bytes / STRANGERS_PART);
         let stores = StoreLoad::new(edge.config.max_store_bytes);
         let results_max = edge.config.max_result_bytes;
+        let recent = match edge.host {
+            Host::Threads(_) => Recent::new(),
+            // Only cached topics form a series, so the keys of this table can change when bytes are written.
+            Host::Memory(_) => Recent::with_seed(rng.u64(..)),
+        };
         let spans = edge.services.exports.spans.clone();
         let spans = spans.map(|sink| Spans::new(sink, edge.time.clone(), rng.fork()));
         let mut shard = Self {
@@ -199,7 +204,7 @@ impl Shard {
             woken: VecDeque::new(),
             reading: None,
             post: mail::Post::default(),
-            subscriptions: Subscriptions::within(results_max),
+            subscriptions: Subscriptions::within(results_max, recent),
             route_calls,
             room,
             strangers,
@@ -598,6 +603,7 @@ mod tests {
     #[test]
     fn an_idle_connection_stays_small() {
         assert!(size_of::<Connection>() + size_of::<Session>() <= 448);
-        assert_eq!(size_of::<Option<Transport>>(), 48);
+        assert!(size_of::<Option<Transport>>() <= 48);
+        assert!(size_of::<Connection>() <= 216);
     }
 }

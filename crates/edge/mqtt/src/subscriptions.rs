@@ -142,13 +142,13 @@ pub(crate) struct Subscriptions {
 
 impl Default for Subscriptions {
     fn default() -> Self {
-        Self::within(RESULTS_MAX)
+        Self::within(RESULTS_MAX, Recent::new())
     }
 }
 
 impl Subscriptions {
-    /// No subscriptions, and a limit for the cache in bytes.
-    pub(crate) fn within(cache_bytes_max: usize) -> Self {
+    /// No subscriptions, and a limit for the cache in bytes. `recent` decides which topics get into the cache.
+    pub(crate) fn within(cache_bytes_max: usize, recent: Recent) -> Self {
         Self {
             filters: Slab::new(),
             by_text: Numbers::default(),
@@ -156,7 +156,7 @@ impl Subscriptions {
             hasher: RandomState::new(),
             tenants: HashMap::default(),
             cache: HashMap::default(),
-            recent: Recent::default(),
+            recent,
             members: HashMap::default(),
             cache_bytes: 0,
             cache_bytes_max,

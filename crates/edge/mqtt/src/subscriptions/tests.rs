@@ -203,7 +203,7 @@ fn a_filter_does_not_keep_its_packet() {
 
 #[test]
 fn results_are_bounded_by_their_bytes() {
-    let mut subscriptions = Subscriptions::within(10_000);
+    let mut subscriptions = Subscriptions::within(10_000, Recent::new());
     let held: Vec<_> = (0..100)
         .map(|n| {
             let topic = format!("topic/{n}");

@@ -1,6 +1,6 @@
 //! A test client that sends and checks packets.
 
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::num::NonZeroU16;
 use std::ops::RangeInclusive;
@@ -15,8 +15,8 @@ use bytes::BytesMut;
 /// Maximum time to wait for an expected packet.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-pub(crate) struct Client {
-    pub(crate) stream: TcpStream,
+pub(crate) struct Client<S = TcpStream> {
+    pub(crate) stream: S,
     version: Version,
     buffer: BytesMut,
 }
@@ -25,6 +25,12 @@ impl Client {
     pub(crate) fn new(stream: TcpStream, version: Version) -> Self {
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream.set_nodelay(true).unwrap();
+        Self::over(stream, version)
+    }
+}
+
+impl<S: Read + Write> Client<S> {
+    pub(crate) fn over(stream: S, version: Version) -> Self {
         Self {
             stream,
             version,
@@ -51,20 +57,25 @@ impl Client {
 
     /// The next packet; `None` at the end of the stream.
     pub(crate) fn try_read(&mut self) -> Option<Packet> {
+        self.read_arrived().expect("nothing came")
+    }
+
+    /// The same, but returns an error if the stream has nothing to read.
+    pub(crate) fn read_arrived(&mut self) -> io::Result<Option<Packet>> {
         loop {
             if let Some(frame) = peek(&self.buffer).unwrap()
                 && self.buffer.len() >= frame.total_len()
             {
                 let packet = self.buffer.split_to(frame.total_len());
                 let body = &packet[frame.header_len..];
-                return Some(decode(self.version, frame.first, body).unwrap());
+                return Ok(Some(decode(self.version, frame.first, body).unwrap()));
             }
             let mut chunk = [0; 65_536];
             match self.stream.read(&mut chunk) {
-                Ok(0) => return None,
+                Ok(0) => return Ok(None),
                 Ok(n) => self.buffer.extend_from_slice(&chunk[..n]),
-                Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => return None,
-                Err(error) => panic!("nothing came: {error}"),
+                Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return Ok(None),
+                Err(error) => return Err(error),
             }
         }
     }

@@ -10,6 +10,7 @@ mod keep_alive;
 mod leaving;
 mod limits;
 mod listening;
+mod memory;
 mod permission;
 mod persistent;
 mod protocol;

@@ -1,0 +1,11 @@
+//! Rules of MQTT on a node in memory: no socket, no sleep, and a time that the test sets.
+
+mod auth;
+mod connections;
+mod deliveries;
+mod node;
+mod providers;
+mod qos2;
+mod ranges;
+mod seeds;
+mod sessions;

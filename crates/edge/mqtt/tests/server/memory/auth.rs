@@ -1,0 +1,73 @@
+//! A provider of authentication and permissions that answers when the test says so.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bifrust_model::{ClientInfo, TenantName};
+use bifrust_plugin_api::{Access, Action, Answer, Auth, AuthAnswer, AuthRequest, Granted, Refusal};
+use tokio::sync::oneshot;
+
+pub(super) fn tenant() -> TenantName {
+    TenantName::new("default").unwrap()
+}
+
+/// Allows everything at once, until [`Provider::delay`].
+#[derive(Default)]
+pub(super) struct Provider {
+    is_late: AtomicBool,
+    /// The questions without an answer, oldest first.
+    asked: Mutex<Vec<oneshot::Sender<bool>>>,
+}
+
+impl Provider {
+    /// Lets further questions wait for [`Self::answer`].
+    pub(super) fn delay(&self) {
+        self.is_late.store(true, Ordering::Relaxed);
+    }
+
+    /// Allows further requests at once. The waiting ones go on waiting.
+    pub(super) fn stop_delaying(&self) {
+        self.is_late.store(false, Ordering::Relaxed);
+    }
+
+    /// Answers the waiting questions, and further ones at once. Returns how many answers were still awaited.
+    pub(super) fn answer(&self, is_allowed: bool) -> usize {
+        self.stop_delaying();
+        let asked = std::mem::take(&mut *self.asked.lock().unwrap());
+        let sent = asked.into_iter().map(|one| one.send(is_allowed));
+        sent.flatten().count()
+    }
+
+    pub(super) fn answer_oldest(&self, is_allowed: bool) {
+        let oldest = self.asked.lock().unwrap().remove(0);
+        oldest.send(is_allowed).unwrap();
+    }
+
+    fn ask<T: 'static>(&self, answer: fn(bool) -> T) -> Answer<T> {
+        if !self.is_late.load(Ordering::Relaxed) {
+            return Answer::Now(answer(true));
+        }
+        let (question, is_allowed) = oneshot::channel();
+        self.asked.lock().unwrap().push(question);
+        Answer::Later(Box::pin(async move { answer(is_allowed.await.unwrap()) }))
+    }
+}
+
+impl Auth for Provider {
+    fn authenticate(&self, request: AuthRequest) -> Answer<AuthAnswer> {
+        assert_ne!(request.client_id, "panic", "the provider has a bug");
+        self.ask(|is_allowed| {
+            let (tenant, user) = (tenant(), None);
+            let granted = is_allowed.then_some(Granted { tenant, user });
+            Ok(granted.ok_or(Refusal::NotAuthorized))
+        })
+    }
+
+    fn access(&self, _: &Arc<ClientInfo>, _: Action<'_>) -> Answer<Access> {
+        self.ask(Ok)
+    }
+
+    fn version(&self) -> u64 {
+        0
+    }
+}

@@ -1,0 +1,349 @@
+//! A node with the product's shards and services, all driven by the test's thread. Time stands still until the test
+//! lets it pass, and after each call the node has done all that it can do.
+
+use std::cell::RefCell;
+use std::io;
+use std::net::Ipv4Addr;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bifrust_dist::Dist;
+use bifrust_inbox::sim::Service;
+use bifrust_kv::Clock;
+use bifrust_kv::testing::SetClocks;
+use bifrust_model::{EventKind, Incarnation, NodeId, NodeRef, Settings, Tenant};
+use bifrust_mqtt::memory::{LateAnswers, Server, Socket};
+use bifrust_mqtt::{
+    Config, Diagnosis, Drain, Exports, Listener, ListenerKind, Mailboxes, Services,
+};
+use bifrust_mqtt_codec::{Connack, Connect, Packet, Version};
+use bifrust_plugin_api::{Events, NoMeters, NoRedirect, Unlimited};
+use bifrust_registry::{NodeLease, Registry};
+use bifrust_session_dict::Dict;
+use bifrust_usage::Usage;
+use bytes::Bytes;
+
+use super::auth::{self, Provider};
+use super::ranges::Ranges;
+
+/// The shards' timers fire at multiples of this many milliseconds.
+pub(super) const TICK_MS: u64 = 250;
+
+/// Milliseconds between two runs of the services' timers.
+const SERVICES_MS: u64 = 50;
+
+const THIS: NodeRef = NodeRef {
+    id: NodeId(1),
+    incarnation: Incarnation(1),
+};
+
+pub(super) type Client = crate::client::Client<Link>;
+
+pub(super) struct Node {
+    parts: Rc<RefCell<Parts>>,
+    pub(super) provider: Arc<Provider>,
+    pub(super) drain: Drain,
+    tenant: Arc<Tenant>,
+    events: Events,
+    cluster: Arc<Cluster>,
+}
+
+struct Parts {
+    server: Server,
+    ranges: Ranges,
+    dist: Dist,
+    sessions: Service,
+    cluster: Arc<Cluster>,
+    clocks: SetClocks,
+    now_ms: u64,
+    /// All bytes that clients have read.
+    received: Vec<u8>,
+}
+
+/// A cluster whose only member is this node.
+#[derive(Default)]
+struct Cluster {
+    is_cut_off: AtomicBool,
+    /// What the leader of the routes sends to its own node.
+    notices: Mutex<Vec<Bytes>>,
+}
+
+/// A client's connection to the node.
+pub(super) struct Link {
+    pub(super) socket: Socket,
+    parts: Rc<RefCell<Parts>>,
+}
+
+impl Node {
+    /// A node with two shards and the default config.
+    pub(super) fn start() -> Self {
+        Self::with(Config::default(), 0)
+    }
+
+    pub(super) fn with(mut config: Config, seed: u64) -> Self {
+        let clocks = SetClocks::at(1_700_000_000_000);
+        let clock = Clock::over(clocks.clone());
+        let mut ranges = Ranges::new(THIS, &clock);
+        let node = ranges.host.node();
+        let (registry, tenant) = open_registry(&mut ranges);
+        let dist = Dist::open(&node, THIS, &NoMeters).unwrap();
+        let events = Events::new(Vec::new());
+        let sessions =
+            Service::open(&node, dist.clone(), registry.clone(), events.clone()).unwrap();
+        let (provider, cluster) = (Arc::<Provider>::default(), Arc::<Cluster>::default());
+        let services = Services {
+            auth: provider.clone(),
+            acls: None,
+            balancer: Arc::new(NoRedirect),
+            quotas: Arc::new(Unlimited),
+            usage: Usage::new(registry.clone(), &NoMeters),
+            diagnosis: Diagnosis::new(registry.clone(), clock.clone()),
+            registry,
+            dict: Dict::new(),
+            dist: dist.clone(),
+            inbox: sessions.inbox.clone(),
+            retain: bifrust_retain::sim::open(&node).unwrap(),
+            clock,
+            events: events.clone(),
+            exports: Exports::default(),
+            meters: Arc::new(NoMeters),
+            node: THIS,
+            others: None,
+            lease: cluster.clone(),
+            drain: Drain::default(),
+        };
+        let (mailboxes, late) = (Mailboxes::new(2), LateAnswers::default());
+        services.dict.bind(mailboxes.clone());
+        dist.share(cluster.clone());
+        dist.bind(mailboxes.clone(), services.inbox.deliverer());
+        (services.inbox).bind(mailboxes.clone(), late.will_sender(services.clone()));
+        ranges.serve();
+        services.inbox.start();
+        let address = (Ipv4Addr::LOCALHOST, 1883).into();
+        config.listeners = vec![Listener::new(ListenerKind::Tcp, address)];
+        let drain = services.drain.clone();
+        let mut parts = Parts {
+            server: Server::start(config, services, mailboxes, late, seed, Duration::ZERO),
+            ranges,
+            dist,
+            sessions,
+            cluster: cluster.clone(),
+            clocks,
+            now_ms: 0,
+            received: Vec::new(),
+        };
+        // The node gets its lease on the routes. Tests begin at a tick.
+        parts.pass(4 * TICK_MS);
+        Self {
+            parts: Rc::new(RefCell::new(parts)),
+            provider,
+            drain,
+            tenant,
+            events,
+            cluster,
+        }
+    }
+
+    /// Lets this many milliseconds pass.
+    pub(super) fn pass(&self, ms: u64) {
+        self.parts.borrow_mut().pass(ms);
+    }
+
+    /// Lets this many milliseconds pass while the process does not run.
+    pub(super) fn stand_still(&self, ms: u64) {
+        self.parts.borrow_mut().advance(ms);
+    }
+
+    /// A connection without CONNECT, on which the node can write `room` bytes that the client has not read.
+    pub(super) fn open(&self, version: Version, room: usize) -> Client {
+        let peer = (Ipv4Addr::LOCALHOST, 50_000).into();
+        let socket = self.parts.borrow().server.connect(0, peer, room);
+        self.pass(0);
+        let parts = self.parts.clone();
+        Client::over(Link { socket, parts }, version)
+    }
+
+    /// Sends CONNECT, and does not wait for the answer.
+    pub(super) fn begin(&self, connect: Connect) -> Client {
+        let mut client = self.open(connect.version, 1 << 20);
+        client.send(&Packet::Connect(Box::new(connect)));
+        client
+    }
+
+    pub(super) fn connect(&self, connect: Connect) -> (Client, Connack) {
+        let mut client = self.begin(connect);
+        let connack = client.read_connack();
+        (client, connack)
+    }
+
+    /// An MQTT 5 client with a transient session and without keep alive.
+    pub(super) fn client(&self, id: &str) -> Client {
+        let mut connect = Connect::new(Version::V5, id.to_owned());
+        connect.keep_alive = 0;
+        self.connect(connect).0
+    }
+
+    /// Replaces the settings of the tenant.
+    pub(super) fn set(&self, settings: Settings) {
+        self.tenant.settings.store(Arc::new(settings));
+    }
+
+    /// While the disk stalls, no write becomes durable.
+    pub(super) fn stall_disk(&self, is_stalled: bool) {
+        self.parts.borrow_mut().ranges.is_disk_stalled = is_stalled;
+        self.pass(0);
+    }
+
+    /// Takes away the node's lease.
+    pub(super) fn cut_off(&self) {
+        self.cluster.is_cut_off.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn stop(&self, within: Duration) {
+        self.parts.borrow().server.stop(within);
+        self.pass(0);
+    }
+
+    pub(super) fn has_stopped(&self) -> bool {
+        self.parts.borrow().server.has_stopped()
+    }
+
+    pub(super) fn connections(&self) -> usize {
+        self.parts.borrow().server.connections()
+    }
+
+    pub(super) fn count(&self, kind: EventKind) -> u64 {
+        self.events.count(kind)
+    }
+
+    /// All bytes that clients have read.
+    pub(super) fn received(&self) -> Vec<u8> {
+        self.parts.borrow().received.clone()
+    }
+}
+
+fn open_registry(ranges: &mut Ranges) -> (Registry, Arc<Tenant>) {
+    let registry = bifrust_registry::sim::open(&ranges.host.node()).unwrap();
+    ranges.serve();
+    registry.tenant(&auth::tenant(), Box::new(drop));
+    while ranges.turn() {}
+    let tenant = registry.known(&auth::tenant()).unwrap();
+    (registry, tenant)
+}
+
+impl Parts {
+    fn pass(&mut self, ms: u64) {
+        let until_ms = self.now_ms + ms;
+        self.settle();
+        while self.now_ms < until_ms {
+            let turn_ms = self.server.next_turn().as_nanos().div_ceil(1_000_000);
+            let services_ms = (self.now_ms + 1).next_multiple_of(SERVICES_MS);
+            let next_ms = turn_ms.min(services_ms.min(until_ms).into()) as u64;
+            self.advance(next_ms - self.now_ms);
+            self.dist.renew_leases();
+            self.settle();
+        }
+    }
+
+    fn advance(&mut self, ms: u64) {
+        self.now_ms += ms;
+        self.clocks.pass(ms);
+    }
+
+    /// Runs until nothing is left to do at this time. The shards get only the turns that they ask for.
+    fn settle(&mut self) {
+        let now = Duration::from_millis(self.now_ms);
+        for _ in 0..100_000 {
+            self.sessions.begin_chores();
+            let is_due = self.server.next_turn() <= now;
+            if is_due {
+                self.server.turn(now);
+            }
+            let notices = std::mem::take(&mut *self.cluster.notices.lock().unwrap());
+            let has_notices = !notices.is_empty();
+            for notice in notices {
+                self.dist.handle_message(THIS, notice);
+            }
+            if !(self.ranges.turn() || is_due || has_notices) {
+                return;
+            }
+        }
+        panic!("the node never runs out of work");
+    }
+}
+
+impl NodeLease for Cluster {
+    fn is_held(&self) -> bool {
+        !self.is_cut_off.load(Ordering::Relaxed)
+    }
+}
+
+impl bifrust_dist::OtherNodes for Cluster {
+    fn send(&self, _: NodeRef, message: Bytes) {
+        self.notices.lock().unwrap().push(message);
+    }
+
+    fn tell_all(&self, _: Bytes) {}
+
+    fn is_up(&self, _: &NodeRef) -> bool {
+        true
+    }
+}
+
+impl io::Write for Link {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.socket.write(bytes);
+        self.parts.borrow_mut().settle();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl io::Read for Link {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut parts = self.parts.borrow_mut();
+        parts.settle();
+        let bytes = self.socket.read(buffer.len());
+        if bytes.is_empty() && !self.socket.has_ended() {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        parts.received.extend(&bytes);
+        buffer[..bytes.len()].copy_from_slice(&bytes);
+        Ok(bytes.len())
+    }
+}
+
+impl Client {
+    pub(super) fn read_connack(&mut self) -> Connack {
+        match self.read() {
+            Packet::Connack(connack) => connack,
+            other => panic!("{other:?} instead of CONNACK"),
+        }
+    }
+
+    /// Reads a message without acknowledging it.
+    pub(super) fn read_publish(&mut self) -> bifrust_mqtt_codec::Publish {
+        match self.read() {
+            Packet::Publish(publish) => publish,
+            other => panic!("{other:?} instead of PUBLISH"),
+        }
+    }
+
+    /// Checks, without sending anything, that the connection is open and nothing has arrived.
+    #[track_caller]
+    pub(super) fn expect_silence(&mut self) {
+        let read = self.read_arrived();
+        assert!(read.is_err(), "{read:?} instead of silence");
+    }
+
+    /// Breaks the connection, which the node notices at once.
+    pub(super) fn reset(self) {
+        self.stream.socket.reset();
+        self.stream.parts.borrow_mut().settle();
+    }
+}

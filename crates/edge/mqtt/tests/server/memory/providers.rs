@@ -1,0 +1,123 @@
+//! A provider that answers late, or never.
+
+use std::time::Duration;
+
+use bifrust_model::EventKind;
+use bifrust_mqtt::Config;
+use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
+
+use super::node::{Client, Node};
+use crate::client::{ack, willing};
+
+/// A client whose authentication is not answered yet.
+fn waiting(node: &Node) -> Client {
+    node.provider.delay();
+    node.begin(Connect::new(Version::V5, "device".to_owned()))
+}
+
+#[test]
+fn an_answer_in_the_last_millisecond_decides_the_connect() {
+    for (is_allowed, reason) in [
+        (true, ReasonCode::SUCCESS),
+        (false, ReasonCode::NOT_AUTHORIZED),
+    ] {
+        let node = Node::start();
+        let mut client = waiting(&node);
+        node.pass(4_999);
+        client.expect_silence();
+        assert_eq!(node.provider.answer(is_allowed), 1);
+        assert_eq!(client.read_connack().reason, reason);
+    }
+}
+
+#[test]
+fn a_connect_is_refused_after_exactly_the_auth_timeout() {
+    let node = Node::start();
+    node.pass(7); // The time limit does not wait for a tick.
+    let mut client = waiting(&node);
+    node.pass(4_999);
+    client.expect_silence();
+    node.pass(1);
+    assert_eq!(client.read_connack().reason, ReasonCode::UNSPECIFIED_ERROR);
+    assert_eq!(client.try_read(), None);
+    assert_eq!(node.provider.answer(true), 0, "the question is dropped");
+}
+
+#[test]
+fn the_answer_for_an_ended_connection_does_not_reach_the_next_one_in_its_slot() {
+    let config = Config {
+        auth_timeout: Duration::from_secs(60),
+        ..Config::default()
+    };
+    let node = Node::with(config, 0);
+    let mut first = waiting(&node);
+    node.pass(10_000);
+    assert_eq!(first.read_connack().reason, ReasonCode::SERVER_BUSY);
+    first.reset();
+    assert_eq!(node.connections(), 0);
+    let mut next = waiting(&node);
+    node.provider.answer_oldest(true);
+    next.expect_silence();
+    assert_eq!(node.provider.answer(false), 1);
+    assert_eq!(next.read_connack().reason, ReasonCode::NOT_AUTHORIZED);
+}
+
+#[test]
+fn publishes_keep_their_order_behind_a_late_permission() {
+    let node = Node::start();
+    let mut subscriber = node.client("subscriber");
+    subscriber.subscribe("#", Qos::AtMostOnce);
+    let mut publisher = node.client("publisher");
+    node.provider.delay();
+    publisher.publish("a", Qos::AtLeastOnce, 1, "first");
+    node.provider.stop_delaying();
+    publisher.publish("b", Qos::AtLeastOnce, 2, "second");
+    (node.client("other")).publish_acked("c", Qos::AtLeastOnce, 1, "not delayed");
+    subscriber.expect("c", "not delayed");
+    subscriber.expect_silence();
+    assert_eq!(node.provider.answer(true), 1);
+    subscriber.expect("a", "first");
+    subscriber.expect("b", "second");
+    assert_eq!(publisher.read(), Packet::Puback(ack(1)));
+    assert_eq!(publisher.read(), Packet::Puback(ack(2)));
+}
+
+#[test]
+fn a_publish_whose_permission_never_arrives_is_refused() {
+    let node = Node::start();
+    let mut subscriber = node.client("subscriber");
+    subscriber.subscribe("#", Qos::AtMostOnce);
+    let mut publisher = node.client("publisher");
+    node.provider.delay();
+    publisher.publish("t", Qos::AtLeastOnce, 1, "unchecked");
+    node.pass(4_999);
+    publisher.expect_silence();
+    node.pass(1);
+    let answer = publisher.read();
+    assert!(
+        matches!(&answer, Packet::Puback(ack) if ack.reason.is_error()),
+        "{answer:?}"
+    );
+    assert_eq!(node.count(EventKind::AccessControlError), 1);
+    subscriber.expect_silence();
+}
+
+#[test]
+fn a_will_that_is_forbidden_late_is_not_sent() {
+    let node = Node::start();
+    let mut watcher = node.client("watcher");
+    watcher.subscribe("will", Qos::AtMostOnce);
+    let (client, _) = node.connect(willing(Version::V5, "device", "will"));
+    node.provider.delay();
+    client.reset();
+    assert_eq!(node.provider.answer(false), 1);
+    node.pass(20_000);
+    watcher.expect_silence();
+    assert_eq!(node.count(EventKind::PubActionDisallow), 1);
+}
+
+#[test]
+#[should_panic(expected = "the provider has a bug")]
+fn a_panic_in_a_shard_reaches_the_caller() {
+    Node::start().begin(Connect::new(Version::V5, "panic".to_owned()));
+}

@@ -1,0 +1,106 @@
+//! QoS 2 in both directions, with repeated packets and across connections (guarantee C5).
+
+use bifrust_mqtt_codec::{Ack, Packet, Qos, ReasonCode, Version};
+
+use super::node::{Client, Node};
+use crate::client::{ack, publish, staying};
+
+fn repeated(id: u16, payload: &str) -> Packet {
+    let mut publish = publish("t", Qos::ExactlyOnce, id, payload);
+    publish.dup = true;
+    Packet::Publish(publish)
+}
+
+fn stay(node: &Node, id: &str) -> Client {
+    node.connect(staying(Version::V5, id)).0
+}
+
+#[test]
+fn a_repeated_publish_is_delivered_once_and_its_identifier_is_free_after_pubrel() {
+    let node = Node::start();
+    let mut subscriber = node.client("subscriber");
+    subscriber.subscribe("t", Qos::AtMostOnce);
+    for mut publisher in [node.client("transient"), stay(&node, "persistent")] {
+        publisher.publish("t", Qos::ExactlyOnce, 7, "first");
+        assert_eq!(publisher.read(), Packet::Pubrec(ack(7)));
+        publisher.send(&repeated(7, "first"));
+        assert_eq!(publisher.read(), Packet::Pubrec(ack(7)));
+        publisher.send(&Packet::Pubrel(ack(7)));
+        assert_eq!(publisher.read(), Packet::Pubcomp(ack(7)));
+        publisher.publish_acked("t", Qos::ExactlyOnce, 7, "second");
+        subscriber.expect("t", "first");
+        subscriber.expect("t", "second");
+        subscriber.expect_silence();
+    }
+}
+
+#[test]
+fn a_publish_that_is_repeated_on_the_next_connection_is_delivered_once() {
+    for has_pubrec in [true, false] {
+        let node = Node::start();
+        let mut subscriber = stay(&node, "subscriber");
+        subscriber.subscribe("t", Qos::ExactlyOnce);
+        let mut publisher = stay(&node, "publisher");
+        node.stall_disk(!has_pubrec);
+        publisher.publish("t", Qos::ExactlyOnce, 7, "once");
+        assert_eq!(publisher.read_arrived().is_ok(), has_pubrec);
+        publisher.reset();
+        node.stall_disk(false);
+        let mut publisher = stay(&node, "publisher");
+        publisher.send(&repeated(7, "once"));
+        assert_eq!(publisher.read(), Packet::Pubrec(ack(7)));
+        publisher.send(&Packet::Pubrel(ack(7)));
+        assert_eq!(publisher.read(), Packet::Pubcomp(ack(7)));
+        subscriber.expect("t", "once");
+        subscriber.expect_nothing();
+    }
+}
+
+#[test]
+fn pubrel_of_an_unknown_identifier_is_answered() {
+    let node = Node::start();
+    let mut client = stay(&node, "publisher");
+    client.send(&Packet::Pubrel(ack(7)));
+    let unknown = Ack::with_reason(ack(7).packet_id, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND);
+    assert_eq!(client.read(), Packet::Pubcomp(unknown));
+}
+
+#[test]
+fn each_connection_resumes_a_delivery_at_its_last_step() {
+    let node = Node::start();
+    let mut subscriber = stay(&node, "subscriber");
+    subscriber.subscribe("t", Qos::ExactlyOnce);
+    (node.client("publisher")).publish_acked("t", Qos::ExactlyOnce, 1, "once");
+    let first = subscriber.read_publish();
+    let answer = Ack::success(first.packet_id.unwrap());
+    assert!(!first.dup);
+    subscriber.reset();
+
+    let mut subscriber = stay(&node, "subscriber");
+    let again = subscriber.read_publish();
+    assert_eq!((again.dup, again.packet_id), (true, first.packet_id));
+    subscriber.send(&Packet::Pubrec(answer.clone()));
+    assert_eq!(subscriber.read(), Packet::Pubrel(answer.clone()));
+    subscriber.reset();
+
+    let mut subscriber = stay(&node, "subscriber");
+    assert_eq!(subscriber.read(), Packet::Pubrel(answer.clone()));
+    subscriber.send(&Packet::Pubcomp(answer));
+    subscriber.expect_silence();
+    subscriber.reset();
+
+    stay(&node, "subscriber").expect_silence();
+}
+
+#[test]
+fn pubrel_waits_until_the_pubrec_is_durable() {
+    let node = Node::start();
+    let mut subscriber = stay(&node, "subscriber");
+    subscriber.subscribe("t", Qos::ExactlyOnce);
+    (node.client("publisher")).publish_acked("t", Qos::ExactlyOnce, 1, "once");
+    node.stall_disk(true);
+    let id = subscriber.expect("t", "once").packet_id.unwrap();
+    subscriber.expect_silence();
+    node.stall_disk(false);
+    assert_eq!(subscriber.read(), Packet::Pubrel(Ack::success(id)));
+}

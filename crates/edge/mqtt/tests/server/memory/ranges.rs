@@ -1,0 +1,142 @@
+//! The ranges of a cluster with one node, driven by the test's thread.
+
+use std::time::Instant;
+
+use bifrust_kv::sender::Answer;
+use bifrust_kv::stream::{Mark, StreamId};
+use bifrust_kv::testing::host::{Host, Request, Want};
+use bifrust_kv::testing::{Asking, Leaders};
+use bifrust_kv::{Clock, Core, RangeId};
+use bifrust_model::NodeRef;
+use bifrust_storage::Store;
+
+const SERVICES: [&str; 4] = ["registry", "dist", "inbox", "retain"];
+
+pub(super) struct Ranges {
+    pub(super) host: Host,
+    this: NodeRef,
+    store: Store,
+    core: Core,
+    /// Number of commands so far.
+    commands: u64,
+    /// While set, no write becomes durable.
+    pub(super) is_disk_stalled: bool,
+    /// The last turn whose writes are not durable.
+    unsynced: Option<u64>,
+}
+
+impl Ranges {
+    pub(super) fn new(this: NodeRef, clock: &Clock) -> Self {
+        let keyspaces = [
+            bifrust_kv::keyspaces(),
+            bifrust_registry::keyspaces(),
+            bifrust_dist::keyspaces(),
+            bifrust_retain::keyspaces(),
+            bifrust_inbox::keyspaces(),
+        ];
+        let store = Store::memory(&keyspaces.concat());
+        for (range, service) in (1..).zip(SERVICES) {
+            let rows = Core::first_rows(RangeId(range), service, &[this.id]);
+            store.write_unsynced(rows).unwrap();
+        }
+        // No request is ever given up, so its deadline does not matter.
+        let now = Instant::now();
+        Self {
+            host: Host::new(this.id, clock.clone(), store.clone(), move || now),
+            this,
+            store,
+            core: Core::new(this.id, bifrust_kv::Config::default(), 0),
+            commands: 0,
+            is_disk_stalled: false,
+            unsynced: None,
+        }
+    }
+
+    /// Opens the replicas of the services that were opened since the last call, and waits until they lead.
+    pub(super) fn serve(&mut self) {
+        self.host.serve(&mut self.core, self.store.read()).unwrap();
+        let is_leading = |core: &Core, range| core.status(range).unwrap().is_leading;
+        for _ in 0..1_000 {
+            self.core.handle_tick();
+            while self.turn() {}
+            if self
+                .core
+                .ranges()
+                .all(|range| is_leading(&self.core, range))
+            {
+                return;
+            }
+        }
+        panic!("a range has no leader");
+    }
+
+    /// Carries out the requests of the services. Returns whether there was anything to do.
+    pub(super) fn turn(&mut self) -> bool {
+        let requests = self.host.take_requests();
+        let has_requests = !requests.is_empty();
+        for request in requests {
+            self.carry(request);
+        }
+        for range in self.host.take_arrivals() {
+            self.core.handle_arrivals(range);
+        }
+        if let Some(turn) = self.unsynced.take_if(|_| !self.is_disk_stalled) {
+            self.core.handle_synced(turn);
+        }
+        let has_work = self.core.has_work();
+        if has_work {
+            let mut work = self.core.turn(&self.store);
+            let batch = std::mem::take(&mut work.batch);
+            self.store.write_unsynced(batch).unwrap();
+            if work.needs_sync {
+                self.unsynced = Some(work.number);
+            }
+            work.finish();
+        }
+        self.host.answer_queries(self.store.read());
+        has_requests || has_work
+    }
+
+    fn carry(&mut self, request: Request) {
+        let (service, deadline, this) = (request.service, request.deadline, self.this);
+        match request.want {
+            Want::Execute { command, done } => {
+                self.commands += 1;
+                let mark = Mark {
+                    stream: StreamId(1),
+                    number: self.commands,
+                    after: 0,
+                };
+                let (range, _) = self.host.find(service, &command.keys.first).unwrap();
+                let commands = vec![(mark, command.keys, command.bytes)];
+                let done = move |mut answer: Answer<_>| done(answer.outcomes.remove(0));
+                self.host.execute(range, commands, Box::new(done));
+            }
+            Want::Ask {
+                key,
+                is_question,
+                query,
+                done,
+            } => {
+                let mut leaders = Leaders::default();
+                let mut asking = Asking::new(&leaders, key.clone(), false, deadline, deadline);
+                let done = Box::new(move |answer| {
+                    let answer = asking.handle_answer(&mut leaders, this.id, Some(answer));
+                    done(answer.ok_or(bifrust_kv::QueryError::Failed));
+                });
+                if is_question {
+                    self.host.call(service, &key, this, query, done);
+                } else {
+                    self.host.query(service, &key, query, done);
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Ranges {
+    fn drop(&mut self) {
+        self.host.close();
+        self.store.shutdown();
+    }
+}
