@@ -101,6 +101,7 @@ impl Program {
             outbox: Outbox::default(),
             neighbours: Arc::new(Mutex::new(Neighbours::new(node, nodes, time))),
             claims: Claims::default(),
+            kicks: Mutex::default(),
             mailboxes: Mailboxes::new(SHARDS),
         });
         let seed = rng.u64(..) ^ running.start;

@@ -221,6 +221,8 @@ impl Dict {
                 lost.extend(found.map(|connection| (key.clone(), connection)));
             }
         }
+        // Not in the order of a random hash, so that a simulation repeats itself.
+        lost.sort_by(|one, other| one.0.cmp(&other.0));
         for (key, connection) in lost {
             self.release_here(&key, connection);
         }
@@ -235,22 +237,19 @@ impl Dict {
             .iter()
             .map(|shard| std::mem::take(&mut *lock(shard)));
         let forgotten: Vec<Owners> = forgotten.collect();
-        for owner in forgotten.into_iter().flat_map(Owners::into_values) {
-            leave_undecided(owner.next);
-        }
+        let owners = forgotten.into_iter().flat_map(Owners::into_values);
+        leave_all_undecided(owners.filter_map(|owner| Some(*owner.next?)).collect());
     }
 
     /// Another node decides about some sessions from now on. All waiting claims end as [`Claim::Undecided`], and have to
     /// be repeated: an owner may release its session to the other node, which does not know them.
     pub fn forget_waiting(&self) {
+        let mut waiting = Vec::new();
         for shard in &self.0.shards {
             let mut owners = lock(shard);
-            let waiting: Vec<_> = (owners.values_mut())
-                .filter_map(|owner| owner.next.take())
-                .collect();
-            drop(owners);
-            waiting.into_iter().map(Some).for_each(leave_undecided);
+            waiting.extend((owners.values_mut()).filter_map(|owner| Some(*owner.next.take()?)));
         }
+        leave_all_undecided(waiting);
     }
 
     /// Records an owner that another node had accepted before this one decided. If two connections own the session,
@@ -372,11 +371,15 @@ fn lock(shard: &Mutex<Owners>) -> MutexGuard<'_, Owners> {
     shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Answers a claim and the one behind it.
-fn leave_undecided(mut waiting: Option<Box<Claimant>>) {
-    while let Some(claimant) = waiting {
-        (claimant.done)(Claim::Undecided);
-        waiting = claimant.newest;
+/// Answers claims, the oldest first, and the ones behind them.
+fn leave_all_undecided(mut claimants: Vec<Claimant>) {
+    claimants.sort_unstable_by_key(|claimant| (claimant.stamp, claimant.connection.node));
+    for first in claimants {
+        let mut waiting = Some(first);
+        while let Some(claimant) = waiting {
+            (claimant.done)(Claim::Undecided);
+            waiting = claimant.newest.map(|newest| *newest);
+        }
     }
 }
 

@@ -25,6 +25,8 @@ pub(super) struct Ends {
     pub(super) neighbours: Arc<Mutex<Neighbours>>,
     pub(super) claims: Claims,
     pub(super) mailboxes: Arc<Mailboxes>,
+    /// Connections that have to release their sessions, until the current event ends.
+    pub(super) kicks: Mutex<Vec<(SessionKey, ConnectionRef)>>,
 }
 
 impl Ends {
@@ -44,6 +46,20 @@ impl Ends {
         let others = self.neighbours().known();
         for other in others {
             self.tell(other, message.clone());
+        }
+    }
+
+    /// Sends the kicks in the order of their sessions: nodes name their owners to a new leader in that of a random hash.
+    fn send_kicks(&self) {
+        let mut kicks =
+            std::mem::take(&mut *self.kicks.lock().unwrap_or_else(PoisonError::into_inner));
+        kicks.sort_by_key(|(key, it)| (key.clone(), it.node, it.shard, it.generation));
+        for (key, connection) in kicks {
+            if connection.node == node_ref(self.running) {
+                self.claims.kick_here(&key, connection);
+            } else {
+                self.tell_owner("kicks", Message::Kick, &key, connection);
+            }
         }
     }
 
@@ -169,11 +185,16 @@ impl bifrust_inbox::OtherNodes for Ends {
 
 impl Connections for Ends {
     fn kick(&self, key: &SessionKey, connection: ConnectionRef) -> bool {
-        if connection.node != node_ref(self.running) {
-            return self.tell_owner("kicks", Message::Kick, key, connection);
-        }
-        self.claims.kick_here(key, connection);
-        true
+        let mut kicks = self.kicks.lock().unwrap_or_else(PoisonError::into_inner);
+        kicks.push((key.clone(), connection));
+        let running = self.running;
+        self.outbox.push(move |brokers, _| {
+            if let Some(program) = brokers.program(running) {
+                program.ends.send_kicks();
+            }
+            Ok(())
+        });
+        self.neighbours().is_live(connection.node)
     }
 
     fn check(&self, key: &SessionKey, connection: ConnectionRef) -> bool {

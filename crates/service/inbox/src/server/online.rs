@@ -86,6 +86,8 @@ impl Online {
                 }
             }
         }
+        // Not in the order of a random hash, so that a simulation repeats itself.
+        connections.sort_unstable_by_key(|(owner, _)| (owner.shard, owner.slot, owner.generation));
         connections
     }
 
