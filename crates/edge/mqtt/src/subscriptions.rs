@@ -50,9 +50,6 @@ pub(crate) fn matching(filters: &[TopicFilter], topic: &str) -> Vec<usize> {
 /// Bytes that a cached result needs in addition to its topic and its sessions.
 const RESULT_BYTES: usize = 224;
 
-/// Default limit of the cache in bytes.
-const RESULTS_MAX: usize = 16 << 20;
-
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Key {
     tenant: TenantNumber,
@@ -140,9 +137,10 @@ pub(crate) struct Subscriptions {
     cache_bytes_max: usize,
 }
 
+#[cfg(test)]
 impl Default for Subscriptions {
     fn default() -> Self {
-        Self::within(RESULTS_MAX, Recent::new())
+        Self::within(crate::Config::default().max_result_bytes, Recent::new())
     }
 }
 
