@@ -239,8 +239,7 @@ impl KeyedPicks {
                 None => groups.push(Group::new(filter.clone(), vec![member])),
             }
         }
-        let others = Matched::new(matched.live.clone(), matched.inboxes.clone());
-        Arc::new(others.with_groups(groups))
+        regrouped(matched, groups)
     }
 
     /// All picks, in the form to be stored.
@@ -261,6 +260,13 @@ fn merge(before: &Matched, later: &Matched) -> Arc<Matched> {
     let is_new = |filter: &TopicFilter| before.groups.iter().all(|group| group.filter != *filter);
     let new = later.groups.iter().filter(|group| is_new(&group.filter));
     groups.extend(new.cloned());
-    let merged = Matched::new(later.live.clone(), later.inboxes.clone());
-    Arc::new(merged.with_groups(groups))
+    regrouped(later, groups)
+}
+
+/// The same receivers with other groups, for one publish. It is stale from the start, because the cache does not know it
+/// and would never mark it: a connection that kept it for its next publishes would miss all later subscriptions.
+fn regrouped(matched: &Matched, groups: Vec<Group>) -> Arc<Matched> {
+    let copy = Matched::new(matched.live.clone(), matched.inboxes.clone()).with_groups(groups);
+    copy.set_stale();
+    Arc::new(copy)
 }

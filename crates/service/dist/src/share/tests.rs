@@ -172,6 +172,26 @@ fn a_retry_goes_to_the_last_member_of_a_group_that_has_ended() {
     assert_eq!(ids(&picks), [inbox(1)]);
 }
 
+#[test]
+fn a_match_that_the_cache_does_not_know_is_never_kept_for_later_publishes() {
+    let publisher = ClientId::new("p").unwrap();
+    let is_stale = |picks: &KeyedPicks| picks.targets().unwrap().0.is_stale();
+    let bed = Bed::new("$share/g/a", &[(false, true)]);
+    let mut picks = KeyedPicks::default();
+    picks.extend(&matched(vec![bed.group.clone()]), &publisher, 1, 9);
+    assert!(!is_stale(&picks), "the cache's own match");
+    picks.extend(&matched(vec![bed.group.clone()]), &publisher, 1, 9);
+    assert!(is_stale(&picks), "merged from two matches");
+
+    let mut picks = KeyedPicks::resume(vec![StoredPick {
+        filter: bed.group.filter,
+        member: inbox(1),
+        options: Some(SubscriptionOptions::default()),
+    }]);
+    picks.extend(&matched(Vec::new()), &publisher, 1, 9);
+    assert!(is_stale(&picks), "with a former member");
+}
+
 fn scopes() -> impl Strategy<Value = &'static str> {
     prop_oneof![Just("$share/g/a"), Just("$oshare/g/a")]
 }
