@@ -313,7 +313,13 @@ impl Shard {
             member: 0,
         }];
         let edge = self.edge.clone();
-        let publication = shared.publication.clone();
+        // The publisher does not repeat this copy. With its key, a queue that has the message for another subscription
+        // would refuse it as a repetition; with its chain, it would fail or hold up the publisher's later messages.
+        let publication = Arc::new(Publication {
+            key: None,
+            chain: None,
+            ..Publication::clone(&shared.publication)
+        });
         let (mailboxes, shard) = (edge.mailboxes.clone(), usize::from(self.id));
         let done = Box::new(move |result: Result<(), PublishError>| {
             if let Err(error) = result {

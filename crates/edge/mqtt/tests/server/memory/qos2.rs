@@ -104,3 +104,22 @@ fn pubrel_waits_until_the_pubrec_is_durable() {
     node.stall_disk(false);
     assert_eq!(subscriber.read(), Packet::Pubrel(Ack::success(id)));
 }
+
+#[test]
+fn a_message_that_moves_to_a_persistent_member_is_not_taken_for_a_repetition() {
+    let node = Node::start();
+    let mut away = stay(&node, "persistent");
+    away.subscribe("t", Qos::AtLeastOnce);
+    away.subscribe("$share/g/t", Qos::AtLeastOnce);
+    away.reset();
+    let mut member = node.client("transient");
+    member.subscribe("$share/g/t", Qos::AtLeastOnce);
+    stay(&node, "publisher").publish_acked("t", Qos::ExactlyOnce, 1, "moves");
+    member.read_publish();
+    member.reset();
+    // One copy for the plain subscription, and one for the group.
+    let mut back = stay(&node, "persistent");
+    back.expect("t", "moves");
+    back.expect("t", "moves");
+    back.expect_silence();
+}
