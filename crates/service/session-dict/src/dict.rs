@@ -76,6 +76,15 @@ struct Owner {
 }
 
 impl Owner {
+    /// The claim of this connection, if it waits for the session.
+    fn waiting(&mut self, connection: ConnectionRef) -> Option<&mut Claimant> {
+        let next = self.next.as_deref_mut()?;
+        if next.connection == connection {
+            return Some(next);
+        }
+        (next.newest.as_deref_mut()).filter(|newest| newest.connection == connection)
+    }
+
     /// Whether a claim with this stamp has arrived later than a newer one.
     fn has_newer(&self, stamp: Hlc) -> bool {
         let next = self.next.as_deref();
@@ -124,7 +133,8 @@ enum Turn {
     },
     Kick {
         owner: ConnectionRef,
-        superseded: Option<Box<Claimant>>,
+        /// The claim whose place the new one has taken, and its answer.
+        replaced: Option<(Then<Claim>, Claim)>,
     },
     /// The claimant owns the session now. If another claim waits, the new owner is kicked at once.
     Grant {
@@ -309,9 +319,9 @@ impl Dict {
                 }
                 done(Claim::OtherUser);
             }
-            Turn::Kick { owner, superseded } => {
-                if let Some(claimant) = superseded {
-                    (claimant.done)(Claim::Superseded);
+            Turn::Kick { owner, replaced } => {
+                if let Some((done, claim)) = replaced {
+                    done(claim);
                 }
                 self.kick(key, owner);
             }
@@ -408,6 +418,13 @@ fn enter(
     if entry.connection == claimant.connection {
         return Turn::Answer(claimant.done, Claim::Granted { took_over: false });
     }
+    let owner = entry.connection;
+    // A node repeats a claim that has no answer in time. Behind itself, the claim would kick its own connection.
+    if let Some(waiting) = entry.waiting(claimant.connection) {
+        let earlier = std::mem::replace(&mut waiting.done, claimant.done);
+        let replaced = Some((earlier, Claim::Undecided));
+        return Turn::Kick { owner, replaced };
+    }
     if claimant.only_if_free || entry.has_newer(claimant.stamp) {
         return Turn::Answer(claimant.done, Claim::Superseded);
     }
@@ -415,10 +432,9 @@ fn enter(
         Some(next) => &mut next.newest,
         none => none,
     };
-    Turn::Kick {
-        owner: entry.connection,
-        superseded: place.replace(Box::new(claimant)),
-    }
+    let superseded = place.replace(Box::new(claimant));
+    let replaced = superseded.map(|older| (older.done, Claim::Superseded));
+    Turn::Kick { owner, replaced }
 }
 
 fn leave(owners: &mut Owners, key: &SessionKey, me: ConnectionRef) -> Turn {

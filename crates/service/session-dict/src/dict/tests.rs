@@ -101,6 +101,27 @@ const FIRST: Claim = Claim::Granted { took_over: false };
 const TAKEN_OVER: Claim = Claim::Granted { took_over: true };
 
 #[test]
+fn a_repeated_claim_keeps_its_place_and_does_not_kick_its_own_connection() {
+    let bed = Bed::new();
+    for slot in [1, 2, 2] {
+        bed.claim(slot, None);
+    }
+    bed.release(1);
+    let answers = [(1, FIRST), (2, Claim::Undecided), (2, TAKEN_OVER)];
+    assert_eq!(bed.claims(), answers);
+    assert_eq!(bed.kicked(), [1, 1]);
+
+    for slot in [3, 4, 3, 4] {
+        bed.claim(slot, None);
+    }
+    assert_eq!(bed.claims(), [(3, Claim::Undecided), (4, Claim::Undecided)]);
+    bed.release(2);
+    bed.release(3);
+    assert_eq!(bed.claims(), [(3, TAKEN_OVER), (4, TAKEN_OVER)]);
+    assert_eq!(bed.kicked(), [2, 2, 2, 2, 3]);
+}
+
+#[test]
 fn a_claim_of_free_sessions_only_kicks_nobody() {
     let bed = Bed::new();
     bed.claim(1, None);
