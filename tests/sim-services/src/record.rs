@@ -14,6 +14,7 @@
 //! | ordered groups keep the member | the messages of a publisher go to the same member while none joins, leaves, connects or disconnects (C6) |
 //! | sessions stay | a client finds its session on every node (C4, C9) |
 //! | a session has one connection | without faults, the older connection is closed before the newer one gets CONNACK (C4) |
+//! | the newest connection keeps the session | a CONNECT that had its claim long before does not take the session back (C4) |
 //! | sessions belong to their users | another user never gets a stored session, whatever fails meanwhile (C4, C8) |
 //! | only what is permitted happens | a wrong password never gets in, and a publish is neither acknowledged nor delivered if its permission is refused, fails or never comes (C8) |
 //! | refusals are reported | each reason code that refuses a CONNECT or a PUBLISH, or ends a connection, has an event (C7) |
@@ -40,6 +41,7 @@ use crate::packet::{Filter, Publish, Published, STATUS};
 mod groups;
 mod reports;
 mod retained;
+mod takeovers;
 mod transient;
 mod wills;
 
@@ -52,6 +54,7 @@ pub(crate) struct Record {
     open: BTreeSet<Published>,
     interests: BTreeMap<(u8, Filter), Interest>,
     wills: wills::Known,
+    claims: takeovers::Claims,
     /// First deliveries by subscriber, number of its ended sessions, publisher, subscription and QoS.
     orders: BTreeMap<(u8, u32, u8, Filter, Qos), Vec<Published>>,
     /// Number of transient sessions of a client that have ended.

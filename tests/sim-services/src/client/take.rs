@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bifrust_mqtt_codec::Qos;
+use bifrust_mqtt_codec::{Qos, ReasonCode};
 use bifrust_sim_kv::{Broken, World};
 
 use crate::brokers::Brokers;
@@ -29,6 +29,9 @@ impl Brokers {
             }
             ToClient::NotConnected(reason) | ToClient::Disconnect(reason) => {
                 self.record.check_reported(client, number, reason)?;
+                if reason == ReasonCode::SESSION_TAKEN_OVER {
+                    (self.record).check_takeover(client, link.since, world.now())?;
+                }
                 self.end_link(world, client, End::Lost, Duration::ZERO)?;
             }
             ToClient::Closed => self.end_link(world, client, End::Lost, Duration::ZERO)?,

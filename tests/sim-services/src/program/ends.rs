@@ -224,6 +224,24 @@ impl Surroundings for Ends {
 
     fn ask_leader(&self, key: &SessionKey, question: Bytes, done: Then<Option<Bytes>>) {
         let (running, key) = (self.running, key.clone());
+        let done = match Question::decode(question.clone()) {
+            Ok(Question::Claim { connection, .. }) => {
+                let (outbox, client) = (self.outbox.clone(), key.client.clone());
+                let note = move || {
+                    let client = client.clone();
+                    outbox.push(move |brokers, world| {
+                        brokers.record.claim(&client, connection, world.now());
+                        Ok(())
+                    });
+                };
+                note();
+                Box::new(move |answer: Option<Bytes>| {
+                    answer.iter().for_each(|_| note());
+                    done(answer);
+                })
+            }
+            _ => done,
+        };
         self.outbox.push(move |brokers, _| {
             if let Some(program) = brokers.program(running) {
                 program.inbox().ask_leader(&key, question, done);
