@@ -277,6 +277,7 @@ impl Sharing {
             }
             self.catch_up(back);
             self.ask_for_members(back);
+            self.ask_for_owners(back);
         }
         self.close_channels();
         let nodes: Vec<_> = live.into_iter().map(|(node, _)| node).collect();

@@ -5,7 +5,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use bifrust_model::NodeRef;
 use bytes::Bytes;
 
-use super::messages::{MEMBERS_WANTED, MISSED};
+use super::messages::{LEADS, MEMBERS_WANTED, MISSED};
 use super::{HashSet, Sharing};
 
 impl Sharing {
@@ -32,6 +32,16 @@ impl Sharing {
         if let Some(address) = self.live_address(back) {
             let done = Box::new(|()| ());
             self.ask((back, address), MEMBERS_WANTED, Bytes::new(), None, done);
+        }
+    }
+
+    /// Asks a node that is back which sessions its connections own, as a new leader does. This node has released them,
+    /// and would not close these connections when their clients connect again (guarantee C4).
+    pub(super) fn ask_for_owners(&self, back: NodeRef) {
+        let has_led = (self.services.get()).is_some_and(|services| services.inbox.has_led());
+        if let Some(address) = self.live_address(back).filter(|_| has_led) {
+            let done = Box::new(|()| ());
+            self.ask((back, address), LEADS, Bytes::new(), None, done);
         }
     }
 
