@@ -80,6 +80,8 @@ pub(crate) enum By {
 /// All brokers and clients.
 pub(crate) struct Brokers {
     pub(crate) seed: u64,
+    /// The time before which no node is cut off because of a claim.
+    pub(crate) next_cut_off: Duration,
     /// Nanoseconds since the beginning.
     time: Arc<AtomicU64>,
     /// The instant that stands for the beginning.
@@ -102,6 +104,7 @@ impl Brokers {
     pub(crate) fn new(seed: u64, nodes: usize, tally: Arc<Mutex<Tally>>) -> Self {
         Self {
             seed,
+            next_cut_off: Duration::from_secs(3),
             time: Arc::default(),
             zero: Instant::now(),
             // The services only ask it whether the disk has room.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bifrust_mqtt_codec::{Qos, Version};
 use bifrust_sim_kv::{Broken, Running, World};
 
+use crate::absences::has_standstills;
 use crate::brokers::{Brokers, By, PERSISTENT, is_transient, version};
 use crate::packet::{
     FIRST_MIXED, Filter, GROUPS, PLACES, Publish, Published, STATUS, TOPICS, ToBroker,
@@ -119,6 +120,11 @@ impl Client {
         Ok(())
     }
 
+    /// Whether the client waits for a CONNACK of this process.
+    pub(crate) fn is_connecting_to(&self, running: Running) -> bool {
+        (self.link).is_some_and(|link| link.running == running && !link.is_open)
+    }
+
     fn is_tired(&self, now: Duration) -> bool {
         let open = self.open.front().map(|open| open.since);
         let request = self.request.map(|request| request.since);
@@ -164,7 +170,8 @@ impl Brokers {
             return Ok(());
         }
         // Then the first message after the standstill is one that follows a subscription.
-        if crate::is_narrow(self.seed) && world.is_paused(link.running.node) {
+        let waits = crate::is_narrow(self.seed) || has_standstills(self.seed);
+        if waits && world.is_paused(link.running.node) {
             return Ok(());
         }
         if WATCHERS.contains(&client) && !found.watches && found.request.is_none() {
@@ -252,7 +259,8 @@ impl Brokers {
     fn probe(&mut self, world: &mut World, topic: u8) {
         for client in 0..PERSISTENT {
             let found = &self.clients[usize::from(client)];
-            let is_open = found.link.is_some_and(|link| link.is_open);
+            let is_open = (found.link)
+                .is_some_and(|link| link.is_open && !self.is_too_early(world, link.running.node));
             let has_room = is_open && found.open.len() < WITH_PROBES_MAX;
             let is_quiet = world.now() >= world.plan().quiet;
             if has_room && !is_quiet && world.random().u8(0..3) == 0 {

@@ -9,6 +9,7 @@
 //! The shards, the services, their coprocessors and the replicas are the product's own code. `record.rs` lists what must
 //! hold.
 
+mod absences;
 mod auth;
 mod brokers;
 mod client;
@@ -114,6 +115,7 @@ pub fn plan(seed: u64) -> Plan {
     let crash = last + Duration::from_millis(rng.u64(200..500));
     add(crash, 0, Fault::Crash(rng.usize(0..plan.nodes)));
     plan.end += Duration::from_secs(8);
+    absences::add_to(&mut plan, seed);
     plan
 }
 

@@ -327,7 +327,12 @@ impl Brokers {
         if changed.has_changed {
             program.handle_topology();
         }
+        let has_led = program.inbox().has_led();
         for back in changed.back {
+            if has_led {
+                // Asks for the owners of sessions, which this node has released.
+                self.tell(world, running, back, Message::Leads);
+            }
             self.tell(world, running, back, Message::MembersWanted);
             self.catch_up(world, running, back);
         }

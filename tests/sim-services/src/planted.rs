@@ -2,6 +2,7 @@
 
 use bifrust_kv::fault::{Fault, plant};
 
+use crate::absences::{has_late_connects, has_outages, has_standstills};
 use crate::operation::is_operated;
 use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 
@@ -9,15 +10,26 @@ use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 /// search longer. `planted --from 0` prints new ones.
 fn known_seed(fault: Fault) -> u64 {
     match fault {
-        Fault::SubackUnannounced => 3,
-        _ => 0,
+        Fault::LeasesForgotten => 7,
+        Fault::OwnersUnfenced => 47,
+        Fault::InsertsUndivided => 11,
+        Fault::PartsTogether => 30,
+        Fault::InsertsUnconfirmed => 15,
+        Fault::RetainedOvertaken => 23,
+        Fault::RostersUnstored => 25,
+        Fault::PushesForgotten => 323,
+        Fault::PicksForgotten => 2,
+        _ => 0, // The first fitting seed.
     }
 }
 
 /// The seeds that may find a fault, from `first` on, or from one that is known to find it.
 pub fn seeds_for(fault: Fault, first: Option<u64>) -> impl Iterator<Item = u64> {
     let is_fitting = match fault {
-        Fault::PartsTogether | Fault::ChainsUnbroken => has_bursts,
+        Fault::LeasesNeverEnd => has_standstills,
+        Fault::LateAttachesAccepted => has_late_connects,
+        Fault::ChainsUnbroken => has_outages,
+        Fault::PartsTogether => has_bursts,
         Fault::ReleasedUnstored | Fault::RostersUnstored => is_operated,
         Fault::PicksForgotten | Fault::OrderedGroupsMixed | Fault::SecondCopiesRefused => {
             has_groups

@@ -21,7 +21,7 @@
 //! | a tenant has one number | all nodes give a tenant the same number, and no other tenant has it |
 //! | wills are sent when they are due | a connection that is lost has its will; not so after a DISCONNECT without faults, or if the client is back within the delay (C10) |
 //! | wills precede later publishes | a subscriber gets a will before the "online" of the client's later connections, and the will does not replace it as the retained message (C10) |
-//! | a will is sent by one node | while a node that has sent a will runs, no other node sends it, unless it has not reached that for 15 s or the client has waited there for the will |
+//! | a will is sent by one node | while a node that has sent a will runs, no other node sends it, unless it has not reached that for 15 s or the client has waited for the will on another node |
 //! | a will is sent once | a will that is sent again has the same key, by which sessions know it |
 //! | retained messages arrive | a subscriber that asks for retained messages gets the last one of each topic, or a newer one (C3) |
 //! | retained messages keep their place | after a live message, no older retained one of its topic arrives on the same connection (C3) |

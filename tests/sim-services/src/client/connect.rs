@@ -8,6 +8,7 @@ use bifrust_mqtt_codec::{Qos, Version};
 use bifrust_sim_kv::{Broken, Running, World};
 
 use super::{BUSY_END, Link, PATIENCE, PUBLISHES_MAX};
+use crate::absences::has_standstills;
 use crate::brokers::{Brokers, By, PERSISTENT, is_transient, version};
 use crate::packet::{Connect, Publish, Published, STATUS, TOPICS, ToBroker, User, retains_status};
 use crate::program::place;
@@ -37,6 +38,10 @@ impl Brokers {
         let Some(running) = self.any_process(world) else {
             return;
         };
+        // Otherwise most clients would soon wait for that node, and few would subscribe.
+        if has_standstills(self.seed) && world.is_paused(running.node) {
+            return;
+        }
         let (is_v5, rng) = (version(client) == Version::V5, world.random());
         let connect = Connect {
             user: User::Owner,

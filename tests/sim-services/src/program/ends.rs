@@ -227,16 +227,19 @@ impl Surroundings for Ends {
         let done = match Question::decode(question.clone()) {
             Ok(Question::Claim { connection, .. }) => {
                 let (outbox, client) = (self.outbox.clone(), key.client.clone());
-                let note = move || {
+                let note = move |is_answer| {
                     let client = client.clone();
                     outbox.push(move |brokers, world| {
                         brokers.record.claim(&client, connection, world.now());
+                        if is_answer {
+                            brokers.cut_off_after_claim(world, running, client.as_str());
+                        }
                         Ok(())
                     });
                 };
-                note();
+                note(false);
                 Box::new(move |answer: Option<Bytes>| {
-                    answer.iter().for_each(|_| note());
+                    answer.iter().for_each(|_| note(true));
                     done(answer);
                 })
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bifrust_sim_kv::Broken;
 
 use super::{Outcome, Record};
-use crate::packet::Published;
+use crate::packet::{FIRST_MIXED, Filter, GROUPS, Published};
 
 /// Maximum time from the acknowledgement of a message to its arrival, unless it waits for a node that stands still.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
@@ -35,6 +35,9 @@ impl Record {
         self.interests
             .retain(|(subscriber, _), _| *subscriber != client);
         self.retained.end_session(client);
+        for group in FIRST_MIXED..GROUPS {
+            self.leaving(client, Filter::Group(group));
+        }
         *self.ended_sessions.entry(client).or_default() += 1;
         for (message, sent) in &mut self.messages {
             let is_due = sent.due.remove(&client);

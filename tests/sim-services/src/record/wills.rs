@@ -165,7 +165,7 @@ impl Record {
     }
 
     /// A process passes a will to its receivers. Returns the other one that has done so before, unless that has truly
-    /// been out of reach for so long that it counts as lost, or the client has waited for the will at this process until
+    /// been out of reach for so long that it counts as lost, or the client has waited for the will elsewhere until
     /// the other one's claim has ended. What the nodes believe does not matter here.
     pub(crate) fn pass_will(
         &mut self,
@@ -178,7 +178,9 @@ impl Record {
         let reached = known.reached.get(&(earlier, by.node)).copied();
         let is_lost = now >= reached.unwrap_or_default().max(sent) + GRACE;
         let has_waited = known.of_client(will.client()).any(|(number, it)| {
-            number != will.number && it.running == by && now >= it.since.max(sent) + CLAIM_LASTS
+            number != will.number
+                && it.running != earlier
+                && now >= it.since.max(sent) + CLAIM_LASTS
         });
         Some(earlier).filter(|earlier| *earlier != by && !is_lost && !has_waited)
     }

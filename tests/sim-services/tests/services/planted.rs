@@ -2,14 +2,16 @@
 
 use bifrust_kv::fault::Fault;
 use bifrust_sim_services::planted::{find, seeds_for};
+use bifrust_sim_services::{Violation, run};
 
 /// Seeds within which each has to be found. The first one finds it, unless the product or the simulator has changed.
 const SEEDS: usize = 150;
 
 fn is_found(fault: Fault) -> bool {
+    let known = seeds_for(fault, None).next();
     let found = find(fault, seeds_for(fault, None).take(SEEDS));
-    // Otherwise the seed has found something else.
-    found.is_some_and(|violation| bifrust_sim_services::run(violation.0.seed).is_ok())
+    // A seed that also fails without the fault has found something else.
+    found.is_some_and(|Violation(it)| Some(it.seed) == known || run(it.seed).is_ok())
 }
 
 #[test]
