@@ -10,15 +10,16 @@ use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 /// search longer. `planted --from 0` prints new ones.
 fn known_seed(fault: Fault) -> u64 {
     match fault {
-        Fault::LeasesForgotten => 7,
-        Fault::OwnersUnfenced => 47,
-        Fault::InsertsUndivided => 11,
-        Fault::PartsTogether => 30,
-        Fault::InsertsUnconfirmed => 15,
-        Fault::RetainedOvertaken => 23,
-        Fault::RostersUnstored => 25,
-        Fault::PushesForgotten => 323,
         Fault::PicksForgotten => 2,
+        Fault::InsertsUndivided | Fault::RetainedOfOneRange => 7,
+        Fault::InsertsUnconfirmed => 15,
+        Fault::LeasesForgotten => 23,
+        Fault::PartsTogether => 30,
+        Fault::LeasesNeverEnd => 56,
+        Fault::LateAttachesAccepted => 60,
+        Fault::RetainedOvertaken => 87,
+        Fault::ChainsUnbroken => 116,
+        Fault::PushesForgotten => 323,
         _ => 0, // The first fitting seed.
     }
 }
