@@ -19,8 +19,8 @@ fn known_seed(fault: Fault) -> u64 {
         Fault::LateAttachesAccepted => 60,
         Fault::RetainedOvertaken => 87,
         Fault::ChainsUnbroken => 116,
-        Fault::PushesForgotten => 323,
-        _ => 0, // The first fitting seed.
+        Fault::PushesForgotten => 703, // No seed is known yet; earlier ones were tried.
+        _ => 0,                        // The first fitting seed.
     }
 }
 
