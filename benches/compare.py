@@ -25,10 +25,21 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from typing import Any
 
 import peers
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
+
+# The figures of one phase of `bifrust bench --json`, and the phases of one run by name.
+Phase = dict[str, Any]
+Report = dict[str, Phase]
+# name, arguments, the phase that counts, the least ratio to mosquitto
+Scenario = tuple[str, list[str] | None, str, float]
+# scenario, broker
+Cell = tuple[str, str]
+Results = dict[Cell, list[Phase]]
 
 P2P = ["p2p", "--clients", "100", "--size", "64", "--window", "1000"]
 FAN_IN = ["fan-in", "--clients", "200", "--size", "64", "--window", "1000"]
@@ -38,8 +49,7 @@ SHARED = ["shared", "--clients", "20", "--members", "5", "--size", "64", "--wind
 TIMED = ["--seconds", "2", "--warm-up", "0.5"]
 STORED = ["--seconds", "6", "--warm-up", "1"]
 
-# name, arguments, the phase that counts, the least ratio to mosquitto
-SCENARIOS = [
+SCENARIOS: list[Scenario] = [
     ("p2p-qos0", [*P2P, *TIMED, "--qos", "0"], "deliver", 1.5),
     ("p2p-qos1", [*P2P, *TIMED, "--qos", "1"], "deliver", 2.0),
     ("p2p-qos2", [*P2P, *TIMED, "--qos", "2"], "deliver", 1.5),
@@ -64,18 +74,22 @@ SCENARIOS = [
     ("offline-drain", None, "drain", 0.6),
     ("retain-store", None, "store", 0.4),
     ("retain-deliver", None, "deliver", 0.8),
-    ("subscribe", ["subscribe", "--clients", "100", "--filters", "2000", "--messages", "1", "--hold", "0"], "subscribe", 0.4),
+    (
+        "subscribe",
+        ["subscribe", "--clients", "100", "--filters", "2000", "--messages", "1", "--hold", "0"],
+        "subscribe",
+        0.4,
+    ),
     ("churn", ["churn", "--clients", "50", "--seconds", "2"], "churn", 0.5),
 ]
 # Two phases of one run: the second row of each pair uses the report of the first one.
 SHARED_RUNS = {
     "offline-store": ["offline", "--clients", "400", "--messages", "500", "--qos", "1"],
-    "offline-drain": "offline-store",
     "retain-store": ["retain", "--messages", "100000", "--qos", "1"],
-    "retain-deliver": "retain-store",
 }
+SECOND_PHASES = {"offline-drain": "offline-store", "retain-deliver": "retain-store"}
 # The ratios that the project aims for, by peer. Missing one does not fail the run.
-GOALS = {
+GOALS: dict[str, dict[str, float]] = {
     **{f"{load}-qos{qos}": {"best": 2.5} for load in ("p2p", "fan-in", "shared") for qos in range(3)},
     "fan-out-qos0": {"rumqttd": 2},
     "fan-out-qos1": {"rumqttd": 2},
@@ -102,12 +116,12 @@ MaxInflight = 65535
 
 
 class Broker:
-    """A running broker: its process and its port."""
+    """A running broker: its process, its MQTT port and, for BifRust, the address of its API."""
 
-    def __init__(self, name, process, port):
-        self.name, self.process, self.port = name, process, port
+    def __init__(self, name: str, process: subprocess.Popen[bytes], port: int, api: str | None = None) -> None:
+        self.name, self.process, self.port, self.api = name, process, port, api
 
-    def stop(self):
+    def stop(self) -> None:
         self.process.send_signal(signal.SIGTERM)
         try:
             self.process.wait(20)
@@ -116,13 +130,13 @@ class Broker:
             self.process.wait()
 
 
-def free_port():
+def free_port() -> int:
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
+        return int(probe.getsockname()[1])
 
 
-def wait_for(port, process):
+def wait_for(port: int, process: subprocess.Popen[bytes]) -> None:
     deadline = time.monotonic() + 20
     while time.monotonic() < deadline:
         if process.poll() is not None:
@@ -135,7 +149,7 @@ def wait_for(port, process):
     sys.exit("the broker does not listen after 20 s")
 
 
-def start_peer(name, folder, mqtt_version):
+def start_peer(name: str, folder: pathlib.Path, mqtt_version: str) -> Broker:
     port = free_port()
     log = open(folder / "peer.log", "w")
     process = subprocess.Popen(peers.command(name, folder, port, mqtt_version), stdout=log, stderr=log)
@@ -143,25 +157,27 @@ def start_peer(name, folder, mqtt_version):
     return Broker(name, process, port)
 
 
-def start_bifrust(program, folder, name, is_dev=True):
+def start_bifrust(program: pathlib.Path, folder: pathlib.Path, name: str, is_dev: bool = True) -> Broker:
     return wait_until_ready(launch_bifrust(program, folder, name, is_dev), folder, name)
 
 
-def launch_bifrust(program, folder, name, is_dev=True, more=""):
+def launch_bifrust(
+    program: pathlib.Path, folder: pathlib.Path, name: str, is_dev: bool = True, more: str = ""
+) -> subprocess.Popen[bytes]:
     config, ready = folder / f"{name}.toml", folder / f"{name}.ready"
     config.write_text(BIFRUST + more)
     log = open(folder / f"{name}.log", "w")
     return subprocess.Popen(
-        [program, "start", "--config", config, "--data", folder / name]
+        [str(program), "start", "--config", str(config), "--data", str(folder / name)]
         + (["--dev"] if is_dev else [])
         + ["--tcp", "127.0.0.1:0", "--ws", "127.0.0.1:0", "--api", "127.0.0.1:0"]
-        + ["--ready-file", ready],
+        + ["--ready-file", str(ready)],
         stdout=log,
         stderr=log,
     )
 
 
-def wait_until_ready(process, folder, name):
+def wait_until_ready(process: subprocess.Popen[bytes], folder: pathlib.Path, name: str) -> Broker:
     ready = folder / f"{name}.ready"
     deadline = time.monotonic() + 30
     while not ready.exists():
@@ -169,23 +185,29 @@ def wait_until_ready(process, folder, name):
             sys.exit((folder / f"{name}.log").read_text())
         time.sleep(0.05)
     addresses = json.loads(ready.read_text())
-    broker = Broker(name, process, int(addresses["tcp"].rsplit(":", 1)[1]))
-    broker.api = addresses["api"]
-    return broker
+    return Broker(name, process, int(addresses["tcp"].rsplit(":", 1)[1]), addresses["api"])
 
 
-def run(program, broker, arguments, prefix, version, pids=None, timeout=600):
-    command = [program, "bench", *arguments, "--port", str(broker.port), "--json", "--quiet"]
+def run(
+    program: pathlib.Path,
+    broker: Broker,
+    arguments: list[str],
+    prefix: str,
+    version: str,
+    pids: str | None = None,
+    timeout: float = 600,
+) -> Report:
+    command = [str(program), "bench", *arguments, "--port", str(broker.port), "--json", "--quiet"]
     command += ["--pid", pids or str(broker.process.pid), "--prefix", prefix, "--mqtt-version", version]
     done = subprocess.run(command, capture_output=True, text=True, timeout=timeout)
     if not done.stdout:
-        sys.exit(f"{broker.name}: {' '.join(map(str, command))}\n{done.stderr}")
+        sys.exit(f"{broker.name}: {' '.join(command)}\n{done.stderr}")
     report = json.loads(done.stdout)
     return {phase["name"]: phase for phase in report["phases"]}
 
 
 @contextlib.contextmanager
-def on_core(index, options):
+def on_core(index: int, options: argparse.Namespace) -> Iterator[None]:
     """With --separate-cores, processes that start in this block get one core."""
     allowed = os.sched_getaffinity(0)
     if options.separate_cores:
@@ -196,11 +218,11 @@ def on_core(index, options):
         os.sched_setaffinity(0, allowed)
 
 
-def run_once(name, arguments, options):
+def run_once(name: str, arguments: list[str], options: argparse.Namespace) -> Report | None:
     """The phases of one run against a new process of this broker; None if a peer fails."""
     version = peers.version(name, options.mqtt_version)
-    with tempfile.TemporaryDirectory(dir=options.folder) as folder:
-        folder = pathlib.Path(folder)
+    with tempfile.TemporaryDirectory(dir=options.folder) as temporary:
+        folder = pathlib.Path(temporary)
         folder.chmod(0o777)
         with on_core(0, options):
             if name in peers.PEERS:
@@ -219,14 +241,14 @@ def run_once(name, arguments, options):
             broker.stop()
 
 
-def measure(names, chosen, options):
+def measure(names: list[str], chosen: list[Scenario], options: argparse.Namespace) -> tuple[Results, set[Cell]]:
     """The figures of each repeat, by scenario and broker. A peer that has failed a scenario does not repeat it."""
-    results, failed = {}, set()
+    results: Results = {}
+    failed: set[Cell] = set()
     for _ in range(options.repeats):
-        reports = {}
+        reports: dict[Cell, Report | None] = {}
         for scenario, arguments, phase, _ in chosen:
-            source = SHARED_RUNS.get(scenario)
-            source = source if isinstance(source, str) else scenario
+            source = SECOND_PHASES.get(scenario, scenario)
             arguments = arguments or SHARED_RUNS[source]
             if options.together and (source, "bifrust") not in reports:
                 with concurrent.futures.ThreadPoolExecutor() as pool:
@@ -239,7 +261,7 @@ def measure(names, chosen, options):
                     reports[source, name] = run_once(name, arguments, options)
                 report = reports[source, name]
                 # A broker that drops messages has less to do, so its figures cannot be compared.
-                if name in peers.PEERS and (not report or any(it["lost"] for it in report.values())):
+                if not report or (name in peers.PEERS and any(it["lost"] for it in report.values())):
                     print(f"{scenario:18} {name:10} failed, or lost messages", file=sys.stderr)
                     failed.add((scenario, name))
                     results.pop((scenario, name), None)
@@ -250,13 +272,13 @@ def measure(names, chosen, options):
     return results, failed
 
 
-def median(figures, key):
-    return statistics.median(figure.get(key) or 0 for figure in figures)
+def median(figures: list[Phase], key: str) -> float:
+    return statistics.median(float(figure.get(key) or 0) for figure in figures)
 
 
-def goals(scenario, rates):
+def goals(scenario: str, rates: dict[str, float]) -> Iterator[str]:
     """The ratios that have a goal, in bold where they miss it."""
-    best = max((name for name in rates if name in peers.PEERS), key=rates.get, default=None)
+    best = max((name for name in rates if name in peers.PEERS), key=lambda name: rates[name], default="")
     for peer, goal in GOALS.get(scenario, {}).items():
         peer = best if peer == "best" else peer
         if rates.get(peer):
@@ -265,7 +287,9 @@ def goals(scenario, rates):
             yield f"{mark}{ratio:.2f}x{mark} {peer} ({goal}x)"
 
 
-def table(names, chosen, results, failed, options):
+def table(
+    names: list[str], chosen: list[Scenario], results: Results, failed: set[Cell], options: argparse.Namespace
+) -> tuple[str, list[str]]:
     cores = "a core each" if options.separate_cores else "shared cores"
     cores = "both on one core" if options.together else cores
     head = [f"Per CPU-second, {cores}", "BifRust", *names[1:], "Ratio (goal)"]
@@ -278,7 +302,7 @@ def table(names, chosen, results, failed, options):
         missing = {name: "fails" if (scenario, name) in failed else "" for name in names}
         ratio = rates["bifrust"] / rates[base] if rates.get(base) else float("inf")
         if options.together:
-            pairs = zip(runs["bifrust"], runs[base])
+            pairs = zip(runs["bifrust"], runs[base], strict=True)
             ratio = statistics.median(new["per_cpu_second"] / old["per_cpu_second"] for new, old in pairs)
         ratios = f"{ratio:.2f}x" if options.against else ", ".join(goals(scenario, rates))
         rows.append([scenario, *(f"{rates[name]:,.0f}" if name in rates else missing[name] for name in names), ratios])
@@ -291,13 +315,15 @@ def table(names, chosen, results, failed, options):
             times = p99["bifrust"] / p99[base] if p99.get(base) else 0
             mark = "**" if times > 1 else ""
             cells = (f"{p99[name]:.2f} ms" if name in p99 else missing[name] for name in names)
-            rows.append(["unbatched, 99th percentile", *cells, f"{mark}{times:.2f}x{mark} {base} (at most 1x)" if times else ""])
+            rows.append(
+                ["unbatched, 99th percentile", *cells, f"{mark}{times:.2f}x{mark} {base} (at most 1x)" if times else ""]
+            )
             if times > UNBATCHED_P99_RATIO:
                 failures.append(f"unbatched: 99th percentile {times:.2f}x {base}")
     return "\n".join(f"| {' | '.join(row)} |" for row in rows), failures
 
 
-def replace_table(path, text):
+def replace_table(path: pathlib.Path, text: str) -> None:
     """Replaces the table that begins with the same line. The rest of the file is unchanged."""
     page = path.read_text()
     start = page.find(text.partition("\n")[0])
@@ -307,12 +333,10 @@ def replace_table(path, text):
     path.write_text(page[:start] + text.rstrip("\n") + page[end:])
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--program", default=ROOT / "target/release/bifrust", type=pathlib.Path)
-    parser.add_argument(
-        "--against", type=pathlib.Path, help="an earlier build of bifrust instead of the peers"
-    )
+    parser.add_argument("--against", type=pathlib.Path, help="an earlier build of bifrust instead of the peers")
     parser.add_argument("--peers", default=",".join(peers.PEERS), help="comma-separated; default: %(default)s")
     parser.add_argument("--separate-cores", action="store_true", help="one core for the broker, another for the load")
     parser.add_argument(
@@ -327,9 +351,7 @@ def main():
     parser.add_argument("--only", help="comma-separated names of scenarios")
     parser.add_argument("--mqtt-version", default="5", choices=["3.1.1", "5"])
     parser.add_argument("--folder", help="a folder on a real disk for the brokers' data")
-    parser.add_argument(
-        "--markdown", type=pathlib.Path, help="put the table in the place of the one in that file"
-    )
+    parser.add_argument("--markdown", type=pathlib.Path, help="put the table in the place of the one in that file")
     options = parser.parse_args()
     folder = options.folder or tempfile.gettempdir()
     kind = subprocess.run(["stat", "-f", "-c", "%T", folder], capture_output=True, text=True).stdout.strip()

@@ -9,6 +9,7 @@ exit code 1 if the first one needs over 3 % more. It needs valgrind.
 """
 
 import argparse
+import json
 import pathlib
 import re
 import socket
@@ -25,23 +26,24 @@ AT_ONCE, WARM_UP = 20, 1_000
 ROWS = {"QoS 0": (0, 0), "QoS 1": (1, 0), "persistent QoS 1": (1, 3600)}
 
 
-def text(value):
+def text(value: bytes) -> bytes:
     return struct.pack(">H", len(value)) + value
 
 
 class Client:
-    def __init__(self, port, name, expiry):
+    def __init__(self, port: int, name: bytes, expiry: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port))
         properties = b"\5\x11" + struct.pack(">I", expiry)
         self.send(0x10, text(b"MQTT") + b"\5\2\0\0" + properties + text(name))
         self.receive(1)
 
-    def send(self, kind, body):
+    def send(self, kind: int, body: bytes) -> None:
         self.socket.sendall(bytes([kind, len(body)]) + body)
 
-    def receive(self, count):
+    def receive(self, count: int) -> list[bytes]:
         """Reads packets of at most 127 bytes. Returns the bodies."""
-        bodies, rest = [], b""
+        bodies: list[bytes] = []
+        rest = b""
         while len(bodies) < count:
             more = self.socket.recv(65536)
             if not more:
@@ -53,7 +55,7 @@ class Client:
         return bodies
 
 
-def exchange(publisher, subscriber, qos, messages):
+def exchange(publisher: Client, subscriber: Client, qos: int, messages: int) -> None:
     for _ in range(messages // AT_ONCE):
         packets = bytearray()
         for number in range(1, AT_ONCE + 1):
@@ -68,16 +70,16 @@ def exchange(publisher, subscriber, qos, messages):
             publisher.receive(AT_ONCE)
 
 
-def measure(program, row, messages):
+def measure(program: pathlib.Path, row: str, messages: int) -> float:
     """Instructions for each message."""
     qos, expiry = ROWS[row]
-    with tempfile.TemporaryDirectory() as folder:
-        folder = pathlib.Path(folder)
+    with tempfile.TemporaryDirectory() as temporary:
+        folder = pathlib.Path(temporary)
         (folder / "bifrust.toml").write_text(CONFIG)
         ready = folder / "ready.json"
         broker = subprocess.Popen(
-            ["valgrind", "--tool=callgrind", f"--callgrind-out-file={folder}/out", program, "start", "--dev"]
-            + ["--config", folder / "bifrust.toml", "--data", folder / "data", "--ready-file", ready]
+            ["valgrind", "--tool=callgrind", f"--callgrind-out-file={folder}/out", str(program), "start", "--dev"]
+            + ["--config", f"{folder}/bifrust.toml", "--data", f"{folder}/data", "--ready-file", str(ready)]
             + ["--tcp", "127.0.0.1:0", "--ws", "off", "--api", "off"],
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
@@ -88,7 +90,7 @@ def measure(program, row, messages):
                 if broker.poll() is not None or time.monotonic() - began > 120:
                     sys.exit(f"{program} does not start under callgrind")
                 time.sleep(0.1)
-            port = int(re.search(r'"tcp": ?"[^"]*:(\d+)"', ready.read_text())[1])
+            port = int(json.loads(ready.read_text())["tcp"].rsplit(":", 1)[1])
             subscriber = Client(port, b"subscriber", expiry)
             subscriber.send(0x82, b"\0\1\0" + text(b"a/topic") + bytes([qos]))
             subscriber.receive(1)
@@ -102,10 +104,10 @@ def measure(program, row, messages):
         finally:
             broker.kill()
             broker.wait()
-    return int(re.search(r"^(?:summary|totals): (\d+)", dump, re.M)[1]) / messages
+    return int(re.findall(r"^(?:summary|totals): (\d+)", dump, re.M)[0]) / messages
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--program", default=ROOT / "target/release/bifrust", type=pathlib.Path)
     parser.add_argument("--against", required=True, type=pathlib.Path, help="the program to compare with")
@@ -115,7 +117,7 @@ def main():
     print("| Messages | Instructions for each | Of the other program | Ratio |\n|---|---|---|---|")
     is_slower = False
     for row in ROWS:
-        found = {program: [] for program in (options.program, options.against)}
+        found: dict[pathlib.Path, list[float]] = {program: [] for program in (options.program, options.against)}
         for _ in range(options.repeats):
             for program, counts in found.items():
                 counts.append(measure(program, row, options.messages))

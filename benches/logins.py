@@ -27,10 +27,10 @@ LONGEST_PING_MS = 500
 BIFRUST = '[auth]\nfile = "{users}"\n[limits]\nconnect_timeout_seconds = 300\n'
 
 
-def write_users(program, folder, count):
+def write_users(program: pathlib.Path, folder: pathlib.Path, count: int) -> pathlib.Path:
     """One user for each tenant. They share a password, and so may their hashes."""
     file = folder / "users.toml"
-    command = [program, "user", "add", "--file", file, "--tenant", "bench0", "--user", "bench"]
+    command = [str(program), "user", "add", "--file", str(file), "--tenant", "bench0", "--user", "bench"]
     subprocess.run(command, input=PASSWORD, text=True, check=True, stdout=subprocess.DEVNULL)
     head, _, first = file.read_text().partition("[[user]]")
     users = ("[[user]]" + first.replace('"bench0"', f'"bench{number}"') for number in range(count))
@@ -38,14 +38,14 @@ def write_users(program, folder, count):
     return file
 
 
-def text(value):
+def text(value: str) -> bytes:
     return len(value).to_bytes(2, "big") + value.encode()
 
 
 class Pinger(threading.Thread):
     """A client that is already connected, and its longest wait for a PINGRESP."""
 
-    def __init__(self, port):
+    def __init__(self, port: int) -> None:
         super().__init__(daemon=True)
         self.socket = socket.create_connection(("127.0.0.1", port))
         body = b"\0\x04MQTT\x04\xc2\0\0" + text("pinger") + text("bench0/bench") + text(PASSWORD)
@@ -53,7 +53,7 @@ class Pinger(threading.Thread):
         assert self.socket.recv(4) == b"\x20\x02\0\0", "the broker lets no user in"
         self.longest, self.ends = 0.0, False
 
-    def run(self):
+    def run(self) -> None:
         while not self.ends:
             begun = time.monotonic()
             self.socket.sendall(b"\xc0\0")
@@ -62,7 +62,7 @@ class Pinger(threading.Thread):
             time.sleep(0.01)
 
 
-def storm(options, broker):
+def storm(options: argparse.Namespace, broker: compare.Broker) -> tuple[float, float]:
     """CPU seconds of the broker for all connections, and the longest wait of another client in ms."""
     pinger = Pinger(broker.port)
     pinger.start()
@@ -76,12 +76,12 @@ def storm(options, broker):
     return used, pinger.longest * 1000
 
 
-def cpu_seconds(process):
+def cpu_seconds(process: int) -> float:
     fields = open(f"/proc/{process}/stat").read().rsplit(")", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--program", default=compare.ROOT / "target/release/bifrust", type=pathlib.Path)
     parser.add_argument("--clients", default=10_000, type=int)
@@ -89,8 +89,8 @@ def main():
     options = parser.parse_args()
     os.environ["BIFRUST_PASSWORD"] = PASSWORD
     results = scale.Results()
-    with tempfile.TemporaryDirectory() as folder:
-        folder = pathlib.Path(folder)
+    with tempfile.TemporaryDirectory() as temporary:
+        folder = pathlib.Path(temporary)
         compare.BIFRUST = BIFRUST.format(users=write_users(options.program, folder, options.users))
         broker = compare.start_bifrust(options.program, folder, "bifrust", is_dev=False)
         try:

@@ -24,7 +24,9 @@ import statistics
 import struct
 import sys
 import tempfile
-import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from multiprocessing.synchronize import Event
 
 import compare
 
@@ -38,31 +40,38 @@ PAYLOAD = b"x" * 64
 BATCH, RETAINED = 200, 1_000
 SETTINGS = "[settings]\nReceivingMaximum = 65535\nMaxInflight = 65535\nSessionInboxSize = 100000\n"
 
+# Takes the bytes that a connection has received.
+Receiver = Callable[[bytes], object]
+# A connection, and the function that starts its work.
+Client = tuple[socket.socket, Callable[[], Receiver]]
+# Runs A with a program and a port, and sets the event when A has begun.
+Load = Callable[[pathlib.Path, int, Event], None]
 
-def text(value):
+
+def text(value: str) -> bytes:
     return struct.pack(">H", len(value)) + value.encode()
 
 
-def packet(first, body):
+def packet(first: int, body: bytes) -> bytes:
     """An MQTT 3.1.1 packet of at most 127 bytes after its header."""
     return bytes([first, len(body)]) + body
 
 
-def publish(topic, qos=0, number=0, retain=False):
+def publish(topic: str, qos: int = 0, number: int = 0, retain: bool = False) -> bytes:
     return packet(0x30 | qos << 1 | retain, text(topic) + (struct.pack(">H", number) if qos else b"") + PAYLOAD)
 
 
-def subscribe(topic, qos):
+def subscribe(topic: str, qos: int) -> bytes:
     return packet(0x82, b"\0\1" + text(topic) + bytes([qos]))
 
 
-def ask(link, request, answer_bytes):
+def ask(link: socket.socket, request: bytes, answer_bytes: int) -> None:
     link.sendall(request)
     if len(link.recv(answer_bytes, socket.MSG_WAITALL)) < answer_bytes:
         sys.exit("the broker closed a connection of A")
 
 
-def connect(port, name, is_persistent=False):
+def connect(port: int, name: str, is_persistent: bool = False) -> socket.socket:
     link = socket.create_connection(("127.0.0.1", port))
     link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     flags = b"\x80" if is_persistent else b"\x82"
@@ -70,12 +79,12 @@ def connect(port, name, is_persistent=False):
     return link
 
 
-def repeater(link, request, answer_bytes):
+def repeater(link: socket.socket, request: bytes, answer_bytes: int) -> Receiver:
     """Sends the request, and again after each complete answer. Returns the function that takes the answers."""
     missing = answer_bytes
     link.sendall(request)
 
-    def take(data):
+    def take(data: bytes) -> None:
         nonlocal missing
         missing -= len(data)
         if missing <= 0:
@@ -85,11 +94,11 @@ def repeater(link, request, answer_bytes):
     return take
 
 
-def acknowledger(link, topic):
+def acknowledger(link: socket.socket, topic: str) -> Receiver:
     """Returns the function that acknowledges publishes of QoS 1. They have the same size, so none is parsed."""
     size, at, rest = len(publish(topic, 1)), 2 + len(text(topic)), b""
 
-    def take(data):
+    def take(data: bytes) -> None:
         nonlocal rest
         data = rest + data
         whole = len(data) // size * size
@@ -100,51 +109,52 @@ def acknowledger(link, topic):
     return take
 
 
-def messages(port, qos, is_persistent=False):
+def messages(port: int, qos: int, is_persistent: bool = False) -> Iterator[Client]:
     """Pairs of a subscriber and a publisher. A publisher of QoS 0 learns from PINGRESP that its batch was read."""
     for index in range(FLOOD_CONNECTIONS // 2):
         topic = f"{os.getpid()}/{index}"
         subscriber = connect(port, f"sub/{topic}", is_persistent)
         ask(subscriber, subscribe(topic, qos), 5)
-        yield subscriber, lambda link=subscriber, topic=topic: acknowledger(link, topic) if qos else len
+        yield subscriber, partial(acknowledger, subscriber, topic) if qos else lambda: len
         publisher = connect(port, f"pub/{topic}")
         batch = b"".join(publish(topic, qos, number + 1) for number in range(BATCH))
         request = (batch, 4 * BATCH) if qos else (batch + b"\xc0\0", 2)
-        yield publisher, lambda link=publisher, request=request: repeater(link, *request)
+        yield publisher, partial(repeater, publisher, *request)
 
 
-def scans(port):
+def scans(port: int) -> Iterator[Client]:
     """Clients that repeat a SUBSCRIBE as soon as they have all of its retained messages."""
     topics, writer = [f"kept/{number}" for number in range(RETAINED)], connect(port, "writer")
     ask(writer, b"".join(publish(topic, 1, at + 1, True) for at, topic in enumerate(topics)), 4 * RETAINED)
     answer_bytes = 5 + sum(len(publish(topic)) for topic in topics)
     for index in range(FLOOD_CONNECTIONS):
         link = connect(port, f"scan/{index}")
-        yield link, lambda link=link: repeater(link, subscribe("kept/#", 0), answer_bytes)
+        yield link, partial(repeater, link, subscribe("kept/#", 0), answer_bytes)
 
 
-def serve(clients, begun):
+def serve(clients: Iterator[Client], begun: Event) -> None:
     """Connects all clients, starts them, and passes them what they receive."""
     selector = selectors.DefaultSelector()
     for link, start in list(clients):
-        selector.register(link, selectors.EVENT_READ, start())
+        selector.register(link, selectors.EVENT_READ, (link, start()))
     begun.set()
     while True:
         for key, _ in selector.select():
-            data = key.fileobj.recv(1 << 18)
+            link, take = key.data
+            data = link.recv(1 << 18)
             if not data:
                 sys.exit("the broker closed a connection of A")
-            key.data(data)
+            take(data)
 
 
-def connects(program, port, begun):
+def connects(program: pathlib.Path, port: int, begun: Event) -> None:
     begun.set()
     load = ["churn", "--clients", str(FLOOD_CONNECTIONS), "--seconds", "3600", "--user", "a/flood"]
-    os.execv(program, [program, "bench", *load, "--port", str(port), "--quiet"])
+    os.execv(program, [str(program), "bench", *load, "--port", str(port), "--quiet"])
 
 
 # name: what A does, and the scenario of B
-LOADS = {
+LOADS: dict[str, tuple[Load, str]] = {
     "qos0": (lambda _, port, begun: serve(messages(port, 0), begun), "p2p"),
     "qos1": (lambda _, port, begun: serve(messages(port, 1), begun), "p2p"),
     "connects": (connects, "p2p"),
@@ -156,7 +166,7 @@ DEFAULT_LOADS = "qos0,qos1,connects,scans"
 
 
 @contextlib.contextmanager
-def neighbour(load, program, port):
+def neighbour(load: Load, program: pathlib.Path, port: int) -> Iterator[None]:
     context = multiprocessing.get_context("fork")
     begun = context.Event()
     process = context.Process(target=load, args=(program, port, begun))
@@ -164,6 +174,7 @@ def neighbour(load, program, port):
     try:
         if not begun.wait(60):
             sys.exit("A has not connected after 60 s")
+        assert process.pid is not None
         os.sched_setscheduler(process.pid, os.SCHED_IDLE, os.sched_param(0))
         yield
         if not process.is_alive():
@@ -173,7 +184,7 @@ def neighbour(load, program, port):
         process.join()
 
 
-def measure(options, name, cores):
+def measure(options: argparse.Namespace, name: str, cores: list[int]) -> tuple[compare.Phase, compare.Phase]:
     """B's figures without and with A, on a new broker."""
     load, scenario = LOADS[name]
     quiet = [scenario, "--clients", str(PAIRS), "--rate", "1000", "--qos", "1", "--user", "b/quiet"]
@@ -190,7 +201,7 @@ def measure(options, name, cores):
             broker.stop()
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--program", default=compare.ROOT / "target/release/bifrust", type=pathlib.Path)
     parser.add_argument("--only", default=DEFAULT_LOADS, help=f"of {', '.join(LOADS)}; default: %(default)s")
@@ -205,7 +216,7 @@ def main():
     compare.BIFRUST = SETTINGS
     rows, is_failed = [], False
     for name in names:
-        alone, beside = zip(*(measure(options, name, cores) for _ in range(options.repeats)))
+        alone, beside = zip(*(measure(options, name, cores) for _ in range(options.repeats)), strict=True)
         without, with_it = (statistics.median(run["latency"]["p99_ms"] for run in runs) for runs in (alone, beside))
         busy = statistics.median(run["broker_cpu_seconds"] / run["seconds"] for run in beside)
         lost, most = sum(run["lost"] for run in alone + beside), max(RATIO_MOST * without, P99_ALWAYS_MS)

@@ -14,10 +14,12 @@ import argparse
 import itertools
 import pathlib
 import random
+import socket
 import statistics
 import struct
 import sys
 import time
+from collections.abc import Iterator
 
 import scale
 
@@ -29,7 +31,7 @@ WINDOW = 20
 KNOWN = 1_000
 
 
-def packet(kind, body):
+def packet(kind: int, body: bytes) -> bytes:
     length, rest = bytearray(), len(body)
     while True:
         rest, low = divmod(rest, 128)
@@ -39,7 +41,7 @@ def packet(kind, body):
 
 
 class Subscriber(scale.Client):
-    def __init__(self, port, number, is_persistent):
+    def __init__(self, port: int, number: int, is_persistent: bool) -> None:
         super().__init__(port, f"subscriber-{number}")
         if is_persistent:
             self.reconnect(port, f"subscriber-{number}")
@@ -50,16 +52,22 @@ class Subscriber(scale.Client):
             self.socket.sendall(packet(0x82, b"\0\1\0" + filters))
             self.exactly(3 + 3 + PER_PACKET)
 
-    def reconnect(self, port, name):
+    def reconnect(self, port: int, name: str) -> None:
         """Continues as a session that outlives its connection."""
         self.socket.close()
-        self.socket = scale.socket.create_connection(("127.0.0.1", port))
+        self.socket = socket.create_connection(("127.0.0.1", port))
         body = b"\0\4MQTT\5\0\0\0" + b"\5\x11" + struct.pack(">I", 3600) + scale.text(name)
         self.socket.sendall(packet(0x10, body))
         self.skip(2)
 
 
-def load(publisher, subscribers, topics, seconds, broker):
+def load(
+    publisher: scale.Client,
+    subscribers: list[Subscriber],
+    topics: list[Iterator[bytes]],
+    seconds: float,
+    broker: scale.Broker,
+) -> float:
     """Publishes for some seconds; messages per CPU-second."""
     count, spent, began = 0, broker.cpu_seconds(), time.monotonic()
     while time.monotonic() - began < seconds:
@@ -74,17 +82,17 @@ def load(publisher, subscribers, topics, seconds, broker):
     return count / (broker.cpu_seconds() - spent)
 
 
-def new_topics(number, unique):
+def new_topics(number: int, unique: Iterator[int]) -> Iterator[bytes]:
     while True:
         yield f"site/{number}/{random.randrange(FILTERS)}/{next(unique)}/state".encode()
 
 
-def known_topics(number):
+def known_topics(number: int) -> Iterator[bytes]:
     each = range(KNOWN // CLIENTS)
     return itertools.cycle([f"site/{number}/{n}/known/state".encode() for n in each])
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--program", default=scale.ROOT / "target/release/bifrust", type=pathlib.Path)
     parser.add_argument("--folder", type=pathlib.Path, help="where the data folder is made")
@@ -92,7 +100,7 @@ def main():
     parser.add_argument("--repeats", default=5, type=int)
     parser.add_argument("--persistent", action="store_true", help="filters of persistent sessions; no limit")
     options = parser.parse_args()
-    rates = {"new topics": [], "known topics": []}
+    rates: dict[str, list[float]] = {"new topics": [], "known topics": []}
     with scale.broker(options) as broker:
         before = broker.resident()
         subscribers = [Subscriber(broker.port, number, options.persistent) for number in range(CLIENTS)]

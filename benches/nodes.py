@@ -38,25 +38,26 @@ key = "a key for the nodes on one machine"
 """
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--program", default=compare.ROOT / "target/release/bifrust", type=pathlib.Path)
     parser.add_argument("--folder", type=pathlib.Path, help="a folder on a real disk for the nodes' data")
     parser.add_argument("--nodes", default=3, type=int, help="how many are started; three of them store each message")
     parser.add_argument("--repeats", default=5, type=int)
     options = parser.parse_args()
-    rates = {}
-    with tempfile.TemporaryDirectory(dir=options.folder) as folder:
-        folder = pathlib.Path(folder)
+    rates: dict[tuple[str, bool], list[float]] = {}
+    with tempfile.TemporaryDirectory(dir=options.folder) as temporary:
+        folder = pathlib.Path(temporary)
         ports = [compare.free_port() for _ in range(options.nodes)]
         more = [CLUSTER.format(port=port, first=ports[0], nodes=options.nodes) for port in ports]
         names = [f"node-{number}" for number in range(options.nodes)]
         started = [
-            compare.launch_bifrust(options.program, folder, name, more=text) for name, text in zip(names, more)
+            compare.launch_bifrust(options.program, folder, name, more=text)
+            for name, text in zip(names, more, strict=True)
         ]
         nodes = []
         try:
-            for process, name in zip(started, names):
+            for process, name in zip(started, names, strict=True):
                 nodes.append(compare.wait_until_ready(process, folder, name))
             pids = ",".join(str(node.process.pid) for node in nodes)
             for repeat in range(options.repeats):

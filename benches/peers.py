@@ -1,5 +1,6 @@
 """How to run the brokers that BifRust is compared with. Their limits are so high that they drop nothing."""
 
+import pathlib
 import shutil
 import sys
 
@@ -48,27 +49,27 @@ PEERS = {
 }
 
 
-def program(name):
+def program(name: str) -> str:
     file, install, _ = PEERS[name]
     found = shutil.which(file) or shutil.which(file, path="/usr/sbin")
     return found or sys.exit(f"{name} is missing: {install}; or leave it out with --peers")
 
 
-def version(name, wanted):
+def version(name: str, wanted: str) -> str:
     """The MQTT version to use. NATS has no MQTT 5."""
     return "3.1.1" if name == "NATS" else wanted
 
 
-def supports(name, arguments):
+def supports(name: str, arguments: list[str]) -> bool:
     """NATS has neither QoS 2 nor shared subscriptions."""
     return name != "NATS" or not (arguments[0] == "shared" or arguments[-2:] == ["--qos", "2"])
 
 
-def command(name, folder, port, mqtt_version):
+def command(name: str, folder: pathlib.Path, port: int, mqtt_version: str) -> list[str]:
     """Writes the peer's config into `folder`, and returns its command line."""
     data, config = folder / "data", folder / "peer.toml"
     data.mkdir()
     data.chmod(0o777)  # mosquitto gives up the rights of root.
     section = "v5" if mqtt_version == "5" else "v4"
     config.write_text(PEERS[name][2].format(port=port, data=data, section=section))
-    return [program(name), "-c", config]
+    return [program(name), "-c", str(config)]

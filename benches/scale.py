@@ -24,6 +24,9 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable, Iterator
+
+from compare import Phase
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 MIB = 1 << 20
@@ -47,16 +50,15 @@ SessionInboxBytes = 17179869184
 class Broker:
     """A broker in a folder of its own; it can be killed and started again."""
 
-    def __init__(self, program, folder, config):
+    def __init__(self, program: pathlib.Path, folder: str, config: str) -> None:
         self.program, self.folder = program, pathlib.Path(folder)
         (self.folder / "bifrust.toml").write_text(config)
         self.log = open(self.folder / "bifrust.log", "a")
         self.seconds = self.start()
 
-    def start(self):
-        certificate = self.folder / "cert.pem"
-        key = self.folder / "key.pem"
-        if not key.exists():
+    def start(self) -> float:
+        certificate, key = str(self.folder / "cert.pem"), str(self.folder / "key.pem")
+        if not os.path.exists(key):
             subprocess.run(
                 ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
                 + ["-keyout", key, "-out", certificate, "-subj", "/CN=localhost"],
@@ -67,9 +69,9 @@ class Broker:
         ready.unlink(missing_ok=True)
         began = time.monotonic()
         self.process = subprocess.Popen(
-            [self.program, "start", "--dev", "--config", self.folder / "bifrust.toml"]
-            + ["--data", self.folder / "data", "--tcp", "127.0.0.1:0", "--ws", "127.0.0.1:0"]
-            + ["--tls", "127.0.0.1:0", "--cert", certificate, "--key", key, "--api", "off", "--ready-file", ready],
+            [str(self.program), "start", "--dev", "--config", str(self.folder / "bifrust.toml")]
+            + ["--data", str(self.folder / "data"), "--tcp", "127.0.0.1:0", "--ws", "127.0.0.1:0"]
+            + ["--tls", "127.0.0.1:0", "--cert", certificate, "--key", key, "--api", "off", "--ready-file", str(ready)],
             stdout=self.log,
             stderr=self.log,
         )
@@ -88,34 +90,34 @@ class Broker:
         self.pid = self.process.pid
         return took
 
-    def restart(self):
+    def restart(self) -> float:
         self.process.send_signal(signal.SIGKILL)
         self.process.wait()
         return self.start()
 
-    def resident(self, field="VmRSS"):
+    def resident(self, field: str = "VmRSS") -> int:
         for line in open(f"/proc/{self.pid}/status"):
             if line.startswith(f"{field}:"):
                 return int(line.split()[1]) * 1024
         return 0
 
-    def most_resident(self):
+    def most_resident(self) -> int:
         return self.resident("VmHWM")
 
-    def cpu_seconds(self):
+    def cpu_seconds(self) -> float:
         fields = open(f"/proc/{self.pid}/stat").read().rsplit(")", 1)[1].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
-    def bench(self, *arguments, kind="tcp"):
-        command = [self.program, "bench", *map(str, arguments), "--url", self.urls[kind]]
+    def bench(self, *arguments: object, kind: str = "tcp") -> list[Phase]:
+        command = [str(self.program), "bench", *map(str, arguments), "--url", self.urls[kind]]
         command += ["--insecure"] if kind == "tls" else []
         command += ["--pid", str(self.pid), "--json", "--quiet"]
         done = subprocess.run(command, capture_output=True, text=True)
         if not done.stdout:
-            sys.exit(f"{' '.join(map(str, command))}: {done.stderr}")
-        return json.loads(done.stdout)["phases"]
+            sys.exit(f"{' '.join(command)}: {done.stderr}")
+        return list(json.loads(done.stdout)["phases"])
 
-    def stop(self):
+    def stop(self) -> None:
         self.process.terminate()
         try:
             self.process.wait(30)
@@ -125,7 +127,7 @@ class Broker:
 
 
 @contextlib.contextmanager
-def broker(options, config=CONFIG):
+def broker(options: argparse.Namespace, config: str = CONFIG) -> Iterator[Broker]:
     with tempfile.TemporaryDirectory(dir=options.folder) as folder:
         one = Broker(options.program, folder, config)
         try:
@@ -135,20 +137,21 @@ def broker(options, config=CONFIG):
 
 
 class Results:
-    def __init__(self):
-        self.rows, self.failed = [], False
+    def __init__(self) -> None:
+        self.rows: list[str] = []
+        self.failed = False
 
-    def add(self, name, value, unit, bar):
+    def add(self, name: str, value: float, unit: str, bar: float) -> None:
         passed = value <= bar
         self.failed |= not passed
         self.rows.append(f"| {name} | {value:,.2f} {unit} | {bar:,g} {unit} | {'pass' if passed else 'FAIL'} |")
         print(self.rows[-1], file=sys.stderr, flush=True)
 
-    def print(self):
+    def print(self) -> None:
         print("| what | measured | at most | |\n|---|---|---|---|\n" + "\n".join(self.rows))
 
 
-def filters(options, results, kind):
+def filters(options: argparse.Namespace, results: Results, kind: str) -> None:
     total = int(1_000_000 * options.scale)
     with broker(options) as one:
         before = one.resident()
@@ -166,19 +169,21 @@ def filters(options, results, kind):
         else:
             results.add(f"{total:,} filters of transient sessions: each", last["resident_bytes_each"], "bytes", 600)
         probes = [phase for phase in phases if phase["name"] != "subscribe"]
-        curve = {}
+        curve: dict[int, dict[str, Phase]] = {}
         for phase in probes:
             curve.setdefault(phase["filters"], {})[phase["name"]] = phase
         print(f"\n| filters ({kind}) | known topic, p50 | p99 | new topic, p50 | p99 |\n|---|---|---|---|---|")
         for held, at in curve.items():
-            cells = [f"{at[name]['latency'][part]:.3f} ms" for name in ("warm", "cold") for part in ("p50_ms", "p99_ms")]
+            cells = [
+                f"{at[name]['latency'][part]:.3f} ms" for name in ("warm", "cold") for part in ("p50_ms", "p99_ms")
+            ]
             print(f"| {held:,} | {' | '.join(cells)} |")
         print(flush=True)
         warm = [at["warm"]["latency"]["p50_ms"] for at in curve.values()]
         results.add(f"known topic, {kind}: last to first number of filters", warm[-1] / warm[0], "x", 3)
 
 
-def retained(options, results):
+def retained(options: argparse.Namespace, results: Results) -> None:
     total = int(1_000_000 * options.scale)
     with broker(options) as one:
         one.bench("retain", "--messages", total, "--size", 256, "--qos", 1)
@@ -189,7 +194,7 @@ def retained(options, results):
         results.add("memory after that", one.resident() / MIB, "MiB", 400)
 
 
-def scan(options, results):
+def scan(options: argparse.Namespace, results: Results) -> None:
     """Publishes to new topics. In half of the runs each topic matches a filter, and the broker caches the match.
     In the other runs no topic matches, and the broker caches the gap between two routes."""
     total = int(10_000_000 * options.scale)
@@ -210,27 +215,29 @@ def scan(options, results):
             results.add(f"{total:,} new topics that {outcome}: growth of memory", growth, "MiB", 256)
 
 
-def overload(options, results):
+def overload(options: argparse.Namespace, results: Results) -> None:
     """Three tenants at once send five times the memory limit: 2.5 times to offline sessions, once as retained messages,
     and 1.5 times to subscribers that never read. Everything that was acknowledged for storage is then read back."""
     limit, size = max(128, int(1024 * options.scale)), 16 * 1024
     per_limit = limit * MIB // size
-    loads = {
+    loads: dict[str, list[str | int]] = {
         "offline": ["offline", "--clients", CLIENTS, "--messages", per_limit * 5 // 2 // CLIENTS + 1, "--qos", 1],
         "retained": ["retain", "--messages", per_limit, "--qos", 1],
         "stuck": ["fan-out", "--clients", 1, "--stuck", CLIENTS // 10, "--messages", per_limit * 3 // 2, "--qos", 0],
     }
     with broker(options, OVERLOAD_CONFIG.format(limit=limit)) as one:
 
-        def flood(name):
+        def flood(name: str) -> list[Phase]:
             return one.bench(*loads[name], "--size", size, "--window", 200, "--user", f"{name}/bench")
 
-        def probe(prefix):
-            return one.bench("persist", "--clients", 10, "--rate", 1000, "--seconds", 3, "--qos", 1, "--prefix", prefix)[0]
+        def probe(prefix: str) -> Phase:
+            return one.bench(
+                "persist", "--clients", 10, "--rate", 1000, "--seconds", 3, "--qos", 1, "--prefix", prefix
+            )[0]
 
         before, began = probe("before"), time.monotonic()
         with concurrent.futures.ThreadPoolExecutor() as threads:
-            phases = dict(zip(loads, threads.map(flood, loads)))
+            phases = dict(zip(loads, threads.map(flood, loads), strict=True))
         print(f"overload: {5 * limit:,} MiB in {time.monotonic() - began:.0f} s", file=sys.stderr)
         results.add(f"a load of {5 * limit:,} MiB: memory at its most", one.most_resident() / MIB, "MiB", limit)
         lost = phases["offline"][-1]["lost"] + phases["retained"][-1]["lost"]
@@ -242,7 +249,7 @@ def overload(options, results):
         results.add("afterwards: their median latency", median[1], "ms", round(max(3 * median[0], 5), 2))
 
 
-def idle(options, results):
+def idle(options: argparse.Namespace, results: Results) -> None:
     for kind, count, bar in (("tcp", 15_000, 2.0), ("ws", 15_000, 6.0), ("tls", 2_000, 40.0)):
         count = int(count * options.scale)
         with broker(options) as one:
@@ -259,7 +266,7 @@ def idle(options, results):
         results.add("a core's part while they only ping", ping(one, clients), "%", 2.0)
 
 
-def ping(one, clients):
+def ping(one: Broker, clients: list["Client"]) -> float:
     """Lets each client send one PINGREQ within 60 s. Returns the broker's CPU time in percent of a core."""
     spent, began = one.cpu_seconds(), time.monotonic()
     for index, client in enumerate(clients):
@@ -274,7 +281,7 @@ def ping(one, clients):
 class Client:
     """A minimal MQTT 5 client."""
 
-    def __init__(self, port, name, *filters):
+    def __init__(self, port: int, name: str, *filters: str) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port))
         self.rest = b""
         body = b"\0\4MQTT\5\2" + struct.pack(">H", 60) + b"\0" + text(name)
@@ -285,12 +292,12 @@ class Client:
             self.socket.sendall(b"\x82" + length(len(body)) + body)
             self.skip(2)
 
-    def skip(self, head):
+    def skip(self, head: int) -> None:
         """Reads and discards one packet of at most 127 bytes. The last byte of its head is the remaining length."""
         got = self.exactly(head)
         self.exactly(got[-1])
 
-    def exactly(self, count):
+    def exactly(self, count: int) -> bytes:
         while len(self.rest) < count:
             more = self.socket.recv(65536)
             if not more:
@@ -299,7 +306,7 @@ class Client:
         got, self.rest = self.rest[:count], self.rest[count:]
         return got
 
-    def drain(self, count):
+    def drain(self, count: int) -> None:
         """Reads and discards this many short packets."""
         at, rest = 0, self.rest
         while count > 0:
@@ -311,20 +318,20 @@ class Client:
         self.rest = rest[at:]
 
 
-def publish(topic):
+def publish(topic: bytes) -> bytes:
     return bytes([0x30, len(topic) + 3]) + struct.pack(">H", len(topic)) + topic + b"\0"
 
 
-def text(value):
+def text(value: str) -> bytes:
     return struct.pack(">H", len(value)) + value.encode()
 
 
-def length(value):
+def length(value: int) -> bytes:
     assert value < 128
     return bytes([value])
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--program", default=ROOT / "target/release/bifrust", type=pathlib.Path)
     parser.add_argument("--folder", type=pathlib.Path, help="where data folders are made")
@@ -333,7 +340,7 @@ def main():
     options = parser.parse_args()
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    lines = {
+    lines: dict[str, Callable[[], None]] = {
         "persistent": lambda: filters(options, results, "persistent"),
         "transient": lambda: filters(options, results, "transient"),
         "retained": lambda: retained(options, results),

@@ -34,29 +34,29 @@ UNCOUNTED = ["--messages", "1000000"]
 BATCH = 250
 
 
-def packet(kind, body):
+def packet(kind: int, body: bytes) -> bytes:
     assert len(body) < 128
     return bytes([kind, len(body)]) + body
 
 
-def text(value):
+def text(value: bytes) -> bytes:
     return len(value).to_bytes(2, "big") + value
 
 
-def read_packets(stream, kinds):
+def read_packets(stream: socket.socket, kinds: list[int]) -> None:
     """Reads one packet of each kind, in any order."""
-    kinds, got = set(kinds), b""
-    while kinds:
+    missing, got = set(kinds), b""
+    while missing:
         more = stream.recv(4096)
         if not more:
             sys.exit("the broker closed the connection of a session that was to be stored")
         got += more
         while len(got) >= 2 and len(got) >= 2 + got[1]:
-            kinds.discard(got[0] >> 4)
+            missing.discard(got[0] >> 4)
             got = got[2 + got[1] :]
 
 
-def use_sessions(port, first, count):
+def use_sessions(port: int, first: int, count: int) -> None:
     """Clients that connect, subscribe, get one message of their own, acknowledge it and leave."""
     streams = []
     for number in range(first, first + count):
@@ -79,12 +79,12 @@ def use_sessions(port, first, count):
         stream.close()
 
 
-def cpu_seconds(broker):
+def cpu_seconds(broker: compare.Broker) -> float:
     fields = open(f"/proc/{broker.process.pid}/stat").read().rsplit(")", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def wait_until_idle(broker):
+def wait_until_idle(broker: compare.Broker) -> None:
     before = cpu_seconds(broker)
     while True:
         time.sleep(2)
@@ -94,7 +94,7 @@ def wait_until_idle(broker):
         before = now
 
 
-def start(options, folder, sessions):
+def start(options: argparse.Namespace, folder: pathlib.Path, sessions: int) -> compare.Broker:
     broker = compare.start_bifrust(options.program, folder, f"with-{sessions}")
     begun = time.monotonic()
     try:
@@ -109,7 +109,7 @@ def start(options, folder, sessions):
     return broker
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--program", default=compare.ROOT / "target/release/bifrust", type=pathlib.Path)
     parser.add_argument("--folder", type=pathlib.Path, help="a folder on a real disk for the brokers' data")
@@ -118,7 +118,8 @@ def main():
     options = parser.parse_args()
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    brokers, rates = {}, {}
+    brokers: dict[int, compare.Broker] = {}
+    rates: dict[int, list[float]] = {}
     with tempfile.TemporaryDirectory(dir=options.folder) as folder:
         try:
             for sessions in (FEW, options.sessions):

@@ -28,7 +28,7 @@ LOAD = ["fan-out", "--clients", "500", "--size", "16384", "--rate", "30", "--sec
 SETTINGS = "[settings]\nSessionInboxSize = 100\n"
 
 
-def events(broker):
+def events(broker: compare.Broker) -> dict[str, float]:
     with urllib.request.urlopen(f"http://{broker.api}/metrics", timeout=5) as page:
         lines = page.read().decode().splitlines()
     found = {}
@@ -39,7 +39,7 @@ def events(broker):
     return found
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--program", default=compare.ROOT / "target/release/bifrust", type=pathlib.Path)
     parser.add_argument("--repeats", default=5, type=int)
@@ -50,14 +50,13 @@ def main():
         broker = compare.start_bifrust(options.program, pathlib.Path(folder), "bifrust")
         try:
             for name, load, stuck, expected in KINDS:
-                before, p99, lost = events(broker), {True: [], False: []}, 0
+                before, lost = events(broker), 0
+                p99: dict[bool, list[float]] = {True: [], False: []}
                 for repeat in range(options.repeats):
                     for is_stuck in (False, True):
                         extra = ["--stuck", "1", *stuck] if is_stuck else []
                         prefix = f"{name}-{repeat}-{is_stuck}".replace(" ", "").replace(",", "-")
-                        figures = compare.run(
-                            options.program, broker, [*LOAD, *load, *extra], prefix, "5"
-                        )["deliver"]
+                        figures = compare.run(options.program, broker, [*LOAD, *load, *extra], prefix, "5")["deliver"]
                         p99[is_stuck].append(figures["latency"]["p99_ms"])
                         lost += figures["lost"]
                         print(f"{name:18} stuck={is_stuck!s:5} p99 {p99[is_stuck][-1]:.2f} ms", file=sys.stderr)

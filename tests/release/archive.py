@@ -1,14 +1,17 @@
 """The archive: the first page of its README, its installation as a service, and programs of other architectures."""
 
+import functools
+import pathlib
 import re
 import shutil
 import signal
 import socket
 import struct
 import urllib.request
+from typing import Any
 
 import service
-from machine import expect_messages, is_listening, run, started, stop, store_messages
+from machine import Done, expect_messages, is_listening, run, started, stop, store_messages
 
 HANDSHAKE = (
     "GET {} HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
@@ -16,11 +19,11 @@ HANDSHAKE = (
 )
 
 
-def blocks(text, kind):
+def blocks(text: str, kind: str) -> list[str]:
     return re.findall(rf"^```{kind}\n(.*?)^```", text, re.M | re.S)
 
 
-def check_first_page(debian, unpacked):
+def check_first_page(debian: service.Debian, unpacked: pathlib.Path) -> None:
     """Checks all that precedes the first section, as an ordinary user and as root."""
     shutil.copytree(unpacked, debian / "archive")
     page = (unpacked / "README.md").read_text().split("\n## ")[0]
@@ -30,13 +33,14 @@ def check_first_page(debian, unpacked):
     assert page.count("```") == 4, "the page has commands that this check does not run"
     debian.run("useradd", "--create-home", "reader")
 
-    def client(*words, **more):
+    def client(*words: str, **more: Any) -> Done:
         return debian.run("/archive/bifrust", *words, **more)
 
     users = [("reader:reader", "/home/reader", "~/.local/share/bifrust"), ("0:0", "/root", "/var/lib/bifrust")]
     for user, home, data in users:
         assert f"`{data}`" in page
-        data, how = data.replace("~", home), {"user": user, "environment": {"HOME": home}}
+        data = data.replace("~", home)
+        how: dict[str, Any] = {"user": user, "environment": {"HOME": home}}
         broker = debian.command(["sh", "-c", f"cd /archive && exec {start}"], **how)
         with started(broker) as process:
             received = debian.run("sh", "-ec", f"cd /archive\n{exchange}", **how).stdout
@@ -50,7 +54,7 @@ def check_first_page(debian, unpacked):
         shutil.rmtree(debian / data)
 
 
-def check_ports(page):
+def check_ports(page: str) -> None:
     mqtt, websocket, api = map(int, re.findall(r"127\.0\.0\.1:(\d+)", page))
     for port in (mqtt, websocket, api):
         assert is_listening(port) and not is_listening(port, "127.0.0.2"), port
@@ -62,12 +66,12 @@ def check_ports(page):
     assert b"\nbifrust_ready 1" in without_proxy.open(f"http://127.0.0.1:{api}/metrics").read()
 
 
-def check_service(debian):
+def check_service(debian: service.Debian) -> None:
     """Runs the commands of docs/install.md. The archive is in /archive."""
     install, upgrade, remove = blocks((debian / "archive/docs/install.md").read_text(), "sh archive")
     path = "/etc/systemd/system/bifrust.service"
 
-    def as_root(script):
+    def as_root(script: str) -> None:
         debian.run("sh", "-ec", f"cd /archive\n{script}")
 
     as_root(install)
@@ -86,7 +90,7 @@ def check_service(debian):
     assert (debian / "var/lib/bifrust/users.toml").exists()
 
 
-def check_emulated(unpacked, architecture):
+def check_emulated(unpacked: pathlib.Path, architecture: str) -> None:
     program, qemu = unpacked / "bifrust", f"qemu-{architecture}"
     emulators = [[qemu]]
     if architecture == "aarch64":
@@ -95,11 +99,9 @@ def check_emulated(unpacked, architecture):
         if "QEMU_PAGESIZE" in run(qemu, "--help").stdout:
             emulators += [[qemu, "-p", "16384"], [qemu, "-p", "65536"]]
     for number, emulator in enumerate(emulators):
-
-        def client(*words, **more):
-            return run(*emulator, program, *words, **more)
-
-        broker = [*emulator, program, "start", "--dev", "--config", "/dev/null", "--data", unpacked / f"data-{number}"]
+        client = functools.partial(run, *emulator, program)
+        data = unpacked / f"data-{number}"
+        broker = [*emulator, str(program), "start", "--dev", "--config", "/dev/null", "--data", str(data)]
         with started(broker):
             store_messages(client, "grüße")
         with started(broker) as process:
@@ -107,7 +109,7 @@ def check_emulated(unpacked, architecture):
             stop(process, signal.SIGTERM)
 
 
-def alignments(program):
+def alignments(program: bytes) -> list[int]:
     """The alignments of the loaded segments of an ELF file."""
     table, size, count = struct.unpack_from("<Q14xHH", program, 32)
     segments = (struct.unpack_from("<I44xQ", program, table + size * number) for number in range(count))

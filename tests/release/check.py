@@ -16,20 +16,23 @@ import shutil
 import sys
 import tempfile
 import time
+from collections.abc import Callable
+from typing import Any, TypeVarTuple
 
 import archive
 import files
 import image
 import service
-from machine import ROOT, only, run
+from machine import ROOT, Word, only, run
 
 CANNOT_RUN = 77
 TOOLS = {"debootstrap": "debootstrap", "umoci": "umoci", "strace": "strace", "ip": "iproute2", "strip": "binutils"}
 NATIVE = platform.machine()
 UNSHARE = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
+Arguments = TypeVarTuple("Arguments")
 
 
-def lacks():
+def lacks() -> str | None:
     if os.geteuid() != 0:
         return "the checks of the release need root"
     missing = [package for tool, package in TOOLS.items() if not shutil.which(tool)]
@@ -40,18 +43,18 @@ def lacks():
     return None
 
 
-def step(name, function, *arguments):
+def step(name: str, function: Callable[[*Arguments], object], *arguments: *Arguments) -> None:
     began = time.monotonic()
     print(f"==> {name}", flush=True)
     function(*arguments)
     print(f"    ok, {time.monotonic() - began:.0f} s", flush=True)
 
 
-def release(out, *arguments, source=ROOT, **more):
+def release(out: pathlib.Path, *arguments: Word, source: pathlib.Path = ROOT, **more: Any) -> None:
     run("cargo", "xtask", "release", "--out", out, *arguments, cwd=source, timeout=None, shows_errors=True, **more)
 
 
-def build(options, work):
+def build(options: argparse.Namespace, work: pathlib.Path) -> None:
     if options.packages:
         shutil.copytree(options.packages, work / "release")
     elif options.program:
@@ -63,13 +66,13 @@ def build(options, work):
     run("tar", "-xf", only(work / "release", f"*-{NATIVE}.tar.gz"), "-C", work, "--transform", "s|^[^/]*|unpacked|")
 
 
-def package_again(work):
+def package_again(work: pathlib.Path) -> None:
     release(work / "again", "--program", work / "unpacked/bifrust", umask=0o077)
     first, again = ((work / name / "SHA256SUMS").read_text().splitlines() for name in ("release", "again"))
     assert len(again) == 4 and set(again) <= set(first), (first, again)
 
 
-def build_previous(options, work):
+def build_previous(options: argparse.Namespace, work: pathlib.Path) -> None:
     """Writes previous.deb."""
     given = options.previous or (options.program and work / "unpacked/bifrust")
     if not given:
@@ -78,7 +81,7 @@ def build_previous(options, work):
         run("git", "checkout", "--quiet", run("git", "rev-parse", "HEAD^", cwd=ROOT).stdout.strip(), cwd=source)
         built_from = ["crates", "third-party", "xtask", "Cargo.toml", "Cargo.lock", "rust-toolchain.toml"]
         is_same = run("git", "diff", "--quiet", "HEAD^", "--", *built_from, cwd=ROOT, check=False).returncode == 0
-        what = ["--program", work / "unpacked/bifrust"] if is_same else ["--arch", NATIVE]
+        what: list[Word] = ["--program", work / "unpacked/bifrust"] if is_same else ["--arch", NATIVE]
         # With a shared target folder, cargo would later take the older commit's crates for this one's.
         own_target = {**os.environ, "CARGO_TARGET_DIR": str(work / "previous-target")}
         release(work / "previous", *what, source=source, env=own_target)
@@ -94,7 +97,7 @@ def build_previous(options, work):
     run("dpkg-deb", "-Znone", "--build", tree, work / "previous.deb")
 
 
-def bootstrap(options, work):
+def bootstrap(options: argparse.Namespace, work: pathlib.Path) -> None:
     if options.debian:
         run("cp", "-a", options.debian, work / "debian")
         return
@@ -105,7 +108,7 @@ def bootstrap(options, work):
         run(*command, work / "debian", timeout=1800)
 
 
-def check_in_namespaces(work):
+def check_in_namespaces(work: pathlib.Path) -> None:
     run("ip", "link", "set", "lo", "up")
     out = work / "release"
     for tarball in sorted(out.glob("*.tar.gz")):
@@ -126,9 +129,9 @@ def check_in_namespaces(work):
     step("image", image.check, only(out, f"*-{NATIVE}.oci.tar"), work / "image")
 
 
-def main():
+def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    existing = {"type": lambda text: pathlib.Path(os.path.realpath(text))}
+    existing: dict[str, Any] = {"type": lambda text: pathlib.Path(os.path.realpath(text))}
     source = parser.add_mutually_exclusive_group()
     source.add_argument("--program", **existing, help="package this program instead of building the static ones")
     source.add_argument("--packages", **existing, help="check this folder of `cargo xtask release` instead")
@@ -139,20 +142,21 @@ def main():
     os.environ["PATH"] += ":/usr/sbin:/sbin"
     os.umask(0o022)
     if options.inside:
-        return check_in_namespaces(options.inside)
+        check_in_namespaces(options.inside)
+        return 0
     for path in (options.program, options.packages, options.previous, options.debian):
         if path and not path.exists():
             parser.error(f"{path} does not exist")
     if why := lacks():
         print(why, file=sys.stderr)
         return CANNOT_RUN
-    with tempfile.TemporaryDirectory(prefix="bifrust-release-") as work:
-        work = pathlib.Path(work)
+    with tempfile.TemporaryDirectory(prefix="bifrust-release-") as temporary:
+        work = pathlib.Path(temporary)
         step("release", build, options, work)
         step("the same program gives the same files", package_again, work)
         step("previous package", build_previous, options, work)
         step("fresh Debian", bootstrap, options, work)
-        inside = [*UNSHARE, sys.executable, "-B", __file__, "--inside", work]
+        inside: list[Word] = [*UNSHARE, sys.executable, "-B", __file__, "--inside", work]
         return run(*inside, timeout=1800, check=False, shows_errors=True, stdout=None).returncode
 
 

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import pathlib
 import platform
 import re
 
@@ -10,15 +11,15 @@ from machine import ROOT, only, run
 DEBIAN_NAMES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
-def native_package(release):
+def native_package(release: pathlib.Path) -> pathlib.Path:
     return only(release, f"*_{DEBIAN_NAMES[platform.machine()]}.deb")
 
 
-def is_static(program):
+def is_static(program: pathlib.Path) -> bool:
     return "INTERP" not in run("readelf", "--program-headers", program).stdout
 
 
-def check(release, unpacked, architecture):
+def check(release: pathlib.Path, unpacked: pathlib.Path, architecture: str) -> None:
     listed = run("sha256sum", "--check", "--strict", "SHA256SUMS", cwd=release).stdout
     assert len(listed.splitlines()) == len(list(release.iterdir())) - 1, listed
     package = only(release, f"*_{DEBIAN_NAMES[architecture]}.deb")
@@ -43,7 +44,7 @@ def check(release, unpacked, architecture):
         assert len(in_program) > 50 and in_program <= in_sbom, in_program - in_sbom
 
 
-def check_memory_functions(work, unpacked, architecture):
+def check_memory_functions(work: pathlib.Path, unpacked: pathlib.Path, architecture: str) -> None:
     """Compares memory.c with the C library: that of the static program, or else that of this machine."""
     compiler = [f"{architecture}-linux-musl-gcc", "-static"] if is_static(unpacked / "bifrust") else ["cc"]
     sources = [ROOT / "tests/release/memory_test.c", ROOT / "xtask/src/release/memory.c"]

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import pathlib
 import re
 import shutil
 import signal
@@ -9,8 +10,10 @@ import socketserver
 import ssl
 import struct
 import threading
+from collections.abc import Iterator
+from typing import Any
 
-from machine import Chroot, expect_messages, is_listening, run, started, stop, store_messages
+from machine import Chroot, Done, expect_messages, is_listening, run, started, stop, store_messages
 
 FIRST_USER = {"BIFRUST_FIRST_USER": "acme/alice", "BIFRUST_FIRST_PASSWORD": "s3cret"}
 # As Kubernetes writes it.
@@ -18,7 +21,7 @@ RESOLVER = "nameserver 127.0.0.1\nsearch default.svc.cluster.test svc.cluster.te
 NAME = b"\6broker\3svc\7cluster\4test\0"
 
 
-def check(tarball, work):
+def check(tarball: pathlib.Path, work: pathlib.Path) -> None:
     layout = work / "layout"
     layout.mkdir(parents=True)
     run("tar", "-xf", tarball, "-C", layout)
@@ -42,11 +45,11 @@ def check(tarball, work):
         shutil.copy(library, root / library)
     (root / "etc/resolv.conf").write_text(RESOLVER)
 
-    def client(command, *words, **more):
-        words = [command, "-h", "broker", "-u", "acme/alice", "-P", "s3cret", *words]
+    def client(command: str, *words: str, **more: Any) -> Done:
+        words = (command, "-h", "broker", "-u", "acme/alice", "-P", "s3cret", *words)
         return root.run(*config["Entrypoint"], *words, user=user, **more)
 
-    def is_healthy():
+    def is_healthy() -> bool:
         kind, *command = config["Healthcheck"]["Test"]
         return kind == "CMD" and root.run(*command, user=user, check=False).returncode == 0
 
@@ -63,7 +66,7 @@ def check(tarball, work):
             expect_messages(client, "in the volume")
 
 
-def answer(query, is_tcp):
+def answer(query: bytes, is_tcp: bool) -> bytes:
     """Knows NAME. Over UDP it says that the answer is truncated, as for a service with many pods."""
     end = query.index(b"\0", 12) + 1
     is_known = query[12:end] == NAME
@@ -74,19 +77,19 @@ def answer(query, is_tcp):
 
 
 class OverUdp(socketserver.DatagramRequestHandler):
-    def handle(self):
+    def handle(self) -> None:
         self.wfile.write(answer(self.rfile.read(), False))
 
 
 class OverTcp(socketserver.StreamRequestHandler):
-    def handle(self):
+    def handle(self) -> None:
         while length := self.rfile.read(2):
             reply = answer(self.rfile.read(int.from_bytes(length, "big")), True)
             self.wfile.write(struct.pack(">H", len(reply)) + reply)
 
 
 @contextlib.contextmanager
-def name_server():
+def name_server() -> Iterator[None]:
     address = ("127.0.0.1", 53)
     with socketserver.UDPServer(address, OverUdp) as udp, socketserver.ThreadingTCPServer(address, OverTcp) as tcp:
         for server in (udp, tcp):

@@ -2,13 +2,16 @@
 
 import contextlib
 import os
+import pathlib
 import re
 import shlex
 import shutil
 import socket
 import time
+from collections.abc import Iterator
+from typing import Any
 
-from machine import PATH, WITHIN, Chroot, expect_messages, started, store_messages, wait_until
+from machine import PATH, WITHIN, Broker, Chroot, Done, expect_messages, started, store_messages, wait_until
 
 # Records what the package's scripts ask of a running systemd; the real systemctl does all else.
 SYSTEMCTL = """#!/bin/sh
@@ -22,32 +25,32 @@ esac
 class Debian(Chroot):
     """A fresh Debian."""
 
-    def __init__(self, folder):
+    def __init__(self, folder: pathlib.Path) -> None:
         super().__init__(folder)
         (self / "run/systemd/system").mkdir(parents=True)
         (self / "usr/local/bin/systemctl").write_text(SYSTEMCTL)
         (self / "usr/local/bin/systemctl").chmod(0o755)
         (self / "etc/apt/apt.conf.d/path").write_text(f'DPkg::Path "{PATH}";\n')
 
-    def asked_of_systemd(self):
+    def asked_of_systemd(self) -> str:
         """The requests since the last call."""
         record = self / "asked-of-systemd"
         asked = record.read_text() if record.exists() else ""
         record.unlink(missing_ok=True)
         return asked
 
-    def client(self, command, *words, **more):
+    def client(self, command: str, *words: str, **more: Any) -> Done:
         return self.run("bifrust", command, "-u", "acme/alice", "-P", "s3cret", *words, **more)
 
-    def add_user(self, name, *more):
+    def add_user(self, name: str, *more: str) -> None:
         self.run("bifrust", "user", "add", "--tenant", "acme", "--user", name, *more, input="s3cret")
 
-    def is_enabled(self):
+    def is_enabled(self) -> bool:
         return self.run("systemctl", "is-enabled", "bifrust.service", check=False).stdout == "enabled\n"
 
 
 class Unit:
-    def __init__(self, debian, path):
+    def __init__(self, debian: Debian, path: str) -> None:
         self.debian = debian
         self.lines = re.findall(r"^(\w+)=(.*)$", (debian / path).read_text(), re.M)
         self.user = f"{self['User']}:{self['Group']}"
@@ -55,25 +58,25 @@ class Unit:
         verified = debian.run("systemd-analyze", "verify", "--man=no", path)
         assert verified.stdout + verified.stderr == "", verified
 
-    def __getitem__(self, key):
+    def __getitem__(self, key: str) -> str:
         return self.all(key)[-1]
 
-    def all(self, key):
+    def all(self, key: str) -> list[str]:
         return [value for name, value in self.lines if name == key]
 
-    def reload(self, process):
+    def reload(self, process: Broker) -> bool:
         """Whether all commands of a reload succeed."""
-        how = {"user": self.user, "environment": {"MAINPID": process.pid}, "check": False}
+        how: dict[str, Any] = {"user": self.user, "environment": {"MAINPID": process.pid}, "check": False}
         commands = (shlex.split(line.replace("$$", "$")) for line in self.all("ExecReload"))
         return all(self.debian.run(*command, **how).returncode == 0 for command in commands)
 
     @contextlib.contextmanager
-    def serving(self, is_previous=False):
+    def serving(self, is_previous: bool = False) -> Iterator[Broker]:
         """Runs the unit's command with its user and environment, and stops it as systemd does."""
         debian, state = self.debian, f"/var/lib/{self['StateDirectory']}"
         debian.run("install", "-d", "-o", self["User"], "-g", self["Group"], "-m", self["StateDirectoryMode"], state)
         environment = {"USER": self["User"], "HOME": state, "STATE_DIRECTORY": state, "NOTIFY_SOCKET": "/run/notify"}
-        environment["WATCHDOG_USEC"] = int(self["WatchdogSec"]) * 1_000_000
+        environment["WATCHDOG_USEC"] = str(int(self["WatchdogSec"]) * 1_000_000)
         command = debian.command(shlex.split(self["ExecStart"]), self.user, environment)
         trace = debian / "trace"
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as self.manager:
@@ -94,17 +97,19 @@ class Unit:
         wait_until(lambda: re.search(ended, trace.read_text(), re.M), "strace has ended")
         self.check_sandbox(trace.read_text().rsplit(" execve(", 1)[1])
 
-    def expect(self, state):
+    def expect(self, state: str) -> None:
         deadline = time.monotonic() + WITHIN
         while state not in self.manager.recv(4096).decode().splitlines():
             assert time.monotonic() < deadline, f"no {state}"
 
-    def check_sandbox(self, trace):
+    def check_sandbox(self, trace: str) -> None:
         """Fails if the traced program has done something that the unit forbids."""
         groups = self.debian.run("systemd-analyze", "syscall-filter").stdout
-        members = {group[0]: group[1:] for group in (part.split() for part in re.sub("#.*", "", groups).split("\n\n")) if group}
+        members = {
+            group[0]: group[1:] for group in (part.split() for part in re.sub("#.*", "", groups).split("\n\n")) if group
+        }
 
-        def calls(names):
+        def calls(names: list[str]) -> set[str]:
             return {call for name in names for call in (calls(members[name]) if name[0] == "@" else [name])}
 
         used = set(re.findall(r"^\d+ +(\w+)\(", trace, re.M))
@@ -115,7 +120,7 @@ class Unit:
         assert not re.search(r"PROT_WRITE\|PROT_EXEC| mprotect\(.*PROT_EXEC", trace), "MemoryDenyWriteExecute"
 
 
-def check_operation(unit, process):
+def check_operation(unit: Unit, process: Broker) -> None:
     """What an operator does with a running service."""
     debian = unit.debian
     unit.expect("WATCHDOG=1")
@@ -141,18 +146,18 @@ def check_operation(unit, process):
     config.write_text(good)
 
 
-def check_package(debian, previous, present):
+def check_package(debian: Debian, previous: pathlib.Path, present: pathlib.Path) -> None:
     path, config = "/lib/systemd/system/bifrust.service", debian / "etc/bifrust/bifrust.toml"
     shutil.copy(previous, debian / "previous.deb")
     shutil.copy(present, debian / "present.deb")
 
-    def install(name):
+    def install(name: str) -> None:
         # Unlike dpkg, apt refuses a downgrade.
         debian.run("apt-get", "install", "-y", "--no-install-recommends", f"/{name}.deb")
         assert "restart bifrust.service" in debian.asked_of_systemd()
         assert debian.is_enabled()
 
-    def expect_data(text):
+    def expect_data(text: str) -> None:
         with Unit(debian, path).serving():
             expect_messages(debian.client, text)
 

@@ -7,11 +7,13 @@ Commands come as JSON, one a line, and each is answered by one line: what the co
 import json
 import os
 import sys
+from collections.abc import Callable
+from typing import Any
 
 from refusal import Refused
 
 
-def answer(kind, clients, command):
+def answer(kind: Callable[[dict[str, Any]], Any], clients: dict[int, Any], command: dict[str, Any]) -> dict[str, Any]:
     do, number = command.pop("do"), command.pop("client")
     if do == "open":
         client = kind(command)
@@ -31,12 +33,17 @@ def answer(kind, clients, command):
     return {"result": result}
 
 
-def main():
+def main() -> None:
+    kind: Callable[[dict[str, Any]], Any]
     if sys.argv[1] == "paho":
-        from paho_client import PahoClient as kind
+        from paho_client import PahoClient
+
+        kind = PahoClient
     else:
-        from gmqtt_client import GmqttClient as kind
-    clients = {}
+        from gmqtt_client import GmqttClient
+
+        kind = GmqttClient
+    clients: dict[int, Any] = {}
     for line in sys.stdin:
         try:
             said = answer(kind, clients, json.loads(line))

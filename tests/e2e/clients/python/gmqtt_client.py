@@ -4,9 +4,11 @@ import asyncio
 import logging
 import ssl
 import threading
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
 
 import gmqtt
-from gmqtt.mqtt.constants import MQTTv311, MQTTv50
+from gmqtt.mqtt.constants import MQTTv50, MQTTv311
 from gmqtt.mqtt.handler import MQTTConnectError
 from gmqtt.storage import HeapPersistentStorage
 
@@ -15,40 +17,41 @@ from refusal import PATIENCE, Refused
 logging.getLogger("gmqtt").setLevel(logging.CRITICAL)  # it warns of every end
 LOOP = asyncio.new_event_loop()
 threading.Thread(target=LOOP.run_forever, daemon=True).start()
+Result = TypeVar("Result")
 
 
-def on_loop(step):
+def on_loop(step: Callable[..., Awaitable[Result]]) -> Callable[..., Result]:
     """The step as a blocking call, with a deadline."""
 
-    def call(self, *arguments, **named):
+    def call(self: object, *arguments: object, **named: object) -> Result:
         within = asyncio.wait_for(step(self, *arguments, **named), PATIENCE + 5)
         return asyncio.run_coroutine_threadsafe(within, LOOP).result()
 
     return call
 
 
-class Mqtt(gmqtt.Client):
+class Mqtt(gmqtt.Client):  # type: ignore[misc]  # gmqtt has no annotations
     """Tells of PUBCOMP, which gmqtt drops."""
 
-    def _handle_pubcomp_packet(self, cmd, packet):
+    def _handle_pubcomp_packet(self, cmd: int, packet: bytes) -> None:
         self.completed.set()
 
 
 class GmqttClient:
-    def __init__(self, options):
+    def __init__(self, options: dict[str, Any]) -> None:
         self._options = options
 
     @on_loop
-    async def open(self):
+    async def open(self) -> bool:
         options = self._options
-        self._messages, self._acks, self._ended = asyncio.Queue(), asyncio.Queue(), asyncio.Event()
+        self._messages, self._acks = asyncio.Queue[dict[str, Any]](), asyncio.Queue[list[int]]()
+        self._ended = asyncio.Event()
         self._storage = HeapPersistentStorage()
         will = options["will"]
         self._mqtt = client = Mqtt(
             options["id"],
             clean_session=not options["kept"],
-            will_message=will
-            and gmqtt.Message(will["topic"], will["payload"], will["qos"], will["retain"]),
+            will_message=will and gmqtt.Message(will["topic"], will["payload"], will["qos"], will["retain"]),
             session_expiry_interval=600 if options["kept"] else 0,
             persistent_storage=self._storage,
         )
@@ -56,13 +59,13 @@ class GmqttClient:
         client.set_config({"reconnect_retries": -2})  # 0 is still one
         if options["user"]:
             client.set_auth_credentials(options["user"], options["password"])
-        present = []
+        present: list[bool] = []
         client.on_connect = lambda c, flags, code, p: present.append(bool(flags & 1))
         client.on_subscribe = lambda c, mid, granted, p: self._acks.put_nowait(granted)
         client.on_unsubscribe = lambda c, mid, granted: self._acks.put_nowait(granted)
         client.on_disconnect = lambda c, packet, error=None: self._ended.set()
         client.on_message = self._on_message
-        tls = False
+        tls: ssl.SSLContext | bool = False
         if options["carrier"] == "tls":
             tls = ssl.create_default_context(cafile=options["ca"])
             tls.verify_flags |= ssl.VERIFY_X509_STRICT  # as newer Pythons do by themselves
@@ -73,7 +76,7 @@ class GmqttClient:
             raise Refused(error._code) from error
         return present[0]
 
-    async def _on_message(self, client, topic, payload, qos, properties):
+    async def _on_message(self, client: Mqtt, topic: str, payload: bytes, qos: int, properties: dict[str, Any]) -> int:
         self._messages.put_nowait(
             {
                 "topic": topic,
@@ -87,18 +90,20 @@ class GmqttClient:
         return 0
 
     @on_loop
-    async def subscribe(self, filter, qos):
+    async def subscribe(self, filter: str, qos: int) -> int:
         self._mqtt.subscribe(filter, qos)
         [granted] = await self._acks.get()
         return granted
 
     @on_loop
-    async def unsubscribe(self, filter):
+    async def unsubscribe(self, filter: str) -> None:
         self._mqtt.unsubscribe(filter)
         await self._acks.get()
 
     @on_loop
-    async def publish(self, topic, payload, qos, retain, properties):
+    async def publish(
+        self, topic: str, payload: bytes, qos: int, retain: bool, properties: list[tuple[str, str]]
+    ) -> None:
         self._mqtt.completed.clear()
         more = {"user_property": properties} if properties else {}
         self._mqtt.publish(topic, payload, qos, retain, **more)
@@ -108,24 +113,24 @@ class GmqttClient:
             await self._mqtt.completed.wait()
 
     @on_loop
-    async def receive(self, within):
+    async def receive(self, within: float) -> dict[str, Any] | None:
         try:
             return await asyncio.wait_for(self._messages.get(), within)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             return None
 
     @on_loop
-    async def disconnect(self):
+    async def disconnect(self) -> None:
         try:
             await self._mqtt.disconnect()
         except ssl.SSLError:
             pass  # it minds a PUBREL that was on its way as it closed
 
     @on_loop
-    async def cut(self):
+    async def cut(self) -> None:
         self._mqtt._connection._transport.abort()
         await self._ended.wait()
 
     @on_loop
-    async def await_end(self):
+    async def await_end(self) -> None:
         await self._ended.wait()

@@ -3,6 +3,7 @@
 import os
 import queue
 import socket
+from typing import Any
 
 import paho.mqtt.client as mqtt
 from paho.mqtt.packettypes import PacketTypes
@@ -15,11 +16,11 @@ VERSIONS = {"3.1": mqtt.MQTTv31, "3.1.1": mqtt.MQTTv311, "5.0": mqtt.MQTTv5}
 
 
 class PahoClient:
-    def __init__(self, options):
+    def __init__(self, options: dict[str, Any]) -> None:
         self._options = options
         self._is_v5 = options["version"] == "5.0"
-        self._connects, self._acks = queue.Queue(), queue.Queue()
-        self._messages, self._ends = queue.Queue(), queue.Queue()
+        self._connects, self._acks = queue.Queue[Any](), queue.Queue[Any]()
+        self._messages, self._ends = queue.Queue[Any](), queue.Queue[Any]()
         is_websocket = options["carrier"] in ("ws", "wss")
         arguments = {} if self._is_v5 else {"clean_session": not options["kept"]}
         self._mqtt = client = mqtt.Client(
@@ -45,7 +46,7 @@ class PahoClient:
         client.on_subscribe = lambda c, u, mid, reasons, p: self._acks.put(reasons)
         client.on_unsubscribe = lambda c, u, mid, reasons, p: self._acks.put(reasons)
 
-    def open(self):
+    def open(self) -> bool:
         arguments = {}
         if self._is_v5:
             properties = Properties(PacketTypes.CONNECT)
@@ -57,21 +58,21 @@ class PahoClient:
         if reason.is_failure:
             self._mqtt.loop_stop()
             raise Refused(reason.value)
-        return flags.session_present
+        return bool(flags.session_present)
 
-    def subscribe(self, filter, qos):
+    def subscribe(self, filter: str, qos: int) -> int:
         if self._is_v5:
             self._mqtt.subscribe(filter, options=SubscribeOptions(qos=qos))
         else:
             self._mqtt.subscribe(filter, qos)
         [reason] = self._acks.get(timeout=PATIENCE)
-        return reason.value
+        return int(reason.value)
 
-    def unsubscribe(self, filter):
+    def unsubscribe(self, filter: str) -> None:
         self._mqtt.unsubscribe(filter)
         self._acks.get(timeout=PATIENCE)
 
-    def publish(self, topic, payload, qos, retain, properties):
+    def publish(self, topic: str, payload: bytes, qos: int, retain: bool, properties: list[tuple[str, str]]) -> None:
         more = None
         if properties:
             more = Properties(PacketTypes.PUBLISH)
@@ -80,7 +81,7 @@ class PahoClient:
         info.wait_for_publish(PATIENCE)
         assert info.is_published(), "no acknowledgement"
 
-    def receive(self, within):
+    def receive(self, within: float) -> dict[str, Any] | None:
         try:
             message = self._messages.get(timeout=within)
         except queue.Empty:
@@ -95,16 +96,16 @@ class PahoClient:
             "properties": properties,
         }
 
-    def disconnect(self):
+    def disconnect(self) -> None:
         self._mqtt.disconnect()
         self._mqtt.loop_stop()
 
-    def cut(self):
+    def cut(self) -> None:
         """Ends as a failing network would, below TLS and WebSocket."""
         with socket.socket(fileno=os.dup(self._mqtt.socket().fileno())) as below:
             below.shutdown(socket.SHUT_RDWR)
         self.await_end()
 
-    def await_end(self):
+    def await_end(self) -> None:
         self._ends.get(timeout=PATIENCE)
         self._mqtt.loop_stop()

@@ -1,21 +1,24 @@
 """Issues tokens with PyJWT. Reads one JSON request per line, and prints one JSON answer for each."""
+
 import json
 import sys
+from collections.abc import Callable
+from typing import Any
 
 import jwt
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
-KINDS = {
+KINDS: dict[str, tuple[str, Callable[[], Any]]] = {
     "rsa": ("RS256", lambda: rsa.generate_private_key(65537, 2048)),
     "p256": ("ES256", lambda: ec.generate_private_key(ec.SECP256R1())),
     "p384": ("ES384", lambda: ec.generate_private_key(ec.SECP384R1())),
     "ed": ("EdDSA", ed25519.Ed25519PrivateKey.generate),
 }
-keys = {}
+keys: dict[str, tuple[Any, dict[str, Any]]] = {}
 
 
-def key_of(name):
+def key_of(name: str) -> tuple[Any, dict[str, Any]]:
     """The key named KIND or KIND-ANYTHING, and its public forms."""
     algorithm, generate = KINDS[name.split("-")[0]]
     while name not in keys:
@@ -23,7 +26,9 @@ def key_of(name):
         jwk = json.loads(jwt.algorithms.get_default_algorithms()[algorithm].to_jwk(key.public_key()))
         # Old versions of PyJWT drop the leading zeros of a coordinate, which RFC 7518 forbids.
         if all(len(jwk[part]) in (43, 64) for part in "xy" if part in jwk):
-            pem = key.public_key().public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
+            pem = key.public_key().public_bytes(
+                serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
+            )
             keys[name] = key, {"pem": pem.decode(), "jwk": {**jwk, "kid": name}}
     return keys[name]
 
