@@ -6,10 +6,10 @@ repeated. What counts is messages received (or stored, or connections made) per 
 broker's own process, as the operating system accounts for it: wall times on a shared machine say
 little. A peer that fails or loses messages gets no figure.
 
-    cargo build --release && benches/compare.py
-    benches/compare.py --repeats 5 --separate-cores --markdown docs/benchmarks.md
+    cargo build --profile measure && benches/compare.py
+    benches/compare.py --program target/release/bifrust --repeats 5 --separate-cores --markdown docs/benchmarks.md
     benches/compare.py --only p2p-qos1,churn --peers mosquitto
-    benches/compare.py --against ../before/target/release/bifrust --repeats 5 --together
+    benches/compare.py --against ../before/target/measure/bifrust --repeats 5 --together
 """
 
 import argparse
@@ -28,9 +28,8 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
+import command_line
 import peers
-
-ROOT = pathlib.Path(__file__).resolve().parent.parent
 
 # The figures of one phase of `bifrust bench --json`, and the phases of one run by name.
 Phase = dict[str, Any]
@@ -102,6 +101,8 @@ GOALS: dict[str, dict[str, float]] = {
     "churn": {"mosquitto": 1.2},
 }
 UNBATCHED_P99_RATIO = 3.0
+# The largest values of a load with --short. The CPU clock ticks every 10 ms, and each phase must last several ticks.
+SHORT = {"--clients": 20, "--seconds": 1, "--warm-up": 0, "--messages": 20_000, "--filters": 500}
 # Minimum ratio to the throughput of an earlier build.
 AGAINST_LEAST = 0.9
 
@@ -188,6 +189,16 @@ def wait_until_ready(process: subprocess.Popen[bytes], folder: pathlib.Path, nam
     return Broker(name, process, int(addresses["tcp"].rsplit(":", 1)[1]), addresses["api"])
 
 
+def shortened(arguments: list[str]) -> list[str]:
+    """The arguments of `bifrust bench` for a short run, with values of at most those in SHORT."""
+    if "--seconds" in arguments and "--rate" not in arguments and arguments[0] != "churn":
+        # A number of messages takes the same CPU time on a busy machine, and a number of seconds does not.
+        at, receivers = arguments.index("--seconds"), SHORT["--clients"] if arguments[0] == "fan-out" else 1
+        arguments = [*arguments[:at], "--messages", str(SHORT["--messages"] // receivers), *arguments[at + 2 :]]
+    pairs = zip(["", *arguments], arguments, strict=False)
+    return [str(SHORT[flag]) if flag in SHORT and float(value) > SHORT[flag] else value for flag, value in pairs]
+
+
 def run(
     program: pathlib.Path,
     broker: Broker,
@@ -220,6 +231,7 @@ def on_core(index: int, options: argparse.Namespace) -> Iterator[None]:
 
 def run_once(name: str, arguments: list[str], options: argparse.Namespace) -> Report | None:
     """The phases of one run against a new process of this broker; None if a peer fails."""
+    arguments = shortened(arguments) if options.short else arguments
     version = peers.version(name, options.mqtt_version)
     with tempfile.TemporaryDirectory(dir=options.folder) as temporary:
         folder = pathlib.Path(temporary)
@@ -306,7 +318,7 @@ def table(
             ratio = statistics.median(new["per_cpu_second"] / old["per_cpu_second"] for new, old in pairs)
         ratios = f"{ratio:.2f}x" if options.against else ", ".join(goals(scenario, rates))
         rows.append([scenario, *(f"{rates[name]:,.0f}" if name in rates else missing[name] for name in names), ratios])
-        if ratio < least:
+        if ratio < least and not options.short:
             failures.append(f"{scenario}: {ratio:.2f}x {base}, at least {least}x is required")
         if wrong := sum(figure["lost"] + figure["duplicates"] for figure in runs["bifrust"]):
             failures.append(f"{scenario}: BifRust lost or doubled {wrong} messages")
@@ -318,7 +330,7 @@ def table(
             rows.append(
                 ["unbatched, 99th percentile", *cells, f"{mark}{times:.2f}x{mark} {base} (at most 1x)" if times else ""]
             )
-            if times > UNBATCHED_P99_RATIO:
+            if times > UNBATCHED_P99_RATIO and not options.short:
                 failures.append(f"unbatched: 99th percentile {times:.2f}x {base}")
     return "\n".join(f"| {' | '.join(row)} |" for row in rows), failures
 
@@ -334,9 +346,8 @@ def replace_table(path: pathlib.Path, text: str) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--program", default=ROOT / "target/release/bifrust", type=pathlib.Path)
-    parser.add_argument("--against", type=pathlib.Path, help="an earlier build of bifrust instead of the peers")
+    parser = command_line.parser(__doc__)
+    parser.add_argument("--against", type=command_line.program, help="an earlier build of bifrust instead of the peers")
     parser.add_argument("--peers", default=",".join(peers.PEERS), help="comma-separated; default: %(default)s")
     parser.add_argument("--separate-cores", action="store_true", help="one core for the broker, another for the load")
     parser.add_argument(
@@ -352,10 +363,10 @@ def main() -> None:
     parser.add_argument("--mqtt-version", default="5", choices=["3.1.1", "5"])
     parser.add_argument("--folder", help="a folder on a real disk for the brokers' data")
     parser.add_argument("--markdown", type=pathlib.Path, help="put the table in the place of the one in that file")
-    options = parser.parse_args()
+    options = command_line.parse(parser, repeats=1)
     folder = options.folder or tempfile.gettempdir()
     kind = subprocess.run(["stat", "-f", "-c", "%T", folder], capture_output=True, text=True).stdout.strip()
-    if kind in ("tmpfs", "ramfs"):
+    if kind in ("tmpfs", "ramfs") and not options.short:
         sys.exit(f"{folder} is in memory, where a sync costs nothing: name a folder on a disk with --folder")
     if options.together and not options.against:
         sys.exit("--together needs --against")

@@ -5,10 +5,9 @@ One client publishes to another, 20 messages of 64 bytes at a time, to a broker 
 callgrind. Instructions of the kernel do not count. The script prints the medians for both programs, and ends with
 exit code 1 if the first one needs over 3 % more. It needs valgrind.
 
-    cargo build --release && benches/instructions.py --against OTHER/bifrust
+    cargo build --profile measure && benches/instructions.py --against OTHER/bifrust
 """
 
-import argparse
 import json
 import pathlib
 import re
@@ -20,7 +19,8 @@ import sys
 import tempfile
 import time
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+import command_line
+
 CONFIG = "[limits]\nshards = 1\n"
 AT_ONCE, WARM_UP = 20, 1_000
 ROWS = {"QoS 0": (0, 0), "QoS 1": (1, 0), "persistent QoS 1": (1, 3600)}
@@ -95,7 +95,7 @@ def measure(program: pathlib.Path, row: str, messages: int) -> float:
             subscriber.send(0x82, b"\0\1\0" + text(b"a/topic") + bytes([qos]))
             subscriber.receive(1)
             publisher = Client(port, b"publisher", 0)
-            exchange(publisher, subscriber, qos, WARM_UP)
+            exchange(publisher, subscriber, qos, min(WARM_UP, messages))
             control = ["callgrind_control", str(broker.pid)]
             subprocess.run([*control, "--zero"], check=True, capture_output=True)
             exchange(publisher, subscriber, qos, messages)
@@ -108,23 +108,26 @@ def measure(program: pathlib.Path, row: str, messages: int) -> float:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--program", default=ROOT / "target/release/bifrust", type=pathlib.Path)
-    parser.add_argument("--against", required=True, type=pathlib.Path, help="the program to compare with")
+    parser = command_line.parser(__doc__)
+    parser.add_argument("--against", required=True, type=command_line.program, help="the program to compare with")
+    parser.add_argument("--only", choices=ROWS, help="measure only this row")
     parser.add_argument("--messages", default=20_000, type=int)
     parser.add_argument("--repeats", default=5, type=int)
-    options = parser.parse_args()
+    options = command_line.parse(parser, messages=100, repeats=1)
+    if options.messages <= 0 or options.messages % AT_ONCE:
+        parser.error(f"--messages must be a positive multiple of {AT_ONCE}")
     print("| Messages | Instructions for each | Of the other program | Ratio |\n|---|---|---|---|")
     is_slower = False
-    for row in ROWS:
-        found: dict[pathlib.Path, list[float]] = {program: [] for program in (options.program, options.against)}
+    for row in [options.only] if options.only else ROWS:
+        # The two programs may be the same, to show the noise.
+        found: list[tuple[pathlib.Path, list[float]]] = [(options.program, []), (options.against, [])]
         for _ in range(options.repeats):
-            for program, counts in found.items():
+            for program, counts in found:
                 counts.append(measure(program, row, options.messages))
-        new, old = (statistics.median(counts) for counts in found.values())
+        new, old = (statistics.median(counts) for _, counts in found)
         is_slower |= new > 1.03 * old
         print(f"| {row} | {new:,.0f} | {old:,.0f} | {new / old:.3f} |", flush=True)
-    sys.exit(is_slower)
+    sys.exit(is_slower and not options.short)
 
 
 if __name__ == "__main__":

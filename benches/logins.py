@@ -5,7 +5,7 @@ A node checks a password with a slow hash once, and keeps a fast keyed hash of i
 reconnection of all clients needs one slow hash per user and must not delay other clients, and later ones
 must need little CPU time. The script prints pass or fail for each limit, and ends with exit code 1 if one failed.
 
-    cargo build --release && benches/logins.py
+    cargo build --profile measure && benches/logins.py
 """
 
 import argparse
@@ -18,6 +18,7 @@ import tempfile
 import threading
 import time
 
+import command_line
 import compare
 import scale
 
@@ -82,13 +83,12 @@ def cpu_seconds(process: int) -> float:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--program", default=compare.ROOT / "target/release/bifrust", type=pathlib.Path)
+    parser = command_line.parser(__doc__)
     parser.add_argument("--clients", default=10_000, type=int)
     parser.add_argument("--users", default=200, type=int)
-    options = parser.parse_args()
+    options = command_line.parse(parser, clients=50, users=2)
     os.environ["BIFRUST_PASSWORD"] = PASSWORD
-    results = scale.Results()
+    results = scale.Results(options)
     with tempfile.TemporaryDirectory() as temporary:
         folder = pathlib.Path(temporary)
         compare.BIFRUST = BIFRUST.format(users=write_users(options.program, folder, options.users))

@@ -9,7 +9,7 @@ nothing. The script ends with exit code 1 otherwise.
 The broker runs on one core, the clients on another. There, A runs only while B waits, so that B's own process is not
 delayed. "busy" is the part of its core that the broker used beside A; a run with less than half does not pass.
 
-    cargo build --release && benches/neighbour.py
+    cargo build --profile measure && benches/neighbour.py
     benches/neighbour.py --only qos0,scans --seconds 2 --repeats 1
 """
 
@@ -28,6 +28,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from multiprocessing.synchronize import Event
 
+import command_line
 import compare
 
 RATIO_MOST, P99_ALWAYS_MS = 1.5, 5.0
@@ -188,7 +189,7 @@ def measure(options: argparse.Namespace, name: str, cores: list[int]) -> tuple[c
     """B's figures without and with A, on a new broker."""
     load, scenario = LOADS[name]
     quiet = [scenario, "--clients", str(PAIRS), "--rate", "1000", "--qos", "1", "--user", "b/quiet"]
-    quiet += ["--seconds", str(options.seconds), "--warm-up", "1"]
+    quiet += ["--seconds", str(options.seconds), "--warm-up", "0" if options.short else "1"]
     with tempfile.TemporaryDirectory() as folder:
         os.sched_setaffinity(0, {cores[0]})
         broker = compare.start_bifrust(options.program, pathlib.Path(folder), "bifrust")
@@ -202,12 +203,11 @@ def measure(options: argparse.Namespace, name: str, cores: list[int]) -> tuple[c
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--program", default=compare.ROOT / "target/release/bifrust", type=pathlib.Path)
+    parser = command_line.parser(__doc__)
     parser.add_argument("--only", default=DEFAULT_LOADS, help=f"of {', '.join(LOADS)}; default: %(default)s")
     parser.add_argument("--repeats", default=3, type=int)
     parser.add_argument("--seconds", default=5.0, type=float, help="length of each run of B")
-    options = parser.parse_args()
+    options = command_line.parse(parser, only=",".join(LOADS), repeats=1, seconds=0.5)
     names, cores = options.only.split(","), sorted(os.sched_getaffinity(0))
     if unknown := set(names) - set(LOADS):
         parser.error(f"--only: unknown load {', '.join(sorted(unknown))}")
@@ -223,7 +223,7 @@ def main() -> None:
         verdict = "pass" if with_it <= most and lost == 0 else "FAIL"
         if verdict == "pass" and busy < BUSY_LEAST:
             verdict = "NOT BUSY"
-        is_failed |= verdict != "pass"
+        is_failed |= lost > 0 if options.short else verdict != "pass"
         figures = f"{busy:.0%} | {without:.2f} ms | {with_it:.2f} ms | {most:.2f} ms | {lost}"
         rows.append(f"| {name} | {figures} | {verdict} |")
         print(rows[-1], file=sys.stderr, flush=True)

@@ -6,11 +6,10 @@ QoS 0, each time to another topic, and each message matches one filter. What cou
 per CPU-second of the broker's process. "known topics" repeats 1,000 topics instead, for comparison. The
 script prints pass or fail and ends with exit code 1 if it failed.
 
-    cargo build --release && benches/new_topics.py
+    cargo build --profile measure && benches/new_topics.py
     benches/new_topics.py --persistent --seconds 20
 """
 
-import argparse
 import itertools
 import pathlib
 import random
@@ -21,6 +20,7 @@ import sys
 import time
 from collections.abc import Iterator
 
+import command_line
 import scale
 
 LEAST = 100_000
@@ -70,7 +70,8 @@ def load(
 ) -> float:
     """Publishes for some seconds; messages per CPU-second."""
     count, spent, began = 0, broker.cpu_seconds(), time.monotonic()
-    while time.monotonic() - began < seconds:
+    # A rate needs at least one tick of the CPU clock.
+    while time.monotonic() - began < seconds or broker.cpu_seconds() == spent:
         packets = bytearray()
         for _ in range(WINDOW):
             for number in range(len(subscribers)):
@@ -93,25 +94,25 @@ def known_topics(number: int) -> Iterator[bytes]:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--program", default=scale.ROOT / "target/release/bifrust", type=pathlib.Path)
+    parser = command_line.parser(__doc__)
     parser.add_argument("--folder", type=pathlib.Path, help="where the data folder is made")
     parser.add_argument("--seconds", default=5, type=float, help="length of each run")
     parser.add_argument("--repeats", default=5, type=int)
     parser.add_argument("--persistent", action="store_true", help="filters of persistent sessions; no limit")
-    options = parser.parse_args()
+    options = command_line.parse(parser, seconds=0.2, repeats=1)
+    clients, warm_up_seconds = (range(2), 0) if options.short else (range(CLIENTS), 2)
     rates: dict[str, list[float]] = {"new topics": [], "known topics": []}
     with scale.broker(options) as broker:
         before = broker.resident()
-        subscribers = [Subscriber(broker.port, number, options.persistent) for number in range(CLIENTS)]
+        subscribers = [Subscriber(broker.port, number, options.persistent) for number in clients]
         publisher = scale.Client(broker.port, "publisher")
         unique = itertools.count()
         topics = {
-            "new topics": [new_topics(number, unique) for number in range(CLIENTS)],
-            "known topics": [known_topics(number) for number in range(CLIENTS)],
+            "new topics": [new_topics(number, unique) for number in clients],
+            "known topics": [known_topics(number) for number in clients],
         }
         for name in topics:
-            load(publisher, subscribers, topics[name], 2, broker)
+            load(publisher, subscribers, topics[name], warm_up_seconds, broker)
         for _ in range(options.repeats):
             for name in topics:
                 rates[name].append(load(publisher, subscribers, topics[name], options.seconds, broker))
@@ -121,7 +122,7 @@ def main() -> None:
         print(f"{name}: median of {statistics.median(found):,.0f} messages per CPU-second")
     is_slow = not options.persistent and statistics.median(rates["new topics"]) < LEAST
     print("FAIL" if is_slow else "pass", f"(limit: {LEAST:,} for new topics)")
-    sys.exit(is_slow)
+    sys.exit(is_slow and not options.short)
 
 
 if __name__ == "__main__":

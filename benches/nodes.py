@@ -7,16 +7,16 @@ On two nodes it may be 2.2 times (QoS 0) or 2.5 times (QoS 1) that on one node, 
 session, which three nodes store, may cost 100 us. The script prints the medians, pass or fail, and ends with
 exit code 1 if something failed.
 
-    cargo build --release && benches/nodes.py
+    cargo build --profile measure && benches/nodes.py
     benches/nodes.py --nodes 5
 """
 
-import argparse
 import pathlib
 import statistics
 import sys
 import tempfile
 
+import command_line
 import compare
 import scale
 
@@ -39,12 +39,11 @@ key = "a key for the nodes on one machine"
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--program", default=compare.ROOT / "target/release/bifrust", type=pathlib.Path)
+    parser = command_line.parser(__doc__)
     parser.add_argument("--folder", type=pathlib.Path, help="a folder on a real disk for the nodes' data")
     parser.add_argument("--nodes", default=3, type=int, help="how many are started; three of them store each message")
     parser.add_argument("--repeats", default=5, type=int)
-    options = parser.parse_args()
+    options = command_line.parse(parser, repeats=1)
     rates: dict[tuple[str, bool], list[float]] = {}
     with tempfile.TemporaryDirectory(dir=options.folder) as temporary:
         folder = pathlib.Path(temporary)
@@ -66,6 +65,7 @@ def main() -> None:
                     for is_apart in places if repeat % 2 else reversed(places):
                         port = nodes[1 if is_apart else 0].port
                         load = [*arguments, *TIMED, "--subscriber-port", str(port)]
+                        load = compare.shortened(load) if options.short else load
                         prefix = f"{name}-{repeat}-{is_apart}".replace(" ", "-")
                         figures = compare.run(options.program, nodes[0], load, prefix, "5", pids)["deliver"]
                         if figures["lost"] or figures["duplicates"]:
@@ -78,7 +78,7 @@ def main() -> None:
                 process.terminate()
             for process in started:
                 process.wait(20)
-    results = scale.Results()
+    results = scale.Results(options)
     for name, _, ratio, cost in SCENARIOS:
         if options.nodes == 1:
             print(f"{name}: {statistics.median(rates[name, False]):,.0f} messages per CPU-second")

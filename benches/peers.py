@@ -49,10 +49,13 @@ PEERS = {
 }
 
 
+def find(file: str) -> str | None:
+    return shutil.which(file) or shutil.which(file, path="/usr/sbin")
+
+
 def program(name: str) -> str:
     file, install, _ = PEERS[name]
-    found = shutil.which(file) or shutil.which(file, path="/usr/sbin")
-    return found or sys.exit(f"{name} is missing: {install}; or leave it out with --peers")
+    return find(file) or sys.exit(f"{name} is missing: {install}; or leave it out with --peers")
 
 
 def version(name: str, wanted: str) -> str:

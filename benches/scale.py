@@ -6,7 +6,7 @@ failed. Memory is the resident set of the broker's own process as the operating 
 for it, the program's own pages included; "at its most" is what that system saw as the highest.
 The curve of match latency is printed as a table. It needs openssl for a certificate.
 
-    cargo build --release && benches/scale.py
+    cargo build --profile measure && benches/scale.py
     benches/scale.py --only idle,scan --scale 0.1
 """
 
@@ -26,9 +26,9 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 
+import command_line
 from compare import Phase
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
 MIB = 1 << 20
 CONFIG = """
 [limits]
@@ -77,7 +77,8 @@ class Broker:
         )
         while not ready.exists():
             if self.process.poll() is not None or time.monotonic() - began > 300:
-                sys.exit(f"the broker does not start: see {self.log.name}")
+                self.process.kill()
+                sys.exit(f"the broker does not start:\n{pathlib.Path(self.log.name).read_text()}")
             time.sleep(0.02)
         took = time.monotonic() - began
         addresses = json.loads(ready.read_text())
@@ -137,18 +138,28 @@ def broker(options: argparse.Namespace, config: str = CONFIG) -> Iterator[Broker
 
 
 class Results:
-    def __init__(self) -> None:
+    def __init__(self, options: argparse.Namespace) -> None:
         self.rows: list[str] = []
-        self.failed = False
+        self.is_short, self.failed = options.short, False
 
     def add(self, name: str, value: float, unit: str, bar: float) -> None:
         passed = value <= bar
-        self.failed |= not passed
+        self.failed |= not passed and not self.is_short
         self.rows.append(f"| {name} | {value:,.2f} {unit} | {bar:,g} {unit} | {'pass' if passed else 'FAIL'} |")
         print(self.rows[-1], file=sys.stderr, flush=True)
 
+    def add_lost(self, name: str, messages: int) -> None:
+        """Lost messages also fail a short run."""
+        self.add(name, messages, "messages", 0)
+        self.failed |= messages > 0
+
     def print(self) -> None:
         print("| what | measured | at most | |\n|---|---|---|---|\n" + "\n".join(self.rows))
+
+
+def settle_seconds(options: argparse.Namespace) -> int:
+    """The wait between a load and the reading of the memory."""
+    return 0 if options.short else 10
 
 
 def filters(options: argparse.Namespace, results: Results, kind: str) -> None:
@@ -156,6 +167,7 @@ def filters(options: argparse.Namespace, results: Results, kind: str) -> None:
     with broker(options) as one:
         before = one.resident()
         extra = ["--persistent"] if kind == "persistent" else []
+        extra += ["--hold", "0", "--messages", "100"] if options.short else []
         phases = one.bench("subscribe", "--clients", CLIENTS, "--filters", total // CLIENTS, *extra)
         filled = [phase for phase in phases if phase["name"] == "subscribe"]
         last = filled[-1]
@@ -187,7 +199,7 @@ def retained(options: argparse.Namespace, results: Results) -> None:
     total = int(1_000_000 * options.scale)
     with broker(options) as one:
         one.bench("retain", "--messages", total, "--size", 256, "--qos", 1)
-        time.sleep(10)
+        time.sleep(settle_seconds(options))
         results.add(f"{total:,} retained topics of 256 bytes: memory", one.resident() / MIB, "MiB", 400)
         results.add("at its most", one.most_resident() / MIB, "MiB", 400)
         results.add("restart with them, after kill -9", one.restart(), "s", 30)
@@ -219,7 +231,9 @@ def overload(options: argparse.Namespace, results: Results) -> None:
     """Three tenants at once send five times the memory limit: 2.5 times to offline sessions, once as retained messages,
     and 1.5 times to subscribers that never read. Everything that was acknowledged for storage is then read back."""
     limit, size = max(128, int(1024 * options.scale)), 16 * 1024
-    per_limit = limit * MIB // size
+    # A short run stays below the memory limit.
+    part_mib, probe_seconds = (4, 0.5) if options.short else (limit, 3)
+    per_limit = part_mib * MIB // size
     loads: dict[str, list[str | int]] = {
         "offline": ["offline", "--clients", CLIENTS, "--messages", per_limit * 5 // 2 // CLIENTS + 1, "--qos", 1],
         "retained": ["retain", "--messages", per_limit, "--qos", 1],
@@ -231,20 +245,19 @@ def overload(options: argparse.Namespace, results: Results) -> None:
             return one.bench(*loads[name], "--size", size, "--window", 200, "--user", f"{name}/bench")
 
         def probe(prefix: str) -> Phase:
-            return one.bench(
-                "persist", "--clients", 10, "--rate", 1000, "--seconds", 3, "--qos", 1, "--prefix", prefix
-            )[0]
+            load = ["persist", "--clients", 10, "--rate", 1000, "--seconds", probe_seconds, "--qos", 1]
+            return one.bench(*load, "--prefix", prefix)[0]
 
         before, began = probe("before"), time.monotonic()
         with concurrent.futures.ThreadPoolExecutor() as threads:
             phases = dict(zip(loads, threads.map(flood, loads), strict=True))
-        print(f"overload: {5 * limit:,} MiB in {time.monotonic() - began:.0f} s", file=sys.stderr)
-        results.add(f"a load of {5 * limit:,} MiB: memory at its most", one.most_resident() / MIB, "MiB", limit)
+        print(f"overload: {5 * part_mib:,} MiB in {time.monotonic() - began:.0f} s", file=sys.stderr)
+        results.add(f"a load of {5 * part_mib:,} MiB: memory at its most", one.most_resident() / MIB, "MiB", limit)
         lost = phases["offline"][-1]["lost"] + phases["retained"][-1]["lost"]
-        results.add("acknowledged messages that were lost", lost, "messages", 0)
+        results.add_lost("acknowledged messages that were lost", lost)
         time.sleep(5 * options.scale)
         after = probe("after")
-        results.add("afterwards: lost by new clients", after["lost"], "messages", 0)
+        results.add_lost("afterwards: lost by new clients", after["lost"])
         median = [phase["latency"]["p50_ms"] for phase in (before, after)]
         results.add("afterwards: their median latency", median[1], "ms", round(max(3 * median[0], 5), 2))
 
@@ -253,28 +266,28 @@ def idle(options: argparse.Namespace, results: Results) -> None:
     for kind, count, bar in (("tcp", 15_000, 2.0), ("ws", 15_000, 6.0), ("tls", 2_000, 40.0)):
         count = int(count * options.scale)
         with broker(options) as one:
-            phase = one.bench("connect", "--clients", count, "--hold", 10, kind=kind)[0]
+            phase = one.bench("connect", "--clients", count, "--hold", settle_seconds(options), kind=kind)[0]
             each = phase["resident_bytes_each"] / 1024
             results.add(f"{count:,} idle connections, {kind.upper()}: each", each, "KiB", bar)
     count = int(15_000 * options.scale)
     with broker(options) as one:
         before = one.resident()
         clients = [Client(one.port, f"idle{index}", f"idle/{index}") for index in range(count)]
-        time.sleep(10)
+        time.sleep(settle_seconds(options))
         each = (one.resident() - before) / count / 1024
         results.add(f"{count:,} with one subscription, TCP: each", each, "KiB", 2.6)
-        results.add("a core's part while they only ping", ping(one, clients), "%", 2.0)
+        results.add("a core's part while they only ping", ping(one, clients, 0.5 if options.short else 60), "%", 2.0)
 
 
-def ping(one: Broker, clients: list["Client"]) -> float:
-    """Lets each client send one PINGREQ within 60 s. Returns the broker's CPU time in percent of a core."""
+def ping(one: Broker, clients: list["Client"], seconds: float) -> float:
+    """Lets each client send one PINGREQ within this time. Returns the broker's CPU time in percent of a core."""
     spent, began = one.cpu_seconds(), time.monotonic()
     for index, client in enumerate(clients):
-        due = began + 60 * index / len(clients)
+        due = began + seconds * index / len(clients)
         time.sleep(max(0, due - time.monotonic()))
         client.socket.sendall(b"\xc0\x00")
         client.skip(2)
-    time.sleep(max(0, began + 60 - time.monotonic()))
+    time.sleep(max(0, began + seconds - time.monotonic()))
     return (one.cpu_seconds() - spent) / (time.monotonic() - began) * 100
 
 
@@ -297,12 +310,12 @@ class Client:
         got = self.exactly(head)
         self.exactly(got[-1])
 
+    def receive(self, most: int) -> bytes:
+        return self.socket.recv(most) or sys.exit("the broker closed a connection")
+
     def exactly(self, count: int) -> bytes:
         while len(self.rest) < count:
-            more = self.socket.recv(65536)
-            if not more:
-                sys.exit("the broker closed a connection")
-            self.rest += more
+            self.rest += self.receive(65536)
         got, self.rest = self.rest[:count], self.rest[count:]
         return got
 
@@ -311,7 +324,7 @@ class Client:
         at, rest = 0, self.rest
         while count > 0:
             if len(rest) - at < 2 or len(rest) - at < 2 + rest[at + 1]:
-                rest, at = rest[at:] + self.socket.recv(1 << 20), 0
+                rest, at = rest[at:] + self.receive(1 << 20), 0
                 continue
             at += 2 + rest[at + 1]
             count -= 1
@@ -332,12 +345,11 @@ def length(value: int) -> bytes:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--program", default=ROOT / "target/release/bifrust", type=pathlib.Path)
+    parser = command_line.parser(__doc__)
     parser.add_argument("--folder", type=pathlib.Path, help="where data folders are made")
     parser.add_argument("--only", help="of persistent, transient, retained, scan, idle, overload")
     parser.add_argument("--scale", default=1.0, type=float, help="part of the full numbers")
-    options = parser.parse_args()
+    options = command_line.parse(parser, scale=0.002)
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     lines: dict[str, Callable[[], None]] = {
@@ -348,9 +360,12 @@ def main() -> None:
         "idle": lambda: idle(options, results),
         "overload": lambda: overload(options, results),
     }
-    results = Results()
+    only = options.only.split(",") if options.only else lines
+    if unknown := set(only) - set(lines):
+        parser.error(f"--only: unknown: {', '.join(sorted(unknown))}; choose from {', '.join(lines)}")
+    results = Results(options)
     for name, line in lines.items():
-        if options.only is None or name in options.only.split(","):
+        if name in only:
             line()
     results.print()
     sys.exit(1 if results.failed else 0)

@@ -7,7 +7,7 @@ persistent messages, in turn with each broker. What counts is messages per CPU-s
 process: the medians may differ by 10 %. The script prints pass or fail and ends with exit code 1 if it
 failed.
 
-    cargo build --release && benches/sessions.py
+    cargo build --profile measure && benches/sessions.py
     benches/sessions.py --sessions 1000000
 """
 
@@ -21,6 +21,7 @@ import sys
 import tempfile
 import time
 
+import command_line
 import compare
 import scale
 
@@ -84,14 +85,19 @@ def cpu_seconds(broker: compare.Broker) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def wait_until_idle(broker: compare.Broker) -> None:
+def wait_until_idle(broker: compare.Broker, seconds: float) -> None:
     before = cpu_seconds(broker)
     while True:
-        time.sleep(2)
+        time.sleep(seconds)
         now = cpu_seconds(broker)
         if now - before < 0.05:
             return
         before = now
+
+
+def exchange(options: argparse.Namespace, broker: compare.Broker, length: list[str]) -> compare.Phase:
+    load = compare.shortened([*LOAD, *length]) if options.short else [*LOAD, *length]
+    return compare.run(options.program, broker, load, "bench", "5")["deliver"]
 
 
 def start(options: argparse.Namespace, folder: pathlib.Path, sessions: int) -> compare.Broker:
@@ -100,8 +106,8 @@ def start(options: argparse.Namespace, folder: pathlib.Path, sessions: int) -> c
     try:
         for first in range(0, sessions, BATCH):
             use_sessions(broker.port, first, min(BATCH, sessions - first))
-        compare.run(options.program, broker, [*LOAD, *UNCOUNTED], "bench", "5")
-        wait_until_idle(broker)
+        exchange(options, broker, UNCOUNTED)
+        wait_until_idle(broker, 0.1 if options.short else 2)
     except BaseException:
         broker.stop()
         raise
@@ -110,12 +116,13 @@ def start(options: argparse.Namespace, folder: pathlib.Path, sessions: int) -> c
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--program", default=compare.ROOT / "target/release/bifrust", type=pathlib.Path)
+    parser = command_line.parser(__doc__)
     parser.add_argument("--folder", type=pathlib.Path, help="a folder on a real disk for the brokers' data")
     parser.add_argument("--sessions", default=150_000, type=int, help="sessions of the second broker")
     parser.add_argument("--repeats", default=7, type=int)
-    options = parser.parse_args()
+    options = command_line.parse(parser, sessions=300, repeats=1)
+    if options.sessions == FEW:
+        parser.error(f"--sessions must differ from the {FEW} of the first broker")
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     brokers: dict[int, compare.Broker] = {}
@@ -127,7 +134,7 @@ def main() -> None:
             for repeat in range(options.repeats):
                 # Each broker goes first in every other run: so other load on the machine affects both equally.
                 for sessions, broker in sorted(brokers.items(), reverse=repeat % 2 == 1):
-                    figures = compare.run(options.program, broker, [*LOAD, *TIMED], "bench", "5")["deliver"]
+                    figures = exchange(options, broker, TIMED)
                     if figures["lost"] or figures["duplicates"]:
                         sys.exit(f"{figures['lost']} messages lost, {figures['duplicates']} doubled")
                     rates.setdefault(sessions, []).append(figures["per_cpu_second"])
@@ -139,7 +146,7 @@ def main() -> None:
     for sessions, rate in medians.items():
         print(f"{sessions:,} sessions: median of {rate:,.0f} messages per CPU-second")
     few, many = medians[FEW], medians[options.sessions]
-    results = scale.Results()
+    results = scale.Results(options)
     name = f"messages per CPU-second: difference between {FEW:,} and {options.sessions:,} sessions"
     results.add(name, abs(few - many) / few * 100, "%", DIFFERENCE_MOST)
     results.print()

@@ -6,16 +6,16 @@ and without one more subscriber that never reads, alternating. Nothing may be lo
 and the median of their 99th percentiles may grow by half at most. The events of the broker say
 what the stuck one got: dropped messages, a disconnection, a refusal.
 
-    cargo build --release && benches/stuck.py
+    cargo build --profile measure && benches/stuck.py
 """
 
-import argparse
 import pathlib
 import statistics
 import sys
 import tempfile
 import urllib.request
 
+import command_line
 import compare
 
 RATIO_MOST = 1.5
@@ -25,6 +25,8 @@ KINDS = [
     ("QoS 1, persistent", ["--qos", "1"], ["--stuck-persistent"], ["OVERFLOWED"]),
 ]
 LOAD = ["fan-out", "--clients", "500", "--size", "16384", "--rate", "30", "--seconds", "12"]
+# With --short. The messages must still be more than the buffers of the stuck socket hold.
+SHORT_LOAD = ["fan-out", "--clients", "2", "--size", "16384", "--window", "16", "--messages", "2000"]
 SETTINGS = "[settings]\nSessionInboxSize = 100\n"
 
 
@@ -40,11 +42,11 @@ def events(broker: compare.Broker) -> dict[str, float]:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--program", default=compare.ROOT / "target/release/bifrust", type=pathlib.Path)
+    parser = command_line.parser(__doc__)
     parser.add_argument("--repeats", default=5, type=int)
-    options = parser.parse_args()
+    options = command_line.parse(parser, repeats=1)
     compare.BIFRUST = SETTINGS
+    fan_out = SHORT_LOAD if options.short else LOAD
     failures, rows = [], []
     with tempfile.TemporaryDirectory() as folder:
         broker = compare.start_bifrust(options.program, pathlib.Path(folder), "bifrust")
@@ -56,7 +58,9 @@ def main() -> None:
                     for is_stuck in (False, True):
                         extra = ["--stuck", "1", *stuck] if is_stuck else []
                         prefix = f"{name}-{repeat}-{is_stuck}".replace(" ", "").replace(",", "-")
-                        figures = compare.run(options.program, broker, [*LOAD, *load, *extra], prefix, "5")["deliver"]
+                        figures = compare.run(options.program, broker, [*fan_out, *load, *extra], prefix, "5")[
+                            "deliver"
+                        ]
                         p99[is_stuck].append(figures["latency"]["p99_ms"])
                         lost += figures["lost"]
                         print(f"{name:18} stuck={is_stuck!s:5} p99 {p99[is_stuck][-1]:.2f} ms", file=sys.stderr)
@@ -68,7 +72,7 @@ def main() -> None:
                     f"| {name} | {without:.2f} ms | {with_it:.2f} ms | {ratio:.2f}x | {lost} |"
                     f" {', '.join(f'{kind} {count:.0f}' for kind, count in answers.items())} |"
                 )
-                if ratio > RATIO_MOST:
+                if ratio > RATIO_MOST and not options.short:
                     failures.append(f"{name}: the 99th percentile grew {ratio:.2f}x")
                 if lost:
                     failures.append(f"{name}: the others lost {lost}")

@@ -1,0 +1,30 @@
+"""The options that all benchmarks have."""
+
+import argparse
+import pathlib
+
+ROOT = pathlib.Path(__file__).resolve().parent.parent
+SHORT = """use the smallest sizes, to check that the script works; the figures mean nothing,
+and limits of speed and memory do not change the exit code"""
+
+
+def program(text: str) -> pathlib.Path:
+    path = pathlib.Path(text).absolute()
+    if not path.is_file():
+        raise argparse.ArgumentTypeError(f"{text} is not a file; build a program with `cargo build --profile measure`")
+    return path
+
+
+def parser(description: str | None) -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawTextHelpFormatter)
+    default = str(ROOT / "target/measure/bifrust")
+    parser.add_argument("--program", default=default, type=program, help="default: target/measure/bifrust")
+    parser.add_argument("--short", action="store_true", help=SHORT)
+    return parser
+
+
+def parse(parser: argparse.ArgumentParser, **short_defaults: object) -> argparse.Namespace:
+    """Parses the command line. With --short, `short_defaults` replace the defaults of those options."""
+    if parser.parse_args().short:
+        parser.set_defaults(**short_defaults)
+    return parser.parse_args()

@@ -1,0 +1,228 @@
+#!/usr/bin/env python3
+"""Runs each benchmark in this folder with --short, and checks that it prints its figures. It judges no speed.
+
+    cargo build && benches/smoke.py --program target/debug/bifrust
+    benches/smoke.py --program target/debug/bifrust nodes.py stuck.py
+
+It goes on after a failure, and lists all failures at the end. Exit code 77 means that nothing failed, but that this
+machine lacks something that a benchmark needs.
+"""
+
+import argparse
+import concurrent.futures
+import contextlib
+import dataclasses
+import os
+import pathlib
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+
+import command_line
+import compare
+import neighbour
+import nodes
+import peers
+import stuck
+
+HERE = pathlib.Path(__file__).resolve().parent
+CANNOT_RUN = 77
+# Only ends a script that hangs, so it is far longer than any of them takes.
+TIMEOUT_SECONDS = 400
+# The scripts wait more than they compute.
+AT_ONCE = 3
+# Set to end the running scripts. They have their own process groups, so Ctrl-C does not reach them.
+STOPPING = threading.Event()
+# Placeholders in expected lines. Growth of memory and differences may be zero or negative.
+PLACEHOLDERS = {"POSITIVE": r"(?=[0.,]*[1-9])[\d,.]+", "NUMBER": r"-?[\d,.]+"}
+
+
+@dataclasses.dataclass
+class Run:
+    """One run of a script. Each text in `lines` must be part of a line of its own in the standard output."""
+
+    lines: list[str]
+    arguments: list[str] = dataclasses.field(default_factory=list)
+    # A program that must be installed. The Debian package has the same name.
+    needs: str | None = None
+    cores: int = 1
+
+
+def scale_lines() -> list[str]:
+    return [
+        "filters of persistent sessions: memory | POSITIVE MiB",
+        "filters of transient sessions: each | NUMBER bytes",
+        *["| POSITIVE | POSITIVE ms | POSITIVE ms | POSITIVE ms | POSITIVE ms |"] * 4,
+        *["| restart with them, after kill -9 | POSITIVE s"] * 2,
+        "retained topics of 256 bytes: memory | POSITIVE MiB",
+        "new topics that match a filter: growth of memory | NUMBER MiB",
+        "new topics that match none: growth of memory | NUMBER MiB",
+        *(f"| POSITIVE idle connections, {kind}: each | NUMBER KiB" for kind in ("TCP", "WS", "TLS")),
+        "| POSITIVE with one subscription, TCP: each | NUMBER KiB",
+        "while they only ping | NUMBER %",
+        "memory at its most | POSITIVE MiB",
+        "acknowledged messages that were lost | 0.00 messages",
+        "afterwards: their median latency | POSITIVE ms",
+    ]
+
+
+def compare_runs(program: str) -> list[Run]:
+    # mosquitto may finish a short phase within one tick of the CPU clock, which gives the rate 0.
+    rows = [f"| {name} | POSITIVE | NUMBER |" for name, *_ in compare.SCENARIOS]
+    one, row = ["--only", "p2p-qos1"], "| p2p-qos1 | POSITIVE | POSITIVE |"
+    runs = [
+        Run([*rows, "99th percentile | POSITIVE ms | POSITIVE ms |"], ["--peers", "mosquitto"], needs="mosquitto"),
+        Run([f"{row} POSITIVEx |"], [*one, "--against", program, "--together"], cores=2),
+    ]
+    # The other peers get one scenario, because they fail some of the others only after a timeout.
+    for name, (file, _, _) in peers.PEERS.items():
+        if name == "mosquitto":
+            continue
+        if peers.find(file):
+            runs.append(Run([row], [*one, "--peers", name]))
+        else:
+            print(f"note: the optional peer {name} is not installed, and is left out", flush=True)
+    return runs
+
+
+def runs_of(script: str, program: str) -> list[Run]:
+    """The runs of a script; none if it is unknown."""
+    match script:
+        case "compare.py":
+            return compare_runs(program)
+        case "instructions.py":
+            lines = ["| persistent QoS 1 | POSITIVE | POSITIVE | POSITIVE |"]
+            return [Run(lines, ["--against", program, "--only", "persistent QoS 1"], needs="valgrind")]
+        case "logins.py":
+            return [Run(["first storm | POSITIVE ms", "| POSITIVE logins, later storms | NUMBER CPU-s"])]
+        case "neighbour.py":
+            lines = [f"| {name} | NUMBER% | POSITIVE ms | POSITIVE ms | POSITIVE ms | 0 |" for name in neighbour.LOADS]
+            return [Run(lines, cores=2)]
+        case "new_topics.py":
+            lines = [f"{kind} topics: median of POSITIVE messages" for kind in ("new", "known")]
+            return [Run(lines), Run(lines, ["--persistent"])]
+        case "nodes.py":
+            rates = "POSITIVE messages per CPU-second on one node, POSITIVE on two"
+            return [Run([*(f"{name}: {rates}" for name, *_ in nodes.SCENARIOS), "on two nodes | POSITIVE us"])]
+        case "scale.py":
+            return [Run(scale_lines(), needs="openssl")]
+        case "sessions.py":
+            return [Run([*["POSITIVE sessions: median of POSITIVE messages"] * 2, "sessions | NUMBER %"])]
+        case "stuck.py":
+            figures = "POSITIVE ms | POSITIVE ms | NUMBERx | 0"
+            return [Run([f"| {name} | {figures} | {events[0]} POSITIVE |" for name, _, _, events in stuck.KINDS])]
+    return []
+
+
+def scripts() -> list[str]:
+    """The other files of this folder that are executable or have an entry point."""
+    files = (file for file in HERE.iterdir() if file.is_file() and not file.samefile(__file__))
+    return sorted(file.name for file in files if os.access(file, os.X_OK) or b"__main__" in file.read_bytes())
+
+
+def lacks(run: Run) -> str | None:
+    if run.needs and not peers.find(run.needs):
+        return f"{run.needs} is missing; on Debian: apt-get install {run.needs}"
+    if len(os.sched_getaffinity(0)) < run.cores:
+        return f"it needs {run.cores} cores"
+    return None
+
+
+def missing_line(expected: list[str], output: str) -> str | None:
+    lines = output.splitlines()
+    for text in expected:
+        pattern = re.escape(text)
+        for placeholder, number in PLACEHOLDERS.items():
+            pattern = pattern.replace(placeholder, number)
+        found = [line for line in lines if re.search(pattern, line)]
+        if not found:
+            return text
+        lines.remove(found[0])
+    return None
+
+
+def execute(command: list[str]) -> tuple[int | None, str, str]:
+    """The exit code (None after the timeout), output and errors of a command. Leaves no process and no file."""
+    with tempfile.TemporaryDirectory(prefix="bifrust-smoke-") as temporary:
+        folder = pathlib.Path(temporary)
+        folder.chmod(0o711)  # mosquitto gives up the rights of root.
+        environment = {**os.environ, "TMPDIR": temporary}
+        with open(folder / "output", "w") as output, open(folder / "errors", "w") as errors:
+            process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=output, stderr=errors, env=environment, process_group=0
+            )
+        try:
+            deadline = time.monotonic() + TIMEOUT_SECONDS
+            while (code := process.poll()) is None and time.monotonic() < deadline:
+                if STOPPING.wait(0.1):
+                    sys.exit("stopped")
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+        return code, (folder / "output").read_text(), (folder / "errors").read_text()
+
+
+def failure(name: str, command: list[str], expected: list[str]) -> str | None:
+    """Runs a script. If it fails, prints all that it printed, and returns the reason."""
+    began = time.monotonic()
+    try:
+        code, output, errors = execute(command)
+    except OSError as error:
+        return str(error)
+    if code is None:
+        why = f"it has not ended after {TIMEOUT_SECONDS} s"
+    elif code != 0:
+        why = f"exit code {code}"
+    elif "Traceback (most recent call last)" in errors:
+        why = "one of its threads or processes raised an exception"
+    elif line := missing_line(expected, output):
+        why = f"it printed no line with `{line}`"
+    else:
+        print(f"{name}: ok, {time.monotonic() - began:.0f} s\n", end="", flush=True)
+        return None
+    print(f"{name}: {why}\n{errors}{output}\n", end="", flush=True)
+    return why
+
+
+def main() -> int:
+    known = scripts()
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--program", required=True, type=command_line.program, help="a debug build is enough")
+    parser.add_argument("scripts", nargs="*", help=f"default: {' '.join(known)}")
+    options = parser.parse_args()
+    if unknown := set(options.scripts) - set(known):
+        parser.error(f"unknown: {', '.join(sorted(unknown))}; choose from {', '.join(known)}")
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    failed, skipped, begun = [], [], {}
+    pool = concurrent.futures.ThreadPoolExecutor(AT_ONCE)
+    try:
+        for script in options.scripts or known:
+            runs = runs_of(script, str(options.program))
+            if not runs:
+                failed.append(f"{script}: it has no short run; give it --short, and add it to `runs_of` in smoke.py")
+            for run in runs:
+                arguments = ["--program", str(options.program), "--short", *run.arguments]
+                name = shlex.join([script, "--short", *run.arguments])
+                if why := lacks(run):
+                    skipped.append(f"{name}: {why}")
+                else:
+                    begun[name] = pool.submit(failure, name, [str(HERE / script), *arguments], run.lines)
+        failed += [f"{name}: {why}" for name, outcome in begun.items() if (why := outcome.result())]
+    finally:
+        STOPPING.set()
+        pool.shutdown(cancel_futures=True)
+    for line in [*(f"SKIPPED: {line}" for line in skipped), *(f"FAILED: {line}" for line in failed)]:
+        print(line, file=sys.stderr)
+    if failed:
+        return 1
+    return CANNOT_RUN if skipped else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
