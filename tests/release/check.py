@@ -79,7 +79,7 @@ def build_previous(options: argparse.Namespace, work: pathlib.Path) -> None:
         source = work / "previous-source"
         run("git", "clone", "--quiet", "--shared", "--no-checkout", ROOT, source)
         run("git", "checkout", "--quiet", run("git", "rev-parse", "HEAD^", cwd=ROOT).stdout.strip(), cwd=source)
-        built_from = ["crates", "third-party", "xtask", "Cargo.toml", "Cargo.lock", "rust-toolchain.toml"]
+        built_from = ["crates", "xtask", "Cargo.toml", "Cargo.lock", "rust-toolchain.toml"]
         is_same = run("git", "diff", "--quiet", "HEAD^", "--", *built_from, cwd=ROOT, check=False).returncode == 0
         what: list[Word] = ["--program", work / "unpacked/bifrust"] if is_same else ["--arch", NATIVE]
         # With a shared target folder, cargo would later take the older commit's crates for this one's.
