@@ -207,7 +207,7 @@ pub fn document() -> String {
          speaks raw bytes with a real broker; `cargo test -p bifrust-conformance` runs all of them and compares \
          their numbers with the lists of Appendix B (`tests/conformance/data`). A client-only statement needs no \
          row; where it has one, the row shows what the broker does with a client that breaks it.\n\n\
-         This page is generated: `BIFRUST_BLESS=1 cargo test -p bifrust-conformance --test table`.\n",
+         This page is generated: `BIFRUST_BLESS=1 cargo test -p bifrust-conformance table::`.\n",
     );
     for standard in STANDARDS {
         text.push_str(&standard.section());

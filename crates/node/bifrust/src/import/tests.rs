@@ -1,4 +1,4 @@
-//! Property tests of the three parsers. `tests/e2e/tests/import` compares the results with Mosquitto.
+//! Property tests of the three parsers. `tests/e2e/tests/node/import.rs` compares the results with Mosquitto.
 
 use proptest::prelude::*;
 

@@ -1,0 +1,4 @@
+//! Commands of the built program.
+
+mod config;
+mod subscribe;

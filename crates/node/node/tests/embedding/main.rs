@@ -1,0 +1,4 @@
+//! The node as a library.
+
+mod node;
+mod released_types;

@@ -1,0 +1,36 @@
+//! Tests that start the clusters that they need. They take longest, so `./verify` starts them first.
+
+mod api_messages;
+mod api_topology;
+mod barrier;
+mod damaged_data;
+mod demo;
+mod deploy;
+mod diagnosis;
+mod disasters;
+mod drain;
+mod drops;
+mod growth;
+mod isolation;
+mod killed_nodes;
+mod leaders;
+mod lost_routes;
+mod manage_clients;
+mod membership;
+mod metering;
+mod meters;
+mod minority;
+mod nonstop;
+mod one_broker;
+mod partitions;
+mod quotas;
+mod readme;
+mod registry;
+mod released;
+mod replacement;
+mod replicas;
+mod restore_tenant;
+mod roles;
+mod takeovers;
+mod version;
+mod will_order;

@@ -1,0 +1,75 @@
+//! API keys: their secrets, scopes and ends.
+
+use serde_json::json;
+
+use crate::registry::{fails, run, start, until};
+
+#[test]
+fn a_key_works_until_it_is_deleted_or_expires_and_its_secret_is_shown_once() {
+    let (broker, api) = start();
+    let secret = run(&api, "key create reader --role viewer", "");
+    let (secret, reader) = (secret.trim(), api.with_key(secret.trim()));
+    assert_eq!(reader.get("/v1/caller").ok()["name"], "reader");
+    fails(&api, "key create reader --role admin", "", "exists");
+    fails(
+        &api,
+        "key create uid:0 --role admin",
+        "",
+        "not a name for a key",
+    );
+    reader
+        .post("/v1/tenants", &json!({"name": "a"}))
+        .problem(403);
+    reader.get("/v1/state").problem(403);
+    for shown in [run(&api, "key list", ""), run(&api, "get", "")] {
+        assert!(
+            shown.contains("reader") && !shown.contains(secret),
+            "{shown}"
+        );
+    }
+    assert!(!broker.log().contains(secret));
+    run(&api, "key delete reader", "");
+    reader.get("/v1/caller").problem(401);
+
+    let lasting = run(&api, "key create lasting --role viewer --expires 1h", "");
+    let brief = run(&api, "key create brief --role viewer --expires 1s", "");
+    let brief = api.with_key(brief.trim());
+    until("the key's end", || brief.get("/v1/caller").status == 401);
+    api.with_key(lasting.trim()).get("/v1/caller").ok();
+}
+
+#[test]
+fn the_admin_of_a_tenant_manages_only_its_users_and_keys() {
+    let (_broker, api) = start();
+    run(&api, "key create root --role admin", "");
+    run(&api, "key create root --role admin --tenant other", "");
+    run(&api, "user add --user other/u", "secret");
+    let secret = run(&api, "key create own --role admin --tenant acme", "");
+    let own = api.with_key(secret.trim());
+
+    let made = own.post("/v1/keys", &json!({"name": "root", "role": "admin"}));
+    assert_eq!(made.ok()["tenant"], "acme");
+    own.put("/v1/tenants/acme/users/u", &json!({"password": "p"}))
+        .ok();
+    let of_acme = |path: &str, member: &str, count| {
+        let items = own.list(path);
+        let is_own = items.iter().all(|item| item[member] == "acme");
+        assert!(is_own && items.len() == count, "{items:?}");
+    };
+    of_acme("/v1/keys?limit=1", "tenant", 2);
+    of_acme("/v1/users", "tenant", 1);
+    of_acme("/v1/users?after=other/", "tenant", 1);
+    of_acme("/v1/tenants?limit=1", "name", 1);
+
+    let foreign = json!({"name": "k", "role": "viewer", "tenant": "other"});
+    own.post("/v1/keys", &foreign).problem(403);
+    own.get("/v1/keys?tenant=other").problem(403);
+    own.delete("/v1/keys/root?tenant=other").problem(403);
+    own.send("PATCH", "/v1/tenants/acme", b"{}").problem(403);
+    own.send("POST", "/v1/tenants/acme/resume", b"")
+        .problem(403);
+    own.delete("/v1/tenants/acme").problem(403);
+    own.post("/v1/state/apply", &json!({})).problem(403);
+    own.delete("/v1/keys/root").ok();
+    assert_eq!(api.list("/v1/keys?limit=1").len(), 3);
+}

@@ -1,0 +1,29 @@
+//! What MQTT clients see. Each test passes with one node, and with `BIFRUST_E2E_NODES=3` on three; `./verify full` runs both.
+
+mod alias;
+mod auth;
+mod bad_input;
+mod bad_input_table;
+mod bridge;
+mod cli_tls;
+mod clients;
+mod connect;
+mod enhanced_auth;
+mod explain;
+mod flow;
+mod keepalive;
+mod limits;
+mod overlap;
+mod publish;
+mod quirks;
+mod retain;
+mod session;
+mod settings;
+mod shared;
+mod shared_chaos;
+mod subscribe;
+mod sys;
+mod tenants;
+mod transports;
+mod will;
+mod ws;

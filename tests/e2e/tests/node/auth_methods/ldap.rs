@@ -1,0 +1,346 @@
+//! The LDAP method, against Debian's OpenLDAP.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::process::{Child, Command, Stdio};
+
+use bifrust_e2e::authority::Authority;
+use bifrust_e2e::{Broker, Client, fetch};
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+use crate::auth_methods::{Bed, NOT_AUTHORIZED, UNAVAILABLE, WRONG, login, publish, wait_until};
+
+const USER_DN: &str = "user_dn = \"uid=%u,ou=default,dc=test\"";
+const SEARCH: &str = "search_base = \"ou=%t,dc=test\"\nsearch_filter = \"(&(uid=%u)(businessCategory=mqtt))\"\n\
+                      bind_dn = \"cn=admin,dc=test\"\nbind_password = \"admin\"";
+
+/// A directory in which all passwords are `secret`.
+struct Slapd {
+    child: Child,
+    plain: SocketAddr,
+    tls: SocketAddr,
+    folder: TempDir,
+}
+
+fn entries() -> String {
+    let mut text = "dn: dc=test\nobjectClass: domain\n\n\
+        dn: cn=policy,dc=test\nobjectClass: device\nobjectClass: pwdPolicy\npwdAttribute: userPassword\n\
+        pwdMaxAge: 86400\npwdLockout: TRUE\n\n\
+        dn: ou=default,dc=test\nobjectClass: organizationalUnit\n\n\
+        dn: ou=acme,dc=test\nobjectClass: organizationalUnit\n\n"
+        .to_owned();
+    let member = "businessCategory: mqtt\n";
+    for (name, tenant, more) in [
+        ("bob", "default", member),
+        ("a\\,b", "default", member),
+        (
+            "old",
+            "default",
+            "businessCategory: mqtt\npwdChangedTime: 20200101000000Z\n",
+        ),
+        (
+            "locked",
+            "default",
+            "businessCategory: mqtt\npwdAccountLockedTime: 000001010000Z\n",
+        ),
+        ("clerk", "default", ""),
+        (
+            "twin1",
+            "default",
+            "businessCategory: mqtt\nuid: twin\nuid: twin1\n",
+        ),
+        (
+            "twin2",
+            "default",
+            "businessCategory: mqtt\nuid: twin\nuid: twin2\n",
+        ),
+        ("eve", "acme", member),
+    ] {
+        text += &format!(
+            "dn: uid={name},ou={tenant},dc=test\nobjectClass: inetOrgPerson\ncn: c\nsn: s\nuserPassword: secret\n{more}\n"
+        );
+    }
+    text
+}
+
+impl Slapd {
+    fn start() -> Option<Self> {
+        if let Err(why) = fetch::program(env!("CARGO_TARGET_TMPDIR"), "slapd", "slapd") {
+            fetch::skip("LDAP", &why);
+            return None;
+        }
+        let folder = TempDir::new().unwrap();
+        let home = folder.path();
+        let authority = Authority::new("directory");
+        let (cert, key) = authority.of_localhost().write(home, "server");
+        // `bind_anon_dn` makes a bind with an empty password succeed, as it does in Active Directory.
+        let config = format!(
+            "include /etc/ldap/schema/core.schema\ninclude /etc/ldap/schema/cosine.schema\n\
+             include /etc/ldap/schema/inetorgperson.schema\n\
+             modulepath /usr/lib/ldap\nmoduleload back_mdb\nmoduleload ppolicy\nallow bind_anon_dn\n\
+             TLSCertificateFile {cert:?}\nTLSCertificateKeyFile {key:?}\n\
+             database mdb\ndbnosync\nsuffix dc=test\ndirectory {home:?}\nrootdn cn=admin,dc=test\nrootpw admin\n\
+             access to * by anonymous auth\n\
+             overlay ppolicy\nppolicy_default cn=policy,dc=test\nppolicy_use_lockout\n"
+        );
+        for (name, text) in [
+            ("slapd.conf", config),
+            ("entries", entries()),
+            ("ca.pem", authority.pem()),
+        ] {
+            fs::write(home.join(name), text).unwrap();
+        }
+        let mut add = Command::new("/usr/sbin/slapadd");
+        let added = add
+            .args(["-f", "slapd.conf", "-l", "entries"])
+            .current_dir(home)
+            .output()
+            .unwrap();
+        assert!(added.status.success(), "{added:?}");
+        let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let [plain, tls] = listeners.map(|listener| listener.local_addr().unwrap());
+        Some(Self {
+            child: Self::run(&folder, plain, tls),
+            plain,
+            tls,
+            folder,
+        })
+    }
+
+    fn run(folder: &TempDir, plain: SocketAddr, tls: SocketAddr) -> Child {
+        let mut slapd = Command::new("/usr/sbin/slapd");
+        slapd.args([
+            "-d",
+            "0",
+            "-f",
+            "slapd.conf",
+            "-h",
+            &format!("ldap://{plain} ldaps://{tls}"),
+        ]);
+        let mut child = slapd
+            .current_dir(folder)
+            .stdin(Stdio::null())
+            .spawn()
+            .unwrap();
+        wait_until("slapd listens", || {
+            assert_eq!(child.try_wait().unwrap(), None, "slapd has ended");
+            TcpStream::connect(tls).is_ok()
+        });
+        child
+    }
+
+    fn kill(&mut self) {
+        let _ = self.child.kill(); // It may have ended.
+        let _ = self.child.wait();
+    }
+
+    fn restart(&mut self) {
+        self.kill();
+        self.child = Self::run(&self.folder, self.plain, self.tls);
+    }
+
+    fn bed(&self, more: &str) -> Bed {
+        Bed::new(
+            &["dir"],
+            &format!("[auth.ldap.dir]\nurl = \"ldap://{}\"\n{more}\n", self.plain),
+        )
+    }
+}
+
+impl Drop for Slapd {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+#[test]
+fn a_bind_tells_right_from_wrong_and_expired_passwords() {
+    let Some(slapd) = Slapd::start() else { return };
+    for entry in [USER_DN, SEARCH] {
+        let mut bed = slapd.bed(&format!(
+            "{entry}\ntimeout_ms = 30000\npublish = [\"users/%u\"]"
+        ));
+        let mut bob = bed.broker.connect(&login("bob", "secret"));
+        assert_eq!(
+            [
+                publish(&mut bob, "users/bob"),
+                publish(&mut bob, "users/eve")
+            ],
+            [0, NOT_AUTHORIZED]
+        );
+        assert_eq!(bed.code(&login("bob", "secret")), 0);
+        assert_eq!(
+            bed.broker
+                .metric("bifrust_auth_requests_total{method=\"dir\"}"),
+            1.0
+        );
+        assert_eq!(bed.code(&login("a,b", "secret")), 0, "the name is escaped");
+        for (user, password, code, reason) in [
+            ("bob", "wrong", WRONG, "dir: the directory refuses"),
+            ("bob", "", WRONG, "dir: the password is missing, empty"),
+            (
+                "old",
+                "secret",
+                NOT_AUTHORIZED,
+                "dir: the password has expired",
+            ),
+            (
+                "locked",
+                "secret",
+                NOT_AUTHORIZED,
+                "dir: the account is locked",
+            ),
+        ] {
+            bed.expect_refusal(&login(user, password), "default", code, reason);
+        }
+        for user in ["nobody", "bo*", "bob)(uid=bob", "eve", "%t", "\\"] {
+            assert_eq!(bed.code(&login(user, "secret")), WRONG, "{user}");
+        }
+        assert_eq!(
+            bed.broker
+                .metric("bifrust_auth_request_failures_total{method=\"dir\"}"),
+            0.0
+        );
+        if entry == USER_DN {
+            bed.expect_refusal(
+                &login("acme/bob", "secret"),
+                "acme",
+                NOT_AUTHORIZED,
+                "do not prove the tenant",
+            );
+        } else {
+            let _eve = bed.broker.connect(&login("acme/eve", "secret"));
+            assert_eq!(bed.users("acme"), ["eve"]);
+            assert_eq!(bed.code(&login("ACME/eve", "secret")), NOT_AUTHORIZED);
+            assert_eq!(bed.code(&login("acme/bob", "secret")), WRONG);
+            bed.expect_refusal(
+                &login("clerk", "secret"),
+                "default",
+                WRONG,
+                "finds no entry",
+            );
+            bed.expect_refusal(
+                &login("twin", "secret"),
+                "default",
+                WRONG,
+                "finds several entries",
+            );
+        }
+        bed.expect_others_served();
+    }
+    let bed = slapd.bed(&SEARCH.replace("\"admin\"", "\"outdated\""));
+    bed.expect_refusal(
+        &login("bob", "secret"),
+        "default",
+        UNAVAILABLE,
+        "the bind for the search failed",
+    );
+}
+
+#[test]
+fn tls_accepts_only_a_certificate_of_the_configured_authority() {
+    let Some(slapd) = Slapd::start() else { return };
+    let (right, other) = (
+        slapd.folder.path().join("ca.pem"),
+        slapd.folder.path().join("other.pem"),
+    );
+    fs::write(&other, Authority::new("other").pem()).unwrap();
+    let servers = [
+        format!("url = \"ldaps://{}\"", slapd.tls),
+        format!("url = \"ldap://{}\"\nstarttls = true", slapd.plain),
+    ];
+    for server in servers {
+        let bed = |ca_file| {
+            let config = format!(
+                "[auth.ldap.dir]\n{server}\n{USER_DN}\ntimeout_ms = 30000\nca_file = {ca_file:?}"
+            );
+            Bed::new(&["dir"], &config)
+        };
+        bed(&right).broker.connect(&login("bob", "secret"));
+        bed(&other).expect_refusal(
+            &login("bob", "secret"),
+            "default",
+            UNAVAILABLE,
+            "invalid peer certificate",
+        );
+    }
+}
+
+#[test]
+fn the_authorities_of_the_system_are_read_like_other_pem_files() {
+    let Some(slapd) = Slapd::start() else { return };
+    let right = fs::read_to_string(slapd.folder.path().join("ca.pem")).unwrap();
+    let (file, other) = (
+        slapd.folder.path().join("system.pem"),
+        Authority::new("other").pem(),
+    );
+    let config = format!(
+        "[listen]\nauth = [\"dir\"]\n[auth.ldap.dir]\nurl = \"ldaps://{}\"\n{USER_DN}\ntimeout_ms = 30000",
+        slapd.tls
+    );
+    for (before, code) in [("\u{feff}", 0), ("#", UNAVAILABLE)] {
+        fs::write(&file, format!("{other}{before}{right}")).unwrap();
+        let builder = Broker::builder().strict().config(&config).nodes(1);
+        let broker = builder
+            .env("SSL_CERT_FILE", file.display().to_string())
+            .start();
+        let connect = login("bob", "secret");
+        assert_eq!(
+            Client::dial(broker.tcp(), connect.version).greet(&connect),
+            code
+        );
+    }
+}
+
+#[test]
+fn a_directory_that_is_slow_down_or_no_directory_refuses_until_it_is_back() {
+    let Some(mut slapd) = Slapd::start() else {
+        return;
+    };
+    let more = "timeout_ms = 1500\ncache_seconds = 0\nconcurrency = 1\nbreaker_failures = 6\nbreaker_seconds = 1";
+    let mut bed = slapd.bed(&format!("{USER_DN}\n{more}"));
+    let bob = || login("bob", "secret");
+    let mut connected = bed.broker.connect(&bob());
+    slapd.restart();
+    assert_eq!(bed.code(&bob()), 0, "a lost connection is replaced");
+
+    kill_process(Pid::from_child(&slapd.child), Signal::STOP).unwrap();
+    bed.expect_refusal(
+        &bob(),
+        "default",
+        UNAVAILABLE,
+        "dir: no response within 1500 ms",
+    );
+    slapd.kill();
+    bed.expect_refusal(&bob(), "default", UNAVAILABLE, "Connection refused");
+    // An answer of another protocol, a message without a result, and a result without its fields.
+    let answers: [&[u8]; 3] = [
+        b"HTTP/1.1 200 OK\r\n\r\n",
+        &[0x30, 3, 2, 1, 1],
+        &[0x30, 5, 2, 1, 1, 0x61, 0],
+    ];
+    let listener = TcpListener::bind(slapd.plain).unwrap();
+    let impostor = std::thread::spawn(move || {
+        for answer in answers {
+            let (mut stream, _) = listener.accept().unwrap();
+            assert_ne!(stream.read(&mut [0; 1024]).unwrap(), 0);
+            stream.write_all(answer).unwrap();
+        }
+    });
+    for _ in answers {
+        assert_eq!(bed.code(&bob()), UNAVAILABLE);
+    }
+    impostor.join().unwrap();
+    assert_eq!(bed.code(&bob()), UNAVAILABLE);
+    assert_eq!(
+        bed.broker
+            .metric("bifrust_auth_breaker_open{method=\"dir\"}"),
+        1.0
+    );
+    assert_eq!(publish(&mut connected, "t"), 0);
+    bed.expect_others_served();
+    slapd.restart();
+    wait_until("the breaker closes", || bed.code(&bob()) == 0);
+}

@@ -1,0 +1,19 @@
+//! One node as its operator sees it: commands, files, clocks, the HTTP API and the servers that it calls.
+
+mod api_access;
+mod api_generated;
+mod auth_methods;
+mod backup;
+mod chaos;
+mod cli;
+mod clock;
+mod commands;
+mod data_folder;
+mod doctor;
+mod fairness;
+mod import;
+mod reference;
+mod service_manager;
+mod sinks;
+mod tls;
+mod tls_files;

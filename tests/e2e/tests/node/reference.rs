@@ -1,0 +1,362 @@
+//! Checks that the reference pages for operators match the program. `BIFRUST_BLESS=1` rewrites
+//! them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::fs;
+use std::path::Path;
+
+use bifrust_e2e::{Api, Broker, Carrier, api, nodes};
+use bifrust_model::EventKind;
+use bifrust_registry::Quota;
+
+const CONFIG_HEAD: &str = "\
+# Config keys
+
+<!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test node reference:: -->
+
+A node reads `/etc/bifrust/bifrust.toml` if it is there, or the file that `--config` or `BIFRUST_CONFIG` names. A key `section.name` is `name` in the
+section `[section]`; `[[listeners]]` and `[[sinks]]` may stand several times. Relative paths start at the folder of the file.
+Environment variables override the file: `BIFRUST__SECTION__NAME` for `section.name`; an empty one counts as not set. Flags override both.
+
+| Command | What |
+|---|---|
+| `bifrust config check FILE` | finds mistakes |
+| `bifrust config show` | prints the values in force and where each comes from |
+| `bifrust config keys` | prints this list |
+| `bifrust doctor` | checks whether a node with these values can run well on this machine |
+| `kill -HUP PID` | a running node reads `[settings]` and `[tenants.NAME.settings]` again |
+
+`bifrust start` exits with 2 if the config is wrong, 3 if another process uses the data folder, 4 if a port is taken, and 5 after the node was put out of its cluster.
+
+The keys below `settings` hold for every tenant. `[tenants.NAME.settings]` changes them for one tenant, and [the registry](tenants.md#settings-and-quotas) wins over both. Their names are
+BifroMQ's where BifroMQ has them.
+";
+
+const METRICS_HEAD: &str = "\
+# Metrics
+
+<!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test node reference:: -->
+
+`/metrics` on the HTTP port has all metrics in Prometheus' text format. Those of links and of the cluster exist only with a
+`[cluster]` section, those with the label `method` only with [named authentication methods](auth-chains.md), and those of sinks only with an
+[event sink](event-sinks.md) or [OTLP](otlp.md), which sends the same metrics to an OpenTelemetry collector. `/healthz` answers 200 while the process
+runs, `/readyz` while it serves clients.
+
+`sys.tenant` names one tenant whose clients find figures of all tenants below `$SYS/broker/`, under mosquitto's names: `version`, `uptime`,
+`clients/connected`, `messages/received` and `messages/sent`. The last two count PUBLISH packets. In a cluster, they are sums over all nodes that have
+this key. Other tenants find nothing there.
+
+Metrics with the label `tenant` show this node's part, and are up to a second old; add up all nodes. They name at most 20 tenants: those with the
+largest shares of the node's connections, traffic and stored bytes, chosen anew each minute. All others are added up as `other`. Use is counted in the
+series that shows the tenant at that moment, so `other` never falls. [Metering](metering.md) has exact figures of every tenant.
+
+Histograms have buckets from 0.1 ms to 3 s, and round each value up to 0.1 ms. Each connection shard times its first message of each QoS every 250 ms,
+and then one in 1,024. The delivery time includes the wait for a client that is away, and the difference between the clocks of two nodes.
+It ends before the write to the socket. In a steady stream of messages to many receivers, that write can wait up to 20 ms; the time includes this wait
+only for some of the messages.
+
+| Metric | Type | Labels | What it counts |
+|---|---|---|---|
+";
+
+const OPERATIONS_HEAD: &str = "\
+# Operations of the API
+
+<!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test node reference:: -->
+
+Each operation with the lowest role that may call it, and whether a key of one tenant may call it for that tenant. `/docs` on a node's HTTP
+port has all parameters and types. [The API](api.md) explains keys, errors and paging, and how the operations under `/bifromq` differ from BifroMQ's.
+";
+
+const QUOTAS_HEAD: &str = "\
+# Quotas
+
+<!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test node reference:: -->
+
+A quota limits what one tenant may use. Tenants have no limits until an operator sets some; changes reach connected clients within a second.
+
+```console
+$ bifrust tenant set acme --quota TotalConnections=1000 --quota TotalInboundBytesPerSecond=1000000
+$ bifrust usage --tenant acme
+```
+
+Totals hold for the whole cluster, and rates for each node. A rate allows one second's worth at once. The names are BifroMQ's.
+Each refusal and each pause is an event `OUT_OF_TENANT_RESOURCE` with the name of the quota, and is counted in `bifrust_quota_exceeded_total`.
+
+| Quota | Unit | What counts | When it is exceeded |
+|---|---|---|---|
+";
+
+const QUOTAS_END: &str = "
+MQTT 3 has fewer reason codes: CONNACK says 0x03 and SUBACK 0x80. A refused PUBLISH gets no answer, and the connection ends after
+`limits.publish_timeout_seconds`.
+
+## What still works at a limit
+
+Lowering a limit removes nothing and disconnects nobody. At or above a limit, a client can still replace its own connection, resume its stored session,
+repeat a subscription, clear a retained message, and replace one with a message that is not larger.
+
+No quota skips a subscriber of a message that was acknowledged. Where BifroMQ skips subscribers or refuses an UNSUBSCRIBE, the client pauses: the broker
+does not read from it until the tenant is within its rate again, for at most a minute at a time. So a rate of 0 slows clients down without stopping them
+entirely. Use is charged afterwards, so the message that causes a pause can be far above the rate.
+A client that only acknowledges messages is not paused. One that also publishes can be: the broker then answers no PINGREQ and reads no acknowledgement,
+so the client may reconnect, and its own queue may reach its limit.
+
+## How far a total can be exceeded
+
+| Case | Excess |
+|---|---|
+| a cluster | what the tenant adds within 1.5 s: each node needs that long to learn the figures of the others. Room becomes free with the same delay |
+| a node that has not answered for 3 s, or runs an older program | what the tenant uses on that node. During those 3 s its clients still count, even if it has stopped |
+| a start, or a new leader of a range | what the tenant adds until the stored rows have been counted, which takes as long as reading them |
+| `TotalPersistentSessionSpaceBytes` | messages that were accepted before the limit was reached. Wills, messages that clients publish with RETAIN, retained messages for new subscriptions and queued ones of QoS 0 are never refused; `SessionInboxBytes` bounds them |
+| `TotalSessionMemoryBytes` | the growth of connected sessions, which `SessionInboxBytes` bounds. The estimate is 1.5 KiB per client, 0.5 KiB per subscription of a transient session, and the messages that wait in memory |
+
+The limits of retained topics and bytes also hold for wills. [Messages of the API](managing-messages.md) count like those of clients; where a client
+would pause or get 0x97, the API answers 429.
+
+`tests/e2e/tests/cluster/quotas.rs` exceeds each quota.
+";
+
+const EVENTS_HEAD: &str = "\
+# Events
+
+<!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test node reference:: -->
+
+A node reports what happens to its clients and their messages as events. They have BifroMQ's names where BifroMQ has them.
+
+| Where | What it has |
+|---|---|
+| `bifrust_events_total{type=\"...\"}` in the [metrics](metrics.md) | the number of each type |
+| [event sinks](event-sinks.md) | the chosen types as JSON: in a file, on standard output, by webhook or below `$events/`. Sinks add four types that sum up the others, such as `CLIENT_DISCONNECTED` |
+| the log, with `log.connections = true` | each event with tenant, client, topic and reason code |
+| [`bifrust explain` and `bifrust trace`](troubleshooting.md) | the events of one client or topic, from all nodes |
+
+| Type | What happened |
+|---|---|
+";
+
+#[test]
+fn the_page_of_config_keys_is_up_to_date() {
+    let broker = Broker::start();
+    let output = broker.run_cli(&["config", "keys"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    let lines: Vec<&str> = output.stdout.lines().collect();
+    // Sections are in the order of their first keys.
+    let mut sections: Vec<(&str, String)> = Vec::new();
+    for pair in lines.chunks(2) {
+        let [key, told] = pair else {
+            panic!("a key without a description: {pair:?}");
+        };
+        let (name, _) = key.split_once('.').unwrap_or(("Top level", key));
+        let told = told.trim();
+        let (what, default) = match told.strip_suffix(']').and_then(|it| it.rsplit_once(" [")) {
+            Some((what, default)) => (what, default),
+            None => (told, ""),
+        };
+        let row = format!("| `{key}` | {} | {} |\n", cell(what), cell(default));
+        match sections.iter_mut().find(|(section, _)| *section == name) {
+            Some((_, rows)) => rows.push_str(&row),
+            None => sections.push((name, row)),
+        }
+    }
+    let mut page = CONFIG_HEAD.to_owned();
+    for (name, rows) in sections {
+        let _ = write!(
+            page,
+            "\n## {name}\n\n| Key | What | Default |\n|---|---|---|\n{rows}"
+        );
+    }
+    compare("docs/config.md", &page);
+}
+
+#[test]
+fn the_page_of_metrics_is_up_to_date() {
+    Carrier::none_is_asked_for(); // the metrics are the same on all transports
+    let address = nodes::free_address();
+    let config = nodes::config(address, &[], Some(1), nodes::KEY);
+    let config = config
+        + "[auth.http.web]\nurl = \"http://localhost\"\n[auth.jwt.tokens]\nsecret = \"no client has a token with this secret\"\n"
+        + "[[sinks]]\nkind = 'topic'\n";
+    let broker = Broker::builder().config(config).start();
+    let text = broker.ask_api("GET", "/metrics");
+    let mut page = METRICS_HEAD.to_owned();
+    let labels = labels(&text);
+    let mut types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+    for head in text.lines().filter_map(|line| line.strip_prefix("# HELP ")) {
+        let (name, help) = head.split_once(' ').expect("a name and a help text");
+        let (same, kind) = (types.next().and_then(|it| it.split_once(' '))).expect("its type");
+        assert_eq!(name, same);
+        let labels: Vec<String> = labels.get(name).into_iter().flatten().cloned().collect();
+        let _ = writeln!(
+            page,
+            "| `{name}` | {kind} | {} | {} |",
+            labels.join(", "),
+            cell(help)
+        );
+    }
+    compare("docs/metrics.md", &page);
+}
+
+#[test]
+fn the_page_of_events_is_up_to_date() {
+    let mut page = EVENTS_HEAD.to_owned();
+    for kind in EventKind::ALL {
+        let _ = writeln!(page, "| `{}` | {} |", kind.name(), cell(kind.help()));
+    }
+    compare("docs/events.md", &page);
+}
+
+/// A test that triggers an event names its kind, to wait for it or to count it. `docs/bad-input.md` has the events that
+/// its test has counted.
+#[test]
+fn a_test_names_each_kind_of_event() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let mut tests = fs::read_to_string(root.join("docs/bad-input.md")).expect("the page");
+    let mut folders = [
+        "tests/e2e/tests",
+        "crates/edge/mqtt/tests",
+        "crates/service/inbox/src/client/tests",
+    ]
+    .map(|folder| root.join(folder))
+    .to_vec();
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(folder).expect("a folder of tests") {
+            let path = entry.expect("an entry").path();
+            if path.is_dir() {
+                folders.push(path);
+            } else {
+                tests.push_str(&fs::read_to_string(path).expect("a file of tests"));
+            }
+        }
+    }
+    let is_named = |kind: &EventKind| {
+        let name = kind.name();
+        // Reason codes have some of the same names, but no quotes or table around them.
+        let forms = [
+            format!("\"{name}\""),
+            format!("\"{name}\\\""),
+            format!("| {name} |"),
+            format!("EventKind::{kind:?}"),
+        ];
+        forms.iter().any(|form| tests.contains(form))
+    };
+    let missing: Vec<_> = EventKind::ALL.iter().filter(|it| !is_named(it)).collect();
+    assert!(missing.is_empty(), "no test triggers {missing:?}");
+}
+
+#[test]
+fn the_page_of_operations_is_up_to_date() {
+    let broker = Broker::builder().nodes(1).start();
+    let document = Api::of(&broker).get("/openapi.json").ok();
+    let mut by_tag = BTreeMap::<_, String>::new();
+    for (method, path, operation) in api::operations(&document) {
+        let text = |value: &serde_json::Value| cell(value.as_str().expect("a text"));
+        let description = text(&operation["description"]);
+        let scope = if description.ends_with("may not call it.") {
+            "no"
+        } else {
+            "yes"
+        };
+        let (role, summary) = (
+            text(&operation["security"][0]["key"][0]),
+            text(&operation["summary"]),
+        );
+        let tag = text(&operation["tags"][0]);
+        let rows = by_tag.entry((tag == "bifromq", tag)).or_default();
+        let _ = writeln!(rows, "| `{method} {path}` | {summary} | {role} | {scope} |");
+    }
+    let mut page = OPERATIONS_HEAD.to_owned();
+    for ((_, tag), rows) in by_tag {
+        let _ = write!(
+            page,
+            "\n## {tag}\n\n| Operation | What | Role | Key of a tenant |\n|---|---|---|---|\n{rows}"
+        );
+    }
+    compare("docs/api-operations.md", &page);
+}
+
+#[test]
+fn the_page_of_quotas_is_up_to_date() {
+    let mut page = QUOTAS_HEAD.to_owned();
+    for quota in Quota::ALL {
+        let (unit, help, answer) = (quota.unit().name(), quota.help(), when_exceeded(*quota));
+        let _ = writeln!(page, "| `{quota}` | {unit} | {help} | {answer} |");
+    }
+    compare("docs/quotas.md", &(page + QUOTAS_END));
+}
+
+fn when_exceeded(quota: Quota) -> &'static str {
+    use Quota::*;
+    match quota {
+        TotalConnections | TotalSessionMemoryBytes => "CONNACK 0x97",
+        TotalConnectPerSecond => "CONNACK 0x9F",
+        TotalPersistentSessions => "CONNACK 0x97 for a new persistent session",
+        TotalPersistentSessionSpaceBytes => {
+            "CONNACK 0x97 for a new persistent session. PUBACK or PUBREC 0x97 for a message that a session would \
+             store; no subscriber gets it"
+        }
+        TotalSharedSubscriptions
+        | TotalTransientSubscriptions
+        | TotalPersistentSubscriptions
+        | TotalTransientSubscribePerSecond
+        | TotalPersistentSubscribePerSecond
+        | TotalRetainMatchPerSeconds => "SUBACK 0x97 for the filter, which is not added",
+        TotalInboundBytesPerSecond
+        | TotalTransientUnsubscribePerSecond
+        | TotalPersistentUnsubscribePerSecond => "the client pauses",
+        TotalTransientFanOutBytesPerSeconds
+        | TotalPersistentFanOutBytesPerSeconds
+        | TotalRetainedMessagesPerSeconds
+        | TotalRetainedBytesPerSecond => "the publisher pauses",
+        TotalRetainMessageSpaceBytes | TotalRetainTopics => {
+            "PUBACK or PUBREC 0x97; no subscriber gets the message. A will or a message of QoS 0 is delivered, but \
+             not retained"
+        }
+        TotalRetainMatchBytesPerSecond => "further retained messages are sent later",
+    }
+}
+
+/// The label names of each metric.
+fn labels(text: &str) -> BTreeMap<&str, BTreeSet<String>> {
+    let mut found: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for line in text.lines().filter(|line| !line.starts_with('#')) {
+        let Some((name, rest)) = line.split_once('{') else {
+            continue;
+        };
+        let family = name.strip_suffix("_bucket").unwrap_or(name);
+        for part in rest.split("=\"") {
+            let label = part.rsplit(['"', ',', ' ']).next().unwrap_or_default();
+            let is_name = label
+                .chars()
+                .all(|char| char.is_ascii_lowercase() || char == '_');
+            if !label.is_empty() && is_name && label != "le" {
+                found
+                    .entry(family)
+                    .or_default()
+                    .insert(format!("`{label}`"));
+            }
+        }
+    }
+    found
+}
+
+/// Escapes a text for a cell of a table.
+fn cell(text: &str) -> String {
+    text.replace('|', "\\|").replace('<', "&lt;")
+}
+
+fn compare(name: &str, page: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .join(name);
+    if std::env::var_os("BIFRUST_BLESS").is_some() {
+        fs::write(&path, page).expect("the page is written");
+    }
+    let found = fs::read_to_string(&path).unwrap_or_default();
+    assert!(
+        found == page,
+        "{name} is out of date: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test node reference::"
+    );
+}

@@ -1,0 +1,4 @@
+//! Simulated ranges: the fixed seeds, and planted faults.
+
+mod planted;
+mod seeds;
