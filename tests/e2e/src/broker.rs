@@ -33,7 +33,10 @@ pub use process::wait;
 pub const START_WITHIN: Duration = Duration::from_secs(60);
 
 /// Time between two checks of a file or a process.
-const LOOK: Duration = Duration::from_millis(2);
+const LOOK: Duration = Duration::from_millis(5);
+
+/// Time between two requests for metrics.
+const SCRAPE: Duration = Duration::from_millis(50);
 
 /// The options with which a broker is started.
 #[derive(Clone, Debug, Default)]
@@ -80,6 +83,12 @@ impl Builder {
     pub fn env(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.env.push((name.into(), value.into()));
         self
+    }
+
+    /// Halves the times after which nodes give up on each other and finish deletions, for tests that wait them out.
+    #[must_use]
+    pub fn short_waits(self) -> Self {
+        self.env("BIFRUST_TEST_WAITS_PERCENT", "50")
     }
 
     /// Uses this configuration file.
@@ -391,7 +400,7 @@ impl Broker {
                 return;
             }
             assert!(Instant::now() < deadline, "{name} is {found}, not {value}");
-            thread::sleep(LOOK);
+            thread::sleep(SCRAPE);
         }
     }
 

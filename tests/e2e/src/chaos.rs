@@ -100,6 +100,8 @@ pub struct Plan {
     pub in_doubt: InDoubt,
     /// Additional environment variables of the broker.
     pub env: Vec<(String, String)>,
+    /// Whether the nodes have [`Builder::short_waits`].
+    pub has_short_waits: bool,
     /// The network on whose first hosts the nodes run. The thread is on another host.
     pub network: Option<Arc<Network>>,
 }
@@ -127,6 +129,7 @@ impl Plan {
             loss,
             in_doubt: InDoubt::AskedAgain,
             env: Vec::new(),
+            has_short_waits: false,
             network,
         })
     }
@@ -138,6 +141,9 @@ impl Plan {
             .setting("SessionInboxBytes", 1_u64 << 32);
         for (name, value) in &self.env {
             builder = builder.env(name, value);
+        }
+        if self.has_short_waits {
+            builder = builder.short_waits();
         }
         match &self.network {
             Some(network) => builder.on(network).strict().config(anonymous(home)),

@@ -19,8 +19,8 @@ pub fn formed_within() -> Duration {
     Duration::from_secs(if is_long { 15 } else { 60 })
 }
 
-/// Time between two requests to a node.
-const LOOK: Duration = Duration::from_millis(50);
+/// Time between two requests to a node. Each one starts a process, which takes more than 10 ms of processor time.
+const LOOK: Duration = Duration::from_millis(200);
 
 /// An address that is free for UDP and TCP and stays free, because the loopback network is large.
 pub fn free_address() -> SocketAddr {

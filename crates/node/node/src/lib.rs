@@ -38,6 +38,7 @@ mod sharing;
 mod sinks;
 mod start;
 mod tenant;
+mod timing;
 
 pub use auth::check_auth;
 pub use backup::{FolderBackup, FolderBackupError, back_up_folder};

@@ -57,6 +57,8 @@ use reach::Reach;
 pub(crate) use recovery::serve_recovery;
 pub(crate) use stamps::clock;
 
+use crate::timing::Timing;
+
 type Then<T> = Box<dyn FnOnce(T) + Send>;
 
 /// The rules for ranges. Tests want small ranges, and wait less for lost nodes.
@@ -78,7 +80,7 @@ pub(crate) fn leads_for() -> Option<Duration> {
     number_of_test("BIFRUST_TEST_LEADS_FOR_MS").map(Duration::from_millis)
 }
 
-fn number_of_test(variable: &str) -> Option<u64> {
+pub(crate) fn number_of_test(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
@@ -155,11 +157,16 @@ impl Drop for Runtime {
 }
 
 impl Sharing {
-    pub(crate) fn new(node: NodeRef, cluster: Cluster, health: &Health) -> Arc<Self> {
+    pub(crate) fn new(
+        node: NodeRef,
+        cluster: Cluster,
+        health: &Health,
+        timing: Timing,
+    ) -> Arc<Self> {
         Arc::new_cyclic(|own| Self {
             own: own.clone(),
-            absent: absent::Absent::new(Instant::now()),
-            reach: Reach::new(health.clone()),
+            absent: absent::Absent::new(Instant::now(), timing.grace),
+            reach: Reach::new(health.clone(), timing),
             behind: Mutex::default(),
             left: watch::Sender::default(),
             servers: drain::Own::default(),

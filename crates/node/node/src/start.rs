@@ -47,6 +47,7 @@ use crate::running::RunningNode;
 use crate::settings::ProvidedSettings;
 use crate::sharing::{self, Data, Drainer, SERVICES, Sharing};
 use crate::tenant;
+use crate::timing::Timing;
 
 /// Starts a node; returns when it serves clients. The first nodes of a cluster wait for each other before that.
 pub fn start(config: Config) -> Result<RunningNode, StartError> {
@@ -195,7 +196,8 @@ fn open(
     let mailboxes = Mailboxes::within(config.limits.shards, size(config.memory.mailbox));
     let watch_meters = meters.clone();
     let part = node.part().filter(|_| shares);
-    let others = part.map(|part| Sharing::new(this, part.cluster().clone(), &node.health));
+    let timing = Timing::of_process();
+    let others = part.map(|part| Sharing::new(this, part.cluster().clone(), &node.health, timing));
     if let (Some(part), Some(others), Some(runtime)) = (part, &others, &node.sharing) {
         let connected = sharing::Services {
             mailboxes: mailboxes.clone(),
@@ -302,8 +304,13 @@ fn open(
         let (cluster, health) = (part.cluster(), &node.health);
         sharing::serve_recovery(&nodes, &ranges, cluster, &node.when_ended);
         broker.set_sharing_nodes(nodes.clone());
-        let leaders =
-            sharing::watch_leaders(this.id, cluster.clone(), ranges.clone(), health.clone());
+        let leaders = sharing::watch_leaders(
+            this.id,
+            cluster.clone(),
+            ranges.clone(),
+            health.clone(),
+            timing.leaderless,
+        );
         background.handle.spawn(leaders);
         let version = Version::new(part.cluster(), &store, &ranges, &services.registry);
         background.handle.spawn(version.run());
@@ -343,6 +350,7 @@ fn open(
         inbox: inbox.clone(),
         retain: services.retain.clone(),
         clock: services.clock.clone(),
+        quiet_for: timing.quiet_after_deletion,
     };
     background.handle.spawn(deletions.run());
     if let Some(provided) = provided {

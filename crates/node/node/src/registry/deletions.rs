@@ -15,16 +15,14 @@ use tokio::sync::oneshot;
 /// Interval between two rounds. Within it, all nodes have disconnected the clients of a newly deleted tenant.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a tenant must have had no data before its deletion is finished. A node that is cut off may serve its
-/// clients for 8 s, and their wills are due after 15 s.
-const QUIET_FOR: Duration = Duration::from_secs(20);
-
 /// The services that have data of tenants.
 pub(crate) struct Deletions {
     pub(crate) registry: Registry,
     pub(crate) inbox: Inbox,
     pub(crate) retain: Retain,
     pub(crate) clock: Clock,
+    /// How long a tenant must have had no data before its deletion is finished.
+    pub(crate) quiet_for: Duration,
 }
 
 /// The next step of a deletion.
@@ -61,7 +59,7 @@ impl Deletions {
     }
 
     async fn take(&self, step: Step, tenant: &Tenant) -> Result<Step, Failure> {
-        if matches!(step, Step::Confirm(since) if since.elapsed() < QUIET_FOR) {
+        if matches!(step, Step::Confirm(since) if since.elapsed() < self.quiet_for) {
             return Ok(step);
         }
         let number = tenant.number;

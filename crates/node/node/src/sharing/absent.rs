@@ -8,9 +8,6 @@ use std::time::{Duration, Instant};
 
 use bifrust_model::NodeRef;
 
-/// How long a node must be out of reach before its connections count as lost.
-pub(super) const GRACE: Duration = Duration::from_secs(15);
-
 /// How long a node does not answer at least before the others call it down, in milliseconds.
 const SUSPECTED_MS: u64 = 2_000;
 
@@ -19,6 +16,8 @@ const UNSEEN_MAX: usize = 1_024;
 
 pub(super) struct Absent {
     started: Instant,
+    /// How long a node must be out of reach before its connections count as lost.
+    grace: Duration,
     state: Mutex<State>,
 }
 
@@ -35,9 +34,10 @@ struct State {
 }
 
 impl Absent {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(super) fn new(now: Instant, grace: Duration) -> Self {
         Self {
             started: now,
+            grace,
             state: Mutex::default(),
         }
     }
@@ -77,7 +77,7 @@ impl Absent {
             .present
             .iter()
             .map(|(node, address)| (*node, *address));
-        let is_over = |since: Instant| now.saturating_duration_since(since) >= GRACE;
+        let is_over = |since: Instant| now.saturating_duration_since(since) >= self.grace;
         let away = state.away.iter().filter(|(_, (_, since))| !is_over(*since));
         let away = away.map(|(node, (address, _))| (*node, *address));
         present.chain(away).collect()
@@ -89,7 +89,7 @@ impl Absent {
         let away = state.away.iter().filter_map(|(node, (_, since))| {
             let passed = now.saturating_duration_since(*since);
             let passed_ms = u64::try_from(passed.as_millis()).ok()?;
-            (passed < GRACE).then_some((*node, passed_ms + SUSPECTED_MS))
+            (passed < self.grace).then_some((*node, passed_ms + SUSPECTED_MS))
         });
         away.collect()
     }
@@ -120,7 +120,7 @@ impl Absent {
                 None => return true,
             },
         };
-        now.saturating_duration_since(since) >= GRACE
+        now.saturating_duration_since(since) >= self.grace
     }
 
     /// Whether the time of grace of some node has ended since the last call.
@@ -130,7 +130,7 @@ impl Absent {
         let away = state.away.values().map(|(_, since)| since);
         // From the start on, sessions may belong to nodes that are never seen.
         let mut begun = away.chain(state.unseen.values()).chain([&self.started]);
-        begun.any(|since| checked < *since + GRACE && *since + GRACE <= now)
+        begun.any(|since| checked < *since + self.grace && *since + self.grace <= now)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -144,6 +144,9 @@ mod tests {
     use bifrust_model::{Incarnation, NodeId};
 
     use super::*;
+    use crate::timing::Timing;
+
+    const GRACE: Duration = Timing::REAL.grace;
 
     fn node(id: u128, incarnation: u64) -> NodeRef {
         NodeRef {
@@ -155,7 +158,7 @@ mod tests {
     #[test]
     fn a_node_is_gone_after_the_time_of_grace_or_when_it_was_started_again() {
         let start = Instant::now();
-        let absent = Absent::new(start);
+        let absent = Absent::new(start, GRACE);
         let at = |seconds| start + Duration::from_secs(seconds);
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
         let present = |seconds, nodes: &[NodeRef]| {
@@ -184,7 +187,7 @@ mod tests {
     #[test]
     fn a_node_that_was_never_seen_is_gone_soon() {
         let start = Instant::now();
-        let absent = Absent::new(start);
+        let absent = Absent::new(start, GRACE);
         assert!(!absent.is_gone(start, &node(9, 1)) && !absent.has_ended(start));
         assert!(absent.is_gone(start + GRACE, &node(9, 1)) && absent.has_ended(start + GRACE));
     }
@@ -192,7 +195,7 @@ mod tests {
     #[test]
     fn a_node_that_was_started_again_out_of_reach_is_not_gone_at_once() {
         let start = Instant::now();
-        let absent = Absent::new(start);
+        let absent = Absent::new(start, GRACE);
         let at = |seconds| start + Duration::from_secs(seconds);
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
         absent.handle_present(at(0), &[(node(2, 1), address)]);

@@ -20,9 +20,6 @@ const ROW: &str = "leaders";
 /// Time between two checks.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
-/// How long a service may be without any leader. Elections take a few seconds at most.
-const LEADERLESS_MAX: Duration = Duration::from_secs(10);
-
 /// For each of [`SERVICES`], whether one of its ranges has a leader.
 type Led = [bool; SERVICES.len()];
 
@@ -32,6 +29,7 @@ pub(crate) async fn watch_leaders(
     cluster: Cluster,
     ranges: bifrust_kv::Node,
     health: Health,
+    leaderless_max: Duration,
 ) {
     let mut checks = tokio::time::interval(CHECK_EVERY);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -53,13 +51,13 @@ pub(crate) async fn watch_leaders(
             continue; // The start itself waits for leaders.
         }
         let led = led_anywhere(own, this, &cluster.landscape().load());
-        let leaderless = outages.leaderless(Instant::now(), led);
+        let leaderless = outages.leaderless(Instant::now(), led, leaderless_max);
         health.set_leaderless(leaderless.is_some());
         match (std::mem::replace(&mut reported, leaderless), leaderless) {
             (None, Some(service)) => tracing::warn!(
                 "this node is not ready: no range of the service {service} has had a leader for {} s; start the \
                  nodes that are down, or run `bifrust cluster recover` if they are lost for good",
-                LEADERLESS_MAX.as_secs()
+                leaderless_max.as_secs()
             ),
             (Some(_), None) => tracing::info!("all services have a leader again"),
             _ => {}
@@ -94,13 +92,13 @@ fn led_anywhere(own: Led, this: NodeId, seen: &Snapshot) -> Led {
 struct Outages([Option<Instant>; SERVICES.len()]);
 
 impl Outages {
-    /// A service that has been without a leader for too long.
-    fn leaderless(&mut self, now: Instant, led: Led) -> Option<&'static str> {
+    /// A service that has been without a leader for `longest` or more.
+    fn leaderless(&mut self, now: Instant, led: Led, longest: Duration) -> Option<&'static str> {
         for (since, is_led) in self.0.iter_mut().zip(led) {
             *since = (!is_led).then(|| since.unwrap_or(now));
         }
         let mut services = SERVICES.into_iter().zip(self.0);
-        services.find_map(|(name, since)| (now - since? >= LEADERLESS_MAX).then_some(name))
+        services.find_map(|(name, since)| (now - since? >= longest).then_some(name))
     }
 }
 
@@ -109,11 +107,18 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::timing::Timing;
 
     #[test]
     fn one_service_must_be_without_a_leader_for_ten_seconds_in_a_row() {
         let (mut outages, start) = (Outages::default(), Instant::now());
-        let mut at = |seconds, led| outages.leaderless(start + Duration::from_secs(seconds), led);
+        let mut at = |seconds, led| {
+            outages.leaderless(
+                start + Duration::from_secs(seconds),
+                led,
+                Timing::REAL.leaderless,
+            )
+        };
         let (no_dist, no_inbox) = ([true, false, true, true], [true, true, true, false]);
         assert_eq!((at(0, no_dist), at(9, no_dist)), (None, None));
         assert_eq!((at(10, no_inbox), at(19, no_inbox)), (None, None));

@@ -12,15 +12,10 @@ use bifrust_kv::Clock;
 use bifrust_registry::NodeLease;
 use tokio::time::MissedTickBehavior;
 
+use crate::timing::Timing;
+
 /// Time between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-
-/// How long a node must reach fewer than half of the nodes before it closes its clients, in milliseconds. Shorter than
-/// the time after which the others give it up.
-const CUT_OFF_MS: u64 = 8_000;
-
-/// How long a node may stand still, in milliseconds. Also shorter than that time.
-const STANDSTILL_MS: u64 = 12_000;
 
 /// How long clients are refused after a standstill, in milliseconds: connection shards look every 250 ms.
 const PAUSE_MS: u64 = 1_000;
@@ -29,6 +24,7 @@ const PAUSE_MS: u64 = 1_000;
 pub(crate) struct Reach {
     may_serve: AtomicBool,
     health: Health,
+    timing: Timing,
 }
 
 impl NodeLease for Reach {
@@ -38,16 +34,20 @@ impl NodeLease for Reach {
 }
 
 impl Reach {
-    pub(super) fn new(health: Health) -> Arc<Self> {
+    pub(super) fn new(health: Health, timing: Timing) -> Arc<Self> {
         let may_serve = AtomicBool::new(true);
-        Arc::new(Self { may_serve, health })
+        Arc::new(Self {
+            may_serve,
+            health,
+            timing,
+        })
     }
 
     /// Looks again and again, until the membership ends.
     pub(super) async fn follow(self: Arc<Self>, cluster: Cluster, clock: Clock) {
         let mut looks = tokio::time::interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut judge = Judge::default();
+        let mut judge = Judge::new(self.timing);
         while let Ok((status, _)) = cluster.status().await {
             let nodes = Nodes::of(&super::replaced::leave_out(&cluster, status).await);
             let may_serve = judge.may_serve(clock.boot_ms(), nodes);
@@ -102,18 +102,27 @@ impl Nodes {
     }
 }
 
-#[derive(Default)]
 struct Judge {
+    timing: Timing,
     looked_at: Option<u64>,
     cut_off_since: Option<u64>,
     closed_until: u64,
 }
 
 impl Judge {
+    fn new(timing: Timing) -> Self {
+        Self {
+            timing,
+            looked_at: None,
+            cut_off_since: None,
+            closed_until: 0,
+        }
+    }
+
     /// `now` includes the time in which the system was suspended.
     fn may_serve(&mut self, now: u64, Nodes { reached, known }: Nodes) -> bool {
         let since = self.looked_at.replace(now).unwrap_or(now);
-        if now - since >= STANDSTILL_MS {
+        if Duration::from_millis(now - since) >= self.timing.standstill {
             self.closed_until = now + PAUSE_MS;
         }
         if 2 * reached >= known {
@@ -123,7 +132,7 @@ impl Judge {
         }
         let is_cut_off = self
             .cut_off_since
-            .is_some_and(|since| now - since >= CUT_OFF_MS);
+            .is_some_and(|since| Duration::from_millis(now - since) >= self.timing.cut_off);
         !is_cut_off && now >= self.closed_until
     }
 }
@@ -134,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_node_that_reaches_fewer_than_half_closes_its_clients_until_it_reaches_them() {
-        let mut judge = Judge::default();
+        let mut judge = Judge::new(Timing::REAL);
         let mut at = |seconds: u64, reached, known| {
             judge.may_serve(seconds * 1000, Nodes { reached, known })
         };
@@ -148,7 +157,7 @@ mod tests {
 
     #[test]
     fn a_node_that_stood_still_closes_its_clients_once() {
-        let mut judge = Judge::default();
+        let mut judge = Judge::new(Timing::REAL);
         let mut at = |ms| {
             judge.may_serve(
                 ms,
