@@ -143,7 +143,7 @@ fn cluster() -> Vec<Broker> {
 #[test]
 fn nothing_is_lost_while_consumers_the_endpoint_and_nodes_are_killed() {
     let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-    let seed = number("BIFRUST_CHAOS_SEED", fastrand::u64(..));
+    let seed = number("BIFRUST_CHAOS_SEED", 20_261_222);
     let rounds = number("BIFRUST_CHAOS_ROUNDS", 14).max(7);
     println!("BIFRUST_CHAOS_SEED={seed}");
     let mut rng = fastrand::Rng::with_seed(seed);

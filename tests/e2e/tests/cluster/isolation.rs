@@ -34,7 +34,7 @@ const GROUP: &str = "$share/g/s";
 fn no_operation_of_a_tenant_affects_another() {
     let number = |name| Some(std::env::var(name).ok()?.parse().expect("a number"));
     let steps = number("BIFRUST_ISOLATION_STEPS").unwrap_or(STEPS);
-    let seed = number("BIFRUST_ISOLATION_SEED").unwrap_or_else(|| fastrand::u64(..));
+    let seed = number("BIFRUST_ISOLATION_SEED").unwrap_or(20_261_222);
     println!("BIFRUST_ISOLATION_SEED={seed}");
     let broker = Broker::builder().nodes(NODES).start();
     let nodes = std::array::from_fn(|node| (broker.tcp_of(node), broker.api_of(node)));

@@ -14,9 +14,10 @@ const NODES: usize = 3;
 /// Kills this number of nodes in each round, or pauses them if nothing is lost. Clients resume on the others, or
 /// afterwards if too few are left.
 fn fail(killed: usize, loss: Loss) {
-    let Some(plan) = Plan::of_cluster(env!("CARGO_TARGET_TMPDIR"), killed, loss, 2) else {
+    let Some(mut plan) = Plan::of_cluster(env!("CARGO_TARGET_TMPDIR"), killed, loss, 2) else {
         return;
     };
+    plan.has_short_waits = true; // Each round waits for the wills of the failed nodes.
     let report = run(&plan);
     println!(
         "{loss:?}, {killed} of {NODES} nodes, seed {}: {report}",
@@ -122,62 +123,66 @@ fn connect(broker: &Broker, nodes: &[usize], clients: &[usize]) -> Vec<(usize, I
     })
 }
 
-#[test]
-fn each_will_of_a_killed_node_is_sent_once() {
-    const CLIENTS: usize = 1_000;
-    let mut broker = Broker::builder().nodes(NODES).start();
-    wait_for_voters(&broker);
-    let watcher = Connect::persistent(Version::V5, "watcher");
-    let mut watcher = Client::connect(broker.tcp_of(0), &watcher);
-    watcher.subscribe("will/#", 2);
-    let kind = |client: &usize| KINDS[client % KINDS.len()];
-    let all: Vec<_> = (0..CLIENTS).collect();
-    let _lost = connect(&broker, &[1], &all);
-    broker.kill_nodes(&[1]);
-    let killed = Instant::now();
-    let return_after = |seconds| {
-        let mut returning = all.clone();
-        returning.retain(|client| kind(client).returns == Some(seconds));
-        connect(&broker, &[0, 2], &returning)
-    };
-    let returned = return_after(0);
-    let took = killed.elapsed();
-    thread::sleep(Duration::from_secs(LATE).saturating_sub(took));
-    let _late = return_after(LATE);
-    let expected: Vec<_> = all.iter().map(|client| kind(client).wills).collect();
-    // On a busy machine, some may have missed a delay of 5 s. Their wills may be sent.
-    let slow = returned
-        .iter()
-        .filter(|(client, at, _)| kind(client).delay == 5 && (*at - killed).as_secs() >= 5);
-    let slow: Vec<_> = slow.map(|(client, ..)| *client).collect();
-    println!(
-        "clients returned within {took:?}, {} of them too late",
-        slow.len()
-    );
-    let mut wills = vec![0; CLIENTS];
-    loop {
-        // Nothing may follow for some time after the last will.
-        let is_complete = wills.iter().zip(&expected).all(|(sent, due)| sent >= due);
-        let patience = Duration::from_secs(if is_complete { 5 } else { 40 });
-        match watcher.poll(Instant::now() + patience) {
-            Received::Packet(Packet::Publish(will)) => {
-                watcher.acknowledge(&will);
-                let client = will.topic.trim_start_matches("will/");
-                wills[client.parse::<usize>().expect("a number")] += 1;
+mod timed {
+    use super::*;
+
+    #[test]
+    fn each_will_of_a_killed_node_is_sent_once() {
+        const CLIENTS: usize = 1_000;
+        let mut broker = Broker::builder().nodes(NODES).start();
+        wait_for_voters(&broker);
+        let watcher = Connect::persistent(Version::V5, "watcher");
+        let mut watcher = Client::connect(broker.tcp_of(0), &watcher);
+        watcher.subscribe("will/#", 2);
+        let kind = |client: &usize| KINDS[client % KINDS.len()];
+        let all: Vec<_> = (0..CLIENTS).collect();
+        let _lost = connect(&broker, &[1], &all);
+        broker.kill_nodes(&[1]);
+        let killed = Instant::now();
+        let return_after = |seconds| {
+            let mut returning = all.clone();
+            returning.retain(|client| kind(client).returns == Some(seconds));
+            connect(&broker, &[0, 2], &returning)
+        };
+        let returned = return_after(0);
+        let took = killed.elapsed();
+        thread::sleep(Duration::from_secs(LATE).saturating_sub(took));
+        let _late = return_after(LATE);
+        let expected: Vec<_> = all.iter().map(|client| kind(client).wills).collect();
+        // On a busy machine, some may have missed a delay of 5 s. Their wills may be sent.
+        let slow = returned
+            .iter()
+            .filter(|(client, at, _)| kind(client).delay == 5 && (*at - killed).as_secs() >= 5);
+        let slow: Vec<_> = slow.map(|(client, ..)| *client).collect();
+        println!(
+            "clients returned within {took:?}, {} of them too late",
+            slow.len()
+        );
+        let mut wills = vec![0; CLIENTS];
+        loop {
+            // Nothing may follow for some time after the last will.
+            let is_complete = wills.iter().zip(&expected).all(|(sent, due)| sent >= due);
+            let patience = Duration::from_secs(if is_complete { 5 } else { 40 });
+            match watcher.poll(Instant::now() + patience) {
+                Received::Packet(Packet::Publish(will)) => {
+                    watcher.acknowledge(&will);
+                    let client = will.topic.trim_start_matches("will/");
+                    wills[client.parse::<usize>().expect("a number")] += 1;
+                }
+                Received::TimedOut => break,
+                other => panic!("{other:?}"),
             }
-            Received::TimedOut => break,
-            other => panic!("{other:?}"),
         }
+        let wrong = all
+            .iter()
+            .filter(|client| wills[**client] != expected[**client])
+            .filter(|client| wills[**client] > 1 || !slow.contains(client));
+        let wrong: Vec<_> = wrong.map(|client| (kind(client), wills[*client])).collect();
+        assert!(
+            wrong.is_empty(),
+            "clients returned within {took:?}; {} wrong: {:?}",
+            wrong.len(),
+            &wrong[..wrong.len().min(9)]
+        );
     }
-    let wrong = all
-        .iter()
-        .filter(|client| wills[**client] != expected[**client])
-        .filter(|client| wills[**client] > 1 || !slow.contains(client));
-    let wrong: Vec<_> = wrong.map(|client| (kind(client), wills[*client])).collect();
-    assert!(
-        wrong.is_empty(),
-        "clients returned within {took:?}; {} wrong: {:?}",
-        wrong.len(),
-        &wrong[..wrong.len().min(9)]
-    );
 }

@@ -7,7 +7,7 @@ use bifrust_e2e::nodes::wait_for_voters;
 use bifrust_e2e::wire::{self, AckKind};
 use bifrust_e2e::{Broker, Client, Connect, Filter, Packet, Publish, Received, Version};
 
-/// Time within which a node that is cut off closes its clients. Busy machines get more than the 8 s of the docs.
+/// Time within which a node that is cut off closes its clients. Busy machines get more than the 4 s of the shortened waits.
 const CLOSES_WITHIN: Duration = Duration::from_secs(20);
 
 /// What a client gets before its connection ends.
@@ -46,7 +46,7 @@ fn ask(client: &mut Client, bytes: &[u8]) -> Answer {
 
 #[test]
 fn a_node_without_the_others_answers_only_what_it_can_keep() {
-    let mut broker = Broker::builder().nodes(3).start();
+    let mut broker = Broker::builder().nodes(3).short_waits().start();
     wait_for_voters(&broker);
     let at = broker.tcp_of(0);
     let plain = |name: &str| Client::connect(at, &Connect::v5(name));

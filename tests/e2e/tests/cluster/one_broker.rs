@@ -53,31 +53,6 @@ fn messages_arrive_once_and_in_order_while_a_node_is_killed() {
     }
 }
 
-/// A node hands its ranges over before it ends. Elections would take at least 0.7 s.
-#[test]
-fn publishers_do_not_wait_for_elections_when_a_node_is_stopped() {
-    const LONGEST: Duration = Duration::from_millis(500);
-    unless_paused(Duration::from_millis(100), || {
-        let mut broker = Broker::builder().nodes(NODES).start();
-        let session = Connect::persistent(Version::V5, "session");
-        let mut session = broker.connect(&session);
-        session.subscribe("t", 1);
-        session.disconnect();
-        for stopped in 0..NODES {
-            let other = (stopped + 1) % NODES;
-            wait_for_voters(&broker);
-            let mut writer = Client::connect(broker.tcp_of(other), &Connect::v5("writer"));
-            let mut longest = Duration::ZERO;
-            broker.stop_and_restart(stopped, || {
-                let begun = Instant::now();
-                writer.publish(&Publish::new("t", "x").qos(1).retain());
-                longest = longest.max(begun.elapsed());
-            });
-            assert!(longest < LONGEST, "{longest:?} at node {stopped}");
-        }
-    });
-}
-
 /// A node that stood still has routes in memory that others have changed. It may not use them.
 #[test]
 fn a_node_that_stood_still_knows_new_subscriptions() {
@@ -98,10 +73,10 @@ fn a_node_that_stood_still_knows_new_subscriptions() {
     }
 }
 
-/// The other nodes give up the connections of a node after 15 s. If it comes back later, no client may wait in vain.
+/// The other nodes give up the connections of a node after 15 s, here 7.5 s. If it comes back later, no client may wait in vain.
 #[test]
 fn a_node_that_was_away_for_long_serves_its_clients_again_or_closes_them() {
-    let broker = Broker::builder().nodes(NODES).start();
+    let broker = Broker::builder().nodes(NODES).short_waits().start();
     wait_for_voters(&broker);
     let names = ["kept", "live"];
     let connect = |name: &str| {
@@ -118,7 +93,7 @@ fn a_node_that_was_away_for_long_serves_its_clients_again_or_closes_them() {
     });
     let mut writer = Client::connect(broker.tcp_of(2), &Connect::v5("writer"));
     broker.pause(1, |_| {
-        thread::sleep(Duration::from_secs(20));
+        thread::sleep(Duration::from_millis(12_500));
         writer.publish(&Publish::new("t/x", "meanwhile").qos(1));
     });
     thread::sleep(Duration::from_secs(3)); // The nodes find each other again.
@@ -193,7 +168,8 @@ fn nothing_is_lost_or_doubled_while_ranges_are_split() {
     wait_for_voters(&broker);
     let mut readers = Vec::new();
     for number in 0..READERS {
-        let connect = Connect::persistent(Version::V5, format!("reader {number}"));
+        // It is silent until the others have read everything.
+        let connect = Connect::persistent(Version::V5, format!("reader {number}")).keep_alive(600);
         let mut reader = broker.connect(&connect);
         // These are far apart in the order of filters, and the others lie between them.
         let filter = ["+/1/2/3/4/5/+", "t/1/2/3/4/5/#"][number % 2];
@@ -260,5 +236,34 @@ fn a_node_that_stood_still_delivers_what_its_clients_missed() {
         let expected: Vec<_> = (0..20).map(|number| number.to_string()).collect();
         assert_eq!(reader.receive_texts(20), expected, "node {paused}");
         reader.unsubscribe(&["m"]);
+    }
+}
+
+mod timed {
+    use super::*;
+
+    /// A node hands its ranges over before it ends. Elections would take at least 0.7 s.
+    #[test]
+    fn publishers_do_not_wait_for_elections_when_a_node_is_stopped() {
+        const LONGEST: Duration = Duration::from_millis(500);
+        unless_paused(Duration::from_millis(100), || {
+            let mut broker = Broker::builder().nodes(NODES).start();
+            let session = Connect::persistent(Version::V5, "session");
+            let mut session = broker.connect(&session);
+            session.subscribe("t", 1);
+            session.disconnect();
+            for stopped in 0..NODES {
+                let other = (stopped + 1) % NODES;
+                wait_for_voters(&broker);
+                let mut writer = Client::connect(broker.tcp_of(other), &Connect::v5("writer"));
+                let mut longest = Duration::ZERO;
+                broker.stop_and_restart(stopped, || {
+                    let begun = Instant::now();
+                    writer.publish(&Publish::new("t", "x").qos(1).retain());
+                    longest = longest.max(begun.elapsed());
+                });
+                assert!(longest < LONGEST, "{longest:?} at node {stopped}");
+            }
+        });
     }
 }

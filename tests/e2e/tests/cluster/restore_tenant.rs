@@ -278,30 +278,6 @@ fn a_killed_command_leaves_no_part_of_a_session() {
 }
 
 #[test]
-fn a_client_that_connects_meanwhile_gets_its_whole_session_or_a_new_one() {
-    let home = TempDir::new().expect("a folder");
-    let file = backup(&old_broker(), &home);
-    let broker = Broker::start();
-    let mut has_waited = false;
-    for round in 0..20 {
-        let mut running = begin_restore(&broker, &file);
-        thread::sleep(Duration::from_millis(round * 5));
-        let is_running = running.try_wait().expect("our child").is_none();
-        let mut worker = broker.connect(&kept("acme", "worker"));
-        if worker.is_present {
-            has_whole_queue(&mut worker);
-            has_waited |= is_running;
-        }
-        assert!(running.wait().expect("it ends").success());
-        worker.disconnect();
-        broker
-            .connect(&of("acme", &Connect::v5("worker")))
-            .disconnect(); // ends the session
-    }
-    assert!(has_waited, "no client has connected during a restore");
-}
-
-#[test]
 fn messages_of_qos_0_come_back_if_the_tenant_queues_them() {
     let home = TempDir::new().expect("a folder");
     let start = || Broker::builder().setting("QoS0OfflineQueue", true).start();
@@ -414,4 +390,32 @@ fn a_restore_that_is_not_possible_names_the_reason() {
         .begin();
     nodes::status(&waiting);
     refused(&restore(&waiting, &file, "acme"), "the node is starting");
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn a_client_that_connects_meanwhile_gets_its_whole_session_or_a_new_one() {
+        let home = TempDir::new().expect("a folder");
+        let file = backup(&old_broker(), &home);
+        let broker = Broker::start();
+        let mut has_waited = false;
+        for round in 0..20 {
+            let mut running = begin_restore(&broker, &file);
+            thread::sleep(Duration::from_millis(round * 5));
+            let is_running = running.try_wait().expect("our child").is_none();
+            let mut worker = broker.connect(&kept("acme", "worker"));
+            if worker.is_present {
+                has_whole_queue(&mut worker);
+                has_waited |= is_running;
+            }
+            assert!(running.wait().expect("it ends").success());
+            worker.disconnect();
+            broker
+                .connect(&of("acme", &Connect::v5("worker")))
+                .disconnect(); // ends the session
+        }
+        assert!(has_waited, "no client has connected during a restore");
+    }
 }

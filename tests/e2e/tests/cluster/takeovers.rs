@@ -8,6 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use bifrust_e2e::broker::START_WITHIN;
+use bifrust_e2e::client::PATIENCE;
+use bifrust_e2e::nodes::{in_state, wait_for, wait_for_voters};
 use bifrust_e2e::wire::{AckKind, ack};
 use bifrust_e2e::{Broker, Client, Connect, Packet, Publish, Received, Version};
 
@@ -157,4 +160,35 @@ fn a_session_follows_its_client_from_node_to_node() {
         }
     });
     others.iter_mut().for_each(Client::ping);
+}
+
+/// The leader of the sessions forgets the connections of a node that is down. It has to learn of them again (C4).
+#[test]
+fn a_takeover_closes_the_older_connection_on_a_node_that_was_down() {
+    let broker = Broker::builder().nodes(NODES).start();
+    // At most one of the two leads the sessions.
+    for paused in [1, 2] {
+        wait_for_voters(&broker);
+        let connect = Connect::v5(format!("client of node {paused}"));
+        let mut older = Client::connect(broker.tcp_of(paused), &connect);
+        let wait_for_nodes = |state: &str, count: usize| {
+            wait_for(&broker, START_WITHIN, state, |status| {
+                in_state(status, state).len() == count
+            });
+        };
+        broker.pause(paused, |_| wait_for_nodes("down", 1));
+        wait_for_nodes("alive", NODES);
+        wait_for_voters(&broker);
+        let _newer = Client::connect(broker.tcp_of(0), &connect);
+        // On a busy machine, the node may have stood still for so long that it has closed its clients by itself.
+        let end = older.poll(Instant::now() + PATIENCE);
+        let is_closed = matches!(
+            end,
+            Received::Packet(Packet::Disconnect {
+                code: 0x8E | 0x89,
+                ..
+            })
+        );
+        assert!(is_closed, "node {paused}: {end:?}");
+    }
 }

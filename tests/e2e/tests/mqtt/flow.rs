@@ -289,7 +289,11 @@ fn mixed_qualities_on_one_topic_keep_order_per_quality() {
 fn shards_move_to_more_threads_under_load_and_back_and_keep_the_order() {
     const WORKERS: &str = "bifrust_workers_active";
     const BURST: usize = 5_000;
-    let broker = Broker::builder().config("[limits]\nshards = 4\n").start();
+    // One node, because each node has its own threads.
+    let broker = Broker::builder()
+        .nodes(1)
+        .config("[limits]\nshards = 4\n")
+        .start();
     let mut writer = broker.connect(&Connect::v5("writer"));
     let mut readers = ["a", "b", "c", "d"].map(|id| broker.connect(&Connect::v5(id)));
     readers.iter_mut().for_each(|it| it.subscribe("t", 0));

@@ -29,6 +29,7 @@ fn plan(loss: Loss) -> Plan {
         loss,
         in_doubt: InDoubt::AskedAgain,
         env: Vec::new(),
+        has_short_waits: false,
         network: None,
     }
 }
@@ -116,11 +117,6 @@ fn without_fsync_the_loss_is_found() {
     );
 }
 
-#[test]
-fn a_hundred_thousand_queued_messages_do_not_delay_the_start() {
-    unless_paused(Duration::from_secs(2), start_with_full_queues);
-}
-
 fn start_with_full_queues() {
     const SESSIONS: usize = 10;
     const MESSAGES: u16 = 10_000;
@@ -160,5 +156,14 @@ fn start_with_full_queues() {
             assert_eq!(publish.text(), format!("{number:064}"));
             client.send(&wire::ack(AckKind::Puback, publish.id));
         }
+    }
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn a_hundred_thousand_queued_messages_do_not_delay_the_start() {
+        unless_paused(Duration::from_secs(2), start_with_full_queues);
     }
 }

@@ -33,50 +33,6 @@ fn within_a_second(what: &str, effect: impl FnOnce()) {
 }
 
 #[test]
-fn suspensions_and_revoked_rights_reach_the_clients_of_all_nodes_within_a_second() {
-    let (cluster, apis) = three();
-    let user = "/v1/tenants/acme/users/u";
-    let connect_all = || {
-        [0, 1, 2].map(|node| {
-            let connect = login(&format!("c{node}"), "acme/u", "secret");
-            until("the user", || code(cluster.tcp_of(node), &connect) == 0);
-            Client::connect(cluster.tcp_of(node), &connect)
-        })
-    };
-    unless_paused(BEARABLE, || {
-        let unlimited = json!({"password": "secret", "subscribe": null});
-        apis[0].put(user, &unlimited).ok();
-        apis[0].send("POST", "/v1/tenants/acme/resume", b"").ok();
-        let mut clients = connect_all();
-        apis[1].send("POST", "/v1/tenants/acme/suspend", b"").ok();
-        within_a_second("a suspension", || {
-            (clients.iter_mut()).for_each(|client| client.expect_disconnect(ADMINISTRATIVE_ACTION));
-        });
-        assert_eq!(cluster.refuse(&login("c", "acme/u", "secret")), BANNED);
-
-        apis[2].send("POST", "/v1/tenants/acme/resume", b"").ok();
-        let mut clients = connect_all();
-        (clients.iter_mut()).for_each(|client| client.subscribe("t", 1));
-        let removed =
-            |numbers: &bifrust_e2e::numbers::Numbers| numbers.event("SUB_ACTION_DISALLOW");
-        let before = removed(&cluster.numbers());
-        apis[2].put(user, &json!({"subscribe": []})).ok();
-        within_a_second("a revoked right", || {
-            until("the removals", || {
-                removed(&cluster.numbers()) == before + 3.0
-            });
-        });
-        clients[0].publish(&Publish::new("t", "").qos(1));
-        clients.iter_mut().for_each(Client::expect_silence);
-
-        apis[0].delete(user).ok();
-        within_a_second("a removed user", || {
-            (clients.iter_mut()).for_each(|client| client.expect_disconnect(NOT_AUTHORIZED));
-        });
-    });
-}
-
-#[test]
 fn a_node_that_was_away_has_all_changes_before_it_serves() {
     let (mut cluster, apis) = three();
     until("version 4", || nodes::status(&cluster)["version"] == 4);
@@ -185,4 +141,53 @@ fn tenants_are_created_and_suspended_throughout_a_rolling_restart() {
         });
     }
     assert_eq!(Api::at(cluster.api_of(2)).list("/v1/tenants").len(), 3);
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn suspensions_and_revoked_rights_reach_the_clients_of_all_nodes_within_a_second() {
+        let (cluster, apis) = three();
+        let user = "/v1/tenants/acme/users/u";
+        let connect_all = || {
+            [0, 1, 2].map(|node| {
+                let connect = login(&format!("c{node}"), "acme/u", "secret");
+                until("the user", || code(cluster.tcp_of(node), &connect) == 0);
+                Client::connect(cluster.tcp_of(node), &connect)
+            })
+        };
+        unless_paused(BEARABLE, || {
+            let unlimited = json!({"password": "secret", "subscribe": null});
+            apis[0].put(user, &unlimited).ok();
+            apis[0].send("POST", "/v1/tenants/acme/resume", b"").ok();
+            let mut clients = connect_all();
+            apis[1].send("POST", "/v1/tenants/acme/suspend", b"").ok();
+            within_a_second("a suspension", || {
+                (clients.iter_mut())
+                    .for_each(|client| client.expect_disconnect(ADMINISTRATIVE_ACTION));
+            });
+            assert_eq!(cluster.refuse(&login("c", "acme/u", "secret")), BANNED);
+
+            apis[2].send("POST", "/v1/tenants/acme/resume", b"").ok();
+            let mut clients = connect_all();
+            (clients.iter_mut()).for_each(|client| client.subscribe("t", 1));
+            let removed =
+                |numbers: &bifrust_e2e::numbers::Numbers| numbers.event("SUB_ACTION_DISALLOW");
+            let before = removed(&cluster.numbers());
+            apis[2].put(user, &json!({"subscribe": []})).ok();
+            within_a_second("a revoked right", || {
+                until("the removals", || {
+                    removed(&cluster.numbers()) == before + 3.0
+                });
+            });
+            clients[0].publish(&Publish::new("t", "").qos(1));
+            clients.iter_mut().for_each(Client::expect_silence);
+
+            apis[0].delete(user).ok();
+            within_a_second("a removed user", || {
+                (clients.iter_mut()).for_each(|client| client.expect_disconnect(NOT_AUTHORIZED));
+            });
+        });
+    }
 }

@@ -117,7 +117,8 @@ fn with_must_exist_only_operators_create_tenants() {
 
 #[test]
 fn a_deletion_is_finished_after_a_crash_and_a_later_tenant_sees_nothing() {
-    let (mut broker, api) = start();
+    let mut broker = Broker::builder().nodes(1).short_waits().start();
+    let api = Api::of(&broker);
     let connect = |tenant| Connect::persistent(Version::V5, "c").user(format!("{tenant}/u"));
     let [mut deleted, _kept] = ["acme", "other"].map(|tenant| {
         let will = Will::new("will", "gone").qos(1).retain().delay(3600);

@@ -83,19 +83,23 @@ fn storm(count: usize, batch: usize, ping_limit: Duration) {
     assert!(p99 < ping_limit, "{p99:?}");
 }
 
-#[test]
-fn clients_reconnect_within_ten_seconds_while_others_are_served() {
-    let (count, ping_limit) = match std::env::var("BIFRUST_AUTH_STORM") {
-        Ok(count) => (count.parse().unwrap(), Duration::from_millis(200)),
-        // With one request at a time, these would need 12 s. The program is not optimised, and other tests run beside it.
-        Err(_) => (600, Duration::from_secs(2)),
-    };
-    let mut files = getrlimit(Resource::Nofile);
-    files.current = files.maximum;
-    setrlimit(Resource::Nofile, files).unwrap();
-    for batch in [1, 16] {
-        unless_paused(Duration::from_millis(50), || {
-            storm(count, batch, ping_limit)
-        });
+mod timed {
+    use super::*;
+
+    #[test]
+    fn clients_reconnect_within_ten_seconds_while_others_are_served() {
+        let (count, ping_limit) = match std::env::var("BIFRUST_AUTH_STORM") {
+            Ok(count) => (count.parse().unwrap(), Duration::from_millis(200)),
+            // With one request at a time, these would need 12 s. The program is not optimised, and other tests run beside it.
+            Err(_) => (600, Duration::from_secs(2)),
+        };
+        let mut files = getrlimit(Resource::Nofile);
+        files.current = files.maximum;
+        setrlimit(Resource::Nofile, files).unwrap();
+        for batch in [1, 16] {
+            unless_paused(Duration::from_millis(50), || {
+                storm(count, batch, ping_limit)
+            });
+        }
     }
 }
