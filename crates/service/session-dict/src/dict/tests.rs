@@ -346,6 +346,7 @@ proptest! {
                         expected.push((slot, FIRST));
                     }
                     Some(current) if current == slot => expected.push((slot, FIRST)),
+                    Some(_) if waiting.contains(&slot) => expected.push((slot, Claim::Undecided)),
                     Some(_) => {
                         if waiting.len() == 2 {
                             expected.extend(waiting.pop().map(|old| (old, Claim::Superseded)));
