@@ -16,6 +16,9 @@ const PUBLISH_WITHIN: Duration = Duration::from_millis(1_500);
 /// How long a node is cut off. Its client has connected to another node after 6 s.
 const CUT_OFF: Duration = Duration::from_millis(7_000);
 
+/// How long after all other messages the last one is published. Nothing else makes connections read their queues then.
+const LAST_AFTER: Duration = Duration::from_secs(2);
+
 /// Whether nodes stand still until their leases have ended: in one of 16 seeds.
 pub(crate) fn has_standstills(seed: u64) -> bool {
     seed % 16 == 8
@@ -30,6 +33,20 @@ pub(crate) fn has_late_connects(seed: u64) -> bool {
 /// ones are not: in one of 16 seeds.
 pub(crate) fn has_outages(seed: u64) -> bool {
     seed % 16 == 4
+}
+
+/// Whether one message follows all others, and the leader of the sessions loses power when it has stored that message
+/// and wants to push it to another node: in one of 16 seeds.
+pub(crate) fn has_lost_push(seed: u64) -> bool {
+    seed % 16 == 11
+}
+
+/// What has become of the last message in a seed with [`has_lost_push`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LastMessage {
+    Unsent,
+    Published,
+    PushLost,
 }
 
 /// Replaces the faults of a plan, apart from those that come with the last messages.
@@ -67,6 +84,25 @@ impl Brokers {
             && world.is_paused(node)
             && faults
                 .any(|it| it.fault == Fault::Pause(node) && (it.from..it.until).contains(&soon))
+    }
+
+    /// Whether the last message is due. It is so only once.
+    pub(crate) fn take_last_message(&mut self, world: &World) -> bool {
+        let is_due = has_lost_push(self.seed)
+            && self.last_message == LastMessage::Unsent
+            && world.now() >= world.plan().quiet + LAST_AFTER;
+        if is_due {
+            self.last_message = LastMessage::Published;
+        }
+        is_due
+    }
+
+    /// A process is about to push messages to another node.
+    pub(crate) fn crash_before_last_push(&mut self, world: &mut World, running: Running) {
+        if self.last_message == LastMessage::Published {
+            self.last_message = LastMessage::PushLost;
+            world.cut_power(running.node);
+        }
     }
 
     /// A connection on a process has got the answer to its claim of a session.

@@ -10,6 +10,7 @@ use bifrust_mqtt_codec::Version;
 use bifrust_sim_kv::{Broken, Fault, Guest, Planned, Running, World};
 use bifrust_storage::{Read, Store};
 
+use crate::absences::LastMessage;
 use crate::client::{BUSY_END, Client};
 use crate::connections::Connections;
 use crate::links::Links;
@@ -82,6 +83,7 @@ pub(crate) struct Brokers {
     pub(crate) seed: u64,
     /// The time before which no node is cut off because of a claim.
     pub(crate) next_cut_off: Duration,
+    pub(crate) last_message: LastMessage,
     /// Nanoseconds since the beginning.
     time: Arc<AtomicU64>,
     /// The instant that stands for the beginning.
@@ -105,6 +107,7 @@ impl Brokers {
         Self {
             seed,
             next_cut_off: Duration::from_secs(3),
+            last_message: LastMessage::Unsent,
             time: Arc::default(),
             zero: Instant::now(),
             // The services only ask it whether the disk has room.

@@ -166,6 +166,12 @@ impl Brokers {
         if found.is_tired(now) {
             return self.vanish(world, client);
         }
+        let may_watch = !found.watches && found.request.is_none();
+        if link.is_open && !is_transient(client) && self.take_last_message(world) {
+            // With QoS 2, a repetition is not stored and pushed again.
+            let last = self.draft(client, 0, Qos::ExactlyOnce);
+            self.publish(world, last);
+        }
         if !link.is_open || now >= quiet {
             return Ok(());
         }
@@ -174,7 +180,7 @@ impl Brokers {
         if waits && world.is_paused(link.running.node) {
             return Ok(());
         }
-        if WATCHERS.contains(&client) && !found.watches && found.request.is_none() {
+        if WATCHERS.contains(&client) && may_watch {
             // The queue of a persistent session could hold the retained messages for any time.
             let wants_retained = is_transient(client);
             self.request(world, client, Filter::Topic(STATUS), Some(wants_retained));

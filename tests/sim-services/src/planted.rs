@@ -2,7 +2,7 @@
 
 use bifrust_kv::fault::{Fault, plant};
 
-use crate::absences::{has_late_connects, has_outages, has_standstills};
+use crate::absences::{has_late_connects, has_lost_push, has_outages, has_standstills};
 use crate::operation::is_operated;
 use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 
@@ -19,8 +19,7 @@ fn known_seed(fault: Fault) -> u64 {
         Fault::LateAttachesAccepted => 60,
         Fault::RetainedOvertaken => 87,
         Fault::ChainsUnbroken => 116,
-        Fault::PushesForgotten => 703, // No seed is known yet; earlier ones were tried.
-        _ => 0,                        // The first fitting seed.
+        _ => 0, // The first fitting seed.
     }
 }
 
@@ -30,6 +29,7 @@ pub fn seeds_for(fault: Fault, first: Option<u64>) -> impl Iterator<Item = u64> 
         Fault::LeasesNeverEnd => has_standstills,
         Fault::LateAttachesAccepted => has_late_connects,
         Fault::ChainsUnbroken => has_outages,
+        Fault::PushesForgotten => has_lost_push,
         Fault::PartsTogether => has_bursts,
         Fault::ReleasedUnstored | Fault::RostersUnstored => is_operated,
         Fault::PicksForgotten | Fault::OrderedGroupsMixed | Fault::SecondCopiesRefused => {

@@ -94,17 +94,28 @@ impl Histogram {
     }
 }
 
-impl Seen for Histogram {
-    fn is_telling(&self) -> bool {
-        let has_all = self.all.ordered_wills > 0
+impl Histogram {
+    /// Whether each kind of event has occurred.
+    fn has_all(&self) -> bool {
+        self.all.ordered_wills > 0
             && self.all.unconfirmed > 0
             && self.all.refusals > 0
             && self.all.retained > 0
             && self.all.steady > 0
             && self.all.tenants > 0
             && self.all.strangers > 0
-            && self.with_leader_change > 0;
-        self.seeds > 0 && self.idle * 20 <= self.seeds && has_all
+            && self.with_leader_change > 0
+    }
+}
+
+impl Seen for Histogram {
+    fn is_telling(&self) -> bool {
+        self.has_all() && self.idle * 20 <= self.seeds
+    }
+
+    /// A short run has few seeds, so two idle ones may meet by chance.
+    fn is_telling_if_fresh(&self) -> bool {
+        self.has_all() && self.idle * 4 <= self.seeds
     }
 }
 

@@ -122,6 +122,11 @@ impl World {
         self.nodes[node].alone = self.now..self.now + duration;
     }
 
+    /// A node loses power, and starts again.
+    pub fn cut_power(&mut self, node: usize) {
+        self.crash(node, "power");
+    }
+
     /// Whether a node stands still.
     pub fn is_paused(&self, node: usize) -> bool {
         self.now < self.nodes[node].paused_until

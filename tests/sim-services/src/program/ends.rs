@@ -156,6 +156,11 @@ impl bifrust_dist::OtherNodes for Ends {
 
 impl bifrust_inbox::OtherNodes for Ends {
     fn push(&self, to: NodeRef, _: TenantNumber, frame: Bytes, _: u32) {
+        let running = self.running;
+        self.outbox.push(move |brokers, world| {
+            brokers.crash_before_last_push(world, running);
+            Ok(())
+        });
         self.tell(to, Message::Pushes(frame));
     }
 

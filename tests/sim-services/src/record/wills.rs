@@ -178,7 +178,8 @@ impl Record {
         let reached = known.reached.get(&(earlier, by.node)).copied();
         let is_lost = now >= reached.unwrap_or_default().max(sent) + GRACE;
         let has_waited = known.of_client(will.client()).any(|(number, it)| {
-            number != will.number
+            // An earlier CONNECT without CONNACK may have arrived late.
+            (number > will.number || number < will.number && it.accepted.is_none())
                 && it.running != earlier
                 && now >= it.since.max(sent) + CLAIM_LASTS
         });

@@ -8,10 +8,9 @@ use bifrust_sim_services::{Violation, run};
 const SEEDS: usize = 150;
 
 fn is_found(fault: Fault) -> bool {
-    let known = seeds_for(fault, None).next();
     let found = find(fault, seeds_for(fault, None).take(SEEDS));
     // A seed that also fails without the fault has found something else.
-    found.is_some_and(|Violation(it)| Some(it.seed) == known || run(it.seed).is_ok())
+    found.is_some_and(|Violation(it)| run(it.seed).is_ok())
 }
 
 #[test]

@@ -30,12 +30,13 @@ fn a_seed_gives_the_same_bytes_in_another_process() {
     assert_eq!(printed.lines().last(), Some(&*expected));
 }
 
+/// With the next test, these have each kind of rare case.
 #[test]
-fn the_seeds_2_and_3_find_nothing() {
-    find_nothing(2..4);
+fn the_seeds_0_to_7_find_nothing() {
+    find_nothing(0..8);
 }
 
 #[test]
-fn the_seeds_4_and_5_find_nothing() {
-    find_nothing(4..6);
+fn the_seeds_8_to_15_find_nothing() {
+    find_nothing(8..16);
 }
