@@ -1,14 +1,13 @@
 //! The packages that a change touches, for `./verify quick`.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use cargo_metadata::{Metadata, TargetKind};
+use cargo_metadata::Metadata;
 
-/// Prints a line `PACKAGE TARGETS` for each changed package. TARGETS are the flags with which
-/// `cargo test` runs its unit tests alone.
+/// Prints the name of each changed package.
 ///
 /// A package has changed if a file below its folder differs from `base`. Without `base` that is the
 /// upstream branch, or the last commit if there is none.
@@ -19,8 +18,8 @@ pub(crate) fn print(root: &Path, metadata: &Metadata, base: Option<&str>) -> any
     };
     let mut files = git(root, &["diff", "--name-only", base.trim(), "--"])?;
     files += &git(root, &["ls-files", "--others", "--exclude-standard"])?;
-    for (package, targets) in packages(metadata, files.lines()) {
-        println!("{package} {targets}");
+    for package in packages(metadata, files.lines()) {
+        println!("{package}");
     }
     Ok(())
 }
@@ -38,37 +37,21 @@ fn git(root: &Path, arguments: &[&str]) -> anyhow::Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// The packages that the files belong to, with the flags for their unit tests.
-fn packages<'a>(
-    metadata: &Metadata,
-    files: impl Iterator<Item = &'a str>,
-) -> BTreeMap<String, &'static str> {
+/// The packages that the files belong to.
+fn packages<'a>(metadata: &Metadata, files: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
     let members = metadata.workspace_packages();
     let folder_of = |manifest: &Path| {
         let folder = manifest.parent()?;
         let below = folder.strip_prefix(&metadata.workspace_root).ok()?;
         Some(below.to_owned())
     };
-    let mut changed = BTreeMap::new();
+    let mut changed = BTreeSet::new();
     for file in files {
         let owner = members.iter().find(|package| {
             folder_of(package.manifest_path.as_std_path())
                 .is_some_and(|folder| Path::new(file).starts_with(folder))
         });
-        if let Some(package) = owner {
-            let has = |kind: TargetKind| {
-                package
-                    .targets
-                    .iter()
-                    .any(|target| target.is_kind(kind.clone()))
-            };
-            let targets = match (has(TargetKind::Lib), has(TargetKind::Bin)) {
-                (true, true) => "--lib --bins",
-                (true, false) => "--lib",
-                _ => "--bins",
-            };
-            changed.insert(package.name.to_string(), targets);
-        }
+        changed.extend(owner.map(|package| package.name.to_string()));
     }
     changed
 }
@@ -89,16 +72,6 @@ mod tests {
             "xtask/src/changed.rs",
         ];
         let packages = packages(&metadata, files.into_iter());
-        let expected = [
-            ("bifrust", "--bins"),
-            ("bifrust-kv", "--lib"),
-            ("xtask", "--bins"),
-        ];
-        assert!(
-            packages
-                .iter()
-                .map(|(name, flags)| (name.as_str(), *flags))
-                .eq(expected)
-        );
+        assert!(packages.iter().eq(["bifrust", "bifrust-kv", "xtask"]));
     }
 }

@@ -1,10 +1,9 @@
 //! Runs the end-to-end suite over every transport, then every client with every other.
 
-use std::env;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::Context as _;
+use crate::cargo::{self, run};
 
 const TRANSPORTS: [&str; 4] = ["tcp", "tls", "ws", "wss"];
 
@@ -20,7 +19,7 @@ pub(crate) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
         }
     }
     let mut clients = test(root);
-    clients.args(["--test", "clients", "--", "--nocapture"]);
+    clients.args(["--test", "mqtt", "clients::", "--", "--nocapture"]);
     if !run(clients.env("BIFRUST_CLIENTS", "all"))? {
         problems.push("a cell of docs/clients.md fails".to_owned());
     }
@@ -29,13 +28,8 @@ pub(crate) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
 
 /// The tests with client programs, all of which must be installed.
 fn test(root: &Path) -> Command {
-    let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.current_dir(root).env("BIFRUST_ALLOW_SKIP", "0");
+    let mut command = cargo::command(root);
+    command.env("BIFRUST_ALLOW_SKIP", "0");
     command.args(["test", "--locked", "-p", "bifrust-e2e"]);
     command
-}
-
-fn run(command: &mut Command) -> anyhow::Result<bool> {
-    let status = command.status().context("cargo does not start")?;
-    Ok(status.success())
 }

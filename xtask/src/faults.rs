@@ -1,57 +1,91 @@
-//! Runs the conformance suite against a broker with planted faults, which is built for this alone.
+//! Checks the tests themselves: each fault that can be planted into the product must be found.
 
-use std::env;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context as _;
+use cargo_metadata::Metadata;
 
-/// Builds this broker and runs the suite's test of it.
-pub(crate) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
-    let target = env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from);
-    let broker = target.join("faults").join("bifrust");
-    if !build(root, &target, &broker)? {
-        return Ok(vec!["the broker with faults does not build".to_owned()]);
+use crate::cargo::{self, run};
+
+const FEATURE: &str = "planted-faults";
+
+/// A test of a planted fault has one of these in its path.
+const TESTS: [&str; 2] = ["planted", "_found"];
+
+/// The simulations whose faults are tried by their command `planted`, not by tests.
+const SIMULATIONS: [&str; 2] = ["bifrust-sim", "bifrust-sim-kv"];
+
+/// Builds everything with planted faults, and runs what must find them.
+pub(crate) fn check(metadata: &Metadata) -> anyhow::Result<Vec<String>> {
+    let build = Build::new(metadata);
+    if !run(build.cargo("build").arg("--bins"))? {
+        return Ok(vec!["the programs with faults do not build".to_owned()]);
     }
-    let mut test = cargo(root);
-    test.args(["test", "-p", "bifrust-conformance", "--test", "planted"]);
-    test.args(["--features", "planted-faults"]);
-    if run(test.env("BIFRUST_BIN", broker))? {
-        Ok(Vec::new())
-    } else {
-        Ok(vec!["not every fault is caught".to_owned()])
+    // Each simulation has one thread, so they run beside the tests.
+    let mut simulations = Vec::new();
+    for name in SIMULATIONS {
+        let started = Command::new(build.program(name)).arg("planted").spawn();
+        simulations.push((name, started.context(name)?));
     }
+    let mut tests = build.cargo("test");
+    tests.args(["--no-fail-fast", "--lib", "--"]).args(TESTS);
+    let have_tests_passed = run(tests.env("BIFRUST_BIN", build.program("bifrust")));
+    let mut problems = Vec::new();
+    for (name, mut simulation) in simulations {
+        if !simulation.wait()?.success() {
+            problems.push(format!("`{name} planted` misses a fault; see above"));
+        }
+    }
+    if !have_tests_passed? {
+        problems.push("a test misses its fault; see above".to_owned());
+    }
+    Ok(problems)
 }
 
-/// Builds the broker with faults and moves it to `broker`. It shares the target folder, and so the
-/// built dependencies, with the real program, which keeps its place there.
-fn build(root: &Path, target: &Path, broker: &Path) -> anyhow::Result<bool> {
-    let folder = target.join("faults");
-    fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
-    let (program, real) = (target.join("debug").join("bifrust"), folder.join("real"));
-    let has_real = fs::rename(&program, &real).is_ok();
-    let mut build = cargo(root);
-    // With the whole workspace and any one test, dependencies have the features with which the tests were built.
-    build.args(["build", "--workspace", "--test", "table"]);
-    build.args(["--bin", "bifrust", "--features", "bifrust/planted-faults"]);
-    let is_built = run(&mut build)?;
-    if is_built {
-        fs::rename(&program, broker).with_context(|| program.display().to_string())?;
-    }
-    if has_real {
-        fs::rename(&real, &program).with_context(|| program.display().to_string())?;
-    }
-    Ok(is_built)
+/// A build whose programs have their own folder, so that they never take the place of the real ones. It shares all
+/// intermediate files with the normal build.
+struct Build<'a> {
+    metadata: &'a Metadata,
+    folder: PathBuf,
 }
 
-fn cargo(root: &Path) -> Command {
-    let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.current_dir(root);
-    command
-}
+impl<'a> Build<'a> {
+    fn new(metadata: &'a Metadata) -> Self {
+        let folder = metadata.target_directory.join("faults").into();
+        Self { metadata, folder }
+    }
 
-fn run(command: &mut Command) -> anyhow::Result<bool> {
-    let status = command.status().context("cargo does not start")?;
-    Ok(status.success())
+    fn program(&self, name: &str) -> PathBuf {
+        self.folder.join("debug").join(name)
+    }
+
+    /// A cargo command with the feature on in all packages, and with the test programs that have a module `planted`.
+    fn cargo(&self, subcommand: &str) -> Command {
+        let metadata = self.metadata;
+        let intermediate = metadata.build_directory.as_ref();
+        let mut cargo = cargo::command(metadata.workspace_root.as_std_path());
+        cargo.env("CARGO_TARGET_DIR", &self.folder).env(
+            "CARGO_BUILD_BUILD_DIR",
+            intermediate.unwrap_or(&metadata.target_directory),
+        );
+        cargo.args([subcommand, "--workspace", "--locked", "--features", FEATURE]);
+        let packages = metadata.workspace_packages();
+        // Their unit tests take minutes to build, and plant no fault.
+        let product = metadata.workspace_root.join("crates");
+        for package in &packages {
+            if package.manifest_path.starts_with(&product)
+                && !package.features.contains_key(FEATURE)
+            {
+                cargo.args(["--exclude", &package.name]);
+            }
+        }
+        for target in packages.iter().flat_map(|package| &package.targets) {
+            let module = Path::new(&target.src_path).with_file_name("planted.rs");
+            if target.is_test() && module.is_file() {
+                cargo.args(["--test", &target.name]);
+            }
+        }
+        cargo
+    }
 }

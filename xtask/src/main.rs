@@ -2,6 +2,7 @@
 //! its parsers; `release` for the files that users install.
 
 mod architecture;
+mod cargo;
 mod changed;
 mod clients;
 mod faults;
@@ -9,6 +10,7 @@ mod files;
 mod fuzz;
 mod guarantees;
 mod layers;
+mod programs;
 mod release;
 mod site;
 
@@ -20,11 +22,12 @@ use cargo_metadata::MetadataCommand;
 const HELP: &str = "\
 Checks of the workspace itself:
   cargo xtask layers   crates depend only on lower floors, or on the same floor as stated
-  cargo xtask files    no file over 800 lines, no unwrap on a product path, no mod.rs
+  cargo xtask files    no file over 800 lines, no unwrap on a product path, no mod.rs,
+                       one test program for each crate, and no file of tests outside of it
   cargo xtask docs     files and tests that ARCHITECTURE.md and docs/guarantees.md name exist
   cargo xtask house    all of these
   cargo xtask clients  end-to-end tests over every transport, and every client with every other
-  cargo xtask faults   the conformance suite against a broker with planted faults
+  cargo xtask faults   plants each fault into the product; a test or a simulation must find it
   cargo xtask site     builds the docs into target/site; fails on a broken link
   cargo xtask changed [REVISION]
                        prints the packages that differ from the upstream branch or REVISION
@@ -64,11 +67,12 @@ fn run(asked: &str, arguments: &[String]) -> anyhow::Result<Vec<String>> {
         .unwrap_or_else(|| Path::new("."));
     Ok(match asked {
         "layers" => layers::check(&metadata()?),
-        "files" => files::check(root)?,
+        "files" => [files::check(root)?, programs::check(&metadata()?)?].concat(),
         "docs" => [architecture::check(root)?, guarantees::check(root)?].concat(),
         "house" => [
             layers::check(&metadata()?),
             files::check(root)?,
+            programs::check(&metadata()?)?,
             architecture::check(root)?,
             guarantees::check(root)?,
         ]
@@ -80,7 +84,7 @@ fn run(asked: &str, arguments: &[String]) -> anyhow::Result<Vec<String>> {
         }
         "clients" => clients::check(root)?,
         "site" => site::build(root, arguments)?,
-        "faults" => faults::check(root)?,
+        "faults" => faults::check(&metadata()?)?,
         "fuzz" => fuzz::run(root, arguments)?,
         "release" => {
             release::run(root, &metadata()?, arguments)?;

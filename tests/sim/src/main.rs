@@ -57,8 +57,8 @@ const PLANTED: [&str; 11] = [
 ];
 
 fn planted(seconds: u64) -> ExitCode {
-    if !cfg!(planted_bugs) {
-        println!("no bugs in this build: set RUSTFLAGS=\"--cfg planted_bugs\"");
+    if !cfg!(feature = "planted-faults") {
+        println!("this build has no faults: add `--features planted-faults`");
         return ExitCode::FAILURE;
     }
     let program = std::env::current_exe().expect("it runs");

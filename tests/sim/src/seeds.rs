@@ -26,6 +26,9 @@ pub enum Seeds {
         /// Duration in seconds.
         #[arg(long, default_value_t = 120)]
         seconds: u64,
+        /// The first seed, to repeat an earlier run.
+        #[arg(long)]
+        from: Option<u64>,
     },
 }
 
@@ -59,7 +62,7 @@ impl Seeds {
                 from,
                 seconds,
             } => (count, from, seconds),
-            Self::Fresh { seconds } => (u64::MAX, fresh(), Some(seconds)),
+            Self::Fresh { seconds, from } => (u64::MAX, from.unwrap_or_else(fresh), Some(seconds)),
         };
         let start = Instant::now();
         let is_over = || seconds.is_some_and(|seconds| start.elapsed().as_secs() >= seconds);
