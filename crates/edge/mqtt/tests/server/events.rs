@@ -1,4 +1,4 @@
-//! Triggers the kinds of events that no other test looks for. `tests/e2e/tests/reference.rs` checks that none is missing.
+//! Triggers the kinds of events that no other test looks for. `tests/e2e/tests/node/reference.rs` checks that none is missing.
 
 use bifrust_model::{EventKind, Settings};
 use bifrust_mqtt_codec::{

@@ -1,7 +1,7 @@
 //! Measures ranges with replicas on several nodes: processes with links on loopback and real disks.
 //!
 //! ```text
-//! cargo run --release -p bifrust-kv --example replicated -- rates [commands] [rounds]
+//! cargo run --profile measure -p bifrust-kv --example replicated -- rates [commands] [rounds]
 //! cargo run --release -p bifrust-kv --example replicated -- split [MiB]
 //! cargo run --release -p bifrust-kv --example replicated -- move [MiB] [rounds]
 //! cargo run --release -p bifrust-kv --example replicated -- idle [ranges] [seconds]
