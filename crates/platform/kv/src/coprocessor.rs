@@ -13,7 +13,7 @@ pub type Then<T> = Box<dyn FnOnce(T) + Send>;
 /// The deterministic part of a service: how commands change rows, and how queries read them.
 ///
 /// Commands are idempotent: applied again, even much later, a command changes nothing more.
-/// [`Coprocessor::may_repeat`] names the exceptions.
+/// [`Coprocessor::may_repeat`] and [`Coprocessor::repetition`] name the exceptions.
 pub trait Coprocessor: Send + 'static {
     /// A change of rows. It is written to the range's log and applied on every replica.
     type Command: Wire;
@@ -117,11 +117,24 @@ pub trait Coprocessor: Send + 'static {
     }
 
     /// The reply to this command if it is the same whatever the rows are. A router then needs no other
-    /// reply for a command that was applied and whose reply is lost. It sends other commands again, which
-    /// changes nothing.
+    /// reply for a command that was applied and whose reply is lost. For other commands it sends their
+    /// [repetition](Coprocessor::repetition).
     fn constant_reply(command: &Self::Command) -> Option<Self::Reply> {
         let _ = command;
         None
+    }
+
+    /// What to send for a command that was applied and whose reply is lost. Other commands may have been applied since.
+    /// If the command itself would bring back rows that these have deleted, this has to be one that does not.
+    fn repetition(command: Self::Command) -> Self::Command {
+        command
+    }
+
+    /// Whether the outcome of a [repetition](Coprocessor::repetition) may stand for the reply that is lost; `reply` is
+    /// `None` if the repetition has failed. If not, the caller gets [`AppliedBefore`](crate::ExecuteError::AppliedBefore).
+    fn replaces_lost_reply(repetition: &Self::Command, reply: Option<&Self::Reply>) -> bool {
+        let _ = (repetition, reply);
+        true
     }
 
     /// The keys that a command touches, if there are several. `None`: only the one with which it is sent.

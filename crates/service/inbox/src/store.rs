@@ -224,6 +224,7 @@ impl Coprocessor for Store {
         let reply = match command {
             Command::Attach(command) => attach::apply(heads, rows, *command, effects),
             Command::TakeOver(command) => take_over::apply(heads, rows, *command, effects),
+            Command::TakeOverAgain(command) => take_over::repeat(heads, rows, *command, effects),
             Command::Detach(command) => detach::apply(heads, rows, &command, effects),
             Command::Subscribe(command) => {
                 let head = heads.owned(rows, &command.session, command.epoch);
@@ -292,6 +293,13 @@ impl Coprocessor for Store {
         matches!(command, Command::Insert(_)).then_some(Reply::Done)
     }
 
+    fn repetition(command: Command) -> Command {
+        match command {
+            Command::TakeOver(attach) => Command::TakeOverAgain(attach),
+            other => other,
+        }
+    }
+
     /// Whether the command may be applied more than once. An insert adds its message to the queues each time:
     /// - With a deduplication key it may be repeated, because the second insert is recognised.
     /// - With QoS 1 it may, because the standard allows duplicates (4.3.2). Keys would need a row for each pair
@@ -306,6 +314,11 @@ impl Coprocessor for Store {
             }
             _ => true,
         }
+    }
+
+    /// Picks that are refused now may have been stored the first time, before a newer connection took the session.
+    fn replaces_lost_reply(repetition: &Command, reply: Option<&Reply>) -> bool {
+        !matches!(repetition, Command::StorePicks(_)) || matches!(reply, Some(Reply::Done))
     }
 
     fn span(command: &Command) -> Option<Span> {
@@ -339,9 +352,9 @@ impl Coprocessor for Store {
     /// that resumes a session, since the client will empty its queue.
     fn frees_space(command: &Command) -> bool {
         match command {
-            Command::Attach(attach) | Command::TakeOver(attach) => {
-                !attach.clean_start && attach.will.is_none()
-            }
+            Command::Attach(attach)
+            | Command::TakeOver(attach)
+            | Command::TakeOverAgain(attach) => !attach.clean_start && attach.will.is_none(),
             Command::Subscribe(_)
             | Command::SubscribeStored(_)
             | Command::EndRetained(_)

@@ -96,8 +96,18 @@ where
             }
             match C::constant_reply(&command) {
                 Some(reply) => done(Ok(reply)),
-                // Applied again, the command changes nothing, and has the same reply.
-                None => leaders.submit(again, done),
+                None => {
+                    let repetition = C::repetition(command);
+                    let bytes = repetition.encode();
+                    let repeated = move |result: Result<C::Reply, ExecuteError>| {
+                        if C::replaces_lost_reply(&repetition, result.as_ref().ok()) {
+                            done(result);
+                        } else {
+                            done(Err(ExecuteError::AppliedBefore));
+                        }
+                    };
+                    leaders.submit(Command { bytes, ..again }, Box::new(repeated));
+                }
             }
         };
         self.leaders.submit(encoded, Box::new(replied));

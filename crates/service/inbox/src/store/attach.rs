@@ -113,6 +113,19 @@ pub(super) fn apply(
     reply
 }
 
+/// Whether [`apply`] would store a persistent session or a will that this connect does not have at present.
+pub(super) fn stores_anew(heads: &mut Heads, rows: &Rows<'_>, command: &Attach) -> bool {
+    let head = heads.get(rows, &command.session);
+    match head.map(|head| Standing::of(&head.meta, command)) {
+        Some(Standing::Repeated | Standing::Stale | Standing::OtherUser) => false,
+        Some(Standing::Ends(_) | Standing::Resumes) | None => {
+            let stored = will::find(rows, &Prefix::new(&command.session), command.stamp.0);
+            let is_armed = stored.is_some_and(|will| will.due.is_none());
+            command.expiry_seconds > 0 || (command.will.is_some() && !is_armed)
+        }
+    }
+}
+
 /// A transient session has no rows, except for its will.
 fn transient(rows: &mut Rows<'_>, prefix: &Prefix, command: Attach) -> Reply {
     let epoch = command.stamp.0;

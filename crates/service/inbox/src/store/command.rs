@@ -42,6 +42,8 @@ pub(crate) enum Command {
     TakeOver(Box<Attach>),
     /// Like `ClaimWill`, but the claim stays when the session ends. Needs cluster version 4.
     ClaimWillLasting(ClaimWill),
+    /// Repeats a `TakeOver` whose reply is lost. Refused if its connection has ended since. Needs cluster version 4.
+    TakeOverAgain(Box<Attach>),
 }
 
 /// Gives a session to a connection.

@@ -69,6 +69,20 @@ pub(super) fn apply(
     Reply::TakenOver { attached, wills }
 }
 
+/// Replies to a connect that was applied before. If its connection has ended since, no row may be left to show that. So
+/// the connect must not store anything anew: its will would be sent a second time, and its session would come back.
+pub(super) fn repeat(
+    heads: &mut Heads,
+    rows: &mut Rows<'_>,
+    command: Attach,
+    effects: &mut Vec<Effect>,
+) -> Reply {
+    if attach::stores_anew(heads, rows, &command) {
+        return Reply::Fenced;
+    }
+    apply(heads, rows, command, effects)
+}
+
 /// All wills of a client.
 fn stored(rows: &Rows<'_>, prefix: &Prefix) -> Vec<Found> {
     let range = prefix.all_due_wills();

@@ -69,6 +69,52 @@ fn a_late_connect_is_refused_and_leaves_the_will_of_the_newer_one() {
 }
 
 #[test]
+fn a_connect_whose_reply_is_lost_gets_the_same_reply_again() {
+    for expiry in [0, 100] {
+        let mut bed = Bed::new(Store::default());
+        bed.apply(take_over(with_will(10, 100, 0)));
+        let stranger = Attach {
+            user: Some("stranger".into()),
+            ..with_will(15, expiry, 0)
+        };
+        let clean = Attach {
+            clean_start: true,
+            ..with_will(20, expiry, 0)
+        };
+        for connect in [stranger, clean].map(take_over) {
+            let (reply, _) = bed.apply(connect.clone());
+            let wills = will_times(&bed);
+            assert_eq!(bed.apply(Store::repetition(connect)).0, reply);
+            assert_eq!(will_times(&bed), wills);
+        }
+    }
+}
+
+#[test]
+fn a_connect_whose_reply_is_lost_does_not_bring_back_its_will_or_its_session() {
+    for (expiry, is_sent) in [(0, false), (0, true), (100, false), (100, true)] {
+        let mut bed = Bed::new(Store::default());
+        let old = take_over(with_will(10, expiry, 0));
+        let epoch = attached(bed.apply(old.clone())).epoch;
+        // The next connection leaves no row.
+        let new = Attach {
+            clean_start: true,
+            expiry_seconds: 0,
+            ..attach_at(20)
+        };
+        assert_eq!(named(&bed.apply(take_over(on_node(2, new))).0), [epoch]);
+        if is_sent {
+            let session = session();
+            bed.apply(Command::WillSent(WillSent { session, epoch }));
+        }
+        let wills = will_times(&bed);
+        assert_eq!(bed.apply(Store::repetition(old)).0, Reply::Fenced);
+        assert_eq!(will_times(&bed), wills);
+        assert_eq!(bed.query(Query::Exists(session())), Answer::Exists(false));
+    }
+}
+
+#[test]
 fn a_delayed_will_is_cancelled_unless_a_node_has_claimed_it() {
     for is_claimed in [false, true] {
         let mut bed = Bed::new(Store::default());

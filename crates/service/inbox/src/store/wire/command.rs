@@ -85,6 +85,7 @@ by_kind! {
         21 => End(end)
         22 => TakeOver(attach)
         23 => ClaimWillLasting(claim)
+        24 => TakeOverAgain(attach)
     }
 }
 

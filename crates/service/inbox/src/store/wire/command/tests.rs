@@ -21,15 +21,11 @@ fn any_attach() -> impl Strategy<Value = Command> {
         any::<[u32; 3]>(),
         proptest::option::of("[a-z]{0,4}"),
         proptest::option::of(any_will()),
-        any::<[bool; 2]>(),
+        (any::<bool>(), 0..3usize),
     )
         .prop_map(
-            |(session, numbers, id, shorts, ints, user, will, [clean_start, takes_over])| {
-                let kind = if takes_over {
-                    Command::TakeOver
-                } else {
-                    Command::Attach
-                };
+            |(session, numbers, id, shorts, ints, user, will, (clean_start, kind))| {
+                let kind = [Command::Attach, Command::TakeOver, Command::TakeOverAgain][kind];
                 kind(Box::new(Attach {
                     session,
                     stamp: Hlc(numbers[0]),
