@@ -22,6 +22,15 @@ pub enum InboxError {
     Unknown,
 }
 
+/// Storing the picked members of groups has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PicksError {
+    /// Why it has failed.
+    pub error: InboxError,
+    /// Whether the picks may be stored all the same, so that the publisher's next connection finds them.
+    pub may_be_stored: bool,
+}
+
 impl From<ExecuteError> for InboxError {
     fn from(error: ExecuteError) -> Self {
         if error.is_known_not_applied() && !error.is_unreachable() {

@@ -35,7 +35,7 @@ pub use bifrust_kv::Then;
 pub use client::{Inbox, Lookup, OpenError, SubscriptionPage};
 pub use config::Config;
 pub use delivery::{Delivery, Fetched, Owner, PageLimit, Push, Queued, Source, packet_id};
-pub use error::InboxError;
+pub use error::{InboxError, PicksError};
 pub use latest::last_attached;
 pub use loss::{Loss, LossObserver};
 pub use server::{OtherNodes, WillClaim};

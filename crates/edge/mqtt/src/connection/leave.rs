@@ -152,10 +152,10 @@ impl Shard {
             return;
         };
         while let Some(waiting) = leaving.session.inbound.pop() {
+            self.hand_over_orphan(seat, &waiting);
             if waiting.is_dropped {
                 continue;
             }
-            self.hand_over_orphan(seat, &waiting);
             let message = &waiting.publication.message;
             self.metrics.dropped(Drop::Undelivered);
             let kind = crate::shard::undelivered_kind(message.qos);

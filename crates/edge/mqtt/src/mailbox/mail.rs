@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bifrust_dist::{LiveMember, MatchError, Matched, Publication, PublishError, RouteError};
-use bifrust_inbox::{Delivery, Fetched, InboundId, InboxError, Opened, Queued, Subscribed};
+use bifrust_inbox::{
+    Delivery, Fetched, InboundId, InboxError, Opened, PicksError, Queued, Subscribed,
+};
 use bifrust_model::{Hlc, Subscription, Tenant, TenantNumber, Topic, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::{Access, AuthAnswer, ExchangeAnswer};
@@ -134,7 +136,7 @@ pub(crate) enum Completion {
     RetainedUnasked(Topic, bool, Result<Hlc, RetainError>),
     Matched(u64, Result<Arc<Matched>, MatchError>),
     /// The members chosen for a publish have been stored, or that failed.
-    Picked(u64, Option<Box<Orphan>>, Result<(), InboxError>),
+    Picked(u64, Option<Box<Orphan>>, Result<(), PicksError>),
     /// The number is the token of the waiting acknowledgement.
     Delivered(u64, Result<(), PublishError>),
     /// Whether a QoS 0 publish reached its durable receivers.

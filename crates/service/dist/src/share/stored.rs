@@ -152,8 +152,8 @@ impl StoredPick {
 /// added.
 #[derive(Debug, Default)]
 pub struct KeyedPicks {
-    /// Picks from an earlier connection of the publisher. It has already delivered the message to
-    /// the live sessions among them.
+    /// Picks from an earlier connection of the publisher. That one delivers the message to the live
+    /// sessions among them.
     resumed: Vec<StoredPick>,
     /// All picks, in the form to be stored.
     stored: Vec<StoredPick>,
@@ -192,8 +192,8 @@ impl KeyedPicks {
         for (at, group) in groups.take(groups_max).skip(first) {
             let resumed = self.resumed.iter().find(|old| old.filter == group.filter);
             let member = match resumed.map(|old| &old.member) {
-                // This live session got the message from the earlier connection, or has ended with
-                // its node.
+                // The earlier connection sends the message to this live session, also if it gives the
+                // publish up.
                 Some(MemberId::Live(_)) => None,
                 // Deliver to the same session again: it accepts each routing key only once.
                 Some(old) => group.members.iter().position(|member| member.id == *old),
@@ -240,6 +240,11 @@ impl KeyedPicks {
             }
         }
         regrouped(matched, groups)
+    }
+
+    /// Delivers only to the first `count` of the [targets](Self::targets), because the others could not be stored.
+    pub fn keep_targets(&mut self, count: usize) {
+        self.picks.truncate(count);
     }
 
     /// All picks, in the form to be stored.

@@ -5,7 +5,7 @@ use bifrust_kv::{ExecuteError, Then};
 
 use super::{Inbox, refusal};
 use crate::store::{BeginInbound, Command, ReleaseInbound, Reply, StorePicks};
-use crate::{InboundId, InboxError, SessionRef};
+use crate::{InboundId, InboxError, PicksError, SessionRef};
 
 impl Inbox {
     /// Assigns a routing key to the packet identifier before the message is routed, or returns the
@@ -69,7 +69,7 @@ impl Inbox {
         session: &SessionRef,
         key: RoutingKey,
         picks: &[StoredPick],
-        done: Then<Result<(), InboxError>>,
+        done: Then<Result<(), PicksError>>,
     ) {
         let of = session.key();
         let command = Command::StorePicks(StorePicks {
@@ -82,8 +82,14 @@ impl Inbox {
         let replied = move |result: Result<Reply, ExecuteError>| {
             done(match result {
                 Ok(Reply::Done) => Ok(()),
-                Ok(reply) => Err(refusal(&reply)),
-                Err(error) => Err(error.into()),
+                Ok(reply) => Err(PicksError {
+                    error: refusal(&reply),
+                    may_be_stored: false,
+                }),
+                Err(error) => Err(PicksError {
+                    error: error.into(),
+                    may_be_stored: !error.is_known_not_applied(),
+                }),
             });
         };
         self.execute(&of, command, Box::new(replied));

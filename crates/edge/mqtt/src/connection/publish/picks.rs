@@ -1,11 +1,12 @@
 //! QoS 2 publishes of persistent publishers to shared subscriptions: the chosen group members are
 //! stored before the message is sent to them, so that a retry goes to the same members, even after
-//! a crash.
+//! a crash. A retry leaves out the transient members among them, which cannot recognize it. So the
+//! connection that may have stored them sends the message to them, even if it gives the publish up.
 
 use std::sync::Arc;
 
-use bifrust_dist::{KeyedPicks, Matched, Picks, Publication, Taken};
-use bifrust_inbox::InboxError;
+use bifrust_dist::{Matched, Picks, Publication, Taken};
+use bifrust_inbox::PicksError;
 
 use super::pipeline::is_refusal;
 use crate::mailbox::{Completion, Seat};
@@ -13,22 +14,28 @@ use crate::others::Elsewhere;
 use crate::session::inbound::{Stage, Waiting};
 use crate::shard::Shard;
 
-/// A message that goes to connected members although the publisher's session has ended, because a
-/// retry would leave these members out.
+/// A message that goes to connected members although its publish is given up, because a retry would
+/// leave these members out.
 pub(crate) struct Orphan {
     publication: Arc<Publication>,
     matched: Arc<Matched>,
     picks: Picks,
+    /// How many of the picks are known to be stored.
+    stored: usize,
 }
 
 impl Orphan {
-    fn of(publication: &Publication, picks: &KeyedPicks) -> Option<Box<Self>> {
-        let (matched, picks) = picks.targets()?;
+    fn of(
+        publication: &Publication,
+        (matched, picks): (&Arc<Matched>, &Picks),
+        stored: usize,
+    ) -> Option<Box<Self>> {
         Taken::by(matched, picks).live.then(|| {
             Box::new(Self {
                 publication: Arc::new(publication.clone()),
                 matched: matched.clone(),
                 picks: picks.clone(),
+                stored,
             })
         })
     }
@@ -50,6 +57,7 @@ impl Shard {
         };
         let publisher = waiting.publication.message.publisher.clone();
         let picks = waiting.picks.get_or_insert_default();
+        let before = picks.targets().map_or(0, |(_, picks)| picks.len());
         let is_new = picks.extend(matched, &publisher, seed, max);
         waiting.matched = picks.targets().map(|(matched, _)| matched.clone());
         let (Some(key), Some(reference), true) = (waiting.publication.key, reference, is_new)
@@ -59,7 +67,7 @@ impl Shard {
         };
         waiting.stage = Stage::Pick;
         let stored = picks.stored().to_vec();
-        let orphan = Orphan::of(&waiting.publication, picks);
+        let orphan = (picks.targets()).and_then(|to| Orphan::of(&waiting.publication, to, before));
         let done = self.reply(seat, move |result| {
             Completion::Picked(number, orphan, result)
         });
@@ -86,9 +94,15 @@ impl Shard {
         &mut self,
         seat: Seat,
         number: u64,
-        orphan: Option<Box<Orphan>>,
-        result: Result<(), InboxError>,
+        mut orphan: Option<Box<Orphan>>,
+        result: Result<(), PicksError>,
     ) {
+        // The retry chooses anew where nothing was stored. In doubt, two members are better than none.
+        if let (Some(orphan), Err(failed)) = (&mut orphan, result)
+            && !failed.may_be_stored
+        {
+            orphan.picks.truncate(orphan.stored);
+        }
         let waiting = self
             .publisher(seat)
             .and_then(|session| session.inbound.get(number));
@@ -97,34 +111,61 @@ impl Shard {
                 waiting.stage = Stage::Ready;
                 self.advance(seat);
             }
-            (Some(_), Err(error)) => self.publish_failed(seat, number, is_refusal(&error)),
-            (None, Ok(())) => {
+            (Some(waiting), Err(failed)) => {
+                let mut is_refused = is_refusal(&failed.error);
+                if let (Some(picks), Some(orphan)) = (&mut waiting.picks, orphan) {
+                    picks.keep_targets(orphan.picks.len());
+                    // A refusal could not remove the stored choices either.
+                    is_refused &= !Taken::by(&orphan.matched, &orphan.picks).live;
+                }
+                self.publish_failed(seat, number, is_refused);
+            }
+            (None, _) => {
                 if let Some(orphan) = orphan {
                     self.route_orphan(seat, &orphan);
                 }
             }
-            (None, Err(_)) => {}
         }
     }
 
-    /// The time of a leaving session is over, and a publish with stored choices was not routed yet.
+    /// A publish leaves the pipeline without being routed, and may have stored choices.
     pub(crate) fn hand_over_orphan(&mut self, seat: Seat, waiting: &Waiting) {
         // While the choices are still being stored, `picked` does this.
         let picks = waiting
             .picks
             .as_ref()
             .filter(|_| waiting.stage != Stage::Pick);
-        if let Some(orphan) = picks.and_then(|picks| Orphan::of(&waiting.publication, picks)) {
+        if let Some(targets) = picks.and_then(|picks| picks.targets()) {
+            self.hand_over_stored(seat, &waiting.publication, targets);
+        }
+    }
+
+    /// Sends a publish that is given up to the connected members among its stored choices.
+    #[cold]
+    pub(crate) fn hand_over_stored(
+        &mut self,
+        seat: Seat,
+        publication: &Publication,
+        targets: (&Arc<Matched>, &Picks),
+    ) {
+        if let Some(orphan) = Orphan::of(publication, targets, targets.1.len()) {
             self.route_orphan(seat, &orphan);
         }
     }
 
-    /// Sends a publish to its picked members. Its publisher has left and needs no answer.
+    /// Whether a client can be told of a refusal. That ends the exchange and removes its stored choices. Other clients
+    /// repeat the publish.
+    pub(crate) fn hears_refusals(&mut self, seat: Seat) -> bool {
+        (self.connection(seat)).is_some_and(|it| it.is_v5() && it.session().is_some())
+    }
+
+    /// Sends a publish to its picked members. Its publisher gets no answer.
     fn route_orphan(&mut self, seat: Seat, orphan: &Orphan) {
         let Orphan {
             publication,
             matched,
             picks,
+            ..
         } = orphan;
         self.route_shared(seat, publication, matched, picks);
         if self.edge.services.others.is_some() {

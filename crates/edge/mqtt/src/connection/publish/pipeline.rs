@@ -265,6 +265,12 @@ impl Shard {
     pub(super) fn publish_failed(&mut self, seat: Seat, number: u64, is_refused: bool) {
         let waiting = (self.publisher(seat)).and_then(|session| session.inbound.get(number));
         let is_refused = is_refused && waiting.is_some_and(|waiting| waiting.is_undone());
+        if is_refused
+            && self.hears_refusals(seat)
+            && let Some(waiting) = (self.publisher(seat)).and_then(|it| it.inbound.get(number))
+        {
+            waiting.picks = None; // No member gets a refused message.
+        }
         let Some((token, packet_id, qos, topic)) = self.drop_waiting(seat, number) else {
             return;
         };
@@ -374,7 +380,9 @@ impl Shard {
                 break;
             }
             if head.is_dropped {
-                session.inbound.pop();
+                if let Some(waiting) = session.inbound.pop() {
+                    self.hand_over_orphan(seat, &waiting);
+                }
                 continue;
             }
             if head.is_withheld {

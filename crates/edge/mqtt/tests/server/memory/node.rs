@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bifrust_dist::Dist;
 use bifrust_inbox::sim::Service;
-use bifrust_kv::Clock;
 use bifrust_kv::testing::SetClocks;
+use bifrust_kv::{Clock, ExecuteError};
 use bifrust_model::{EventKind, Incarnation, NodeId, NodeRef, Settings, Tenant};
 use bifrust_mqtt::memory::{LateAnswers, Server, Socket};
 use bifrust_mqtt::{
@@ -193,6 +193,19 @@ impl Node {
     /// While the disk stalls, no write becomes durable.
     pub(super) fn stall_disk(&self, is_stalled: bool) {
         self.parts.borrow_mut().ranges.is_disk_stalled = is_stalled;
+        self.pass(0);
+    }
+
+    /// The command behind the next `skipped` ones gets no reply, until [`Self::fail_unanswered`].
+    pub(super) fn lose_reply(&self, skipped: u64, is_applied: bool) {
+        let ranges = &mut self.parts.borrow_mut().ranges;
+        ranges.lose_reply(skipped, is_applied);
+    }
+
+    /// Ends the command that has got no reply.
+    pub(super) fn fail_unanswered(&self, error: ExecuteError) {
+        let done = self.parts.borrow_mut().ranges.unanswered.take();
+        done.expect("a command has got no reply")(Err(error));
         self.pass(0);
     }
 

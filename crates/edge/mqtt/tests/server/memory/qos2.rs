@@ -1,5 +1,6 @@
 //! QoS 2 in both directions, with repeated packets and across connections (guarantee C5).
 
+use bifrust_kv::ExecuteError;
 use bifrust_mqtt_codec::{Ack, Packet, Qos, ReasonCode, Version};
 
 use super::node::{Client, Node};
@@ -122,4 +123,61 @@ fn a_message_that_moves_to_a_persistent_member_is_not_taken_for_a_repetition() {
     back.expect("t", "moves");
     back.expect("t", "moves");
     back.expect_silence();
+}
+
+/// A transient member of a group, and a publisher whose choice of that member has got no reply.
+fn with_unanswered_choice(node: &Node, is_stored: bool) -> (Client, Client) {
+    let mut member = node.client("member");
+    member.subscribe("$share/g/t", Qos::AtLeastOnce);
+    let mut publisher = stay(node, "publisher");
+    // The first command stores the packet identifier, the second one the choice.
+    node.lose_reply(1, is_stored);
+    publisher.publish("t", Qos::ExactlyOnce, 7, "once");
+    member.expect_silence();
+    (member, publisher)
+}
+
+fn repeat_and_release(node: &Node) {
+    let mut publisher = stay(node, "publisher");
+    publisher.send(&repeated(7, "once"));
+    assert_eq!(publisher.read(), Packet::Pubrec(ack(7)));
+    publisher.send(&Packet::Pubrel(ack(7)));
+    assert_eq!(publisher.read(), Packet::Pubcomp(ack(7)));
+}
+
+/// Whether the choice is stored, and what its connection learns.
+const FAILED_CHOICES: [(bool, ExecuteError); 2] = [
+    (true, ExecuteError::Unknown),
+    (false, ExecuteError::NotLeader),
+];
+
+#[test]
+fn a_transient_member_gets_a_message_once_if_storing_the_choice_fails() {
+    for (is_stored, error) in FAILED_CHOICES {
+        let node = Node::start();
+        let (mut member, mut publisher) = with_unanswered_choice(&node, is_stored);
+        node.fail_unanswered(error);
+        publisher.expect_silence();
+        publisher.reset();
+        repeat_and_release(&node);
+        member.expect("t", "once");
+        member.expect_silence();
+    }
+}
+
+#[test]
+fn a_transient_member_gets_a_message_once_if_storing_the_choice_ends_after_a_takeover() {
+    // This command is sent again, and refused because the session has a newer connection.
+    let applied = (true, ExecuteError::AppliedBefore);
+    for (is_stored, error) in FAILED_CHOICES.into_iter().chain([applied]) {
+        let node = Node::start();
+        let (mut member, publisher) = with_unanswered_choice(&node, is_stored);
+        publisher.reset();
+        // Longer than a closed connection waits for its publishes.
+        node.pass(60_000);
+        repeat_and_release(&node);
+        node.fail_unanswered(error);
+        member.expect("t", "once");
+        member.expect_silence();
+    }
 }

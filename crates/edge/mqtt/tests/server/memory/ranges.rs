@@ -6,9 +6,10 @@ use bifrust_kv::sender::Answer;
 use bifrust_kv::stream::{Mark, StreamId};
 use bifrust_kv::testing::host::{Host, Request, Want};
 use bifrust_kv::testing::{Asking, Leaders};
-use bifrust_kv::{Clock, Core, RangeId};
+use bifrust_kv::{Clock, Core, ExecuteError, RangeId, Then};
 use bifrust_model::NodeRef;
 use bifrust_storage::Store;
+use bytes::Bytes;
 
 const SERVICES: [&str; 4] = ["registry", "dist", "inbox", "retain"];
 
@@ -23,6 +24,10 @@ pub(super) struct Ranges {
     pub(super) is_disk_stalled: bool,
     /// The last turn whose writes are not durable.
     unsynced: Option<u64>,
+    /// The number of a command that gets no reply, and whether it is applied.
+    losing: Option<(u64, bool)>,
+    /// Waits for the outcome of that command.
+    pub(super) unanswered: Option<Then<Result<Bytes, ExecuteError>>>,
 }
 
 impl Ranges {
@@ -49,7 +54,14 @@ impl Ranges {
             commands: 0,
             is_disk_stalled: false,
             unsynced: None,
+            losing: None,
+            unanswered: None,
         }
+    }
+
+    /// The command behind the next `skipped` ones gets no reply.
+    pub(super) fn lose_reply(&mut self, skipped: u64, is_applied: bool) {
+        self.losing = Some((self.commands + skipped + 1, is_applied));
     }
 
     /// Opens the replicas of the services that were opened since the last call, and waits until they lead.
@@ -100,8 +112,14 @@ impl Ranges {
     fn carry(&mut self, request: Request) {
         let (service, deadline, this) = (request.service, request.deadline, self.this);
         match request.want {
-            Want::Execute { command, done } => {
+            Want::Execute { command, mut done } => {
                 self.commands += 1;
+                if let Some((_, is_applied)) = self.losing.take_if(|it| it.0 == self.commands) {
+                    self.unanswered = Some(std::mem::replace(&mut done, Box::new(drop)));
+                    if !is_applied {
+                        return;
+                    }
+                }
                 let mark = Mark {
                     stream: StreamId(1),
                     number: self.commands,

@@ -61,7 +61,10 @@ fn picks_of_a_begun_publish_survive_a_restart_and_only_grow() {
         })
         .collect();
     let store = |bed: &Bed, session: &SessionRef, key, picks: &[StoredPick]| {
-        wait(|done| bed.inbox.store_picks(session, key, picks, done))
+        wait(|done| bed.inbox.store_picks(session, key, picks, done)).map_err(|failed| {
+            assert!(!failed.may_be_stored);
+            failed.error
+        })
     };
     store(&bed, &publisher, begun.key, &picks).unwrap();
     // A late command with fewer picks changes nothing.
