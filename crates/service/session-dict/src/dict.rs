@@ -91,8 +91,28 @@ impl Owner {
         let newest = next.and_then(|next| next.newest.as_deref());
         let waiting = [next, newest].into_iter().flatten();
         let mut stamps = waiting.map(|claimant| claimant.stamp).chain([self.stamp]);
-        stamps.any(|other| LATE_MS.contains(&other.millis().saturating_sub(stamp.millis())))
+        stamps.any(|other| is_late(stamp, other))
     }
+
+    /// Removes the waiting claims that are late, compared with the owner's.
+    fn take_late(&mut self) -> Vec<Claimant> {
+        let mut next = self.next.take();
+        let newest = next.as_mut().and_then(|next| next.newest.take());
+        let mut late = Vec::new();
+        for mut claimant in [newest, next].into_iter().flatten() {
+            if is_late(claimant.stamp, self.stamp) {
+                late.push(*claimant);
+            } else {
+                claimant.newest = self.next.take();
+                self.next = Some(claimant);
+            }
+        }
+        late
+    }
+}
+
+fn is_late(claim: Hlc, other: Hlc) -> bool {
+    LATE_MS.contains(&other.millis().saturating_sub(claim.millis()))
 }
 
 /// A connection that claims a session.
@@ -263,7 +283,8 @@ impl Dict {
     }
 
     /// Records an owner that another node had accepted before this one decided. If two connections own the session,
-    /// the one with the older claim is kicked. It may have released the session in the meantime.
+    /// the one with the older claim is kicked. It may have released the session in the meantime. A claim that has waited
+    /// since long before that of the new owner is refused, as if it had arrived late.
     pub fn restore(
         &self,
         key: SessionKey,
@@ -277,7 +298,7 @@ impl Dict {
             user,
             next: None,
         };
-        let mut is_wanted = false;
+        let (mut is_wanted, mut late) = (false, Vec::new());
         let older = match self.owners(&key).entry(key.clone()) {
             Entry::Vacant(vacant) => {
                 vacant.insert(restored);
@@ -290,6 +311,7 @@ impl Dict {
                 }
                 if owner.stamp < stamp {
                     restored.next = owner.next.take();
+                    late = restored.take_late();
                     is_wanted = restored.next.is_some();
                     std::mem::replace(owner, restored).connection
                 } else {
@@ -297,6 +319,9 @@ impl Dict {
                 }
             }
         };
+        for claimant in late {
+            (claimant.done)(Claim::Superseded);
+        }
         self.kick(&key, older);
         if is_wanted {
             self.kick(&key, connection);

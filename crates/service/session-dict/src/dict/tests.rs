@@ -53,6 +53,13 @@ impl Bed {
         );
     }
 
+    fn claim_at(&self, slot: u32, ms: u64) {
+        let claims = self.claims.clone();
+        let done = Box::new(move |claim| claims.lock().unwrap().push((slot, claim)));
+        let stamp = Hlc::from_millis(ms);
+        (self.dict).claim(key("c"), None, connection(slot), stamp, done);
+    }
+
     fn claim_if_free(&self, slot: u32) {
         let claims = self.claims.clone();
         let done = move |claim| claims.lock().unwrap().push((slot, claim));
@@ -435,19 +442,34 @@ fn a_claim_that_arrives_after_its_node_has_ended_blocks_nobody() {
 #[test]
 fn a_claim_that_arrives_late_closes_no_newer_connection() {
     let bed = Bed::new();
-    let claim_at = |slot, ms| {
-        let claims = bed.claims.clone();
-        let done = Box::new(move |claim| claims.lock().unwrap().push((slot, claim)));
-        let stamp = Hlc::from_millis(ms);
-        bed.dict
-            .claim(key("c"), None, connection(slot), stamp, done);
-    };
-    claim_at(1, 40_000);
-    claim_at(2, 34_000);
+    bed.claim_at(1, 40_000);
+    bed.claim_at(2, 34_000);
     assert_eq!(bed.claims(), [(1, FIRST), (2, Claim::Superseded)]);
     assert!(bed.kicked().is_empty());
     // The clocks of two nodes differ, or one of them is wrong.
-    claim_at(3, 39_000);
-    claim_at(4, 5_000);
+    bed.claim_at(3, 39_000);
+    bed.claim_at(4, 5_000);
     assert_eq!(bed.kicked(), [1, 1]);
+}
+
+#[test]
+fn a_claim_that_has_waited_long_closes_no_newer_owner_that_is_restored() {
+    for (newest_ms, is_wanted) in [(34_500, false), (39_500, true)] {
+        let bed = Bed::new();
+        bed.claim_at(1, 30_000);
+        bed.claim_at(2, 34_000);
+        bed.claim_at(3, newest_ms);
+        assert_eq!((bed.claims(), bed.kicked()), (vec![(1, FIRST)], vec![1, 1]));
+        (bed.dict).restore(key("c"), None, connection(4), Hlc::from_millis(40_000));
+        let refused = bed.claims();
+        if is_wanted {
+            assert_eq!(refused, [(2, Claim::Superseded)]);
+            assert_eq!(bed.kicked(), [1, 4]);
+            bed.release(4);
+            assert_eq!(bed.dict.owner(&key("c")), Some(connection(3)));
+        } else {
+            assert_eq!(refused, [(3, Claim::Superseded), (2, Claim::Superseded)]);
+            assert_eq!(bed.kicked(), [1]);
+        }
+    }
 }
