@@ -153,7 +153,7 @@ impl Retain {
 
     /// Stores `message` as its topic's retained message, or clears the topic if the payload is
     /// empty. `done` runs when the change is durable. It gets the stamp of the topic's message if that
-    /// is newer; then this has no effect.
+    /// is another one and not older; then this has no effect.
     pub fn store(
         &self,
         tenant: &Arc<Tenant>,

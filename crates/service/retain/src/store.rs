@@ -288,18 +288,17 @@ struct Change {
     topics: i64,
     bytes: i64,
     expiring: i64,
-    /// The stamp of a newer message, because of which nothing changed.
+    /// The stamp of another message that is not older, because of which nothing changed.
     newer: Option<Hlc>,
 }
 
 impl Change {
-    /// Nothing has changed, because this is stored.
-    fn none(stored: Option<Meta>, stamp: Hlc) -> Self {
-        let newer = stored
-            .map(|stored| stored.stamp)
-            .filter(|stored| *stored > stamp);
+    /// Nothing has changed, because this is stored. Two nodes can give the same stamp, so an equal stamp does not show
+    /// that the command is repeated: `has_same_content` does.
+    fn none(stored: Meta, stamp: Hlc, has_same_content: impl FnOnce() -> bool) -> Self {
+        let is_repeated = stored.stamp == stamp && has_same_content();
         Self {
-            newer,
+            newer: (!is_repeated).then_some(stored.stamp),
             ..Self::default()
         }
     }
@@ -334,9 +333,12 @@ fn keep(
     body: Bytes,
     expires_ms: u64,
 ) -> Change {
-    let is_older = before.is_some_and(|before| before.stamp >= topic.stamp);
-    if is_older && !planted(Fault::OlderMessagesWin) {
-        return Change::none(before, topic.stamp);
+    if let Some(stored) = before.filter(|before| before.stamp >= topic.stamp)
+        && !planted(Fault::OlderMessagesWin)
+    {
+        return Change::none(stored, topic.stamp, || {
+            rows.get(BODY, &topic.key) == Some(body)
+        });
     }
     let after = Meta::kept(topic.stamp, expires_ms, body.len());
     // Copy the key, because a slice would keep the whole log entry in memory.
@@ -353,8 +355,8 @@ fn clear(
     topic: Stamped,
     effects: &mut Vec<Effect>,
 ) -> Change {
-    if before.is_some_and(|before| before.stamp >= topic.stamp) {
-        return Change::none(before, topic.stamp);
+    if let Some(stored) = before.filter(|before| before.stamp >= topic.stamp) {
+        return Change::none(stored, topic.stamp, || stored.is_cleared);
     }
     let after = Meta::cleared(topic.stamp);
     let key = Bytes::copy_from_slice(&topic.key);

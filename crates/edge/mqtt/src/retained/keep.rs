@@ -51,9 +51,9 @@ impl Keeper {
         (self.dist).match_topic(tenant.number, &topic, Box::new(answered));
     }
 
-    /// The clock of another node may be ahead, so that an older message has a later stamp. Then the clock of this node
-    /// follows it, and the message gets a new stamp. If it is refused again, a newer message was published at the same
-    /// time.
+    /// The clock of another node may be ahead, so that an older message has a later stamp or the same. Then the clock of
+    /// this node follows it, and the message gets a new stamp. If it is refused again, a newer message was published at
+    /// the same time.
     fn keep_latest(
         &self,
         tenant: &Arc<Tenant>,

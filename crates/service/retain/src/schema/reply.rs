@@ -7,7 +7,8 @@ use bytes::Bytes;
 
 const VERSION: u8 = 1;
 
-/// The stamp of the topic's message if it is newer than the one in the command, which had no effect then.
+/// The stamp of the topic's message if that is another one and not older than the one in the command, which had no effect
+/// then.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Reply(pub(crate) Option<Hlc>);
 

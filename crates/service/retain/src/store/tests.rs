@@ -98,6 +98,21 @@ fn the_newest_message_is_the_topics() {
 }
 
 #[test]
+fn another_message_with_the_same_stamp_is_told_from_a_repeated_one() {
+    let commands = [keep("a", "1", 3), keep("a", "2", 3), clear("a", 3)];
+    for stored in &commands {
+        for next in &commands {
+            let mut bed = Bed::new(Last::default());
+            bed.apply(stored.clone());
+            let before = payload(&bed, "a");
+            let (reply, _) = bed.apply(next.clone());
+            assert_eq!(reply, Reply((next != stored).then_some(Hlc(3))));
+            assert_eq!(payload(&bed, "a"), before);
+        }
+    }
+}
+
+#[test]
 fn a_cleared_topic_stays_clear_of_older_messages() {
     let mut bed = Bed::new(Last::default());
     bed.apply(keep("a", "1", 1));
