@@ -409,14 +409,15 @@ impl Broker {
         self.child.as_ref().expect("the broker runs").id()
     }
 
-    /// How long the broker's main thread was ready to run while all cores were busy with others.
-    pub fn waited_for_a_core(&self) -> Duration {
-        let text = fs::read_to_string(format!("/proc/{}/schedstat", self.pid()));
-        let nanoseconds = text.ok().and_then(|text| {
-            let wait = text.split_ascii_whitespace().nth(1)?;
-            wait.parse().ok()
-        });
-        Duration::from_nanos(nanoseconds.unwrap_or(0))
+    /// The processor time that all threads of the broker have used since its start.
+    pub fn processor_time(&self) -> Duration {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid()));
+        let stat = stat.expect("the broker runs");
+        // The second field is a name in parentheses and may contain any character.
+        let (_, fields) = stat.rsplit_once(')').expect("a name");
+        let user_and_system = fields.split_ascii_whitespace().skip(11).take(2);
+        let ticks = user_and_system.map(|ticks| ticks.parse::<u64>().expect("a number"));
+        Duration::from_millis(ticks.sum::<u64>() * 1000 / rustix::param::clock_ticks_per_second())
     }
 
     /// The data folder.

@@ -23,6 +23,7 @@ mod toggler;
 mod wills;
 
 use std::fmt;
+use std::iter;
 use std::net::{Shutdown, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
@@ -167,9 +168,10 @@ pub struct Report {
     pub in_doubt: u64,
     /// Number of unsynced changes that were removed.
     pub discarded: u64,
-    /// The longest time from start to ready, without the time that the broker waited for a core:
-    /// other brokers and clients of the tests share them.
+    /// The longest time from start to ready. Other tests lengthen it, because they share the cores and the disk.
     pub slowest_restart: Duration,
+    /// The most processor time that a node needed from start to ready.
+    pub costliest_restart: Duration,
     /// Broken guarantees.
     pub violations: Vec<String>,
 }
@@ -179,7 +181,8 @@ impl fmt::Display for Report {
         write!(
             f,
             "{} rounds: {} publishes acknowledged, {} deliveries, {} repeated at QoS 1, {} \
-             subscriptions in doubt, {} unsynced changes discarded, slowest restart {:?}, {} violations",
+             subscriptions in doubt, {} unsynced changes discarded, slowest restart {:?}, \
+             costliest restart {:?} of processor time, {} violations",
             self.rounds,
             self.acknowledged,
             self.delivered,
@@ -187,6 +190,7 @@ impl fmt::Display for Report {
             self.in_doubt,
             self.discarded,
             self.slowest_restart,
+            self.costliest_restart,
             self.violations.len()
         )?;
         for violation in self.violations.iter().take(40) {
@@ -237,7 +241,7 @@ impl Kill {
         }
     }
 
-    /// Starts the nodes again; returns the time that they needed.
+    /// Starts the nodes again; returns the most processor time that one of them needed.
     fn end(&self, broker: &mut Broker) -> Result<Duration, String> {
         if self.loss.keeps_process() {
             if let Some(network) = &self.network {
@@ -246,9 +250,11 @@ impl Kill {
             broker.continue_nodes(&self.nodes);
             return Ok(Duration::ZERO);
         }
-        let start = Instant::now();
         broker.restart_nodes(&self.nodes)?;
-        Ok(start.elapsed().saturating_sub(broker.waited_for_a_core()))
+        let all = iter::once(&*broker).chain(broker.others()).enumerate();
+        let restarted = all.filter(|(number, _)| self.nodes.contains(number));
+        let times = restarted.map(|(_, node)| node.processor_time());
+        Ok(times.max().unwrap_or_default())
     }
 }
 
@@ -420,8 +426,12 @@ pub fn run(plan: &Plan) -> Report {
         if kill.leaves_majority {
             cast.check(&broker, plan, &topics, &mut report);
         }
+        let start = Instant::now();
         match kill.end(&mut broker) {
-            Ok(took) => report.slowest_restart = report.slowest_restart.max(took),
+            Ok(cost) => {
+                report.slowest_restart = report.slowest_restart.max(start.elapsed());
+                report.costliest_restart = report.costliest_restart.max(cost);
+            }
             Err(why) => {
                 report.violations.push(format!(
                     "round {round}: the broker did not come back: {why}"

@@ -10,8 +10,8 @@ use bifrust_e2e::wire::{self, AckKind};
 use bifrust_e2e::{Broker, Connect, Publish, Version};
 use bifrust_pauses::unless_paused;
 
-/// Longest restart. A start reads the journals, which grow to 64 MB here; that takes 2 to 5 s of one
-/// core, depending on the machine.
+/// Longest restart: in processor time, and for a test that runs alone in elapsed time too. A start reads the journals,
+/// which grow to 64 MB here; that takes 2 to 5 s of one core, depending on the machine.
 const RESTART_MAX: Duration = Duration::from_secs(10);
 
 fn number(name: &str, default: u64) -> u64 {
@@ -35,18 +35,17 @@ fn plan(loss: Loss) -> Plan {
 }
 
 fn kept(plan: &Plan) -> Report {
-    let report = unless_paused(Duration::from_secs(2), || {
-        let report = run(plan);
-        println!("{:?}, seed {}: {report}", plan.loss, plan.seed);
-        // Broken guarantees count even if the machine was slow.
-        let is_fast = report.slowest_restart < RESTART_MAX;
-        assert!(is_fast || !report.violations.is_empty(), "{report}");
-        report
-    });
+    let report = run(plan);
+    check(plan, &report);
+    report
+}
+
+fn check(plan: &Plan, report: &Report) {
+    println!("{:?}, seed {}: {report}", plan.loss, plan.seed);
     assert!(report.violations.is_empty(), "seed {}: {report}", plan.seed);
+    assert!(report.costliest_restart < RESTART_MAX, "{report}");
     assert_eq!(report.rounds, plan.rounds);
     assert!(report.acknowledged > 0 && report.delivered > report.acknowledged);
-    report
 }
 
 /// The rows of messages for a connected client are in memory only, so the next start has to apply the log.
@@ -76,15 +75,6 @@ fn a_killed_node_has_the_unacknowledged_messages_of_a_connected_client_alone_and
 #[test]
 fn nothing_acknowledged_is_lost_by_kill_9() {
     kept(&plan(Loss::Process));
-}
-
-#[test]
-fn nothing_acknowledged_is_lost_with_the_unsynced_writes() {
-    let report = kept(&plan(Loss::Unsynced));
-    assert!(
-        report.discarded > 0,
-        "nothing was unsynced: the test proves nothing: {report}"
-    );
 }
 
 #[test]
@@ -161,6 +151,22 @@ fn start_with_full_queues() {
 
 mod timed {
     use super::*;
+
+    #[test]
+    fn nothing_acknowledged_is_lost_with_the_unsynced_writes() {
+        let report = unless_paused(Duration::from_secs(2), || {
+            let report = run(&plan(Loss::Unsynced));
+            // Broken guarantees count even if the machine was slow.
+            let is_fast = report.slowest_restart < RESTART_MAX;
+            assert!(is_fast || !report.violations.is_empty(), "{report}");
+            report
+        });
+        check(&plan(Loss::Unsynced), &report);
+        assert!(
+            report.discarded > 0,
+            "nothing was unsynced: the test proves nothing: {report}"
+        );
+    }
 
     #[test]
     fn a_hundred_thousand_queued_messages_do_not_delay_the_start() {
