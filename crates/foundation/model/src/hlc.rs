@@ -6,7 +6,8 @@ pub const MAX_DRIFT_MS: u64 = 2_000;
 const COUNTER_BITS: u32 = 16;
 
 /// A stamp: 48 bits of milliseconds since 1970 and a 16-bit counter. The node that proposes a
-/// command creates its stamp; code that applies commands reads no clock.
+/// command creates its stamp; code that applies commands reads no clock. Two nodes can create the
+/// same stamp.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Hlc(pub u64);
 
