@@ -162,7 +162,7 @@ impl Stores {
 /// The ranges of a cluster, as far as its nodes have published them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hosted {
-    /// The nodes that have replicas, and those that never have any.
+    /// The nodes that have replicas, those that never have any, and those that are being drained.
     pub by: BTreeMap<NodeId, Shares>,
     /// A node that shares its data and has not published yet whether it has replicas.
     pub perhaps_by: Option<NodeId>,
@@ -204,9 +204,9 @@ impl Hosted {
             let has_store = load.as_ref().is_none_or(|load| !load.has_no_store);
             stores += usize::from(host.host.shares_data() && has_store);
             match load {
-                Some(load) if load.replicas > 0 || load.has_no_store => loads.push((*id, load)),
+                Some(load) => loads.push((*id, load)),
                 None if host.host.shares_data() => perhaps_by = Some(*id),
-                _ => {}
+                None => {}
             }
         }
         Self {
@@ -229,8 +229,10 @@ impl Hosted {
         let of_draining = loads.iter().filter_map(|(_, load)| load.spare_of_draining);
         let spare = of_draining.fold(fewest(|load| load.spare), u32::min);
         let has_leaders = loads.iter().all(|(_, load)| load.leaderless == 0);
+        let listed = (loads.iter())
+            .filter(|(_, load)| load.replicas > 0 || load.has_no_store || load.is_draining);
         Self {
-            by: loads.iter().map(|(id, load)| (*id, shares(load))).collect(),
+            by: listed.map(|(id, load)| (*id, shares(load))).collect(),
             perhaps_by: None,
             stores: 0,
             led: leaders.clone().map(|load| load.leads as usize).sum(),
@@ -253,6 +255,19 @@ mod tests {
             leaderless,
             ..Load::default()
         }
+    }
+
+    #[test]
+    fn a_node_that_is_drained_before_it_has_replicas_is_listed_as_draining() {
+        let draining = Load {
+            is_draining: true,
+            ..Load::default()
+        };
+        let loads = [load(4, 1, 0), Load::default(), draining];
+        let hosted = Hosted::sum(&(1..).map(NodeId).zip(loads).collect::<Vec<_>>());
+        let listed = (hosted.by.iter()).map(|(node, shares)| (node.0, shares.is_draining));
+        assert_eq!(listed.collect::<Vec<_>>(), [(1, false), (3, true)]);
+        assert_eq!((hosted.may_fail, hosted.holder()), (1, Some(NodeId(1))));
     }
 
     #[test]
