@@ -327,41 +327,6 @@ fn shards_move_to_more_threads_under_load_and_back_and_keep_the_order() {
 }
 
 #[test]
-fn a_stream_of_broadcasts_is_written_in_passes_and_keeps_the_order() {
-    const ROUNDS: u16 = 100;
-    let broker = Broker::builder().config("[limits]\nshards = 1\n").start();
-    let mut writer = broker.connect(&Connect::v5("writer"));
-    let connect = |number| broker.connect(&Connect::v5(format!("reader-{number}")));
-    let mut readers: Vec<_> = (0..250).map(connect).collect();
-    readers.iter_mut().for_each(|it| it.subscribe("all", 1));
-    readers[1].subscribe("one", 0);
-    let (mut all, mut both, mut times) = (Vec::new(), Vec::new(), Vec::new());
-    for round in 1..=ROUNDS {
-        let (start, text) = (Instant::now(), round.to_string());
-        let broadcast = Publish::new("all", text.clone()).qos(1).id(round);
-        writer.send(&broadcast.encode(Version::V5));
-        writer.send(&Publish::new("one", "direct").encode(Version::V5));
-        assert_eq!(readers[0].receive().text(), text);
-        times.push(start.elapsed());
-        both.extend([text.clone(), "direct".to_owned()]);
-        all.push(text);
-    }
-    // 250 connections at QoS 1 give gaps of 10 ms, except in the first 50 ms. They double without acknowledgements.
-    let total: Duration = times.iter().sum();
-    assert!(
-        total > Duration::from_millis(1_400),
-        "short gaps: {times:?}"
-    );
-    // Without a timer of its own, the pass after each burst would wait for the shard's next tick, 250 ms later.
-    let slow = times.iter().filter(|time| time.as_millis() > 150).count();
-    assert!(slow <= 4, "{times:?}");
-    assert_eq!(readers[1].receive_texts(both.len()), both);
-    for reader in &mut readers[2..] {
-        assert_eq!(reader.receive_texts(all.len()), all);
-    }
-}
-
-#[test]
 fn a_full_socket_is_written_again_when_its_client_reads() {
     const MESSAGES: usize = 4_000;
     let config = "[settings]\nSessionInboxSize = 10000\nSessionInboxBytes = 67108864\n";
@@ -375,4 +340,43 @@ fn a_full_socket_is_written_again_when_its_client_reads() {
     writer.send(&Publish::new("t", "last").qos(1).id(1).encode(Version::V5));
     writer.expect_ack(AckKind::Puback, 1);
     assert_eq!(reader.receive_texts(MESSAGES + 1)[MESSAGES], "last");
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn a_stream_of_broadcasts_is_written_in_passes_and_keeps_the_order() {
+        const ROUNDS: u16 = 100;
+        let broker = Broker::builder().config("[limits]\nshards = 1\n").start();
+        let mut writer = broker.connect(&Connect::v5("writer"));
+        let connect = |number| broker.connect(&Connect::v5(format!("reader-{number}")));
+        let mut readers: Vec<_> = (0..250).map(connect).collect();
+        readers.iter_mut().for_each(|it| it.subscribe("all", 1));
+        readers[1].subscribe("one", 0);
+        let (mut all, mut both, mut times) = (Vec::new(), Vec::new(), Vec::new());
+        for round in 1..=ROUNDS {
+            let (start, text) = (Instant::now(), round.to_string());
+            let broadcast = Publish::new("all", text.clone()).qos(1).id(round);
+            writer.send(&broadcast.encode(Version::V5));
+            writer.send(&Publish::new("one", "direct").encode(Version::V5));
+            assert_eq!(readers[0].receive().text(), text);
+            times.push(start.elapsed());
+            both.extend([text.clone(), "direct".to_owned()]);
+            all.push(text);
+        }
+        // 250 connections at QoS 1 give gaps of 10 ms, except in the first 50 ms. They double without acknowledgements.
+        let total: Duration = times.iter().sum();
+        assert!(
+            total > Duration::from_millis(1_400),
+            "short gaps: {times:?}"
+        );
+        // Without a timer of its own, the pass after each burst would wait for the shard's next tick, 250 ms later.
+        let slow = times.iter().filter(|time| time.as_millis() > 150).count();
+        assert!(slow <= 4, "{times:?}");
+        assert_eq!(readers[1].receive_texts(both.len()), both);
+        for reader in &mut readers[2..] {
+            assert_eq!(reader.receive_texts(all.len()), all);
+        }
+    }
 }
