@@ -348,7 +348,9 @@ mod timed {
     #[test]
     fn a_stream_of_broadcasts_is_written_in_passes_and_keeps_the_order() {
         const ROUNDS: u16 = 100;
-        let broker = Broker::builder().config("[limits]\nshards = 1\n").start();
+        // The gap grows with the readers of one shard, so they have to be on one node.
+        let one_shard = Broker::builder().nodes(1).config("[limits]\nshards = 1\n");
+        let broker = one_shard.start();
         let mut writer = broker.connect(&Connect::v5("writer"));
         let connect = |number| broker.connect(&Connect::v5(format!("reader-{number}")));
         let mut readers: Vec<_> = (0..250).map(connect).collect();
