@@ -27,7 +27,7 @@ mod writes;
 /// Maximum number of old packets that are kept for a replay.
 const RECORDED_MAX: usize = 256;
 
-/// Extra time for load rows to arrive: nodes compare them only in one of five exchanges.
+/// Extra time for load rows to arrive: they travel only with exchanges, and in large clusters with one of five.
 const LOAD_LATER: Duration = Duration::from_secs(20);
 
 /// Time until a node that left or was evicted restarts.

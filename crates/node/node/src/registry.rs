@@ -58,6 +58,20 @@ fn user_change((target, item): (Target, Option<Item>)) -> Option<UserChange> {
     Some((tenant, target.name, user))
 }
 
+/// Lets this node get replicas once it has read the registry, which may have a placement rule for it.
+pub(crate) async fn accept_replicas_when_read(registry: Registry, ranges: bifrust_kv::Node) {
+    loop {
+        let (tell, told) = tokio::sync::oneshot::channel();
+        registry.catch_up(Box::new(move |is_read| {
+            tell.send(is_read).unwrap_or_default()
+        }));
+        if told.await == Ok(true) {
+            return ranges.accept_replicas();
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
 /// Waits until this node of a cluster has read the registry. Before that, it would accept the clients of suspended
 /// tenants, and passwords that the registry has replaced.
 pub(crate) fn wait_until_read(registry: &Registry) {

@@ -320,6 +320,8 @@ fn open(
             nodes.clone(),
             services.registry.clone(),
         ));
+        let accept = registry::accept_replicas_when_read(services.registry.clone(), ranges.clone());
+        background.handle.spawn(accept);
         sharing::wait_for_ranges(part.cluster(), expect, is_creator, &node.cluster_slot);
         registry::wait_until_read(&services.registry);
         version::wait_until_known(part.cluster(), &store, &services.registry);

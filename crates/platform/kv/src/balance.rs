@@ -133,6 +133,8 @@ pub struct NodeView {
     pub leads: u32,
     /// Whether an operator wants to stop it: it leads no range, and gets no replicas.
     pub is_draining: bool,
+    /// Whether its replicas and roles are still unknown: it keeps what it has, and gets nothing more.
+    pub is_starting: bool,
 }
 
 /// A range as its leader sees it.
@@ -409,7 +411,7 @@ impl Decision<'_> {
         let view = self.nodes.get(&node);
         view.is_some_and(|view| {
             let is_draining = view.is_draining && !planted(Fault::DrainedNodesFilled);
-            view.health == Health::Up && !is_draining && !self.avoids(node)
+            view.health == Health::Up && !is_draining && !view.is_starting && !self.avoids(node)
         })
     }
 

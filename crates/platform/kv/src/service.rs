@@ -152,6 +152,14 @@ impl Node {
         }
     }
 
+    /// Lets other nodes give this one replicas and leads. Call it once all services are open and the placement is set.
+    /// Has no effect on ranges that no other node has.
+    pub fn accept_replicas(&self) {
+        if let Ranges::Shared(node) = &self.0 {
+            node.accept_replicas();
+        }
+    }
+
     /// Sets the nodes whose place this one takes: while they are down, their replicas are replaced without waiting for
     /// their return. Has no effect on ranges that no other node has.
     pub fn set_replaces(&self, nodes: BTreeSet<NodeId>) {

@@ -68,6 +68,7 @@ struct Owner {
     /// The balancer, which ends when this is dropped.
     balancer: Mutex<Option<tokio::task::JoinHandle<()>>>,
     is_draining: Arc<AtomicBool>,
+    is_starting: tokio::sync::watch::Sender<bool>,
     placement: tokio::sync::watch::Sender<Placement>,
     replaces: tokio::sync::watch::Sender<BTreeSet<NodeId>>,
 }
@@ -139,11 +140,13 @@ impl Node {
             others.rules,
         )?;
         let is_draining = Arc::new(AtomicBool::new(false));
+        let is_starting = tokio::sync::watch::Sender::new(true);
         let placement = tokio::sync::watch::Sender::new(others.placement.clone());
         let replaces = tokio::sync::watch::Sender::default();
         let balancer = Balancer::new(id, cluster, driver.clone())
             .replacing(replaces.subscribe())
             .drained_while(is_draining.clone())
+            .starting_while(is_starting.subscribe())
             .storing(placement.subscribe());
         let balancer = others.runtime.spawn(balancer.run(Arc::new(book)));
         if let Some(every) = others.leads_for {
@@ -163,6 +166,7 @@ impl Node {
                 services: Mutex::default(),
                 balancer: Mutex::new(Some(balancer)),
                 is_draining,
+                is_starting,
                 placement,
                 replaces,
             }),
@@ -209,6 +213,10 @@ impl Node {
 
     pub(crate) fn set_draining(&self, is_draining: bool) {
         (self.owner.is_draining).store(is_draining, Ordering::Relaxed);
+    }
+
+    pub(crate) fn accept_replicas(&self) {
+        self.owner.is_starting.send_replace(false);
     }
 
     pub(crate) fn set_replaces(&self, nodes: BTreeSet<NodeId>) {

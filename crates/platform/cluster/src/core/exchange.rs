@@ -19,8 +19,11 @@ pub(super) const FAN_OUT: usize = 4;
 /// How long a change waits, so that several are sent together.
 const RUMOUR: Duration = Duration::from_millis(100);
 
-/// Number of exchanges for each comparison of load rows.
+/// Number of exchanges for each comparison of load rows in a large cluster, where a comparison sends many rows.
 const LOAD_EVERY: u64 = 5;
+
+/// Up to this number of hosts, each exchange compares load rows: starts, drains and balancing wait for them.
+const SMALL_CLUSTER: usize = 16;
 
 /// Size in bytes from which a message takes no more deltas; it holds at least one.
 const DELTAS_BYTES: usize = 512 * 1024;
@@ -112,7 +115,8 @@ impl Core {
 
     fn digest(&self) -> Digest {
         let mut members = Hash::new();
-        for host in self.hosts() {
+        let hosts = self.hosts();
+        for host in &hosts {
             members.add(&host.node.id.0.to_be_bytes());
             members.add(&host.node.incarnation.0.to_be_bytes());
             members.add(&host.revision.to_be_bytes());
@@ -125,7 +129,7 @@ impl Core {
             members.add(&departed.node.incarnation.0.to_be_bytes());
             members.add(&departed.stamp.to_be_bytes());
         }
-        let is_load_due = self.exchanges.is_multiple_of(LOAD_EVERY);
+        let is_load_due = hosts.len() <= SMALL_CLUSTER || self.exchanges.is_multiple_of(LOAD_EVERY);
         Digest {
             members: members.finish(),
             topology: hash(&self.versions(Part::Topology)),

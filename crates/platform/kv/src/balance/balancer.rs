@@ -5,7 +5,7 @@
 //! driver: ranges that this node leads --------+--> Outlook --> changes, transfers, splits, back to the driver
 //! ```
 //!
-//! This runs once a second. A step that the range refuses is decided again.
+//! This runs once a second, and more often for ranges that are getting their first copies. A step that the range refuses is decided again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,6 +26,9 @@ use crate::{Driver, RangeId, Role, RuleBook};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// Time between two steps for a range with too few voters. Each voter takes two steps, and a new cluster waits for them.
+const GROWTH_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Pause after a transfer of leadership. Until then other nodes have published how many ranges they
 /// lead.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(5);
@@ -39,6 +42,7 @@ pub struct Balancer {
     cluster: Cluster,
     driver: Driver,
     is_draining: Arc<AtomicBool>,
+    is_starting: watch::Receiver<bool>,
     placement: watch::Receiver<Placement>,
     replaces: watch::Receiver<BTreeSet<NodeId>>,
     published: Option<Load>,
@@ -53,6 +57,7 @@ impl Balancer {
             cluster,
             driver,
             is_draining: Arc::default(),
+            is_starting: watch::channel(false).1,
             placement: watch::channel(Placement::All).1,
             replaces: watch::channel(BTreeSet::new()).1,
             published: None,
@@ -64,6 +69,13 @@ impl Balancer {
     #[must_use]
     pub fn drained_while(mut self, is_draining: Arc<AtomicBool>) -> Self {
         self.is_draining = is_draining;
+        self
+    }
+
+    /// While this is true, other nodes give this one no replica and no lead.
+    #[must_use]
+    pub fn starting_while(mut self, is_starting: watch::Receiver<bool>) -> Self {
+        self.is_starting = is_starting;
         self
     }
 
@@ -85,18 +97,26 @@ impl Balancer {
     pub async fn run(mut self, book: Arc<RuleBook>) {
         let mut rounds = tokio::time::interval(INTERVAL);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut is_growing = false;
         loop {
-            rounds.tick().await;
+            let is_regular = tokio::select! {
+                _ = rounds.tick() => true,
+                () = tokio::time::sleep(GROWTH_INTERVAL), if is_growing => false,
+                Ok(()) = self.is_starting.changed() => false,
+            };
+            // Read first: once it is false, the ranges and the placement below are complete.
+            let is_starting = *self.is_starting.borrow();
             let (reply, answer) = oneshot::channel();
             self.driver.call(move |core| {
                 let _ = reply.send(core.survey()); // Fails only while the node stops.
             });
-            let Ok(ranges) = answer.await else {
+            let Ok(mut ranges) = answer.await else {
                 return;
             };
             let seen = self.cluster.landscape().load();
             let placement = self.placement.borrow().clone();
             let own = Load {
+                is_starting,
                 has_no_store: placement == Placement::None,
                 only: match placement {
                     Placement::Only(services) => services,
@@ -113,6 +133,11 @@ impl Balancer {
                 tracing::warn!(%error, "could not persist range rules received from other nodes");
             }
             let rules = book.rules();
+            let grows = |range: &RangeInfo| can_grow(&rules, &nodes, range);
+            is_growing = ranges.iter().any(grows);
+            if !is_regular {
+                ranges.retain(grows);
+            }
             for (range, step) in self.history.steps(now, &rules, nodes, self.node, &ranges) {
                 self.take(range, step, rules.split_bytes);
             }
@@ -145,6 +170,13 @@ impl Balancer {
             Step::SplitBusy => core.split_busy(range),
         });
     }
+}
+
+/// Whether this node leads the range, and both the rules and the live nodes allow it more voters.
+fn can_grow(rules: &Rules, nodes: &Nodes, range: &RangeInfo) -> bool {
+    let voters = range.replicas.iter().filter(|one| one.role == Role::Voter);
+    let live = (nodes.values()).filter(|view| view.health == Health::Up && !view.is_draining);
+    range.status.is_leading && voters.count() < live.count().min(rules.voters.get().into())
 }
 
 /// The nodes that an operator has evicted, and that have not been started again.
@@ -190,13 +222,14 @@ impl History {
             let has = if *id == own {
                 load.clone()
             } else {
-                Load::of(host).unwrap_or_default()
+                Load::of(host).unwrap_or_else(Load::unknown)
             };
             let view = NodeView {
                 health: Health::Up,
                 replicas: has.replicas,
                 leads: has.leads,
                 is_draining: has.is_draining,
+                is_starting: has.is_starting,
             };
             nodes.insert(*id, view);
             self.loads.insert(*id, has);
@@ -218,6 +251,7 @@ impl History {
                 replicas: 0,
                 leads: 0,
                 is_draining: false,
+                is_starting: false,
             };
             nodes.insert(*node, view);
         }

@@ -46,6 +46,9 @@ pub(super) struct Load {
     /// Of a node that has joined empty: the ids of the unreachable nodes whose place it takes.
     #[prost(bytes = "bytes", repeated, tag = "10")]
     pub(super) replaces: Vec<Bytes>,
+    /// Whether the node has yet to open all its replicas, or to learn which ranges it should store.
+    #[prost(bool, tag = "11")]
+    pub(super) is_starting: bool,
 }
 
 impl Load {
@@ -74,6 +77,15 @@ impl Load {
             only: Vec::new(),
             spare_of_draining: spare_of_all.filter(|_| is_draining).map(number),
             replaces: Vec::new(),
+            is_starting: false,
+        }
+    }
+
+    /// The load of a node whose row has not arrived yet.
+    pub(super) fn unknown() -> Self {
+        Self {
+            is_starting: true,
+            ..Self::default()
         }
     }
 

@@ -20,6 +20,7 @@ fn up(replicas: u32, leads: u32) -> NodeView {
         replicas,
         leads,
         is_draining: false,
+        is_starting: false,
     }
 }
 
@@ -248,6 +249,7 @@ impl Model {
                 replicas: self.ranges.iter().filter(has).count() as u32,
                 leads: self.ranges.iter().filter(leads).count() as u32,
                 is_draining: false,
+                is_starting: false,
             };
             (*node, view)
         };

@@ -8,7 +8,26 @@ use crate::{Bounds, Replica, Role, Status};
 
 const OWN: NodeId = NodeId(1);
 
+/// Live nodes that have started, and have no replicas.
 fn seen(nodes: &[u128]) -> Snapshot {
+    let publish = |seen, node: &u128| with_load(seen, *node, &Load::default());
+    nodes.iter().fold(without_loads(nodes), publish)
+}
+
+fn with_load(mut seen: Snapshot, node: u128, load: &Load) -> Snapshot {
+    let (key, value) = load.row().unwrap();
+    let host = Arc::make_mut(seen.hosts.get_mut(&NodeId(node)).unwrap());
+    let row = Row {
+        owner: host.host.node,
+        sequence: 1,
+        key: key.clone(),
+        value,
+    };
+    host.rows.insert(key, row);
+    seen
+}
+
+fn without_loads(nodes: &[u128]) -> Snapshot {
     let at = ([127, 0, 0, 1], 1).into();
     let view = |id: &u128| {
         let node = NodeRef {
@@ -222,21 +241,12 @@ fn few_replicas_move_to_a_new_node_at_a_time() {
 #[test]
 fn ranges_move_to_the_nodes_that_should_store_their_service() {
     let (rules, ranges) = (Rules::default(), leading(1));
-    let publish = |mut seen: Snapshot, node: u128, only: &str| {
+    let publish = |seen, node, only: &str| {
         let load = Load {
             only: vec![only.to_owned()],
             ..Load::default()
         };
-        let (key, value) = load.row().unwrap();
-        let host = Arc::make_mut(seen.hosts.get_mut(&NodeId(node)).unwrap());
-        let row = Row {
-            owner: host.host.node,
-            sequence: 1,
-            key: key.clone(),
-            value,
-        };
-        host.rows.insert(key, row);
-        seen
+        with_load(seen, node, &load)
     };
     let next = |seen: &Snapshot| {
         let mut history = History::default();
@@ -257,4 +267,42 @@ fn ranges_move_to_the_nodes_that_should_store_their_service() {
     assert_eq!(stays, None);
     // Without it, the range would have two copies.
     assert_eq!(next(&publish(seen(&[1, 2, 3]), 2, "retain")), None);
+}
+
+#[test]
+fn a_node_gets_no_replica_and_no_lead_until_it_has_published_its_roles() {
+    let mut ranges = leading(4);
+    ranges[0].replicas.truncate(1);
+    let steps = |seen: &Snapshot| {
+        let (mut history, now) = (History::default(), Instant::now());
+        let nodes = history.update(now, own(&ranges, false), seen, &ranges);
+        history.steps(now, &Rules::default(), nodes, OWN, &ranges)
+    };
+    let starting = Load {
+        is_starting: true,
+        ..Load::default()
+    };
+    assert_eq!(steps(&without_loads(&[1, 2])), []);
+    assert_eq!(steps(&with_load(seen(&[1, 2]), 2, &starting)), []);
+    let started = steps(&seen(&[1, 2]));
+    assert!(
+        matches!(
+            started[..],
+            [(_, Step::Change { .. }), (_, Step::Transfer { to: 2 }), ..]
+        ),
+        "{started:?}"
+    );
+}
+
+#[test]
+fn a_range_grows_until_it_has_its_voters_or_one_on_each_node() {
+    let grows = |voters, live: &[u128]| {
+        let mut ranges = leading(1);
+        ranges[0].replicas.truncate(voters);
+        let nodes =
+            History::default().update(Instant::now(), own(&ranges, false), &seen(live), &ranges);
+        can_grow(&Rules::default(), &nodes, &ranges[0])
+    };
+    assert!(grows(1, &[1, 2]) && grows(2, &[1, 2, 3]));
+    assert!(!grows(1, &[1]) && !grows(2, &[1, 2]) && !grows(3, &[1, 2, 3, 4]));
 }
