@@ -410,10 +410,7 @@ impl Shard {
                 runtime
                     .spawn(async move { done(tokio::time::timeout(timeout, answer).await.ok()) });
             }
-            Host::Memory(late) => {
-                let deadline = self.edge.time.now().checked_add(timeout);
-                late.wait(answer, deadline, Box::new(done));
-            }
+            Host::Memory(late) => late.wait(answer, timeout, Box::new(done)),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Sends wills: checks the permission, stores a retained copy if required, and publishes.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bifrust_dist::{MatchError, Matched, Publication, PublishError, RoutingKey};
 use bifrust_inbox::{Will, WillClaim, WillSender};
@@ -15,18 +16,24 @@ use crate::diagnosis::Entry;
 use crate::mailbox::Then;
 use crate::memory::LateAnswers;
 use crate::services::Services;
+use crate::shard::Shard;
 
 /// Maximum number of outstanding permission answers; above it, wills are sent later.
 const WAITING_MAX: usize = 1024;
 
-/// Publishes wills for the inbox service.
-pub fn will_sender(services: Services) -> Arc<dyn WillSender> {
-    sender(services, None)
+/// Publishes wills for the inbox service. A permission check that takes longer than `auth_timeout` has failed.
+pub fn will_sender(services: Services, auth_timeout: Duration) -> Arc<dyn WillSender> {
+    sender(services, auth_timeout, None)
 }
 
-pub(crate) fn sender(services: Services, late: Option<LateAnswers>) -> Arc<dyn WillSender> {
+pub(crate) fn sender(
+    services: Services,
+    auth_timeout: Duration,
+    late: Option<LateAnswers>,
+) -> Arc<dyn WillSender> {
     Arc::new(Sender {
         services: Arc::new(services),
+        auth_timeout,
         late,
         waiting: OnceLock::new(),
     })
@@ -36,6 +43,7 @@ type Job = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
 
 struct Sender {
     services: Arc<Services>,
+    auth_timeout: Duration,
     /// Replaces the thread for a server in memory.
     late: Option<LateAnswers>,
     /// The thread that waits for slow permission answers. It starts when it is first needed.
@@ -70,13 +78,17 @@ impl WillSender for Sender {
             Answer::Later(answer) => {
                 let services = self.services.clone();
                 let (done, undone) = either(done);
-                let job = Box::pin(async move {
-                    let access = answer.await;
+                let answered = move |access: Option<Access>| {
+                    let access = access.unwrap_or_else(|| Err(Shard::late()));
                     decide(&services, &tenant, (will, key, claim), access, done);
-                });
+                };
+                let timeout = self.auth_timeout;
                 if let Some(late) = &self.late {
-                    return late.wait(job, None, Box::new(drop));
+                    return late.wait(answer, timeout, Box::new(answered));
                 }
+                let job = Box::pin(async move {
+                    answered(tokio::time::timeout(timeout, answer).await.ok());
+                });
                 let waiting = self.waiting.get_or_init(start_waiting);
                 if waiting.try_send(job).is_err() {
                     undone();

@@ -259,7 +259,8 @@ fn open(
         node: this,
     });
     let durable = Bridge::to(inbox.deliverer());
-    let wills = Bridge::to(bifrust_mqtt::will_sender(services.clone()));
+    let auth_timeout = Duration::from_secs(config.limits.connect_timeout_seconds);
+    let wills = Bridge::to(bifrust_mqtt::will_sender(services.clone(), auth_timeout));
     node.set_ways_up(durable.clone(), wills.clone());
     match &others {
         Some(others) => {

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bifrust_inbox::WillSender;
 use bifrust_plugin_api::Later;
@@ -24,6 +24,8 @@ struct Inner {
 }
 
 struct Waiting {
+    timeout: Duration,
+    /// Set by the first poll, because only the server knows the time.
     deadline: Option<Instant>,
     poll: Box<PollAnswer>,
 }
@@ -43,15 +45,15 @@ impl Wake for Woken {
 
 impl LateAnswers {
     /// Like [`will_sender`](crate::will_sender), but waits for late permissions here.
-    pub fn will_sender(&self, services: Services) -> Arc<dyn WillSender> {
-        crate::will::sender(services, Some(self.clone()))
+    pub fn will_sender(&self, services: Services, auth_timeout: Duration) -> Arc<dyn WillSender> {
+        crate::will::sender(services, auth_timeout, Some(self.clone()))
     }
 
-    /// Calls `done` with the answer, or with `None` at the deadline.
+    /// Calls `done` with the answer, or with `None` after `timeout`.
     pub(crate) fn wait<T: 'static>(
         &self,
         mut answer: Later<T>,
-        deadline: Option<Instant>,
+        timeout: Duration,
         done: Then<Option<T>>,
     ) {
         let mut done = Some(done);
@@ -66,7 +68,11 @@ impl LateAnswers {
             }
             true
         });
-        self.lock().push(Waiting { deadline, poll });
+        self.lock().push(Waiting {
+            timeout,
+            deadline: None,
+            poll,
+        });
         self.0.woken.0.store(true, Ordering::SeqCst);
     }
 
@@ -89,7 +95,10 @@ impl LateAnswers {
         let mut context = Context::from_waker(&waker);
         // Without the lock, because an answer may lead to the next question.
         let mut older = std::mem::take(&mut *self.lock());
-        older.retain_mut(|one| !(one.poll)(&mut context, is_late(one.deadline)));
+        older.retain_mut(|one| {
+            one.deadline = one.deadline.or_else(|| now.checked_add(one.timeout));
+            !(one.poll)(&mut context, is_late(one.deadline))
+        });
         self.lock().splice(..0, older);
     }
 

@@ -255,7 +255,7 @@ impl Broker {
         dist.bind(mailboxes.clone(), Arc::new(durable));
         inbox.bind(
             mailboxes.clone(),
-            bifrust_mqtt::will_sender(services.clone()),
+            bifrust_mqtt::will_sender(services.clone(), Config::default().auth_timeout),
         );
         inbox.start();
         let listener = |kind| Listener::new(kind, (address, 0).into());

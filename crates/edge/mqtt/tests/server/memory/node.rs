@@ -118,7 +118,8 @@ impl Node {
         services.dict.bind(mailboxes.clone());
         dist.share(cluster.clone());
         dist.bind(mailboxes.clone(), services.inbox.deliverer());
-        (services.inbox).bind(mailboxes.clone(), late.will_sender(services.clone()));
+        let wills = late.will_sender(services.clone(), config.auth_timeout);
+        services.inbox.bind(mailboxes.clone(), wills);
         ranges.serve();
         services.inbox.start();
         let address = (Ipv4Addr::LOCALHOST, 1883).into();

@@ -117,6 +117,27 @@ fn a_will_that_is_forbidden_late_is_not_sent() {
 }
 
 #[test]
+fn a_will_whose_permission_never_arrives_is_dropped_and_holds_up_no_publish() {
+    let node = Node::start();
+    let mut watcher = node.client("watcher");
+    watcher.subscribe("will", Qos::AtMostOnce);
+    let (client, _) = node.connect(willing(Version::V5, "device", "will"));
+    node.provider.delay();
+    client.reset();
+    node.pass(4_999);
+    assert_eq!(node.count(EventKind::AccessControlError), 0);
+    node.pass(1);
+    assert_eq!(node.count(EventKind::AccessControlError), 1);
+    assert_eq!(node.count(EventKind::PubActionDisallow), 1);
+    node.provider.stop_delaying();
+    assert_eq!(node.provider.answer(true), 0, "the question is dropped");
+    (node.client("device")).publish_acked("will", Qos::AtLeastOnce, 1, "online");
+    watcher.expect("will", "online");
+    node.pass(20_000);
+    watcher.expect_silence();
+}
+
+#[test]
 #[should_panic(expected = "the provider has a bug")]
 fn a_panic_in_a_shard_reaches_the_caller() {
     Node::start().begin(Connect::new(Version::V5, "panic".to_owned()));
