@@ -35,7 +35,7 @@ use bytes::BytesMut;
 use slab::Slab;
 
 use crate::connection::observe::{Exchanges, is_trouble, subject};
-use crate::connection::publish::Holds;
+use crate::connection::publish::{Holds, Orphan};
 use crate::connection::review::Reviews;
 use crate::connection::spans::Spans;
 use crate::connection::{Connection, Ending, Pause, Phase};
@@ -126,6 +126,8 @@ pub(crate) struct Shard {
     pub(crate) for_others: Vec<Outgoing>,
     /// What the publishes of new connections wait for.
     pub(crate) holds: Holds,
+    /// Refused QoS 2 publishes by their tokens, while their stored choices of group members are being removed.
+    pub(crate) refused_orphans: HashMap<(Seat, u64), Box<Orphan>>,
     /// Publishers that wait for durable stores or other shards.
     waiting_for_stores: Vec<Seat>,
     /// Bytes on their way to durable stores.
@@ -225,6 +227,7 @@ impl Shard {
             outgoing: (0..shards).map(|_| Vec::new()).collect(),
             for_others: Vec::new(),
             holds: Holds::default(),
+            refused_orphans: HashMap::new(),
             waiting_for_stores: Vec::new(),
             stores,
             lookups: 0,

@@ -144,6 +144,7 @@ impl Shard {
         reason: ReasonCode,
         result: Result<(), InboxError>,
     ) {
+        self.finish_refusal(seat, token, result.is_ok());
         let Some(session) = self.publisher(seat) else {
             return;
         };

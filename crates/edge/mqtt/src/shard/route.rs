@@ -79,8 +79,9 @@ impl Shard {
             // A message with a retained copy has already had an effect: new subscribers see the
             // copy (guarantee C3).
             let is_undone = !message.retain;
-            if publication.key.is_some() && !(is_undone && self.hears_refusals(seat)) {
-                self.hand_over_stored(seat, &publication, (matched, &picks));
+            if publication.key.is_some() {
+                let refused = token.filter(|_| is_undone);
+                self.hand_over_stored(seat, &publication, (matched, &picks), refused);
             }
             let (topic, qos) = (Some(&message.topic), message.qos);
             return self.publish_undone(seat, token, packet_id, qos, topic, is_undone);

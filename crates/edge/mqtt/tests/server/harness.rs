@@ -1,6 +1,6 @@
 //! A complete server for tests, which can delay its services.
 
-mod answers;
+pub(crate) mod answers;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Arc;

@@ -136,27 +136,48 @@ impl Shard {
             .as_ref()
             .filter(|_| waiting.stage != Stage::Pick);
         if let Some(targets) = picks.and_then(|picks| picks.targets()) {
-            self.hand_over_stored(seat, &waiting.publication, targets);
+            self.hand_over_stored(seat, &waiting.publication, targets, None);
         }
     }
 
     /// Sends a publish that is given up to the connected members among its stored choices.
+    ///
+    /// `refused` is its token if it is about to be refused. A refusal removes the stored choices, so the message is kept
+    /// until [`Self::finish_refusal`], provided that the client can be told. Other clients repeat the publish.
     #[cold]
     pub(crate) fn hand_over_stored(
         &mut self,
         seat: Seat,
         publication: &Publication,
         targets: (&Arc<Matched>, &Picks),
+        refused: Option<u64>,
     ) {
-        if let Some(orphan) = Orphan::of(publication, targets, targets.1.len()) {
+        let Some(orphan) = Orphan::of(publication, targets, targets.1.len()) else {
+            return;
+        };
+        match refused.filter(|_| self.hears_refusals(seat)) {
+            Some(token) => drop(self.refused_orphans.insert((seat, token), orphan)),
+            None => self.route_orphan(seat, &orphan),
+        }
+    }
+
+    /// The stored choices of a publish are removed, or that has failed. Then its client does not learn of a refusal,
+    /// and repeats the publish.
+    pub(crate) fn finish_refusal(&mut self, seat: Seat, token: u64, is_removed: bool) {
+        if !self.refused_orphans.is_empty()
+            && let Some(orphan) = self.refused_orphans.remove(&(seat, token))
+            && !is_removed
+        {
             self.route_orphan(seat, &orphan);
         }
     }
 
-    /// Whether a client can be told of a refusal. That ends the exchange and removes its stored choices. Other clients
-    /// repeat the publish.
-    pub(crate) fn hears_refusals(&mut self, seat: Seat) -> bool {
-        (self.connection(seat)).is_some_and(|it| it.is_v5() && it.session().is_some())
+    /// Whether the client of a persistent session can be told of a refusal.
+    pub(super) fn hears_refusals(&mut self, seat: Seat) -> bool {
+        let session = (self.connection(seat))
+            .filter(|it| it.is_v5())
+            .and_then(|it| it.session());
+        session.is_some_and(|it| it.durable.is_some())
     }
 
     /// Sends a publish to its picked members. Its publisher gets no answer.

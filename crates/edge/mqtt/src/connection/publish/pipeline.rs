@@ -268,8 +268,11 @@ impl Shard {
         if is_refused
             && self.hears_refusals(seat)
             && let Some(waiting) = (self.publisher(seat)).and_then(|it| it.inbound.get(number))
+            && let Some(picks) = waiting.picks.take()
+            && let Some(targets) = picks.targets()
         {
-            waiting.picks = None; // No member gets a refused message.
+            let (publication, token) = (waiting.publication.clone(), waiting.token);
+            self.hand_over_stored(seat, &publication, targets, token);
         }
         let Some((token, packet_id, qos, topic)) = self.drop_waiting(seat, number) else {
             return;

@@ -114,15 +114,15 @@ impl SettingsSource for Changing {
 }
 
 /// Publishes that wait until a test completes them.
-pub(super) type Held = Arc<Mutex<VecDeque<Then<Result<(), PublishError>>>>>;
+pub(crate) type Held = Arc<Mutex<VecDeque<Then<Result<(), PublishError>>>>>;
 
 /// Persistent sessions refuse messages of the topic `refused`, and all messages while `is_full`.
 /// Messages of the topic `held` become durable when the test says so. Those of the topic `chained`
 /// are refused unless they belong to a chain.
-pub(super) struct Refusing {
-    pub(super) held: Held,
-    pub(super) inbox: Arc<dyn Deliverer>,
-    pub(super) is_full: Arc<AtomicBool>,
+pub(crate) struct Refusing {
+    pub(crate) held: Held,
+    pub(crate) inbox: Arc<dyn Deliverer>,
+    pub(crate) is_full: Arc<AtomicBool>,
 }
 
 impl Deliverer for Refusing {

@@ -27,6 +27,7 @@ use bytes::Bytes;
 
 use super::auth::{self, Provider};
 use super::ranges::Ranges;
+use crate::harness::answers::{Held, Refusing};
 
 /// The shards' timers fire at multiples of this many milliseconds.
 pub(super) const TICK_MS: u64 = 250;
@@ -47,6 +48,7 @@ pub(super) struct Node {
     pub(super) drain: Drain,
     tenant: Arc<Tenant>,
     events: Events,
+    is_full: Arc<AtomicBool>,
     cluster: Arc<Cluster>,
 }
 
@@ -117,7 +119,13 @@ impl Node {
         let (mailboxes, late) = (Mailboxes::new(2), LateAnswers::default());
         services.dict.bind(mailboxes.clone());
         dist.share(cluster.clone());
-        dist.bind(mailboxes.clone(), services.inbox.deliverer());
+        let is_full = Arc::<AtomicBool>::default();
+        let durable = Refusing {
+            held: Held::default(),
+            inbox: services.inbox.deliverer(),
+            is_full: is_full.clone(),
+        };
+        dist.bind(mailboxes.clone(), Arc::new(durable));
         let wills = late.will_sender(services.clone(), config.auth_timeout);
         services.inbox.bind(mailboxes.clone(), wills);
         ranges.serve();
@@ -143,6 +151,7 @@ impl Node {
             drain,
             tenant,
             events,
+            is_full,
             cluster,
         }
     }
@@ -184,6 +193,11 @@ impl Node {
         let mut connect = Connect::new(Version::V5, id.to_owned());
         connect.keep_alive = 0;
         self.connect(connect).0
+    }
+
+    /// While the disk is full, persistent sessions refuse messages.
+    pub(super) fn fill_disk(&self, is_full: bool) {
+        self.is_full.store(is_full, Ordering::SeqCst);
     }
 
     /// Replaces the settings of the tenant.

@@ -181,3 +181,52 @@ fn a_transient_member_gets_a_message_once_if_storing_the_choice_ends_after_a_tak
         member.expect_silence();
     }
 }
+
+/// A transient member of a group, and a persistent subscriber for which there is no room.
+fn member_beside_a_full_queue(node: &Node) -> (Client, Client) {
+    let mut member = node.client("member");
+    member.subscribe("$share/g/t", Qos::AtLeastOnce);
+    let mut subscriber = stay(node, "subscriber");
+    subscriber.subscribe("t", Qos::AtLeastOnce);
+    node.fill_disk(true);
+    (member, subscriber)
+}
+
+#[test]
+fn a_transient_member_gets_no_message_whose_publisher_hears_the_refusal() {
+    let node = Node::start();
+    let (mut member, _subscriber) = member_beside_a_full_queue(&node);
+    let mut publisher = stay(&node, "publisher");
+    publisher.publish("t", Qos::ExactlyOnce, 7, "refused");
+    let answer = publisher.read();
+    assert!(
+        matches!(&answer, Packet::Pubrec(ack) if ack.reason == ReasonCode::QUOTA_EXCEEDED),
+        "{answer:?}"
+    );
+    member.expect_silence();
+}
+
+#[test]
+fn a_transient_member_gets_a_message_once_if_its_publisher_does_not_hear_the_refusal() {
+    for version in [Version::V5, Version::V311] {
+        let node = Node::start();
+        let (mut member, mut subscriber) = member_beside_a_full_queue(&node);
+        let (mut publisher, _) = node.connect(staying(version, "publisher"));
+        if version == Version::V5 {
+            // The third command removes the packet identifier and the choice.
+            node.lose_reply(2, false);
+        }
+        publisher.publish("t", Qos::ExactlyOnce, 7, "once");
+        if version == Version::V5 {
+            node.fail_unanswered(ExecuteError::NotLeader);
+        }
+        publisher.expect_silence();
+        publisher.reset();
+        node.fill_disk(false);
+        repeat_and_release(&node);
+        for receiver in [&mut member, &mut subscriber] {
+            receiver.expect("t", "once");
+            receiver.expect_silence();
+        }
+    }
+}
