@@ -153,15 +153,21 @@ fn remove_torn_end(journal: &Scanned, has_mark: bool) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Whether any byte from `offset` on is not zero. A new journal is filled with zeros.
-fn has_data_after(mut file: &File, offset: u64) -> io::Result<bool> {
-    file.seek(SeekFrom::Start(offset))?;
+/// Whether any byte from `offset` on is not zero. A new journal is a hole of 64 MiB, which is skipped: reading it would
+/// take more processor time than the rest of a start.
+fn has_data_after(mut file: &File, mut offset: u64) -> io::Result<bool> {
     let (zeros, mut piece) = (vec![0; READ_BYTES], vec![0; READ_BYTES]);
     loop {
+        offset = match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(offset)) {
+            Ok(data) => data,
+            Err(rustix::io::Errno::NXIO) => return Ok(false),
+            // Not every file system can find holes.
+            Err(_) => file.seek(SeekFrom::Start(offset))?,
+        };
         match file.read(&mut piece)? {
             0 => return Ok(false),
             len if piece[..len] != zeros[..len] => return Ok(true),
-            _ => {}
+            len => offset += len as u64,
         }
     }
 }
@@ -189,4 +195,26 @@ fn may_be_torn(mut file: &File, whole: Whole) -> io::Result<bool> {
     // Bytes in which no batch ends were never a complete write.
     let has_end = rest.windows(TRAILER.len()).any(|bytes| bytes == TRAILER);
     Ok(has_lost_sector || !has_end)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt as _;
+
+    use super::*;
+
+    #[test]
+    fn data_is_seen_behind_holes_and_written_zeros() {
+        const MIB: u64 = 1 << 20;
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(8 * MIB).unwrap();
+        let has_data = |offset| has_data_after(&file, offset).unwrap();
+        assert!(!has_data(0));
+        file.write_all_at(&vec![0; 3 * READ_BYTES], MIB).unwrap();
+        assert!(!has_data(0));
+        let at = 5 * MIB + 7;
+        file.write_all_at(&[1], at).unwrap();
+        assert!(has_data(0) && has_data(MIB + 1) && has_data(at));
+        assert!(!has_data(at + 1) && !has_data(8 * MIB));
+    }
 }
