@@ -50,6 +50,12 @@ fn messages_arrive_in_order_once_and_never_late() {
 }
 
 #[test]
+fn messages_that_still_wait_15_seconds_after_the_last_publish_end_within_their_limits() {
+    let world = World::new(1_798_364_566, ChannelTerms::default());
+    assert_eq!(world.run().err(), None);
+}
+
+#[test]
 fn same_seed_is_the_same_world() {
     let run = || World::new(7, ChannelTerms::default()).run();
     assert_eq!(run(), run());

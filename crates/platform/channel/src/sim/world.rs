@@ -12,6 +12,7 @@ use super::record::{Number, Record};
 use super::seeds::Counts;
 use crate::channel::{ChannelTerms, Lane};
 use crate::sender::Transmission;
+use crate::terms::Terms;
 use crate::wire::{Answer, Head};
 
 use faults::Disturbance;
@@ -21,8 +22,12 @@ use sender::SendingNode;
 const FAULTS_END: Micros = 20 * SECOND;
 /// From then on nothing new is sent.
 const SENDING_ENDS: Micros = 30 * SECOND;
-/// By then the end of each message is known.
-const END: Micros = 45 * SECOND;
+/// By then the end of each message is known: the last one has had all its time limits, on the slowest clock.
+const END: Micros = {
+    let terms = Terms::PUBLISHES;
+    let limit_ms = terms.queued_max_ms + terms.down_after_ms + terms.waits_ms;
+    SENDING_ENDS + limit_ms * MS * 100 / (100 - terms.drift_percent as u64)
+};
 
 #[derive(Debug)]
 enum Event {
