@@ -447,6 +447,7 @@ impl Engine for Disk {
     }
 
     fn reclaim(&self, room: u64) -> Result<(), StorageError> {
+        self.journal.close_removed();
         self.trickle.free_at_once();
         self.trickle
             .while_compacting(|| reclaim::reclaim(self, room))

@@ -76,6 +76,15 @@ impl JournalSync {
         Ok(())
     }
 
+    /// Closes the journal if the engine has removed it, which frees its space. The next sync would do that too, but
+    /// none may come while a full disk stops all writes.
+    pub(super) fn close_removed(&self) {
+        let is_removed =
+            |active: &mut Active| active.file.metadata().is_ok_and(|it| it.nlink() == 0);
+        let mut kept = self.active.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.take_if(is_removed);
+    }
+
     /// Whether no newer journal exists. Journals are removed oldest first, so if this one still has
     /// a name and a newer one exists, the next number exists.
     fn is_newest(&self, number: u64, file: &File) -> io::Result<bool> {

@@ -232,6 +232,21 @@ mod tests {
     }
 
     #[test]
+    fn a_journal_that_is_removed_after_the_last_sync_is_closed_if_space_is_short() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = Disk::open(folder.path(), &[ROWS], &FjallConfig::default()).unwrap();
+        // The engine keeps its own journal open, so a newer one stands in for it.
+        let journal = disk.path.join("1.jnl");
+        std::fs::write(&journal, "").unwrap();
+        disk.sync().unwrap();
+        // One handle syncs it, the other frees its space.
+        wait_until(|| handles(&journal) == 2);
+        std::fs::remove_file(&journal).unwrap();
+        disk.reclaim(0).unwrap();
+        wait_until(|| handles(&journal) == 0);
+    }
+
+    #[test]
     fn removed_files_are_freed_soon_without_any_writes() {
         let folder = tempfile::tempdir().unwrap();
         let disk = Disk::open(folder.path(), &[ROWS], &FjallConfig::default()).unwrap();
