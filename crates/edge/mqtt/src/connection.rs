@@ -56,6 +56,18 @@ pub(crate) enum Phase {
     Closing(Box<Closing>),
 }
 
+impl Phase {
+    /// Whether the connection has a session, is getting one, or has yet to give it back.
+    pub(crate) fn uses_session(&self) -> bool {
+        match self {
+            Self::Fresh(_) => false,
+            Self::Connecting(connecting) => connecting.is_accepted(),
+            Self::Serving(_) => true,
+            Self::Closing(closing) => closing.waits_for_services(),
+        }
+    }
+}
+
 /// Why the connection is not read: a set of [`Pause`]s. The shard reads while it is empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pauses(u16);

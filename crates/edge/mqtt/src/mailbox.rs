@@ -56,6 +56,8 @@ struct Mailbox {
     /// Shards whose publishers wait for room, as a bit set.
     waiting: AtomicU64,
     connections: AtomicUsize,
+    /// At the end of a drain, the number of connections that use a session. Otherwise `usize::MAX`.
+    clients_left: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -83,6 +85,7 @@ impl Mailboxes {
                 by_tenant: Box::new(std::array::from_fn(|_| Load::default())),
                 waiting: AtomicU64::new(0),
                 connections: AtomicUsize::new(0),
+                clients_left: AtomicUsize::new(usize::MAX),
             })
             .collect();
         Arc::new(Self {
@@ -103,6 +106,21 @@ impl Mailboxes {
             .iter()
             .map(|mailbox| mailbox.connections.load(Ordering::Relaxed))
             .sum()
+    }
+
+    /// Number of connections that a drain waits for. At its end, those without a session do not count: refused clients
+    /// may keep coming back.
+    pub fn clients_to_drain(&self) -> usize {
+        let of = |mailbox: &Mailbox| {
+            let connections = mailbox.connections.load(Ordering::Relaxed);
+            connections.min(mailbox.clients_left.load(Ordering::Relaxed))
+        };
+        self.boxes.iter().map(of).sum()
+    }
+
+    pub(crate) fn set_clients_left(&self, shard: u16, left: Option<usize>) {
+        let clients_left = &self.boxes[usize::from(shard)].clients_left;
+        clients_left.store(left.unwrap_or(usize::MAX), Ordering::Relaxed);
     }
 
     /// The shard with the fewest connections.

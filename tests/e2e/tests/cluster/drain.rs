@@ -97,6 +97,31 @@ fn a_drained_node_sends_its_clients_to_the_others() {
 }
 
 #[test]
+fn connections_without_a_session_do_not_delay_a_drain() {
+    let broker = cluster();
+    let (tcp, api) = (broker.tcp_of(0), broker.api().to_string());
+    let mut moved = Client::connect(tcp, &Connect::v3("moved"));
+    let draining = thread::spawn(move || {
+        run_cli(&["cluster", "drain", "--api", &api, "--timeout", "30s"], "")
+    });
+    let mut open = vec![Client::dial(tcp, Version::V5)];
+    moved.expect_closed();
+    while !draining.is_finished() {
+        let mut refused = Client::dial(tcp, Version::V5);
+        assert_eq!(refused.greet(&Connect::v5("stubborn")), 0x9C);
+        open.push(refused);
+        thread::sleep(Duration::from_millis(200));
+    }
+    let drained = draining.join().expect("the command has run");
+    assert_eq!(
+        drained.code,
+        0,
+        "{drained:?} with {} connections",
+        open.len()
+    );
+}
+
+#[test]
 fn a_node_without_others_is_not_drained() {
     let broker = Broker::builder().nodes(1).start();
     let (code, told) = command(&broker, "drain");

@@ -210,6 +210,12 @@ pub(crate) struct Closing {
     has_said_all: bool,
 }
 
+impl Closing {
+    pub(super) fn waits_for_services(&self) -> bool {
+        self.release.is_some() || self.is_attaching || self.leaving.is_some()
+    }
+}
+
 impl Shard {
     pub(super) fn handle_disconnect(
         &mut self,
@@ -434,9 +440,7 @@ impl Shard {
         let Phase::Closing(closing) = &connection.phase else {
             return;
         };
-        let is_busy =
-            closing.release.is_some() || closing.is_attaching || closing.leaving.is_some();
-        if is_busy || connection.transport.is_some() {
+        if closing.waits_for_services() || connection.transport.is_some() {
             return;
         }
         let listener = usize::from(connection.listener);

@@ -60,6 +60,10 @@ pub(crate) struct Connecting {
 }
 
 impl Connecting {
+    pub(super) fn is_accepted(&self) -> bool {
+        self.accepted.is_some()
+    }
+
     pub(super) fn client_packet_max(&self) -> u32 {
         let asked = self.connect.properties.maximum_packet_size;
         asked

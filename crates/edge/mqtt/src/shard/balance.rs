@@ -34,6 +34,7 @@ impl Shard {
     pub(super) fn follow_drain(&mut self) {
         let Some(per_second) = self.edge.services.drain.clients_per_second() else {
             self.moving_out = None;
+            self.edge.mailboxes.set_clients_left(self.id, None);
             return;
         };
         let now_ms = self.now_ms;
@@ -58,6 +59,14 @@ impl Shard {
             due -= 1;
         }
         self.moving_out = Some(moving);
+        // Only when no client was left to disconnect, because counting visits all connections.
+        let left = (due > 0).then(|| {
+            let connections = self.connections.iter();
+            connections
+                .filter(|(_, it)| it.phase.uses_session())
+                .count()
+        });
+        self.edge.mailboxes.set_clients_left(self.id, left);
     }
 
     fn other_server(&mut self, seat: Seat) -> Redirect {

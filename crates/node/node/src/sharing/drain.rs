@@ -176,7 +176,7 @@ impl Drains for Drainer {
     }
 
     fn clients(&self) -> usize {
-        self.mailboxes.connections()
+        self.mailboxes.clients_to_drain()
     }
 }
 
