@@ -3,12 +3,16 @@
 use std::collections::HashMap;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// Longest packet or part of a stream that is passed on at once, in bytes.
 const PIECE_BYTES: usize = 64 << 10;
+
+/// Number of queues so far, which is the seed for the delays of the next one.
+static QUEUES: AtomicU64 = AtomicU64::new(0);
 
 /// Passes TCP connections and UDP packets from `from` to `to` and back, until the test process ends. Each piece is
 /// delayed by a random time up to `delay_max`; pieces of a connection keep their order.
@@ -34,9 +38,10 @@ fn delayed(
 ) -> Sender<Vec<u8>> {
     let (sender, receiver): (Sender<Vec<u8>>, Receiver<_>) = channel();
     let (timed, due) = channel();
+    let mut random = fastrand::Rng::with_seed(QUEUES.fetch_add(1, Ordering::Relaxed));
     thread::spawn(move || {
         for piece in receiver {
-            let delay = delay_max.mul_f64(fastrand::f64());
+            let delay = delay_max.mul_f64(random.f64());
             if timed.send((Instant::now() + delay, piece)).is_err() {
                 return;
             }

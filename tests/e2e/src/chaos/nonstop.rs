@@ -89,12 +89,13 @@ pub fn run(plan: &Plan) -> Report {
     let nodes = Nodes::new(plan.nodes);
     nodes.serve(&broker);
     let mut report = Report::default();
+    let mut seeds = Rng::with_seed(plan.seed);
     [report.publishes, report.subscribes, report.deliveries, _] = thread::scope(|scope| {
         let clients = [
-            spawn(scope, &nodes, &mut publishers),
-            spawn(scope, &nodes, &mut changers),
-            spawn(scope, &nodes, &mut subscribers),
-            spawn(scope, &nodes, &mut group.members),
+            spawn(scope, &nodes, &mut publishers, &mut seeds),
+            spawn(scope, &nodes, &mut changers, &mut seeds),
+            spawn(scope, &nodes, &mut subscribers, &mut seeds),
+            spawn(scope, &nodes, &mut group.members, &mut seeds),
         ];
         let faults = scope.spawn(|| fail(plan, &mut broker, &nodes)).join();
         nodes.is_over.store(true, Ordering::Relaxed);
@@ -128,14 +129,21 @@ pub fn run(plan: &Plan) -> Report {
     report
 }
 
-/// Starts a thread for each client.
+/// Starts a thread for each client, with its own seed for random choices.
 fn spawn<'scope>(
     scope: &'scope thread::Scope<'scope, '_>,
     nodes: &'scope Nodes,
     clients: &'scope mut [impl Role + Send],
+    seeds: &mut Rng,
 ) -> Vec<thread::ScopedJoinHandle<'scope, Seen>> {
     let clients = clients.iter_mut().enumerate();
-    let spawn = |(number, role)| scope.spawn(move || roam(nodes, number, role));
+    let spawn = |(number, role)| {
+        let seed = seeds.u64(..);
+        scope.spawn(move || {
+            fastrand::seed(seed);
+            roam(nodes, number, role)
+        })
+    };
     clients.map(spawn).collect()
 }
 

@@ -79,9 +79,10 @@ fn nodes_form_one_cluster_in_any_order_and_find_each_other_again() {
     ]
     .map(|order| (order.to_vec(), Duration::ZERO))
     .to_vec();
+    let mut random = fastrand::Rng::with_seed(5);
     orders.extend((0..10).map(|_| {
         let mut order: Vec<usize> = (0..5).collect();
-        fastrand::shuffle(&mut order);
+        random.shuffle(&mut order);
         (order, Duration::ZERO)
     }));
     for late in [4, 5, 14, 15] {

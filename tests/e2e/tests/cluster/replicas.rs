@@ -195,14 +195,14 @@ fn load(address: SocketAddr, name: usize, is_over: &AtomicBool) -> usize {
         address,
         &Connect::persistent(Version::V5, format!("load {name}")),
     );
-    let mut round = 0;
+    let (mut round, mut random) = (0, fastrand::Rng::with_seed(0));
     while !is_over.load(Ordering::Relaxed) {
         round += 1;
         // The number of topics keeps growing, and so does that of ranges.
         let topic = format!(
             "load/{name}/{}/{}",
             round % 50,
-            fastrand::usize(..=round / 400)
+            random.usize(..=round / 400)
         );
         client.publish(
             &Publish::new(topic, "x".repeat(200))
@@ -341,10 +341,11 @@ fn a_check_reads_all_rows_and_hardly_delays_publishes() {
     let broker = Broker::builder().nodes(3).start();
     wait_for_voters(&broker);
     let mut client = Client::connect(broker.tcp_of(0), &Connect::v5("filler"));
+    let mut random = fastrand::Rng::with_seed(0);
     for batch in 0..bytes / ROW_BYTES / 64 {
         for number in 0..64 {
             let mut payload = vec![0; ROW_BYTES as usize];
-            fastrand::fill(&mut payload);
+            random.fill(&mut payload);
             client.send_publish(
                 &Publish::new(format!("fill/{batch}/{number}"), payload)
                     .qos(1)
