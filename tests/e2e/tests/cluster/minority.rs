@@ -8,7 +8,7 @@ use bifrust_e2e::wire::{self, AckKind};
 use bifrust_e2e::{Broker, Client, Connect, Filter, Packet, Publish, Received, Version};
 
 /// Time within which a node that is cut off closes its clients. Busy machines get more than the 4 s of the shortened waits.
-const CLOSES_WITHIN: Duration = Duration::from_secs(20);
+const CLOSES_WITHIN: Duration = Duration::from_secs(16);
 
 /// What a client gets before its connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -34,12 +34,6 @@ fn plan(loss: Loss) -> Plan {
     }
 }
 
-fn kept(plan: &Plan) -> Report {
-    let report = run(plan);
-    check(plan, &report);
-    report
-}
-
 fn check(plan: &Plan, report: &Report) {
     println!("{:?}, seed {}: {report}", plan.loss, plan.seed);
     assert!(report.violations.is_empty(), "seed {}: {report}", plan.seed);
@@ -73,18 +67,15 @@ fn a_killed_node_has_the_unacknowledged_messages_of_a_connected_client_alone_and
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_by_kill_9() {
-    kept(&plan(Loss::Process));
-}
-
-#[test]
 fn what_a_kill_left_in_doubt_of_subscriptions_stays_as_it_is_found() {
     let mut in_doubt = 0;
     for loss in [Loss::Process, Loss::Unsynced] {
-        let report = kept(&Plan {
+        let plan = Plan {
             in_doubt: InDoubt::Observed,
             ..plan(loss)
-        });
+        };
+        let report = run(&plan);
+        check(&plan, &report);
         in_doubt += report.in_doubt;
     }
     assert!(
@@ -152,16 +143,26 @@ fn start_with_full_queues() {
 mod timed {
     use super::*;
 
-    #[test]
-    fn nothing_acknowledged_is_lost_with_the_unsynced_writes() {
+    fn kept(plan: &Plan) -> Report {
         let report = unless_paused(Duration::from_secs(2), || {
-            let report = run(&plan(Loss::Unsynced));
+            let report = run(plan);
             // Broken guarantees count even if the machine was slow.
             let is_fast = report.slowest_restart < RESTART_MAX;
             assert!(is_fast || !report.violations.is_empty(), "{report}");
             report
         });
-        check(&plan(Loss::Unsynced), &report);
+        check(plan, &report);
+        report
+    }
+
+    #[test]
+    fn nothing_acknowledged_is_lost_by_kill_9() {
+        kept(&plan(Loss::Process));
+    }
+
+    #[test]
+    fn nothing_acknowledged_is_lost_with_the_unsynced_writes() {
+        let report = kept(&plan(Loss::Unsynced));
         assert!(
             report.discarded > 0,
             "nothing was unsynced: the test proves nothing: {report}"
