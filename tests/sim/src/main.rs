@@ -20,7 +20,7 @@ enum Command {
     #[command(flatten)]
     Seeds(Seeds),
     /// Runs seeds with each bug that is planted on purpose, until it is found. Needs a build with
-    /// `RUSTFLAGS="--cfg planted_bugs"`.
+    /// the feature `planted-faults`.
     Planted {
         /// How long each may take to be found.
         #[arg(long, default_value_t = 600)]
