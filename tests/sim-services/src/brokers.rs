@@ -237,6 +237,7 @@ impl Guest for Brokers {
             self.schedule_restarts(world);
             self.meet_tenants(world, 0);
             self.intrude(world);
+            self.look_at_stored(world);
             for client in 0..CLIENTS {
                 let first = Duration::from_millis(1_500 + 20 * u64::from(client));
                 self.after(world, first, By::Client, move |brokers, world| {

@@ -14,6 +14,7 @@ use crate::packet::{
 use crate::record::End;
 
 mod connect;
+pub(crate) mod stored;
 mod take;
 
 /// How long a client waits for an answer before it tries another node.
@@ -52,6 +53,7 @@ pub(crate) struct Client {
     received: BTreeSet<u16>,
     /// The SUBSCRIBE or UNSUBSCRIBE without an answer.
     request: Option<Request>,
+    absence: stored::Absence,
 }
 
 #[derive(Clone, Copy)]
@@ -102,6 +104,7 @@ impl Client {
             open: VecDeque::new(),
             received: BTreeSet::new(),
             request: None,
+            absence: stored::Absence::default(),
         }
     }
 
@@ -157,7 +160,9 @@ impl Brokers {
         });
         let found = &self.clients[usize::from(client)];
         let Some(link) = found.link else {
-            self.connect(world, client);
+            if now >= found.absence.until {
+                self.connect(world, client);
+            }
             return Ok(());
         };
         if !world.is_running(link.running) {
@@ -253,7 +258,9 @@ impl Brokers {
             wants_retained: retained == Some(true),
             since: world.now(),
         };
-        self.clients[usize::from(client)].request = Some(request);
+        let found = &mut self.clients[usize::from(client)];
+        found.request = Some(request);
+        found.absence.is_overtaken = true;
         match retained {
             Some(wants_retained) => self.record.subscribing(client, filter, wants_retained),
             None => self.record.unsubscribing(client, filter),

@@ -7,6 +7,7 @@ use bifrust_mqtt_codec::ReasonCode;
 use bifrust_sim_kv::{Broken, World};
 
 use crate::brokers::{Brokers, By, PERSISTENT};
+use crate::client::stored::may_be_ended;
 use crate::packet::{Connect, ToClient, User};
 
 /// Time between two attempts.
@@ -34,6 +35,7 @@ impl Brokers {
             will: None,
         };
         if self.clients[usize::from(client)].has_session
+            && !may_be_ended(self.seed, client)
             && let Some(running) = self.any_process(world)
         {
             self.open(world, running, client, connect);

@@ -51,6 +51,11 @@ pub(crate) fn retains_status(client: u8) -> bool {
     client.is_multiple_of(2)
 }
 
+/// Whether a client subscribes to a topic with QoS 2, and not with QoS 1.
+pub(crate) fn has_qos_2(client: u8, topic: u8) -> bool {
+    !(client + topic).is_multiple_of(2)
+}
+
 /// What a client subscribes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Filter {

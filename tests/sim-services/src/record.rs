@@ -16,6 +16,7 @@
 //! | a session has one connection | without faults, the older connection is closed before the newer one gets CONNACK (C4) |
 //! | the newest connection keeps the session | a CONNECT that had its claim long before does not take the session back (C4) |
 //! | sessions belong to their users | another user never gets a stored session, whatever fails meanwhile (C4, C8) |
+//! | operators change only sessions without a connection | a change of a stored session fails if its client has returned since the operator read the session (C4) |
 //! | only what is permitted happens | a wrong password never gets in, and a publish is neither acknowledged nor delivered if its permission is refused, fails or never comes (C8) |
 //! | refusals are reported | each reason code that refuses a CONNECT or a PUBLISH, or ends a connection, has an event (C7) |
 //! | a tenant has one number | all nodes give a tenant the same number, and no other tenant has it |
@@ -41,6 +42,7 @@ use crate::packet::{Filter, Publish, Published, STATUS};
 mod groups;
 mod reports;
 mod retained;
+mod stored;
 mod takeovers;
 mod transient;
 mod wills;
@@ -57,7 +59,7 @@ pub(crate) struct Record {
     claims: takeovers::Claims,
     /// First deliveries by subscriber, number of its ended sessions, publisher, subscription and QoS.
     orders: BTreeMap<(u8, u32, u8, Filter, Qos), Vec<Published>>,
-    /// Number of transient sessions of a client that have ended.
+    /// Number of sessions of a client that have ended, or may have.
     ended_sessions: BTreeMap<u8, u32>,
     changes: Vec<groups::Change>,
     retained: retained::Known,

@@ -32,6 +32,14 @@ pub struct Tally {
     pub tenants: u64,
     /// Connections that were refused because their session belongs to another user.
     pub strangers: u64,
+    /// Subscriptions that an operator has added to stored sessions.
+    pub added_subscriptions: u64,
+    /// Subscriptions that an operator has removed from them.
+    pub removed_subscriptions: u64,
+    /// Stored sessions that an operator has ended.
+    pub ended_sessions: u64,
+    /// Such changes that were refused because the client had returned.
+    pub late_changes: u64,
     /// Terms that had a leader, beyond the first of each range.
     pub leader_changes: u64,
     /// Ranges that split off from others.
@@ -88,6 +96,10 @@ impl Histogram {
         self.all.wills += seen.wills;
         self.all.tenants += seen.tenants;
         self.all.strangers += seen.strangers;
+        self.all.added_subscriptions += seen.added_subscriptions;
+        self.all.removed_subscriptions += seen.removed_subscriptions;
+        self.all.ended_sessions += seen.ended_sessions;
+        self.all.late_changes += seen.late_changes;
         self.all.crashes += seen.crashes;
         self.with_leader_change += u64::from(seen.leader_changes > 0);
         self.with_split += u64::from(seen.splits > 0);
@@ -113,9 +125,9 @@ impl Seen for Histogram {
         self.has_all() && self.idle * 20 <= self.seeds
     }
 
-    /// A short run has few seeds, so two idle ones may meet by chance.
+    /// A short run has few seeds, so two more idle ones may meet by chance.
     fn is_telling_if_fresh(&self) -> bool {
-        self.has_all() && self.idle * 4 <= self.seeds
+        self.has_all() && self.idle.saturating_sub(2) * 20 <= self.seeds
     }
 }
 
@@ -128,6 +140,7 @@ impl fmt::Display for Histogram {
             "per seed: {} acknowledged messages, {} deliveries ({} retained, {} of groups, {} with QoS 0), {} refused publishes, {} connections, {} wills ({} deliveries in order), {} crashes\n\
              {} messages per seed that ordered groups had to give to the same member as the one before\n\
              {} new tenants and {} refused connections of another user per seed\n\
+             operators added {} and removed {} subscriptions of stored sessions, ended {}, and came too late {} times in all\n\
              {} of {} seeds had too few messages, {} a change of leaders, {} a split",
             each(self.all.messages),
             each(self.all.deliveries),
@@ -142,6 +155,10 @@ impl fmt::Display for Histogram {
             each(self.all.steady),
             each(self.all.tenants),
             each(self.all.strangers),
+            self.all.added_subscriptions,
+            self.all.removed_subscriptions,
+            self.all.ended_sessions,
+            self.all.late_changes,
             self.idle,
             self.seeds,
             self.with_leader_change,

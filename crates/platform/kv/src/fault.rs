@@ -128,6 +128,8 @@ pub enum Fault {
     AcknowledgedBeforeStored,
     /// A shard routes a client's publishes although the will of its earlier connection is not sent yet.
     EarlierWillIgnored,
+    /// An operator changes or ends a stored session although its client has returned.
+    StoredChangesUnfenced,
 }
 
 impl Fault {
@@ -169,7 +171,7 @@ impl Fault {
     ];
 
     /// Those of services on several nodes, which the simulation of ranges cannot notice.
-    pub const OF_SERVICES: [Self; 24] = [
+    pub const OF_SERVICES: [Self; 25] = [
         Self::SubackUnannounced,
         Self::LeasesForgotten,
         Self::LeasesNeverEnd,
@@ -194,6 +196,7 @@ impl Fault {
         Self::RostersUnstored,
         Self::AcknowledgedBeforeStored,
         Self::EarlierWillIgnored,
+        Self::StoredChangesUnfenced,
     ];
 
     /// Those that only senders of [streams](crate::stream) notice.

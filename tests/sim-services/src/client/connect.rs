@@ -96,6 +96,7 @@ impl Brokers {
             return Err(("sessions stay", what));
         }
         found.has_session = !is_transient(client);
+        found.absence.accepted_since = link.since;
         if is_settled(world, link.since)
             && let Some(older) = self.connections.served_before(client, link.number)
         {
@@ -196,6 +197,7 @@ impl Brokers {
         }
         (self.record).disconnected(client, link.number, end, world.now());
         self.close(world, link.number, delay);
+        self.stay_away(world, client);
         Ok(())
     }
 

@@ -110,10 +110,10 @@ fn publish_packet(publish: Publish) -> Packet {
 
 fn subscribe_packet(client: u8, filter: Filter, wants_retained: bool) -> Packet {
     let options = SubscriptionOptions {
-        qos: if (client + filter.topic()).is_multiple_of(2) {
-            Qos::AtLeastOnce
-        } else {
+        qos: if super::has_qos_2(client, filter.topic()) {
             Qos::ExactlyOnce
+        } else {
+            Qos::AtLeastOnce
         },
         retain_handling: if wants_retained {
             RetainHandling::SendAtSubscribe

@@ -61,7 +61,7 @@ impl Known {
         of_client.for_each(|(_, wish)| wish.is_resumed = true);
     }
 
-    /// A transient session has ended.
+    /// A session has ended, or may have.
     pub(super) fn end_session(&mut self, client: u8) {
         self.wishes
             .retain(|(subscriber, _), _| *subscriber != client);

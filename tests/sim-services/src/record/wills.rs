@@ -41,6 +41,8 @@ struct Connection {
     since: Duration,
     /// The delay of its will, if it has one.
     will: Option<Duration>,
+    /// Whether an operator may have ended the session, and with it the delay of the will.
+    is_delay_over: bool,
     /// When CONNACK arrived. Without it, the client cannot tell what became of its CONNECT.
     accepted: Option<Duration>,
     ended: Option<(Duration, End)>,
@@ -69,6 +71,15 @@ impl Known {
         all.map(|((_, number), connection)| (*number, connection))
     }
 
+    /// An operator ends the session of a client. The last connection that had it is the last one with CONNACK, or one
+    /// without, whose will has no objection anyway.
+    pub(super) fn end_delays(&mut self, client: u8) {
+        let all = self.connections.range_mut((client, 0)..=(client, u32::MAX));
+        if let Some((_, last)) = all.rev().find(|(_, it)| it.accepted.is_some()) {
+            last.is_delay_over = true;
+        }
+    }
+
     /// Why a will must not be sent now.
     fn objection(&self, will: Published, now: Duration) -> Option<String> {
         let connection = self.accepted(will)?;
@@ -83,7 +94,7 @@ impl Known {
             .filter_map(|(_, it)| it.accepted)
             .next()
             .unwrap_or(now);
-        (back + CLOCKS_DIFFER < earliest).then(|| {
+        (back + CLOCKS_DIFFER < earliest && !connection.is_delay_over).then(|| {
             format!("its delay lasts until {earliest:.3?}, and counts only until {back:.3?}")
         })
     }
@@ -102,6 +113,7 @@ impl Record {
             running,
             since: now,
             will,
+            is_delay_over: false,
             accepted: None,
             ended: None,
         };

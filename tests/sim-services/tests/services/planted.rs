@@ -44,6 +44,11 @@ fn refused_connects_that_are_sent_again_are_found() {
 }
 
 #[test]
+fn changes_of_operators_after_the_return_of_the_client_are_found() {
+    assert!(is_found(Fault::StoredChangesUnfenced));
+}
+
+#[test]
 fn forgotten_keys_of_qos_2_messages_are_found() {
     assert!(is_found(Fault::KeysForgotten));
 }

@@ -30,7 +30,7 @@ fn a_seed_gives_the_same_bytes_in_another_process() {
     assert_eq!(printed.lines().last(), Some(&*expected));
 }
 
-/// With the next test, these have each kind of rare case.
+/// With the next two tests, these have each kind of rare case.
 #[test]
 fn the_seeds_0_to_7_find_nothing() {
     find_nothing(0..8);
@@ -39,4 +39,16 @@ fn the_seeds_0_to_7_find_nothing() {
 #[test]
 fn the_seeds_8_to_15_find_nothing() {
     find_nothing(8..16);
+}
+
+#[test]
+fn a_seed_in_which_an_operator_changes_stored_sessions_finds_nothing() {
+    let seen = passed(19);
+    let changes = [
+        seen.added_subscriptions,
+        seen.removed_subscriptions,
+        seen.ended_sessions,
+        seen.late_changes,
+    ];
+    assert!(!changes.contains(&0), "{seen:?}");
 }

@@ -124,7 +124,8 @@ impl Heads {
         epoch: u64,
     ) -> Option<&mut Head> {
         let head = self.get(rows, session)?;
-        (head.meta.epoch == epoch && head.meta.owner.is_none()).then_some(head)
+        let has_left = head.meta.epoch == epoch && head.meta.owner.is_none();
+        (has_left || planted(Fault::StoredChangesUnfenced)).then_some(head)
     }
 
     /// Like [`Self::find`], for an owned key.
