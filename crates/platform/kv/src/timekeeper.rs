@@ -53,6 +53,9 @@ struct LastRun {
     uncounted_before_ms: u64,
     #[prost(uint64, tag = "4")]
     uncounted_ms: u64,
+    /// Whether the node stopped at this moment. If not, it may have run until the next write was due.
+    #[prost(bool, tag = "5")]
+    is_last_moment: bool,
 }
 
 /// Keeps the row up to date. To be stopped before the store is.
@@ -87,7 +90,11 @@ impl Timekeeper {
                         return; // The store has failed and has said so.
                     }
                 }
-                let _ = write(&store, keeper.now()); // As above.
+                let last = LastRun {
+                    is_last_moment: true,
+                    ..keeper.now()
+                };
+                let _ = write(&store, last); // As above.
             })?;
         Ok(Self { end, thread })
     }
@@ -120,6 +127,7 @@ pub(crate) fn go_on_from(store: &Store, backup: &Header) -> Result<(), StorageEr
     let run = LastRun {
         node_ms: if node_ms == 0 { wall_ms } else { node_ms },
         wall_ms,
+        is_last_moment: true,
         ..LastRun::default()
     };
     write(store, run)
@@ -141,6 +149,19 @@ impl LastRun {
             wall_ms,
             ..Self::default()
         })
+    }
+
+    /// The latest moment at which the node can have run. No stamp that it stored is later.
+    fn latest(self) -> Self {
+        if self.is_last_moment {
+            return self;
+        }
+        let unwritten_ms = WRITE_EVERY_MS + LOOK_EVERY.as_secs() * 1_000;
+        Self {
+            node_ms: self.node_ms + unwritten_ms,
+            wall_ms: self.wall_ms + unwritten_ms,
+            ..self
+        }
     }
 
     /// How long the node was off, by the wall clock. If that has been set for the first time since the node last ran,
@@ -171,7 +192,7 @@ impl Keeper {
             ms: last.uncounted_ms,
         });
         if is_doubtful {
-            clock.set(last.node_ms);
+            clock.set(last.latest().node_ms);
             tracing::warn!(
                 "the system clock is {} days later than when this broker last ran, and the system does not report \
                  it as synchronised, so it may be wrong. These days do not count towards the expiry of sessions and \
@@ -184,7 +205,7 @@ impl Keeper {
         let mut keeper = Self {
             clock,
             written: last,
-            doubt: is_doubtful.then_some(last),
+            doubt: is_doubtful.then_some(last.latest()),
         };
         keeper.written = keeper.now();
         keeper
@@ -197,6 +218,7 @@ impl Keeper {
             wall_ms: self.clock.wall_ms(),
             uncounted_before_ms: uncounted.before_ms,
             uncounted_ms: uncounted.ms,
+            is_last_moment: false,
         }
     }
 

@@ -12,6 +12,7 @@ fn last_run_at(ms: u64) -> LastRun {
     LastRun {
         node_ms: ms,
         wall_ms: ms,
+        is_last_moment: true,
         ..LastRun::default()
     }
 }
@@ -112,6 +113,17 @@ fn a_clock_corrected_while_the_node_ran_does_not_age_anything_at_the_next_start(
         let second = Start::after(last, corrected_ms + 7_000, true);
         assert_eq!(second.clock.now_ms(), LAST_MS + 7_000);
     }
+}
+
+#[test]
+fn a_late_start_after_a_kill_goes_on_after_every_stamp_of_the_killed_node() {
+    let mut killed = Start::at(LAST_MS, false);
+    killed.clocks.pass(WRITE_EVERY_MS - 1);
+    assert!(killed.keeper.look().is_none());
+    killed.clocks.pass(1_000);
+    let stored = killed.clock.stamp();
+    let late = Start::after(killed.keeper.written, LAST_MS + 2 * DAY_MS, false);
+    assert!(late.clock.stamp() > stored);
 }
 
 #[test]
