@@ -446,6 +446,7 @@ fn open_shared(
         leads_for: sharing::leads_for(),
         placement: (config.cluster.as_ref())
             .map_or_else(Placement::default, |cluster| cluster.placement.clone()),
+        has_stored_replicas: has_ranges,
     };
     let (store, kv) = (store.clone(), kv_config(config, &node.weights));
     let ranges = bifrust_kv::Node::open_shared(store, kv, clock.clone(), others);

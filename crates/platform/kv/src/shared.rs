@@ -47,6 +47,8 @@ pub struct OtherNodes {
     pub rules: Rules,
     /// The ranges that this node should store.
     pub placement: Placement,
+    /// Whether this node starts with replicas in its store.
+    pub has_stored_replicas: bool,
     /// Time after which this node hands over each range that it leads, if tests want that.
     pub leads_for: Option<Duration>,
 }
@@ -147,6 +149,7 @@ impl Node {
             .replacing(replaces.subscribe())
             .drained_while(is_draining.clone())
             .starting_while(is_starting.subscribe())
+            .opening(others.has_stored_replicas)
             .storing(placement.subscribe());
         let balancer = others.runtime.spawn(balancer.run(Arc::new(book)));
         if let Some(every) = others.leads_for {

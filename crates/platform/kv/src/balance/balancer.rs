@@ -43,6 +43,8 @@ pub struct Balancer {
     driver: Driver,
     is_draining: Arc<AtomicBool>,
     is_starting: watch::Receiver<bool>,
+    /// Whether the node has stored replicas, and has opened none of them yet.
+    is_opening: bool,
     placement: watch::Receiver<Placement>,
     replaces: watch::Receiver<BTreeSet<NodeId>>,
     published: Option<Load>,
@@ -58,6 +60,7 @@ impl Balancer {
             driver,
             is_draining: Arc::default(),
             is_starting: watch::channel(false).1,
+            is_opening: false,
             placement: watch::channel(Placement::All).1,
             replaces: watch::channel(BTreeSet::new()).1,
             published: None,
@@ -76,6 +79,14 @@ impl Balancer {
     #[must_use]
     pub fn starting_while(mut self, is_starting: watch::Receiver<bool>) -> Self {
         self.is_starting = is_starting;
+        self
+    }
+
+    /// A node with stored replicas publishes no load until it has opened one. A load without replicas would tell other
+    /// nodes that it has no data.
+    #[must_use]
+    pub fn opening(mut self, has_stored_replicas: bool) -> Self {
+        self.is_opening = has_stored_replicas;
         self
     }
 
@@ -125,7 +136,10 @@ impl Balancer {
                 ..Load::new(&ranges, &seen, self.is_draining.load(Ordering::Relaxed))
             };
             let own = own.replacing(&self.replaces.borrow());
-            self.publish_load(&own).await;
+            self.is_opening &= is_starting && ranges.is_empty();
+            if !self.is_opening {
+                self.publish_load(&own).await;
+            }
             self.history.evicted = evicted(&self.cluster).await;
             let now = Instant::now();
             let nodes = self.history.update(now, (self.node, own), &seen, &ranges);
