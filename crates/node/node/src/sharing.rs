@@ -10,6 +10,7 @@
 mod absent;
 mod catch_up;
 mod checks;
+mod choice;
 mod data;
 mod drain;
 mod figures;
@@ -48,7 +49,8 @@ use tokio::time::MissedTickBehavior;
 use crate::cluster::{Ended, WhenEnded};
 
 pub(crate) use checks::Checks;
-pub(crate) use data::{Data, SERVICES, keep_own_data, wait_for_cluster, wait_for_ranges};
+pub(crate) use choice::keep_own_data;
+pub(crate) use data::{Data, SERVICES, wait_for_cluster, wait_for_ranges};
 pub(crate) use drain::{Drainer, Offer};
 pub(crate) use leaders::watch_leaders;
 use messages::MEMBERS_WANTED;

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::broker::{Builder, Output, START_WITHIN};
-use bifrust_e2e::nodes::{begin, config, free_address, restart_all, status, wait_formed};
+use bifrust_e2e::nodes::{begin, config, free_address, restart_all, status, wait_for, wait_formed};
 use bifrust_e2e::{Broker, Client, Connect, Publish, Version};
 use tempfile::TempDir;
 
@@ -131,6 +131,13 @@ fn nodes_of_a_cluster_of_0_1_0_keep_their_own_data_until_one_is_chosen() {
     };
     let chosen = share(&nodes[1]);
     assert_eq!(chosen.code, 0, "{}", chosen.stderr);
+    let mut empty = begin(config(free_address(), &addresses[..1], Some(3), KEY) + sessions);
+    wait_for(&empty, START_WITHIN, "the chosen node", |status| {
+        (status["waiting"].as_str()).is_some_and(|it| it.ends_with("its data; start it again"))
+    });
+    let again = share(&nodes[1]);
+    assert!(again.stderr.contains("chosen already"), "{again:?}");
+    empty.terminate();
     nodes[1].terminate();
     restart_all(&mut nodes[1..2]);
     wait_formed(&nodes.iter().collect::<Vec<_>>());

@@ -10,6 +10,7 @@ use bifrust_kv::{Hosted, OpenError};
 use bifrust_model::NodeId;
 use bifrust_storage::{Id, Store};
 
+use super::choice::chosen;
 use crate::cluster::knows_others;
 use crate::start::service_keyspaces;
 
@@ -62,38 +63,6 @@ impl Data {
     }
 }
 
-/// Lets an operator choose this node, which has data of its own, as the one whose data all others shall have.
-pub(crate) fn keep_own_data(cluster: &Cluster, store: &Store, operators: &ClusterSlot) {
-    tracing::warn!(
-        "this node serves data of its own, like a node without a cluster; `bifrust cluster share` makes it share \
-         its data"
-    );
-    let (cluster, store) = (cluster.clone(), store.clone());
-    operators.set_share(move || {
-        let hosted = Hosted::of(&cluster.landscape().load());
-        let by = hosted.holder();
-        if let (None, Some(other)) = (by, hosted.perhaps_by) {
-            return Err(format!(
-                "node {other} has just started, and may share its data; try again in a few seconds"
-            ));
-        }
-        if let Some(other) = by {
-            return Err(format!(
-                "node {other} shares its data already; to join it, back up this node, move its data folder away and \
-                 start it again"
-            ));
-        }
-        (store.share()).map_err(|error| format!("could not write to the data folder: {error}"))?;
-        // Keeps an operator from choosing a second node before this one is started again.
-        let cluster = cluster.clone();
-        tokio::spawn(async move {
-            let (key, row) = bifrust_kv::hosting_row()?;
-            cluster.put_row(key, row).await.ok()
-        });
-        Ok(())
-    });
-}
-
 /// Waits until this node belongs to a cluster.
 pub(crate) fn wait_for_cluster(cluster: &Cluster) {
     while cluster.landscape().topology().cluster.is_none() {
@@ -122,7 +91,10 @@ pub(crate) fn wait_for_ranges(
                     .to_owned(),
             );
         }
-        reason_to_wait(hosted, expect, is_creator)
+        let reason = reason_to_wait(hosted, expect, is_creator)?;
+        Some(chosen(cluster).map_or(reason, |node| {
+            format!("node {node} is chosen to share its data; start it again")
+        }))
     };
     while let Some(reason) = reason() {
         if said.elapsed() >= SAY_EVERY {
