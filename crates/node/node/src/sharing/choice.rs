@@ -51,7 +51,7 @@ pub(crate) fn keep_own_data(cluster: &Cluster, store: &Store, operators: &Cluste
 }
 
 fn reason_to_refuse(this: NodeId, chosen: Option<NodeId>, hosted: &Hosted) -> Option<String> {
-    match chosen.or(hosted.holder()) {
+    match chosen.or_else(|| hosted.holder()) {
         Some(node) if node == this => Some(
             "this node is chosen already, and shares its data from its next start on".to_owned(),
         ),
