@@ -389,6 +389,8 @@ pub(crate) async fn share_data(State(slot): State<ClusterSlot>) -> Result<Status
         "this node shares its data already",
     ))?;
     share().map_err(|why| Problem::new(StatusCode::CONFLICT, why))?;
+    // Gossip takes 100 ms a hop. The other nodes must know of the choice before the caller can ask one of them.
+    tokio::time::sleep(Duration::from_secs(1)).await;
     Ok(StatusCode::NO_CONTENT)
 }
 

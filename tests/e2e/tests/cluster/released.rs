@@ -131,6 +131,8 @@ fn nodes_of_a_cluster_of_0_1_0_keep_their_own_data_until_one_is_chosen() {
     };
     let chosen = share(&nodes[1]);
     assert_eq!(chosen.code, 0, "{}", chosen.stderr);
+    let second = share(&nodes[2]);
+    assert!(second.stderr.contains("to join it"), "{second:?}");
     let mut empty = begin(config(free_address(), &addresses[..1], Some(3), KEY) + sessions);
     wait_for(&empty, START_WITHIN, "the chosen node", |status| {
         (status["waiting"].as_str()).is_some_and(|it| it.ends_with("its data; start it again"))

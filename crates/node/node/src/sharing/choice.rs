@@ -10,7 +10,7 @@ use bytes::Bytes;
 /// The empty row that the chosen node has until its next start.
 const ROW: &str = "chosen";
 
-/// A topology row, because nodes pass those on at once. A row with load figures takes a second or more.
+/// A topology row, because nodes pass those on within 100 ms. A row with load figures takes a second or more.
 fn row_key() -> Option<RowKey> {
     let name = RowName::new(ROW).ok()?;
     let kind = RowKind::Topology;
