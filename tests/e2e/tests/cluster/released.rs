@@ -7,17 +7,22 @@ mod a8edb4e;
 use std::fs;
 use std::process::Command;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bifrust_e2e::broker::{Builder, Output, START_WITHIN};
-use bifrust_e2e::nodes::{begin, config, free_address, restart_all, status, wait_for, wait_formed};
+use bifrust_e2e::nodes::{config, free_address, restart_all, status, wait_for, wait_formed};
 use bifrust_e2e::{Broker, Client, Connect, Publish, Version};
+use bifrust_fault::WallClock;
 use tempfile::TempDir;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures");
 
 /// The key in the folders of the cluster.
 const KEY: &str = "8ex/1PLWOCgH6KFXgW7FLjj/1X8GURT7lhB1O9+m0bw=";
+
+/// 2026-12-21 06:00 UTC in Unix seconds, 20 minutes after the folders of the cluster were written. Their sessions expire
+/// after 7 days, so their nodes run with a clock that is set to this time.
+const CLUSTER_WRITTEN_AT: i64 = 1_797_832_800;
 
 const TENANTS: [&str; 3] = ["dev", "red", "blue"];
 
@@ -111,12 +116,18 @@ fn check_data_of(number: usize, node: &Broker) {
 fn nodes_of_a_cluster_of_0_1_0_keep_their_own_data_until_one_is_chosen() {
     let folders = unpacked("cluster-0.1.0.tar.xz", 0);
     let addresses = [free_address(), free_address(), free_address()];
-    let sessions = "\n[settings]\nMaxSessionExpirySeconds = 4294967295\n";
+    let clock = WallClock::new(folders.path().join("wall")).expect("a C compiler");
+    let now = UNIX_EPOCH.elapsed().expect("a time after 1970").as_secs() as i64;
+    (clock.set_ahead(CLUSTER_WRITTEN_AT - now)).expect("the clock is set");
+    let builder = |address, seeds| {
+        let builder = Broker::builder().api(free_address());
+        (clock.environment().into_iter())
+            .fold(builder, |builder, (name, value)| builder.env(name, value))
+            .config(config(address, seeds, Some(3), KEY))
+    };
     let node = |number: usize| {
-        let config = config(addresses[number], &addresses[..1], Some(3), KEY);
-        (Broker::builder().api(free_address()))
+        builder(addresses[number], &addresses[..1])
             .data(folders.path().join(format!("node{}", number + 1)))
-            .config(config + sessions)
     };
     let mut nodes = [0, 1, 2].map(|number| node(number).start());
     wait_formed(&nodes.iter().collect::<Vec<_>>());
@@ -133,7 +144,7 @@ fn nodes_of_a_cluster_of_0_1_0_keep_their_own_data_until_one_is_chosen() {
     assert_eq!(chosen.code, 0, "{}", chosen.stderr);
     let second = share(&nodes[2]);
     assert!(second.stderr.contains("to join it"), "{second:?}");
-    let mut empty = begin(config(free_address(), &addresses[..1], Some(3), KEY) + sessions);
+    let mut empty = builder(free_address(), &addresses[..1]).begin();
     wait_for(&empty, START_WITHIN, "the chosen node", |status| {
         (status["waiting"].as_str()).is_some_and(|it| it.ends_with("its data; start it again"))
     });
@@ -164,8 +175,7 @@ fn nodes_of_a_cluster_of_0_1_0_keep_their_own_data_until_one_is_chosen() {
     check_retained(1, &nodes[0]);
     for number in [0, 2] {
         nodes[number].terminate();
-        let config = config(addresses[number], &addresses[1..2], Some(3), KEY);
-        nodes[number] = begin(config + sessions);
+        nodes[number] = builder(addresses[number], &addresses[1..2]).begin();
         nodes[number].wait_ready();
         check_retained(2, &nodes[number]);
     }
