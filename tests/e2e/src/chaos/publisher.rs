@@ -83,13 +83,18 @@ impl Publisher {
     /// Publishes until this number of messages is in flight.
     pub(super) fn fill(&mut self, client: &mut Client, window: usize) {
         while self.flights.len() < window {
-            let publish = self.make();
-            let _ = client.try_send(&publish.encode(client.version()));
-            self.flights.push_back(Flight {
-                publish,
-                is_received: false,
-            });
+            let qos = self.random.u8(1..=2);
+            self.send(client, qos);
         }
+    }
+
+    fn send(&mut self, client: &mut Client, qos: u8) {
+        let publish = self.make(qos);
+        let _ = client.try_send(&publish.encode(client.version()));
+        self.flights.push_back(Flight {
+            publish,
+            is_received: false,
+        });
     }
 
     /// Repeats everything in flight on a new connection.
@@ -108,12 +113,11 @@ impl Publisher {
         !self.flights.is_empty()
     }
 
-    fn make(&mut self) -> Publish {
+    fn make(&mut self, qos: u8) -> Publish {
         self.next += 1;
         // The lowest free identifier, because many clients reuse identifiers at once.
         let is_free = |id: &u16| (self.flights.iter()).all(|flight| flight.publish.id != *id);
         let id = (1..).find(is_free).unwrap_or(1);
-        let qos = self.random.u8(1..=2);
         self.sent.push((self.next, qos));
         let padding = "p".repeat(self.random.usize(0..400));
         let payload = format!("{}:{}:{padding}", self.number, self.next);
@@ -154,6 +158,9 @@ impl Publisher {
     pub(super) fn finish(&mut self, broker: &Broker, found: &mut Vec<String>) {
         let mut client = resume(broker, &self.connect, found);
         self.resend(&mut client);
+        // Repeated QoS 1 messages may be queued a second time. This new one follows them (C6), so a subscriber that has
+        // all messages has no copies left in its queue.
+        self.send(&mut client, 1);
         let deadline = Instant::now() + DRAIN_WITHIN;
         while !self.flights.is_empty() {
             match client.poll(deadline) {
