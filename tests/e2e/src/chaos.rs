@@ -14,6 +14,7 @@
 //! have happened or not, and must have happened after they were requested again.
 
 mod checker;
+mod endings;
 mod group;
 pub mod nonstop;
 mod publisher;
@@ -42,6 +43,7 @@ use crate::network::Network;
 use crate::nodes;
 use crate::wire::{Connect, Version};
 
+use endings::Minority;
 use group::Group;
 use publisher::Publisher;
 use retainer::Retainer;
@@ -313,6 +315,11 @@ impl Cast {
         let progress = AtomicU64::new(0);
         let killed = broker.tcp_of(kill.nodes[0]);
         let nodes = 1 + broker.others().len();
+        let minority = match kill.loss {
+            _ if !kill.leaves_majority && kill.nodes.len() < nodes => Minority::All,
+            Loss::Connection => Minority::Node(killed),
+            _ => Minority::None,
+        };
         // Each client sends its socket once it is connected, and the kill waits until no sender is left.
         let (connected, sockets) = mpsc::channel();
         thread::scope(|scope| {
@@ -320,19 +327,19 @@ impl Cast {
             let wills = scope.spawn(move || wills::dying_clients(killed, round));
             for subscriber in self.subscribers.iter_mut().chain(&mut self.group.members) {
                 let (address, connected) = (broker.tcp(), connected.clone());
-                scope.spawn(move || subscriber.work(address, killed, connected));
+                scope.spawn(move || subscriber.work(address, killed, minority, connected));
             }
             for publisher in &mut self.publishers {
                 let (address, connected) = (broker.tcp(), connected.clone());
-                scope.spawn(move || publisher.work(address, connected, progress));
+                scope.spawn(move || publisher.work(address, minority, connected, progress));
             }
             scope.spawn({
                 let (retainer, connected) = (&mut self.retainer, connected.clone());
                 let address = broker.tcp();
-                move || retainer.work(address, connected, progress)
+                move || retainer.work(address, minority, connected, progress)
             });
             let (toggler, address) = (&mut self.toggler, broker.tcp());
-            scope.spawn(move || toggler.work(address, connected, progress));
+            scope.spawn(move || toggler.work(address, minority, connected, progress));
             let (clients, topics) = wills.join().expect("a thread of this test");
             let sockets: Vec<TcpStream> = sockets.iter().collect();
             let deadline = Instant::now() + DRAIN_WITHIN;

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use fastrand::Rng;
 
+use super::endings::Minority;
 use super::{DRAIN_WITHIN, report, resume};
 use crate::broker::Broker;
 use crate::client::{Client, Received};
@@ -57,6 +58,7 @@ impl Publisher {
     pub(super) fn work(
         &mut self,
         address: SocketAddr,
+        minority: Minority,
         connected: Sender<TcpStream>,
         progress: &AtomicU64,
     ) {
@@ -71,10 +73,12 @@ impl Publisher {
                         return;
                     }
                 }
-                Received::Closed
-                | Received::Packet(Packet::Disconnect {
-                    code: 0x8B | 0x9C, ..
-                }) => return,
+                Received::Closed => return,
+                Received::Packet(Packet::Disconnect { code, .. })
+                    if minority.explains(address, code) =>
+                {
+                    return;
+                }
                 other => panic!("publisher {}: {other:?}", self.number),
             }
         }

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use fastrand::Rng;
 
+use super::endings::Minority;
 use super::{DRAIN_WITHIN, connect, report, resume};
 use crate::broker::Broker;
 use crate::client::{Client, PATIENCE, Received, SILENCE};
@@ -54,6 +55,7 @@ impl Retainer {
     pub(super) fn work(
         &mut self,
         address: SocketAddr,
+        minority: Minority,
         connected: Sender<TcpStream>,
         progress: &AtomicU64,
     ) {
@@ -89,10 +91,12 @@ impl Retainer {
                     progress.fetch_add(1, Ordering::Relaxed);
                     self.settle(&ack);
                 }
-                Received::Closed
-                | Received::Packet(Packet::Disconnect {
-                    code: 0x8B | 0x9C, ..
-                }) => return,
+                Received::Closed => return,
+                Received::Packet(Packet::Disconnect { code, .. })
+                    if minority.explains(address, code) =>
+                {
+                    return;
+                }
                 other => panic!("retainer: {other:?}"),
             }
         }

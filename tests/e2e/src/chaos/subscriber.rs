@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 
+use super::endings::{Minority, SERVER_SHUTTING_DOWN, USE_ANOTHER_SERVER};
 use super::publisher::Expected;
 use super::{DRAIN_WITHIN, connect, report};
 use crate::broker::Broker;
@@ -76,6 +77,7 @@ impl Subscriber {
         &mut self,
         address: SocketAddr,
         killed: SocketAddr,
+        minority: Minority,
         connected: Sender<TcpStream>,
     ) {
         match self.habit {
@@ -83,17 +85,18 @@ impl Subscriber {
             Habit::Online => {
                 let mut client = Client::connect(address, &self.connect);
                 report(&client, connected);
-                while self.turn(&mut client, Instant::now() + DRAIN_WITHIN) {}
+                let is_end = |code| minority.explains(address, code);
+                while self.turn_or_end(&mut client, Instant::now() + DRAIN_WITHIN, is_end) {}
             }
             Habit::Flapping => {
                 drop(connected); // the kill may come at any time
-                while self.visit(killed) {}
+                while self.visit(killed, minority) {}
             }
         }
     }
 
     /// One short connection; returns whether the broker still runs.
-    fn visit(&mut self, address: SocketAddr) -> bool {
+    fn visit(&mut self, address: SocketAddr, minority: Minority) -> bool {
         let Ok(transport) = Carrier::under_test().try_dial(address) else {
             return false;
         };
@@ -115,7 +118,10 @@ impl Subscriber {
             _ => return false,
         }
         for _ in 0..self.random.u32(1..200) {
-            if !self.turn(&mut client, Instant::now() + Duration::from_millis(20)) {
+            let deadline = Instant::now() + Duration::from_millis(20);
+            if !self.turn_or_end(&mut client, deadline, |code| {
+                minority.explains(address, code)
+            }) {
                 return false;
             }
         }
@@ -129,7 +135,18 @@ impl Subscriber {
 
     /// Handles one packet, if one arrives; returns `false` once the connection has ended.
     pub(super) fn turn(&mut self, client: &mut Client, deadline: Instant) -> bool {
+        self.turn_or_end(client, deadline, |_| false)
+    }
+
+    /// The same, but a DISCONNECT whose code `is_end` accepts is no violation.
+    fn turn_or_end(
+        &mut self,
+        client: &mut Client,
+        deadline: Instant,
+        is_end: impl Fn(u8) -> bool,
+    ) -> bool {
         match client.poll(deadline) {
+            Received::Packet(Packet::Disconnect { code, .. }) if is_end(code) => false,
             Received::Packet(packet) => self.take_packet(client, packet),
             Received::TimedOut => true,
             Received::Closed => false,
@@ -149,7 +166,8 @@ impl Subscriber {
                 client.try_send(&wire::ack(AckKind::Pubcomp, id)).is_ok()
             }
             Packet::Disconnect {
-                code: 0x8B | 0x9C, ..
+                code: SERVER_SHUTTING_DOWN | USE_ANOTHER_SERVER,
+                ..
             } => false,
             other => {
                 self.violations

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use fastrand::Rng;
 
+use super::endings::Minority;
 use super::{DRAIN_WITHIN, InDoubt, connect, report, resume};
 use crate::broker::Broker;
 use crate::client::{Client, Received};
@@ -51,6 +52,7 @@ impl Toggler {
     pub(super) fn work(
         &mut self,
         address: SocketAddr,
+        minority: Minority,
         connected: Sender<TcpStream>,
         progress: &AtomicU64,
     ) {
@@ -99,10 +101,12 @@ impl Toggler {
                         return;
                     }
                 }
-                Received::Closed
-                | Received::Packet(Packet::Disconnect {
-                    code: 0x8B | 0x9C, ..
-                }) => return,
+                Received::Closed => return,
+                Received::Packet(Packet::Disconnect { code, .. })
+                    if minority.explains(address, code) =>
+                {
+                    return;
+                }
                 other => panic!("toggler: {other:?}"),
             }
         }
