@@ -7,7 +7,11 @@ const KEY_BYTES_MIN: usize = 16;
 
 /// The cluster key. It is never sent: nodes authenticate messages with keys derived from it.
 #[derive(Clone, PartialEq, Eq)]
-pub struct ClusterKey([u8; 32]);
+pub struct ClusterKey {
+    own: [u8; 32],
+    /// Accepted from other nodes too, so that the key can change on one node after the other.
+    second: Option<[u8; 32]>,
+}
 
 /// The cluster key is too short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,16 +26,31 @@ impl ClusterKey {
         if secret.len() < KEY_BYTES_MIN {
             return Err(WeakKey);
         }
-        Ok(Self(blake3::derive_key(
-            "bifrust cluster key v1",
-            secret.as_bytes(),
-        )))
+        Ok(Self {
+            own: blake3::derive_key("bifrust cluster key v1", secret.as_bytes()),
+            second: None,
+        })
+    }
+
+    /// The same key, for a node that also accepts nodes which prove `second`.
+    #[must_use]
+    pub fn accepting(self, second: &Self) -> Self {
+        Self {
+            second: Some(second.own),
+            ..self
+        }
     }
 
     /// Derives a key for one purpose. `context` is a constant that names the purpose and is used
     /// nowhere else.
     pub fn derive(&self, context: &'static str) -> [u8; 32] {
-        blake3::derive_key(context, &self.0)
+        blake3::derive_key(context, &self.own)
+    }
+
+    /// Like [`Self::derive`], for each key that other nodes may prove.
+    pub fn derive_accepted(&self, context: &'static str) -> impl Iterator<Item = [u8; 32]> {
+        let keys = std::iter::once(self.own).chain(self.second);
+        keys.map(move |key| blake3::derive_key(context, &key))
     }
 }
 

@@ -110,11 +110,18 @@ pub(crate) enum OpenError {
 }
 
 /// Signs packets and checks their tags.
-pub(crate) struct Seal([u8; 32]);
+pub(crate) struct Seal {
+    own: [u8; 32],
+    accepted: Vec<[u8; 32]>,
+}
 
 impl Seal {
     pub(crate) fn new(key: &ClusterKey) -> Self {
-        Self(key.derive("bifrust cluster packets v1"))
+        const CONTEXT: &str = "bifrust cluster packets v1";
+        Self {
+            own: key.derive(CONTEXT),
+            accepted: key.derive_accepted(CONTEXT).collect(),
+        }
     }
 
     pub(crate) fn seal(&self, packet: &Packet) -> Bytes {
@@ -127,7 +134,7 @@ impl Seal {
         // The field holds one byte; a version above 255 would need another magic.
         out.put_u8(u8::try_from(version).unwrap_or(u8::MAX));
         packet.put(&mut out);
-        let tag = blake3::keyed_hash(&self.0, &out);
+        let tag = blake3::keyed_hash(&self.own, &out);
         out.put_slice(tag.as_bytes());
         out.into()
     }
@@ -140,7 +147,8 @@ impl Seal {
             .split_last_chunk::<TAG_BYTES>()
             .ok_or(OpenError::Unauthentic)?;
         // Compares in constant time.
-        if !signed.starts_with(&MAGIC) || blake3::keyed_hash(&self.0, signed) != *tag {
+        let is_signed_with = |key| blake3::keyed_hash(key, signed) == *tag;
+        if !signed.starts_with(&MAGIC) || !self.accepted.iter().any(is_signed_with) {
             return Err(OpenError::Unauthentic);
         }
         parse(signed)

@@ -309,10 +309,7 @@ impl Handshake {
         let peer = self.check_hello(hello)?;
         self.peer = Some(peer);
         match self.role {
-            Role::Dialler(_) => {
-                let proof = self.proof(self.role).as_bytes().to_vec();
-                message::write(&Message::Proof(Proof { proof }), out);
-            }
+            Role::Dialler(_) => self.send_proof(out),
             Role::Listener => self.send_hello(out),
         }
         self.awaits = Awaits::Proof;
@@ -325,7 +322,8 @@ impl Handshake {
             Role::Listener => Role::Dialler(None),
         };
         // `blake3::Hash` compares in constant time.
-        if self.proof(theirs) != proof.proof[..] {
+        let is_made_with = |key| self.proof(theirs, &key) == proof.proof[..];
+        if !(self.identity.key.derive_accepted(PROOF_CONTEXT)).any(is_made_with) {
             let text = format!(
                 "node {} and node {} have different cluster keys",
                 self.identity.node.id,
@@ -335,11 +333,16 @@ impl Handshake {
             return Err(Refusal::own(Reason::Key, text));
         }
         if self.role == Role::Listener {
-            let proof = self.proof(Role::Listener).as_bytes().to_vec();
-            message::write(&Message::Proof(Proof { proof }), out);
+            self.send_proof(out);
         }
         self.awaits = Awaits::Nothing;
         Ok(())
+    }
+
+    fn send_proof(&self, out: &mut BytesMut) {
+        let key = self.identity.key.derive(PROOF_CONTEXT);
+        let proof = self.proof(self.role, &key).as_bytes().to_vec();
+        message::write(&Message::Proof(Proof { proof }), out);
     }
 
     fn send_hello(&mut self, out: &mut BytesMut) {
@@ -401,8 +404,8 @@ impl Handshake {
         })
     }
 
-    /// The proof that the end with this role has to send.
-    fn proof(&self, role: Role) -> blake3::Hash {
+    /// The proof that the end with this role makes with `key`.
+    fn proof(&self, role: Role, key: &[u8; 32]) -> blake3::Hash {
         let (dialler, listener) = match self.role {
             Role::Dialler(_) => (&self.own_hello, &self.peer_hello),
             Role::Listener => (&self.peer_hello, &self.own_hello),
@@ -411,7 +414,7 @@ impl Handshake {
             Role::Dialler(_) => b"dialler",
             Role::Listener => b"listener",
         };
-        let mut hasher = blake3::Hasher::new_keyed(&self.identity.key.derive(PROOF_CONTEXT));
+        let mut hasher = blake3::Hasher::new_keyed(key);
         for field in [role, &self.binding, dialler, listener] {
             hasher.update(&(field.len() as u64).to_le_bytes());
             hasher.update(field);

@@ -166,43 +166,46 @@ impl Assembly<'_> {
     }
 
     fn cluster_key(&mut self) -> Option<ClusterKey> {
-        if self.has_problem("cluster.key") {
+        let key = self.key_of("cluster.key", "cluster.key_file");
+        let second = self.key_of("cluster.second_key", "cluster.second_key_file");
+        if key.is_none()
+            && !self.has_problem("cluster.key")
+            && !self.has_problem("cluster.key_file")
+        {
+            let message = "the nodes of a cluster need a shared secret; add key_file = \
+                           \"FILE\" with the same secret on all nodes (`openssl rand -hex 32` \
+                           makes one)";
+            self.tell("cluster.bind", message.to_owned());
+        }
+        match second {
+            Some(second) => Some(key?.accepting(&second)),
+            None => key,
+        }
+    }
+
+    /// The secret that the config has under `name`, or in the file that it has under `file_name`.
+    fn key_of(&mut self, name: &str, file_name: &str) -> Option<ClusterKey> {
+        if self.has_problem(name) {
             return None;
         }
-        let file = self.values.text("cluster.key_file").map(PathBuf::from);
-        let (key, secret) = match (self.values.text("cluster.key"), file) {
-            (Some(_), Some(_)) => {
-                let message = "cluster.key is set too; remove one of them";
-                self.tell("cluster.key_file", message.to_owned());
-                return None;
+        let (origin, secret) = match (self.values.text(name), self.values.text(file_name)) {
+            (None, None) => return None,
+            (Some(secret), None) => (name, Ok(secret.to_owned())),
+            (None, Some(file)) => {
+                let read = std::fs::read_to_string(file);
+                (
+                    file_name,
+                    read.map_err(|error| format!("{file} cannot be read: {error}")),
+                )
             }
-            (Some(secret), None) => ("cluster.key", secret.to_owned()),
-            (None, Some(file)) => match std::fs::read_to_string(&file) {
-                Ok(secret) => ("cluster.key_file", secret),
-                Err(error) => {
-                    let message = format!("{} cannot be read: {error}", file.display());
-                    self.tell("cluster.key_file", message);
-                    return None;
-                }
-            },
-            (None, None) => {
-                let message = "the nodes of a cluster need a shared secret; add key_file = \
-                               \"FILE\" with the same secret on all nodes (`openssl rand -hex 32` \
-                               makes one)";
-                self.tell("cluster.bind", message.to_owned());
-                return None;
-            }
+            (Some(_), Some(_)) => (
+                file_name,
+                Err(format!("{name} is set too; remove one of them")),
+            ),
         };
-        match ClusterKey::new(&secret) {
-            Ok(key) => Some(key),
-            Err(error) => {
-                self.tell(
-                    key,
-                    format!("{error}; `openssl rand -hex 32` makes a good one"),
-                );
-                None
-            }
-        }
+        let weak = |error| format!("{error}; `openssl rand -hex 32` makes a good one");
+        let key = secret.and_then(|secret| ClusterKey::new(&secret).map_err(weak));
+        key.map_err(|message| self.tell(origin, message)).ok()
     }
 
     /// The operator's own certificates for links: either all files are given or none.
@@ -449,6 +452,21 @@ mod tests {
         assert!(
             shown.contains("key = \"(hidden)\"") && !shown.contains("some length"),
             "{shown}"
+        );
+    }
+
+    #[test]
+    fn the_second_key_is_checked_and_hidden_like_the_first() {
+        let own = format!("{KEY}bind = \"127.0.0.1:0\"\nexpect = 1\n");
+        let both = format!("{own}second_key = \"the secret of next year\"\n");
+        let second = ClusterKey::new("the secret of next year").unwrap();
+        assert_eq!(cluster(&both).key, cluster(&own).key.accepting(&second));
+        let shown = super::super::Effective::to_toml(&sources(&both).load().unwrap().effective);
+        assert!(shown.contains("second_key = \"(hidden)\""), "{shown}");
+        let told = problem(&format!("{own}second_key = \"short\"\n"));
+        assert!(
+            told.contains("b.toml:5: cluster.second_key: a cluster key has"),
+            "{told}"
         );
     }
 

@@ -114,7 +114,7 @@ fn has_path(url: &str) -> bool {
 /// Whether a key holds a secret itself, not the name of a file with one.
 fn is_secret(key: &str) -> bool {
     let name = key.rsplit('.').next().unwrap_or(key);
-    key == "cluster.key"
+    matches!(key, "cluster.key" | "cluster.second_key")
         || ["password", "secret", "token"]
             .iter()
             .any(|word| name.contains(word) && !name.ends_with("_file"))

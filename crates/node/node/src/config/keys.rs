@@ -201,6 +201,16 @@ pub(super) fn known() -> Vec<Key> {
             "a file that holds the cluster key",
         ),
         (
+            "cluster.second_key",
+            Secret,
+            "another secret that this node accepts from other nodes, while the cluster key is being changed",
+        ),
+        (
+            "cluster.second_key_file",
+            Path,
+            "a file that holds the second key",
+        ),
+        (
             "cluster.seeds",
             Nodes,
             "addresses of other nodes; a name may stand for many nodes",

@@ -107,6 +107,31 @@ fn different_cluster_key_is_reported_on_both_sides() {
 }
 
 #[test]
+fn nodes_connect_if_each_accepts_the_key_of_the_other() {
+    let [old, new] = ["the key of last year", "the key of this year"]
+        .map(|secret| ClusterKey::new(secret).expect("it is long"));
+    let rounds = [
+        old.clone(),
+        old.clone().accepting(&new),
+        new.clone().accepting(&old),
+        new,
+    ];
+    let in_round = |node, round: usize| Identity {
+        key: rounds[round].clone(),
+        ..identity(node)
+    };
+    for (dialler, listener) in (0..16).map(|pair| (pair / 4, pair % 4)) {
+        let ends = connect(in_round(1, dialler), in_round(2, listener));
+        let is_linked = matches!(ends, (Ok(Some(_)), Ok(Some(_))));
+        assert_eq!(
+            is_linked,
+            dialler.abs_diff(listener) <= 1,
+            "{dialler} and {listener}"
+        );
+    }
+}
+
+#[test]
 fn different_cluster_is_reported_on_both_sides() {
     let mut other = identity(1);
     other.cluster = ClusterId::new(10);
