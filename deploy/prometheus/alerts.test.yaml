@@ -54,6 +54,18 @@ tests:
       - eval_time: 55m
         expr: 'sum by (job, instance) (ALERTS{alertname="BifrustNoRedundancy", alertstate="firing"})'
         exp_samples: [{labels: '{job="mqtt"}', value: 1}]
+  # A cluster in one zone is not meant to survive it.
+  - interval: 1m
+    input_series:
+      - {series: 'bifrust_cluster_zone_may_fail{job="mqtt", instance="a"}', values: 1x10 0x49}
+      - {series: 'bifrust_cluster_zones{job="mqtt", instance="a"}', values: 3x10 2x49}
+      - {series: 'bifrust_cluster_zone_may_fail{job="other", instance="c"}', values: 0x60}
+      - {series: 'bifrust_cluster_zones{job="other", instance="c"}', values: 1x60}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'ALERTS{alertname="BifrustNoZoneRedundancy", alertstate="firing"}', exp_samples: []}
+      - eval_time: 55m
+        expr: 'sum by (job, instance) (ALERTS{alertname="BifrustNoZoneRedundancy", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt"}', value: 1}]
   # Handled messages are not lost.
   - interval: 1m
     input_series:

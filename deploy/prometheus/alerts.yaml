@@ -40,6 +40,15 @@ groups:
         annotations:
           summary: "The failure of one more node of {{ $labels.job }} would make data unavailable."
           description: Stop no other node; bring back or replace the one that `bifrust cluster status` shows as missing.
+      - alert: BifrustNoZoneRedundancy
+        expr: |
+          min by (job) (bifrust_cluster_zone_may_fail) == 0
+            and on (job) max_over_time(bifrust_cluster_zones[1d]) > 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The failure of one zone of {{ $labels.job }} would make data unavailable."
+          description: Run nodes that store data in at least three zones; `bifrust cluster status` shows the zone of each.
       - alert: BifrustMessagesLostBetweenNodes
         expr: sum by (job, instance) (rate(bifrust_channel_messages_total{outcome!="handled"}[5m])) > 0
         for: 10m

@@ -33,6 +33,8 @@ nav:
       - docs/containers.md
       - docs/kubernetes.md
       - docs/cluster.md
+      - docs/zones.md
+      - docs/cluster-key.md
       - docs/transports.md
       - docs/monitoring.md
       - docs/backup.md

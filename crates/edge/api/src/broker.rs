@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bifrust_kv::Then;
+use bifrust_kv::{RuleBook, Then};
 use bifrust_model::{Tenant, TenantName};
 use bifrust_mqtt::{Mailboxes, Services};
 use tokio::sync::oneshot;
@@ -24,6 +24,8 @@ pub struct Broker {
     pub mailboxes: Arc<Mailboxes>,
     /// Requests to the nodes of the cluster.
     pub nodes: Nodes,
+    /// The rules for ranges, if the node shares its data.
+    pub rule_book: Option<Arc<RuleBook>>,
 }
 
 impl Broker {

@@ -220,6 +220,12 @@ pub(crate) struct Shown {
     node: String,
     /// Number of nodes that can fail at present, whichever they are, without making data unavailable.
     may_fail: usize,
+    /// Whether any one zone can fail at present without making data unavailable; null if no node has a zone.
+    zone_may_fail: Option<bool>,
+    /// Number of copies that the data should have, if there are as many nodes; null until the node shares data.
+    copies: Option<u32>,
+    /// Number of copies of the range with the fewest, including those on nodes that are down.
+    fewest_copies: usize,
     /// The cluster version: the protocol version that all members which share data read; null if none does. It never decreases.
     version: Option<u16>,
     /// Number of clients of the responding node; null while it starts.
@@ -250,6 +256,8 @@ struct ShownNode {
     address: SocketAddr,
     /// `alive`, `suspect`, `down`, `left` or `evicted`.
     state: &'static str,
+    /// Its `cluster.zone`; null without one, and while the node is down.
+    zone: Option<String>,
     /// Whether the node shares its data with others; false if it has data of its own.
     shares_data: bool,
     /// Whether it may store parts of the shared data; false if it only serves clients.
@@ -282,6 +290,7 @@ impl Shown {
             incarnation: host.node.incarnation.0,
             address: host.udp,
             state,
+            zone: hosted.zones.get(&host.node.id).cloned(),
             shares_data: host.shares_data(),
             stores_data: !shares(host.node.id).has_no_store,
             ranges: shares(host.node.id).replicas,
@@ -298,6 +307,9 @@ impl Shown {
             waiting: (status.waiting.as_ref().map(ToString::to_string)).or(waiting),
             node: status.own.node.id.to_string(),
             may_fail: hosted.may_fail,
+            zone_may_fail: hosted.zone_may_fail,
+            copies: hosted.voters_wanted.get(&status.own.node.id).copied(),
+            fewest_copies: hosted.voters,
             version: status.version(),
             clients: None,
             replicas_differ: false,

@@ -212,7 +212,9 @@ fn refusal(node: NodeId, shortfall: &Shortfall) -> Problem {
     let in_maintenance = in_maintenance.map(|other| format!("node {other} is in maintenance"));
     let silent = shortfall.silent.iter();
     let silent = silent.map(|other| format!("node {other} does not answer"));
-    let causes: Vec<_> = in_maintenance.chain(silent).collect();
+    let behind = shortfall.behind.iter();
+    let behind = behind.map(|other| format!("the copy on node {other} is behind"));
+    let causes: Vec<_> = in_maintenance.chain(silent).chain(behind).collect();
     let (cause, remedy) = if causes.is_empty() {
         let cause = format!(
             "it has only {} of the 3 copies that it needs for that",

@@ -44,6 +44,8 @@ pub(crate) struct Shortfall {
     pub(crate) in_maintenance: Vec<NodeId>,
     /// Its other voters that do not answer, or have no replica of it.
     pub(crate) silent: Vec<NodeId>,
+    /// Its other voters that do not keep up.
+    pub(crate) behind: Vec<NodeId>,
 }
 
 /// Ids as nodes report them, in hex.
@@ -109,6 +111,8 @@ impl Replicas {
                 others().partition(|one| reports.contains_key(one));
             let (in_maintenance, staying): (_, Vec<_>) =
                 (answering.into_iter()).partition(|one| in_maintenance.contains(one));
+            let (behind, staying): (_, Vec<_>) =
+                (staying.into_iter()).partition(|one| ids(&range.behind).any(|id| id == *one));
             // During a change of replicas, the old and the new voters each need a majority.
             let has_majority = |left_out: &[String]| {
                 let votes = |one: &&NodeId| ids(left_out).all(|other| other != **one);
@@ -120,6 +124,7 @@ impl Replicas {
                 voters: range.voters.len(),
                 in_maintenance,
                 silent,
+                behind,
             })
         })
     }

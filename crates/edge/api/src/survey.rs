@@ -75,6 +75,9 @@ pub(crate) struct Range {
     /// During a change of replicas: the voters that are being removed.
     #[serde(default)]
     pub(crate) leaving: Vec<String>,
+    /// Nodes whose replica has not stored what a majority had three seconds ago.
+    #[serde(default)]
+    pub(crate) behind: Vec<String>,
     /// Upper bound of its size; null if it was not measured.
     pub(crate) bytes: Option<u64>,
 }
@@ -97,6 +100,7 @@ impl Range {
             learners: nodes(|role| role == Role::Learner),
             joining: nodes(|role| role == Role::Joining),
             leaving: nodes(|role| matches!(role, Role::Leaving | Role::Retiring)),
+            behind: range.behind.iter().map(ToString::to_string).collect(),
             bytes: range.bytes,
         }
     }

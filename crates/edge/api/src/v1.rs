@@ -17,6 +17,7 @@
 mod caller;
 mod checks;
 mod clients;
+mod copies;
 mod entry;
 mod explain;
 pub(crate) mod keys;
@@ -57,6 +58,7 @@ pub(crate) fn routes() -> Routes {
         clients::routes(),
         cluster::routes(),
         compat::routes(),
+        copies::routes(),
         explain::routes(),
         intake::routes(),
         keys::routes(),

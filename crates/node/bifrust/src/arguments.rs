@@ -447,6 +447,14 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         force: bool,
     },
+    /// Set the number of copies of the data: 3 survive the failure of one node, 5 that of two
+    ///
+    /// The nodes add or remove copies while they serve; `status` shows the progress.
+    Copies {
+        /// 3 or 5
+        #[arg(value_name = "N")]
+        copies: u16,
+    },
     /// Let a node that was drained accept clients again
     Resume,
     /// Let the node leave: the others no longer wait for it, and it stops

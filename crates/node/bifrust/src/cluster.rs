@@ -28,6 +28,13 @@ pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
         } => drain::run(&node, *rate, *timeout, *force)?.to_owned(),
         ClusterCommand::Check { json } => return check::run(&node.with_v1(), *json),
         ClusterCommand::Repair(repair) => return repair::run(&node.with_v1(), repair),
+        ClusterCommand::Copies { copies } => {
+            let body = serde_json::json!({ "copies": copies });
+            (node.with_v1()).send(Method::PUT, "cluster/copies", &[], Some(&body))?;
+            format!(
+                "the data is getting {copies} copies; `bifrust cluster status` shows the progress\n"
+            )
+        }
         ClusterCommand::Resume => {
             node.post("cluster/resume", None)?;
             "this node accepts clients\n".to_owned()
@@ -74,6 +81,9 @@ struct Cluster {
     node: String,
     /// Missing in answers of older nodes.
     may_fail: Option<usize>,
+    zone_may_fail: Option<bool>,
+    copies: Option<usize>,
+    fewest_copies: Option<usize>,
     /// Missing in answers of older nodes.
     clients: Option<usize>,
     /// Missing in answers of older nodes.
@@ -97,6 +107,7 @@ struct Node {
     incarnation: u64,
     address: SocketAddr,
     state: String,
+    zone: Option<String>,
     /// Missing in answers of older nodes.
     #[serde(default)]
     shares_data: bool,
@@ -124,20 +135,8 @@ impl Cluster {
             (None, Some(waiting)) => format!("no cluster yet: {waiting}\n"),
             (None, None) => "no cluster yet\n".to_owned(),
         };
-        if let Some(count) = self.may_fail
-            && self.nodes.iter().any(|node| node.ranges > 0)
-        {
-            let _ = match count {
-                0 => writeln!(
-                    text,
-                    "if a node fails, data may be unavailable until it is back"
-                ),
-                1 => writeln!(text, "any node may fail: the others have its data"),
-                _ => writeln!(
-                    text,
-                    "any {count} nodes may fail: the others have their data"
-                ),
-            };
+        if self.nodes.iter().any(|node| node.ranges > 0) {
+            text.push_str(&self.redundancy());
         }
         if self.replicas_differ {
             text.push_str("replicas of the data differ: `bifrust cluster check` shows them\n");
@@ -161,10 +160,12 @@ impl Cluster {
                 String::new()
             };
             let draining = if node.draining { "  (draining)" } else { "" };
+            let zone =
+                (node.zone.as_ref()).map_or_else(String::new, |zone| format!("  zone {zone}"));
             let address = node.address.to_string();
             let _ = writeln!(
                 text,
-                "{}  {address:width$}  {:7}  start {}{ranges}{own}{data}{draining}{}",
+                "{}  {address:width$}  {:7}  start {}{ranges}{zone}{own}{data}{draining}{}",
                 node.id,
                 node.state,
                 node.incarnation,
@@ -173,6 +174,33 @@ impl Cluster {
         }
         for Refused { address, reason } in &self.refused {
             let _ = writeln!(text, "link with {address} {reason}");
+        }
+        text
+    }
+
+    /// The lines that say which failures the data survives.
+    fn redundancy(&self) -> String {
+        let mut text = match self.may_fail {
+            None => String::new(),
+            Some(0) => "if a node fails, data may be unavailable until it is back\n".to_owned(),
+            Some(1) => "any node may fail: the others have its data\n".to_owned(),
+            Some(count) => format!("any {count} nodes may fail: the others have their data\n"),
+        };
+        text.push_str(match self.zone_may_fail {
+            None => "",
+            Some(false) => "if a zone fails, data may be unavailable until it is back\n",
+            Some(true) => "any zone may fail: the others have its data\n",
+        });
+        // Without a leader, no node reports copies.
+        if let (Some(wanted), Some(fewest @ 1..)) = (self.copies, self.fewest_copies) {
+            let _ = if fewest == wanted {
+                writeln!(text, "copies of the data: {wanted}")
+            } else {
+                writeln!(
+                    text,
+                    "copies of the data: at least {fewest}, {wanted} wanted"
+                )
+            };
         }
         text
     }

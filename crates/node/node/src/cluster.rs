@@ -211,7 +211,7 @@ impl Opened {
         // After the membership has ended, the metrics keep their last values.
         if let Ok((status, counters)) = self.cluster.status().await {
             let hosted = bifrust_kv::Hosted::of(&self.cluster.landscape().load());
-            self.numbers.show(&status, &counters, hosted.may_fail);
+            self.numbers.show(&status, &counters, &hosted);
             self.greeting.look(&status, &self.rpc);
             if let Some(files) = &mut self.files {
                 files.look(&self.cluster, status.own.node.id).await;

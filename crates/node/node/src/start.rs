@@ -381,6 +381,7 @@ fn open(
         mailboxes: mailboxes.clone(),
         nodes,
         ledger,
+        rule_book: ranges.rule_book(),
     });
     if let Some(others) = &others {
         others.offer(&offers(&config, &server));
@@ -446,6 +447,7 @@ fn open_shared(
         leads_for: sharing::leads_for(),
         placement: (config.cluster.as_ref())
             .map_or_else(Placement::default, |cluster| cluster.placement.clone()),
+        zone: config.chains.zone.clone(),
         has_stored_replicas: has_ranges,
     };
     let (store, kv) = (store.clone(), kv_config(config, &node.weights));

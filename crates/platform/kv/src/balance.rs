@@ -12,16 +12,17 @@
 pub(crate) mod balancer;
 pub(crate) mod load;
 mod rates;
+mod redundancy;
 pub(crate) mod rulebook;
+mod rules;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZeroU16;
 use std::time::Duration;
 
-use bifrust_model::{NodeId, record};
-use bytes::Bytes;
+use bifrust_model::NodeId;
 
+pub use self::rules::Rules;
 use crate::fault::{Fault, planted};
 use crate::group::mix;
 use crate::{RangeId, Replica, Role};
@@ -29,86 +30,8 @@ use crate::{RangeId, Replica, Role};
 #[cfg(test)]
 mod tests;
 
-const VERSION: u8 = 1;
-
 /// Number of ranges per node from which busy ranges are no longer split.
 const BUSY_RANGES_MAX: u32 = 32;
-
-/// The operators' rules for all ranges; a [`RuleBook`](crate::RuleBook) stores them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Rules {
-    /// Voters of each range. More voters survive more failures, but each write waits for a majority
-    /// of them. Sane: 3 or 5.
-    pub voters: NonZeroU16,
-    /// Learners of each range, in addition to the voters.
-    pub learners: u16,
-    /// How long a node may be unreachable before its replicas are replaced. A short time copies
-    /// data after a mere restart, a long one leaves ranges with fewer replicas.
-    pub replace_after: Duration,
-    /// Bytes above which a range is split. Small ranges spread load better, but each one costs
-    /// memory and messages.
-    pub split_bytes: u64,
-    /// Commands per second above which a range is split, so that several nodes share the work.
-    pub split_commands: u32,
-}
-
-impl Default for Rules {
-    fn default() -> Self {
-        Self {
-            voters: NonZeroU16::new(3).unwrap_or(NonZeroU16::MIN),
-            learners: 0,
-            replace_after: Duration::from_secs(10 * 60),
-            split_bytes: 1 << 30,
-            split_commands: 5_000,
-        }
-    }
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct RulesRecord {
-    #[prost(uint32, tag = "1")]
-    voters: u32,
-    #[prost(uint32, tag = "2")]
-    learners: u32,
-    #[prost(uint64, tag = "3")]
-    replace_after_ms: u64,
-    #[prost(uint64, tag = "4")]
-    split_bytes: u64,
-    /// 0: the rules are from a program that knew no such limit.
-    #[prost(uint32, tag = "5")]
-    split_commands: u32,
-}
-
-impl Rules {
-    /// Encodes the rules for storage.
-    pub fn encode(&self) -> Bytes {
-        let record = RulesRecord {
-            voters: self.voters.get().into(),
-            learners: self.learners.into(),
-            replace_after_ms: u64::try_from(self.replace_after.as_millis()).unwrap_or(u64::MAX),
-            split_bytes: self.split_bytes,
-            split_commands: self.split_commands,
-        };
-        record::encode(VERSION, &record)
-    }
-
-    /// Decodes stored rules.
-    pub fn decode(bytes: Bytes) -> Result<Self, record::RecordError> {
-        let found: RulesRecord = record::decode(bytes, VERSION)?;
-        let voters = u16::try_from(found.voters).ok().and_then(NonZeroU16::new);
-        Ok(Self {
-            voters: voters.ok_or(record::RecordError::Invalid("number of voters"))?,
-            learners: u16::try_from(found.learners)
-                .map_err(|_| record::RecordError::Invalid("number of learners"))?,
-            replace_after: Duration::from_millis(found.replace_after_ms),
-            split_bytes: found.split_bytes,
-            split_commands: match found.split_commands {
-                0 => Self::default().split_commands,
-                limit => limit,
-            },
-        })
-    }
-}
 
 /// Whether a node is alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,6 +58,8 @@ pub struct NodeView {
     pub is_draining: bool,
     /// Whether its replicas and roles are still unknown: it keeps what it has, and gets nothing more.
     pub is_starting: bool,
+    /// A hash of the name of its zone. A node without one shares a zone with no other.
+    pub zone: Option<u64>,
 }
 
 /// A range as its leader sees it.
@@ -150,7 +75,7 @@ pub struct RangeView {
     pub configuration: u64,
     /// Its replicas. During a change of replicas, some have a temporary role.
     pub replicas: Vec<Replica>,
-    /// Ids of the learners that have not caught up.
+    /// Ids of the replicas that do not keep up.
     pub behind: Vec<u64>,
     /// Size of its rows in bytes.
     pub bytes: u64,
@@ -203,6 +128,7 @@ pub fn next_step(rules: &Rules, nodes: &Nodes, range: &RangeView) -> Option<Step
     };
     let replicas = decision.voters().or_else(|| decision.learners());
     let replicas = replicas.or_else(|| decision.spread());
+    let replicas = replicas.filter(|target| decision.has_majority(target));
     let change = replicas.map(|replicas| Step::Change {
         configuration: range.configuration,
         replicas,
@@ -216,6 +142,15 @@ pub fn next_step(rules: &Rules, nodes: &Nodes, range: &RangeView) -> Option<Step
 /// The replicas that a range should have.
 type Target = Vec<(NodeId, Role)>;
 
+/// What the move of a voter improves. The order of the fields makes zones count before numbers of replicas.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Gain {
+    /// How many fewer voters of the range share its zone.
+    neighbours: i64,
+    /// How many fewer replicas share its node.
+    replicas: i64,
+}
+
 struct Decision<'a> {
     rules: &'a Rules,
     nodes: &'a Nodes,
@@ -228,14 +163,19 @@ impl Decision<'_> {
     fn voters(&self) -> Option<Target> {
         let wanted = usize::from(self.rules.voters.get());
         let living = self.living(Role::Voter);
-        if living.len() > wanted {
-            let spare = living.iter().filter(|one| one.node != self.range.leader);
-            let spare = spare.max_by_key(|one| self.load(one.node))?;
-            return Some(self.without(&[spare]));
-        }
         let lost: Vec<_> = self.lost().filter(|one| one.role == Role::Voter).collect();
-        if living.len() == wanted || planted(Fault::LostVotersDropped) && !lost.is_empty() {
-            return (!lost.is_empty()).then(|| self.without(&lost));
+        if !lost.is_empty() && (living.len() >= wanted || planted(Fault::LostVotersDropped)) {
+            return Some(self.without(&lost));
+        }
+        if living.len() == wanted {
+            return None;
+        }
+        if living.len() > wanted {
+            let spare = self.followers().max_by_key(|one| {
+                let neighbours = self.voters_in_zone(one.node, Some(one));
+                (!self.keeps_up(one), neighbours, self.load(one.node))
+            })?;
+            return Some(self.without(&[spare]));
         }
         let learners = self.living(Role::Learner);
         let ready = learners
@@ -281,32 +221,33 @@ impl Decision<'_> {
         }
     }
 
-    /// Begins to move a replica from the node with the most replicas to the one with the fewest, if that makes them
-    /// more equal: a new node gets its share. It starts there as a learner.
+    /// Begins to move a replica if that spreads the voters over more zones, or else makes the numbers of replicas on
+    /// two nodes more equal: a new node gets its share. It starts there as a learner.
     fn spread(&self) -> Option<Target> {
         let are_up = self.range.replicas.iter().all(|one| self.is_up(one.node));
         if !self.range.may_move || !are_up {
             return None;
         }
-        let (from, to) = (self.fullest_follower()?, self.emptiest_free_node()?);
-        if self.replicas(from.node) > self.replicas(to) + 1 {
-            self.with_learner()
-        } else {
-            None
-        }
+        let moves = (self.free_nodes())
+            .filter_map(|to| Some((self.best_move(to, self.replicas(to) + 1)?.0, to)));
+        let (_, to) = moves.max_by_key(|(gain, to)| (*gain, Reverse(self.load(*to))))?;
+        Some(self.with_learner_on(to))
     }
 
-    /// Ends such a move: the learner votes in place of the replica on the node with the most. A learner that has not
-    /// caught up is refused, and the next decision tries again.
+    /// Ends such a move: the learner votes in place of a follower. A learner that has not caught up is refused, and
+    /// the next decision tries again.
     fn moved(&self) -> Option<Target> {
         let learners = self.living(Role::Learner).into_iter();
-        let learner = learners.min_by_key(|one| self.load(one.node))?;
-        let from = self.fullest_follower()?;
         // A node that is being drained was allowed to stop as a learner; as a voter it might be needed.
-        let is_better = self.replicas(from.node) > self.replicas(learner.node);
-        if !is_better || self.nodes.get(&learner.node)?.is_draining {
-            return None;
-        }
+        let learners = learners.filter(|one| {
+            self.nodes
+                .get(&one.node)
+                .is_some_and(|view| !view.is_draining)
+        });
+        let moves = learners
+            .filter_map(|one| Some((self.best_move(one.node, self.replicas(one.node))?, one)));
+        let ((_, from), learner) =
+            moves.max_by_key(|((gain, _), one)| (*gain, Reverse(self.load(one.node))))?;
         let mut target = self.without(&[from]);
         for (node, role) in &mut target {
             if *node == learner.node {
@@ -316,11 +257,48 @@ impl Decision<'_> {
         Some(target)
     }
 
-    /// The voter, except the leader, whose node has the most replicas.
-    fn fullest_follower(&self) -> Option<&Replica> {
+    /// The follower whose replica gains most by a move to the node `to`, which has `replicas` afterwards; `None` if no
+    /// move gains anything.
+    fn best_move(&self, to: NodeId, replicas: u32) -> Option<(Gain, &Replica)> {
+        let moves = self.followers().map(|from| {
+            let gain = Gain {
+                neighbours: self.voters_in_zone(from.node, Some(from))
+                    - self.voters_in_zone(to, Some(from)),
+                replicas: i64::from(self.replicas(from.node)) - i64::from(replicas),
+            };
+            (gain, from)
+        });
+        let best = moves.max_by_key(|(gain, from)| (*gain, self.load(from.node)));
+        best.filter(|(gain, _)| *gain > Gain::default())
+    }
+
+    /// The voters that stay, except the leader.
+    fn followers(&self) -> impl Iterator<Item = &Replica> {
         let voters = self.living(Role::Voter).into_iter();
-        let followers = voters.filter(|one| one.node != self.range.leader);
-        followers.max_by_key(|one| self.load(one.node))
+        voters.filter(|one| one.node != self.range.leader)
+    }
+
+    /// Number of the voters that stay in the zone of `node`, without `except`.
+    fn voters_in_zone(&self, node: NodeId, except: Option<&Replica>) -> i64 {
+        let zone_of = |node| self.nodes.get(&node)?.zone;
+        let Some(zone) = zone_of(node) else {
+            return 0;
+        };
+        let voters = self.living(Role::Voter).into_iter();
+        voters
+            .map(|one| i64::from(Some(one) != except && zone_of(one.node) == Some(zone)))
+            .sum()
+    }
+
+    /// Whether most voters of `target` keep up. Otherwise the change would stop the range until they do.
+    fn has_majority(&self, target: &Target) -> bool {
+        let replicas = self.range.replicas.iter();
+        let voters = replicas.filter(|one| target.contains(&(one.node, Role::Voter)));
+        2 * voters.clone().filter(|one| self.keeps_up(one)).count() > voters.count()
+    }
+
+    fn keeps_up(&self, replica: &Replica) -> bool {
+        self.is_up(replica.node) && !self.range.behind.contains(&replica.id)
     }
 
     /// Leading costs more than following. The voter whose node leads the fewest ranges takes over
@@ -332,6 +310,8 @@ impl Decision<'_> {
         let others = others.filter(|one| {
             one.role == Role::Voter && one.node != self.range.leader && self.is_available(one.node)
         });
+        // Commands wait until the next leader has the whole log.
+        let others = others.filter(|one| self.keeps_up(one));
         let next = others.min_by_key(|one| (leads(one.node), self.tie_break(one.node)))?;
         let is_better =
             own.is_draining || self.avoids(self.range.leader) || own.leads > leads(next.node)? + 1;
@@ -355,19 +335,24 @@ impl Decision<'_> {
         (is_busy && led < nodes * BUSY_RANGES_MAX).then_some(Step::SplitBusy)
     }
 
-    /// Adds a learner on the node with the fewest replicas.
+    /// Adds a learner in the zone with the fewest voters, on the node with the fewest replicas.
     fn with_learner(&self) -> Option<Target> {
-        let node = self.emptiest_free_node()?;
-        let mut target = self.without(&[]);
-        target.push((node, Role::Learner));
-        Some(target)
+        let free = self.free_nodes();
+        let node = free.min_by_key(|node| (self.voters_in_zone(*node, None), self.load(*node)))?;
+        Some(self.with_learner_on(node))
     }
 
-    fn emptiest_free_node(&self) -> Option<NodeId> {
-        let is_free = |node: &NodeId| self.range.replicas.iter().all(|one| one.node != *node);
-        let free = self.nodes.keys().copied();
-        let free = free.filter(|node| self.is_available(*node) && is_free(node));
-        free.min_by_key(|node| self.load(*node))
+    fn with_learner_on(&self, node: NodeId) -> Target {
+        let mut target = self.without(&[]);
+        target.push((node, Role::Learner));
+        target
+    }
+
+    /// The nodes that can take a replica of the range.
+    fn free_nodes(&self) -> impl Iterator<Item = NodeId> {
+        let is_free = |node: NodeId| self.range.replicas.iter().all(|one| one.node != node);
+        let nodes = self.nodes.keys().copied();
+        nodes.filter(move |node| self.is_available(*node) && is_free(*node))
     }
 
     fn without(&self, gone: &[&Replica]) -> Target {

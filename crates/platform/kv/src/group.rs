@@ -21,6 +21,7 @@ use crate::fault::{Fault, planted};
 
 mod entry;
 mod fuzz;
+mod lag;
 mod log;
 mod members;
 mod message;
@@ -48,6 +49,7 @@ pub(crate) struct Group {
     voting: Option<u64>,
     /// The commit index that the leader last told all followers.
     commit_told: u64,
+    commit_marks: lag::CommitMarks,
 }
 
 /// What a replica has on disk.
@@ -177,6 +179,7 @@ impl Group {
             voted: (stored.state.term, stored.state.vote),
             voting: None,
             commit_told: 0,
+            commit_marks: lag::CommitMarks::default(),
         };
         group.draw_timeout();
         Ok(group)
@@ -229,6 +232,7 @@ impl Group {
     /// waits for the disk: a sole voter becomes the leader at once, and the crate requires a
     /// durable log then.
     pub(crate) fn tick(&mut self) {
+        self.tick_commit_marks();
         if !self.leads() && !self.is_durable(self.last_index()) {
             return;
         }

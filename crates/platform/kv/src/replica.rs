@@ -99,6 +99,9 @@ pub(crate) trait Driven: Send {
     /// The range's descriptor, as this replica knows it.
     fn descriptor(&self) -> &Descriptor;
 
+    /// Ids of the replicas that do not keep up, if this one leads.
+    fn behind(&self) -> Vec<u64>;
+
     /// The keyspaces of the service.
     fn keyspaces(&self) -> &'static [Keyspace];
 
@@ -487,6 +490,11 @@ impl<C: Coprocessor> Driven for Replica<C> {
 
     fn descriptor(&self) -> &Descriptor {
         &self.descriptor
+    }
+
+    fn behind(&self) -> Vec<u64> {
+        let ids = self.descriptor.replicas.iter().map(|one| one.id);
+        ids.filter(|id| self.group.is_behind(*id)).collect()
     }
 
     fn keyspaces(&self) -> &'static [Keyspace] {

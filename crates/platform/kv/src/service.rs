@@ -1,6 +1,7 @@
 //! The ranges of a node as its services see them: on this node alone, or shared with other nodes.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bifrust_fair_queue::Weights;
 use bifrust_model::{NodeId, TenantNumber};
@@ -11,8 +12,8 @@ use crate::backup::Source;
 use crate::testing::host::Host;
 use crate::{
     Ack, CallHandler, Chain, Clock, Config, Coprocessor, Counts, Driver, ExecuteError, Intent,
-    OpenError, OtherNodes, Placement, QueryError, RangeId, RangeSummary, RecoveryReport, Then,
-    Wire, alone, shared,
+    OpenError, OtherNodes, Placement, QueryError, RangeId, RangeSummary, RecoveryReport, RuleBook,
+    Then, Wire, alone, shared,
 };
 
 /// The ranges of a node, until [`Node::stop`] is called or the last clone is dropped. Cheap to clone.
@@ -190,6 +191,14 @@ impl Node {
     pub fn driver(&self) -> Option<Driver> {
         match &self.0 {
             Ranges::Shared(node) => Some(node.driver().clone()),
+            Ranges::Alone(_) | Ranges::Simulated(_) => None,
+        }
+    }
+
+    /// The operators' rules, if other nodes share the ranges.
+    pub fn rule_book(&self) -> Option<Arc<RuleBook>> {
+        match &self.0 {
+            Ranges::Shared(node) => Some(node.rule_book()),
             Ranges::Alone(_) | Ranges::Simulated(_) => None,
         }
     }

@@ -47,6 +47,8 @@ pub struct OtherNodes {
     pub rules: Rules,
     /// The ranges that this node should store.
     pub placement: Placement,
+    /// The zone of this node.
+    pub zone: Option<String>,
     /// Whether this node starts with replicas in its store.
     pub has_stored_replicas: bool,
     /// Time after which this node hands over each range that it leads, if tests want that.
@@ -65,6 +67,7 @@ struct Owner {
     clock: Clock,
     others: OtherNodes,
     driver: Driver,
+    book: Arc<RuleBook>,
     counters: Arc<Counters>,
     services: Mutex<Vec<Hosting>>,
     /// The balancer, which ends when this is dropped.
@@ -141,6 +144,7 @@ impl Node {
             clock.clone(),
             others.rules,
         )?;
+        let book = Arc::new(book);
         let is_draining = Arc::new(AtomicBool::new(false));
         let is_starting = tokio::sync::watch::Sender::new(true);
         let placement = tokio::sync::watch::Sender::new(others.placement.clone());
@@ -149,9 +153,10 @@ impl Node {
             .replacing(replaces.subscribe())
             .drained_while(is_draining.clone())
             .starting_while(is_starting.subscribe())
+            .in_zone(others.zone.clone())
             .opening(others.has_stored_replicas)
             .storing(placement.subscribe());
-        let balancer = others.runtime.spawn(balancer.run(Arc::new(book)));
+        let balancer = others.runtime.spawn(balancer.run(book.clone()));
         if let Some(every) = others.leads_for {
             let cluster = others.cluster.clone();
             others
@@ -165,6 +170,7 @@ impl Node {
                 clock,
                 others,
                 driver,
+                book,
                 counters,
                 services: Mutex::default(),
                 balancer: Mutex::new(Some(balancer)),
@@ -239,6 +245,10 @@ impl Node {
                 .collect()
         };
         self.owner.driver.call(move |core| done(summarise(core)));
+    }
+
+    pub(crate) fn rule_book(&self) -> Arc<RuleBook> {
+        self.owner.book.clone()
     }
 
     pub(crate) fn driver(&self) -> &Driver {

@@ -16,6 +16,8 @@ pub struct RangeSummary {
     pub bounds: Bounds,
     /// All of its replicas.
     pub replicas: Vec<Replica>,
+    /// The nodes whose replicas do not keep up. Only the leader knows them.
+    pub behind: Vec<NodeId>,
     /// The node that leads it, if one is known.
     pub leader: Option<NodeId>,
     /// The Raft term of the replica; 0 on a node without a cluster.
@@ -33,6 +35,7 @@ impl RangeSummary {
             bounds: descriptor.bounds.clone(),
             replicas: descriptor.replicas.clone(),
             leader: descriptor.replicas.first().map(|replica| replica.node),
+            behind: Vec::new(),
             term: 0,
             bytes: None,
         }
@@ -40,7 +43,9 @@ impl RangeSummary {
 
     pub(crate) fn shared(range: RangeInfo) -> Self {
         let leader = (range.replicas.iter()).find(|one| Some(one.id) == range.status.leader);
+        let behind = (range.replicas.iter()).filter(|one| range.behind.contains(&one.id));
         Self {
+            behind: behind.map(|one| one.node).collect(),
             id: range.id,
             service: range.service,
             leader: leader.map(|replica| replica.node),

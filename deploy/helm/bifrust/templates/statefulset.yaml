@@ -118,6 +118,11 @@ spec:
             - {name: BIFRUST__CLUSTER__ADVERTISE, value: "$(POD_NAME):8092"}
             - {name: BIFRUST__CLUSTER__SEEDS, value: "{{ $name }}-nodes:8092"}
             - {name: BIFRUST__CLUSTER__KEY_FILE, value: /run/bifrust/cluster/key}
+            {{- if not (hasPrefix "0.1." (toString .Values.image.tag)) }}
+            # Empty unless Kubernetes copies this label from the pod's node. Version 0.1 would refuse the variable.
+            - name: BIFRUST__CLUSTER__ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- end }}
             - name: BIFRUST__CLUSTER__EXPECT
               valueFrom: {configMapKeyRef: {name: {{ $name }}, key: expect}}
             {{- with .Values.firstUser.name }}

@@ -19,6 +19,7 @@ fn range(voters: &[u128], learners: &[u128]) -> Range {
         learners: named(learners),
         joining: Vec::new(),
         leaving: Vec::new(),
+        behind: Vec::new(),
         bytes: None,
     }
 }
@@ -122,4 +123,18 @@ fn a_node_may_stop_if_a_majority_answers_and_is_not_in_maintenance() {
     assert!(may_stop(&[1, 2, 3, 4], &changing(), &[]));
     assert!(!may_stop(&[1, 2, 4], &changing(), &[]), "the old voters");
     assert!(!may_stop(&[1, 2, 3], &changing(), &[]), "the new voters");
+}
+
+#[test]
+fn beside_a_replica_that_is_behind_only_its_own_node_may_stop() {
+    let lagging = Range {
+        behind: named(&[3]),
+        ..range(&[1, 2, 3], &[])
+    };
+    let replicas = agreed(&[1, 2, 3], &lagging);
+    assert_eq!(
+        replicas.shortfall(NodeId(2), &[]).unwrap().behind,
+        [NodeId(3)]
+    );
+    assert_eq!(replicas.shortfall(NodeId(3), &[]), None);
 }

@@ -1,6 +1,9 @@
 //! Publishes the counters of the membership as metrics.
 
+use std::collections::BTreeSet;
+
 use bifrust_cluster::{Counters, MemberStanding, Status};
+use bifrust_kv::Hosted;
 use bifrust_plugin_api::{Counter, Gauge, Meter, Meters};
 
 /// Reads one value of the counters.
@@ -64,6 +67,8 @@ pub(super) struct Numbers {
     nodes: [(Gauge, MemberStanding); 3],
     shares_data: Gauge,
     may_fail: Gauge,
+    zones: Gauge,
+    zone_may_fail: Gauge,
 }
 
 impl Numbers {
@@ -100,12 +105,22 @@ impl Numbers {
                 "bifrust_cluster_nodes_may_fail",
                 "Nodes that may fail at present, whichever they are, without any data becoming unavailable.",
             )),
+            zones: meters.gauge(Meter::new("bifrust_cluster_zones", "Zones with a node that is not down.")),
+            zone_may_fail: meters.gauge(Meter::new(
+                "bifrust_cluster_zone_may_fail",
+                "1 if any one zone may fail at present without any data becoming unavailable.",
+            )),
         }
     }
 
-    pub(super) fn show(&self, status: &Status, counters: &Counters, may_fail: usize) {
+    pub(super) fn show(&self, status: &Status, counters: &Counters, hosted: &Hosted) {
+        let zones: BTreeSet<_> = hosted.zones.values().collect();
+        self.zones
+            .set(i64::try_from(zones.len()).unwrap_or(i64::MAX));
+        self.zone_may_fail
+            .set((hosted.zone_may_fail == Some(true)).into());
         self.may_fail
-            .set(i64::try_from(may_fail).unwrap_or(i64::MAX));
+            .set(i64::try_from(hosted.may_fail).unwrap_or(i64::MAX));
         for (counter, shown) in &self.counters {
             counter.add(shown(counters).saturating_sub(counter.value()));
         }

@@ -297,6 +297,7 @@ mod tests {
             role: Role::Voter,
         };
         let range = RangeSummary {
+            behind: Vec::new(),
             id: RangeId(1),
             service: "inbox",
             bounds: Bounds::default(),

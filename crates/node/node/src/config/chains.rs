@@ -27,6 +27,8 @@ pub struct Chains {
     default: Option<ChainNames>,
     /// `api.legacy_routes = false`. It is here because `Config` and its `api_access` cannot get new fields.
     pub(crate) refuses_legacy_routes: bool,
+    /// `cluster.zone`, for the same reason.
+    pub(crate) zone: Option<String>,
 }
 
 impl Chains {
@@ -123,6 +125,9 @@ impl Assembly<'_> {
             tenants: of_tenants.collect(),
             default: self.chain("listen.auth"),
             refuses_legacy_routes: !self.has_legacy_routes(),
+            zone: (self.values.text("cluster.zone"))
+                .filter(|zone| !zone.is_empty())
+                .map(str::to_ascii_lowercase),
         };
         for kind in ["http", "jwt", "ldap"] {
             let prefix = format!("auth.{kind}.");

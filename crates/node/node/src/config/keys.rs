@@ -228,6 +228,11 @@ pub(super) fn known() -> Vec<Key> {
              \"sessions\", \"retained\" and \"routes\" store only this data",
         ),
         (
+            "cluster.zone",
+            Takes::Zone,
+            "the data centre or rack with which this node may fail; the copies of the data are spread over the zones",
+        ),
+        (
             "cluster.probe_ms",
             Number(100..=10_000),
             "milliseconds between two probes of other nodes; must be the same on all nodes",

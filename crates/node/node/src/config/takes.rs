@@ -42,6 +42,8 @@ pub(super) enum Takes {
     /// A path that is not empty.
     Path,
     Tenant,
+    /// The name of a zone. It may be empty, as a label of Kubernetes is if the pod lacks it.
+    Zone,
     /// A host name.
     Host,
     /// A host name or address, with or without a port.
@@ -107,6 +109,9 @@ impl fmt::Display for Takes {
             Self::Text(description) | Self::List(description) => f.write_str(description),
             Self::Path => f.write_str("a path in quotes"),
             Self::Tenant => f.write_str("a tenant name in quotes"),
+            Self::Zone => f.write_str(
+                "a name in quotes, of up to 63 ASCII letters, digits, dots, dashes and underscores",
+            ),
             Self::Host => f.write_str("a host name in quotes"),
             Self::Server => f.write_str("\"HOST\" or \"HOST:PORT\""),
             Self::Networks => f.write_str("a list of networks, as [\"10.0.0.0/8\", \"::1\"]"),
@@ -222,6 +227,8 @@ impl Takes {
                 Ok(_) => taken(),
                 Err(error) => Err(error.to_string()),
             },
+            Self::Zone if is_zone(text) => taken(),
+            Self::Zone => Err(format!("{text:?} is not a zone; expected {self}")),
             Self::Host if is_host(text) => taken(),
             Self::Host => Err(format!("{text:?} is not a host name; expected {self}")),
             Self::Server if Advertised::parse(text).is_some() => taken(),
@@ -272,6 +279,11 @@ impl Takes {
             Self::Secret => taken(),
         }
     }
+}
+
+fn is_zone(text: &str) -> bool {
+    text.len() <= 63
+        && (text.bytes()).all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
 }
 
 /// The items of a list.

@@ -17,7 +17,7 @@ use crate::start::service_keyspaces;
 /// The services with shared ranges, by their names on disk.
 pub(crate) const SERVICES: [&str; 4] = ["registry", "dist", "retain", "inbox"];
 
-/// Replicas of shared ranges that vote, if there are as many nodes.
+/// Voters of each range that a start waits for, if there are as many nodes.
 const VOTERS: usize = 3;
 
 /// Pause between two looks for what a start waits for.

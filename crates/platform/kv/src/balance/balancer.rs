@@ -12,10 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bifrust_cluster::{Cluster, Departure, MemberStanding, Snapshot};
+use bifrust_cluster::{Cluster, Departure, MemberStanding, PROTOCOL_0_2, Snapshot};
 use bifrust_model::NodeId;
 use tokio::sync::{oneshot, watch};
 use tokio::time::MissedTickBehavior;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::balance::load::{Load, Placement};
 use crate::balance::rates::Rates;
@@ -47,6 +48,7 @@ pub struct Balancer {
     is_opening: bool,
     placement: watch::Receiver<Placement>,
     replaces: watch::Receiver<BTreeSet<NodeId>>,
+    zone: Option<String>,
     published: Option<Load>,
     history: History,
 }
@@ -63,6 +65,7 @@ impl Balancer {
             is_opening: false,
             placement: watch::channel(Placement::All).1,
             replaces: watch::channel(BTreeSet::new()).1,
+            zone: None,
             published: None,
             history: History::default(),
         }
@@ -104,6 +107,13 @@ impl Balancer {
         self
     }
 
+    /// The node's zone. The voters of each range are spread over the zones.
+    #[must_use]
+    pub fn in_zone(mut self, zone: Option<String>) -> Self {
+        self.zone = zone;
+        self
+    }
+
     /// Runs until the driver ends.
     pub async fn run(mut self, book: Arc<RuleBook>) {
         let mut rounds = tokio::time::interval(INTERVAL);
@@ -128,6 +138,8 @@ impl Balancer {
             let placement = self.placement.borrow().clone();
             let own = Load {
                 is_starting,
+                zone: self.zone.clone(),
+                voters_wanted: book.rules().voters.get().into(),
                 has_no_store: placement == Placement::None,
                 only: match placement {
                     Placement::Only(services) => services,
@@ -213,6 +225,8 @@ struct History {
     rates: Rates,
     /// What the live nodes have published.
     loads: BTreeMap<NodeId, Load>,
+    /// The zones of the last round. A node that is down or starts publishes none.
+    zones: BTreeMap<NodeId, u64>,
     rounds: u64,
 }
 
@@ -232,11 +246,17 @@ impl History {
             .hosts
             .iter()
             .filter(|(_, view)| view.host.shares_data());
+        // A leader that knows no zones would move the replicas back.
+        let are_zones_known = (sharing.clone()).all(|(_, view)| view.host.protocol >= PROTOCOL_0_2);
         for (id, host) in sharing {
             let has = if *id == own {
                 load.clone()
             } else {
                 Load::of(host).unwrap_or_else(Load::unknown)
+            };
+            let zone = match &has.zone {
+                Some(name) => Some(xxh3_64(name.as_bytes())),
+                None => self.zones.get(id).copied().filter(|_| has.is_starting),
             };
             let view = NodeView {
                 health: Health::Up,
@@ -244,6 +264,7 @@ impl History {
                 leads: has.leads,
                 is_draining: has.is_draining,
                 is_starting: has.is_starting,
+                zone: zone.filter(|_| are_zones_known),
             };
             nodes.insert(*id, view);
             self.loads.insert(*id, has);
@@ -266,9 +287,14 @@ impl History {
                 leads: 0,
                 is_draining: false,
                 is_starting: false,
+                zone: self.zones.get(node).copied(),
             };
             nodes.insert(*node, view);
         }
+        let zones = nodes
+            .iter()
+            .filter_map(|(id, view)| Some((*id, view.zone?)));
+        self.zones = zones.collect();
         nodes
     }
 
@@ -336,7 +362,7 @@ impl History {
                 boundary: range.status.boundary,
                 configuration: range.status.configuration,
                 replicas: range.replicas.clone(),
-                behind: Vec::new(), // Not known here; the range refuses to make them voters.
+                behind: range.behind.clone(),
                 // A range that was never measured may be large. It is measured before it is split.
                 bytes: range.bytes.unwrap_or(u64::MAX),
                 commands: self.rates.of(range.id),

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bifrust_cluster::{HostView, RowKey, RowKind, RowName, Snapshot};
+use bifrust_cluster::{HostState, HostView, RowKey, RowKind, RowName, Snapshot};
 use bifrust_model::{NodeId, record};
 use bytes::Bytes;
 
-use crate::Role;
+use super::redundancy::Voters;
 use crate::core::RangeInfo;
 
 const VERSION: u8 = 1;
@@ -24,7 +24,7 @@ pub(super) struct Load {
     /// Fewest voters of a range that the node leads.
     #[prost(uint32, tag = "3")]
     pub(super) voters: u32,
-    /// Fewest live voters beyond a majority, of a range that the node leads.
+    /// Fewest working voters beyond a majority, of a range that the node leads.
     #[prost(uint32, tag = "4")]
     pub(super) spare: u32,
     /// Replicas on this node that know no leader.
@@ -49,20 +49,23 @@ pub(super) struct Load {
     /// Whether the node has yet to open all its replicas, or to learn which ranges it should store.
     #[prost(bool, tag = "11")]
     pub(super) is_starting: bool,
+    /// The node's zone.
+    #[prost(string, optional, tag = "12")]
+    pub(super) zone: Option<String>,
+    /// Whether each range that the node leads has a majority without any one zone.
+    #[prost(bool, tag = "13")]
+    pub(super) zone_may_fail: bool,
+    /// Voters that each range should have, by the rules that the node has stored. 0 from release a8edb4e.
+    #[prost(uint32, tag = "14")]
+    pub(super) voters_wanted: u32,
 }
 
 impl Load {
     pub(super) fn new(ranges: &[RangeInfo], seen: &Snapshot, is_draining: bool) -> Self {
         let led = ranges.iter().filter(|one| one.status.is_leading);
-        let voters = |range: &RangeInfo| {
-            let voters = range.replicas.iter().filter(|one| one.role == Role::Voter);
-            voters.count()
-        };
-        let spare = |range: &RangeInfo| {
-            let live = range.replicas.iter().filter(|one| one.role == Role::Voter);
-            let live = live.filter(|one| seen.host(one.node).is_some());
-            live.count().saturating_sub(voters(range) / 2 + 1)
-        };
+        let voters = |range: &RangeInfo| Voters::of(range, seen).count;
+        let spare = |range: &RangeInfo| Voters::of(range, seen).spare();
+        let zones = zones(seen);
         let leaderless = ranges.iter().filter(|one| one.status.leader.is_none());
         let number = |count| u32::try_from(count).unwrap_or(u32::MAX);
         let spare_of_all = ranges.iter().map(spare).min();
@@ -70,14 +73,13 @@ impl Load {
             replicas: number(ranges.len()),
             leads: number(led.clone().count()),
             voters: number(led.clone().map(voters).min().unwrap_or_default()),
+            zone_may_fail: (led.clone())
+                .all(|range| Voters::of(range, seen).survive_any_zone(&zones)),
             spare: number(led.map(spare).min().unwrap_or_default()),
             leaderless: number(leaderless.count()),
             is_draining,
-            has_no_store: false,
-            only: Vec::new(),
             spare_of_draining: spare_of_all.filter(|_| is_draining).map(number),
-            replaces: Vec::new(),
-            is_starting: false,
+            ..Self::default()
         }
     }
 
@@ -120,6 +122,14 @@ impl Load {
     pub(super) fn row(&self) -> Option<(RowKey, Bytes)> {
         Some((row_key()?, record::encode(VERSION, self)))
     }
+}
+
+/// The zones of the nodes that have published one.
+fn zones(seen: &Snapshot) -> BTreeMap<NodeId, String> {
+    let hosts = seen.hosts.iter();
+    hosts
+        .filter_map(|(id, host)| Some((*id, Load::of(host)?.zone?)))
+        .collect()
 }
 
 fn row_key() -> Option<RowKey> {
@@ -186,6 +196,12 @@ pub struct Hosted {
     pub voters: usize,
     /// Number of nodes that can fail at present, whichever they are, without a range losing its majority.
     pub may_fail: usize,
+    /// The zones of the nodes that have one.
+    pub zones: BTreeMap<NodeId, String>,
+    /// Whether any one zone can fail at present without a range losing its majority; `None` if no node has a zone.
+    pub zone_may_fail: Option<bool>,
+    /// Voters that each range should have, by the rules that each node has stored.
+    pub voters_wanted: BTreeMap<NodeId, u32>,
 }
 
 /// The part of the ranges that a node has.
@@ -221,10 +237,19 @@ impl Hosted {
                 None => {}
             }
         }
+        // What leaders have published is about a second old, and may still count a node that has just failed.
+        let is_suspect = |id| (seen.host(id)).is_some_and(|host| host.state == HostState::Suspect);
+        let suspects = (loads.iter())
+            .filter(|(id, load)| load.replicas > 0 && is_suspect(*id))
+            .count();
+        let sum = Self::sum(&loads);
+        let spare = (sum.voters.saturating_sub(1) / 2).saturating_sub(suspects);
         Self {
             perhaps_by,
             stores,
-            ..Self::sum(&loads)
+            may_fail: sum.may_fail.min(spare),
+            zone_may_fail: sum.zone_may_fail.map(|may| may && suspects == 0),
+            ..sum
         }
     }
 
@@ -243,13 +268,26 @@ impl Hosted {
         let has_leaders = loads.iter().all(|(_, load)| load.leaderless == 0);
         let listed = (loads.iter())
             .filter(|(_, load)| load.replicas > 0 || load.has_no_store || load.is_draining);
+        let may_fail = if has_leaders { spare as usize } else { 0 };
+        let zones = (loads.iter()).filter_map(|(id, load)| Some((*id, load.zone.clone()?)));
+        let zones: BTreeMap<_, _> = zones.collect();
+        // Nodes that reach fewer than half of all nodes close their clients, wherever the data is.
+        let leaves_half =
+            |zone| 2 * zones.values().filter(|other| *other != zone).count() >= loads.len();
+        let zone_may_fail = may_fail > 0
+            && zones.values().all(leaves_half)
+            && leaders.clone().all(|load| load.zone_may_fail);
+        let wanted = loads.iter().map(|(id, load)| (*id, load.voters_wanted));
         Self {
             by: listed.map(|(id, load)| (*id, shares(load))).collect(),
             perhaps_by: None,
             stores: 0,
             led: leaders.clone().map(|load| load.leads as usize).sum(),
             voters: fewest(|load| load.voters) as usize,
-            may_fail: if has_leaders { spare as usize } else { 0 },
+            may_fail,
+            zone_may_fail: (!zones.is_empty()).then_some(zone_may_fail),
+            zones,
+            voters_wanted: wanted.filter(|(_, voters)| *voters > 0).collect(),
         }
     }
 }
@@ -280,6 +318,23 @@ mod tests {
         let listed = (hosted.by.iter()).map(|(node, shares)| (node.0, shares.is_draining));
         assert_eq!(listed.collect::<Vec<_>>(), [(1, false), (3, true)]);
         assert_eq!((hosted.may_fail, hosted.holder()), (1, Some(NodeId(1))));
+    }
+
+    #[test]
+    fn a_zone_with_most_of_the_nodes_may_not_fail() {
+        let may_fail = |zones: &str| {
+            let in_zone = |zone: char| Load {
+                zone: Some(zone.into()),
+                zone_may_fail: true,
+                ..load(1, 1, 0)
+            };
+            let loads: Vec<_> = (1..).map(NodeId).zip(zones.chars().map(in_zone)).collect();
+            Hosted::sum(&loads).zone_may_fail
+        };
+        assert_eq!(
+            ["aabc", "aaabc", ""].map(may_fail),
+            [Some(true), Some(false), None]
+        );
     }
 
     #[test]

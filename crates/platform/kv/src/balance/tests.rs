@@ -1,6 +1,10 @@
+use std::num::NonZeroU16;
+
 use proptest::prelude::*;
 
 use super::*;
+
+mod zones;
 
 fn node(id: u16) -> NodeId {
     NodeId(id.into())
@@ -21,6 +25,7 @@ fn up(replicas: u32, leads: u32) -> NodeView {
         leads,
         is_draining: false,
         is_starting: false,
+        zone: None,
     }
 }
 
@@ -123,6 +128,37 @@ fn a_surplus_voter_is_removed_but_never_the_leader() {
     let nodes = nodes(&[up(9, 0), up(2, 0), up(5, 0), up(3, 0)]);
     let found = change(&nodes, &range(&[Voter; 4]));
     assert_eq!(found, [(1, Voter), (2, Voter), (4, Voter)]);
+}
+
+#[test]
+fn fewer_copies_never_cost_the_majority() {
+    let mut views = [up(1, 0), up(9, 0), up(9, 0), up(2, 0), up(1, 0)];
+    views[4].health = Health::Down(Duration::ZERO);
+    let mut range = RangeView {
+        behind: vec![4],
+        ..range(&[Voter; 5])
+    };
+    assert_eq!(
+        change(&nodes(&views), &range),
+        [1, 2, 3, 5].map(|id| (id, Voter))
+    );
+    // The only followers that work are on nodes that should store nothing.
+    range.avoids = [2, 3].map(node).into();
+    assert_eq!(next_step(&Rules::default(), &nodes(&views), &range), None);
+}
+
+#[test]
+fn a_replica_that_is_behind_gets_no_lead() {
+    let range = RangeView {
+        behind: vec![3],
+        ..range(&[Voter; 3])
+    };
+    let found = next_step(
+        &Rules::default(),
+        &nodes(&[up(1, 9), up(1, 3), up(1, 0)]),
+        &range,
+    );
+    assert_eq!(found, Some(Step::Transfer { to: 2 }));
 }
 
 #[test]
@@ -235,6 +271,7 @@ fn ranges_that_move_to_a_node_that_is_to_be_stopped_are_found() {
 struct Model {
     rules: Rules,
     health: BTreeMap<NodeId, Health>,
+    zones: BTreeMap<NodeId, u64>,
     ranges: Vec<RangeView>,
     next: u64,
 }
@@ -248,8 +285,8 @@ impl Model {
                 health: *health,
                 replicas: self.ranges.iter().filter(has).count() as u32,
                 leads: self.ranges.iter().filter(leads).count() as u32,
-                is_draining: false,
-                is_starting: false,
+                zone: self.zones.get(node).copied(),
+                ..up(0, 0)
             };
             (*node, view)
         };
@@ -379,6 +416,7 @@ proptest! {
             rules,
             health: (1..=count).map(|id| (node(id), Health::Up)).collect(),
             ranges: (1..=ranges).map(begins).collect(),
+            zones: BTreeMap::new(),
             next: 1,
         };
         model.settle();

@@ -16,6 +16,8 @@ pub struct RangeInfo {
     pub bounds: Bounds,
     /// All of its replicas.
     pub replicas: Vec<Replica>,
+    /// Ids of the replicas that do not keep up. Only the leader knows them.
+    pub behind: Vec<u64>,
     /// The most bytes that its rows can have; `None` if they were not measured on this node.
     pub bytes: Option<u64>,
     /// Number of commands that the replica on this node got since it was opened.
@@ -36,6 +38,7 @@ impl Core {
                 status,
                 bounds: descriptor.bounds.clone(),
                 replicas: descriptor.replicas.clone(),
+                behind: replica.behind(),
             }
         });
         infos.collect()

@@ -202,6 +202,24 @@ fn a_command_reaches_the_rows_of_all_replicas_and_its_effects_the_leader_alone()
 }
 
 #[test]
+fn a_follower_is_behind_while_it_lacks_what_was_committed_seconds_ago() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.leader();
+    let behind_after = |cluster: &mut Cluster, ticks| {
+        cluster.ticks(ticks);
+        cluster.nodes[leader].0.survey().remove(0).behind
+    };
+    let follower = (leader + 1) % 3;
+    let id = cluster.nodes[follower].0.status(RANGE).unwrap().replica;
+    cluster.away = Some(follower);
+    cluster.execute(leader, "+a");
+    assert!(behind_after(&mut cluster, 19).is_empty());
+    assert_eq!(behind_after(&mut cluster, 12), [id]);
+    cluster.away = None;
+    assert!(behind_after(&mut cluster, 5).is_empty());
+}
+
+#[test]
 fn replicas_promise_nothing_before_a_sync() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();

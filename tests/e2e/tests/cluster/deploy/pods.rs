@@ -75,6 +75,11 @@ impl<'a> Release<'a> {
                 pod.environment.iter().fold(value.to_owned(), expand)
             } else if from["fieldRef"]["fieldPath"] == "metadata.name" {
                 format!("{NAME}-{ordinal}")
+            } else if from["fieldRef"]["fieldPath"]
+                == "metadata.labels['topology.kubernetes.io/zone']"
+            {
+                // Kubernetes passes a missing label as an empty text.
+                ["", "eu-west-1a", "eu-west-1b"][ordinal % 3].to_owned()
             } else {
                 let map = self.manifests.get("ConfigMap", text(&of_map["name"]));
                 text(&map["data"][text(&of_map["key"])]).to_owned()

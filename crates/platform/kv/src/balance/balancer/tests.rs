@@ -101,6 +101,7 @@ fn leading(count: u64) -> Vec<RangeInfo> {
         status,
         bounds: Bounds::default(),
         replicas: replicas.into(),
+        behind: Vec::new(),
         bytes: Some(0),
     };
     (1..=count).map(range).collect()
@@ -305,4 +306,27 @@ fn a_range_grows_until_it_has_its_voters_or_one_on_each_node() {
     };
     assert!(grows(1, &[1, 2]) && grows(2, &[1, 2, 3]));
     assert!(!grows(1, &[1]) && !grows(2, &[1, 2]) && !grows(3, &[1, 2, 3, 4]));
+}
+
+#[test]
+fn no_node_may_fail_while_another_is_behind_or_suspected() {
+    let mut ranges = leading(1);
+    let follower = Load {
+        replicas: 1,
+        ..Load::default()
+    };
+    let published = |ranges: &[RangeInfo]| {
+        let seen = with_load(seen(&[1, 2, 3]), 1, &own(ranges, false).1);
+        with_load(seen, 3, &follower)
+    };
+    let mut seen = published(&ranges);
+    assert_eq!(crate::Hosted::of(&seen).may_fail, 1);
+    Arc::make_mut(seen.hosts.get_mut(&NodeId(3)).unwrap()).state = HostState::Suspect;
+    assert_eq!(
+        crate::Hosted::of(&seen).may_fail,
+        0,
+        "before the leader has noticed"
+    );
+    ranges[0].behind = vec![3];
+    assert_eq!(crate::Hosted::of(&published(&ranges)).may_fail, 0);
 }

@@ -1,0 +1,34 @@
+//! Which followers do not keep up with their leader. Their nodes may be alive, but the range cannot count on them.
+
+use super::Group;
+
+/// Ticks between two marks.
+const MARK_TICKS: u8 = 10;
+
+/// What a leader had committed in each of the last seconds, oldest first.
+#[derive(Default)]
+pub(super) struct CommitMarks {
+    indexes: [u64; 3],
+    ticks: u8,
+}
+
+impl Group {
+    pub(super) fn tick_commit_marks(&mut self) {
+        if !self.leads() {
+            self.commit_marks = CommitMarks::default();
+            return;
+        }
+        let commit = self.state().commit;
+        let CommitMarks { indexes, ticks } = &mut self.commit_marks;
+        if *ticks == 0 {
+            *indexes = [indexes[1], indexes[2], commit];
+        }
+        *ticks = (*ticks + 1) % MARK_TICKS;
+    }
+
+    /// Whether this replica leads, and the other one has not synced what was committed two to three seconds ago.
+    pub(crate) fn is_behind(&self, replica: u64) -> bool {
+        let progress = self.raw.raft.prs().get(replica).filter(|_| self.leads());
+        progress.is_some_and(|one| one.matched < self.commit_marks.indexes[0])
+    }
+}
