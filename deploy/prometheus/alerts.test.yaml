@@ -44,6 +44,16 @@ tests:
       - eval_time: 55m
         expr: 'sum by (job, instance) (ALERTS{alertname="BifrustNodeRestarting", alertstate="firing"})'
         exp_samples: [{labels: '{job="mqtt", instance="a"}', value: 1}]
+  # A disk that recovers within a minute needs no operator.
+  - interval: 1m
+    input_series:
+      - {series: 'bifrust_cluster_unfit{job="mqtt", instance="a", reason="slow_disk"}', values: 0x9 1 0x9 1x39}
+      - {series: 'bifrust_cluster_unfit{job="mqtt", instance="b", reason="slow_disk"}', values: 0x60}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'ALERTS{alertname="BifrustNodeUnfit", alertstate="firing"}', exp_samples: []}
+      - eval_time: 55m
+        expr: 'sum by (job, instance) (ALERTS{alertname="BifrustNodeUnfit", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt", instance="a"}', value: 1}]
   # A cluster of one node never had any.
   - interval: 1m
     input_series:

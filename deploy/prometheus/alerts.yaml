@@ -31,6 +31,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has restarted at least three times in 30 minutes."
           description: Read the log of its previous run, and check whether it was killed for its memory.
+      - alert: BifrustNodeUnfit
+        expr: bifrust_cluster_unfit == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is unfit to lead: {{ $labels.reason }}."
+          description: Repair or enlarge its disk, or replace the node; stop no other node meanwhile.
       - alert: BifrustNoRedundancy
         expr: |
           min by (job) (bifrust_cluster_nodes_may_fail) == 0

@@ -41,6 +41,7 @@ nav:
       - docs/upgrades.md
       - docs/troubleshooting.md
       - docs/checking-replicas.md
+      - docs/fitness.md
       - docs/replace-node.md
       - docs/damaged-data.md
       - docs/lost-majority.md

@@ -258,6 +258,8 @@ struct ShownNode {
     state: &'static str,
     /// Its `cluster.zone`; null without one, and while the node is down.
     zone: Option<String>,
+    /// Why the node is unfit to lead ranges: `slow_disk` or `full_disk`; null if it is fit.
+    unfit: Option<&'static str>,
     /// Whether the node shares its data with others; false if it has data of its own.
     shares_data: bool,
     /// Whether it may store parts of the shared data; false if it only serves clients.
@@ -290,6 +292,10 @@ impl Shown {
             incarnation: host.node.incarnation.0,
             address: host.udp,
             state,
+            unfit: hosted
+                .unfit
+                .get(&host.node.id)
+                .map(|symptom| symptom.name()),
             zone: hosted.zones.get(&host.node.id).cloned(),
             shares_data: host.shares_data(),
             stores_data: !shares(host.node.id).has_no_store,

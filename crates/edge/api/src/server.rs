@@ -13,6 +13,7 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse};
 use axum::routing::get;
 use axum::{Router, middleware};
+use bifrust_kv::fitness::{Fitness, Symptom};
 use bifrust_mqtt::Tls;
 use bifrust_plugin_api::Events;
 use bytes::Bytes;
@@ -274,14 +275,16 @@ async fn ready(State(config): State<Shared>) -> impl IntoResponse {
     } else {
         StatusCode::SERVICE_UNAVAILABLE
     };
+    let unfit = symptom(&config).map(|symptom| format!("this node is unfit: {symptom}\n"));
     (
         status,
-        format!(
-            "{}
-",
-            readiness.in_words()
-        ),
+        format!("{}\n{}", readiness.in_words(), unfit.unwrap_or_default()),
     )
+}
+
+fn symptom(config: &Shared) -> Option<Symptom> {
+    let seen = config.cluster.cluster().ok()?.landscape().load();
+    Fitness::of(seen.host(config.broker.get()?.nodes.own())?)?.symptom
 }
 
 async fn metrics(State(config): State<Shared>) -> impl IntoResponse {

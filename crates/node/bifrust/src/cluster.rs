@@ -108,6 +108,7 @@ struct Node {
     address: SocketAddr,
     state: String,
     zone: Option<String>,
+    unfit: Option<String>,
     /// Missing in answers of older nodes.
     #[serde(default)]
     shares_data: bool,
@@ -162,10 +163,13 @@ impl Cluster {
             let draining = if node.draining { "  (draining)" } else { "" };
             let zone =
                 (node.zone.as_ref()).map_or_else(String::new, |zone| format!("  zone {zone}"));
+            let unfit = (node.unfit.as_ref()).map_or_else(String::new, |why| {
+                format!("  (unfit: {})", why.replace('_', " "))
+            });
             let address = node.address.to_string();
             let _ = writeln!(
                 text,
-                "{}  {address:width$}  {:7}  start {}{ranges}{zone}{own}{data}{draining}{}",
+                "{}  {address:width$}  {:7}  start {}{ranges}{zone}{own}{data}{draining}{unfit}{}",
                 node.id,
                 node.state,
                 node.incarnation,

@@ -58,6 +58,8 @@ pub struct NodeView {
     pub is_draining: bool,
     /// Whether its replicas and roles are still unknown: it keeps what it has, and gets nothing more.
     pub is_starting: bool,
+    /// Whether it is [unfit](crate::fitness) among fitter nodes: it leads no range, and gets no replicas.
+    pub gives_way: bool,
     /// A hash of the name of its zone. A node without one shares a zone with no other.
     pub zone: Option<u64>,
 }
@@ -242,7 +244,7 @@ impl Decision<'_> {
         let learners = learners.filter(|one| {
             self.nodes
                 .get(&one.node)
-                .is_some_and(|view| !view.is_draining)
+                .is_some_and(|view| !view.is_draining && !view.gives_way)
         });
         let moves = learners
             .filter_map(|one| Some((self.best_move(one.node, self.replicas(one.node))?, one)));
@@ -302,7 +304,7 @@ impl Decision<'_> {
     }
 
     /// Leading costs more than following. The voter whose node leads the fewest ranges takes over
-    /// if that makes the two nodes more equal, or if this node is to be stopped.
+    /// if that makes the two nodes more equal, or if this node is unfit or to be stopped.
     fn leader(&self) -> Option<Step> {
         let leads = |node| self.nodes.get(&node).map(|view| view.leads);
         let own = self.nodes.get(&self.range.leader)?;
@@ -313,8 +315,10 @@ impl Decision<'_> {
         // Commands wait until the next leader has the whole log.
         let others = others.filter(|one| self.keeps_up(one));
         let next = others.min_by_key(|one| (leads(one.node), self.tie_break(one.node)))?;
-        let is_better =
-            own.is_draining || self.avoids(self.range.leader) || own.leads > leads(next.node)? + 1;
+        let is_better = own.is_draining
+            || own.gives_way
+            || self.avoids(self.range.leader)
+            || own.leads > leads(next.node)? + 1;
         is_better.then_some(Step::Transfer { to: next.id })
     }
 
@@ -396,7 +400,11 @@ impl Decision<'_> {
         let view = self.nodes.get(&node);
         view.is_some_and(|view| {
             let is_draining = view.is_draining && !planted(Fault::DrainedNodesFilled);
-            view.health == Health::Up && !is_draining && !view.is_starting && !self.avoids(node)
+            view.health == Health::Up
+                && !is_draining
+                && !view.gives_way
+                && !view.is_starting
+                && !self.avoids(node)
         })
     }
 

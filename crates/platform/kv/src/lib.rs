@@ -71,6 +71,7 @@ mod descriptor;
 mod error;
 #[doc(hidden)]
 pub mod fault;
+pub mod fitness;
 #[doc(hidden)]
 pub mod fuzz;
 mod group;

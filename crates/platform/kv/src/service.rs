@@ -9,6 +9,7 @@ use bifrust_storage::Store;
 use bytes::Bytes;
 
 use crate::backup::Source;
+use crate::fitness::Admission;
 use crate::testing::host::Host;
 use crate::{
     Ack, CallHandler, Chain, Clock, Config, Coprocessor, Counts, Driver, ExecuteError, Intent,
@@ -192,6 +193,18 @@ impl Node {
         match &self.0 {
             Ranges::Shared(node) => Some(node.driver().clone()),
             Ranges::Alone(_) | Ranges::Simulated(_) => None,
+        }
+    }
+
+    /// Tells whether this node's free disk space is a reason to refuse new data.
+    pub fn admission(&self) -> Admission {
+        let fitness = match &self.0 {
+            Ranges::Shared(node) => Some(node.fitness()),
+            Ranges::Alone(_) | Ranges::Simulated(_) => None,
+        };
+        Admission {
+            store: self.store().clone(),
+            fitness,
         }
     }
 

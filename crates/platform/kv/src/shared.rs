@@ -23,6 +23,7 @@ use tokio::runtime::Handle;
 use crate::balance::Rules;
 use crate::balance::load::Placement;
 use crate::counts::{Counters, Counts};
+use crate::fitness::{Fitness, Monitor};
 use crate::summary::RangeSummary;
 use crate::{
     Balancer, Clock, Config, Coprocessor, Core, Driver, OpenError, RangeId, Replica, Role, Router,
@@ -68,9 +69,10 @@ struct Owner {
     others: OtherNodes,
     driver: Driver,
     book: Arc<RuleBook>,
+    fitness: tokio::sync::watch::Receiver<Fitness>,
     counters: Arc<Counters>,
     services: Mutex<Vec<Hosting>>,
-    /// The balancer, which ends when this is dropped.
+    /// The task of the balancer and of the monitor of fitness.
     balancer: Mutex<Option<tokio::task::JoinHandle<()>>>,
     is_draining: Arc<AtomicBool>,
     is_starting: tokio::sync::watch::Sender<bool>,
@@ -121,6 +123,13 @@ async fn keep_handing_over(driver: Driver, this: NodeId, cluster: Cluster, every
     }
 }
 
+async fn balance(balancer: Balancer, book: Arc<RuleBook>, monitor: Monitor) {
+    tokio::select! {
+        () = balancer.run(book) => {}
+        () = monitor.run() => {}
+    }
+}
+
 impl Node {
     pub(crate) fn open(
         store: Store,
@@ -156,7 +165,17 @@ impl Node {
             .in_zone(others.zone.clone())
             .opening(others.has_stored_replicas)
             .storing(placement.subscribe());
-        let balancer = others.runtime.spawn(balancer.run(book.clone()));
+        let monitor = Monitor {
+            node: id,
+            cluster: others.cluster.clone(),
+            store: store.clone(),
+            driver: driver.clone(),
+            fitness: tokio::sync::watch::Sender::default(),
+        };
+        let fitness = monitor.fitness.subscribe();
+        let balancer = others
+            .runtime
+            .spawn(balance(balancer, book.clone(), monitor));
         if let Some(every) = others.leads_for {
             let cluster = others.cluster.clone();
             others
@@ -171,6 +190,7 @@ impl Node {
                 others,
                 driver,
                 book,
+                fitness,
                 counters,
                 services: Mutex::default(),
                 balancer: Mutex::new(Some(balancer)),
@@ -245,6 +265,10 @@ impl Node {
                 .collect()
         };
         self.owner.driver.call(move |core| done(summarise(core)));
+    }
+
+    pub(crate) fn fitness(&self) -> tokio::sync::watch::Receiver<Fitness> {
+        self.owner.fitness.clone()
     }
 
     pub(crate) fn rule_book(&self) -> Arc<RuleBook> {

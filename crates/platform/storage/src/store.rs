@@ -12,7 +12,7 @@ use std::{
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread::{self, JoinHandle, ThreadId},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use crate::{
@@ -91,6 +91,8 @@ struct Queue {
     /// Sync even if no callback is queued.
     wants_sync: bool,
     writer_sleeps: bool,
+    /// When the writer began its present round; `None` between two rounds.
+    round_began: Option<Instant>,
 }
 
 impl Store {
@@ -224,6 +226,12 @@ impl Store {
     /// Writes that free space, such as acknowledgements and expiry, are still possible.
     pub fn admits_writes(&self) -> bool {
         self.owner.shared.admits.load(Ordering::Relaxed)
+    }
+
+    /// For how long the writer thread has been in its present sync or check of the disk. Never waits for the disk.
+    pub fn busy_for(&self) -> Duration {
+        let began = self.owner.shared.lock().round_began;
+        began.map_or(Duration::ZERO, |began| began.elapsed())
     }
 
     /// Passes the duration of each later sync to `observer`, on the writer thread. Only the first

@@ -49,8 +49,7 @@ pub struct Inbox {
 
 struct Inner {
     client: Client<Store>,
-    /// The storage of the rows.
-    rows: bifrust_storage::Store,
+    admission: bifrust_kv::fitness::Admission,
     hub: Arc<Hub>,
     mender: Mender,
     /// Sessions whose routes may differ from their subscriptions. [`Inbox::start`] repairs them
@@ -160,7 +159,7 @@ impl Inbox {
         };
         let inner = Inner {
             client,
-            rows: node.store().clone(),
+            admission: node.admission(),
             hub,
             mender,
             in_doubt: Mutex::new(in_doubt),

@@ -120,7 +120,9 @@ impl Drain<'_> {
             }
             has_begun = true;
             if (cluster.clients, own.leads) == (Some(0), 0) {
-                if self.is_forced || cluster.may_fail != Some(0) || own.ranges == 0 {
+                // `may_fail` does not count an unfit node in the first place; the last request checks the others.
+                let is_spare = cluster.may_fail != Some(0) || own.unfit.is_some();
+                if self.is_forced || is_spare || own.ranges == 0 {
                     return Ok(());
                 }
                 let waited = done_since.get_or_insert_with(Instant::now).elapsed();

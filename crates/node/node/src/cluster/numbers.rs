@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bifrust_cluster::{Counters, MemberStanding, Status};
 use bifrust_kv::Hosted;
+use bifrust_kv::fitness::Symptom;
 use bifrust_plugin_api::{Counter, Gauge, Meter, Meters};
 
 /// Reads one value of the counters.
@@ -68,6 +69,7 @@ pub(super) struct Numbers {
     shares_data: Gauge,
     may_fail: Gauge,
     zones: Gauge,
+    unfit: [(Gauge, Symptom); Symptom::ALL.len()],
     zone_may_fail: Gauge,
 }
 
@@ -105,6 +107,10 @@ impl Numbers {
                 "bifrust_cluster_nodes_may_fail",
                 "Nodes that may fail at present, whichever they are, without any data becoming unavailable.",
             )),
+unfit: Symptom::ALL.map(|symptom| {
+    let meter = Meter::new("bifrust_cluster_unfit", "1 while this node is unfit to lead ranges for this reason.");
+    (meters.gauge(meter.label("reason", symptom.name())), symptom)
+}),
             zones: meters.gauge(Meter::new("bifrust_cluster_zones", "Zones with a node that is not down.")),
             zone_may_fail: meters.gauge(Meter::new(
                 "bifrust_cluster_zone_may_fail",
@@ -114,6 +120,9 @@ impl Numbers {
     }
 
     pub(super) fn show(&self, status: &Status, counters: &Counters, hosted: &Hosted) {
+        for (gauge, symptom) in &self.unfit {
+            gauge.set((hosted.unfit.get(&status.own.node.id) == Some(symptom)).into());
+        }
         let zones: BTreeSet<_> = hosted.zones.values().collect();
         self.zones
             .set(i64::try_from(zones.len()).unwrap_or(i64::MAX));

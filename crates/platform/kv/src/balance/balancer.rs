@@ -22,6 +22,7 @@ use crate::balance::load::{Load, Placement};
 use crate::balance::rates::Rates;
 use crate::balance::{Health, NodeView, Nodes, RangeView, Rules, Step, next_step};
 use crate::core::RangeInfo;
+use crate::fitness::Fitness;
 use crate::group::mix;
 use crate::{Driver, RangeId, Role, RuleBook};
 
@@ -115,7 +116,23 @@ impl Balancer {
     }
 
     /// Runs until the driver ends.
-    pub async fn run(mut self, book: Arc<RuleBook>) {
+    pub async fn run(self, book: Arc<RuleBook>) {
+        // Apart from the decisions, because it waits for the disk.
+        let exchange = async {
+            loop {
+                if let Err(error) = book.exchange().await {
+                    tracing::warn!(%error, "could not persist range rules received from other nodes");
+                }
+                tokio::time::sleep(INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = self.decide(&book) => {}
+            () = exchange => {}
+        }
+    }
+
+    async fn decide(mut self, book: &RuleBook) {
         let mut rounds = tokio::time::interval(INTERVAL);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut is_growing = false;
@@ -155,10 +172,7 @@ impl Balancer {
             self.history.evicted = evicted(&self.cluster).await;
             let now = Instant::now();
             let nodes = self.history.update(now, (self.node, own), &seen, &ranges);
-            if let Err(error) = book.exchange().await {
-                tracing::warn!(%error, "could not persist range rules received from other nodes");
-            }
-            let rules = book.rules();
+            let rules = book.newest();
             let grows = |range: &RangeInfo| can_grow(&rules, &nodes, range);
             is_growing = ranges.iter().any(grows);
             if !is_regular {
@@ -264,6 +278,7 @@ impl History {
                 leads: has.leads,
                 is_draining: has.is_draining,
                 is_starting: has.is_starting,
+                gives_way: Fitness::of(host).is_some_and(|fitness| fitness.gives_way),
                 zone: zone.filter(|_| are_zones_known),
             };
             nodes.insert(*id, view);
@@ -287,6 +302,7 @@ impl History {
                 leads: 0,
                 is_draining: false,
                 is_starting: false,
+                gives_way: false,
                 zone: self.zones.get(node).copied(),
             };
             nodes.insert(*node, view);
@@ -350,11 +366,12 @@ impl History {
         ranges: &[RangeInfo],
     ) -> Vec<(RangeId, Step)> {
         let mut steps = Vec::new();
-        let is_draining = nodes.get(&own).is_some_and(|view| view.is_draining);
+        let hands_over_all =
+            (nodes.get(&own)).is_some_and(|view| view.is_draining || view.gives_way);
         let mut moves_left = self.moves_left(rules, &nodes, own, ranges);
         for range in ranges.iter().filter(|range| range.status.is_leading) {
             let avoids = self.avoids(rules, range.service);
-            let leaves = is_draining || avoids.contains(&own);
+            let leaves = hands_over_all || avoids.contains(&own);
             let view = RangeView {
                 avoids,
                 id: range.id,

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::redundancy::Voters;
 use crate::core::RangeInfo;
+use crate::fitness::{Fitness, Symptom};
 
 const VERSION: u8 = 1;
 
@@ -175,6 +176,10 @@ impl Stores {
         self.0.get(&node).is_some_and(|load| !load.is_draining)
     }
 
+    pub(crate) fn has_replicas(&self, node: NodeId) -> bool {
+        self.0.get(&node).is_some_and(|load| load.replicas > 0)
+    }
+
     /// Whether `node` takes new replicas of a service.
     pub fn takes(&self, node: NodeId, service: &str) -> bool {
         self.is_available(node) && (self.0.get(&node)).is_some_and(|it| it.should_store(service))
@@ -196,6 +201,8 @@ pub struct Hosted {
     pub voters: usize,
     /// Number of nodes that can fail at present, whichever they are, without a range losing its majority.
     pub may_fail: usize,
+    /// The nodes that are unfit, and why.
+    pub unfit: BTreeMap<NodeId, Symptom>,
     /// The zones of the nodes that have one.
     pub zones: BTreeMap<NodeId, String>,
     /// Whether any one zone can fail at present without a range losing its majority; `None` if no node has a zone.
@@ -242,6 +249,8 @@ impl Hosted {
         let suspects = (loads.iter())
             .filter(|(id, load)| load.replicas > 0 && is_suspect(*id))
             .count();
+        let unfit =
+            (seen.hosts.iter()).filter_map(|(id, host)| Some((*id, Fitness::of(host)?.symptom?)));
         let sum = Self::sum(&loads);
         let spare = (sum.voters.saturating_sub(1) / 2).saturating_sub(suspects);
         Self {
@@ -249,6 +258,7 @@ impl Hosted {
             stores,
             may_fail: sum.may_fail.min(spare),
             zone_may_fail: sum.zone_may_fail.map(|may| may && suspects == 0),
+            unfit: unfit.collect(),
             ..sum
         }
     }
@@ -282,6 +292,7 @@ impl Hosted {
             by: listed.map(|(id, load)| (*id, shares(load))).collect(),
             perhaps_by: None,
             stores: 0,
+            unfit: BTreeMap::new(),
             led: leaders.clone().map(|load| load.leads as usize).sum(),
             voters: fewest(|load| load.voters) as usize,
             may_fail,

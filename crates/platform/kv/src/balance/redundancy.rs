@@ -5,21 +5,26 @@ use std::collections::BTreeMap;
 use bifrust_cluster::{HostState, Snapshot};
 use bifrust_model::NodeId;
 
+use crate::fitness::Fitness;
 use crate::{RangeInfo, Role};
 
 /// The voters of a range.
 pub(super) struct Voters {
     pub(super) count: usize,
-    /// The nodes of those that answer and keep up.
+    /// The nodes of those that answer, keep up, and do not give way.
     working: Vec<NodeId>,
 }
 
 impl Voters {
     pub(super) fn of(range: &RangeInfo, seen: &Snapshot) -> Self {
-        let is_alive = |node| (seen.host(node)).is_some_and(|host| host.state == HostState::Alive);
+        let works = |node| {
+            (seen.host(node)).is_some_and(|host| {
+                host.state == HostState::Alive && !Fitness::of(host).is_some_and(|it| it.gives_way)
+            })
+        };
         let voters = range.replicas.iter().filter(|one| one.role == Role::Voter);
         let count = voters.clone().count();
-        let working = voters.filter(|one| is_alive(one.node) && !range.behind.contains(&one.id));
+        let working = voters.filter(|one| works(one.node) && !range.behind.contains(&one.id));
         Self {
             count,
             working: working.map(|one| one.node).collect(),

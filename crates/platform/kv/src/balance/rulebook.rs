@@ -104,7 +104,14 @@ impl RuleBook {
         })
     }
 
-    /// The current rules.
+    /// The newest rules that any node has stored. This node's disk may not have them yet.
+    pub(crate) fn newest(&self) -> Rules {
+        let seen = self.cluster.landscape().topology();
+        let heard = row_key().and_then(|key| latest(&seen, &key));
+        heard.into_iter().fold(self.stored.latest(), Ord::max).rules
+    }
+
+    /// The rules that this node has stored.
     pub fn rules(&self) -> Rules {
         self.stored.latest().rules
     }
@@ -119,11 +126,9 @@ impl RuleBook {
 
     /// Takes over newer rules from other nodes, and publishes the rules that this node knows.
     pub(crate) async fn exchange(&self) -> Result<(), StorageError> {
-        let Ok(name) = RowName::new(ROW) else {
+        let Some(key) = row_key() else {
             return Ok(());
         };
-        let kind = RowKind::Topology;
-        let key = RowKey { kind, name };
         let seen = self.cluster.landscape().topology();
         if let Some(heard) = latest(&seen, &key) {
             self.stored.store_newer(heard).await?;
@@ -164,7 +169,10 @@ impl StoredRules {
         meta::put_rules(&mut batch, decided.encode());
         let (tell, is_synced) = oneshot::channel();
         let synced = move || tell.send(()).unwrap_or_default(); // Fails only while the node stops.
-        self.store.write(batch, Box::new(synced))?;
+        // A write blocks while the disk hangs, and the caller's thread also exchanges messages with other nodes.
+        let store = self.store.clone();
+        let written = tokio::task::spawn_blocking(move || store.write(batch, Box::new(synced)));
+        written.await.map_err(|_| StorageError::Closed)??;
         is_synced.await.map_err(|_| StorageError::Closed)?;
         *self.lock() = decided;
         Ok(())
@@ -173,6 +181,12 @@ impl StoredRules {
     fn lock(&self) -> MutexGuard<'_, StampedRules> {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn row_key() -> Option<RowKey> {
+    let name = RowName::new(ROW).ok()?;
+    let kind = RowKind::Topology;
+    Some(RowKey { kind, name })
 }
 
 /// The newest rules that live nodes publish. Rules that this version cannot decode are ignored.

@@ -25,6 +25,7 @@ fn up(replicas: u32, leads: u32) -> NodeView {
         leads,
         is_draining: false,
         is_starting: false,
+        gives_way: false,
         zone: None,
     }
 }
@@ -159,6 +160,21 @@ fn a_replica_that_is_behind_gets_no_lead() {
         &range,
     );
     assert_eq!(found, Some(Step::Transfer { to: 2 }));
+}
+
+#[test]
+fn a_node_that_gives_way_hands_over_its_lead_and_gets_no_lead_or_replica() {
+    let unfit = NodeView {
+        gives_way: true,
+        ..up(0, 0)
+    };
+    let step = |views| next_step(&Rules::default(), &nodes(views), &range(&[Voter; 3]));
+    let (leading, following) = (
+        [unfit, up(9, 5), up(9, 4)],
+        [up(9, 5), unfit, up(9, 4), unfit],
+    );
+    assert_eq!(step(&leading), Some(Step::Transfer { to: 3 }));
+    assert_eq!(step(&following), None);
 }
 
 #[test]

@@ -111,6 +111,7 @@ impl Writer {
     /// Waits until there is work or a check is due.
     fn wait(&mut self) -> Round {
         let mut queue = self.shared.lock();
+        queue.round_began = None;
         let is_closed = || self.shared.closed.load(Ordering::Acquire);
         if queue.done.is_empty() && !queue.wants_sync && !is_closed() {
             let admits = self.shared.admits.load(Ordering::Relaxed);
@@ -134,6 +135,7 @@ impl Writer {
         }
         let needs_sync = !queue.done.is_empty() || queue.wants_sync || is_closed();
         queue.wants_sync = false;
+        queue.round_began = Some(Instant::now());
         Round {
             done: mem::replace(&mut queue.done, mem::take(&mut self.reusable)),
             bytes: if needs_sync {

@@ -70,9 +70,9 @@ impl Deliverer for Inbox {
         self.insert(publication, message, targets, (ack, bounds), done);
     }
 
-    /// Returns false while free disk space is below its minimum.
+    /// Returns false while free disk space is below its minimum, unless fitter nodes lead all ranges.
     fn admits(&self) -> bool {
-        self.inner.rows.admits_writes()
+        self.inner.admission.admits_writes()
     }
 }
 
