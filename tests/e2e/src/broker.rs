@@ -212,7 +212,8 @@ impl Builder {
         (status, broker.log())
     }
 
-    fn prepare(self) -> Broker {
+    /// Creates the folders of the broker; [`Broker::restart`] starts it.
+    pub fn prepare(self) -> Broker {
         let mut nodes = spread::nodes_of(self).into_iter().map(Self::prepare_one);
         let mut first = nodes.next().expect("at least one node");
         first.others = nodes.collect();

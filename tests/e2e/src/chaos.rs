@@ -476,7 +476,7 @@ fn report(client: &Client, connected: mpsc::Sender<TcpStream>) {
 
 /// Connects a client. Nodes of a cluster refuse it while none of them leads its session, and it tries again as real
 /// clients do. A single node has to accept it.
-fn connect(broker: &Broker, connect: &Connect) -> Client {
+pub(crate) fn connect(broker: &Broker, connect: &Connect) -> Client {
     let deadline = Instant::now() + DRAIN_WITHIN;
     let busy = if connect.version == Version::V5 {
         0x89

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::Broker;
 use crate::broker::{Output, START_WITHIN};
+use crate::wire::Version;
+use crate::{Broker, Connect, Publish};
 
 /// The cluster key of all nodes, unless a test sets another one.
 pub const KEY: &str = "the secret of the nodes under test";
@@ -118,6 +119,15 @@ pub fn wait_for_voters(node: &Broker) {
     wait_for(node, START_WITHIN, "three copies", |status| {
         status["may_fail"] == 1
     });
+}
+
+/// Fails unless the nodes that run store a new session with a subscription, a message for it and a retained one.
+pub fn assert_stores(broker: &Broker, name: &str) {
+    let mut subscriber = crate::chaos::connect(broker, &Connect::persistent(Version::V5, name));
+    subscriber.subscribe(name, 1);
+    let mut publisher = crate::chaos::connect(broker, &Connect::v5(format!("{name} publisher")));
+    publisher.publish(&Publish::new(name, "stored").qos(1).retain());
+    assert_eq!(subscriber.receive().text(), "stored");
 }
 
 /// Runs `bifrust cluster check` once the cluster version allows it.

@@ -23,7 +23,7 @@
 //! # }
 //! ```
 //!
-//! [`WallClock`] gives a process a wall clock that jumps in the same way.
+//! [`WallClock`] gives a process a wall clock that jumps in the same way, and [`SickDisk`] a slow or full disk.
 //!
 //! The library sees only calls through libc symbols: those of Rust's std, and those of `rustix`,
 //! because this workspace turns on its `use-libc` feature.
@@ -37,12 +37,14 @@ use std::{
 mod discard;
 mod journal;
 mod shim;
+mod sick;
 mod wall;
 
 pub mod numbered;
 
 pub use discard::{Lost, Mode, discard};
 pub use shim::build_shim;
+pub use sick::{Condition, SickDisk};
 pub use wall::WallClock;
 
 /// A data folder whose unsynced changes can be removed.

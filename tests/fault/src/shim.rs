@@ -34,6 +34,13 @@ pub(crate) const WALL: Shim = Shim {
     headers: &[],
 };
 
+/// The library of the disk that a test makes slow or nearly full.
+pub(crate) const SICK: Shim = Shim {
+    name: "sick",
+    source: include_str!("../preload/sick.c"),
+    headers: &[],
+};
+
 /// Builds the library of the disk that loses unsynced data.
 pub fn build_shim() -> io::Result<PathBuf> {
     LOSSY.build()

@@ -145,6 +145,12 @@ impl Broker {
         self.process(node).wait_ready();
     }
 
+    /// Sets an environment variable of one of its nodes, from that node's next start on.
+    pub fn set_env(&mut self, node: usize, name: &str, value: &str) {
+        let env = &mut self.process(node).builder.env;
+        env.push((name.to_owned(), value.to_owned()));
+    }
+
     fn process(&mut self, node: usize) -> &mut Self {
         match node.checked_sub(1) {
             Some(other) => &mut self.others[other],

@@ -20,7 +20,8 @@ use crate::broker::Broker;
 use crate::nodes::{check_replicas, wait_for_voters};
 use crate::wire::Version;
 
-use roaming::{Nodes, Seen, roam};
+pub use roaming::Nodes;
+use roaming::{Seen, roam};
 use roles::{Changer, Role};
 
 /// Time from one fault to the next, unless the nodes need longer to have three copies again.
@@ -66,30 +67,65 @@ pub struct Report {
     pub violations: Vec<String>,
 }
 
+impl Report {
+    /// Prints the figures, and fails if a guarantee was broken or no message was acknowledged.
+    pub fn assert_no_loss(&self) {
+        println!(
+            "{} messages, {} clients redirected, {} closed\n  publishes: {}\n  subscribes: {}\n  deliveries: {}",
+            self.acknowledged,
+            self.redirected,
+            self.closed,
+            self.publishes,
+            self.subscribes,
+            self.deliveries
+        );
+        assert_eq!(self.violations[..self.violations.len().min(20)], [""; 0]);
+        assert!(self.acknowledged > 0);
+    }
+}
+
 /// Runs a plan. Nodes that are drained have their turns in order, and their replicas are compared at the end; otherwise
 /// chance decides.
 pub fn run(plan: &Plan) -> Report {
     let home = TempDir::with_prefix("bifrust-chaos-").expect("a folder");
     let mut broker = plan.builder(home.path()).start();
     wait_for_voters(&broker);
+    let mut report = under_traffic(&mut broker, plan.seed, |broker, nodes| {
+        fail(plan, broker, nodes)
+    });
+    if plan.loss == Loss::Drained {
+        let checked = check_replicas(&broker);
+        println!("{}", checked.stdout.trim_end());
+        (report.violations).extend((checked.code != 0).then(|| format!("{checked:?}")));
+    }
+    report
+}
+
+/// Runs `faults` while clients on all nodes publish and subscribe. All nodes have to run again at its end.
+pub fn under_traffic(
+    broker: &mut Broker,
+    seed: u64,
+    faults: impl FnOnce(&mut Broker, &Nodes) + Send,
+) -> Report {
+    let count = 1 + broker.others().len();
     let version = |number: usize| [Version::V5, Version::V3][number % 2];
-    let publisher = |number| Publisher::new(number as u32, version(number), plan.seed);
-    let mut publishers: Vec<_> = (0..2 * plan.nodes).map(publisher).collect();
+    let publisher = |number| Publisher::new(number as u32, version(number), seed);
+    let mut publishers: Vec<_> = (0..2 * count).map(publisher).collect();
     let subscriber = |number| {
         let name = format!("subscriber {number}");
-        let subscriber = Subscriber::new(&name, version(number), 2, Habit::Online, plan.seed);
-        subscriber.set_up(&broker, &["chaos/q1/+", "chaos/q2/+"]);
+        let subscriber = Subscriber::new(&name, version(number), 2, Habit::Online, seed);
+        subscriber.set_up(broker, &["chaos/q1/+", "chaos/q2/+"]);
         subscriber
     };
-    let mut subscribers: Vec<_> = (0..plan.nodes).map(subscriber).collect();
-    let mut changers: Vec<_> = (0..plan.nodes).map(Changer::new).collect();
-    let mut group = Group::new(plan.seed);
-    group.set_up(&broker);
+    let mut subscribers: Vec<_> = (0..count).map(subscriber).collect();
+    let mut changers: Vec<_> = (0..count).map(Changer::new).collect();
+    let mut group = Group::new(seed);
+    group.set_up(broker);
 
-    let nodes = Nodes::new(plan.nodes);
-    nodes.serve(&broker);
+    let nodes = Nodes::new(count);
+    nodes.serve(broker);
     let mut report = Report::default();
-    let mut seeds = Rng::with_seed(plan.seed);
+    let mut seeds = Rng::with_seed(seed);
     [report.publishes, report.subscribes, report.deliveries, _] = thread::scope(|scope| {
         let clients = [
             spawn(scope, &nodes, &mut publishers, &mut seeds),
@@ -97,7 +133,7 @@ pub fn run(plan: &Plan) -> Report {
             spawn(scope, &nodes, &mut subscribers, &mut seeds),
             spawn(scope, &nodes, &mut group.members, &mut seeds),
         ];
-        let faults = scope.spawn(|| fail(plan, &mut broker, &nodes)).join();
+        let faults = scope.spawn(|| faults(broker, &nodes)).join();
         nodes.is_over.store(true, Ordering::Relaxed);
         faults.expect("all nodes come back");
         clients.map(|clients| {
@@ -114,18 +150,13 @@ pub fn run(plan: &Plan) -> Report {
     let expected: Vec<_> = publishers.iter().map(Publisher::expected).collect();
     report.acknowledged = publishers.iter_mut().map(Publisher::settle).sum();
     for mut subscriber in subscribers {
-        subscriber.finish(&broker, &expected);
+        subscriber.finish(broker, &expected);
         let log = subscriber.take();
         let outcome = checker::check(&subscriber.name, 2, log, &expected, false);
         report.violations.extend(outcome.violations);
         report.violations.extend(subscriber.violations);
     }
-    report.violations.extend(group.finish(&broker, &expected));
-    if plan.loss == Loss::Drained {
-        let checked = check_replicas(&broker);
-        println!("{}", checked.stdout.trim_end());
-        (report.violations).extend((checked.code != 0).then(|| format!("{checked:?}")));
-    }
+    report.violations.extend(group.finish(broker, &expected));
     report
 }
 

@@ -21,25 +21,11 @@ fn fail(killed: usize, loss: Loss, percent: usize, seconds: [u64; 2]) -> Option<
         plan.rounds = plan.rounds.max(plan.nodes as u32);
     }
     let report = run(&plan);
-    let Report {
-        acknowledged,
-        publishes,
-        subscribes,
-        deliveries,
-        redirected,
-        closed,
-        violations,
-    } = &report;
-    println!(
-        "{loss:?}, {killed} of 3 nodes, {} times: {acknowledged} messages, {redirected} clients redirected, \
-         {closed} closed\n  publishes: {publishes}\n  subscribes: {subscribes}\n  deliveries: {deliveries}",
-        plan.rounds
-    );
-    assert_eq!(violations[..violations.len().min(20)], [""; 0]);
-    assert!(*acknowledged > 0);
+    println!("{loss:?}, {killed} of 3 nodes, {} times:", plan.rounds);
+    report.assert_no_loss();
     if is_timed() {
-        assert!(publishes.percentile(percent) <= Duration::from_secs(seconds[0]));
-        assert!(subscribes.percentile(percent) <= Duration::from_secs(seconds[1]));
+        assert!(report.publishes.percentile(percent) <= Duration::from_secs(seconds[0]));
+        assert!(report.subscribes.percentile(percent) <= Duration::from_secs(seconds[1]));
     }
     Some(report)
 }

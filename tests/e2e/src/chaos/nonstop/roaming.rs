@@ -18,7 +18,7 @@ use crate::wire::{Packet, Property, Version};
 const STEP: Duration = Duration::from_millis(50);
 
 /// The nodes, as the thread that makes them fail knows them.
-pub(super) struct Nodes {
+pub struct Nodes {
     state: Mutex<State>,
     pub(super) is_over: AtomicBool,
 }
@@ -43,11 +43,17 @@ impl Nodes {
         Self { state, is_over }
     }
 
-    pub(super) fn begin_fault(&self, round: u32, kill: &Kill) {
+    /// Clients open no further connections to these nodes, until [`Self::serve`].
+    pub fn avoid(&self, nodes: &[usize]) {
         let mut state = self.state();
-        for node in &kill.nodes {
+        for node in nodes {
             state.addresses[*node] = None;
         }
+    }
+
+    pub(super) fn begin_fault(&self, round: u32, kill: &Kill) {
+        self.avoid(&kill.nodes);
+        let mut state = self.state();
         state.round = round;
         state.lacks_majority = !kill.leaves_majority;
         state.silent_since = (kill.leaves_majority && kill.loss.keeps_process()).then(Instant::now);
@@ -59,7 +65,7 @@ impl Nodes {
     }
 
     /// All nodes accept clients.
-    pub(super) fn serve(&self, broker: &Broker) {
+    pub fn serve(&self, broker: &Broker) {
         for (node, address) in self.state().addresses.iter_mut().enumerate() {
             *address = Some(broker.tcp_of(node));
         }
