@@ -1,18 +1,19 @@
 // A disk that a test makes slow or nearly full while the process runs.
 //
-// Preloaded into a process, this library delays each sync and limits the free space that the system reports. Both
-// are read at each call from the file SICK_DISK: two 64-bit integers, of which 0 changes nothing.
+// Preloaded into a process, this library delays syncs, limits the free space that the system reports, and blocks
+// writes. Each call reads the file SICK_DISK: three 64-bit integers, of which 0 changes nothing.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <stdint.h>
 #include <stdlib.h>
+#include <sys/stat.h>
 #include <sys/statvfs.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
-enum field { SYNC_MS, FREE_BYTES };
+enum field { SYNC_MS, FREE_BYTES, IS_FROZEN };
 
 #define STEP_MS 20
 
@@ -38,6 +39,13 @@ static int sync_late(long call, int fd) {
 int fsync(int fd) { return sync_late(SYS_fsync, fd); }
 
 int fdatasync(int fd) { return sync_late(SYS_fdatasync, fd); }
+
+// The log is on another disk.
+ssize_t write(int fd, const void *bytes, size_t count) {
+    struct stat file;
+    while (fd > STDERR_FILENO && get(IS_FROZEN) && fstat(fd, &file) == 0 && S_ISREG(file.st_mode)) usleep(STEP_MS * 1000);
+    return syscall(SYS_write, fd, bytes, count);
+}
 
 int statvfs64(const char *restrict path, struct statvfs64 *restrict found) {
     int (*real)(const char *, struct statvfs64 *) = dlsym(RTLD_NEXT, "statvfs64");

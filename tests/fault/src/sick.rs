@@ -13,6 +13,8 @@ pub enum Condition {
     Slow(u64),
     /// No sync ends.
     Hanging,
+    /// No sync and no write ends.
+    Frozen,
     /// It reports 60 MiB of free space.
     NearlyFull,
 }
@@ -43,10 +45,11 @@ impl SickDisk {
     /// Changes the disk, also for a sync that is running.
     pub fn set(&self, condition: Condition) -> io::Result<()> {
         let fields = match condition {
-            Condition::Healthy => [0, 0],
-            Condition::Slow(ms) => [ms, 0],
-            Condition::Hanging => [u64::MAX, 0],
-            Condition::NearlyFull => [0, 60 << 20],
+            Condition::Healthy => [0, 0, 0],
+            Condition::Slow(ms) => [ms, 0, 0],
+            Condition::Hanging => [u64::MAX, 0, 0],
+            Condition::Frozen => [u64::MAX, 0, 1],
+            Condition::NearlyFull => [0, 60 << 20, 0],
         };
         (self.state).write_all_at(&fields.map(u64::to_ne_bytes).concat(), 0)
     }

@@ -81,6 +81,7 @@ struct Cluster {
     node: String,
     /// Missing in answers of older nodes.
     may_fail: Option<usize>,
+    version: Option<u16>,
     zone_may_fail: Option<bool>,
     copies: Option<usize>,
     fewest_copies: Option<usize>,

@@ -104,8 +104,9 @@ pub(crate) async fn remove_when_replaced(
 
 /// Whether the ranges do without the node's old replicas, `elapsed` after its start.
 fn are_copies_complete(hosted: &Hosted, this: NodeId, elapsed: Duration) -> bool {
+    let spare = (hosted.voters.saturating_sub(1) / 2).max(1);
     // Two nodes cannot spare one, however complete their copies are.
-    let has_all_voters = hosted.may_fail > 0 || (hosted.stores == 2 && hosted.voters == 2);
+    let has_all_voters = hosted.may_fail >= spare || (hosted.stores == 2 && hosted.voters == 2);
     let own = hosted.by.get(&this);
     let has_all_ranges = own.is_some_and(|own| own.replicas as usize >= hosted.led);
     has_all_voters && (has_all_ranges || elapsed >= NOTICED_WITHIN)

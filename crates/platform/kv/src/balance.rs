@@ -60,6 +60,8 @@ pub struct NodeView {
     pub is_starting: bool,
     /// Whether it is [unfit](crate::fitness) among fitter nodes: it leads no range, and gets no replicas.
     pub gives_way: bool,
+    /// Whether it is unfit, or has just had a slow sync.
+    pub is_strained: bool,
     /// A hash of the name of its zone. A node without one shares a zone with no other.
     pub zone: Option<u64>,
 }
@@ -141,6 +143,16 @@ pub fn next_step(rules: &Rules, nodes: &Nodes, range: &RangeView) -> Option<Step
         .or_else(|| decision.split_busy())
 }
 
+/// The transfer of the lead that a range needs, if any. Unlike the other steps, it needs no write to the leader's disk.
+fn next_transfer(rules: &Rules, nodes: &Nodes, range: &RangeView) -> Option<Step> {
+    Decision {
+        rules,
+        nodes,
+        range,
+    }
+    .leader()
+}
+
 /// The replicas that a range should have.
 type Target = Vec<(NodeId, Role)>;
 
@@ -175,7 +187,12 @@ impl Decision<'_> {
         if living.len() > wanted {
             let spare = self.followers().max_by_key(|one| {
                 let neighbours = self.voters_in_zone(one.node, Some(one));
-                (!self.keeps_up(one), neighbours, self.load(one.node))
+                (
+                    !self.keeps_up(one),
+                    !self.is_available(one.node),
+                    neighbours,
+                    self.load(one.node),
+                )
             })?;
             return Some(self.without(&[spare]));
         }
@@ -244,7 +261,7 @@ impl Decision<'_> {
         let learners = learners.filter(|one| {
             self.nodes
                 .get(&one.node)
-                .is_some_and(|view| !view.is_draining && !view.gives_way)
+                .is_some_and(|view| !view.is_draining)
         });
         let moves = learners
             .filter_map(|one| Some((self.best_move(one.node, self.replicas(one.node))?, one)));
@@ -318,8 +335,19 @@ impl Decision<'_> {
         let is_better = own.is_draining
             || own.gives_way
             || self.avoids(self.range.leader)
-            || own.leads > leads(next.node)? + 1;
+            || (own.leads > leads(next.node)? + 1 && self.is_quick_to_elect(next));
         is_better.then_some(Step::Transfer { to: next.id })
+    }
+
+    /// An election waits for the disks of the candidate and of a majority. With slow disks it times out again and again.
+    fn is_quick_to_elect(&self, candidate: &Replica) -> bool {
+        let is_quick = |one: &Replica| {
+            self.nodes
+                .get(&one.node)
+                .is_some_and(|view| !view.is_strained)
+        };
+        let voters = self.living(Role::Voter);
+        is_quick(candidate) && 2 * voters.iter().filter(|one| is_quick(one)).count() > voters.len()
     }
 
     fn split(&self) -> Option<Step> {
@@ -367,23 +395,25 @@ impl Decision<'_> {
 
     fn living(&self, role: Role) -> Vec<&Replica> {
         let replicas = self.range.replicas.iter();
-        let living = replicas.filter(|one| one.role == role && !self.is_lost(one.node));
+        let living = replicas.filter(|one| one.role == role && !self.is_lost(one));
         living.collect()
     }
 
     /// The leader is on a node without a store only until another replica leads.
     fn lost(&self) -> impl Iterator<Item = &Replica> {
         let replicas = self.range.replicas.iter();
-        replicas.filter(|one| self.is_lost(one.node) && one.node != self.range.leader)
+        replicas.filter(|one| self.is_lost(one) && one.node != self.range.leader)
     }
 
-    /// Whether the replicas of a node are to be replaced. A node that is not listed was forgotten
-    /// long ago.
-    fn is_lost(&self, node: NodeId) -> bool {
-        if self.avoids(node) {
+    /// Whether a replica is to be replaced. A node that is not listed was forgotten long ago.
+    fn is_lost(&self, replica: &Replica) -> bool {
+        let view = self.nodes.get(&replica.node);
+        // Such a learner may never catch up, and no other is added while it is there.
+        let is_stuck = replica.role == Role::Learner && view.is_some_and(|view| view.gives_way);
+        if is_stuck || self.avoids(replica.node) {
             return true;
         }
-        match self.nodes.get(&node).map(|view| view.health) {
+        match view.map(|view| view.health) {
             Some(Health::Up) => false,
             Some(Health::Down(since)) => since >= self.rules.replace_after,
             Some(Health::Gone) | None => true,

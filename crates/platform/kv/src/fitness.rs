@@ -9,8 +9,8 @@
 mod judge;
 mod monitor;
 
-use bifrust_cluster::{HostView, RowKey, RowKind, RowName};
-use bifrust_model::record;
+use bifrust_cluster::{HostView, RowKey, RowKind, RowName, Snapshot};
+use bifrust_model::{NodeId, record};
 use bytes::Bytes;
 
 pub use self::monitor::Admission;
@@ -79,6 +79,11 @@ impl Fitness {
         })
     }
 
+    /// Whether the node has no symptom and is not strained.
+    pub(crate) fn is_sound(self) -> bool {
+        self == Self::default()
+    }
+
     fn row(self) -> Option<(RowKey, Bytes)> {
         let record = FitnessRecord {
             symptom: self.symptom.map_or("", Symptom::name).to_owned(),
@@ -87,6 +92,12 @@ impl Fitness {
         };
         Some((row_key()?, record::encode(VERSION, &record)))
     }
+}
+
+/// Whether `node` has published that it gives way.
+pub fn gives_way(seen: &Snapshot, node: NodeId) -> bool {
+    let fitness = seen.host(node).and_then(|host| Fitness::of(host));
+    fitness.is_some_and(|fitness| fitness.gives_way)
 }
 
 fn row_key() -> Option<RowKey> {

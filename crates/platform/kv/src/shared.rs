@@ -258,10 +258,11 @@ impl Node {
     }
 
     pub(crate) fn ranges(&self, done: crate::Then<Vec<RangeSummary>>) {
-        let summarise = |core: &Core| {
+        let seen = self.owner.others.cluster.landscape().load();
+        let summarise = move |core: &Core| {
             core.survey()
                 .into_iter()
-                .map(RangeSummary::shared)
+                .map(|range| RangeSummary::shared(range, &seen))
                 .collect()
         };
         self.owner.driver.call(move |core| done(summarise(core)));

@@ -1,8 +1,10 @@
 //! What operators see of a range.
 
+use bifrust_cluster::Snapshot;
 use bifrust_model::NodeId;
 
 use crate::descriptor::Descriptor;
+use crate::fitness::gives_way;
 use crate::{Bounds, RangeId, RangeInfo, Replica};
 
 /// A range, as its replica on this node knows it.
@@ -16,7 +18,7 @@ pub struct RangeSummary {
     pub bounds: Bounds,
     /// All of its replicas.
     pub replicas: Vec<Replica>,
-    /// The nodes whose replicas do not keep up. Only the leader knows them.
+    /// The nodes that give way, and those whose replicas do not keep up. Only the leader knows the latter.
     pub behind: Vec<NodeId>,
     /// The node that leads it, if one is known.
     pub leader: Option<NodeId>,
@@ -41,9 +43,10 @@ impl RangeSummary {
         }
     }
 
-    pub(crate) fn shared(range: RangeInfo) -> Self {
+    pub(crate) fn shared(range: RangeInfo, seen: &Snapshot) -> Self {
         let leader = (range.replicas.iter()).find(|one| Some(one.id) == range.status.leader);
-        let behind = (range.replicas.iter()).filter(|one| range.behind.contains(&one.id));
+        let behind = (range.replicas.iter())
+            .filter(|one| range.behind.contains(&one.id) || gives_way(seen, one.node));
         Self {
             behind: behind.map(|one| one.node).collect(),
             id: range.id,

@@ -136,6 +136,11 @@ fn a_leader_whose_disk_hangs_hands_over_and_no_other_node_may_stop() {
 }
 
 #[test]
+fn a_leader_that_cannot_even_write_loses_its_lead() {
+    sicken_under_traffic(Condition::Frozen, |_, _| {});
+}
+
+#[test]
 fn a_leader_whose_disk_is_slow_hands_over() {
     sicken_under_traffic(Condition::Slow(1_500), |_, _| {});
 }

@@ -68,6 +68,7 @@ const CALLS: &[(&str, &str, i32)] = &[
     ("cluster resume", "", 1),
     ("cluster leave", "", 1),
     ("cluster share", "", 1),
+    ("cluster copies", "3", 1),
     ("cluster evict", "ab", 1),
 ];
 

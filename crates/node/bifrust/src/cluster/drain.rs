@@ -11,6 +11,9 @@ use ureq::http::{Method, StatusCode};
 use super::{forced, status};
 use crate::manage::{Client, Refusal};
 
+/// The cluster version from which a node refuses a drain that would cost a range its majority.
+const CHECKED_FROM_VERSION: u16 = 4;
+
 /// Time between two looks at a node that is being drained.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
@@ -120,8 +123,9 @@ impl Drain<'_> {
             }
             has_begun = true;
             if (cluster.clients, own.leads) == (Some(0), 0) {
-                // `may_fail` does not count an unfit node in the first place; the last request checks the others.
-                let is_spare = cluster.may_fail != Some(0) || own.unfit.is_some();
+                // `may_fail` is 0 also if only this node is behind. The last request is more exact, where it checks.
+                let is_spare =
+                    cluster.may_fail != Some(0) || cluster.version >= Some(CHECKED_FROM_VERSION);
                 if self.is_forced || is_spare || own.ranges == 0 {
                     return Ok(());
                 }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_api::ClusterSlot;
 use bifrust_cluster::{Cluster, PROTOCOL_0_2};
+use bifrust_kv::fitness::gives_way;
 use bifrust_kv::{Clock, Driver, Hosted, Round};
 use bifrust_model::NodeId;
 use bifrust_plugin_api::{Meter, Meters};
@@ -81,13 +82,15 @@ impl Checks {
 
     fn round(&self, period: Option<Duration>) -> Round {
         let landscape = self.cluster.landscape();
-        let hosted = Hosted::of(&landscape.load()).by.into_iter();
-        let draining = hosted.filter(|(_, shares)| shares.is_draining);
+        let seen = landscape.load();
+        let hosted = Hosted::of(&seen).by.into_iter();
+        let unavailable =
+            hosted.filter(|(node, shares)| shares.is_draining || gives_way(&seen, *node));
         let topology = landscape.topology();
         Round {
             now_ms: self.clock.now_ms(),
             up: topology.hosts.keys().copied().chain([self.this]).collect(),
-            draining: draining.map(|(node, _)| node).collect(),
+            unavailable: unavailable.map(|(node, _)| node).collect(),
             period_ms: period.map(|period| period.as_millis() as u64),
         }
     }

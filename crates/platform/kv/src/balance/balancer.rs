@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bifrust_cluster::{Cluster, Departure, MemberStanding, PROTOCOL_0_2, Snapshot};
+use bifrust_cluster::{Cluster, Departure, HostState, MemberStanding, PROTOCOL_0_2, Snapshot};
 use bifrust_model::NodeId;
 use tokio::sync::{oneshot, watch};
 use tokio::time::MissedTickBehavior;
@@ -20,9 +20,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::balance::load::{Load, Placement};
 use crate::balance::rates::Rates;
-use crate::balance::{Health, NodeView, Nodes, RangeView, Rules, Step, next_step};
+use crate::balance::{Health, NodeView, Nodes, RangeView, Rules, Step, next_step, next_transfer};
 use crate::core::RangeInfo;
-use crate::fitness::Fitness;
+use crate::fitness::{Fitness, gives_way};
 use crate::group::mix;
 use crate::{Driver, RangeId, Role, RuleBook};
 
@@ -144,11 +144,7 @@ impl Balancer {
             };
             // Read first: once it is false, the ranges and the placement below are complete.
             let is_starting = *self.is_starting.borrow();
-            let (reply, answer) = oneshot::channel();
-            self.driver.call(move |core| {
-                let _ = reply.send(core.survey()); // Fails only while the node stops.
-            });
-            let Ok(mut ranges) = answer.await else {
+            let Some(mut ranges) = self.survey().await else {
                 return;
             };
             let seen = self.cluster.landscape().load();
@@ -180,6 +176,32 @@ impl Balancer {
             }
             for (range, step) in self.history.steps(now, &rules, nodes, self.node, &ranges) {
                 self.take(range, step, rules.split_bytes);
+            }
+        }
+    }
+
+    /// The ranges of this node; `None` if the driver has ended.
+    async fn survey(&mut self) -> Option<Vec<RangeInfo>> {
+        let (reply, mut answer) = oneshot::channel();
+        self.driver.call(move |core| {
+            let _ = reply.send(core.survey()); // Fails only while the node stops.
+        });
+        loop {
+            if let Ok(ranges) = tokio::time::timeout(INTERVAL, &mut answer).await {
+                return ranges.ok();
+            }
+            // A driver that hangs in a write sends no heartbeats, so other nodes elect new leaders.
+            if gives_way(&self.cluster.landscape().load(), self.node)
+                && let Some(last) = self.published.clone()
+            {
+                let is_draining = self.is_draining.load(Ordering::Relaxed);
+                self.publish_load(&Load {
+                    leads: 0,
+                    leaderless: 0,
+                    is_draining,
+                    ..last
+                })
+                .await;
             }
         }
     }
@@ -234,6 +256,8 @@ struct History {
     /// Nodes with replicas of ranges here that the cluster does not see, and since when.
     missing_since: BTreeMap<NodeId, Instant>,
     evicted: BTreeSet<NodeId>,
+    /// Nodes that have stopped answering. In a range without traffic, their replicas never fall behind.
+    suspects: BTreeSet<NodeId>,
     /// When leadership of a range may be transferred again.
     next_transfer: Option<Instant>,
     rates: Rates,
@@ -255,6 +279,8 @@ impl History {
     ) -> Nodes {
         self.rates.update(now, ranges);
         self.loads.clear();
+        let suspects = (seen.hosts.iter()).filter(|(_, host)| host.state == HostState::Suspect);
+        self.suspects = suspects.map(|(id, _)| *id).collect();
         let mut nodes = Nodes::new();
         let sharing = seen
             .hosts
@@ -278,7 +304,8 @@ impl History {
                 leads: has.leads,
                 is_draining: has.is_draining,
                 is_starting: has.is_starting,
-                gives_way: Fitness::of(host).is_some_and(|fitness| fitness.gives_way),
+                gives_way: gives_way(seen, *id),
+                is_strained: Fitness::of(host).is_some_and(|fitness| !fitness.is_sound()),
                 zone: zone.filter(|_| are_zones_known),
             };
             nodes.insert(*id, view);
@@ -303,6 +330,7 @@ impl History {
                 is_draining: false,
                 is_starting: false,
                 gives_way: false,
+                is_strained: false,
                 zone: self.zones.get(node).copied(),
             };
             nodes.insert(*node, view);
@@ -355,6 +383,14 @@ impl History {
         }
     }
 
+    /// Ids of the replicas that a range cannot count on.
+    fn behind(&self, range: &RangeInfo) -> Vec<u64> {
+        let replicas = range.replicas.iter();
+        let behind = replicas
+            .filter(|one| range.behind.contains(&one.id) || self.suspects.contains(&one.node));
+        behind.map(|one| one.id).collect()
+    }
+
     /// At most one step for each range that this node leads. Each decision takes the steps before
     /// it into account.
     fn steps(
@@ -366,10 +402,14 @@ impl History {
         ranges: &[RangeInfo],
     ) -> Vec<(RangeId, Step)> {
         let mut steps = Vec::new();
-        let hands_over_all =
-            (nodes.get(&own)).is_some_and(|view| view.is_draining || view.gives_way);
+        let gives_way = nodes.get(&own).is_some_and(|view| view.gives_way);
+        let hands_over_all = gives_way || nodes.get(&own).is_some_and(|view| view.is_draining);
+        // A leader whose disk hangs since its election never begins to lead, but keeps the others from leading.
+        let leads = |RangeInfo { status, .. }: &&RangeInfo| {
+            status.is_leading || (gives_way && status.leader == Some(status.replica))
+        };
         let mut moves_left = self.moves_left(rules, &nodes, own, ranges);
-        for range in ranges.iter().filter(|range| range.status.is_leading) {
+        for range in ranges.iter().filter(leads) {
             let avoids = self.avoids(rules, range.service);
             let leaves = hands_over_all || avoids.contains(&own);
             let view = RangeView {
@@ -379,13 +419,14 @@ impl History {
                 boundary: range.status.boundary,
                 configuration: range.status.configuration,
                 replicas: range.replicas.clone(),
-                behind: range.behind.clone(),
+                behind: self.behind(range),
                 // A range that was never measured may be large. It is measured before it is split.
                 bytes: range.bytes.unwrap_or(u64::MAX),
                 commands: self.rates.of(range.id),
                 may_move: moves_left > 0,
             };
-            let Some(step) = next_step(rules, &nodes, &view) else {
+            let urgent = gives_way.then(|| next_transfer(rules, &nodes, &view));
+            let Some(step) = urgent.flatten().or_else(|| next_step(rules, &nodes, &view)) else {
                 continue;
             };
             let mut add = |node: NodeId, replicas: u32, leads: u32| {
@@ -403,11 +444,7 @@ impl History {
                     }
                 }
                 Step::Transfer { to } => {
-                    if self
-                        .next_transfer
-                        .is_some_and(|next_transfer| now < next_transfer)
-                        && !leaves
-                    {
+                    if !leaves && self.next_transfer.is_some_and(|at| now < at) {
                         continue;
                     }
                     let to = range.replicas.iter().find(|one| one.id == *to);

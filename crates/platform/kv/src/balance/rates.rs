@@ -74,6 +74,7 @@ mod tests {
                 },
                 bounds: Bounds::default(),
                 replicas: Vec::new(),
+                behind: Vec::new(),
                 bytes: None,
                 commands,
             };

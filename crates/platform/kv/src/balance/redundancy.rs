@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bifrust_cluster::{HostState, Snapshot};
 use bifrust_model::NodeId;
 
-use crate::fitness::Fitness;
+use crate::fitness::gives_way;
 use crate::{RangeInfo, Role};
 
 /// The voters of a range.
@@ -18,9 +18,8 @@ pub(super) struct Voters {
 impl Voters {
     pub(super) fn of(range: &RangeInfo, seen: &Snapshot) -> Self {
         let works = |node| {
-            (seen.host(node)).is_some_and(|host| {
-                host.state == HostState::Alive && !Fitness::of(host).is_some_and(|it| it.gives_way)
-            })
+            (seen.host(node))
+                .is_some_and(|host| host.state == HostState::Alive && !gives_way(seen, node))
         };
         let voters = range.replicas.iter().filter(|one| one.role == Role::Voter);
         let count = voters.clone().count();

@@ -26,6 +26,7 @@ fn up(replicas: u32, leads: u32) -> NodeView {
         is_draining: false,
         is_starting: false,
         gives_way: false,
+        is_strained: false,
         zone: None,
     }
 }
@@ -175,6 +176,37 @@ fn a_node_that_gives_way_hands_over_its_lead_and_gets_no_lead_or_replica() {
     );
     assert_eq!(step(&leading), Some(Step::Transfer { to: 3 }));
     assert_eq!(step(&following), None);
+}
+
+#[test]
+fn leads_are_not_evened_out_while_an_election_would_wait_for_slow_disks() {
+    let step = |strained: &[usize]| {
+        let mut views = [up(9, 9), up(9, 0), up(9, 9)];
+        strained
+            .iter()
+            .for_each(|node| views[*node].is_strained = true);
+        next_step(&Rules::default(), &nodes(&views), &range(&[Voter; 3]))
+    };
+    assert_eq!(step(&[0]), Some(Step::Transfer { to: 2 }));
+    assert_eq!([step(&[1]), step(&[0, 2])], [None, None]);
+}
+
+#[test]
+fn a_surplus_voter_is_removed_from_a_draining_node_first() {
+    let mut views = [up(5, 0), up(1, 0), up(5, 0), up(5, 0)];
+    views[1].is_draining = true;
+    assert_eq!(
+        change(&nodes(&views), &range(&[Voter; 4])),
+        [1, 3, 4].map(|id| (id, Voter))
+    );
+}
+
+#[test]
+fn a_learner_on_a_node_that_gives_way_does_not_hold_up_a_replacement() {
+    let mut views = [up(1, 0); 4];
+    views[2].gives_way = true;
+    let found = change(&nodes(&views), &range(&[Voter, Voter, Learner]));
+    assert!(found.contains(&(4, Learner)), "{found:?}");
 }
 
 #[test]

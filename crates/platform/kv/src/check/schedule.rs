@@ -19,8 +19,8 @@ pub struct Round {
     pub now_ms: u64,
     /// The nodes that the cluster sees, this one included.
     pub up: BTreeSet<NodeId>,
-    /// The nodes that an operator wants to stop.
-    pub draining: BTreeSet<NodeId>,
+    /// The nodes that an operator wants to stop, and those that give way.
+    pub unavailable: BTreeSet<NodeId>,
     /// Milliseconds between two checks of a range in the background. `None`: none may begin in this round.
     pub period_ms: Option<u64>,
 }

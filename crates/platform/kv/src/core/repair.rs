@@ -36,7 +36,7 @@ pub enum RepairError {
     #[error("the replica to keep does not lead the range")]
     NotLeader,
     /// Removing a replica could cost the range its majority.
-    #[error("node {0} has a replica of the range, and is down or drained")]
+    #[error("node {0} has a replica of the range, and is down or drained, or its disk is unfit")]
     Unavailable(NodeId),
     /// The balancer has added no replica.
     #[error("no node has taken a new replica of the range")]
@@ -131,7 +131,7 @@ impl Core {
     ) -> RepairState {
         let replicas = self.replicas(range);
         let is_unavailable =
-            |one: &&Replica| !round.up.contains(&one.node) || round.draining.contains(&one.node);
+            |one: &&Replica| !round.up.contains(&one.node) || round.unavailable.contains(&one.node);
         if let Some(replica) = replicas.iter().find(is_unavailable) {
             return RepairState::Failed(RepairError::Unavailable(replica.node));
         }

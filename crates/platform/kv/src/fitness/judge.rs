@@ -70,7 +70,7 @@ impl Judge {
 
         let nodes = 1 + sample.peers.len();
         let peers = sample.peers.iter().flatten();
-        let sound = (peers.clone()).filter(|peer| **peer == Fitness::default());
+        let sound = (peers.clone()).filter(|peer| peer.is_sound());
         let unfit = 1 + peers.filter(|peer| peer.symptom.is_some()).count();
         // It takes less to go on than to begin, so that one slow sync of a peer moves no lead back here.
         let gives_way = if self.fitness.gives_way {

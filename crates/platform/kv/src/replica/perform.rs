@@ -13,6 +13,9 @@ use crate::rows::log;
 use crate::rows::meta::{self, Progress};
 use crate::{Coprocessor, KV_META};
 
+/// Messages that may wait for one sync. While a disk hangs, further ones are dropped, as in a bad network.
+const HELD_MAX: usize = 1_024;
+
 /// Promises that wait for the sync of a turn.
 pub(super) struct Unsynced {
     pub(super) turn: u64,
@@ -92,7 +95,8 @@ impl<C: Coprocessor> Replica<C> {
                 if planted(Fault::AnswersOvertakeSync) {
                     self.send(held, out)
                 } else {
-                    before.messages.extend(held)
+                    let room = HELD_MAX.saturating_sub(before.messages.len());
+                    before.messages.extend(held.into_iter().take(room));
                 }
             }
             _ => {

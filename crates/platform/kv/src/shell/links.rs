@@ -43,6 +43,11 @@ pub trait Peers: Send + Sync + 'static {
 
     /// All nodes that may have replicas.
     fn all(&self) -> Vec<NodeId>;
+
+    /// Whether the node is [unfit](crate::fitness), and leaves the lead of all ranges to others.
+    fn gives_way(&self, _node: NodeId) -> bool {
+        false
+    }
 }
 
 impl Peers for Landscape {
@@ -59,6 +64,10 @@ impl Peers for Landscape {
             .iter()
             .filter(|(_, view)| view.host.shares_data());
         sharing.map(|(id, _)| *id).collect()
+    }
+
+    fn gives_way(&self, node: NodeId) -> bool {
+        crate::fitness::gives_way(&self.load(), node)
     }
 }
 

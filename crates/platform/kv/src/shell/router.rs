@@ -290,11 +290,11 @@ impl Inner {
     }
 }
 
-/// All nodes that may have a replica, this one first.
+/// All nodes that may have a replica, this one first. Those that give way come last: they may never answer.
 fn nodes(rpc: &Rpc, peers: &dyn Peers) -> Vec<NodeId> {
     let own = rpc.here().id().id;
     let mut nodes = peers.all();
-    nodes.sort_by_key(|node| (*node != own, *node));
+    nodes.sort_by_cached_key(|node| (peers.gives_way(*node), *node != own, *node));
     nodes
 }
 

@@ -122,8 +122,12 @@ impl Writer {
             };
             queue.writer_sleeps = true;
             let waited = self.shared.work.wait_timeout(queue, limit);
-            queue = waited.unwrap_or_else(PoisonError::into_inner).0;
+            let timeout;
+            (queue, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
             queue.writer_sleeps = false;
+            // A write that hangs asks for no sync. A sync would hang too, which `busy_for` then shows.
+            let is_writing = self.shared.unsynced.load(Ordering::Acquire) > queue.bytes;
+            queue.wants_sync |= timeout.timed_out() && is_writing;
         }
         if let Some(left) = self.gap_left() {
             // Not marked as sleeping: writes that are queued meanwhile need no wake-up.

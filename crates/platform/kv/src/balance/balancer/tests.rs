@@ -330,3 +330,17 @@ fn no_node_may_fail_while_another_is_behind_or_suspected() {
     ranges[0].behind = vec![3];
     assert_eq!(crate::Hosted::of(&published(&ranges)).may_fail, 0);
 }
+
+#[test]
+fn a_node_that_gives_way_hands_over_a_lead_that_it_could_not_begin_but_not_to_a_suspect() {
+    for (suspect, to) in [(2, 3), (3, 2)] {
+        let (mut ranges, mut seen) = (leading(1), seen(&[1, 2, 3]));
+        ranges[0].status.is_leading = false;
+        Arc::make_mut(seen.hosts.get_mut(&NodeId(suspect)).unwrap()).state = HostState::Suspect;
+        let (mut history, now) = (History::default(), Instant::now());
+        let mut nodes = history.update(now, own(&ranges, false), &seen, &ranges);
+        nodes.get_mut(&OWN).unwrap().gives_way = true;
+        let steps = history.steps(now, &Rules::default(), nodes, OWN, &ranges);
+        assert_eq!(steps, [(RangeId(1), Step::Transfer { to })]);
+    }
+}
