@@ -363,6 +363,9 @@ impl Broker {
     /// The body of an answer of the HTTP port.
     pub fn ask_api(&self, method: &str, path: &str) -> String {
         let mut stream = TcpStream::connect(self.api()).expect("the API accepts");
+        stream
+            .set_read_timeout(Some(crate::client::PATIENCE))
+            .expect("open");
         let request =
             format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).expect("open");

@@ -342,7 +342,7 @@ impl Group {
         }
         // A leader that lost its term in a crash could lead the same term again, with other
         // entries.
-        let send_time = if self.leads() && self.voting.is_none() {
+        let send_time = if self.leads() && self.is_term_durable() {
             SendTime::AtOnce
         } else {
             SendTime::AfterSync
@@ -425,6 +425,11 @@ impl Group {
     /// Whether the log up to `index` survives a crash.
     pub(crate) fn is_durable(&self, index: u64) -> bool {
         index <= self.raw.raft.raft_log.persisted
+    }
+
+    /// Whether the term and the vote of the last `Ready` survive a crash.
+    pub(crate) fn is_term_durable(&self) -> bool {
+        self.voting.is_none()
     }
 
     /// Whether a follower receives entries as they are proposed, or has all of them.

@@ -394,6 +394,7 @@ impl<C: Coprocessor> Driven for Replica<C> {
                 gives_up = !self.campaigns_at_once;
             }
         }
+        self.tick_unsynced();
         self.tick_members();
         self.tick_outgoing();
         self.tick_incoming();

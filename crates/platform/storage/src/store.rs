@@ -9,7 +9,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     thread::{self, JoinHandle, ThreadId},
     time::{Duration, Instant},
@@ -69,6 +69,7 @@ struct Shared {
     unsynced: AtomicUsize,
     unsynced_max: usize,
     admits: AtomicBool,
+    disk_bytes: AtomicU64,
     /// Whether the number of tombstones became high since the last maintenance.
     has_tombstones: AtomicBool,
     failed: AtomicBool,
@@ -282,9 +283,9 @@ impl Store {
         self.owner.folder.is_some()
     }
 
-    /// Approximate disk usage in bytes.
+    /// Approximate disk usage in bytes, as the writer thread last measured it. Never waits for the disk.
     pub fn disk_bytes(&self) -> u64 {
-        self.owner.shared.engine.disk_bytes()
+        self.owner.shared.disk_bytes.load(Ordering::Relaxed)
     }
 
     /// Syncs all writes, calls their callbacks and ends the writer thread. Later writes are
@@ -333,6 +334,7 @@ impl Shared {
             unsynced: AtomicUsize::new(0),
             unsynced_max,
             admits: AtomicBool::new(true),
+            disk_bytes: AtomicU64::new(0),
             has_tombstones: AtomicBool::new(false),
             failed: AtomicBool::new(false),
             closed: AtomicBool::new(false),

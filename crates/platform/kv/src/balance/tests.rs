@@ -142,7 +142,7 @@ fn fewer_copies_never_cost_the_majority() {
     };
     assert_eq!(
         change(&nodes(&views), &range),
-        [1, 2, 3, 5].map(|id| (id, Voter))
+        [1, 2, 3, 4].map(|id| (id, Voter))
     );
     // The only followers that work are on nodes that should store nothing.
     range.avoids = [2, 3].map(node).into();

@@ -42,6 +42,8 @@ struct Cluster {
     events: Vec<Event>,
     /// A node that is cut off: messages from and to it are lost.
     away: Option<usize>,
+    /// Whether no sync ends.
+    disks_hang: bool,
     /// Nodes that do not run.
     dead: Vec<usize>,
     /// Nodes that have led the range at any time.
@@ -83,6 +85,7 @@ impl Cluster {
             effects,
             events: Vec::new(),
             away: None,
+            disks_hang: false,
             dead: Vec::new(),
             led: BTreeSet::new(),
             hashings: Vec::new(),
@@ -107,7 +110,7 @@ impl Cluster {
         self.events.append(&mut work.events);
         (self.hashings).extend(work.hashings.drain(..).map(|one| (at, one)));
         disk.0.write(std::mem::take(&mut work.batch)).unwrap();
-        if work.needs_sync {
+        if work.needs_sync && !self.disks_hang {
             disk.0.sync().unwrap();
             core.handle_synced(work.number);
         }
@@ -238,6 +241,17 @@ fn replicas_promise_nothing_before_a_sync() {
             assert!(work.messages.is_empty(), "an answer before the sync");
         }
     }
+    assert!(told.try_recv().is_err());
+}
+
+#[test]
+fn a_leader_keeps_its_lead_and_acknowledges_nothing_while_all_disks_hang() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.leader();
+    cluster.disks_hang = true;
+    let told = cluster.execute(leader, "+a");
+    cluster.ticks(100);
+    assert!(cluster.nodes[leader].0.status(RANGE).unwrap().is_leading);
     assert!(told.try_recv().is_err());
 }
 

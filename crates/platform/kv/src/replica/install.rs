@@ -273,6 +273,7 @@ impl<C: Coprocessor> Replica<C> {
         let leader = self.group.leader();
         let told = leader.map(|leader| self.message_to(leader, Body::AppendAccepted(appended)));
         self.unsynced.push_back(Unsynced {
+            ticks_left: None,
             turn,
             ready: 0,
             configuration: descriptor.configuration,

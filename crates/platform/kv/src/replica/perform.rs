@@ -8,7 +8,7 @@ use bifrust_storage::Read;
 use super::{Output, Replica, Stopped};
 use crate::core::Event;
 use crate::fault::{Fault, planted};
-use crate::group::{Message, Ready, SendTime, State};
+use crate::group::{Body, Message, Ready, SendTime, State};
 use crate::rows::log;
 use crate::rows::meta::{self, Progress};
 use crate::{Coprocessor, KV_META};
@@ -16,9 +16,14 @@ use crate::{Coprocessor, KV_META};
 /// Messages that may wait for one sync. While a disk hangs, further ones are dropped, as in a bad network.
 const HELD_MAX: usize = 1_024;
 
+/// Ticks after which replies to heartbeats no longer wait for a sync.
+const SLOW_SYNC_TICKS: u8 = 3;
+
 /// Promises that wait for the sync of a turn.
 pub(super) struct Unsynced {
     pub(super) turn: u64,
+    /// Ticks until the sync counts as slow. `None` for that of a snapshot, before which nothing may be sent.
+    pub(super) ticks_left: Option<u8>,
     /// Number of the last `Ready` that the sync covers.
     pub(super) ready: u64,
     /// Version of the replicas that the sync covers.
@@ -81,6 +86,7 @@ impl<C: Coprocessor> Replica<C> {
         if ready.needs_sync && !is_early {
             self.unsynced.push_back(Unsynced {
                 turn,
+                ticks_left: Some(SLOW_SYNC_TICKS),
                 ready: ready.number,
                 configuration: 0,
                 messages: held,
@@ -103,6 +109,26 @@ impl<C: Coprocessor> Replica<C> {
                 self.group.persisted(ready.number);
                 self.send(held, out);
             }
+        }
+    }
+
+    /// Lets replies to heartbeats overtake a slow sync, because they promise nothing but the term. Otherwise a leader
+    /// whose followers have slow disks would step down, and the election would wait for the same disks.
+    pub(super) fn tick_unsynced(&mut self) {
+        let Some(left) = self
+            .unsynced
+            .front_mut()
+            .and_then(|one| one.ticks_left.as_mut())
+        else {
+            return;
+        };
+        *left = left.saturating_sub(1);
+        if *left == 0 && self.group.is_term_durable() {
+            let is_reply = |one: &mut Message| matches!(one.body, Some(Body::HeartbeatReply(_)));
+            let replies =
+                (self.unsynced.iter_mut()).flat_map(|held| held.messages.extract_if(.., is_reply));
+            // The last one also confirms earlier reads, and each would make the leader send entries again.
+            self.messages.extend(replies.last());
         }
     }
 

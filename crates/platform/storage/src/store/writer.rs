@@ -122,12 +122,8 @@ impl Writer {
             };
             queue.writer_sleeps = true;
             let waited = self.shared.work.wait_timeout(queue, limit);
-            let timeout;
-            (queue, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+            queue = waited.unwrap_or_else(PoisonError::into_inner).0;
             queue.writer_sleeps = false;
-            // A write that hangs asks for no sync. A sync would hang too, which `busy_for` then shows.
-            let is_writing = self.shared.unsynced.load(Ordering::Acquire) > queue.bytes;
-            queue.wants_sync |= timeout.timed_out() && is_writing;
         }
         if let Some(left) = self.gap_left() {
             // Not marked as sleeping: writes that are queued meanwhile need no wake-up.
@@ -176,6 +172,9 @@ impl Writer {
                 .fail(&format!("the engine failed in the background: {error}"));
             return;
         }
+        // This waits for a running write, so `busy_for` also shows a write that hangs.
+        let used = self.shared.engine.disk_bytes();
+        self.shared.disk_bytes.store(used, Ordering::Relaxed);
         // If the free space cannot be measured, writes continue until the disk is full.
         let Ok(space) = (watch.probe)() else { return };
         let floor = watch.floor.bytes(space.total);

@@ -1,7 +1,7 @@
 //! Drives the [sender](crate::sender) of a node: the callers' threads and the links put mail into a
 //! box, and whichever thread finds the sender free handles all of it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError, Weak};
 use std::time::{Duration, Instant};
@@ -27,6 +27,7 @@ const NODES_AGE: Duration = Duration::from_millis(250);
 
 pub(super) struct Commands<R> {
     own: Weak<Self>,
+    node: NodeId,
     service: u16,
     rpc: Rpc,
     peers: Arc<dyn Peers>,
@@ -44,12 +45,21 @@ struct State<R> {
     nodes_since: Option<Instant>,
     /// When the next timer wakes the sender.
     wakes: Option<Instant>,
+    /// Frames that this node has sent to itself. No link ends them at their deadline, and replicas that hang in a
+    /// write never answer.
+    local: BTreeMap<LocalKey, Frame>,
+    /// Number of such frames so far.
+    local_sent: u64,
 }
+
+/// The deadline and the number of a frame to this node.
+type LocalKey = (Instant, u64);
 
 enum Mail<R> {
     Submit(Command, Then<Result<R, ExecuteError>>),
     Found(NodeId, Bytes, Option<Found>),
     Answer(NodeId, Frame, Answer<R>),
+    LocalAnswer(LocalKey, Answer<R>),
     Wake(Instant),
 }
 
@@ -59,6 +69,7 @@ impl<R: Wire> Commands<R> {
         let weights = rpc.weights().clone();
         Arc::new_cyclic(|own| Self {
             own: own.clone(),
+            node: rpc.here().id().id,
             service,
             rpc,
             peers,
@@ -77,6 +88,8 @@ impl<R: Wire> Commands<R> {
                 nodes: Vec::new(),
                 nodes_since: None,
                 wakes: None,
+                local: BTreeMap::new(),
+                local_sent: 0,
             }),
         })
     }
@@ -109,13 +122,7 @@ impl<R: Wire> Commands<R> {
         }
     }
 
-    /// Handles all mail. Returns the callers that have an answer now.
-    #[allow(clippy::type_complexity)]
-    fn turn(
-        &self,
-        state: &mut State<R>,
-    ) -> Vec<(Then<Result<R, ExecuteError>>, Result<R, ExecuteError>)> {
-        let now = Instant::now();
+    fn read_mail(&self, state: &mut State<R>) {
         let mail = std::mem::take(&mut *self.mail());
         for mail in mail {
             match mail {
@@ -129,10 +136,30 @@ impl<R: Wire> Commands<R> {
                 Mail::Answer(node, frame, answer) => {
                     state.sender.handle_answer(node, &frame, answer);
                 }
+                Mail::LocalAnswer(key, answer) => {
+                    if let Some(frame) = state.local.remove(&key) {
+                        state.sender.handle_answer(self.node, &frame, answer);
+                    }
+                }
                 // Otherwise an earlier timer has replaced this one.
                 Mail::Wake(at) if state.wakes == Some(at) => state.wakes = None,
                 Mail::Wake(_) => {}
             }
+        }
+    }
+
+    /// Handles all mail. Returns the callers that have an answer now.
+    #[allow(clippy::type_complexity)]
+    fn turn(
+        &self,
+        state: &mut State<R>,
+    ) -> Vec<(Then<Result<R, ExecuteError>>, Result<R, ExecuteError>)> {
+        let now = Instant::now();
+        self.read_mail(state);
+        while let Some(overdue) = state.local.first_entry().filter(|one| one.key().0 <= now) {
+            state
+                .sender
+                .handle_answer(self.node, &overdue.remove(), Answer::lost());
         }
         if state
             .nodes_since
@@ -145,14 +172,17 @@ impl<R: Wire> Commands<R> {
         for effect in state.sender.turn(now, &state.nodes) {
             match effect {
                 Effect::Find(node, key) => self.find(node, key),
-                Effect::Send(node, frame, patience) => self.send(node, frame, now + patience),
+                Effect::Send(node, frame, patience) => {
+                    self.send(state, node, frame, now + patience)
+                }
                 Effect::Answer(token, outcome) => {
                     let caller = state.callers.remove(&token);
                     answers.extend(caller.map(|done| (done, outcome)));
                 }
             }
         }
-        if let Some(at) = state.sender.wakes_at()
+        let deadline = state.local.first_key_value().map(|((until, _), _)| *until);
+        if let Some(at) = deadline.into_iter().chain(state.sender.wakes_at()).min()
             && state.wakes.is_none_or(|wakes| at < wakes)
         {
             state.wakes = Some(at);
@@ -178,8 +208,14 @@ impl<R: Wire> Commands<R> {
         };
         let own = self.own.clone();
         let until = Instant::now() + FIND_PATIENCE;
+        let (tell, told) = tokio::sync::oneshot::channel();
         self.request(node, Method::Find, 0, body, until, move |answer| {
-            let found = answer.ok().and_then(|body| {
+            drop(tell.send(answer.ok()))
+        });
+        self.runtime.spawn(async move {
+            // No link ends a request to this node at its deadline.
+            let answer = tokio::time::timeout_at(until.into(), told).await;
+            let found = answer.ok().and_then(Result::ok).flatten().and_then(|body| {
                 let AnswerHeader { bounds, leader } = AnswerHeader::decode(body.header).ok()?;
                 let range = <[u8; 8]>::try_from(&body.payload[..]).ok()?;
                 Some(Found {
@@ -194,11 +230,21 @@ impl<R: Wire> Commands<R> {
         });
     }
 
-    fn send(&self, node: NodeId, frame: Frame, until: Instant) {
+    fn send(&self, state: &mut State<R>, node: NodeId, frame: Frame, until: Instant) {
         let own = self.own.clone();
         let body = Body::payload(frames::encode(&frame));
         // Frames to a range keep their order.
         let lane = (frame.range.0 as u32).max(1);
+        if node == self.node {
+            state.local_sent += 1;
+            let (key, commands) = ((until, state.local_sent), frame.commands.len());
+            state.local.insert(key, frame);
+            return self.request(node, Method::Execute, lane, body, until, move |answer| {
+                if let Some(own) = own.upgrade() {
+                    own.put(Mail::LocalAnswer(key, read(answer, commands)));
+                }
+            });
+        }
         self.request(node, Method::Execute, lane, body, until, move |answer| {
             let answer = read(answer, frame.commands.len());
             if let Some(own) = own.upgrade() {
