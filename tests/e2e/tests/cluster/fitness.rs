@@ -169,9 +169,9 @@ fn no_node_hands_over_if_all_disks_are_slow() {
             nodes(seen).all(|node| node["unfit"] == "slow_disk")
         });
         sleep(fault_lasts().unwrap_or_default());
-        let ranges = Api::of(broker).list("/v1/ranges");
-        let has_leader = |range: &Value| range["leader"].is_string();
         if fault_lasts().is_some() {
+            let ranges = Api::of(broker).list("/v1/ranges");
+            let has_leader = |range: &Value| range["leader"].is_string();
             assert!(ranges.iter().all(has_leader), "{ranges:?}");
             assert_eq!(terms(), before, "there were elections");
         }

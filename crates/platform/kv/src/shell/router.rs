@@ -16,7 +16,7 @@ mod scan;
 pub(crate) mod wire;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bifrust_model::{NodeId, TenantNumber};
 use bifrust_rpc::{Body, CallError, Node, Outgoing, Priority, Rpc, Status, Target};
@@ -32,6 +32,9 @@ use commands::Commands;
 use leaders::LeaderCache;
 pub use scan::Scanned;
 use wire::{AnswerHeader, Failure, Method, RequestHeader};
+
+/// Time between two checks whether the node that a call waits for gives way.
+const FITNESS_CHECK: Duration = Duration::from_millis(250);
 
 /// How far a range has come.
 pub(crate) struct Position {
@@ -241,10 +244,20 @@ impl Inner {
             attempts = attempts.with_patience(deadline.saturating_duration_since(Instant::now()));
         }
         let mut nodes = nodes(&self.rpc, &*self.peers);
+        // A call waits until its deadline, but not for a node whose disk hangs. Only once: the node may still lead.
+        let mut may_abandon = method == Method::Call;
         loop {
             match attempts.next(Instant::now(), &nodes) {
                 Step::Ask(node, until) => {
-                    let (answer, place) = self.attempt(node, outgoing.clone(), until).await;
+                    let (answer, place) = tokio::select! {
+                        biased;
+                        answered = self.attempt(node, outgoing.clone(), until) => answered,
+                        () = self.until_it_gives_way(node), if may_abandon => {
+                            may_abandon = false;
+                            nodes = self::nodes(&self.rpc, &*self.peers);
+                            (Err(Failure::Unknown), None)
+                        }
+                    };
                     let (leader, bounds) = self.leaders().note(key, node, place);
                     match answer {
                         Ok(answer) => return Ok((answer, bounds)),
@@ -256,6 +269,15 @@ impl Inner {
                     nodes = self::nodes(&self.rpc, &*self.peers); // Nodes may have joined or left.
                 }
                 Step::GiveUp(why) => return Err(why),
+            }
+        }
+    }
+
+    async fn until_it_gives_way(&self, node: NodeId) {
+        loop {
+            tokio::time::sleep(FITNESS_CHECK).await;
+            if self.peers.gives_way(node) {
+                return;
             }
         }
     }
