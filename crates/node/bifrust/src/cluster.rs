@@ -32,7 +32,7 @@ pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
             let body = serde_json::json!({ "copies": copies });
             (node.with_v1()).send(Method::PUT, "cluster/copies", &[], Some(&body))?;
             format!(
-                "the data is getting {copies} copies; `bifrust cluster status` shows the progress\n"
+                "the cluster keeps {copies} copies of the data from now on; `bifrust cluster status` shows the progress\n"
             )
         }
         ClusterCommand::Resume => {

@@ -6,11 +6,11 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use bifrust_e2e::Broker;
 use bifrust_e2e::api::Api;
 use bifrust_e2e::broker::START_WITHIN;
 use bifrust_e2e::chaos::nonstop::under_traffic;
 use bifrust_e2e::nodes::{assert_stores, status, wait_for, wait_for_voters};
+use bifrust_e2e::{Broker, Client, Connect, Version};
 use bifrust_fault::{Condition, SickDisk};
 use serde_json::Value;
 
@@ -87,7 +87,9 @@ fn sicken(
     );
     // Connections go to the nodes in turn, so each node has a publisher and a subscriber.
     (0..3).for_each(|round| assert_stores(broker, &format!("round {round}")));
-    let ready = Api::at(broker.api_of(sick)).get("/readyz").text();
+    let ready = broker
+        .run_cli(&["health", "--api", &broker.api_of(sick).to_string()])
+        .stdout;
     assert!(
         ready.starts_with("ready\nthis node is unfit: its disk"),
         "{ready}"
@@ -150,6 +152,23 @@ fn a_leader_whose_disk_is_slow_hands_over() {
 fn a_leader_whose_disk_is_nearly_full_hands_over_and_its_clients_can_publish() {
     let (broker, disks) = start();
     sicken(&broker, &disks, Condition::NearlyFull, "full_disk", |_| {});
+}
+
+#[test]
+fn a_nearly_full_disk_does_not_keep_a_leader_whose_disk_hangs_from_handing_over() {
+    let (broker, disks) = start();
+    let (leader, _) = leader_of_sessions(&broker);
+    disks[(leader + 1) % 3]
+        .set(Condition::NearlyFull)
+        .expect("a file");
+    disks[leader].set(Condition::Hanging).expect("a file");
+    // The hanging node needs a write to notice.
+    Client::dial(broker.tcp(), Version::V5).greet(&Connect::persistent(Version::V5, "first"));
+    wait_for(&broker, START_WITHIN, "all leads on the fit node", |seen| {
+        nodes(seen).any(|node| node["leads"] == 4 && node["unfit"].is_null())
+    });
+    (0..3).for_each(|round| assert_stores(&broker, &format!("round {round}")));
+    disks[leader].set(Condition::Healthy).expect("a file");
 }
 
 #[test]

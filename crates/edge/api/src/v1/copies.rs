@@ -88,7 +88,7 @@ fn check_stores(seen: &Snapshot, copies: u16) -> Result<(), Problem> {
             .count();
         if nodes < copies.into() {
             return Err(Problem::conflict(format!(
-                "{copies} copies need {copies} nodes that store data, but only {nodes} can take that of the service \
+                "{copies} copies need {copies} nodes that store data, but only {nodes} can store the data of the service \
                  {service}; add, start or resume nodes first"
             )));
         }

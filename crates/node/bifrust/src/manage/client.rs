@@ -75,7 +75,8 @@ impl Client {
             bail!("{}: {status}", client.stranger());
         }
         let text = String::from_utf8_lossy(&bytes);
-        Ok((status == StatusCode::OK, super::printable(text.trim_end())))
+        let lines: Vec<_> = text.trim_end().lines().map(super::printable).collect();
+        Ok((status == StatusCode::OK, lines.join("\n")))
     }
 
     fn with_timeout(

@@ -195,7 +195,7 @@ impl Assembly<'_> {
                 let read = std::fs::read_to_string(file);
                 (
                     file_name,
-                    read.map_err(|error| format!("{file} cannot be read: {error}")),
+                    read.map_err(|error| unreadable_key(file, name, &error)),
                 )
             }
             (Some(_), Some(_)) => (
@@ -203,6 +203,12 @@ impl Assembly<'_> {
                 Err(format!("{name} is set too; remove one of them")),
             ),
         };
+        // They are not removed, because running clusters may have such a key.
+        if (secret.as_ref()).is_ok_and(|secret| secret.trim().contains(['\u{feff}', '\n'])) {
+            let message = "a byte order mark or a line break is part of this key, so nodes whose key lacks it refuse \
+                           this node; save a new key as one line of UTF-8 without a byte order mark";
+            self.warn(origin, message.to_owned());
+        }
         let weak = |error| format!("{error}; `openssl rand -hex 32` makes a good one");
         let key = secret.and_then(|secret| ClusterKey::new(&secret).map_err(weak));
         key.map_err(|message| self.tell(origin, message)).ok()
@@ -265,6 +271,23 @@ fn is_public(ip: IpAddr) -> bool {
             !(ip.is_loopback() || ip.is_private() || ip.is_link_local() || is_shared)
         }
         IpAddr::V6(ip) => !(ip.is_loopback() || ip.is_unique_local() || ip.is_unicast_link_local()),
+    }
+}
+
+/// Why the file of the key `name` cannot be read.
+fn unreadable_key(file: &str, name: &str, error: &std::io::Error) -> String {
+    if error.kind() == std::io::ErrorKind::InvalidData {
+        format!("{file} cannot be read: {error}; save it as UTF-8")
+    } else if file
+        .rsplit('/')
+        .next()
+        .is_some_and(|last| last.len() >= 32 && last.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    {
+        format!(
+            "the file cannot be read: {error}; its name looks like a secret, which belongs in {name}"
+        )
+    } else {
+        format!("{file} cannot be read: {error}")
     }
 }
 
@@ -468,6 +491,30 @@ mod tests {
             told.contains("b.toml:5: cluster.second_key: a cluster key has"),
             "{told}"
         );
+    }
+
+    #[test]
+    fn mistakes_with_a_key_file_are_named_without_the_secret() {
+        let secret = "0123456789abcdef".repeat(4);
+        let text = |file: &str| {
+            format!("{KEY}bind = \"127.0.0.1:0\"\nexpect = 1\nsecond_key_file = {file:?}\n")
+        };
+        let told = problem(&text(&secret));
+        assert!(
+            told.contains("looks like a secret") && !told.contains(&secret),
+            "{told}"
+        );
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (start, is_odd) in [("\r\n", false), ("\u{feff}", true), ("old\n", true)] {
+            std::fs::write(&file, format!("{start}{secret}\r\n")).unwrap();
+            let loaded = sources(&text(file.path().to_str().unwrap()))
+                .load()
+                .unwrap();
+            assert_eq!(
+                loaded.warnings.to_string().contains("byte order mark"),
+                is_odd
+            );
+        }
     }
 
     #[test]

@@ -5,21 +5,23 @@ use std::collections::BTreeMap;
 use bifrust_cluster::{HostState, Snapshot};
 use bifrust_model::NodeId;
 
-use crate::fitness::gives_way;
+use crate::fitness::Fitness;
 use crate::{RangeInfo, Role};
 
 /// The voters of a range.
 pub(super) struct Voters {
     pub(super) count: usize,
-    /// The nodes of those that answer, keep up, and do not give way.
+    /// The nodes of those that answer, keep up, and are fit.
     working: Vec<NodeId>,
 }
 
 impl Voters {
     pub(super) fn of(range: &RangeInfo, seen: &Snapshot) -> Self {
         let works = |node| {
-            (seen.host(node))
-                .is_some_and(|host| host.state == HostState::Alive && !gives_way(seen, node))
+            (seen.host(node)).is_some_and(|host| {
+                host.state == HostState::Alive
+                    && Fitness::of(host).is_none_or(|it| it.symptom.is_none())
+            })
         };
         let voters = range.replicas.iter().filter(|one| one.role == Role::Voter);
         let count = voters.clone().count();

@@ -70,13 +70,16 @@ impl Judge {
 
         let nodes = 1 + sample.peers.len();
         let peers = sample.peers.iter().flatten();
-        let sound = (peers.clone()).filter(|peer| peer.is_sound());
-        let unfit = 1 + peers.filter(|peer| peer.symptom.is_some()).count();
+        // Only the same trouble counts: a nearly full disk still follows quickly, and a slow one has room.
+        let is_fitter =
+            |peer: &&Fitness| peer.symptom != symptom && (sample.is_full || !peer.is_strained);
+        let fitter = peers.clone().filter(is_fitter).count();
+        let unfit = 1 + peers.filter(|peer| peer.symptom == symptom).count();
         // It takes less to go on than to begin, so that one slow sync of a peer moves no lead back here.
         let gives_way = if self.fitness.gives_way {
             symptom.is_some() && 2 * unfit <= nodes
         } else {
-            acute.is_some() && 2 * sound.count() > nodes
+            acute.is_some() && 2 * fitter > nodes
         };
         self.fitness = Fitness {
             symptom,
@@ -186,6 +189,13 @@ mod tests {
         nodes.full[1] = true;
         assert_eq!(nodes.run(20, [FAST; 3]), [2, 0, 0]);
         assert_eq!(nodes.symptoms()[..2], [Some(Symptom::FullDisk); 2]);
+    }
+
+    #[test]
+    fn a_node_with_a_full_disk_and_one_whose_disk_hangs_both_give_way() {
+        let mut nodes = Nodes::new();
+        nodes.full[0] = true;
+        assert_eq!(nodes.run(45, [FAST, HANGS, FAST]), [45, 43, 0]);
     }
 
     #[test]

@@ -109,7 +109,7 @@ fn log(fitness: Fitness) {
         }
         Some(symptom) => {
             tracing::warn!(
-                "this node is unfit: {symptom}; it goes on leading, because it knows of no fitter majority"
+                "this node is unfit: {symptom}; it hands over no lead, because it knows of no fitter majority"
             );
         }
         None => tracing::info!("this node is fit again"),

@@ -238,7 +238,10 @@ fn report(admits: bool, free: u64) {
             "disk has enough free space again, writes resume"
         );
     } else {
-        tracing::warn!(free_bytes = free, "disk is nearly full, writes stop");
+        tracing::warn!(
+            free_bytes = free,
+            "disk is nearly full, writes stop, except for copies of ranges that other nodes lead"
+        );
     }
 }
 
