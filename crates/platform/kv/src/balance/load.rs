@@ -7,6 +7,7 @@ use bifrust_model::{NodeId, record};
 use bytes::Bytes;
 
 use super::redundancy::Voters;
+use crate::Role;
 use crate::core::RangeInfo;
 use crate::fitness::{Fitness, Symptom};
 
@@ -40,10 +41,10 @@ pub(super) struct Load {
     /// The services whose ranges the node should store. None: those of all.
     #[prost(string, repeated, tag = "8")]
     pub(super) only: Vec<String>,
-    /// Of a node that is to be stopped: like `spare`, but for all of its ranges. What their leaders have published may be
-    /// from before the failure of another node.
+    /// Like `spare`, but also for the ranges in which the node only votes. What leaders have published may be from before
+    /// the failure of another node, and lacks a range whose lead is moving.
     #[prost(uint32, optional, tag = "9")]
-    pub(super) spare_of_draining: Option<u32>,
+    pub(super) spare_of_all: Option<u32>,
     /// Of a node that has joined empty: the ids of the unreachable nodes whose place it takes.
     #[prost(bytes = "bytes", repeated, tag = "10")]
     pub(super) replaces: Vec<Bytes>,
@@ -53,7 +54,7 @@ pub(super) struct Load {
     /// The node's zone.
     #[prost(string, optional, tag = "12")]
     pub(super) zone: Option<String>,
-    /// Whether each range that the node leads has a majority without any one zone.
+    /// Whether each range in which the node votes has a majority without any one zone.
     #[prost(bool, tag = "13")]
     pub(super) zone_may_fail: bool,
     /// Voters that each range should have, by the rules that the node has stored. 0 from release a8edb4e.
@@ -69,17 +70,20 @@ impl Load {
         let zones = zones(seen);
         let leaderless = ranges.iter().filter(|one| one.status.leader.is_none());
         let number = |count| u32::try_from(count).unwrap_or(u32::MAX);
-        let spare_of_all = ranges.iter().map(spare).min();
+        let voting = ranges.iter().filter(|range| {
+            (range.replicas.iter())
+                .any(|one| one.id == range.status.replica && one.role != Role::Learner)
+        });
         Self {
             replicas: number(ranges.len()),
             leads: number(led.clone().count()),
             voters: number(led.clone().map(voters).min().unwrap_or_default()),
-            zone_may_fail: (led.clone())
+            zone_may_fail: (voting.clone())
                 .all(|range| Voters::of(range, seen).survive_any_zone(&zones)),
             spare: number(led.map(spare).min().unwrap_or_default()),
             leaderless: number(leaderless.count()),
             is_draining,
-            spare_of_draining: spare_of_all.filter(|_| is_draining).map(number),
+            spare_of_all: voting.map(spare).min().map(number),
             ..Self::default()
         }
     }
@@ -273,8 +277,8 @@ impl Hosted {
         let leaders = loads.iter().map(|(_, load)| load);
         let leaders = leaders.filter(|load| load.leads > 0);
         let fewest = |of: fn(&Load) -> u32| leaders.clone().map(of).min().unwrap_or_default();
-        let of_draining = loads.iter().filter_map(|(_, load)| load.spare_of_draining);
-        let spare = of_draining.fold(fewest(|load| load.spare), u32::min);
+        let of_all = loads.iter().filter_map(|(_, load)| load.spare_of_all);
+        let spare = of_all.fold(fewest(|load| load.spare), u32::min);
         let has_leaders = loads.iter().all(|(_, load)| load.leaderless == 0);
         let listed = (loads.iter())
             .filter(|(_, load)| load.replicas > 0 || load.has_no_store || load.is_draining);
@@ -286,7 +290,7 @@ impl Hosted {
             |zone| 2 * zones.values().filter(|other| *other != zone).count() >= loads.len();
         let zone_may_fail = may_fail > 0
             && zones.values().all(leaves_half)
-            && leaders.clone().all(|load| load.zone_may_fail);
+            && (loads.iter()).all(|(_, load)| load.zone_may_fail || load.replicas == 0);
         let wanted = loads.iter().map(|(id, load)| (*id, load.voters_wanted));
         Self {
             by: listed.map(|(id, load)| (*id, shares(load))).collect(),
@@ -367,13 +371,13 @@ mod tests {
             "a range has no leader"
         );
         assert_eq!(may_fail(&[]), 0);
-        let draining = |spare| Load {
-            spare_of_draining: Some(spare),
+        let follower = |spare| Load {
+            spare_of_all: Some(spare),
             ..load(0, 0, 0)
         };
-        assert_eq!(may_fail(&[load(4, 1, 0), draining(1)]), 1);
+        assert_eq!(may_fail(&[load(4, 1, 0), follower(1)]), 1);
         assert_eq!(
-            may_fail(&[load(4, 1, 0), draining(0)]),
+            may_fail(&[load(4, 1, 0), follower(0)]),
             0,
             "the leader has not yet published that the third node is gone"
         );

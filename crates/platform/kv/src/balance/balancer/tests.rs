@@ -59,14 +59,13 @@ fn own(ranges: &[RangeInfo], is_draining: bool) -> (NodeId, Load) {
 }
 
 #[test]
-fn a_draining_node_counts_the_live_voters_of_ranges_that_it_no_longer_leads() {
+fn a_node_counts_the_live_voters_of_ranges_that_it_no_longer_leads() {
     let mut ranges = leading(1);
     ranges[0].status.is_leading = false;
-    let spare =
-        |nodes, is_draining| Load::new(&ranges, &seen(nodes), is_draining).spare_of_draining;
-    assert_eq!(spare(&[1, 2, 3], true), Some(1));
-    assert_eq!(spare(&[1, 2], true), Some(0));
-    assert_eq!(spare(&[1, 2], false), None);
+    for is_draining in [true, false] {
+        let spare = |nodes| Load::new(&ranges, &seen(nodes), is_draining).spare_of_all;
+        assert_eq!([spare(&[1, 2, 3]), spare(&[1, 2])], [Some(1), Some(0)]);
+    }
 }
 
 /// Ranges that this node leads, with voters on nodes 1, 2 and 3.
