@@ -197,6 +197,11 @@ impl Plan {
         let mut plan = Self::from_seed(seed);
         let mut rng = fastrand::Rng::with_seed(seed ^ 0x7075_626c);
         plan.services = vec![Kind::Inserts];
+        if plan.logs == Logs::Short {
+            // At this plan's copy rate, a snapshot of the publisher's rows takes 9 s. One that began before the last
+            // write is followed by another.
+            plan.end = plan.quiet + 2 * Duration::from_secs(9);
+        }
         let mut from = Duration::from_secs(3);
         while from < plan.calm {
             plan.faults.push(Planned {
