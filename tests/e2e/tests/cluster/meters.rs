@@ -47,6 +47,15 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "tests/e2e/tests/cluster/membership.rs",
     ),
     (
+        "bifrust_cluster_unfit",
+        "tests/e2e/tests/cluster/fitness.rs",
+    ),
+    (
+        "bifrust_cluster_zone_may_fail",
+        "tests/e2e/tests/cluster/zones.rs",
+    ),
+    ("bifrust_cluster_zones", "tests/e2e/tests/cluster/zones.rs"),
+    (
         "bifrust_connections_refused_total",
         "tests/e2e/tests/mqtt/transports/bad_input.rs",
     ),

@@ -52,6 +52,7 @@ fn six_nodes_in_three_zones_lose_any_zone() {
     let may_fail = |seen: &Value| seen["zone_may_fail"] == true;
     wait_for(&broker, WITHIN, "a copy in each zone", may_fail);
     broker.wait_metric_of_each("bifrust_cluster_zone_may_fail", 1.0);
+    broker.wait_metric_of_each("bifrust_cluster_zones", 3.0);
     assert_eq!(status(&broker).matches("  zone b").count(), 2);
     kill_in_turn(&mut broker, &[[2, 3], [0, 1], [4, 5]], may_fail);
 }

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use bifrust_e2e::authority::Authority;
 use bifrust_e2e::{Broker, Client, fetch};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tempfile::TempDir;
 
 use crate::auth_methods::{Bed, NOT_AUTHORIZED, UNAVAILABLE, WRONG, login, publish, wait_until};
@@ -306,7 +306,10 @@ fn a_directory_that_is_slow_down_or_no_directory_refuses_until_it_is_back() {
     slapd.restart();
     assert_eq!(bed.code(&bob()), 0, "a lost connection is replaced");
 
-    kill_process(Pid::from_child(&slapd.child), Signal::STOP).unwrap();
+    let directory = Pid::from_child(&slapd.child);
+    kill_process(directory, Signal::STOP).unwrap();
+    // On a busy machine, its threads can still answer after the signal was sent.
+    waitpid(Some(directory), WaitOptions::UNTRACED).unwrap();
     bed.expect_refusal(
         &bob(),
         "default",
