@@ -1,12 +1,9 @@
 //! Asks the kernel which user owns a TCP socket on this machine.
 
+use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::{fs, io};
 
-use netlink_packet_core::{NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload};
-use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
-use netlink_packet_sock_diag::{AF_INET, AF_INET6, IPPROTO_TCP, SockDiagMessage};
-use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
+use bifrust_rpc::Socket;
 
 /// The user id that owns the socket that listens at exactly this address.
 pub(crate) fn of_listener(address: SocketAddr) -> Option<u32> {
@@ -20,56 +17,12 @@ pub(crate) fn of_listener(address: SocketAddr) -> Option<u32> {
 /// The user id that owns the socket at `from` that is connected to `to`. Where the kernel cannot be asked for one
 /// socket, as in some sandboxes, this reads the table of all of them, which can take 100 ms and more.
 pub(crate) fn of_connection(from: SocketAddr, to: SocketAddr) -> Option<u32> {
-    ask_kernel(canonical(from), canonical(to)).unwrap_or_else(|_| {
+    let user = Socket::find(from, to).map(|found| found.map(|socket| socket.user));
+    user.unwrap_or_else(|_| {
         let read = |path| fs::read_to_string(path).unwrap_or_default();
         let mut tables = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().map(read);
         tables.find_map(|table| user_of(&table, from, to))
     })
-}
-
-fn canonical(address: SocketAddr) -> SocketAddr {
-    SocketAddr::new(address.ip().to_canonical(), address.port())
-}
-
-/// Looks up one socket with `sock_diag(7)`. A kernel without that module answers as for an unknown socket, so both are
-/// errors.
-fn ask_kernel(from: SocketAddr, to: SocketAddr) -> io::Result<Option<u32>> {
-    let request = InetRequest {
-        family: if from.is_ipv4() { AF_INET } else { AF_INET6 },
-        protocol: IPPROTO_TCP,
-        extensions: ExtensionFlags::empty(),
-        states: StateFlags::all(),
-        socket_id: SocketId {
-            source_port: from.port(),
-            destination_port: to.port(),
-            source_address: from.ip(),
-            destination_address: to.ip(),
-            interface_id: 0,
-            cookie: [0xff; 8], // any
-        },
-    };
-    let mut header = NetlinkHeader::default();
-    header.flags = NLM_F_REQUEST;
-    let mut message = NetlinkMessage::new(header, SockDiagMessage::InetRequest(request).into());
-    message.finalize();
-    let mut bytes = vec![0; message.buffer_len()];
-    message.serialize(&mut bytes);
-    let (family, protocol) = (AddressFamily::NETLINK, Some(netlink::SOCK_DIAG));
-    let kernel = net::socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC, protocol)?;
-    net::send(&kernel, &bytes, SendFlags::empty())?;
-    // The kernel has queued its answer before `send` returns.
-    let mut answer = [0; 4096];
-    let (length, _) = net::recv(&kernel, &mut answer, RecvFlags::DONTWAIT)?;
-    let answer = NetlinkMessage::deserialize(&answer[..length]).map_err(io::Error::other)?;
-    let NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(found)) = answer.payload else {
-        return Err(io::ErrorKind::NotFound.into());
-    };
-    // Without such a connection, the kernel answers with a socket that listens on the port.
-    let (found, id) = (&found.header, &found.header.socket_id);
-    let is_it = canonical((id.source_address, id.source_port).into()) == from
-        && canonical((id.destination_address, id.destination_port).into()) == to;
-    // A socket that its process has closed has the inode 0 and is listed as root's.
-    Ok((is_it && found.inode != 0).then_some(found.uid))
 }
 
 /// The user id that owns the socket at `from` that is connected to `to`, according to a table in

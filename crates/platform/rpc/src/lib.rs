@@ -28,6 +28,7 @@ mod node;
 mod rpc;
 mod service;
 mod shell;
+mod socket;
 mod tls;
 
 pub use cluster_link::{CLUSTER_SERVICE, ClusterMessages};
@@ -39,4 +40,5 @@ pub use link::{Body, Bounds, Limits, Outgoing};
 pub use node::{Node, Pending};
 pub use rpc::{Rpc, Setup, SetupError};
 pub use service::{HeldCredit, MessageCredit, Reply, Request, Service, SharedClock};
+pub use socket::{Segments, Socket};
 pub use tls::{Certificates, TlsError};

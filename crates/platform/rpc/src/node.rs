@@ -15,6 +15,7 @@ use crate::link::{Body, CallId, Outgoing};
 use crate::rpc::{Inner, PeerLinks};
 use crate::service::{MessageCredit, Reply, Request, Service};
 use crate::shell::{Clock, SharedLink, Waiter};
+use crate::socket::{Segments, Socket};
 
 /// A node that can be called, in the same way whether it is this node or another one. Cheap to
 /// clone.
@@ -75,6 +76,26 @@ impl Node {
         match &self.0 {
             Location::Local(inner) => inner.own,
             Location::Remote { peer, .. } => peer.node,
+        }
+    }
+
+    /// Whether calls fail at present because the node's system has just refused a connection. Its process has ended, or a
+    /// firewall rejects it.
+    pub fn is_port_closed(&self) -> bool {
+        let links = || self.links().iter();
+        links().any(|link| link.read(|core| core.is_port_closed && core.is_paused(link.clock)))
+    }
+
+    /// The segments of the present connection for consensus; `None` without one, or if the kernel does not tell them.
+    pub fn segments(&self) -> Option<Segments> {
+        let (from, to) = self.links().first()?.read(|core| core.ends)?;
+        Socket::find(from, to).ok()??.segments
+    }
+
+    fn links(&self) -> &[Arc<SharedLink>] {
+        match &self.0 {
+            Location::Local(_) => &[],
+            Location::Remote { peer, .. } => &peer.links,
         }
     }
 

@@ -233,7 +233,13 @@ impl Rpc {
     /// Finds out which node is at an address, or why it refuses this node, without keeping a link.
     /// The observer is also told of a refusal.
     pub async fn probe(&self, address: SocketAddr) -> Result<Peer, Refusal> {
-        shell::probe(&self.inner, address).await
+        let found = self.identify(address).await;
+        found.inspect_err(|refusal| self.inner.refused(address, refusal))
+    }
+
+    /// Like [`Self::probe`], without telling the observer.
+    pub async fn identify(&self, address: SocketAddr) -> Result<Peer, Refusal> {
+        shell::identify(&self.inner, address).await
     }
 
     /// Closes all links to a node after their open requests are answered. Queued calls fail.

@@ -5,6 +5,7 @@ mod connection;
 mod dial;
 mod wire;
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -21,7 +22,7 @@ use crate::service::{MessageCredit, Reply, Request, Service, SharedClock};
 
 pub(crate) use accept::accept;
 pub(crate) use connection::Ended;
-pub(crate) use dial::{dial, probe};
+pub(crate) use dial::{dial, identify};
 
 /// Called with the result of a request.
 pub(crate) type Waiter = Box<dyn FnOnce(Result<Body, CallError>) + Send>;
@@ -71,6 +72,10 @@ pub(crate) struct Core {
     is_asleep: bool,
     /// Until this time calls fail at once, because the last connection attempt failed.
     unreachable_until_ms: u64,
+    /// Whether the peer's system refused the last connection attempt, because nothing listens on the port.
+    pub(crate) is_port_closed: bool,
+    /// The own and the peer's address of the last connection that this node has made.
+    pub(crate) ends: Option<(SocketAddr, SocketAddr)>,
     is_closing: bool,
 }
 
@@ -83,6 +88,8 @@ impl SharedLink {
                 task: None,
                 is_asleep: false,
                 unreachable_until_ms: 0,
+                is_port_closed: false,
+                ends: None,
                 is_closing: false,
             }),
         })
@@ -102,6 +109,11 @@ impl SharedLink {
         result
     }
 
+    /// Reads the state of the link.
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Core) -> T) -> T {
+        self.update_from_task(|core| read(core))
+    }
+
     /// Like [`update`](Self::update), for the task itself, which needs no wake-up.
     fn update_from_task<T>(&self, act: impl FnOnce(&mut Core) -> T) -> T {
         let mut core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
@@ -115,6 +127,11 @@ impl SharedLink {
 }
 
 impl Core {
+    /// Whether the link waits after a failed connection attempt.
+    pub(crate) fn is_paused(&self, clock: Clock) -> bool {
+        clock.now_ms() < self.unreachable_until_ms
+    }
+
     /// An error if calls would fail at once.
     pub(crate) fn check(&self, now_ms: u64) -> Result<(), CallError> {
         if self.is_closing || now_ms < self.unreachable_until_ms {

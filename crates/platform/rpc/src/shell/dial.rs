@@ -1,6 +1,7 @@
 //! Connections that this node makes: on demand, with pauses after failures.
 
 use std::future::poll_fn;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::Poll;
@@ -26,7 +27,9 @@ pub(crate) async fn dial(inner: Arc<Inner>, peer: Arc<PeerLinks>, shared: Arc<Sh
         if !is_wanted {
             break;
         }
-        let made = connect(&inner, peer.address(), Some(node));
+        let made = connect(&inner, peer.address(), Some(node), |stream| {
+            shared.note(stream)
+        });
         let made = with_deadlines(&shared, &inner.dispatcher, node, made).await;
         match made {
             Ok((connection, found)) => {
@@ -63,21 +66,22 @@ async fn wait_for_calls(shared: &SharedLink) -> bool {
 }
 
 /// Finds out which node is at an address, and closes the connection.
-pub(crate) async fn probe(inner: &Inner, address: SocketAddr) -> Result<Peer, Refusal> {
-    let (mut connection, found) = connect(inner, address, None).await.inspect_err(|refusal| {
-        inner.refused(address, refusal);
-    })?;
+pub(crate) async fn identify(inner: &Inner, address: SocketAddr) -> Result<Peer, Refusal> {
+    let (mut connection, found) = connect(inner, address, None, |_| ()).await?;
     connection.leave().await;
     Ok(found)
 }
 
+/// `note` gets the result of the TCP handshake.
 async fn connect(
     inner: &Inner,
     address: SocketAddr,
     wanted: Option<NodeRef>,
+    note: impl FnOnce(&io::Result<TcpStream>),
 ) -> Result<(Connection, Peer), Refusal> {
     let made = async {
         let stream = TcpStream::connect(address).await;
+        note(&stream);
         let stream = stream.map_err(|error| {
             Refusal::own(
                 Reason::Timeout,
@@ -147,6 +151,16 @@ fn retry_delay(inner: &Inner, failures: u32) -> Duration {
 }
 
 impl SharedLink {
+    fn note(&self, stream: &io::Result<TcpStream>) {
+        let ends = stream.as_ref().ok();
+        let ends = ends.and_then(|stream| stream.local_addr().ok().zip(stream.peer_addr().ok()));
+        let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+        self.update_from_task(|core| {
+            core.ends = ends;
+            core.is_port_closed = stream.as_ref().is_err_and(is_refused);
+        });
+    }
+
     /// Tells the link that its connection has ended.
     pub(super) fn end(self: &Arc<Self>, inner: &Inner, node: NodeRef) {
         let mut effects = Vec::new();
