@@ -40,6 +40,8 @@ pub(crate) struct Life {
     pub(crate) wanted: u64,
     /// The turn and the number of batches that the running sync covers.
     pub(crate) syncing: Option<(u64, u64)>,
+    /// When the last sync began.
+    pub(crate) syncs_since: std::time::Duration,
     pub(crate) synced: u64,
     /// Sum of the terms of the node's replicas at the last sync.
     pub(crate) terms: u64,
@@ -129,6 +131,7 @@ impl Life {
             hashings: Vec::new(),
             wanted: 0,
             syncing: None,
+            syncs_since: std::time::Duration::ZERO,
             synced: 0,
             terms: 0,
             program,

@@ -184,8 +184,11 @@ impl Brokers {
         };
         program.find_tenant();
         program.dist.renew_leases();
-        program.service.begin_chores();
+        if program.clock.is_settled() {
+            program.service.begin_chores();
+        }
         self.run_channels(world, running)?;
+        self.look_at_debts(world, running);
         self.greet(world, running);
         self.after(world, TICK, By::Process(running), move |brokers, world| {
             brokers.tick(world, running)
@@ -247,6 +250,7 @@ impl Guest for Brokers {
         }
         for running in std::mem::take(&mut self.started) {
             self.tick(world, running)?;
+            self.sample(world, running)?;
         }
         loop {
             let mut is_idle = true;

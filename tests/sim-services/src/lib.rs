@@ -15,6 +15,8 @@ mod brokers;
 mod client;
 mod clocks;
 mod connections;
+mod debts;
+mod fitness;
 mod intruders;
 mod links;
 mod live;
@@ -116,6 +118,7 @@ pub fn plan(seed: u64) -> Plan {
     add(crash, 0, Fault::Crash(rng.usize(0..plan.nodes)));
     plan.end += Duration::from_secs(8);
     absences::add_to(&mut plan, seed);
+    fitness::add_to(&mut plan, seed);
     plan
 }
 

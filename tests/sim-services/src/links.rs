@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use bifrust_channel::debts::Telling;
 use bifrust_model::{Hlc, NodeRef};
 use bifrust_sim_kv::{Broken, Running, World};
 use bytes::Bytes;
@@ -42,6 +43,8 @@ pub(crate) enum Message {
     Check(Bytes),
     /// The other node may have missed messages for its persistent sessions.
     Missed,
+    /// Live messages that a node may have missed.
+    Debts(Telling, Bytes),
 }
 
 /// Everything under way between nodes.
@@ -105,7 +108,7 @@ impl Brokers {
     /// The next stamp of a process, which travels with everything that it sends.
     fn stamp(&mut self, running: Running) -> Hlc {
         let program = self.program(running);
-        program.map_or_else(Hlc::default, |program| program.clock.stamp())
+        program.map_or_else(Hlc::default, |program| program.clock.stamp_for_others())
     }
 
     /// Sends a request to a node. Requests of a lane keep their order. `answered` is called once.
@@ -282,7 +285,12 @@ impl Brokers {
         let (from, to, is_for_connections) = lane;
         let channel = self.links.channels.entry(lane).or_default();
         channel.is_sending = false;
-        channel.waiting.drain(..count);
+        let ended: Vec<_> = channel.waiting.drain(..count).collect();
+        for (_, message) in ended {
+            if let (Message::Debts(telling, _), Some(program)) = (message, self.program(from)) {
+                program.debts.handle_told(telling, is_handled);
+            }
+        }
         if !is_handled && is_for_connections {
             self.catch_up(world, from, to);
         }
@@ -305,13 +313,17 @@ impl Brokers {
     /// Tells the other nodes that this one runs, and handles what it knows of them.
     pub(crate) fn greet(&mut self, world: &mut World, running: Running) {
         let node = node_ref(running);
+        let Some(gossip) = self.program(running).map(|it| it.neighbours().gossip()) else {
+            return;
+        };
         for other in (0..world.node_ids().len()).filter(|other| *other != running.node) {
             if let Some(delay) = world.transmit(running.node, other) {
+                let gossip = gossip.clone();
                 self.after(world, delay, By::Node(other), move |brokers, world| {
                     if let Some(program) = brokers.program_on(other)
                         && let Ok(mut neighbours) = program.neighbours.lock()
                     {
-                        neighbours.hear(node);
+                        neighbours.hear(node, gossip);
                     }
                     brokers.record.reach(running, other, world.now());
                     Ok(())

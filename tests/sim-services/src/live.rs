@@ -1,19 +1,25 @@
 //! Live publishes on their way to the transient sessions of other nodes. Channels decide what is sent and accepted, as in
 //! the product. Simulated requests take the place of their links.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bifrust_channel::debts::Ticket;
+use bifrust_channel::publishes::Packed;
 use bifrust_channel::{
     Answer, Done, Head, Memory, Parcel, Receiver, Sender, Terms, Transmission, Verdict, publishes,
 };
-use bifrust_dist::share_done;
+use bifrust_dist::{PublishError, share_done};
 use bifrust_kv::Then;
 use bifrust_model::{NodeId, NodeRef, TenantNumber};
+use bifrust_mqtt::Handed;
 use bifrust_sim_kv::{Broken, Running, World};
 use bytes::{Buf as _, Bytes};
 
 use crate::brokers::Brokers;
+use crate::debts::Publishers;
 use crate::links::Outcome;
 use crate::packet::{Published, published};
 use crate::program::{node_ref, place};
@@ -35,16 +41,19 @@ pub(crate) struct Channels {
 struct Channel {
     number: u64,
     sender: Sender<Waiter>,
-    /// The messages of the parcels that wait for a node that stands still, in order. Their publishers have got an
-    /// acknowledgement.
-    waiting: VecDeque<Vec<Published>>,
 }
 
 /// A parcel whose sender waits for its outcome.
 struct Waiter {
     messages: Vec<Published>,
-    /// Gets whether the other node has handled it.
-    done: Then<bool>,
+    kind: Kind,
+}
+
+enum Kind {
+    /// For plain subscriptions; the flag is that of its [`Publishers`].
+    Plain(Ticket, Arc<AtomicBool>),
+    /// For a member of a group.
+    Member(Then<Handed>),
 }
 
 /// The messages in a parcel. One that does not wait is for a member of a group, and begins with two bytes and a list of
@@ -70,7 +79,6 @@ impl Channels {
             Channel {
                 number: *opened,
                 sender: Sender::new(Terms::PUBLISHES, Memory::new(MEMORY_BYTES), *opened),
-                waiting: VecDeque::new(),
             }
         })
     }
@@ -84,44 +92,70 @@ impl Channels {
 }
 
 impl Brokers {
-    /// Sends publishes to the transient sessions of a node. `done` is called when it has them, or does not answer.
+    /// Sends publishes to the transient sessions of a node. `done` gets whether they may be acknowledged.
     pub(crate) fn publish_live(
         &mut self,
         world: &mut World,
         running: Running,
         to: NodeRef,
-        parcels: Vec<Parcel>,
-        done: Then<()>,
+        parcels: Vec<Packed>,
+        done: Then<bool>,
     ) -> Result<(), Broken> {
-        let dones = share_done(Box::new(move |_| done(())), parcels.len());
-        for (parcel, done) in parcels.into_iter().zip(dones) {
-            self.send_parcel(world, running, to, parcel, Box::new(move |_| done(Ok(()))))?;
+        let dones = share_done(Box::new(move |result| done(result.is_ok())), parcels.len());
+        for (Packed { parcel, has_qos }, done) in parcels.into_iter().zip(dones) {
+            let Some(program) = self.program(running) else {
+                return Ok(());
+            };
+            let has_arrived = Arc::new(AtomicBool::new(false));
+            let publishers = Publishers {
+                messages: messages_in(&parcel),
+                has_arrived: has_arrived.clone(),
+                done: Box::new(move |is_safe| {
+                    done(is_safe.then_some(()).ok_or(PublishError::Unknown))
+                }),
+            };
+            let ticket = (program.debts).send(to, has_qos.then_some(parcel.tenant), publishers);
+            self.send_parcel(world, running, to, parcel, Kind::Plain(ticket, has_arrived))?;
         }
         Ok(())
     }
 
-    /// Sends a parcel to a node. `done` gets whether that has handled it.
-    pub(crate) fn send_parcel(
+    /// Sends a message to a member of a group on another node.
+    pub(crate) fn send_to_member(
         &mut self,
         world: &mut World,
         running: Running,
         to: NodeRef,
         parcel: Parcel,
-        done: Then<bool>,
+        done: Then<Handed>,
+    ) -> Result<(), Broken> {
+        self.send_parcel(world, running, to, parcel, Kind::Member(done))
+    }
+
+    fn send_parcel(
+        &mut self,
+        world: &mut World,
+        running: Running,
+        to: NodeRef,
+        parcel: Parcel,
+        kind: Kind,
     ) -> Result<(), Broken> {
         let messages = messages_in(&parcel);
         let Some(program) = self.program(running) else {
             return Ok(());
         };
-        if !program.is_live(to) {
-            done(false); // Its sessions have ended with it.
-            let mut lost = messages.into_iter().filter(|_| parcel.waits);
-            return lost.try_for_each(|message| self.drop_live(world, to, message));
+        let (waiter, mut ended) = (Waiter { messages, kind }, Vec::new());
+        if program.is_live(to) {
+            let now_ms = program.clock.boot_ms();
+            (program.channels.to(to).sender).push(now_ms, parcel, waiter, &mut ended);
+        } else {
+            ended.push(Done {
+                waiter,
+                messages: parcel.messages,
+                waits: parcel.waits,
+                outcome: bifrust_channel::Outcome::Down,
+            });
         }
-        let now_ms = program.clock.boot_ms();
-        let mut ended = Vec::new();
-        let sender = &mut program.channels.to(to).sender;
-        sender.push(now_ms, parcel, Waiter { messages, done }, &mut ended);
         self.end_live(world, running, to, ended)?;
         self.run_channel(world, running, to)
     }
@@ -253,7 +287,7 @@ impl Brokers {
         Ok(Some(answer))
     }
 
-    /// Messages for another node were handled there or dropped, or their publishers need not wait for it any more.
+    /// Messages for another node were handled there or dropped.
     fn end_live(
         &mut self,
         world: &mut World,
@@ -262,35 +296,35 @@ impl Brokers {
         ended: Vec<Done<Waiter>>,
     ) -> Result<(), Broken> {
         for Done {
-            waiter,
-            outcome,
-            waits,
-            ..
+            waiter, outcome, ..
         } in ended
         {
             let Some(program) = self.program(running) else {
                 return Ok(());
             };
-            let waiting = &mut program.channels.to(to).waiting;
-            let messages = match waiter {
-                Some(Waiter { messages, done }) => {
-                    done(outcome == bifrust_channel::Outcome::Handled);
-                    messages
+            let mut messages = waiter.messages.into_iter();
+            match (waiter.kind, outcome == bifrust_channel::Outcome::Handled) {
+                (Kind::Plain(ticket, has_arrived), true) => {
+                    has_arrived.store(true, Ordering::Relaxed);
+                    program.debts.handle_arrived(ticket);
                 }
-                None => waiting.pop_front().unwrap_or_default(),
-            };
-            if outcome == bifrust_channel::Outcome::Waiting {
-                waiting.push_back(messages.clone());
-            }
-            for message in messages {
-                match outcome {
-                    bifrust_channel::Outcome::Handled => {}
-                    bifrust_channel::Outcome::Waiting => self.record.wait(message),
-                    _ if waits => self.drop_live(world, to, message)?,
-                    _ => self.record.doubt_member(message),
+                (Kind::Plain(ticket, _), false) => {
+                    program.debts.handle_dropped(ticket, program.clock.stamp());
+                    messages.try_for_each(|message| self.drop_live(world, to, message))?;
+                }
+                (Kind::Member(done), true) => done(Handed::Arrived),
+                (Kind::Member(done), false) => {
+                    let publishers = Publishers {
+                        messages: Vec::new(),
+                        has_arrived: Arc::default(),
+                        done: Box::new(move |is_safe| done(Handed::unconfirmed(is_safe))),
+                    };
+                    (program.debts).handle_returned(to, publishers, program.clock.stamp());
+                    messages.for_each(|message| self.record.doubt_member(message));
                 }
             }
         }
+        self.pay_debts(world, running);
         Ok(())
     }
 }

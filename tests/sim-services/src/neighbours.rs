@@ -1,6 +1,6 @@
 //! What a node knows of the others: a stand-in for the cluster's membership, which `tests/sim` simulates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,11 +10,16 @@ use bifrust_model::{Incarnation, NodeId, NodeRef};
 /// A node that was silent for this long counts as down.
 pub(crate) const DOWN_AFTER: Duration = Duration::from_millis(2_500);
 
+/// A node that was silent for this long is suspected.
+const SUSPECT_AFTER: Duration = Duration::from_millis(700);
+
 /// The connections of a node that was down for this long count as lost, as in the node's program.
 pub(crate) const GRACE: Duration = Duration::from_secs(15);
 
 /// A node that reaches fewer than half of the nodes for this long closes its clients, as in the node's program.
 const CUT_OFF: Duration = Duration::from_secs(8);
+
+pub(crate) type Members = BTreeMap<NodeId, (Incarnation, Duration)>;
 
 pub(crate) struct Neighbours {
     own: NodeRef,
@@ -24,7 +29,13 @@ pub(crate) struct Neighbours {
     cut_off: Option<Duration>,
     time: Arc<AtomicU64>,
     started: Duration,
-    heard: BTreeMap<NodeId, (Incarnation, Duration)>,
+    /// When this node or one that it hears has last heard of each node.
+    members: Members,
+    /// The same for nodes that are not excluded. Those that are count as silent since just long enough to be down.
+    heard: Members,
+    excluded: BTreeSet<NodeId>,
+    /// Whether the node has the cluster's time, and its links let it keep its clients.
+    is_fit: bool,
     /// Nodes that have sessions but were never heard, and since when this is known.
     unheard: BTreeMap<NodeRef, Duration>,
     /// The nodes that were up at the last look.
@@ -50,7 +61,10 @@ impl Neighbours {
             cut_off: None,
             time,
             started: Duration::ZERO,
+            members: BTreeMap::new(),
             heard: BTreeMap::new(),
+            excluded: BTreeSet::new(),
+            is_fit: false,
             unheard: BTreeMap::new(),
             up: Vec::new(),
             looks_at: None,
@@ -64,12 +78,59 @@ impl Neighbours {
         Duration::from_nanos(self.time.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn hear(&mut self, node: NodeRef) {
-        let now = self.now();
-        let heard = self.heard.entry(node.id).or_insert((node.incarnation, now));
-        if heard.0 <= node.incarnation {
-            *heard = (node.incarnation, now);
+    /// What this node tells others: of whom it has heard, and that it runs itself.
+    pub(crate) fn gossip(&self) -> Members {
+        let own = (self.own.id, (self.own.incarnation, self.now()));
+        self.members.clone().into_iter().chain([own]).collect()
+    }
+
+    /// Handles the gossip of a node.
+    pub(crate) fn hear(&mut self, from: NodeRef, mut gossip: Members) {
+        gossip.insert(from.id, (from.incarnation, self.now()));
+        for (node, told) in gossip.into_iter().filter(|(node, _)| *node != self.own.id) {
+            let known = self.members.entry(node).or_insert(told);
+            if told.0 > known.0 {
+                self.excluded.remove(&node);
+            }
+            *known = told.max(*known);
+            if !self.excluded.contains(&node) {
+                self.heard.insert(node, *known);
+            }
         }
+    }
+
+    /// The other nodes that are not down, and whether they are free of suspicion.
+    pub(crate) fn members(&self) -> Vec<(NodeRef, bool)> {
+        let now = self.now();
+        let members = self
+            .members
+            .iter()
+            .filter(|(_, (_, at))| now < *at + DOWN_AFTER);
+        let members = members.map(|(&id, &(incarnation, at))| {
+            (NodeRef { id, incarnation }, now < at + SUSPECT_AFTER)
+        });
+        members.collect()
+    }
+
+    /// Handles what the observer has concluded.
+    pub(crate) fn observe(&mut self, excluded: &BTreeSet<NodeId>, is_fit: bool) {
+        let silent_since = self.now().saturating_sub(DOWN_AFTER);
+        for node in excluded.difference(&self.excluded) {
+            (self.heard.entry(*node)).and_modify(|heard| heard.1 = heard.1.min(silent_since));
+        }
+        (self.excluded, self.is_fit) = (excluded.clone(), is_fit);
+    }
+
+    /// Whether the connections of an excluded node count as lost.
+    pub(crate) fn has_given_up_excluded(&self, node: NodeRef) -> bool {
+        self.excluded.contains(&node.id)
+            && (self.heard.get(&node.id)).is_some_and(|heard| heard.0 == node.incarnation)
+            && !self.known().contains(&node)
+    }
+
+    /// Whether a later start of the node is known.
+    pub(crate) fn has_ended(&self, node: NodeRef) -> bool {
+        (self.members.get(&node.id)).is_some_and(|known| known.0 > node.incarnation)
     }
 
     /// Other nodes whose connections do not count as lost.
@@ -133,8 +194,7 @@ impl Neighbours {
 
     /// Whether this node may serve clients.
     pub(crate) fn may_serve(&self) -> bool {
-        self.cut_off
-            .is_none_or(|since| self.now() < since + CUT_OFF)
+        self.is_fit && (self.cut_off).is_none_or(|since| self.now() < since + CUT_OFF)
     }
 
     pub(crate) fn look(&mut self) -> Changed {
@@ -142,7 +202,7 @@ impl Neighbours {
         let up: Vec<_> = (self.known().into_iter())
             .filter(|node| self.is_up(*node))
             .collect();
-        let is_cut_off = 2 * (1 + up.len()) < self.nodes;
+        let is_cut_off = 2 * (1 + self.members().len()) < self.nodes;
         self.cut_off = is_cut_off.then(|| self.cut_off.unwrap_or(now));
         let back = up.iter().filter(|node| !self.up.contains(node));
         let back: Vec<_> = back.copied().collect();

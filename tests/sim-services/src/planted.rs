@@ -4,6 +4,7 @@ use bifrust_kv::fault::{Fault, plant};
 
 use crate::absences::{has_late_connects, has_lost_push, has_outages, has_standstills};
 use crate::client::stored::has_stored_changes;
+use crate::fitness::{has_sick_nodes, has_wrong_clock};
 use crate::operation::is_operated;
 use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 
@@ -32,6 +33,8 @@ pub fn seeds_for(fault: Fault, first: Option<u64>) -> impl Iterator<Item = u64> 
         Fault::ChainsUnbroken => has_outages,
         Fault::PushesForgotten => has_lost_push,
         Fault::StoredChangesUnfenced => has_stored_changes,
+        Fault::ExcludedNodesServe | Fault::NoticesIgnored => has_sick_nodes,
+        Fault::OwnTimeKept => has_wrong_clock,
         Fault::PartsTogether => has_bursts,
         Fault::ReleasedUnstored | Fault::RostersUnstored => is_operated,
         Fault::PicksForgotten | Fault::OrderedGroupsMixed | Fault::SecondCopiesRefused => {

@@ -2,12 +2,14 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use bifrust_channel::debts::Debts;
 use bifrust_dist::{Deliverer, Dist};
 use bifrust_inbox::sim::Service;
 use bifrust_inbox::{Inbox, WillSender};
+use bifrust_kv::fitness::{self, Observed};
 use bifrust_kv::testing::host::Host;
 use bifrust_kv::{Clock, Clocks, OpenError};
 use bifrust_model::{Hlc, Incarnation, NodeId, NodeRef};
@@ -24,6 +26,8 @@ use bifrust_usage::Usage;
 
 use crate::auth::Provider;
 use crate::brokers::Outbox;
+use crate::debts::Publishers;
+use crate::fitness::{Watch, wall_ahead_ms};
 use crate::links::Message;
 use crate::live::Channels;
 use crate::neighbours::Neighbours;
@@ -62,6 +66,8 @@ pub(crate) struct Program {
     pub(crate) requests: Requests,
     pub(crate) neighbours: Arc<Mutex<Neighbours>>,
     pub(crate) channels: Channels,
+    pub(crate) debts: Debts<Publishers>,
+    pub(crate) watch: Watch,
     pub(crate) dict: Dict,
     ends: Arc<Ends>,
     observers: Observers,
@@ -89,8 +95,13 @@ impl Program {
             time: time.clone(),
             skew_ms: rng.u64(0..2 * SKEW_MS),
             per_mille: rng.u64(995..=1_005),
+            wall_ahead_ms: wall_ahead_ms(seed, running, time.load(Ordering::Relaxed) == 0),
         };
         let clock = Clock::over(clocks);
+        let watch = Watch {
+            observer: fitness::Observer::new(node.id, clock.clone(), true),
+            observed: Observed::default(),
+        };
         let now = time.clone();
         let host = Host::new(node.id, clock.clone(), store, move || {
             zero + Duration::from_nanos(now.load(Ordering::Relaxed))
@@ -130,6 +141,8 @@ impl Program {
             requests: Requests::new(seed, running),
             neighbours: ends.neighbours.clone(),
             channels: Channels::default(),
+            debts: Debts::new(node),
+            watch,
             ends,
             observers,
             is_finding: Arc::default(),
@@ -148,6 +161,10 @@ impl Program {
 
     pub(crate) fn mailboxes(&self) -> &Mailboxes {
         &self.ends.mailboxes
+    }
+
+    pub(crate) fn neighbours(&self) -> MutexGuard<'_, Neighbours> {
+        self.ends.neighbours()
     }
 
     pub(crate) fn inbox(&self) -> &Inbox {
@@ -171,8 +188,12 @@ impl Program {
     }
 
     /// Handles a message from another node, or from this one.
-    pub(crate) fn handle(&self, from: NodeRef, message: Message) {
+    pub(crate) fn handle(&mut self, from: NodeRef, message: Message) {
         match message {
+            Message::Debts(_, bytes) => {
+                let decoded = self.debts.handle_message(from, &bytes, self.clock.stamp());
+                decoded.expect("another node has encoded it");
+            }
             Message::Routes(bytes) => self.dist.handle_message(from, bytes),
             Message::Members(bytes) => self.dist.handle_attendances(from, bytes),
             Message::MembersWanted => {
@@ -320,11 +341,12 @@ struct NodeClocks {
     time: Arc<AtomicU64>,
     skew_ms: u64,
     per_mille: u64,
+    wall_ahead_ms: i64,
 }
 
 impl Clocks for NodeClocks {
     fn wall_ms(&self) -> u64 {
-        EPOCH_MS + self.boot_ms()
+        (EPOCH_MS + self.boot_ms()).saturating_add_signed(self.wall_ahead_ms)
     }
 
     fn boot_ms(&self) -> u64 {

@@ -5,7 +5,7 @@
 //! | acknowledged messages arrive | a message that was published after a SUBACK and acknowledged reaches the subscriber, and so does a will that was sent (C1, C2, C9) |
 //! | refused messages do not arrive | no subscriber gets a message that was refused (C1) |
 //! | UNSUBACK takes effect | a message that was published after an UNSUBACK does not arrive (C2) |
-//! | exactly once | no persistent session gets a QoS 2 message or a will twice (C5), and no session gets any message twice that neither its publisher nor the broker has repeated |
+//! | exactly once | no session gets a QoS 2 message or a will twice (C5), and no session gets any message twice that neither its publisher nor the broker has repeated |
 //! | messages reach nodes that answer | messages for transient sessions on other nodes are dropped only while there are faults, and each drop is reported (C1, C7) |
 //! | order is kept | a subscriber gets the messages of a publisher to a topic in order; a transient one or a member of a group, if each was sent once; with QoS 0, those of one connection (C6) |
 //! | acknowledgements keep the order | PUBACK and PUBREC come in the order of the publishes (C6) |
@@ -27,6 +27,8 @@
 //! | retained messages arrive | a subscriber that asks for retained messages gets the last one of each topic, or a newer one (C3) |
 //! | retained messages keep their place | after a live message, no older retained one of its topic arrives on the same connection (C3) |
 //! | live messages arrive once | a message that was published after the SUBACK does not arrive as a retained one, too (C3) |
+//! | excluded nodes close their clients | no node serves clients whose connections another one counts as lost because of its links |
+//! | nodes have one time | the times of nodes that serve clients differ by at most 2 s, whatever their wall clocks show |
 //! | packets are valid | all that a broker writes can be decoded |
 //! | healing | soon after the last fault, everything has an answer |
 
@@ -298,7 +300,6 @@ impl Record {
                 self.order_status(client, message)?;
             }
         } else if (qos == Qos::ExactlyOnce || message.is_will() && !is_repeated)
-            && !is_transient(client)
             || sent.attempts == 1 && !is_repeated
         {
             let what = format!("client {client} got {message:?} twice");

@@ -258,8 +258,10 @@ struct ShownNode {
     state: &'static str,
     /// Its `cluster.zone`; null without one, and while the node is down.
     zone: Option<String>,
-    /// Why the node is unfit to lead ranges: `slow_disk` or `full_disk`; null if it is fit.
+    /// Why the node is unfit: `slow_disk`, `full_disk`, `broken_links` or `wrong_time`; null if it is fit.
     unfit: Option<&'static str>,
+    /// What its system clock is ahead of those of the other nodes, in seconds; negative if it is behind, 0 up to 2 s.
+    clock_ahead_seconds: i64,
     /// Whether the node shares its data with others; false if it has data of its own.
     shares_data: bool,
     /// Whether it may store parts of the shared data; false if it only serves clients.
@@ -287,15 +289,20 @@ impl Shown {
             of_node.map(|(_, what)| *what).collect()
         };
         let shares = |node| hosted.by.get(&node).copied().unwrap_or_default();
+        let fitness = |host: &Host| {
+            hosted
+                .fitness
+                .get(&host.node.id)
+                .copied()
+                .unwrap_or_default()
+        };
         let node = |host: &Host, state| ShownNode {
             id: host.node.id.to_string(),
             incarnation: host.node.incarnation.0,
             address: host.udp,
             state,
-            unfit: hosted
-                .unfit
-                .get(&host.node.id)
-                .map(|symptom| symptom.name()),
+            unfit: fitness(host).symptom.map(|symptom| symptom.name()),
+            clock_ahead_seconds: fitness(host).clock_ahead_seconds,
             zone: hosted.zones.get(&host.node.id).cloned(),
             shares_data: host.shares_data(),
             stores_data: !shares(host.node.id).has_no_store,

@@ -213,7 +213,7 @@ fn refusal(node: NodeId, shortfall: &Shortfall) -> Problem {
     let silent = shortfall.silent.iter();
     let silent = silent.map(|other| format!("node {other} does not answer"));
     let behind = shortfall.behind.iter();
-    let behind = behind.map(|other| format!("the copy on node {other} is behind, or its disk is unfit (see `bifrust cluster status`)"));
+    let behind = behind.map(|other| format!("the copy on node {other} is behind, or that node is unfit (see `bifrust cluster status`)"));
     let causes: Vec<_> = in_maintenance.chain(silent).chain(behind).collect();
     let (cause, remedy) = if causes.is_empty() {
         let cause = format!(

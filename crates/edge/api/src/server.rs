@@ -284,7 +284,7 @@ async fn ready(State(config): State<Shared>) -> impl IntoResponse {
 
 fn symptom(config: &Shared) -> Option<Symptom> {
     let seen = config.cluster.cluster().ok()?.landscape().load();
-    Fitness::of(seen.host(config.broker.get()?.nodes.own())?)?.symptom
+    Fitness::of(&seen, config.broker.get()?.nodes.own())?.symptom
 }
 
 async fn metrics(State(config): State<Shared>) -> impl IntoResponse {

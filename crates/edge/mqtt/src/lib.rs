@@ -66,7 +66,7 @@ pub use management::{
 };
 pub use metrics::Durations;
 pub use network::{Network, NetworkError};
-pub use others::{LiveSessions, OtherNodes};
+pub use others::{Handed, LiveSessions, OtherNodes};
 pub use publisher::{Draft, Publisher, Unpublished};
 pub use server::{Bound, Server, start};
 pub use services::{Acls, Services};

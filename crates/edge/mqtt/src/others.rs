@@ -2,12 +2,13 @@
 
 mod deliverer;
 mod handover;
+mod missed;
 mod parcels;
 
 use std::sync::Arc;
 
 use bifrust_channel::Parcel;
-use bifrust_channel::publishes::Turn;
+use bifrust_channel::publishes::{Packed, Turn};
 use bifrust_dist::{
     LiveMember, LiveTarget, Matched, MemberId, Pick, Publication, PublishError, share_done,
 };
@@ -19,17 +20,21 @@ use crate::shard::Shard;
 use crate::sys::Figures;
 
 pub use deliverer::LiveSessions;
+pub use handover::Handed;
 use handover::Handover;
-use parcels::member_parcel;
+use parcels::{key_of, member_parcel};
 
 /// Reaches the nodes that share routes with this one.
 pub trait OtherNodes: Send + Sync {
     /// Sends live publishes to a node, which passes them to [`Mailboxes::take_parcel`](crate::Mailboxes::take_parcel).
-    /// `done` runs when the node has queued or dropped each message, or will never get them.
-    fn publish(&self, to: NodeRef, parcels: Vec<Parcel>, done: Then<()>);
+    /// `done` gets whether their publishers [may be acknowledged](bifrust_channel::debts).
+    fn publish(&self, to: NodeRef, parcels: Vec<Packed>, done: Then<bool>);
 
-    /// Sends a message for a member of a group to a node. `done` gets whether the node has it.
-    fn hand_over(&self, to: NodeRef, parcel: Parcel, done: Then<bool>);
+    /// Sends a message for a member of a group to a node.
+    fn hand_over(&self, to: NodeRef, parcel: Parcel, done: Then<Handed>);
+
+    /// Whether all nodes recognise a repeated message by its routing key. Those of release a8edb4e do not.
+    fn recognise_repeats(&self) -> bool;
 
     /// Whether this incarnation of a node runs.
     fn is_live(&self, node: NodeRef) -> bool;
@@ -112,7 +117,7 @@ impl Shard {
         Elsewhere { live, members }.with_members(own, publication, matched, picks)
     }
 
-    /// Adds a publish to those for other nodes. `done` runs when all of them have it, or have counted it as dropped.
+    /// Adds a publish to those for other nodes. `done` runs when it may be acknowledged, or when that is given up.
     pub(crate) fn route_to_others(
         &mut self,
         publisher: Seat,
@@ -125,12 +130,13 @@ impl Shard {
             return;
         };
         let tenant = publication.tenant.number;
+        let key = key_of(publication, &**others);
         let parts = receivers.live.len() + receivers.members.len();
         let mut dones = done.map(|done| share_done(done, parts));
         let mut next = || dones.as_mut().and_then(Vec::pop);
         for live in receivers.live {
             let outgoing = self.outgoing_to(live.node);
-            outgoing.turn.add(tenant, live.shards, &publication.message);
+            (outgoing.turn).add(tenant, live.shards, &publication.message, key);
             outgoing.waiting.extend(next());
             if others.must_wait(live.node, tenant) {
                 self.hold_publisher(publisher);
@@ -195,12 +201,18 @@ impl Shard {
                 members,
                 waiting,
             } = outgoing;
-            // A message that a node cannot get is counted as dropped, which is an answer too (guarantee C1).
-            let done = move |()| waiting.into_iter().for_each(|done| done(Ok(())));
+            let done = move |is_safe| waiting.into_iter().for_each(|done| done(outcome(is_safe)));
             others.publish(to, turn.take().collect(), Box::new(done));
             for member in members {
                 member.send(others, &edge.mailboxes);
             }
         }
     }
+}
+
+/// Without an answer, the publisher repeats the message on its next connection (guarantee C1).
+fn outcome(may_be_acknowledged: bool) -> Result<(), PublishError> {
+    may_be_acknowledged
+        .then_some(())
+        .ok_or(PublishError::Unknown)
 }

@@ -255,6 +255,7 @@ impl Shard {
             None => 0,
         };
         let until_ms = self.now_ms + self.publish_timeout_ms() + waits_ms;
+        let node_ms = self.edge.services.clock.now_ms();
         let Some(session) = self.session(seat) else {
             return;
         };
@@ -266,7 +267,7 @@ impl Shard {
             return;
         }
         scans.is_reading = false;
-        let page = match result {
+        let mut page = match result {
             Ok(page) => page,
             Err(error) => {
                 // The messages must still be sent: read again, if necessary from the start of the
@@ -277,6 +278,7 @@ impl Shard {
                 return self.wait_with_scans(seat);
             }
         };
+        scans.correct_stamps(&mut page, node_ms);
         let found = scans.found(page, &client.client, until_ms);
         if scans.is_awaiting() {
             self.wheel.arm(until_ms, seat, Timer::Retry);

@@ -12,6 +12,7 @@ mod mail;
 mod quotas;
 pub(crate) mod receiver;
 mod register;
+mod repeats;
 mod route;
 mod series;
 pub(crate) mod set;
@@ -57,6 +58,7 @@ use crate::workers::moderation::Reports;
 use broadcast::Broadcasts;
 pub(crate) use deliver::{OUT_MAX, dropped_kind};
 pub(crate) use flush::ANSWERS_MAX;
+use repeats::Repeats;
 pub(crate) use route::{DURABLE_MAX, is_kept, undelivered_kind};
 use standstill::Standstill;
 use stores::{StoreLoad, Ticket};
@@ -128,6 +130,7 @@ pub(crate) struct Shard {
     pub(crate) holds: Holds,
     /// Refused QoS 2 publishes by their tokens, while their stored choices of group members are being removed.
     pub(crate) refused_orphans: HashMap<(Seat, u64), Box<Orphan>>,
+    repeats: Repeats,
     /// Publishers that wait for durable stores or other shards.
     waiting_for_stores: Vec<Seat>,
     /// Bytes on their way to durable stores.
@@ -213,6 +216,7 @@ impl Shard {
             metrics,
             times,
             tallies: Tallies::new(),
+            repeats: Repeats::default(),
             paused_by_quota: HashMap::new(),
             wheel: Wheel::new(),
             turns: Turns::new(weights),
@@ -448,6 +452,7 @@ impl Shard {
         self.resume_publishers();
         self.metrics.publish();
         self.measure_queues();
+        self.repeats.advance(self.now_ms);
         self.tallies.publish();
         if self.id == 0 {
             self.edge.refusals.advance(self.now_ms);

@@ -112,6 +112,9 @@ struct Node {
     unfit: Option<String>,
     /// Missing in answers of older nodes.
     #[serde(default)]
+    clock_ahead_seconds: i64,
+    /// Missing in answers of older nodes.
+    #[serde(default)]
     shares_data: bool,
     /// Missing in answers of older nodes, like the next one.
     #[serde(default)]
@@ -125,6 +128,17 @@ struct Node {
     /// What differs from the answering node. Missing in answers of older nodes.
     #[serde(default)]
     differs: Vec<String>,
+}
+
+/// How far a system clock is from those of the other nodes, if that is worth a word.
+fn clock(ahead_seconds: i64) -> String {
+    let by =
+        humantime::format_duration(std::time::Duration::from_secs(ahead_seconds.unsigned_abs()));
+    match ahead_seconds {
+        0 => String::new(),
+        1.. => format!("  (system clock {by} ahead)"),
+        _ => format!("  (system clock {by} behind)"),
+    }
 }
 
 impl Cluster {
@@ -170,10 +184,11 @@ impl Cluster {
             let address = node.address.to_string();
             let _ = writeln!(
                 text,
-                "{}  {address:width$}  {:7}  start {}{ranges}{zone}{own}{data}{draining}{unfit}{}",
+                "{}  {address:width$}  {:7}  start {}{ranges}{zone}{own}{data}{draining}{unfit}{}{}",
                 node.id,
                 node.state,
                 node.incarnation,
+                clock(node.clock_ahead_seconds),
                 differs(&node.differs)
             );
         }

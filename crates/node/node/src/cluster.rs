@@ -9,6 +9,7 @@
 
 mod files;
 mod greeting;
+mod identity;
 mod known;
 mod numbers;
 pub(crate) mod published;
@@ -44,6 +45,7 @@ pub use self::surroundings::Ended;
 pub(crate) use self::surroundings::WhenEnded;
 use self::surroundings::{Links, Messages, Surroundings};
 use crate::config::{self, ClusterFiles};
+use crate::error::StartError;
 
 /// Time between two updates of the cluster metrics and checks whether this node is alone.
 const LOOK: Duration = Duration::from_secs(1);
@@ -105,6 +107,8 @@ pub(crate) struct Around<'a> {
     pub(crate) api: ClusterSlot,
     /// Whether this node shares its data with the others.
     pub(crate) shares_data: bool,
+    /// Whether the operator has agreed to go on without damaged data.
+    pub(crate) accepts_loss: bool,
     pub(crate) fingerprints: Fingerprints,
     pub(crate) weights: Weights,
 }
@@ -123,13 +127,14 @@ struct Opened {
 
 impl Part {
     /// Opens the UDP and TCP ports and starts to look for other nodes.
-    pub(crate) fn start(config: config::Cluster, around: Around<'_>) -> Result<Self, ClusterError> {
+    pub(crate) fn start(config: config::Cluster, around: Around<'_>) -> Result<Self, StartError> {
         let asked = config.bind;
         let io = |cause| ClusterError::Io {
             address: asked,
             cause,
         };
-        let certificates = config.certificates.as_ref().map(read).transpose()?;
+        let certificates = config.certificates.as_ref().map(read).transpose();
+        let certificates = certificates.map_err(ClusterError::from)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -225,7 +230,7 @@ async fn open(
     certificates: Option<Certificates>,
     around: Around<'_>,
     runtime: &tokio::runtime::Handle,
-) -> Result<Opened, ClusterError> {
+) -> Result<Opened, StartError> {
     let named = ClusterId::new(around.store.manifest().cluster_id.0);
     let files =
         (around.shares_data).then(|| Files::new(around.fingerprints.clone(), around.api.clone()));
@@ -247,7 +252,8 @@ async fn open(
         meters: around.meters.clone(),
         observer: links.clone(),
         runtime: runtime.clone(),
-    })?;
+    })
+    .map_err(ClusterError::from)?;
     let (socket, bound) = bind(&rpc, config.bind).await?;
     let advertised = match config.advertise.port() {
         0 => SocketAddr::new(config.advertise.ip(), bound.port()),
@@ -278,9 +284,12 @@ async fn open(
         announce_period: config.times.announce,
         ..CoreConfig::new(own, config.key, secret)
     };
-    let known = Known::open(around.folder);
+    let known = Known::open(around.folder.clone());
     let addresses = known.addresses().iter().map(ToString::to_string);
     let seeds: Vec<String> = config.seeds.iter().cloned().chain(addresses).collect();
+    if around.shares_data && named.is_some() {
+        identity::check(&rpc, &seeds, &around).await?;
+    }
     let surroundings = Surroundings {
         store: around.store.clone(),
         rpc: rpc.clone(),

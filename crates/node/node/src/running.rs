@@ -21,7 +21,7 @@ use bifrust_storage::Store;
 
 use crate::bridge::Bridge;
 use crate::certificates::Watch;
-use crate::cluster::{Around, ClusterError, Ended, Part, WhenEnded};
+use crate::cluster::{Around, Ended, Part, WhenEnded};
 use crate::config::{Config, Transport};
 use crate::management::Management;
 use crate::metering::Metering;
@@ -150,10 +150,10 @@ impl RunningNode {
         &mut self,
         config: &Config,
         node: NodeRef,
-        shares_data: bool,
+        (shares_data, accepts_loss): (bool, bool),
         store: &Store,
         meters: &Arc<MeterRegistry>,
-    ) -> Result<(), ClusterError> {
+    ) -> Result<(), crate::StartError> {
         let (parts, settings) = (self.parts.clone(), self.settings.clone());
         let around = Around {
             node,
@@ -163,6 +163,7 @@ impl RunningNode {
             when_ended: self.when_ended.clone(),
             api: self.cluster_slot.clone(),
             shares_data,
+            accepts_loss,
             weights: self.weights.clone(),
             fingerprints: Arc::new(move || {
                 let users = parts.passwords.get().map(|users| users.fingerprint());

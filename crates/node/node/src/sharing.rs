@@ -12,6 +12,7 @@ mod catch_up;
 mod checks;
 mod choice;
 mod data;
+mod debts;
 mod drain;
 mod figures;
 mod leaders;
@@ -30,15 +31,17 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bifrust_api::Health;
+use bifrust_channel::debts::Debts;
 use bifrust_channel::{ChannelTerms, Channels, Lane, Parcel, Setup, Waiter};
 use bifrust_cluster::{Cluster, Departure, MemberStanding};
 use bifrust_dist::Dist;
 use bifrust_inbox::Inbox;
 use bifrust_kv::Clock;
 use bifrust_kv::balance::Rules;
+use bifrust_kv::fitness::Observed;
 use bifrust_model::{NodeId, NodeRef};
 use bifrust_mqtt::Mailboxes;
-use bifrust_plugin_api::Meters;
+use bifrust_plugin_api::{Events, Meters};
 use bifrust_registry::Registry;
 use bifrust_rpc::Rpc;
 use bifrust_session_dict::{Claims, ConnectionRef, Dict};
@@ -105,6 +108,8 @@ pub(crate) struct Sharing {
     claims: Claims,
     absent: absent::Absent,
     reach: Arc<Reach>,
+    observed: watch::Receiver<Observed>,
+    debts: Mutex<Debts<Then<bool>>>,
     /// Nodes that missed messages for persistent sessions and are being told to read their queues.
     behind: Mutex<HashSet<NodeRef>>,
     /// Nodes that have said that they stop. No answer of theirs is worth waiting for.
@@ -121,6 +126,7 @@ pub(crate) struct Services {
     pub(crate) inbox: Inbox,
     pub(crate) dict: Dict,
     pub(crate) clock: Clock,
+    pub(crate) events: Events,
     pub(crate) when_ended: Arc<WhenEnded>,
 }
 
@@ -162,6 +168,7 @@ impl Sharing {
     pub(crate) fn new(
         node: NodeRef,
         cluster: Cluster,
+        observed: watch::Receiver<Observed>,
         health: &Health,
         timing: Timing,
     ) -> Arc<Self> {
@@ -169,6 +176,8 @@ impl Sharing {
             own: own.clone(),
             absent: absent::Absent::new(Instant::now(), timing.grace),
             reach: Reach::new(health.clone(), timing),
+            observed,
+            debts: Mutex::new(Debts::new(node)),
             behind: Mutex::default(),
             left: watch::Sender::default(),
             servers: drain::Own::default(),
@@ -202,7 +211,18 @@ impl Sharing {
             services.when_ended.clone(),
         ));
         let (cluster, clock) = (self.cluster.clone(), services.clock.clone());
-        runtime.spawn(self.reach.clone().follow(cluster, clock));
+        runtime.spawn(
+            self.reach
+                .clone()
+                .follow(cluster, clock.clone(), self.observed.clone()),
+        );
+        let (events, when_ended) = (services.events.clone(), services.when_ended.clone());
+        runtime.spawn(stamps::watch(
+            self.observed.clone(),
+            clock,
+            events,
+            when_ended,
+        ));
         services.inbox.share(self.node, self.clone());
         let dict = services.dict.clone();
         let answers = move |_, from, question, done| dict.answer(from, question, done);
@@ -229,13 +249,21 @@ impl Sharing {
             self.lead_sessions();
         }
         runtime.spawn(follow(Arc::downgrade(self)));
+        runtime.spawn(debts::follow(Arc::downgrade(self)));
     }
 
     /// The address of a node, if the cluster can reach this incarnation of it.
     fn live_address(&self, node: NodeRef) -> Option<SocketAddr> {
         let topology = self.cluster.landscape().topology();
-        let host = topology.host(node.id).filter(|host| host.host.node == node);
-        host.map(|host| host.host.rpc)
+        let host = topology
+            .host(node.id)
+            .filter(|host| host.host.node == node)?;
+        (!self.is_excluded(node)).then_some(host.host.rpc)
+    }
+
+    /// Whether a member counts as down, because its links do not work.
+    fn is_excluded(&self, node: NodeRef) -> bool {
+        self.observed.borrow().excluded.contains(&node.id)
     }
 
     /// The address of a node, if this incarnation of it has connections.
@@ -263,7 +291,8 @@ impl Sharing {
         let topology = self.cluster.landscape().topology();
         let hosts = topology.hosts.values().map(|host| host.host);
         let others = hosts.filter(|host| host.node.id != self.node.id && host.shares_data());
-        others.map(|host| (host.node, host.rpc)).collect()
+        let live = others.filter(|host| !self.is_excluded(host.node));
+        live.map(|host| (host.node, host.rpc)).collect()
     }
 
     fn send(
@@ -337,25 +366,29 @@ async fn renew_leases(dist: Dist, when_ended: Arc<WhenEnded>) {
 }
 
 async fn follow(sharing: Weak<Sharing>) {
-    let Some(mut topology) = sharing
-        .upgrade()
-        .map(|sharing| sharing.cluster.landscape().watch_topology())
-    else {
+    let watches = |it: Arc<Sharing>| (it.cluster.landscape().watch_topology(), it.observed.clone());
+    let Some((mut topology, mut observed)) = sharing.upgrade().map(watches) else {
         return;
     };
+    let mut excluded = Default::default();
     loop {
-        let changed = tokio::time::timeout(LOOK_FOR_GONE_EVERY, topology.changed()).await;
+        let mut has_changed = tokio::select! {
+            changed = topology.changed() => match changed {
+                Ok(()) => true,
+                Err(_) => return,
+            },
+            Ok(()) = observed.changed() => false,
+            () = tokio::time::sleep(LOOK_FOR_GONE_EVERY) => false,
+        };
         let Some(sharing) = sharing.upgrade() else {
             return;
         };
-        match changed {
-            Ok(Ok(())) => {
-                topology.borrow_and_update();
-                sharing.handle_topology();
-                sharing.note_left().await;
-            }
-            Ok(Err(_)) => return,
-            Err(_) => {}
+        let now = observed.borrow().excluded.clone();
+        has_changed |= now != excluded;
+        excluded = now;
+        if has_changed {
+            sharing.handle_topology();
+            sharing.note_left().await;
         }
         if sharing.absent.has_ended(Instant::now()) {
             sharing.close_channels();

@@ -148,7 +148,13 @@ fn open(
     let shares = data != Data::Own;
     let fetching = sharing::FetchingMark::of(&config.data, data);
     let fetching = fetching.map_err(StartError::service("kv"))?;
-    node.join(&config, this, shares, &store, &meters)?;
+    node.join(
+        &config,
+        this,
+        (shares, providers.accepts_data_loss),
+        &store,
+        &meters,
+    )?;
     let clock = Clock::new();
     let timekeeper = Timekeeper::start(&store, &clock, bifrust_inbox::last_attached);
     node.timekeeper = Some(timekeeper.map_err(StartError::service("clock"))?);
@@ -179,7 +185,10 @@ fn open(
     let usage = Usage::new(registry.clone(), &*meters);
     let retain = Retain::open(&ranges, usage.clone(), providers.quotas.clone(), &*meters)
         .map_err(StartError::service("retain"))?;
-    clock.resume_after(retain.latest_stamp().max(dist.latest_stamp()));
+    // In a cluster, a stored stamp that is far ahead is from a wrong clock.
+    if !shares {
+        clock.resume_after(retain.latest_stamp().max(dist.latest_stamp()));
+    }
     let dict = Dict::new();
     let inbox = Inbox::open(
         &ranges,
@@ -197,7 +206,9 @@ fn open(
     let watch_meters = meters.clone();
     let part = node.part().filter(|_| shares);
     let timing = Timing::of_process();
-    let others = part.map(|part| Sharing::new(this, part.cluster().clone(), &node.health, timing));
+    let others = (part.zip(ranges.observed())).map(|(part, observed)| {
+        Sharing::new(this, part.cluster().clone(), observed, &node.health, timing)
+    });
     if let (Some(part), Some(others), Some(runtime)) = (part, &others, &node.sharing) {
         let connected = sharing::Services {
             mailboxes: mailboxes.clone(),
@@ -206,6 +217,7 @@ fn open(
             inbox: inbox.clone(),
             dict: dict.clone(),
             clock: clock.clone(),
+            events: events.clone(),
             when_ended: node.when_ended.clone(),
         };
         let rpc = part.rpc().clone();
@@ -279,8 +291,6 @@ fn open(
     }
     inbox.bind(mailboxes.clone(), wills);
     node.start_sinks(&config, &services, &mailboxes, &watch_meters, &broker)?;
-    // Marks the sessions of the previous run as disconnected now, before any client connects.
-    inbox.start();
     let background =
         sharing::Runtime::start("registry").map_err(StartError::service("registry"))?;
     if let Some((part, driver)) = node.part().zip(ranges.driver()) {
@@ -324,6 +334,9 @@ fn open(
         let accept = registry::accept_replicas_when_read(services.registry.clone(), ranges.clone());
         background.handle.spawn(accept);
         sharing::wait_for_ranges(part.cluster(), expect, is_creator, &node.cluster_slot);
+        // Only now may sessions expire.
+        ranges.settle_time();
+        inbox.start();
         registry::wait_until_read(&services.registry);
         version::wait_until_known(part.cluster(), &store, &services.registry);
         if let Some(mark) = fetching {
@@ -336,6 +349,9 @@ fn open(
             };
             newcomer.start(&background.handle);
         }
+    } else {
+        // Marks the sessions of the previous run as disconnected now, before any client connects.
+        inbox.start();
     }
     if let (Some(first), Some(passwords)) = (&config.first_user, node.passwords()) {
         crate::first_user::add(first, &services.registry, &passwords)
@@ -449,6 +465,7 @@ fn open_shared(
             .map_or_else(Placement::default, |cluster| cluster.placement.clone()),
         zone: config.chains.zone.clone(),
         has_stored_replicas: has_ranges,
+        has_stored_time: data == Data::Shared,
     };
     let (store, kv) = (store.clone(), kv_config(config, &node.weights));
     let ranges = bifrust_kv::Node::open_shared(store, kv, clock.clone(), others);

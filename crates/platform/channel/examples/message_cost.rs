@@ -31,9 +31,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for _ in 0..TURNS {
         let began = Instant::now();
         for message in &messages {
-            turn.add(TenantNumber(1), 1, message);
+            turn.add(TenantNumber(1), 1, message, None);
         }
-        let parcels: Vec<_> = turn.take().collect();
+        let parcels: Vec<_> = turn.take().map(|packed| packed.parcel).collect();
         encoding += began.elapsed();
         let began = Instant::now();
         for parcel in &parcels {

@@ -45,9 +45,10 @@ pub fn check_publishes(bytes: &[u8]) {
             bifrust_model::TenantNumber(1),
             publish.shards,
             &publish.message,
+            publish.key,
         );
     }
-    let bodies: Vec<_> = turn.take().map(|parcel| parcel.body).collect();
+    let bodies: Vec<_> = turn.take().map(|packed| packed.parcel.body).collect();
     let again: Vec<_> = bodies.iter().flat_map(|body| read(body)).collect();
     assert_eq!(again, messages);
     let written: BytesMut = bodies.iter().flatten().copied().collect();

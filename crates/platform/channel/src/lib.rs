@@ -12,12 +12,14 @@
 //! queue and an order of its own.
 //!
 //! The rules are in [`Channel`], [`Sender`] and [`Receiver`], which have no clock, socket or thread. `shell.rs`
-//! connects them to links. [`publishes`] is the format of live publishes.
+//! connects them to links. [`publishes`] is the format of live publishes. [`debts`] decides when their
+//! publishers get an acknowledgement although a node does not have them.
 //!
 //! What it never does: wait for a subscriber, deliver a message after its sender was told that it was
 //! dropped, or compare the clocks of two nodes.
 
 mod channel;
+pub mod debts;
 mod fault;
 #[doc(hidden)]
 pub mod fuzz;

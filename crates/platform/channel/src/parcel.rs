@@ -43,9 +43,6 @@ pub enum Outcome {
     Late,
     /// Dropped: the other node has lost the state of the channel, or the channel was closed.
     Reset,
-    /// Not the end: the other node does not answer, and the messages wait for it in this node's memory. They
-    /// are handled when it is back in time, and counted as dropped if not.
-    Waiting,
 }
 
 impl Outcome {
@@ -68,17 +65,15 @@ impl Outcome {
             Self::Down => "down",
             Self::Late => "late",
             Self::Reset => "reset",
-            Self::Waiting => "waiting",
         }
     }
 }
 
-/// The end of a parcel: from now on the other node will not handle it, if it has not yet. With
-/// [`Outcome::Waiting`], only its caller waits no longer.
+/// The end of a parcel: from now on the other node will not handle it, if it has not yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Done<W> {
-    /// The caller that waits for it; `None` if it was told before that the messages wait.
-    pub waiter: Option<W>,
+    /// The caller that waits for it.
+    pub waiter: W,
     /// Number of messages in the parcel.
     pub messages: u32,
     /// [`Parcel::waits`].
@@ -90,7 +85,7 @@ pub struct Done<W> {
 /// A parcel that has not ended, without its body.
 #[derive(Debug)]
 pub(crate) struct Open<W> {
-    pub(crate) waiter: Option<W>,
+    pub(crate) waiter: W,
     pub(crate) messages: u32,
     pub(crate) charge: Charge,
     pub(crate) waits: bool,
@@ -105,16 +100,5 @@ impl<W> Open<W> {
             waits: self.waits,
             outcome,
         }
-    }
-
-    /// Tells the caller that the messages wait, if it does not know yet.
-    pub(crate) fn wait(&mut self) -> Option<Done<W>> {
-        let waiter = self.waiter.take()?;
-        Some(Done {
-            waiter: Some(waiter),
-            messages: self.messages,
-            waits: self.waits,
-            outcome: Outcome::Waiting,
-        })
     }
 }

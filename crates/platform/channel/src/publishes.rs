@@ -3,12 +3,13 @@
 //!
 //! ```text
 //! flags u8 | shards u64 | stamp u64 | topic length u16 | payload length u32
-//!     | [properties length u32] | [expiry u32] | [publisher length u16 | publisher] | topic | properties | payload
+//!     | [properties length u32] | [expiry u32] | [key: u64, u16, u64] | [publisher length u16 | publisher]
+//!     | topic | properties | payload
 //! ```
 //!
 //! Integers are little-endian. Bits 0 and 1 of the flags are the QoS and bit 2 is RETAIN. Bits 3 to 5 say that
 //! properties, an expiry interval and a publisher follow. A message without publisher has that of the message
-//! before it. Bits 6 and 7 are 0.
+//! before it. Bit 6 says that a key follows; release a8edb4e cannot read that. Bit 7 is 0.
 
 mod read;
 #[cfg(test)]
@@ -25,13 +26,26 @@ const RETAIN: u8 = 1 << 2;
 const HAS_PROPERTIES: u8 = 1 << 3;
 const HAS_EXPIRY: u8 = 1 << 4;
 const HAS_PUBLISHER: u8 = 1 << 5;
-const UNUSED: u8 = 0b1100_0000;
+const HAS_KEY: u8 = 1 << 6;
+const UNUSED: u8 = 1 << 7;
 
 /// Bytes of a message before its texts, if it has all fields.
-const HEAD_MAX: usize = 33;
+const HEAD_MAX: usize = 51;
 
 /// Size in bytes from which a parcel takes no more messages. Tenants with more take turns.
 const PARCEL_BYTES: usize = 32 << 10;
+
+/// The routing key by which a receiver recognises a repeated message: session, packet identifier and generation.
+pub type Key = (u64, u16, u64);
+
+/// A parcel of publishes.
+#[derive(Clone, Debug)]
+pub struct Packed {
+    /// The parcel.
+    pub parcel: Parcel,
+    /// Whether one of its messages has QoS 1 or 2.
+    pub has_qos: bool,
+}
 
 /// A live publish for another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +54,8 @@ pub struct Publish {
     pub shards: u64,
     /// The message.
     pub message: Message,
+    /// Set if the message may be repeated.
+    pub key: Option<Key>,
 }
 
 /// What a shard publishes in one turn for one other node.
@@ -56,6 +72,7 @@ struct Writer {
     messages: u32,
     body: BytesMut,
     publisher: Option<ClientId>,
+    has_qos: bool,
 }
 
 impl Turn {
@@ -65,7 +82,7 @@ impl Turn {
     }
 
     /// Adds a message for the shards in the mask.
-    pub fn add(&mut self, tenant: TenantNumber, shards: u64, message: &Message) {
+    pub fn add(&mut self, tenant: TenantNumber, shards: u64, message: &Message, key: Option<Key>) {
         let is_open = |writer: &Writer| writer.tenant == tenant && writer.body.len() < PARCEL_BYTES;
         if !self.parcels.get(self.last).is_some_and(is_open) {
             // A full parcel is never open again, so messages stay in order.
@@ -77,30 +94,34 @@ impl Turn {
                         messages: 0,
                         body: BytesMut::new(),
                         publisher: None,
+                        has_qos: false,
                     });
                     self.parcels.len() - 1
                 }
             };
         }
         if let Some(writer) = self.parcels.get_mut(self.last) {
-            writer.add(shards, message);
+            writer.add(shards, message, key);
         }
     }
 
     /// Removes all messages, as parcels for [`Lane::Publishes`](crate::Lane::Publishes).
-    pub fn take(&mut self) -> impl ExactSizeIterator<Item = Parcel> + '_ {
+    pub fn take(&mut self) -> impl ExactSizeIterator<Item = Packed> + '_ {
         self.last = 0;
-        self.parcels.drain(..).map(|writer| Parcel {
-            tenant: writer.tenant.0,
-            messages: writer.messages,
-            body: writer.body.freeze(),
-            waits: true,
+        self.parcels.drain(..).map(|writer| Packed {
+            parcel: Parcel {
+                tenant: writer.tenant.0,
+                messages: writer.messages,
+                body: writer.body.freeze(),
+                waits: true,
+            },
+            has_qos: writer.has_qos,
         })
     }
 }
 
 impl Writer {
-    fn add(&mut self, shards: u64, message: &Message) {
+    fn add(&mut self, shards: u64, message: &Message, key: Option<Key>) {
         let (topic, publisher) = (message.topic.as_str(), message.publisher.as_str());
         let (properties, payload) = (&message.properties, &message.payload);
         let is_same = self.publisher.as_ref() == Some(&message.publisher);
@@ -109,7 +130,9 @@ impl Writer {
             | flag(RETAIN, message.retain)
             | flag(HAS_PROPERTIES, !properties.is_empty())
             | flag(HAS_EXPIRY, message.expiry_seconds.is_some())
+            | flag(HAS_KEY, key.is_some())
             | flag(HAS_PUBLISHER, !is_same);
+        self.has_qos |= message.qos.level() > 0;
         let body = &mut self.body;
         body.reserve(HEAD_MAX + publisher.len() + message.weight());
         body.put_u8(flags);
@@ -122,6 +145,11 @@ impl Writer {
         }
         if let Some(seconds) = message.expiry_seconds {
             body.put_u32_le(seconds);
+        }
+        if let Some((session, packet_id, generation)) = key {
+            body.put_u64_le(session);
+            body.put_u16_le(packet_id);
+            body.put_u64_le(generation);
         }
         if !is_same {
             body.put_u16_le(u16::try_from(publisher.len()).unwrap_or(u16::MAX));

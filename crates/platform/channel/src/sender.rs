@@ -172,18 +172,15 @@ impl<W> Sender<W> {
             _ if parcel.body.len() > self.terms.parcel_max => Err(Outcome::TooLarge),
             _ => self.memory.take(bytes, queued).ok_or(Outcome::Full),
         };
-        let waiter = Some(waiter);
         match taken {
             Ok(charge) => {
-                let mut open = Open {
+                let open = Open {
                     waiter,
                     messages,
                     charge,
                     waits,
                 };
-                if self.state == State::Silent {
-                    done.extend(open.wait());
-                } else {
+                if self.state != State::Silent {
                     self.waits_since_ms.get_or_insert(now_ms);
                 }
                 self.queue.push(now_ms, parcel.tenant, parcel.body, open);
@@ -334,6 +331,14 @@ impl<W> Sender<W> {
             self.paused_until_ms = Some(now_ms + pause_ms);
         }
         self.tick(now_ms, done);
+    }
+
+    /// The system of the other node refuses connections, so the process that could handle a batch has ended. Parcels
+    /// that may wait still do, because a firewall can refuse connections too.
+    pub fn handle_port_closed(&mut self, now_ms: u64, done: &mut Vec<Done<W>>) {
+        if self.state == State::Up {
+            self.go_silent(now_ms, done);
+        }
     }
 
     fn send_again(&mut self) {

@@ -41,8 +41,8 @@ fn planted(fault: Fault) -> ChannelTerms {
 #[test]
 fn messages_arrive_in_order_once_and_never_late() {
     let expected = [
-        "handled", "full", "down", "late", "reset", "waiting", "arrived", "refused", "restarts",
-        "pauses", "breaks", "relieved",
+        "handled", "full", "down", "late", "reset", "arrived", "refused", "restarts", "pauses",
+        "breaks", "relieved",
     ];
     look_at_all(&expected, |seed| {
         World::new(seed, ChannelTerms::default()).run()

@@ -10,8 +10,8 @@ const MIB: usize = 1 << 20;
 pub struct Terms {
     /// Milliseconds without an answer after which the sender asks whether the other node is there.
     pub ask_after_ms: u64,
-    /// Milliseconds without an answer after which callers are told that the messages wait or are dropped. Only messages
-    /// that may wait for a node that stands still do.
+    /// Milliseconds without an answer after which messages are dropped, except those that may wait for a node that
+    /// stands still.
     pub down_after_ms: u64,
     /// Milliseconds without an answer after which those are dropped too.
     pub waits_ms: u64,

@@ -44,6 +44,8 @@ pub struct HostView {
 pub struct Snapshot {
     /// The cluster's id; `None` while this node has no cluster.
     pub cluster: Option<ClusterId>,
+    /// The node whose view this is.
+    pub own: Option<NodeId>,
     /// Number of changes since this node started.
     pub version: u64,
     /// Hosts by node id, without those that are down or have departed.

@@ -3,11 +3,11 @@
 //! It starts at the wall clock's time and then advances with the time since the system booted. So a wall
 //! clock that is set or corrected while the node runs moves no deadline. [`Timekeeper`](crate::Timekeeper)
 //! carries the node's time over restarts. After a correction it may differ from the wall clock for good,
-//! which does no harm on a node without a cluster. Nodes that share their data compare stamps, so
-//! [`Clock::observe`] moves a clock that is behind.
+//! which does no harm. Nodes that share their data compare stamps, so they [keep one time](crate::fitness), and
+//! [`Clock::observe`] orders their stamps within the small difference that remains.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -61,6 +61,11 @@ struct Shared {
     clocks: Box<dyn Clocks>,
     /// What the node's time is ahead of `boot_ms`, modulo 2^64.
     ahead_ms: AtomicU64,
+    /// The latest time that was read. A clock that is slowed down stands still instead of going back.
+    latest_ms: AtomicU64,
+    is_settled: AtomicBool,
+    /// What the wall clock is ahead of those of the other nodes.
+    wall_ahead_ms: AtomicU64,
     stamps: Mutex<HybridClock>,
     event_stamps: Mutex<HybridClock>,
     /// Set before `uncounted_ms`.
@@ -103,6 +108,9 @@ impl Clock {
         Self(Arc::new(Shared {
             clocks: Box::new(clocks),
             ahead_ms: AtomicU64::new(ahead_ms),
+            latest_ms: AtomicU64::new(0),
+            is_settled: AtomicBool::new(true),
+            wall_ahead_ms: AtomicU64::new(0),
             stamps: Mutex::default(),
             event_stamps: Mutex::default(),
             uncounted_before_ms: AtomicU64::new(0),
@@ -112,8 +120,49 @@ impl Clock {
 
     /// The node's time in milliseconds: that since 1970, unless the wall clock has been corrected.
     pub fn now_ms(&self) -> u64 {
+        // Read first: a time from before the step to the cluster's must not become the latest one.
+        let is_settled = self.is_settled();
         let ahead_ms = self.0.ahead_ms.load(Ordering::Relaxed);
-        self.0.clocks.boot_ms().wrapping_add(ahead_ms)
+        let now_ms = self.0.clocks.boot_ms().wrapping_add(ahead_ms);
+        if !is_settled {
+            return now_ms;
+        }
+        let latest_ms = self.0.latest_ms.load(Ordering::Relaxed);
+        if now_ms > latest_ms {
+            self.0.latest_ms.fetch_max(now_ms, Ordering::Relaxed);
+        }
+        now_ms.max(latest_ms)
+    }
+
+    /// False while a node that shares its data does not have the cluster's time yet. Nothing may expire until then.
+    pub fn is_settled(&self) -> bool {
+        self.0.is_settled.load(Ordering::Acquire)
+    }
+
+    /// Makes the node's time a proposal, until [`Self::settle`].
+    pub(crate) fn unsettle(&self) {
+        self.0.is_settled.store(false, Ordering::Release);
+    }
+
+    /// Steps to the cluster's time, in either direction.
+    pub(crate) fn settle(&self, by_ms: i64) {
+        self.adjust(by_ms);
+        self.0.latest_ms.store(0, Ordering::Relaxed);
+        self.0.is_settled.store(true, Ordering::Release);
+    }
+
+    /// Moves the time forward, or lets it stand still for a moment.
+    pub(crate) fn adjust(&self, by_ms: i64) {
+        (self.0.ahead_ms).fetch_add(by_ms.cast_unsigned(), Ordering::Relaxed);
+    }
+
+    /// The wall clock, but no later than those of the other nodes.
+    pub(crate) fn agreed_wall_ms(&self) -> u64 {
+        (self.wall_ms()).saturating_sub(self.0.wall_ahead_ms.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_wall_ahead(&self, ms: u64) {
+        self.0.wall_ahead_ms.store(ms, Ordering::Relaxed);
     }
 
     /// Milliseconds since a fixed moment, including time in which the machine was suspended. Never jumps.
@@ -138,7 +187,20 @@ impl Clock {
 
     /// The next stamp, later than every one before it.
     pub fn stamp(&self) -> Hlc {
+        if !self.is_settled() {
+            // It must not hold up the stamps of the cluster's time, which may be earlier.
+            return Hlc::from_millis(self.now_ms());
+        }
         self.stamp_at(self.now_ms())
+    }
+
+    /// The stamp that travels with messages to other nodes: none until the time is settled.
+    pub fn stamp_for_others(&self) -> Hlc {
+        if self.is_settled() {
+            self.stamp()
+        } else {
+            Hlc::default()
+        }
     }
 
     /// The same with a recent result of [`Self::now_ms`].
@@ -165,6 +227,9 @@ impl Clock {
 
     /// Makes every further stamp later than one of another node. Fails if that node's clock is far ahead.
     pub fn observe(&self, remote: Hlc) -> Result<(), DriftError> {
+        if !self.is_settled() {
+            return Ok(()); // The node serves no client yet, and cannot tell whose clock is wrong.
+        }
         let now_ms = self.now_ms();
         lock(&self.0.stamps).observe(remote, now_ms)
     }
@@ -173,6 +238,7 @@ impl Clock {
     pub(crate) fn set(&self, now_ms: u64) {
         let ahead_ms = now_ms.wrapping_sub(self.0.clocks.boot_ms());
         self.0.ahead_ms.store(ahead_ms, Ordering::Relaxed);
+        self.0.latest_ms.store(0, Ordering::Relaxed);
     }
 
     /// Whether the system says that the wall clock is synchronised with a time source.
@@ -228,6 +294,29 @@ mod tests {
             assert_eq!(clock.stamp().millis(), before_ms + 20);
             assert_eq!(clock.wall_ms(), wall_ms + 20);
         }
+    }
+
+    #[test]
+    fn a_clock_that_is_slowed_down_stands_still() {
+        let clocks = SetClocks::at(HOUR_MS);
+        let clock = Clock::over(clocks.clone());
+        let before_ms = clock.now_ms();
+        clock.adjust(-5);
+        clocks.pass(4);
+        assert_eq!(clock.now_ms(), before_ms);
+        clocks.pass(2);
+        assert_eq!(clock.now_ms(), before_ms + 1);
+    }
+
+    #[test]
+    fn stamps_from_before_the_step_to_the_time_of_the_cluster_are_forgotten() {
+        let clock = Clock::over(SetClocks::at(4 * HOUR_MS));
+        clock.now_ms();
+        clock.unsettle();
+        clock.stamp();
+        assert_eq!(clock.stamp_for_others(), Hlc::default());
+        clock.settle(-3 * HOUR_MS.cast_signed());
+        assert_eq!(clock.stamp_for_others().millis(), HOUR_MS);
     }
 
     #[test]

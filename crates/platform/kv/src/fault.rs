@@ -130,6 +130,12 @@ pub enum Fault {
     EarlierWillIgnored,
     /// An operator changes or ends a stored session although its client has returned.
     StoredChangesUnfenced,
+    /// A node that the others have excluded because of its links keeps its clients.
+    ExcludedNodesServe,
+    /// A node that starts keeps the time of its own wall clock.
+    OwnTimeKept,
+    /// A node keeps the transient sessions that have missed messages of another node.
+    NoticesIgnored,
 }
 
 impl Fault {
@@ -171,7 +177,7 @@ impl Fault {
     ];
 
     /// Those of services on several nodes, which the simulation of ranges cannot notice.
-    pub const OF_SERVICES: [Self; 25] = [
+    pub const OF_SERVICES: [Self; 28] = [
         Self::SubackUnannounced,
         Self::LeasesForgotten,
         Self::LeasesNeverEnd,
@@ -197,6 +203,9 @@ impl Fault {
         Self::AcknowledgedBeforeStored,
         Self::EarlierWillIgnored,
         Self::StoredChangesUnfenced,
+        Self::ExcludedNodesServe,
+        Self::OwnTimeKept,
+        Self::NoticesIgnored,
     ];
 
     /// Those that only senders of [streams](crate::stream) notice.

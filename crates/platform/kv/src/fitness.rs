@@ -1,20 +1,35 @@
-//! Whether a node is fit to lead ranges.
+//! Whether a node is fit to lead ranges and to serve clients, and the time that the nodes share.
 //!
 //! ```text
-//! its disk, and the fitness of the others --> Judge --> its row in the landscape --> balancers, status, metrics
+//! its disk ---------------------------------+               +--> its row in the landscape --> balancers, status, metrics
+//! probes of the other nodes --> Links ------+--> Observer --+--> Observed --> readiness, clients, the other services
+//! their answers (Report) -----> their times-+               +--> the node's clock
 //! ```
 //!
-//! Fitness only makes the cluster more available. No guarantee depends on it, so it may be old or wrong.
+//! [`Observer`] is a deterministic core; `monitor.rs` connects it to the disk, the links and the landscape.
+//!
+//! Fitness makes the cluster more available. Acknowledged data never depends on it, so it may be old or wrong.
 
+mod identity;
 mod judge;
+mod links;
 mod monitor;
+mod observer;
+mod report;
+mod time;
 
-use bifrust_cluster::{HostView, RowKey, RowKind, RowName, Snapshot};
+use std::collections::BTreeSet;
+
+use bifrust_cluster::{HostState, HostView, RowKey, RowKind, RowName, Snapshot};
 use bifrust_model::{NodeId, record};
 use bytes::Bytes;
 
+pub use self::identity::{IdentityError, check_identity};
+pub use self::judge::SAMPLE_EVERY;
 pub use self::monitor::Admission;
 pub(crate) use self::monitor::Monitor;
+pub use self::observer::{Answer, Observed, Observer, Peer, Sample};
+pub use self::report::Report;
 
 const VERSION: u8 = 1;
 
@@ -30,17 +45,30 @@ pub enum Symptom {
     /// The free space is below its limit.
     #[error("its disk is nearly full")]
     FullDisk,
+    /// Links to nodes that run do not answer, or lose many packets.
+    #[error("its links to other nodes are broken or lose packets")]
+    BrokenLinks,
+    /// Its time is too far from that of the others to be corrected while it runs.
+    #[error("its time differs from the cluster's")]
+    WrongTime,
 }
 
 impl Symptom {
     /// All symptoms.
-    pub const ALL: [Self; 2] = [Self::SlowDisk, Self::FullDisk];
+    pub const ALL: [Self; 4] = [
+        Self::SlowDisk,
+        Self::FullDisk,
+        Self::BrokenLinks,
+        Self::WrongTime,
+    ];
 
     /// Its name in metrics, in the API and between nodes.
     pub const fn name(self) -> &'static str {
         match self {
             Self::SlowDisk => "slow_disk",
             Self::FullDisk => "full_disk",
+            Self::BrokenLinks => "broken_links",
+            Self::WrongTime => "wrong_time",
         }
     }
 }
@@ -55,6 +83,8 @@ pub struct Fitness {
     /// Whether it had a slow sync in the last seconds. Others learn this before any node has a symptom, so none gives
     /// way when all disks become slow together.
     is_strained: bool,
+    /// What its wall clock is ahead of those of the others, in seconds; 0 up to 2 s. This harms no client.
+    pub clock_ahead_seconds: i64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -65,39 +95,63 @@ struct FitnessRecord {
     gives_way: bool,
     #[prost(bool, tag = "3")]
     is_strained: bool,
+    #[prost(sint64, tag = "4")]
+    clock_ahead_seconds: i64,
+    /// [`Observed::excluded`].
+    #[prost(bytes = "vec", repeated, tag = "5")]
+    excluded: Vec<Vec<u8>>,
+}
+
+impl FitnessRecord {
+    fn of(host: &HostView) -> Option<Self> {
+        record::decode(host.rows.get(&row_key()?)?.value.clone(), VERSION).ok()
+    }
 }
 
 impl Fitness {
-    /// What a node has published; `None` while it starts, and from release a8edb4e.
-    pub fn of(host: &HostView) -> Option<Self> {
-        let row = host.rows.get(&row_key()?)?;
-        let found: FitnessRecord = record::decode(row.value.clone(), VERSION).ok()?;
-        Some(Self {
+    /// What a node has published; `None` while it starts, and from release a8edb4e. The row of a node with broken links
+    /// may never arrive, so it also counts that this node has excluded it.
+    pub fn of(seen: &Snapshot, node: NodeId) -> Option<Self> {
+        let host = seen.host(node)?;
+        let published = FitnessRecord::of(host).map(|found| Self {
             symptom: (Symptom::ALL.into_iter()).find(|one| one.name() == found.symptom),
             gives_way: found.gives_way,
             is_strained: found.is_strained,
+            clock_ahead_seconds: found.clock_ahead_seconds,
+        });
+        let own = seen.own.and_then(|own| FitnessRecord::of(seen.host(own)?));
+        let is_excluded = own.is_some_and(|own| report::ids(&own.excluded).contains(&node));
+        // One that does not answer the membership either has just failed.
+        if !is_excluded || host.state != HostState::Alive {
+            return published;
+        }
+        Some(Self {
+            symptom: Some(Symptom::BrokenLinks),
+            gives_way: true,
+            ..published.unwrap_or_default()
         })
     }
 
     /// Whether the node has no symptom and is not strained.
     pub(crate) fn is_sound(self) -> bool {
-        self == Self::default()
+        self.symptom.is_none() && !self.is_strained
     }
 
-    fn row(self) -> Option<(RowKey, Bytes)> {
+    fn row(self, excluded: &BTreeSet<NodeId>) -> Option<(RowKey, Bytes)> {
         let record = FitnessRecord {
             symptom: self.symptom.map_or("", Symptom::name).to_owned(),
             gives_way: self.gives_way,
             is_strained: self.is_strained,
+            clock_ahead_seconds: self.clock_ahead_seconds,
+            excluded: report::encoded_ids(excluded),
         };
         Some((row_key()?, record::encode(VERSION, &record)))
     }
 }
 
-/// Whether `node` has published that it gives way.
+/// Whether `node` leaves all leads to others.
 pub fn gives_way(seen: &Snapshot, node: NodeId) -> bool {
-    let fitness = seen.host(node).and_then(|host| Fitness::of(host));
-    fitness.is_some_and(|fitness| fitness.gives_way)
+    Fitness::of(seen, node).is_some_and(|fitness| fitness.gives_way)
 }
 
 fn row_key() -> Option<RowKey> {

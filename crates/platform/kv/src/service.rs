@@ -9,7 +9,7 @@ use bifrust_storage::Store;
 use bytes::Bytes;
 
 use crate::backup::Source;
-use crate::fitness::Admission;
+use crate::fitness::{Admission, Observed};
 use crate::testing::host::Host;
 use crate::{
     Ack, CallHandler, Chain, Clock, Config, Coprocessor, Counts, Driver, ExecuteError, Intent,
@@ -198,13 +198,25 @@ impl Node {
 
     /// Tells whether this node's free disk space is a reason to refuse new data.
     pub fn admission(&self) -> Admission {
-        let fitness = match &self.0 {
-            Ranges::Shared(node) => Some(node.fitness()),
-            Ranges::Alone(_) | Ranges::Simulated(_) => None,
-        };
         Admission {
             store: self.store().clone(),
-            fitness,
+            observed: self.observed(),
+        }
+    }
+
+    /// What this node concludes about itself and the others, if they share the ranges.
+    pub fn observed(&self) -> Option<tokio::sync::watch::Receiver<Observed>> {
+        match &self.0 {
+            Ranges::Shared(node) => Some(node.observed()),
+            Ranges::Alone(_) | Ranges::Simulated(_) => None,
+        }
+    }
+
+    /// Blocks until the clock has the cluster's time, which takes a few seconds at most. To be called once all services
+    /// have leaders: if no other node has that time yet, the nodes that are there then decide about it.
+    pub fn settle_time(&self) {
+        if let Ranges::Shared(node) = &self.0 {
+            node.settle_time();
         }
     }
 

@@ -23,7 +23,7 @@ use tokio::runtime::Handle;
 use crate::balance::Rules;
 use crate::balance::load::Placement;
 use crate::counts::{Counters, Counts};
-use crate::fitness::{Fitness, Monitor};
+use crate::fitness::{Monitor, Observed};
 use crate::summary::RangeSummary;
 use crate::{
     Balancer, Clock, Config, Coprocessor, Core, Driver, OpenError, RangeId, Replica, Role, Router,
@@ -52,6 +52,8 @@ pub struct OtherNodes {
     pub zone: Option<String>,
     /// Whether this node starts with replicas in its store.
     pub has_stored_replicas: bool,
+    /// Whether its clock continues the time of data from before this start.
+    pub has_stored_time: bool,
     /// Time after which this node hands over each range that it leads, if tests want that.
     pub leads_for: Option<Duration>,
 }
@@ -69,7 +71,8 @@ struct Owner {
     others: OtherNodes,
     driver: Driver,
     book: Arc<RuleBook>,
-    fitness: tokio::sync::watch::Receiver<Fitness>,
+    observed: tokio::sync::watch::Receiver<Observed>,
+    has_majority: Arc<AtomicBool>,
     counters: Arc<Counters>,
     services: Mutex<Vec<Hosting>>,
     /// The task of the balancer and of the monitor of fitness.
@@ -91,6 +94,9 @@ struct Hosting {
 /// How long a stop waits until other nodes lead the ranges of this one, and the pause between two checks.
 const HAND_OVER_FOR: Duration = Duration::from_millis(500);
 const HAND_OVER_CHECK: Duration = Duration::from_millis(20);
+
+/// Pause between two checks whether the node has the cluster's time.
+const SETTLED_CHECK: Duration = Duration::from_millis(10);
 
 /// Checks after which another voter is asked to lead a range.
 const CHECKS_PER_VOTER: usize = 10;
@@ -158,21 +164,17 @@ impl Node {
         let is_starting = tokio::sync::watch::Sender::new(true);
         let placement = tokio::sync::watch::Sender::new(others.placement.clone());
         let replaces = tokio::sync::watch::Sender::default();
+        let has_majority = Arc::new(AtomicBool::new(false));
+        let monitor = Monitor::new(&others, &store, &driver, &clock, has_majority.clone())?;
+        let observed = monitor.observed();
         let balancer = Balancer::new(id, cluster, driver.clone())
+            .woken_by(monitor.observed())
             .replacing(replaces.subscribe())
             .drained_while(is_draining.clone())
             .starting_while(is_starting.subscribe())
             .in_zone(others.zone.clone())
             .opening(others.has_stored_replicas)
             .storing(placement.subscribe());
-        let monitor = Monitor {
-            node: id,
-            cluster: others.cluster.clone(),
-            store: store.clone(),
-            driver: driver.clone(),
-            fitness: tokio::sync::watch::Sender::default(),
-        };
-        let fitness = monitor.fitness.subscribe();
         let balancer = others
             .runtime
             .spawn(balance(balancer, book.clone(), monitor));
@@ -190,7 +192,8 @@ impl Node {
                 others,
                 driver,
                 book,
-                fitness,
+                observed,
+                has_majority,
                 counters,
                 services: Mutex::default(),
                 balancer: Mutex::new(Some(balancer)),
@@ -268,8 +271,15 @@ impl Node {
         self.owner.driver.call(move |core| done(summarise(core)));
     }
 
-    pub(crate) fn fitness(&self) -> tokio::sync::watch::Receiver<Fitness> {
-        self.owner.fitness.clone()
+    pub(crate) fn observed(&self) -> tokio::sync::watch::Receiver<Observed> {
+        self.owner.observed.clone()
+    }
+
+    pub(crate) fn settle_time(&self) {
+        self.owner.has_majority.store(true, Ordering::Relaxed);
+        while !self.owner.clock.is_settled() {
+            std::thread::sleep(SETTLED_CHECK);
+        }
     }
 
     pub(crate) fn rule_book(&self) -> Arc<RuleBook> {

@@ -242,11 +242,11 @@ impl Keeper {
         };
         let ran_ms = self.clock.now_ms().saturating_sub(last.node_ms);
         let is_synchronised = self.clock.is_synchronised();
-        if !is_synchronised && ran_ms < DOUBTED_MS {
+        if !self.clock.is_settled() || (!is_synchronised && ran_ms < DOUBTED_MS) {
             return false;
         }
         self.doubt = None;
-        let since_ms = self.clock.wall_ms().saturating_sub(last.wall_ms);
+        let since_ms = self.clock.agreed_wall_ms().saturating_sub(last.wall_ms);
         let ms = since_ms.saturating_sub(ran_ms);
         self.clock.set_uncounted(Uncounted {
             before_ms: last.node_ms,

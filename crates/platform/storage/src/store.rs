@@ -267,6 +267,17 @@ impl Store {
         self.raise_format(crate::manifest::SHARED_FORMAT)
     }
 
+    /// Takes back the count of this start, which no other node has accepted. Blocks until that is on disk. The store must
+    /// not be used afterwards.
+    pub fn take_back_start(&self) -> io::Result<()> {
+        match &self.owner.folder {
+            Some(folder) => Manifest::update(folder, |manifest| {
+                manifest.incarnation = self.owner.manifest.incarnation.saturating_sub(1);
+            }),
+            None => Ok(()),
+        }
+    }
+
     /// Raises the format version of the folder, so that programs which read only lower ones refuse it. Never lowers it.
     /// Blocks until it is on disk.
     pub fn raise_format(&self, format: u64) -> io::Result<()> {

@@ -30,6 +30,7 @@ use crate::{
 };
 
 mod groups;
+mod late;
 mod leases;
 mod matching;
 mod several;
@@ -329,35 +330,33 @@ impl Dist {
         let filter = filter.clone();
         let added = adds.then(|| row.clone());
         let changed = row.clone();
-        let done: Then<Result<Option<Bytes>, ExecuteError>> =
-            Box::new(move |result: Result<Option<Bytes>, _>| {
-                let result = result.map_err(RouteError::from);
-                if result.is_ok() && inner.range.is_shared() && !planted(Fault::SubackUnannounced) {
-                    // The leader's notice changes what this node holds, too.
-                    let answered = move |answer: Result<_, _>| {
-                        done(answer.map(|_: Bytes| ()).map_err(|_| RouteError::Unknown));
-                    };
-                    let question = Question::AreAllInformed;
-                    return (inner.range).ask_leader(&changed, question, Box::new(answered));
-                }
-                if !matches!(result, Err(RouteError::Refused(_))) {
-                    // The index first: the cache may have a match that the index returned before.
-                    match &result {
-                        Ok(row) => {
-                            let change = Change::new(changed, row.clone());
-                            inner.indexes.apply(tenant, change);
-                        }
-                        // Whether the row has changed is not known, so it has to be read.
-                        Err(_) => inner.indexes.forget(tenant),
+        let done: Then<Result<Option<Bytes>, RouteError>> = Box::new(move |result| {
+            if result.is_ok() && inner.range.is_shared() && !planted(Fault::SubackUnannounced) {
+                // The leader's notice changes what this node holds, too.
+                let answered = move |answer: Result<_, _>| {
+                    done(answer.map(|_: Bytes| ()).map_err(|_| RouteError::Unknown));
+                };
+                let question = Question::AreAllInformed;
+                return (inner.range).ask_leader(&changed, question, Box::new(answered));
+            }
+            if !matches!(result, Err(RouteError::Refused(_))) {
+                // The index first: the cache may have a match that the index returned before.
+                match &result {
+                    Ok(row) => {
+                        let change = Change::new(changed, row.clone());
+                        inner.indexes.apply(tenant, change);
                     }
-                    inner.cache.invalidate(tenant, &filter);
-                    if let Some(key) = added {
-                        inner.absent.added(tenant, &key);
-                    }
+                    // Whether the row has changed is not known, so it has to be read.
+                    Err(_) => inner.indexes.forget(tenant),
                 }
-                done(result.map(|_| ()));
-            });
-        self.0.range.change(tenant, &row, command, ack, done);
+                inner.cache.invalidate(tenant, &filter);
+                if let Some(key) = added {
+                    inner.absent.added(tenant, &key);
+                }
+            }
+            done(result.map(|_| ()));
+        });
+        self.send_change(tenant, row, command, ack, done);
     }
 
     /// Deletes remembered removals that are no longer needed. If the command fails, they stay until

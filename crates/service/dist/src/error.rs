@@ -21,6 +21,9 @@ pub enum RouteError {
     /// The range is busy, or the disk is full. The route was not changed.
     #[error("subscription routes cannot be changed now: {0}")]
     Refused(ExecuteError),
+    /// The route has a later change, and stays as it is.
+    #[error("the change of the subscription's route was discarded, because a later one is stored")]
+    Late,
     /// The number of the connection shard is too large.
     #[error("connection shard {0} is out of range: routes support shards 0 to 63")]
     NoSuchShard(u16),

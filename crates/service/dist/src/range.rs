@@ -19,7 +19,7 @@ pub(crate) trait RouteRange: Send + Sync {
         key: &[u8],
         command: Command,
         ack: Ack,
-        done: Then<Result<Option<Bytes>, ExecuteError>>,
+        done: Then<Result<Reply, ExecuteError>>,
     );
 
     /// Sends a query to the range that holds `key`.
@@ -55,10 +55,9 @@ impl RouteRange for Client<Routes> {
         key: &[u8],
         command: Command,
         ack: Ack,
-        done: Then<Result<Option<Bytes>, ExecuteError>>,
+        done: Then<Result<Reply, ExecuteError>>,
     ) {
-        let with_row = |reply: Result<Reply, _>| done(reply.map(|Reply(row)| row));
-        self.execute(lane, key, command, ack, Box::new(with_row));
+        self.execute(lane, key, command, ack, done);
     }
 
     fn ask(&self, key: &[u8], query: Query, done: Then<Result<Answer, QueryError>>) {

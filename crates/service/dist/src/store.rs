@@ -80,10 +80,10 @@ impl Routes {
             }
         }
         let Some((key, row)) = route else {
-            return Reply(None);
+            return Reply::default();
         };
         self.tell(key, row.clone(), effects);
-        Reply(row)
+        Reply::of(row)
     }
 
     /// Tells other nodes what a command has made of a route.
@@ -198,6 +198,12 @@ impl Coprocessor for Routes {
     const COUNTED: &'static [Keyspace] = &[ROUTES, REMOVED];
 
     fn apply(&mut self, rows: &mut Rows<'_>, command: Command, effects: &mut Vec<Effect>) -> Reply {
+        let mut newer = None;
+        let mut or_late = |applied: Result<i64, Hlc>| {
+            applied
+                .inspect_err(|stamp| newer = Some(*stamp))
+                .unwrap_or(0)
+        };
         let (change, key) = match command {
             Command::SetShard { key, shard, stamp } => {
                 let (change, row) = set_shard(rows, &key, shard, stamp);
@@ -206,7 +212,7 @@ impl Coprocessor for Routes {
             Command::SetShards { keys, shard, stamp } => {
                 let (change, masks) = set_shards(rows, keys, shard, stamp);
                 self.finish(change, None, effects);
-                return Reply(Some(masks));
+                return Reply::of(Some(masks));
             }
             Command::ClearShard { key, shard, stamp } => {
                 (clear_shard(rows, &key, shard, stamp), Some(key))
@@ -215,9 +221,9 @@ impl Coprocessor for Routes {
                 key,
                 options,
                 stamp,
-            } => (put_inbox(rows, &key, options, stamp), Some(key)),
+            } => (or_late(put_inbox(rows, &key, options, stamp)), Some(key)),
             Command::DropInbox { key, stamp } => {
-                (drop_inbox(rows, &key, stamp, effects), Some(key))
+                (or_late(drop_inbox(rows, &key, stamp, effects)), Some(key))
             }
             Command::Sweep { keys } => {
                 let dropped = keys.iter().map(|key| drop_live(rows, key)).sum();
@@ -237,7 +243,8 @@ impl Coprocessor for Routes {
             }
         };
         let row = key.as_ref().and_then(|key| rows.get(ROUTES, key));
-        self.finish(change, key.map(|key| (key, row)), effects)
+        let reply = self.finish(change, key.map(|key| (key, row)), effects);
+        Reply { newer, ..reply }
     }
 
     fn query(read: &dyn Read, query: Query) -> Result<Answer, StorageError> {
@@ -415,30 +422,43 @@ fn clear_shard(rows: &mut Rows<'_>, key: &[u8], shard: u16, stamp: Hlc) -> i64 {
     0
 }
 
-fn put_inbox(rows: &mut Rows<'_>, key: &[u8], options: SubscriptionOptions, stamp: Hlc) -> i64 {
+/// Returns the number of new routes, or the stamp of the change that makes this one late.
+fn put_inbox(
+    rows: &mut Rows<'_>,
+    key: &[u8],
+    options: SubscriptionOptions,
+    stamp: Hlc,
+) -> Result<i64, Hlc> {
     let found = read_row(rows, ROUTES, key, InboxRoute::decode);
-    let is_late = match found {
-        Some(found) => found.stamp >= stamp,
-        None => removed::is_removed_since(rows, key, stamp),
+    let newer = match found {
+        Some(found) if found.stamp == stamp => return Ok(0), // The command is repeated.
+        Some(found) => Some(found.stamp).filter(|found| *found > stamp),
+        None => removed::removed_since(rows, key, stamp),
     };
-    if is_late {
-        return 0;
+    if let Some(newer) = newer {
+        return Err(newer);
     }
     put(rows, key, InboxRoute { options, stamp }.encode());
-    i64::from(found.is_none())
+    Ok(i64::from(found.is_none()))
 }
 
-fn drop_inbox(rows: &mut Rows<'_>, key: &[u8], stamp: Hlc, effects: &mut Vec<Effect>) -> i64 {
+/// Returns the same as [`put_inbox`].
+fn drop_inbox(
+    rows: &mut Rows<'_>,
+    key: &[u8],
+    stamp: Hlc,
+    effects: &mut Vec<Effect>,
+) -> Result<i64, Hlc> {
     let found = read_row(rows, ROUTES, key, InboxRoute::decode);
-    if found.is_some_and(|found| found.stamp > stamp) {
-        return 0;
+    if let Some(found) = found.filter(|found| found.stamp > stamp) {
+        return Err(found.stamp);
     }
     removed::remember(rows, Bytes::copy_from_slice(key), stamp, effects);
     if found.is_none() {
-        return 0;
+        return Ok(0);
     }
     delete(rows, key);
-    -1
+    Ok(-1)
 }
 
 fn drop_live(rows: &mut Rows<'_>, key: &[u8]) -> i64 {

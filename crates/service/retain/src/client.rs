@@ -165,13 +165,28 @@ impl Retain {
         {
             return self.store_within(gate, limits, (tenant, message), done);
         }
-        self.store_unlimited(tenant, message, done);
+        self.store_unlimited(tenant, message, None, done);
+    }
+
+    /// The cluster version from which [`Self::replace`] may be called.
+    pub const REPLACES_FROM: u16 = 4;
+
+    /// Repeats a [`Self::store`] that had no effect because of the stamp `wrong`, which now counts as older.
+    pub fn replace(
+        &self,
+        tenant: &Arc<Tenant>,
+        message: &Message,
+        wrong: Hlc,
+        done: Then<Result<Option<Hlc>, RetainError>>,
+    ) {
+        self.store_unlimited(tenant, message, Some(wrong), done);
     }
 
     fn store_unlimited(
         &self,
         tenant: &Arc<Tenant>,
         message: &Message,
+        replaced: Option<Hlc>,
         done: Then<Result<Option<Hlc>, RetainError>>,
     ) {
         let key = schema::key(tenant.number, message.topic.as_str());
@@ -195,6 +210,10 @@ impl Retain {
                 body,
                 expires_ms: message.expires_ms().unwrap_or_default(),
             }
+        };
+        let command = match replaced {
+            Some(stamp) => Command::Replace(stamp, Box::new(command)),
+            None => command,
         };
         let done = Box::new(move |reply: Result<Reply, bifrust_kv::ExecuteError>| {
             done(reply.map(|Reply(newer)| newer).map_err(RetainError::from));

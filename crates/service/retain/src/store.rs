@@ -148,13 +148,24 @@ impl Coprocessor for Last {
     const COUNTED: &'static [Keyspace] = &[META];
 
     fn apply(&mut self, rows: &mut Rows<'_>, command: Command, effects: &mut Vec<Effect>) -> Reply {
+        let (replaced, command) = match command {
+            Command::Replace(stamp, command) => (Some(stamp), *command),
+            command => (None, command),
+        };
+        let as_older = |mut meta: Meta| {
+            if Some(meta.stamp) == replaced {
+                meta.stamp = Hlc::default();
+            }
+            meta
+        };
         let change = match command {
+            Command::Replace(..) => Change::default(), // It cannot be encoded inside another one.
             Command::Keep {
                 topic,
                 body,
                 expires_ms,
             } => {
-                let before = self.meta_before_write(rows, &topic.key);
+                let before = self.meta_before_write(rows, &topic.key).map(as_older);
                 self.note(
                     &topic,
                     keep(rows, before, &topic, body, expires_ms),
@@ -162,7 +173,7 @@ impl Coprocessor for Last {
                 )
             }
             Command::Clear(topic) => {
-                let before = self.meta_before_write(rows, &topic.key);
+                let before = self.meta_before_write(rows, &topic.key).map(as_older);
                 self.note(&topic, clear(rows, before, topic.clone(), effects), effects)
             }
             Command::Expire(topics) => topics
@@ -246,21 +257,24 @@ impl Coprocessor for Last {
 
     fn span(command: &Command) -> Option<Span> {
         match command {
-            Command::Keep { .. } | Command::Clear(_) => None,
+            Command::Keep { .. } | Command::Clear(_) | Command::Replace(..) => None,
             Command::Expire(topics) | Command::Forget(topics) => Stamped::span(topics),
         }
     }
 
     fn divide(command: Command, at: &[u8]) -> Option<[Command; 2]> {
         match command {
-            Command::Keep { .. } | Command::Clear(_) => None,
+            Command::Keep { .. } | Command::Clear(_) | Command::Replace(..) => None,
             Command::Expire(topics) => Some(Stamped::divide(topics, at).map(Command::Expire)),
             Command::Forget(topics) => Some(Stamped::divide(topics, at).map(Command::Forget)),
         }
     }
 
     fn frees_space(command: &Command) -> bool {
-        !matches!(command, Command::Keep { .. })
+        match command {
+            Command::Replace(_, command) => Self::frees_space(command),
+            command => !matches!(command, Command::Keep { .. }),
+        }
     }
 }
 

@@ -69,7 +69,9 @@ pub(crate) fn spawn(service: Weak<Inner>, clock: Clock) -> std::io::Result<()> {
                 let Some(service) = service.upgrade() else {
                     return;
                 };
-                Retain::from(service).sweep(clock.now_ms(), Box::new(|()| {}));
+                if clock.is_settled() {
+                    Retain::from(service).sweep(clock.now_ms(), Box::new(|()| {}));
+                }
             }
         })?;
     Ok(())

@@ -71,7 +71,7 @@ impl World {
             .life
             .as_ref()
             .and_then(|life| life.program.as_ref());
-        let stamp = program.map_or_else(Hlc::default, |program| program.clock.stamp());
+        let stamp = program.map_or_else(Hlc::default, |program| program.clock.stamp_for_others());
         let copies = 1 + usize::from(self.rng.f64() < doubles);
         for copy in 0..copies {
             if self.rng.f64() < loss {

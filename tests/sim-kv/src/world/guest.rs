@@ -127,6 +127,25 @@ impl World {
         self.crash(node, "power");
     }
 
+    /// For how long the present sync of a node has run.
+    pub fn sync_runs_for(&self, node: usize) -> Duration {
+        let life = self.nodes[node].life.as_ref();
+        let syncing = life.filter(|life| life.syncing.is_some());
+        syncing.map_or(Duration::ZERO, |life| self.now - life.syncs_since)
+    }
+
+    /// A node asks random other replicas to take over the ranges that it leads.
+    pub fn hand_over(&mut self, node: usize) -> Result<(), Broken> {
+        if let Some(life) = &mut self.nodes[node].life {
+            for range in life.core.ranges().collect::<Vec<_>>() {
+                if let Some(to) = self.rng.choice(life.core.replicas(range)) {
+                    life.core.transfer(range, to.id);
+                }
+            }
+        }
+        self.turns(node)
+    }
+
     /// Whether a node stands still.
     pub fn is_paused(&self, node: usize) -> bool {
         self.now < self.nodes[node].paused_until

@@ -338,6 +338,7 @@ impl World {
             return;
         }
         life.syncing = Some((life.wanted, found.disk.0.written()));
+        life.syncs_since = self.now;
         let (start, slow) = (found.starts, found.slow_sync);
         let takes = slow + Duration::from_micros(self.rng.u64(100..4_000));
         self.after(takes, Event::Synced { node, start });

@@ -9,7 +9,7 @@ use bifrust_sim_kv::{Broken, Running, World};
 
 use super::{BUSY_END, Link, PATIENCE, PUBLISHES_MAX};
 use crate::absences::has_standstills;
-use crate::brokers::{Brokers, By, PERSISTENT, is_transient, version};
+use crate::brokers::{Brokers, By, is_transient, version};
 use crate::packet::{Connect, Publish, Published, STATUS, TOPICS, ToBroker, User, retains_status};
 use crate::program::place;
 use crate::record::End;
@@ -219,11 +219,6 @@ impl Brokers {
             return Err(("messages reach nodes that answer", what));
         }
         world.report(what);
-        for client in &self.clients[usize::from(PERSISTENT)..] {
-            if client.link.is_some_and(|link| link.running == running) {
-                self.record.excuse(client.id, message);
-            }
-        }
         Ok(())
     }
 }

@@ -4,9 +4,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bifrust_channel::Parcel;
+use bifrust_channel::publishes::Packed;
 use bifrust_kv::Then;
 use bifrust_model::{Hlc, NodeRef, SessionKey, TenantNumber};
-use bifrust_mqtt::{Figures, Mailboxes};
+use bifrust_mqtt::{Figures, Handed, Mailboxes};
 use bifrust_registry::NodeLease;
 use bifrust_session_dict::{Claims, ConnectionRef, Connections, Question, Surroundings};
 use bifrust_sim_kv::Running;
@@ -92,16 +93,20 @@ impl Ends {
 }
 
 impl bifrust_mqtt::OtherNodes for Ends {
-    fn publish(&self, to: NodeRef, parcels: Vec<Parcel>, done: Then<()>) {
+    fn publish(&self, to: NodeRef, parcels: Vec<Packed>, done: Then<bool>) {
         let running = self.running;
         self.outbox
             .push(move |brokers, world| brokers.publish_live(world, running, to, parcels, done));
     }
 
-    fn hand_over(&self, to: NodeRef, parcel: Parcel, done: Then<bool>) {
+    fn hand_over(&self, to: NodeRef, parcel: Parcel, done: Then<Handed>) {
         let running = self.running;
         self.outbox
-            .push(move |brokers, world| brokers.send_parcel(world, running, to, parcel, done));
+            .push(move |brokers, world| brokers.send_to_member(world, running, to, parcel, done));
+    }
+
+    fn recognise_repeats(&self) -> bool {
+        true
     }
 
     fn is_live(&self, node: NodeRef) -> bool {

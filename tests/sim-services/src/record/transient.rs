@@ -23,13 +23,6 @@ impl Record {
         }
     }
 
-    /// The client need not get the message.
-    pub(crate) fn excuse(&mut self, client: u8, message: Published) {
-        if let Some(sent) = self.messages.get_mut(&message) {
-            sent.due.remove(&client);
-        }
-    }
-
     /// A transient session has ended with its connection.
     pub(crate) fn end_session(&mut self, client: u8, now: Duration) -> Result<(), Broken> {
         self.interests

@@ -137,3 +137,18 @@ fn acknowledgements_of_shards_before_the_message_is_stored_are_found() {
 fn publishes_that_overtake_an_earlier_will_are_found() {
     assert!(is_found(Fault::EarlierWillIgnored));
 }
+
+#[test]
+fn excluded_nodes_that_keep_their_clients_are_found() {
+    assert!(is_found(Fault::ExcludedNodesServe));
+}
+
+#[test]
+fn nodes_that_keep_the_time_of_their_wall_clock_are_found() {
+    assert!(is_found(Fault::OwnTimeKept));
+}
+
+#[test]
+fn sessions_that_miss_messages_unawares_are_found() {
+    assert!(is_found(Fault::NoticesIgnored));
+}

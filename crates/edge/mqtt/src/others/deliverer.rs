@@ -6,7 +6,7 @@ use bifrust_channel::publishes::Turn;
 use bifrust_dist::{Deliverer, Matched, Pick, Publication, PublishError, share_done};
 use bifrust_model::NodeRef;
 
-use super::{Elsewhere, Handover, OtherNodes};
+use super::{Elsewhere, Handover, OtherNodes, key_of, outcome};
 use crate::Mailboxes;
 use crate::mailbox::Then;
 
@@ -35,25 +35,27 @@ impl Deliverer for LiveSessions {
         let elsewhere = elsewhere.with_members(self.node, publication, matched, picks);
         let parts = 1 + elsewhere.live.len() + elsewhere.members.len();
         let mut dones = share_done(done, parts);
-        let mut next = || -> Then<()> {
-            let done = dones.pop();
-            Box::new(move |()| done.into_iter().for_each(|done| done(Ok(()))))
-        };
+        let key = key_of(publication, &*self.others);
         for live in elsewhere.live {
             let mut turn = Turn::default();
-            turn.add(publication.tenant.number, live.shards, &publication.message);
-            self.others
-                .publish(live.node, turn.take().collect(), next());
+            turn.add(
+                publication.tenant.number,
+                live.shards,
+                &publication.message,
+                key,
+            );
+            let done = dones.pop();
+            let done = move |is_safe| done.into_iter().for_each(|done| done(outcome(is_safe)));
+            (self.others).publish(live.node, turn.take().collect(), Box::new(done));
         }
         for (to, shared) in elsewhere.members {
-            let handled = next();
-            let done = Some(Box::new(move |_| handled(())) as Then<_>);
+            let done = dones.pop();
             Handover { to, shared, done }.send(&self.others, &self.mailboxes);
         }
         let here = Matched::new(own.into(), Vec::new()).with_groups(matched.groups.clone());
         self.mailboxes
             .deliver_here(Some(self.node), publication, &here, picks);
-        next()(());
+        dones.into_iter().for_each(|done| done(Ok(())));
     }
 
     fn admits(&self) -> bool {

@@ -8,19 +8,42 @@
 use std::sync::Arc;
 
 use bifrust_channel::Parcel;
-use bifrust_channel::publishes::{self, Turn};
-use bifrust_dist::{LiveMember, MemberId, Publication, StoredPick};
+use bifrust_channel::publishes::{self, Key, Publish, Turn};
+use bifrust_dist::{LiveMember, MemberId, Publication, RoutingKey, StoredPick};
 use bifrust_model::{NodeRef, Tenant};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
+use super::OtherNodes;
 use crate::mailbox::{Handoff, Mail, Mailboxes};
 use crate::session::share::Shared;
 
 /// First byte of a parcel for a member of a group.
 const MEMBER: u8 = 0x81;
 
+/// The routing key that travels with a publication.
+pub(super) fn key_of(publication: &Publication, others: &dyn OtherNodes) -> Option<Key> {
+    let key = publication.key.filter(|_| others.recognise_repeats())?;
+    Some((key.session, key.packet_id, key.generation))
+}
+
+fn publication_of(tenant: &Arc<Tenant>, publish: Publish) -> Arc<Publication> {
+    let key = publish
+        .key
+        .map(|(session, packet_id, generation)| RoutingKey {
+            session,
+            packet_id,
+            generation,
+        });
+    Arc::new(Publication {
+        tenant: tenant.clone(),
+        message: publish.message,
+        key,
+        chain: None,
+    })
+}
+
 /// A message for a member of a group on another node.
-pub(crate) fn member_parcel(to: LiveMember, shared: &Shared) -> Parcel {
+pub(super) fn member_parcel(to: LiveMember, shared: &Shared, key: Option<Key>) -> Parcel {
     let members = std::iter::once(to).chain(shared.avoid.iter().copied());
     let members: Vec<StoredPick> = members
         .map(|live| StoredPick {
@@ -32,13 +55,14 @@ pub(crate) fn member_parcel(to: LiveMember, shared: &Shared) -> Parcel {
     let members = StoredPick::encode(&members);
     let publication = &shared.publication;
     let mut turn = Turn::default();
-    turn.add(publication.tenant.number, 0, &publication.message);
+    turn.add(publication.tenant.number, 0, &publication.message, key);
     let mut body = BytesMut::new();
     body.put_u8(MEMBER);
     body.put_u8(shared.found_full.into());
     body.put_u32_le(u32::try_from(members.len()).unwrap_or(u32::MAX));
     body.put_slice(&members);
-    turn.take().for_each(|parcel| body.put_slice(&parcel.body));
+    turn.take()
+        .for_each(|packed| body.put_slice(&packed.parcel.body));
     Parcel {
         tenant: publication.tenant.number.0,
         messages: 1,
@@ -66,12 +90,7 @@ fn read_member(tenant: &Arc<Tenant>, mut body: Bytes) -> Option<(LiveMember, Sha
     let mut members: Vec<LiveMember> = members.collect::<Option<_>>()?;
     let to = members.remove(0);
     let publish = publishes::read(&body).next()?.ok()?;
-    let publication = Arc::new(Publication {
-        tenant: tenant.clone(),
-        message: publish.message,
-        key: None,
-        chain: None,
-    });
+    let publication = publication_of(tenant, publish);
     let shared = Shared {
         publication,
         filter,
@@ -111,14 +130,10 @@ impl Mailboxes {
                     break;
                 }
             };
-            let publication = Arc::new(Publication {
-                tenant: tenant.clone(),
-                message: publish.message,
-                key: None,
-                chain: None,
-            });
+            let shards = publish.shards;
+            let publication = publication_of(tenant, publish);
             for (shard, mails) in by_shard.iter_mut().enumerate() {
-                if publish.shards >> shard & 1 == 1 {
+                if shards >> shard & 1 == 1 {
                     mails.push(Mail::Publish(publication.clone()));
                 }
             }

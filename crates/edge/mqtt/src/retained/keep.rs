@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bifrust_dist::Dist;
 use bifrust_kv::Clock;
 use bifrust_model::{Hlc, Message, Tenant};
+use bifrust_registry::Registry;
 use bifrust_retain::{Retain, RetainError, Then};
 
 use crate::Services;
@@ -18,6 +19,8 @@ pub(crate) struct Keeper {
     retain: Retain,
     /// The clock of this node.
     clock: Clock,
+    /// Has the cluster version.
+    registry: Registry,
 }
 
 impl Keeper {
@@ -26,6 +29,7 @@ impl Keeper {
             dist: services.dist.clone(),
             retain: services.retain.clone(),
             clock: services.clock.clone(),
+            registry: services.registry.clone(),
         }
     }
 
@@ -53,7 +57,7 @@ impl Keeper {
 
     /// The clock of another node may be ahead, so that an older message has a later stamp or the same. Then the clock of
     /// this node follows it, and the message gets a new stamp. If it is refused again, a newer message was published at
-    /// the same time.
+    /// the same time. A stamp that is too far ahead to follow is from a wrong clock, and counts as older.
     fn keep_latest(
         &self,
         tenant: &Arc<Tenant>,
@@ -73,6 +77,10 @@ impl Keeper {
                 late.stamp = stamp;
                 let stored = move |result: Result<_, _>| done(result.map(|_| stamp));
                 again.retain.store(&of, &late, Box::new(stored));
+            }
+            Ok(Some(wrong)) if again.registry.cluster_version() >= Retain::REPLACES_FROM => {
+                let stored = move |result: Result<_, _>| done(result.map(|_| stamp));
+                again.retain.replace(&of, &late, wrong, Box::new(stored));
             }
             Ok(Some(_)) => done(Err(RetainError::ClockBehind)),
             Err(error) => done(Err(error)),

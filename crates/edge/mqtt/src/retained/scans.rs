@@ -187,6 +187,19 @@ impl Scans {
         front.is_some_and(|(first, _)| *first == number)
     }
 
+    /// Dates messages back that a node with a wrong clock has stored. They are older than the first scan, so no live copy
+    /// of them will come. `node_ms` is the node's time.
+    pub(super) fn correct_stamps(&mut self, page: &mut Page, node_ms: u64) {
+        let Some((_, scan)) = self.front() else {
+            return;
+        };
+        for message in &mut page.messages {
+            if message.stamp.millis() > node_ms + bifrust_model::MAX_DRIFT_MS {
+                message.stamp = scan.begun;
+            }
+        }
+    }
+
     /// Processes the next page of the first scan. Returns the messages to send now.
     pub(super) fn found(&mut self, page: Page, client: &ClientId, until_ms: u64) -> Vec<Found> {
         let Some((number, scan)) = self.front() else {

@@ -113,6 +113,9 @@ pub(super) fn head<'a>(
 impl Shard {
     /// Delivers a publication to its matching sessions.
     pub(crate) fn deliver_live(&mut self, publication: &Arc<Publication>, local: &Arc<LocalMatch>) {
+        if self.repeats.is_repeated(publication, ()) {
+            return;
+        }
         let message = &publication.message;
         let Ok(expiry) = self.left_of(message) else {
             (self.metrics).dropped_several(Drop::Expired, local.targets.len());

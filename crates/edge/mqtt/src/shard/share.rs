@@ -101,6 +101,9 @@ impl Shard {
 
     /// Delivers a message to a member in this shard, or passes it on if the member cannot take it.
     pub(crate) fn deliver_shared(&mut self, to: Seat, shared: Shared) {
+        if (self.repeats).is_repeated(&shared.publication, (to, shared.filter.as_str())) {
+            return;
+        }
         self.copy_series();
         if self.tallies.has_limits() && self.session(to).is_some() {
             self.charge_copies(to.slot, 1, &shared.publication.message);

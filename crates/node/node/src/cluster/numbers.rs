@@ -70,6 +70,7 @@ pub(super) struct Numbers {
     may_fail: Gauge,
     zones: Gauge,
     unfit: [(Gauge, Symptom); Symptom::ALL.len()],
+    clock_ahead: Gauge,
     zone_may_fail: Gauge,
 }
 
@@ -92,6 +93,13 @@ impl Numbers {
             );
             meters.gauge(meter.label("state", state))
         };
+        let unfit = |symptom: Symptom| {
+            let meter = Meter::new(
+                "bifrust_cluster_unfit",
+                "1 while this node is unfit for this reason.",
+            );
+            (meters.gauge(meter.label("reason", symptom.name())), symptom)
+        };
         Self {
             counters: refused.chain(plain).collect(),
             nodes: [
@@ -107,10 +115,11 @@ impl Numbers {
                 "bifrust_cluster_nodes_may_fail",
                 "Nodes that may fail at present, whichever they are, without any data becoming unavailable.",
             )),
-unfit: Symptom::ALL.map(|symptom| {
-    let meter = Meter::new("bifrust_cluster_unfit", "1 while this node is unfit to lead ranges for this reason.");
-    (meters.gauge(meter.label("reason", symptom.name())), symptom)
-}),
+            unfit: Symptom::ALL.map(unfit),
+            clock_ahead: meters.gauge(Meter::new(
+                "bifrust_cluster_clock_ahead_seconds",
+                "What the system clock is ahead of those of the other nodes; negative if it is behind, 0 up to 2 s.",
+            )),
             zones: meters.gauge(Meter::new("bifrust_cluster_zones", "Zones with a node that is not down.")),
             zone_may_fail: meters.gauge(Meter::new(
                 "bifrust_cluster_zone_may_fail",
@@ -120,9 +129,15 @@ unfit: Symptom::ALL.map(|symptom| {
     }
 
     pub(super) fn show(&self, status: &Status, counters: &Counters, hosted: &Hosted) {
+        let own = hosted
+            .fitness
+            .get(&status.own.node.id)
+            .copied()
+            .unwrap_or_default();
         for (gauge, symptom) in &self.unfit {
-            gauge.set((hosted.unfit.get(&status.own.node.id) == Some(symptom)).into());
+            gauge.set((own.symptom == Some(*symptom)).into());
         }
+        self.clock_ahead.set(own.clock_ahead_seconds);
         let zones: BTreeSet<_> = hosted.zones.values().collect();
         self.zones
             .set(i64::try_from(zones.len()).unwrap_or(i64::MAX));

@@ -26,6 +26,8 @@ pub(super) const STAMP: u8 = 7;
 pub(super) const MISSED: u8 = 8;
 /// Another user was refused because of a connection. If that has ended, its node releases the session again.
 pub(super) const CHECK: u8 = 9;
+/// Live messages that a node may have missed. Needs cluster version 4.
+pub(super) const DEBTS: u8 = 10;
 
 /// First byte of a parcel with messages for persistent sessions. Live publishes never begin with it.
 pub(super) const PUSHES: u8 = 0x80;
@@ -178,6 +180,7 @@ impl Arrivals for Sharing {
                     tracing::warn!(node = %from.id, %error, "the clocks of two nodes differ; new subscribers may get retained messages twice");
                 }
             }
+            DEBTS => self.handle_debts(from, &body),
             OWNED => services.dict.restore_owned(body),
             MISSED => services.inbox.change_leader(),
             kind => {

@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use bifrust_channel::publishes::Packed;
 use bifrust_channel::{Lane, Outcome, Parcel, Waiter};
-use bifrust_dist::share_done;
+use bifrust_dist::{PublishError, share_done};
 use bifrust_model::{Hlc, NodeRef, SessionKey, TenantNumber};
-use bifrust_mqtt::Figures;
+use bifrust_mqtt::{Figures, Handed};
 use bifrust_session_dict::{ConnectionRef, Connections, Question, Surroundings};
 use bytes::Bytes;
 
@@ -13,27 +14,20 @@ use super::messages::{CHECK, KICK, LEADS, MEMBERS, PUSHES, ROUTES, STAMP};
 use super::{Sharing, Then};
 
 impl bifrust_mqtt::OtherNodes for Sharing {
-    fn publish(&self, to: NodeRef, parcels: Vec<Parcel>, done: Then<()>) {
-        let Some(address) = self.address(to) else {
-            return done(()); // Its sessions have ended with it.
-        };
-        let dones = share_done(Box::new(move |_| done(())), parcels.len());
-        let waiters = dones
-            .into_iter()
-            .map(|done| -> Waiter { Box::new(move |_| done(Ok(()))) });
-        self.send(
-            Lane::Publishes,
-            (to, address),
-            parcels.into_iter().zip(waiters),
-        );
+    fn publish(&self, to: NodeRef, parcels: Vec<Packed>, done: Then<bool>) {
+        let dones = share_done(Box::new(move |result| done(result.is_ok())), parcels.len());
+        let dones = dones.into_iter().map(|done| -> Then<bool> {
+            Box::new(move |is_safe| done(is_safe.then_some(()).ok_or(PublishError::Unknown)))
+        });
+        self.send_publishes(to, parcels.into_iter().zip(dones));
     }
 
-    fn hand_over(&self, to: NodeRef, parcel: Parcel, done: Then<bool>) {
-        let Some(address) = self.address(to) else {
-            return done(false);
-        };
-        let answered: Waiter = Box::new(move |outcome| done(outcome == Outcome::Handled));
-        self.send(Lane::Publishes, (to, address), [(parcel, answered)]);
+    fn hand_over(&self, to: NodeRef, parcel: Parcel, done: Then<Handed>) {
+        self.send_to_member(to, parcel, done);
+    }
+
+    fn recognise_repeats(&self) -> bool {
+        self.has_version_0_2()
     }
 
     fn is_live(&self, node: NodeRef) -> bool {
@@ -81,7 +75,8 @@ impl bifrust_dist::OtherNodes for Sharing {
     }
 
     fn is_up(&self, node: &NodeRef) -> bool {
-        *node == self.node || self.live_address(*node).is_some()
+        // Also one that is excluded: it removes the routes of its clients itself.
+        *node == self.node || self.cluster.landscape().topology().is_live(*node)
     }
 
     fn tell_all(&self, members: Bytes) {
@@ -148,8 +143,7 @@ impl bifrust_inbox::OtherNodes for Sharing {
     }
 
     fn settle_wills(&self) -> bool {
-        let version = self.services.get().map(|it| it.registry.cluster_version());
-        version >= Some(bifrust_cluster::PROTOCOL_0_2)
+        self.has_version_0_2()
     }
 }
 

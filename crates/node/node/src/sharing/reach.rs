@@ -1,15 +1,17 @@
 //! Whether the other nodes still count on this one. After a while without it, they give up its connections: their wills
 //! are sent, and other nodes may serve their sessions. So a node that is cut off closes its clients first, and one that
-//! stood still does so when it goes on.
+//! stood still does so when it goes on. So does one that they exclude because of its [links](bifrust_kv::fitness).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bifrust_api::{Health, Readiness};
 use bifrust_cluster::{Cluster, MemberStanding, Status};
 use bifrust_kv::Clock;
+use bifrust_kv::fitness::Observed;
 use bifrust_registry::NodeLease;
+use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
 use crate::timing::Timing;
@@ -23,6 +25,8 @@ const PAUSE_MS: u64 = 1_000;
 /// Whether this node may serve clients. Connection shards close them if not.
 pub(crate) struct Reach {
     may_serve: AtomicBool,
+    /// [`Nodes::known`].
+    known: AtomicUsize,
     health: Health,
     timing: Timing,
 }
@@ -38,21 +42,34 @@ impl Reach {
         let may_serve = AtomicBool::new(true);
         Arc::new(Self {
             may_serve,
+            known: AtomicUsize::new(usize::MAX),
             health,
             timing,
         })
     }
 
+    /// Number of the nodes that share their data, including this one and those that are down.
+    pub(super) fn known(&self) -> usize {
+        self.known.load(Ordering::Relaxed)
+    }
+
     /// Looks again and again, until the membership ends.
-    pub(super) async fn follow(self: Arc<Self>, cluster: Cluster, clock: Clock) {
+    pub(super) async fn follow(
+        self: Arc<Self>,
+        cluster: Cluster,
+        clock: Clock,
+        observed: watch::Receiver<Observed>,
+    ) {
         let mut looks = tokio::time::interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut judge = Judge::new(self.timing);
         while let Ok((status, _)) = cluster.status().await {
             let nodes = Nodes::of(&super::replaced::leave_out(&cluster, status).await);
-            let may_serve = judge.may_serve(clock.boot_ms(), nodes);
+            self.known.store(nodes.known, Ordering::Relaxed);
+            let is_excluded = observed.borrow().closes_clients;
+            let may_serve = judge.may_serve(clock.boot_ms(), nodes) && !is_excluded;
             if self.may_serve.swap(may_serve, Ordering::Relaxed) != may_serve {
-                tell(may_serve, nodes);
+                tell(may_serve, is_excluded, nodes);
             }
             // A node that starts or stops stays as it is.
             let (before, after) = if may_serve {
@@ -66,9 +83,13 @@ impl Reach {
     }
 }
 
-fn tell(may_serve: bool, Nodes { reached, known }: Nodes) {
+fn tell(may_serve: bool, is_excluded: bool, Nodes { reached, known }: Nodes) {
     if may_serve {
         tracing::info!("this node serves clients again");
+    } else if is_excluded {
+        tracing::warn!(
+            "this node closes its clients, because its links to other nodes are broken or lose packets"
+        );
     } else {
         tracing::warn!(
             "this node stood still, or was cut off from the others, so it closes its clients; it reaches {reached} of \

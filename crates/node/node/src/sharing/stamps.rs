@@ -1,12 +1,16 @@
-//! Orders the stamps of this node and others.
+//! Orders the stamps of this node and others, and reports clocks that differ.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bifrust_kv::Clock;
+use bifrust_kv::fitness::Observed;
 use bifrust_model::{Event, EventKind, Hlc, NodeRef};
 use bifrust_plugin_api::Events;
 use bifrust_rpc::SharedClock;
+use tokio::sync::watch;
+
+use crate::cluster::WhenEnded;
 
 struct StampClock {
     clock: Clock,
@@ -29,7 +33,7 @@ pub(crate) fn clock(clock: &Clock, events: &Events) -> Arc<dyn SharedClock> {
 
 impl SharedClock for StampClock {
     fn stamp(&self) -> u64 {
-        self.clock.stamp().0
+        self.clock.stamp_for_others().0
     }
 
     fn observe(&self, from: NodeRef, stamp: u64) {
@@ -44,7 +48,50 @@ impl SharedClock for StampClock {
         if self.warns_at_ms.load(Ordering::Relaxed) <= now_ms {
             self.warns_at_ms
                 .store(now_ms + WARN_EVERY_MS, Ordering::Relaxed);
-            tracing::warn!(node = %from.id, %error, "the clocks of two nodes differ too much: connects may be refused, and changes of subscriptions and retained messages ignored; synchronise the clocks");
+            tracing::warn!(node = %from.id, %error, "the times of two nodes differ too much, so requests of clients may be refused; a node corrects its time by itself once all run version 0.2.0 or later and a majority agrees (docs/time.md)");
         }
+    }
+}
+
+/// Reports a system clock that differs from those of the other nodes, and restarts a node whose time is ahead of theirs.
+pub(super) async fn watch(
+    mut observed: watch::Receiver<Observed>,
+    clock: Clock,
+    events: Events,
+    when_ended: Arc<WhenEnded>,
+) {
+    let mut reported = 0;
+    observed.mark_changed();
+    while observed.changed().await.is_ok() {
+        let Observed {
+            fitness,
+            must_restart,
+            ..
+        } = *observed.borrow_and_update();
+        if must_restart {
+            tracing::warn!(
+                "this node restarts: its time is ahead of the cluster's, and can be set back only at a start"
+            );
+            return when_ended.ask_for_restart();
+        }
+        let seconds = fitness.clock_ahead_seconds;
+        if std::mem::replace(&mut reported, seconds) == seconds {
+            continue;
+        }
+        if seconds == 0 {
+            tracing::info!("the system clock agrees with those of the other nodes again");
+            continue;
+        }
+        let way = if seconds > 0 { "ahead of" } else { "behind" };
+        let detail = format!(
+            "the system clock is {} s {way} those of the other nodes",
+            seconds.unsigned_abs()
+        );
+        tracing::warn!(
+            "{detail}; this affects only the times of events, tokens and certificates; synchronise it"
+        );
+        events.emit(EventKind::ClockDrift, || {
+            Event::new(EventKind::ClockDrift, clock.event_stamp()).detail(detail.clone())
+        });
     }
 }

@@ -5,7 +5,7 @@ use bifrust_mqtt_codec::validate_forward;
 use bytes::Bytes;
 use bytestring::ByteString;
 
-use super::{HAS_EXPIRY, HAS_PROPERTIES, HAS_PUBLISHER, Publish, RETAIN, UNUSED};
+use super::{HAS_EXPIRY, HAS_KEY, HAS_PROPERTIES, HAS_PUBLISHER, Publish, RETAIN, UNUSED};
 use crate::wire::Malformed;
 
 /// The messages of a parcel, up to the first that cannot be read.
@@ -59,6 +59,14 @@ impl<'a> Publishes<'a> {
             0 => None,
             _ => Some(u32::from_le_bytes(self.array()?)),
         };
+        let key = match flags & HAS_KEY {
+            0 => None,
+            _ => Some((
+                u64::from_le_bytes(self.array()?),
+                u16::from_le_bytes(self.array()?),
+                u64::from_le_bytes(self.array()?),
+            )),
+        };
         if flags & HAS_PUBLISHER != 0 {
             let len = usize::from(u16::from_le_bytes(self.array()?));
             let text = std::str::from_utf8(self.take(len)?).ok()?;
@@ -74,6 +82,7 @@ impl<'a> Publishes<'a> {
         validate_forward(&properties).ok()?;
         Some(Publish {
             shards,
+            key,
             message: Message {
                 topic: Topic::new(topic).ok()?,
                 payload: rest,

@@ -4,16 +4,22 @@ use bifrust_model::{ClientId, Hlc, Message, Qos, TenantNumber, Topic};
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::{PARCEL_BYTES, Publish, Turn, read};
+use super::{PARCEL_BYTES, Packed, Publish, Turn, read};
 
 fn messages() -> impl Strategy<Value = (TenantNumber, Publish)> {
     let payload = prop_oneof![0..100_usize, Just(PARCEL_BYTES)];
     let properties = prop_oneof![Just(&b""[..]), Just(&b"\x01\x01"[..])];
-    let expiry = proptest::option::of(any::<u32>());
+    let expiry = any::<(Option<u32>, Option<super::Key>)>();
     let whole = (any::<u64>(), any::<u64>(), 0..3_u8, any::<bool>());
     let texts = ("[a-c/]{1,9}", "[ab]", 0..3_u64);
     (whole, texts, payload, properties, expiry).prop_map(
-        |((shards, stamp, qos, retain), (topic, client, tenant), payload, properties, expiry)| {
+        |(
+            (shards, stamp, qos, retain),
+            (topic, client, tenant),
+            payload,
+            properties,
+            (expiry, key),
+        )| {
             let message = Message {
                 topic: Topic::new(topic.into()).unwrap(),
                 payload: vec![7; payload].into(),
@@ -24,7 +30,14 @@ fn messages() -> impl Strategy<Value = (TenantNumber, Publish)> {
                 properties: Bytes::from_static(properties),
                 publisher: ClientId::new(&client).unwrap(),
             };
-            (TenantNumber(tenant), Publish { shards, message })
+            (
+                TenantNumber(tenant),
+                Publish {
+                    shards,
+                    message,
+                    key,
+                },
+            )
         },
     )
 }
@@ -34,14 +47,16 @@ proptest! {
     fn each_tenant_gets_its_messages_in_order(sent in proptest::collection::vec(messages(), 0..40)) {
         let mut turn = Turn::default();
         for (tenant, publish) in &sent {
-            turn.add(*tenant, publish.shards, &publish.message);
+            turn.add(*tenant, publish.shards, &publish.message, publish.key);
         }
         let mut received = Vec::new();
-        for parcel in turn.take() {
+        for Packed { parcel, has_qos } in turn.take() {
             let messages = read(&parcel.body).map(Result::unwrap);
             let before = received.len();
             received.extend(messages.map(|publish| (TenantNumber(parcel.tenant), publish)));
             prop_assert_eq!(parcel.messages as usize, received.len() - before);
+            let mut levels = received[before..].iter().map(|(_, publish)| publish.message.qos);
+            prop_assert_eq!(has_qos, levels.any(|qos| qos != Qos::AtMostOnce));
         }
         let of = |list: &[(TenantNumber, Publish)], tenant| -> Vec<Publish> {
             let own = list.iter().filter(|(of, _)| of.0 == tenant);
@@ -67,8 +82,8 @@ fn parcels_that_were_cut_are_malformed() {
         publisher: ClientId::new("c").unwrap(),
     };
     let mut turn = Turn::default();
-    turn.add(TenantNumber(1), 1, &message);
-    let parcel = turn.take().next().unwrap();
+    turn.add(TenantNumber(1), 1, &message, Some((1, 2, 3)));
+    let parcel = turn.take().next().unwrap().parcel;
     for len in 1..parcel.body.len() {
         let mut messages = read(&parcel.body[..len]);
         assert!(messages.next().unwrap().is_err(), "{len}");

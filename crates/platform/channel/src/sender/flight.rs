@@ -275,8 +275,7 @@ impl<W> Batch<W> {
         now_ms >= self.waits_until_ms || self.open.iter().all(Option::is_none)
     }
 
-    /// Ends the parcels that do not wait for the other node, and tells the others that they do. Returns the bytes that
-    /// are free again.
+    /// Ends the parcels that do not wait for the other node. Returns the bytes that are free again.
     fn end_impatient(&mut self, outcome: Outcome, done: &mut Vec<Done<W>>) -> usize {
         let mut payload = BytesMut::new();
         let (mut at, mut freed) = (0, 0);
@@ -289,8 +288,7 @@ impl<W> Batch<W> {
                 *length = 0;
                 continue;
             }
-            if let Some(open) = open {
-                done.extend(open.wait());
+            if open.is_some() {
                 payload.extend_from_slice(&self.payload[body]);
             }
         }

@@ -114,11 +114,6 @@ impl<W> Queue<W> {
     pub(super) fn end_impatient(&mut self, outcome: Outcome, done: &mut Vec<Done<W>>) {
         let impatient = self.parcels.extract(|queued| !queued.open.waits);
         done.extend(impatient.into_iter().map(|queued| queued.open.end(outcome)));
-        done.extend(
-            self.parcels
-                .iter_mut()
-                .filter_map(|queued| queued.open.wait()),
-        );
         if self.is_empty() {
             self.oldest_ms = u64::MAX;
         }
@@ -162,7 +157,7 @@ mod tests {
 
     fn push(queue: &mut Queue<u32>, memory: &Memory, tenant: u64, waiter: u32, bytes: usize) {
         let open = Open {
-            waiter: Some(waiter),
+            waiter,
             messages: 1,
             charge: memory.take(bytes, 0).unwrap(),
             waits: false,
@@ -175,7 +170,7 @@ mod tests {
             batch_bytes: 1,
             ..Terms::PUBLISHES
         };
-        let next = || queue.load(&one).open.pop()?.waiter;
+        let next = || Some(queue.load(&one).open.pop()?.waiter);
         std::iter::from_fn(next).collect()
     }
 
@@ -220,7 +215,7 @@ mod tests {
         assert_eq!(queue.due_ms(&terms), terms.queued_max_ms);
         let mut done = Vec::new();
         queue.expire(terms.queued_max_ms + 3, &terms, &mut done);
-        let mut ended: Vec<_> = done.iter().filter_map(|done| done.waiter).collect();
+        let mut ended: Vec<_> = done.iter().map(|done| done.waiter).collect();
         ended.sort_unstable();
         assert_eq!(ended, [0, 1, 2, 3]);
         assert_eq!(queue.due_ms(&terms), terms.queued_max_ms + 4);

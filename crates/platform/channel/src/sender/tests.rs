@@ -93,8 +93,7 @@ impl Bed {
 
     fn ended(&mut self) -> Vec<(u32, Outcome)> {
         let done = self.done.drain(..);
-        done.filter_map(|done| Some((done.waiter?, done.outcome)))
-            .collect()
+        done.map(|done| (done.waiter, done.outcome)).collect()
     }
 }
 
@@ -227,14 +226,10 @@ fn messages_wait_for_a_node_that_stands_still() {
     let question = bed.question();
     bed.wait_until(heard + 3_000);
     bed.fail(&question);
-    // The first one does not wait. Publishers of the others are told at once that they do.
-    let mut ended = bed.ended();
-    ended.sort_unstable();
-    let waiting = |waiter| (waiter, Outcome::Waiting);
-    assert_eq!(ended, [(1, Outcome::Down), waiting(2), waiting(3)]);
+    assert_eq!(bed.ended(), [(1, Outcome::Down)], "it does not wait");
     assert_eq!(bed.sender.state(), State::Silent);
     bed.push(0, 4);
-    assert_eq!(bed.ended(), [waiting(4)]);
+    assert_eq!(bed.ended(), []);
     while bed.now_ms < heard + 11_000 {
         let question = bed.question();
         bed.fail(&question);
@@ -249,6 +244,10 @@ fn messages_wait_for_a_node_that_stands_still() {
     let last = bed.poll().unwrap();
     assert_eq!(last.payload.len(), 100);
     bed.answer(&last, 5);
+    assert_eq!(
+        bed.ended(),
+        [2, 3, 4].map(|waiter| (waiter, Outcome::Handled))
+    );
     assert_eq!(bed.sender.memory.used(), 0);
 }
 
@@ -269,7 +268,7 @@ fn messages_are_dropped_when_a_node_stands_still_for_too_long() {
     }
     assert_eq!(bed.sender.memory.used(), 0);
     let ends: Vec<_> = bed.done.iter().map(|done| done.outcome).collect();
-    assert_eq!(ends, [Outcome::Waiting, Outcome::Down]);
+    assert_eq!(ends, [Outcome::Down]);
     assert_eq!(bed.sender.state(), State::Down);
 }
 
@@ -290,4 +289,18 @@ fn messages_wait_longer_for_a_node_that_was_heard() {
     let question = bed.question();
     bed.answer(&question, 2);
     assert_eq!(bed.poll().unwrap().head.sequence, 2);
+}
+
+#[test]
+fn a_closed_port_ends_the_wait_of_messages_that_have_another_way() {
+    let mut bed = Bed::connected();
+    bed.push(0, 1);
+    bed.waits = true;
+    bed.push(0, 2);
+    let lost = bed.poll().unwrap();
+    bed.fail(&lost);
+    assert_eq!(bed.ended(), []);
+    bed.sender.handle_port_closed(bed.now_ms, &mut bed.done);
+    assert_eq!(bed.ended(), [(1, Outcome::Down)]);
+    assert_eq!(bed.sender.state(), State::Silent);
 }

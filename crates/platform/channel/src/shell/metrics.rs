@@ -49,7 +49,7 @@ impl Metrics {
         }
     }
 
-    /// Counts the end of messages. That they wait is not an end.
+    /// Counts the end of messages.
     pub(super) fn ended(&self, outcome: Outcome, messages: u32) {
         if let Some(counter) = self.ended.get(outcome as usize) {
             counter.add(u64::from(messages));

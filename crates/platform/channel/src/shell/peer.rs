@@ -15,8 +15,7 @@ use crate::parcel::{Done, Outcome, Parcel};
 use crate::sender::{State, Transmission, TransmissionId};
 use crate::wire::Answer;
 
-/// Called once with the end of a parcel, or when it begins to wait for a node that does not answer: during the call
-/// that sends it, or on a thread of the links. It must not block.
+/// Called once with the end of a parcel: during the call that sends it, or on a thread of the links. It must not block.
 pub type Waiter = Box<dyn FnOnce(Outcome) + Send>;
 
 /// Batches of a lane reach the other node in order. No other service uses these numbers.
@@ -137,9 +136,7 @@ impl Peer {
             if done.waits {
                 self.metrics.dropped(done.outcome, done.messages);
             }
-            if let Some(waiter) = done.waiter {
-                waiter(done.outcome);
-            }
+            (done.waiter)(done.outcome);
         }
         if has_relief {
             self.arrivals.has_room();
@@ -202,13 +199,14 @@ impl Peer {
         let address = *lock(&self.address);
         let node = match self.rpc.node(self.node, address) {
             Ok(node) => node,
-            Err(error) => return self.handle_result(lane, id, Err(error)),
+            Err(error) => return self.handle_result(lane, id, Err(error), false),
         };
         let deadline = Instant::now() + Duration::from_millis(timeout_ms);
-        let peer = self.clone();
+        let (peer, called) = (self.clone(), node.clone());
         // A request that has begun is never cancelled.
         let _ = node.request(outgoing, deadline, move |result| {
-            peer.handle_result(lane, id, result);
+            let is_port_closed = result == Err(CallError::Unreachable) && called.is_port_closed();
+            peer.handle_result(lane, id, result, is_port_closed);
         });
     }
 
@@ -217,10 +215,14 @@ impl Peer {
         lane: Lane,
         id: TransmissionId,
         result: Result<Body, CallError>,
+        is_port_closed: bool,
     ) {
         let answer = result.ok().and_then(|body| Answer::read(&body.header).ok());
         let due_ms = self.step(|channel, now_ms, done| {
             channel.handle_result(now_ms, lane, id, answer, done);
+            if is_port_closed {
+                channel.lane(lane).handle_port_closed(now_ms, done);
+            }
         });
         self.timer.set(due_ms);
     }

@@ -82,7 +82,7 @@ impl Record {
                 "{now}: the receiver handled message {number} twice, the first time at {before}"
             ));
         }
-        if let Some(outcome) = fate.ended.filter(|outcome| *outcome != Outcome::Waiting) {
+        if let Some(outcome) = fate.ended {
             return Err(format!(
                 "{now}: the receiver handled message {number} after the sender got its result: {outcome:?}"
             ));
@@ -101,7 +101,7 @@ impl Record {
                 "{now}: the receiver handled message {number} after its deadline: {sent:?}"
             ));
         }
-        if fate.ended.is_some() {
+        if now > sent.at + terms.down_after_ms * MS {
             *self.counts.entry("arrived").or_default() += 1;
         }
         let of = (sent.channel, sent.lane, sent.tenant);
@@ -117,9 +117,7 @@ impl Record {
     pub(super) fn end(&mut self, now: Micros, done: &Done<Number>) -> Result<(), String> {
         let outcome = done.outcome;
         self.count(outcome.name());
-        let Some(number) = done.waiter else {
-            return Ok(()); // The sender was told before that the message waits.
-        };
+        let number = done.waiter;
         let (sent, fate) = &mut self.sent[number as usize];
         if let Some(before) = fate.ended.replace(outcome) {
             return Err(format!(

@@ -57,6 +57,7 @@ impl Core {
         }
         let mut next = Snapshot {
             cluster: self.cluster,
+            own: Some(self.swim.own().node.id),
             version: shown.version + 1,
             hosts: shown.hosts.clone(),
         };

@@ -22,7 +22,7 @@ use crate::balance::load::{Load, Placement};
 use crate::balance::rates::Rates;
 use crate::balance::{Health, NodeView, Nodes, RangeView, Rules, Step, next_step, next_transfer};
 use crate::core::RangeInfo;
-use crate::fitness::{Fitness, gives_way};
+use crate::fitness::{Fitness, Observed, gives_way};
 use crate::group::mix;
 use crate::{Driver, RangeId, Role, RuleBook};
 
@@ -49,6 +49,7 @@ pub struct Balancer {
     is_opening: bool,
     placement: watch::Receiver<Placement>,
     replaces: watch::Receiver<BTreeSet<NodeId>>,
+    observed: watch::Receiver<Observed>,
     zone: Option<String>,
     published: Option<Load>,
     history: History,
@@ -66,6 +67,7 @@ impl Balancer {
             is_opening: false,
             placement: watch::channel(Placement::All).1,
             replaces: watch::channel(BTreeSet::new()).1,
+            observed: watch::channel(Observed::default()).1,
             zone: None,
             published: None,
             history: History::default(),
@@ -115,6 +117,13 @@ impl Balancer {
         self
     }
 
+    /// Decides at once when this changes, so that an unfit node does not wait for the next round.
+    #[must_use]
+    pub(crate) fn woken_by(mut self, observed: watch::Receiver<Observed>) -> Self {
+        self.observed = observed;
+        self
+    }
+
     /// Runs until the driver ends.
     pub async fn run(self, book: Arc<RuleBook>) {
         // Apart from the decisions, because it waits for the disk.
@@ -141,6 +150,7 @@ impl Balancer {
                 _ = rounds.tick() => true,
                 () = tokio::time::sleep(GROWTH_INTERVAL), if is_growing => false,
                 Ok(()) = self.is_starting.changed() => false,
+                Ok(()) = self.observed.changed() => self.observed.borrow().fitness.gives_way,
             };
             // Read first: once it is false, the ranges and the placement below are complete.
             let is_starting = *self.is_starting.borrow();
@@ -305,7 +315,7 @@ impl History {
                 is_draining: has.is_draining,
                 is_starting: has.is_starting,
                 gives_way: gives_way(seen, *id),
-                is_strained: Fitness::of(host).is_some_and(|fitness| !fitness.is_sound()),
+                is_strained: Fitness::of(seen, *id).is_some_and(|fitness| !fitness.is_sound()),
                 zone: zone.filter(|_| are_zones_known),
             };
             nodes.insert(*id, view);

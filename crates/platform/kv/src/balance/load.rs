@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::redundancy::Voters;
 use crate::Role;
 use crate::core::RangeInfo;
-use crate::fitness::{Fitness, Symptom};
+use crate::fitness::Fitness;
 
 const VERSION: u8 = 1;
 
@@ -205,8 +205,8 @@ pub struct Hosted {
     pub voters: usize,
     /// Number of nodes that can fail at present, whichever they are, without a range losing its majority.
     pub may_fail: usize,
-    /// The nodes that are unfit, and why.
-    pub unfit: BTreeMap<NodeId, Symptom>,
+    /// The fitness of the nodes that have published one.
+    pub fitness: BTreeMap<NodeId, Fitness>,
     /// The zones of the nodes that have one.
     pub zones: BTreeMap<NodeId, String>,
     /// Whether any one zone can fail at present without a range losing its majority; `None` if no node has a zone.
@@ -253,8 +253,7 @@ impl Hosted {
         let suspects = (loads.iter())
             .filter(|(id, load)| load.replicas > 0 && is_suspect(*id))
             .count();
-        let unfit =
-            (seen.hosts.iter()).filter_map(|(id, host)| Some((*id, Fitness::of(host)?.symptom?)));
+        let fitness = (seen.hosts.keys()).filter_map(|id| Some((*id, Fitness::of(seen, *id)?)));
         let sum = Self::sum(&loads);
         let spare = (sum.voters.saturating_sub(1) / 2).saturating_sub(suspects);
         Self {
@@ -262,7 +261,7 @@ impl Hosted {
             stores,
             may_fail: sum.may_fail.min(spare),
             zone_may_fail: sum.zone_may_fail.map(|may| may && suspects == 0),
-            unfit: unfit.collect(),
+            fitness: fitness.collect(),
             ..sum
         }
     }
@@ -296,7 +295,7 @@ impl Hosted {
             by: listed.map(|(id, load)| (*id, shares(load))).collect(),
             perhaps_by: None,
             stores: 0,
-            unfit: BTreeMap::new(),
+            fitness: BTreeMap::new(),
             led: leaders.clone().map(|load| load.leads as usize).sum(),
             voters: fewest(|load| load.voters) as usize,
             may_fail,

@@ -20,7 +20,7 @@ impl Voters {
         let works = |node| {
             (seen.host(node)).is_some_and(|host| {
                 host.state == HostState::Alive
-                    && Fitness::of(host).is_none_or(|it| it.symptom.is_none())
+                    && Fitness::of(seen, node).is_none_or(|it| it.symptom.is_none())
             })
         };
         let voters = range.replicas.iter().filter(|one| one.role == Role::Voter);

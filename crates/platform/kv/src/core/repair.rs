@@ -36,7 +36,7 @@ pub enum RepairError {
     #[error("the replica to keep does not lead the range")]
     NotLeader,
     /// Removing a replica could cost the range its majority.
-    #[error("node {0} has a replica of the range, and is down or drained, or its disk is unfit")]
+    #[error("node {0} has a replica of the range, and is down, drained or unfit")]
     Unavailable(NodeId),
     /// The balancer has added no replica.
     #[error("no node has taken a new replica of the range")]

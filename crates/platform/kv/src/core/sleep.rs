@@ -12,7 +12,7 @@ use bifrust_model::NodeId;
 use super::Core;
 use crate::RangeId;
 use crate::group::{Message, NodeHeartbeat, mix};
-use crate::replica::{Turn, Wake};
+use crate::replica::{Driven, Turn, Wake};
 
 /// A disagreement is tolerated for this many times the election timeout, because ranges fall asleep
 /// and wake all the time.
@@ -132,6 +132,24 @@ impl Core {
         watched.silent_ticks = 0;
         if watched.hash() == ranges {
             watched.differing_ticks = 0;
+        }
+    }
+
+    /// The process of a node has ended. The replicas that follow it wait for no further heartbeat.
+    pub fn handle_ended(&mut self, node: NodeId) {
+        let follows = |replica: &dyn Driven| {
+            let status = replica.status();
+            let leader = status
+                .leader
+                .and_then(|leader| replica.descriptor().replica(leader));
+            leader.is_some_and(|leader| leader.node == node)
+        };
+        let ranges = self
+            .replicas
+            .iter()
+            .filter(|(_, replica)| follows(&***replica));
+        for range in ranges.map(|(range, _)| *range).collect::<Vec<_>>() {
+            self.with(range, |replica| replica.wake(Wake::Silence));
         }
     }
 

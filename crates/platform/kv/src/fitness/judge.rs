@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::{Fitness, Symptom};
 
-const SAMPLES_PER_SECOND: u32 = 4;
+pub(super) const SAMPLES_PER_SECOND: u32 = 4;
 
 /// Time between two samples.
-pub(super) const SAMPLE_EVERY: Duration = Duration::from_millis(1_000 / SAMPLES_PER_SECOND as u64);
+pub const SAMPLE_EVERY: Duration = Duration::from_millis(1_000 / SAMPLES_PER_SECOND as u64);
 
 /// A sample is slow if it finds a sync that has run for this long.
 const SLOW_SYNC: Duration = Duration::from_millis(200);
@@ -27,12 +27,22 @@ const RECOVERY_MAX: u32 = 160 * SAMPLES_PER_SECOND;
 /// Samples without a symptom after which the next one is no relapse.
 const RELAPSE_WITHIN: u32 = 600 * SAMPLES_PER_SECOND;
 
+/// A symptom that only a comparison with other nodes shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Finding {
+    pub(super) symptom: Symptom,
+    /// Whether a majority of the nodes is free of it.
+    pub(super) is_outvoted: bool,
+}
+
 /// What a node observes at one moment.
 #[derive(Clone, Copy)]
 pub(super) struct Sample<'a> {
     /// For how long the present sync has run.
     pub(super) busy_for: Duration,
     pub(super) is_full: bool,
+    /// A symptom of its links or its time.
+    pub(super) finding: Option<Finding>,
     /// The other nodes that store data and are not down; `None` for one whose fitness is unknown.
     pub(super) peers: &'a [Option<Fitness>],
 }
@@ -61,11 +71,14 @@ impl Judge {
             0 => self.strain_left.saturating_sub(1),
             _ => STRAINED_FOR,
         };
-        let acute = if sample.is_full {
+        let of_disk = if sample.is_full {
             Some(Symptom::FullDisk)
         } else {
             (self.score == SLOW_SCORE).then_some(Symptom::SlowDisk)
         };
+        // What makes the node give way comes first.
+        let finding = (sample.finding).filter(|finding| finding.is_outvoted || of_disk.is_none());
+        let acute = finding.map(|finding| finding.symptom).or(of_disk);
         let symptom = self.lasting(acute);
 
         let nodes = 1 + sample.peers.len();
@@ -76,7 +89,9 @@ impl Judge {
         let fitter = peers.clone().filter(is_fitter).count();
         let unfit = 1 + peers.filter(|peer| peer.symptom == symptom).count();
         // It takes less to go on than to begin, so that one slow sync of a peer moves no lead back here.
-        let gives_way = if self.fitness.gives_way {
+        let gives_way = if let Some(finding) = finding {
+            finding.is_outvoted
+        } else if self.fitness.gives_way {
             symptom.is_some() && 2 * unfit <= nodes
         } else {
             acute.is_some() && 2 * fitter > nodes
@@ -85,6 +100,7 @@ impl Judge {
             symptom,
             gives_way,
             is_strained: self.strain_left > 0,
+            clock_ahead_seconds: 0,
         };
         self.fitness
     }
@@ -139,6 +155,7 @@ mod tests {
                     let fitness = self.judges[node].handle(Sample {
                         busy_for: Duration::from_millis((sample * 250 % sync_ms[node]).into()),
                         is_full: self.full[node],
+                        finding: None,
                         peers: &[1, 2].map(|step| Some(known[(node + step) % 3])),
                     });
                     gave_way[node] += u32::from(fitness.gives_way);
@@ -206,6 +223,7 @@ mod tests {
                 .handle(Sample {
                     busy_for: Duration::ZERO,
                     is_full: true,
+                    finding: None,
                     peers
                 })
                 .gives_way

@@ -1,102 +1,272 @@
-//! Samples the disk for the judge, and publishes the result. Nothing here waits for the disk.
+//! Gives the observer samples of the disk and the landscape, sends its probes, and publishes the result. Nothing here
+//! waits for the disk.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use bifrust_cluster::{Cluster, HostState, PROTOCOL_0_2, Snapshot};
-use bifrust_model::NodeId;
-use bifrust_storage::{Store, WriteBatch};
+use bifrust_model::{NodeId, NodeRef};
+use bifrust_rpc::{
+    Body, CallError, Outgoing, Priority, Reply, Request, Rpc, Service, Status, Target,
+};
+use bifrust_storage::{StorageError, Store, WriteBatch};
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
-use super::Fitness;
-use super::judge::{Judge, SAMPLE_EVERY, Sample};
-use crate::rows::meta;
-use crate::{Driver, Stores};
+use super::identity::{self, Memory};
+use super::judge::{SAMPLE_EVERY, SAMPLES_PER_SECOND};
+use super::{Answer, Fitness, Observed, Observer, Peer, Report, Sample};
+use crate::{Clock, Driver, OtherNodes, Stores};
+
+/// Number of the service of the links that answers probes, and its methods.
+const SERVICE: u16 = 5;
+const PROBE: u16 = 0;
+pub(super) const REMEMBERED: u16 = 1;
+
+/// How long a probe waits for its answer. A link that is silent for this long is opened again.
+const PROBE_FOR: Duration = Duration::from_secs(4);
+
+/// Samples between two marks. A folder that went back by less may pass unnoticed.
+const MARK_EVERY: u32 = 10 * SAMPLES_PER_SECOND;
 
 /// Tells whether this node's free disk space is a reason to refuse new data.
 #[derive(Clone)]
 pub struct Admission {
     pub(crate) store: Store,
     /// `None` unless other nodes share the ranges.
-    pub(crate) fitness: Option<watch::Receiver<Fitness>>,
+    pub(crate) observed: Option<watch::Receiver<Observed>>,
 }
 
 impl Admission {
     /// True also with a full disk while this node gives way: the leaders then store the data, and judge their own space.
     pub fn admits_writes(&self) -> bool {
         self.store.admits_writes()
-            || (self.fitness.as_ref()).is_some_and(|it| it.borrow().gives_way)
+            || (self.observed.as_ref()).is_some_and(|it| it.borrow().fitness.gives_way)
     }
 }
 
 pub(crate) struct Monitor {
-    pub(crate) node: NodeId,
-    pub(crate) cluster: Cluster,
-    pub(crate) store: Store,
-    pub(crate) driver: Driver,
-    pub(crate) fitness: watch::Sender<Fitness>,
+    node: NodeId,
+    cluster: Cluster,
+    rpc: Rpc,
+    store: Store,
+    driver: Driver,
+    clock: Clock,
+    shared: Arc<Shared>,
+    observed: watch::Sender<Observed>,
+    /// Set once the start has found leaders of all services.
+    has_majority: Arc<AtomicBool>,
+}
+
+/// What the threads of the links and of the disk use too.
+struct Shared {
+    state: Mutex<(Observer, Memory)>,
+    /// The last mark that is synced.
+    mark: AtomicU64,
+    is_marking: AtomicBool,
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, (Observer, Memory)> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Service for Shared {
+    fn request(&self, request: Request, reply: Reply) {
+        let state = self.lock();
+        let (observer, memory) = &*state;
+        let payload = match request.target.method {
+            PROBE => Some(
+                Report {
+                    mark: self.mark.load(Ordering::Relaxed),
+                    ..observer.report()
+                }
+                .encode(),
+            ),
+            REMEMBERED => Some(memory.answer(request.peer.id, |node| observer.is_answering(node))),
+            _ => None,
+        };
+        drop(state);
+        match payload {
+            Some(payload) => reply.done(Body::payload(payload)),
+            None => reply.fail(Status::NO_METHOD, Body::default()),
+        }
+    }
+}
+
+/// A request to the monitor of another node.
+pub(super) fn outgoing(method: u16) -> Outgoing {
+    Outgoing {
+        target: Target {
+            service: SERVICE,
+            instance: 0,
+            method,
+        },
+        priority: Priority::Consensus,
+        ..Outgoing::default()
+    }
 }
 
 impl Monitor {
+    /// Answers the probes of other nodes from now on.
+    pub(crate) fn new(
+        others: &OtherNodes,
+        store: &Store,
+        driver: &Driver,
+        clock: &Clock,
+        has_majority: Arc<AtomicBool>,
+    ) -> Result<Self, StorageError> {
+        let observer = Observer::new(others.node.id, clock.clone(), others.has_stored_time);
+        let shared = Arc::new(Shared {
+            state: Mutex::new((observer, Memory::default())),
+            mark: AtomicU64::new(identity::stored_mark(store.read())?),
+            is_marking: AtomicBool::new(false),
+        });
+        others.rpc.register(SERVICE, 0, shared.clone());
+        Ok(Self {
+            node: others.node.id,
+            cluster: others.cluster.clone(),
+            rpc: others.rpc.clone(),
+            store: store.clone(),
+            driver: driver.clone(),
+            clock: clock.clone(),
+            shared,
+            observed: watch::Sender::default(),
+            has_majority,
+        })
+    }
+
+    pub(crate) fn observed(&self) -> watch::Receiver<Observed> {
+        self.observed.subscribe()
+    }
+
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
         let mut samples = tokio::time::interval(SAMPLE_EVERY);
         samples.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut judge, mut published, is_probing) = (Judge::default(), None, Arc::default());
-        loop {
+        let mut published = None;
+        for number in (1..=MARK_EVERY).cycle() {
             samples.tick().await;
-            let peers = self.peers(&self.cluster.landscape().load());
-            let fitness = judge.handle(Sample {
-                busy_for: self.store.busy_for(),
-                is_full: !self.store.admits_writes(),
-                peers: &peers,
-            });
-            if fitness.is_strained || peers.iter().flatten().any(|peer| peer.is_strained) {
-                self.probe(&is_probing);
+            let seen = self.cluster.landscape().load();
+            let (observed, is_strained) = self.sample(&seen);
+            // A disk without work would look healthy.
+            if is_strained || number == MARK_EVERY {
+                self.mark();
             }
-            if published != Some(fitness)
-                && let Some((key, row)) = fitness.row()
-                && matches!(self.cluster.put_row(key, row).await, Ok(Ok(())))
+            let row = observed.fitness.row(&observed.excluded);
+            if published != row
+                && let Some((key, value)) = row.clone()
+                && matches!(self.cluster.put_row(key, value).await, Ok(Ok(())))
             {
-                published = Some(fitness);
+                published = row;
             }
-            let before = *self.fitness.borrow();
-            if (before.symptom, before.gives_way) != (fitness.symptom, fitness.gives_way) {
-                log(fitness);
-                self.fitness.send_replace(fitness);
-            }
+            self.observed.send_if_modified(|before| {
+                log_changes(before, &observed);
+                std::mem::replace(before, observed.clone()) != observed
+            });
         }
     }
 
-    fn peers(&self, seen: &Snapshot) -> Vec<Option<Fitness>> {
-        let hosts = seen
-            .hosts
-            .iter()
-            .filter(|(_, view)| view.host.shares_data());
-        if (hosts.clone()).any(|(_, view)| view.host.protocol < PROTOCOL_0_2) {
-            return Vec::new(); // A leader that knows no fitness would hand its ranges back.
-        }
+    /// Also returns whether any node has just had a slow sync.
+    fn sample(&self, seen: &Snapshot) -> (Observed, bool) {
+        // Unlike the load rows, the topology always has the latest word of the membership.
+        let topology = self.cluster.landscape().topology();
+        let hosts = topology.hosts.values();
+        let hosts = hosts.filter(|view| view.host.shares_data() && view.host.node.id != self.node);
         let stores = Stores::of(seen);
-        let peers = hosts.filter(|(id, _)| **id != self.node && stores.has_replicas(**id));
-        peers
-            .map(|(_, view)| Fitness::of(view).filter(|_| view.state == HostState::Alive))
-            .collect()
+        let peers = hosts.clone().map(|view| Peer {
+            node: view.host.node,
+            is_alive: view.state == HostState::Alive,
+            has_store: stores.has_replicas(view.host.node.id),
+            fitness: Fitness::of(seen, view.host.node.id),
+        });
+        let peers: Vec<_> = peers.collect();
+        let sample = Sample {
+            busy_for: self.store.busy_for(),
+            is_full: !self.store.admits_writes(),
+            peers: &peers,
+            is_upgrading: hosts.clone().any(|view| view.host.protocol < PROTOCOL_0_2),
+            has_majority: self.has_majority.load(Ordering::Relaxed),
+        };
+        let mut state = self.shared.lock();
+        let observed = state.0.handle_sample(&sample).clone();
+        let probes = state.0.take_probes();
+        drop(state);
+        for view in hosts.filter(|view| probes.contains(&view.host.node)) {
+            self.probe(view.host.node, view.host.rpc);
+        }
+        let stores = peers.iter().filter(|peer| peer.is_alive && peer.has_store);
+        let mut fitness = stores
+            .filter_map(|peer| peer.fitness)
+            .chain([observed.fitness]);
+        let is_strained = fitness.any(|fitness| fitness.is_strained);
+        (observed, is_strained)
     }
 
-    /// Asks for a sync, unless the last one is still running: a disk without work would look healthy.
-    fn probe(&self, is_probing: &Arc<AtomicBool>) {
-        if is_probing.swap(true, Ordering::Relaxed) {
+    fn probe(&self, node: NodeRef, address: SocketAddr) {
+        let (shared, driver, asked_ms) = (
+            self.shared.clone(),
+            self.driver.clone(),
+            self.clock.boot_ms(),
+        );
+        let Ok(remote) = self.rpc.node(node, address) else {
+            return shared
+                .lock()
+                .0
+                .handle_answer(node, asked_ms, Answer::Missing);
+        };
+        let called = remote.clone();
+        let answered = move |result: Result<Body, CallError>| {
+            let answer = match result {
+                Ok(body) => Answer::Given(Report::decode(body.payload).ok(), called.segments()),
+                Err(CallError::Refused { .. }) => Answer::Given(None, called.segments()),
+                Err(_) if called.is_port_closed() => Answer::PortClosed,
+                Err(_) => Answer::Missing,
+            };
+            if matches!(answer, Answer::PortClosed) {
+                driver.call(move |core| core.handle_ended(node.id));
+            }
+            let mut state = shared.lock();
+            if let Answer::Given(report, _) = &answer {
+                state
+                    .1
+                    .note(node, address, report.as_ref().map(|report| report.mark));
+            }
+            state.0.handle_answer(node, asked_ms, answer);
+        };
+        drop(remote.request(outgoing(PROBE), Instant::now() + PROBE_FOR, answered));
+    }
+
+    /// Writes and syncs the next mark, unless the last one is not synced yet.
+    fn mark(&self) {
+        if self.shared.is_marking.swap(true, Ordering::Acquire) {
             return;
         }
-        let (store, is_probing) = (self.store.clone(), is_probing.clone());
+        let (store, shared) = (self.store.clone(), self.shared.clone());
         // On the thread of the replicas, because a write can block.
         self.driver.call(move |_| {
+            let mark = shared.mark.load(Ordering::Relaxed) + 1;
             let mut batch = WriteBatch::new();
-            meta::probe(&mut batch);
-            let synced = move || is_probing.store(false, Ordering::Relaxed);
+            identity::write_mark(&mut batch, mark);
+            let synced = move || {
+                shared.mark.store(mark, Ordering::Relaxed);
+                shared.is_marking.store(false, Ordering::Release);
+            };
             let _ = store.write(batch, Box::new(synced)); // The store reports its failures itself.
         });
+    }
+}
+
+fn log_changes(before: &Observed, now: &Observed) {
+    let state = |it: &Observed| (it.fitness.symptom, it.fitness.gives_way);
+    if state(before) != state(now) {
+        log(now.fitness);
+    }
+    for node in now.excluded.difference(&before.excluded) {
+        tracing::warn!(%node, "the links of most nodes to another one do not work; it counts as down for clients");
     }
 }
 

@@ -35,7 +35,8 @@ impl Group {
     /// the election timeout is left.
     pub(crate) fn skip_timeout(&mut self) {
         if !self.leads() {
-            self.raw.raft.election_elapsed = self.raw.raft.election_timeout();
+            let raft = &mut self.raw.raft;
+            raft.election_elapsed = raft.election_elapsed.max(raft.election_timeout());
         }
     }
 }

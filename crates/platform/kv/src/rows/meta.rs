@@ -22,7 +22,6 @@ const NEXT_RANGE_KEY: &[u8] = b"next-range";
 const RULES_KEY: &[u8] = b"rules";
 
 /// No row has this key.
-const PROBE_KEY: &[u8] = b"probe";
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct ServiceRecord {
@@ -345,11 +344,6 @@ pub(crate) fn rules(read: &dyn Read) -> Result<Option<Bytes>, StorageError> {
 
 pub(crate) fn put_rules(batch: &mut WriteBatch, record: Bytes) {
     batch.put(KV_META, RULES_KEY, record);
-}
-
-/// Gives the disk something to sync, without changing a row.
-pub(crate) fn probe(batch: &mut WriteBatch) {
-    batch.delete(KV_META, PROBE_KEY);
 }
 
 fn create(

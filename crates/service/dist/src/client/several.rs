@@ -2,11 +2,11 @@
 
 use bifrust_kv::Ack;
 use bifrust_model::{TenantNumber, TopicFilter};
-use bytes::Bytes;
 
 use super::Dist;
 use crate::schema::command::Command;
 use crate::schema::live_route::SHARDS_MAX;
+use crate::schema::reply::Reply;
 use crate::schema::route_key::{self, ReceiverKey};
 use crate::{RouteError, Then};
 
@@ -43,8 +43,8 @@ impl Dist {
             stamp,
         };
         let inner = self.0.clone();
-        let applied = move |result: Result<Option<Bytes>, _>| {
-            let result = result.map_err(RouteError::from);
+        let applied = move |reply: Result<Reply, _>| {
+            let result = reply.map(|reply| reply.row).map_err(RouteError::from);
             match &result {
                 Err(RouteError::Refused(_)) => return done(result.map(drop)),
                 // The index first: the cache may have a match that the index returned before.

@@ -362,10 +362,10 @@ impl RouteRange for Arc<Held> {
         _key: &[u8],
         _command: Command,
         _ack: Ack,
-        done: Then<Result<Option<Bytes>, ExecuteError>>,
+        done: Then<Result<crate::schema::reply::Reply, ExecuteError>>,
     ) {
         let refuses = *self.refuses.lock().unwrap();
-        done(refuses.map_or(Ok(None), Err));
+        done(refuses.map_or(Ok(crate::schema::reply::Reply::of(Some(Bytes::new()))), Err));
     }
 
     fn ask(&self, key: &[u8], query: Query, done: Then<Result<Answer, QueryError>>) {

@@ -139,7 +139,7 @@ impl Followed {
             },
             (_, false) => Command::DropInbox { key, stamp },
         };
-        let (Reply(row), _) = self.bed.apply(command);
+        let (Reply { row, .. }, _) = self.bed.apply(command);
         self.coming[usize::from(is_durable)].push_back(Change { row, ..change });
     }
 
@@ -246,7 +246,7 @@ proptest! {
             let filters: Vec<_> = numbers.iter().map(filter).collect();
             let keys = route_key::encode_all(TENANT, &filters, &ReceiverKey::Live(node(0)));
             let command = Command::SetShards { keys: keys.clone(), shard: *shard, stamp: Hlc(stamp) };
-            let masks = followed.bed.apply(command).0.0.unwrap();
+            let masks = followed.bed.apply(command).0.row.unwrap();
             let masks = masks.as_chunks().0.iter().copied().map(u64::from_le_bytes);
             followed.index.apply_live(keys.iter().zip(masks).collect()).unwrap();
         }

@@ -1,33 +1,50 @@
 //! Replies to commands, as the leader of a range sends them to other nodes.
 
 use bifrust_kv::Wire;
+use bifrust_model::Hlc;
 use bifrust_model::record::{self, RecordError};
 use bytes::Bytes;
 
 const VERSION: u8 = 1;
 
-/// The route's row after the command; `None` if there is none, or the command is about several.
-/// `SetShards` has a reply of its own.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Reply(pub(crate) Option<Bytes>);
+/// What a command has made of a route.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Reply {
+    /// The route's row after the command; `None` if there is none, or the command is about several. `SetShards` has the
+    /// masks of its routes here.
+    pub(crate) row: Option<Bytes>,
+    /// The stamp of the change because of which the command was discarded as late. Release a8edb4e does not tell it.
+    pub(crate) newer: Option<Hlc>,
+}
+
+impl Reply {
+    pub(crate) fn of(row: Option<Bytes>) -> Self {
+        Self { row, newer: None }
+    }
+}
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Record {
     #[prost(bytes = "bytes", optional, tag = "1")]
     row: Option<Bytes>,
+    #[prost(fixed64, optional, tag = "2")]
+    newer: Option<u64>,
 }
 
 impl Wire for Reply {
     fn encode(&self) -> Bytes {
-        let row = self.0.clone();
-        record::encode(VERSION, &Record { row })
+        let (row, newer) = (self.row.clone(), self.newer.map(|stamp| stamp.0));
+        record::encode(VERSION, &Record { row, newer })
     }
 
     fn decode(bytes: Bytes) -> Result<Self, RecordError> {
         let record: Record = record::decode(bytes, VERSION)?;
         // The index keeps the row while it loads other routes. Copy it, because a slice would keep
         // the whole message from the other node in memory.
-        Ok(Self(record.row.map(|row| Bytes::copy_from_slice(&row))))
+        Ok(Self {
+            row: record.row.map(|row| Bytes::copy_from_slice(&row)),
+            newer: record.newer.map(Hlc),
+        })
     }
 }
 
@@ -39,8 +56,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn replies_read_back(row in any::<Option<Vec<u8>>>()) {
-            let reply = Reply(row.map(Bytes::from));
+        fn replies_read_back(row in any::<Option<Vec<u8>>>(), newer in any::<Option<u64>>()) {
+            let reply = Reply { row: row.map(Bytes::from), newer: newer.map(Hlc) };
             prop_assert_eq!(Reply::decode(reply.encode()).unwrap(), reply);
         }
 

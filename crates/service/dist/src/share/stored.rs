@@ -155,6 +155,8 @@ pub struct KeyedPicks {
     /// Picks from an earlier connection of the publisher. That one delivers the message to the live
     /// sessions among them.
     resumed: Vec<StoredPick>,
+    /// Whether this connection sends it to them too, because the node of the earlier one may have failed.
+    reaches_live: bool,
     /// All picks, in the form to be stored.
     stored: Vec<StoredPick>,
     /// The picks of this connection, as indexes into `matched`.
@@ -163,9 +165,11 @@ pub struct KeyedPicks {
 }
 
 impl KeyedPicks {
-    /// Continues with the picks stored by an earlier connection of the publisher.
-    pub fn resume(stored: Vec<StoredPick>) -> Self {
+    /// Continues with the picks stored by an earlier connection of the publisher. `reaches_live` if the nodes of transient
+    /// members recognise a repeated message.
+    pub fn resume(stored: Vec<StoredPick>, reaches_live: bool) -> Self {
         Self {
+            reaches_live,
             resumed: stored.clone(),
             stored,
             ..Self::default()
@@ -194,7 +198,7 @@ impl KeyedPicks {
             let member = match resumed.map(|old| &old.member) {
                 // The earlier connection sends the message to this live session, also if it gives the
                 // publish up.
-                Some(MemberId::Live(_)) => None,
+                Some(MemberId::Live(_)) if !self.reaches_live => None,
                 // Deliver to the same session again: it accepts each routing key only once.
                 Some(old) => group.members.iter().position(|member| member.id == *old),
                 None => {

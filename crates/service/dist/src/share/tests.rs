@@ -149,7 +149,7 @@ fn a_retry_goes_to_the_same_member() {
     ];
     let decoded = StoredPick::decode(StoredPick::encode(&resumed)).unwrap();
     assert_eq!(decoded, resumed);
-    let mut picks = KeyedPicks::resume(decoded);
+    let mut picks = KeyedPicks::resume(decoded, false);
     let groups = [&live_group, &inboxes, &left, &new].map(|bed| bed.group.clone());
     assert!(picks.extend(&matched(groups.into()), &publisher, 1, 9));
     // A session that has left its group may have the message, so it gets the repetition too.
@@ -166,7 +166,7 @@ fn a_retry_goes_to_the_last_member_of_a_group_that_has_ended() {
         member: inbox(1),
         options: Some(SubscriptionOptions::default()),
     };
-    let mut picks = KeyedPicks::resume(vec![left]);
+    let mut picks = KeyedPicks::resume(vec![left], false);
     let publisher = ClientId::new("p").unwrap();
     assert!(!picks.extend(&matched(Vec::new()), &publisher, 1, 9));
     assert_eq!(ids(&picks), [inbox(1)]);
@@ -183,11 +183,14 @@ fn a_match_that_the_cache_does_not_know_is_never_kept_for_later_publishes() {
     picks.extend(&matched(vec![bed.group.clone()]), &publisher, 1, 9);
     assert!(is_stale(&picks), "merged from two matches");
 
-    let mut picks = KeyedPicks::resume(vec![StoredPick {
-        filter: bed.group.filter,
-        member: inbox(1),
-        options: Some(SubscriptionOptions::default()),
-    }]);
+    let mut picks = KeyedPicks::resume(
+        vec![StoredPick {
+            filter: bed.group.filter,
+            member: inbox(1),
+            options: Some(SubscriptionOptions::default()),
+        }],
+        false,
+    );
     picks.extend(&matched(Vec::new()), &publisher, 1, 9);
     assert!(is_stale(&picks), "with a former member");
 }

@@ -14,16 +14,16 @@ use crate::schema::removal::Removal;
 /// matching does not read them.
 pub(super) const REMOVED: Keyspace = Keyspace("dist_removed");
 
-/// Whether the route was removed at `stamp` or later.
-pub(super) fn is_removed_since(rows: &Rows<'_>, key: &[u8], stamp: Hlc) -> bool {
-    let removal = read_row(rows, REMOVED, key, Removal::decode);
-    removal.is_some_and(|Removal(removed)| removed >= stamp) && !planted(Fault::RemovalsForgotten)
+/// When the route was removed, if that was at `stamp` or later.
+pub(super) fn removed_since(rows: &Rows<'_>, key: &[u8], stamp: Hlc) -> Option<Hlc> {
+    let Removal(removed) = read_row(rows, REMOVED, key, Removal::decode)?;
+    (removed >= stamp && !planted(Fault::RemovalsForgotten)).then_some(removed)
 }
 
 /// Records the removal of a route, even if the route does not exist: the command that adds it may
 /// still be on its way.
 pub(super) fn remember(rows: &mut Rows<'_>, key: Bytes, stamp: Hlc, effects: &mut Vec<Effect>) {
-    if !is_removed_since(rows, &key, stamp) {
+    if removed_since(rows, &key, stamp).is_none() {
         rows.put(REMOVED, key.clone(), Removal(stamp).encode());
         effects.push(Effect::Removed(Stamped { key, stamp }));
     }

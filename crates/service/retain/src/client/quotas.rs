@@ -212,7 +212,7 @@ impl Retain {
             done(result);
             retain.continue_line(tenant, |line| line.storing -= 1);
         };
-        self.store_unlimited(&first.tenant, &first.message, Box::new(stored));
+        self.store_unlimited(&first.tenant, &first.message, None, Box::new(stored));
     }
 
     /// Reads the topic's message. Returns true if the answer is still to come, and will continue the line.

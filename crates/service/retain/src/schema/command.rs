@@ -20,6 +20,8 @@ pub(crate) enum Command {
     },
     /// Removes the topic's message, unless a newer command was applied.
     Clear(Stamped),
+    /// `Keep` or `Clear`, for which a stored command with exactly this stamp counts as older. Needs cluster version 4.
+    Replace(Hlc, Box<Self>),
     /// Removes expired messages whose stamps are exactly these.
     Expire(Vec<Stamped>),
     /// Deletes the records of clears whose stamps are exactly these.
@@ -38,15 +40,56 @@ struct Record {
     body: Bytes,
     #[prost(uint64, tag = "5")]
     expires_ms: u64,
+    #[prost(fixed64, tag = "6")]
+    replaced: u64,
 }
 
 const KEEP: u32 = 1;
 const CLEAR: u32 = 2;
 const EXPIRE: u32 = 3;
 const FORGET: u32 = 4;
+const KEEP_INSTEAD: u32 = 5;
+const CLEAR_INSTEAD: u32 = 6;
 
 /// Estimated size of a command without its topics and message, in bytes.
 const HEAD_BYTES: usize = 32;
+
+impl Command {
+    fn record(&self) -> Record {
+        let of = |kind, topics: &[Stamped]| Record {
+            kind,
+            keys: topics.iter().map(|topic| topic.key.clone()).collect(),
+            stamps: topics.iter().map(|topic| topic.stamp.0).collect(),
+            ..Record::default()
+        };
+        match self {
+            Self::Keep {
+                topic,
+                body,
+                expires_ms,
+            } => Record {
+                body: body.clone(),
+                expires_ms: *expires_ms,
+                ..of(KEEP, std::slice::from_ref(topic))
+            },
+            Self::Clear(topic) => of(CLEAR, std::slice::from_ref(topic)),
+            Self::Replace(replaced, command) => {
+                let record = command.record();
+                Record {
+                    kind: if record.kind == KEEP {
+                        KEEP_INSTEAD
+                    } else {
+                        CLEAR_INSTEAD
+                    },
+                    replaced: replaced.0,
+                    ..record
+                }
+            }
+            Self::Expire(topics) => of(EXPIRE, topics),
+            Self::Forget(topics) => of(FORGET, topics),
+        }
+    }
+}
 
 impl Wire for Command {
     fn size(&self) -> usize {
@@ -57,26 +100,7 @@ impl Wire for Command {
     }
 
     fn encode(&self) -> Bytes {
-        let (kind, topics) = match self {
-            Self::Keep { topic, .. } => (KEEP, std::slice::from_ref(topic)),
-            Self::Clear(topic) => (CLEAR, std::slice::from_ref(topic)),
-            Self::Expire(topics) => (EXPIRE, &topics[..]),
-            Self::Forget(topics) => (FORGET, &topics[..]),
-        };
-        let (body, expires_ms) = match self {
-            Self::Keep {
-                body, expires_ms, ..
-            } => (body.clone(), *expires_ms),
-            _ => (Bytes::new(), 0),
-        };
-        let record = Record {
-            kind,
-            keys: topics.iter().map(|topic| topic.key.clone()).collect(),
-            stamps: topics.iter().map(|topic| topic.stamp.0).collect(),
-            body,
-            expires_ms,
-        };
-        record::encode(VERSION, &record)
+        record::encode(VERSION, &self.record())
     }
 
     fn decode(bytes: Bytes) -> Result<Self, RecordError> {
@@ -96,17 +120,21 @@ impl Wire for Command {
             _ if cfg!(planted_bugs) => Ok(topics.remove(0)),
             _ => Err(RecordError::Invalid("number of topics")),
         };
-        Ok(match record.kind {
-            KEEP => Self::Keep {
+        let command = match record.kind {
+            KEEP | KEEP_INSTEAD => Self::Keep {
                 topic: only()?,
                 // The row keeps it, and a slice would keep the whole log entry in memory.
                 body: Bytes::copy_from_slice(&record.body),
                 expires_ms: record.expires_ms,
             },
-            CLEAR => Self::Clear(only()?),
+            CLEAR | CLEAR_INSTEAD => Self::Clear(only()?),
             EXPIRE => Self::Expire(topics),
             FORGET => Self::Forget(topics),
             _ => return Err(RecordError::Invalid("command kind")),
+        };
+        Ok(match record.kind {
+            KEEP_INSTEAD | CLEAR_INSTEAD => Self::Replace(Hlc(record.replaced), Box::new(command)),
+            _ => command,
         })
     }
 }
@@ -126,16 +154,25 @@ mod tests {
 
     fn commands() -> impl Strategy<Value = Command> {
         let many = || prop::collection::vec(stamped(), 0..4);
+        let change = || {
+            prop_oneof![
+                (stamped(), any::<Vec<u8>>(), any::<u64>()).prop_map(
+                    |(topic, body, expires_ms)| {
+                        let body = body.into();
+                        Command::Keep {
+                            topic,
+                            body,
+                            expires_ms,
+                        }
+                    }
+                ),
+                stamped().prop_map(Command::Clear),
+            ]
+        };
         prop_oneof![
-            (stamped(), any::<Vec<u8>>(), any::<u64>()).prop_map(|(topic, body, expires_ms)| {
-                let body = body.into();
-                Command::Keep {
-                    topic,
-                    body,
-                    expires_ms,
-                }
-            }),
-            stamped().prop_map(Command::Clear),
+            change(),
+            (any::<u64>(), change())
+                .prop_map(|(stamp, change)| Command::Replace(Hlc(stamp), Box::new(change))),
             many().prop_map(Command::Expire),
             many().prop_map(Command::Forget),
         ]

@@ -1,7 +1,8 @@
 //! QoS 2 publishes of persistent publishers to shared subscriptions: the chosen group members are
 //! stored before the message is sent to them, so that a retry goes to the same members, even after
-//! a crash. A retry leaves out the transient members among them, which cannot recognize it. So the
-//! connection that may have stored them sends the message to them, even if it gives the publish up.
+//! a crash. A retry leaves out the transient members among them that have left, and all of them unless it is in a cluster
+//! whose nodes recognise it. So the connection that may have stored them sends the message to them, even if it gives the
+//! publish up.
 
 use std::sync::Arc;
 

@@ -196,6 +196,8 @@ impl Shard {
     ) {
         match result {
             Ok(id) => {
+                let others = self.edge.services.others.as_ref();
+                let reaches_live = others.is_some_and(|others| others.recognise_repeats());
                 let Some(waiting) = self
                     .publisher(seat)
                     .and_then(|session| session.inbound.get(number))
@@ -209,7 +211,7 @@ impl Shard {
                     }
                     waiting.publication.key = Some(id.key);
                     if !id.picks.is_empty() {
-                        waiting.picks = Some(Box::new(KeyedPicks::resume(id.picks)));
+                        waiting.picks = Some(Box::new(KeyedPicks::resume(id.picks, reaches_live)));
                     }
                     self.store_copy(seat, number);
                     return;

@@ -1,0 +1,456 @@
+//! Decides when a publisher gets its acknowledgement for a live message to another node, so that no connected client
+//! misses an acknowledged message of QoS 1 or 2 unawares (guarantee C1).
+//!
+//! | The other node | The publisher gets its acknowledgement when |
+//! |---|---|
+//! | handles the message | it has done so |
+//! | answers, but the message was dropped | it has a notice, and so ends the sessions that may have missed the message |
+//! | is away | a third node, the witness, knows that this node owes it messages |
+//!
+//! A node that returns gets the messages that have waited for it, or a notice. If the node that owes them has ended by
+//! then, the witness sends the notice. A node that is cut off itself finds no witness, and acknowledges nothing.
+//!
+//! This is a deterministic core. Its driver performs the [`Effect`]s, and calls [`Debts::look`] about every 100 ms.
+
+mod message;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bifrust_model::{Hlc, NodeRef};
+use bytes::Bytes;
+
+use self::message::Message;
+pub use self::message::Missed;
+use crate::wire::Malformed;
+
+/// Milliseconds after its last dropped message for which a node that is gone may still get a notice. It has closed its
+/// clients long before; only those of a node that has just returned need one.
+const REMEMBERED_MS: u64 = 600_000;
+
+/// Milliseconds for which the publishers of a dropped parcel wait for the notice or a witness. Then they get no answer,
+/// and repeat their messages.
+const DOUBTED_MS: u64 = 4_000;
+
+/// No session has this tenant number.
+const NO_TENANT: u64 = 0;
+
+/// What this node knows of another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// It takes part in the cluster, or this node cannot tell which of the two does not.
+    Present,
+    /// It is down, or does not reach the majority.
+    Away,
+    /// It has been away for so long that it has closed its clients.
+    Gone,
+    /// Its process has stopped in order, or was followed by another one.
+    Ended,
+}
+
+/// The cluster at one moment.
+pub struct View<'a> {
+    /// A stamp of this node's clock.
+    pub now: Hlc,
+    /// The standing of a node.
+    pub standing: &'a dyn Fn(NodeRef) -> Standing,
+    /// The other nodes that are present.
+    pub witnesses: &'a [NodeRef],
+    /// False in a cluster of two nodes, which has none.
+    pub needs_witness: bool,
+}
+
+/// What the driver has to do.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Effect<A> {
+    /// Answer those who wait for a parcel: with an acknowledgement if true, else with none.
+    Answer(A, bool),
+    /// Send this control message, and pass the outcome to [`Debts::handle_told`]. The other node passes it to
+    /// [`Debts::handle_message`].
+    Tell(Telling, Bytes),
+    /// End the transient sessions of this node that may have missed messages.
+    EndSessions(Missed),
+}
+
+/// A control message under way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Telling {
+    /// Its receiver.
+    pub to: NodeRef,
+    /// The version of the list of debts that it has; `None` for a notice.
+    version: Option<u64>,
+}
+
+/// A parcel under way.
+#[derive(Clone, Copy, Debug)]
+pub struct Ticket {
+    to: NodeRef,
+    number: u64,
+    tenant: Option<u64>,
+}
+
+/// What this node owes to others, and what it has witnessed. `A` stands for those who wait for a parcel.
+pub struct Debts<A> {
+    own: NodeRef,
+    accounts: BTreeMap<NodeRef, Account<A>>,
+    tickets: u64,
+    /// Rises with each change of the nodes that are owed messages.
+    version: u64,
+    witnesses: BTreeMap<NodeRef, Witness>,
+    debtors: BTreeMap<NodeRef, Debtor>,
+    effects: Vec<Effect<A>>,
+}
+
+/// The messages for one node.
+struct Account<A> {
+    /// Parcels under way whose publishers have no answer yet.
+    unanswered: BTreeMap<u64, A>,
+    /// Parcels under way with QoS 1 or 2, answered or not.
+    under_way: usize,
+    /// Those of them that are acknowledged.
+    acknowledged: usize,
+    /// Dropped parcels that the node has no notice of.
+    dropped: Dropped<A>,
+    /// Those whose notice is under way.
+    told: Option<Dropped<A>>,
+    /// The first version of the list of debts that names the node.
+    owed_since: Option<u64>,
+    is_away: bool,
+    /// Whether the node is away and a witness knows of the debt.
+    is_excused: bool,
+}
+
+struct Dropped<A> {
+    missed: Missed,
+    /// With the time of the drop, the oldest first.
+    unanswered: Vec<(Hlc, A)>,
+}
+
+/// A node that this one tells its debts.
+#[derive(Default)]
+struct Witness {
+    /// The version of the list that it has.
+    version: u64,
+    is_being_told: bool,
+}
+
+/// A node that has told this one its debts.
+struct Debtor {
+    version: u64,
+    owed: Vec<NodeRef>,
+    /// When it was last present. It has acknowledged nothing long after that.
+    seen: Hlc,
+}
+
+impl<A> Debts<A> {
+    /// The debts of a node that has just started.
+    pub fn new(own: NodeRef) -> Self {
+        Self {
+            own,
+            accounts: BTreeMap::new(),
+            tickets: 0,
+            version: 0,
+            witnesses: BTreeMap::new(),
+            debtors: BTreeMap::new(),
+            effects: Vec::new(),
+        }
+    }
+
+    /// What is to be done after the calls so far.
+    pub fn take_effects(&mut self) -> Vec<Effect<A>> {
+        std::mem::take(&mut self.effects)
+    }
+
+    /// Records a parcel before it is sent. `tenant` is set if it has a message of QoS 1 or 2.
+    pub fn send(&mut self, to: NodeRef, tenant: Option<u64>, waiting: A) -> Ticket {
+        self.tickets += 1;
+        let account = self.accounts.entry(to).or_default();
+        account.under_way += usize::from(tenant.is_some());
+        if account.is_excused || (account.is_away && tenant.is_none()) {
+            account.acknowledged += usize::from(tenant.is_some());
+            self.effects.push(Effect::Answer(waiting, true));
+        } else {
+            account.unanswered.insert(self.tickets, waiting);
+        }
+        let number = self.tickets;
+        Ticket { to, number, tenant }
+    }
+
+    /// The other node has handled a parcel.
+    pub fn handle_arrived(&mut self, ticket: Ticket) {
+        let waiting = self
+            .accounts
+            .get_mut(&ticket.to)
+            .and_then(|it| it.end(ticket));
+        self.effects
+            .extend(waiting.map(|it| Effect::Answer(it, true)));
+    }
+
+    /// A parcel was dropped.
+    pub fn handle_dropped(&mut self, ticket: Ticket, now: Hlc) {
+        let Some(account) = self.accounts.get_mut(&ticket.to) else {
+            return; // The node has ended.
+        };
+        let waiting = account.end(ticket);
+        match ticket.tenant {
+            Some(tenant) => {
+                account.dropped.missed.add(tenant, now);
+                account
+                    .dropped
+                    .unanswered
+                    .extend(waiting.map(|it| (now, it)));
+            }
+            None => self
+                .effects
+                .extend(waiting.map(|it| Effect::Answer(it, true))),
+        }
+    }
+
+    /// A message for a member of a group was dropped. It may go to another member if the answer is true. Otherwise this
+    /// node may be cut off itself, and would reach no member.
+    pub fn handle_returned(&mut self, to: NodeRef, waiting: A, now: Hlc) {
+        let ticket = self.send(to, Some(NO_TENANT), waiting);
+        self.handle_dropped(ticket, now);
+    }
+
+    /// Handles the outcome of [`Effect::Tell`].
+    pub fn handle_told(&mut self, telling: Telling, is_handled: bool) {
+        let Some(version) = telling.version else {
+            return self.handle_noticed(telling.to, is_handled);
+        };
+        if let Some(witness) = self.witnesses.get_mut(&telling.to) {
+            witness.is_being_told = false;
+            if is_handled {
+                witness.version = version;
+            }
+        }
+        for account in self.accounts.values_mut().filter(|_| is_handled) {
+            if account.is_away && account.owed_since.is_some_and(|since| since <= version) {
+                account.excuse(&mut self.effects);
+            }
+        }
+    }
+
+    fn handle_noticed(&mut self, node: NodeRef, is_handled: bool) {
+        let Some(account) = self.accounts.get_mut(&node) else {
+            return;
+        };
+        let Some(told) = account.told.take() else {
+            return;
+        };
+        if is_handled {
+            let answers = told.unanswered.into_iter();
+            self.effects
+                .extend(answers.map(|(_, it)| Effect::Answer(it, true)));
+        } else {
+            account.dropped.missed.merge(told.missed);
+            account.dropped.unanswered.splice(..0, told.unanswered);
+        }
+    }
+
+    /// Handles a control message of another node's [`Debts`].
+    pub fn handle_message(
+        &mut self,
+        from: NodeRef,
+        bytes: &[u8],
+        now: Hlc,
+    ) -> Result<(), Malformed> {
+        match Message::decode(bytes)? {
+            Message::Notice(missed) => self.effects.push(Effect::EndSessions(missed)),
+            Message::Owed(version, owed) => {
+                if self
+                    .debtors
+                    .get(&from)
+                    .is_none_or(|known| known.version < version)
+                {
+                    let seen = now;
+                    self.debtors.insert(
+                        from,
+                        Debtor {
+                            version,
+                            owed,
+                            seen,
+                        },
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Acts on the state of the cluster.
+    pub fn look(&mut self, view: &View<'_>) {
+        self.inherit(view);
+        let (next, effects) = (self.version + 1, &mut self.effects);
+        let mut has_changed = false;
+        self.accounts.retain(|node, account| {
+            let before = account.owed_since;
+            let is_kept = account.look(*node, view, next, effects);
+            has_changed |= before != account.owed_since.filter(|_| is_kept);
+            is_kept
+        });
+        self.version += u64::from(has_changed);
+        self.tell_witnesses(view);
+    }
+
+    /// Takes over the debts of nodes that have ended. Which tenants they concern is not known.
+    fn inherit(&mut self, view: &View<'_>) {
+        let mut inherited = Vec::new();
+        self.debtors.retain(|node, debtor| {
+            match (view.standing)(*node) {
+                Standing::Present => debtor.seen = view.now,
+                Standing::Away => {}
+                Standing::Gone | Standing::Ended => {
+                    inherited.extend(debtor.owed.iter().map(|to| (*to, debtor.seen)));
+                    return false;
+                }
+            }
+            true
+        });
+        for (to, before) in inherited {
+            let missed = Missed::by_all(before);
+            if to == self.own {
+                self.effects.push(Effect::EndSessions(missed));
+            } else if to.id != self.own.id {
+                self.accounts
+                    .entry(to)
+                    .or_default()
+                    .dropped
+                    .missed
+                    .merge(missed);
+            }
+        }
+    }
+
+    fn tell_witnesses(&mut self, view: &View<'_>) {
+        // One that is away keeps its list, and has to learn later that the debts are paid.
+        self.witnesses
+            .retain(|node, _| matches!((view.standing)(*node), Standing::Present | Standing::Away));
+        let owed = self
+            .accounts
+            .iter()
+            .filter(|(_, it)| it.owed_since.is_some());
+        let owed: BTreeSet<NodeRef> = owed.map(|(node, _)| *node).collect();
+        for to in view.witnesses {
+            let witness = self.witnesses.entry(*to).or_default();
+            if witness.version < self.version && !witness.is_being_told {
+                witness.is_being_told = true;
+                let message = Message::Owed(self.version, owed.iter().copied().collect());
+                let (to, version) = (*to, Some(self.version));
+                self.effects
+                    .push(Effect::Tell(Telling { to, version }, message.encode()));
+            }
+        }
+    }
+}
+
+impl<A> Account<A> {
+    /// Returns those who still wait for the parcel.
+    fn end(&mut self, ticket: Ticket) -> Option<A> {
+        let waiting = self.unanswered.remove(&ticket.number);
+        if ticket.tenant.is_some() {
+            self.under_way = self.under_way.saturating_sub(1);
+            self.acknowledged = self.acknowledged.saturating_sub(waiting.is_none().into());
+        }
+        waiting
+    }
+
+    /// Acknowledges all messages, and further ones for as long as the node is away.
+    fn excuse(&mut self, effects: &mut Vec<Effect<A>>) {
+        self.is_excused = true;
+        self.acknowledged = self.under_way;
+        self.answer_all(effects);
+    }
+
+    fn answer_all(&mut self, effects: &mut Vec<Effect<A>>) {
+        let told = self
+            .told
+            .iter_mut()
+            .flat_map(|told| told.unanswered.drain(..));
+        let under_way = std::mem::take(&mut self.unanswered).into_values();
+        let dropped = told.chain(self.dropped.unanswered.drain(..));
+        let all = dropped.map(|(_, waiting)| waiting).chain(under_way);
+        effects.extend(all.map(|waiting| Effect::Answer(waiting, true)));
+    }
+
+    /// Returns whether the account is still needed. `version` is that of the next list of debts.
+    fn look(
+        &mut self,
+        node: NodeRef,
+        view: &View<'_>,
+        version: u64,
+        effects: &mut Vec<Effect<A>>,
+    ) -> bool {
+        let standing = (view.standing)(node);
+        let is_forgotten = standing == Standing::Gone
+            && self.under_way == 0
+            && self.dropped.missed.before().millis() + REMEMBERED_MS < view.now.millis();
+        if standing == Standing::Ended || is_forgotten {
+            self.answer_all(effects);
+            return false;
+        }
+        let was_away = std::mem::replace(&mut self.is_away, standing != Standing::Present);
+        if self.is_away && !was_away {
+            self.owed_since = None; // Announced anew, so that a witness confirms that it still hears this node.
+        }
+        self.is_excused &= self.is_away;
+        let has_dropped = !self.dropped.missed.is_empty() || self.told.is_some();
+        // A debt that is announced stays so until it is paid.
+        let is_owed = if self.is_away {
+            self.under_way > 0 || has_dropped || self.is_excused
+        } else {
+            self.owed_since.is_some() && (self.acknowledged > 0 || has_dropped)
+        };
+        self.owed_since = is_owed.then(|| self.owed_since.unwrap_or(version));
+        let waiting = &mut self.dropped.unanswered;
+        let overdue =
+            waiting.partition_point(|(at, _)| at.millis() + DOUBTED_MS < view.now.millis());
+        effects.extend(
+            waiting
+                .drain(..overdue)
+                .map(|(_, it)| Effect::Answer(it, false)),
+        );
+        if !self.is_away {
+            self.give_notice(node, effects);
+        } else if !is_owed {
+            self.answer_all(effects); // Only messages of QoS 0 are under way.
+        } else if !view.needs_witness || self.is_excused {
+            self.excuse(effects);
+        }
+        true
+    }
+
+    fn give_notice(&mut self, to: NodeRef, effects: &mut Vec<Effect<A>>) {
+        if self.told.is_none() && !self.dropped.missed.is_empty() {
+            let told = std::mem::take(&mut self.dropped);
+            let notice = Message::Notice(told.missed.clone()).encode();
+            effects.push(Effect::Tell(Telling { to, version: None }, notice));
+            self.told = Some(told);
+        }
+    }
+}
+
+impl<A> Default for Account<A> {
+    fn default() -> Self {
+        Self {
+            unanswered: BTreeMap::new(),
+            under_way: 0,
+            acknowledged: 0,
+            dropped: Dropped::default(),
+            told: None,
+            owed_since: None,
+            is_away: false,
+            is_excused: false,
+        }
+    }
+}
+
+impl<A> Default for Dropped<A> {
+    fn default() -> Self {
+        Self {
+            missed: Missed::default(),
+            unanswered: Vec::new(),
+        }
+    }
+}

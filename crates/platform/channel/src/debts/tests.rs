@@ -1,0 +1,220 @@
+use bifrust_model::{Incarnation, NodeId, TenantNumber};
+
+use super::*;
+
+const TENANT: u64 = 7;
+
+/// The publisher's node, the subscriber's, and a third one.
+const SENDER: usize = 0;
+const RECEIVER: usize = 1;
+const WITNESS: usize = 2;
+
+fn node(number: usize) -> NodeRef {
+    NodeRef {
+        id: NodeId(number as u128),
+        incarnation: Incarnation(1),
+    }
+}
+
+/// Three nodes that agree on each other's standing.
+struct Nodes {
+    debts: [Debts<u32>; 3],
+    standings: [Standing; 3],
+    /// A node whose control messages do not arrive, whatever its standing.
+    cut_off: Option<usize>,
+    now: Hlc,
+    answers: Vec<(u32, bool)>,
+    notices: Vec<Missed>,
+}
+
+impl Nodes {
+    fn new() -> Self {
+        Self {
+            debts: [0, 1, 2].map(|number| Debts::new(node(number))),
+            standings: [Standing::Present; 3],
+            cut_off: None,
+            now: Hlc::from_millis(1_000),
+            answers: Vec::new(),
+            notices: Vec::new(),
+        }
+    }
+
+    fn send(&mut self, number: u32) -> Ticket {
+        self.debts[SENDER].send(node(RECEIVER), Some(TENANT), number)
+    }
+
+    fn drop_parcel(&mut self, ticket: Ticket) {
+        self.debts[SENDER].handle_dropped(ticket, self.now);
+    }
+
+    /// Lets the present nodes act for a second. Returns the answers to publishers.
+    fn run(&mut self) -> Vec<(u32, bool)> {
+        let standings = self.standings;
+        let present = || (0..3).filter(|at| standings[*at] == Standing::Present);
+        for at in present().cycle().take(10) {
+            self.now = Hlc::from_millis(self.now.millis() + 100);
+            let witnesses: Vec<_> = present().filter(|other| *other != at).map(node).collect();
+            self.debts[at].look(&View {
+                now: self.now,
+                standing: &|node| standings[node.id.0 as usize],
+                witnesses: &witnesses,
+                needs_witness: true,
+            });
+            self.perform(at);
+        }
+        std::mem::take(&mut self.answers)
+    }
+
+    fn perform(&mut self, at: usize) {
+        for effect in self.debts[at].take_effects() {
+            match effect {
+                Effect::Answer(number, is_acknowledged) => {
+                    self.answers.push((number, is_acknowledged))
+                }
+                Effect::EndSessions(missed) => {
+                    assert_eq!(at, RECEIVER);
+                    self.notices.push(missed);
+                }
+                Effect::Tell(telling, message) => {
+                    let to = telling.to.id.0 as usize;
+                    let arrives = self.cut_off.is_none_or(|it| it != at && it != to);
+                    if arrives {
+                        self.debts[to]
+                            .handle_message(node(at), &message, self.now)
+                            .unwrap();
+                    }
+                    self.debts[at].handle_told(telling, arrives);
+                }
+            }
+        }
+    }
+
+    fn is_noticed(&self, tenant: u64, began: Hlc) -> bool {
+        (self.notices.iter()).any(|missed| missed.concerns(TenantNumber(tenant), began))
+    }
+}
+
+#[test]
+fn publishers_wait_for_a_node_that_is_present() {
+    let mut nodes = Nodes::new();
+    let ticket = nodes.send(1);
+    assert_eq!(nodes.run(), []);
+    nodes.debts[SENDER].handle_arrived(ticket);
+    assert_eq!(nodes.run(), [(1, true)]);
+    assert_eq!(nodes.notices, []);
+}
+
+#[test]
+fn a_dropped_message_is_acknowledged_once_its_node_has_a_notice_for_the_tenant() {
+    let mut nodes = Nodes::new();
+    let ticket = nodes.send(1);
+    nodes.drop_parcel(ticket);
+    assert_eq!(nodes.run(), [(1, true)]);
+    assert!(nodes.is_noticed(TENANT, Hlc(1)));
+    assert!(!nodes.is_noticed(TENANT + 1, Hlc(1)), "another tenant");
+    assert!(!nodes.is_noticed(TENANT, nodes.now), "a later session");
+}
+
+#[test]
+fn a_dropped_message_of_qos_0_needs_no_notice() {
+    let mut nodes = Nodes::new();
+    let ticket = nodes.debts[SENDER].send(node(RECEIVER), None, 1);
+    nodes.drop_parcel(ticket);
+    assert_eq!(nodes.run(), [(1, true)]);
+    assert_eq!(nodes.notices, []);
+}
+
+#[test]
+fn a_node_that_is_cut_off_acknowledges_nothing_and_gives_notice_when_it_is_back() {
+    let mut nodes = Nodes::new();
+    nodes.cut_off = Some(SENDER);
+    let ticket = nodes.send(1);
+    nodes.drop_parcel(ticket);
+    let answers: Vec<_> = (0..5).flat_map(|_| nodes.run()).collect();
+    assert_eq!(answers, [(1, false)]);
+    nodes.standings[RECEIVER] = Standing::Away;
+    nodes.send(2);
+    assert_eq!(nodes.run(), []);
+    (nodes.cut_off, nodes.standings[RECEIVER]) = (None, Standing::Present);
+    nodes.run();
+    assert!(nodes.is_noticed(TENANT, Hlc(1)));
+}
+
+#[test]
+fn a_node_that_returns_and_gets_its_messages_keeps_its_sessions_also_when_the_sender_ends() {
+    let mut nodes = Nodes::new();
+    nodes.standings[RECEIVER] = Standing::Away;
+    let first = nodes.send(1);
+    assert_eq!(nodes.run(), [(1, true)]);
+    let second = nodes.send(2);
+    assert_eq!(
+        nodes.debts[SENDER].take_effects(),
+        [Effect::Answer(2, true)]
+    );
+    nodes.standings[RECEIVER] = Standing::Present;
+    nodes.run();
+    for ticket in [first, second] {
+        nodes.debts[SENDER].handle_arrived(ticket);
+    }
+    assert_eq!(nodes.run(), []);
+    nodes.standings[SENDER] = Standing::Gone;
+    nodes.run();
+    assert_eq!(nodes.notices, []);
+}
+
+#[test]
+fn a_message_for_a_member_on_a_killed_node_moves_on_when_that_node_is_away() {
+    let mut nodes = Nodes::new();
+    nodes.cut_off = Some(RECEIVER);
+    nodes.debts[SENDER].handle_returned(node(RECEIVER), 1, nodes.now);
+    assert_eq!(nodes.run(), []);
+    nodes.standings[RECEIVER] = Standing::Away;
+    assert_eq!(nodes.run(), [(1, true)]);
+    (nodes.cut_off, nodes.standings[RECEIVER]) = (None, Standing::Present);
+    nodes.run();
+    assert!(!nodes.is_noticed(TENANT, Hlc(1)));
+}
+
+#[test]
+fn a_node_that_returns_too_late_gets_a_notice() {
+    let mut nodes = Nodes::new();
+    nodes.standings[RECEIVER] = Standing::Away;
+    let ticket = nodes.send(1);
+    assert_eq!(nodes.run(), [(1, true)]);
+    nodes.drop_parcel(ticket);
+    nodes.standings[RECEIVER] = Standing::Gone;
+    assert_eq!((nodes.run(), nodes.notices.len()), (vec![], 0));
+    nodes.standings[RECEIVER] = Standing::Present;
+    nodes.run();
+    assert!(nodes.is_noticed(TENANT, Hlc(1)));
+}
+
+#[test]
+fn the_witness_gives_notice_if_the_sender_ends_with_acknowledged_messages() {
+    let mut nodes = Nodes::new();
+    nodes.standings[RECEIVER] = Standing::Away;
+    nodes.send(1);
+    assert_eq!(nodes.run(), [(1, true)]);
+    (nodes.standings[SENDER], nodes.standings[RECEIVER]) = (Standing::Away, Standing::Present);
+    let ended = nodes.now;
+    nodes.run();
+    assert_eq!(nodes.notices, [], "the sender may still deliver them");
+    nodes.standings[SENDER] = Standing::Gone;
+    nodes.run();
+    assert!(nodes.is_noticed(TENANT, Hlc(1)) && !nodes.is_noticed(TENANT, ended));
+    assert!(nodes.debts[WITNESS].debtors.is_empty());
+}
+
+#[test]
+fn nothing_is_kept_of_a_node_that_was_started_again_or_is_gone_for_long() {
+    for standing in [Standing::Ended, Standing::Gone] {
+        let mut nodes = Nodes::new();
+        nodes.standings[RECEIVER] = standing;
+        let ticket = nodes.send(1);
+        nodes.drop_parcel(ticket);
+        assert_eq!(nodes.run(), [(1, true)]);
+        nodes.now = Hlc::from_millis(nodes.now.millis() + REMEMBERED_MS);
+        nodes.run();
+        assert!(nodes.debts[SENDER].accounts.is_empty());
+    }
+}

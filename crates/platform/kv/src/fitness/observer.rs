@@ -1,0 +1,379 @@
+//! Turns samples of a node and the answers to its probes into its fitness, its view of the others, and its time.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bifrust_model::{NodeId, NodeRef};
+use bifrust_rpc::Segments;
+
+use super::judge::{self, Finding, Judge, SAMPLES_PER_SECOND};
+use super::links::{Link, Score, outsiders};
+use super::report::{Report, TimeSource};
+use super::time::{self, Correction, Reading};
+use super::{Fitness, Symptom};
+use crate::Clock;
+use crate::fault::{Fault, planted};
+
+/// Samples for which a fault of links or time has to outweigh before it counts.
+const STEADY: u32 = 2 * SAMPLES_PER_SECOND;
+
+/// Samples for which a suspect keeps its clients. The others count them as lost 15 s after they have excluded it.
+const SERVES_FOR: u32 = 4 * SAMPLES_PER_SECOND;
+
+/// Samples for which a node that starts waits for the times of all others, and for the one with the lowest id to decide.
+const DECIDES_AFTER: u32 = 2 * SAMPLES_PER_SECOND;
+
+/// Another node that shares its data and is not down.
+#[derive(Clone, Copy, Debug)]
+pub struct Peer {
+    /// The node.
+    pub node: NodeRef,
+    /// False if the membership suspects it.
+    pub is_alive: bool,
+    /// Whether it may store ranges.
+    pub has_store: bool,
+    /// What it has published.
+    pub fitness: Option<Fitness>,
+}
+
+/// What a node observes of itself and the membership, every [`SAMPLE_EVERY`](super::SAMPLE_EVERY).
+#[derive(Clone, Copy)]
+pub struct Sample<'a> {
+    /// For how long the present sync has run.
+    pub busy_for: Duration,
+    /// Whether the free disk space is below its limit.
+    pub is_full: bool,
+    /// The other nodes.
+    pub peers: &'a [Peer],
+    /// Whether one of them runs release a8edb4e. That knows neither fitness nor the cluster's time.
+    pub is_upgrading: bool,
+    /// Whether the ranges have leaders, so that a majority of the nodes with data is among the peers.
+    pub has_majority: bool,
+}
+
+/// What has become of a probe.
+#[derive(Clone, Debug)]
+pub enum Answer {
+    /// The node has answered; without a report while it starts, and from release a8edb4e.
+    Given(Option<Report>, Option<Segments>),
+    /// Its system has refused the connection.
+    PortClosed,
+    /// There was no answer.
+    Missing,
+}
+
+/// What a node concludes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Observed {
+    /// Its fitness.
+    pub fitness: Fitness,
+    /// Whether it has to close its clients and refuse new ones, because others may count them as lost.
+    pub closes_clients: bool,
+    /// Whether it has to start again to get the cluster's time.
+    pub must_restart: bool,
+    /// The nodes that are at this moment outside a majority whose links work, if this one is inside.
+    pub outsiders: BTreeSet<NodeId>,
+    /// The nodes that most nodes have found so for seconds. They close their clients, and count as down for these.
+    pub excluded: BTreeSet<NodeId>,
+}
+
+/// The deterministic core of fitness.
+pub struct Observer {
+    own: NodeId,
+    clock: Clock,
+    source: TimeSource,
+    peers: BTreeMap<NodeRef, Watched>,
+    judge: Judge,
+    /// For each node including this one, whether it is outside the majority whose links work.
+    suspicions: BTreeMap<NodeId, Score>,
+    /// Whether links are broken, and no such majority is left.
+    impairment: Score,
+    wrong_time: Score,
+    /// Samples for which this node has been a suspect, minus others.
+    suspected_for: u32,
+    /// Samples for which this node could have decided about the time.
+    undecided_for: u32,
+    observed: Observed,
+}
+
+#[derive(Default)]
+struct Watched {
+    link: Link,
+    /// The last report, with the times since boot at which it was asked for and came.
+    report: Option<(Report, u64, u64)>,
+    is_being_asked: bool,
+}
+
+impl Watched {
+    fn report(&self) -> Option<&Report> {
+        let (report, ..) = self.report.as_ref().filter(|_| self.link.is_fresh())?;
+        Some(report)
+    }
+
+    fn reading(&self, shown_ms: fn(&Report) -> u64) -> Option<Reading> {
+        let (_, asked_ms, answered_ms) = *self.report.as_ref()?;
+        Some(Reading {
+            shown_ms: shown_ms(self.report()?),
+            asked_ms,
+            answered_ms,
+        })
+    }
+}
+
+impl Observer {
+    /// The observer of a node that has just started. Its clock is not settled until it has the cluster's time. `has_data`
+    /// if that clock continues the time of stored data.
+    pub fn new(own: NodeId, clock: Clock, has_data: bool) -> Self {
+        clock.unsettle();
+        Self {
+            own,
+            clock,
+            source: if has_data {
+                TimeSource::Stored
+            } else {
+                TimeSource::WallClock
+            },
+            peers: BTreeMap::new(),
+            judge: Judge::default(),
+            suspicions: BTreeMap::new(),
+            impairment: Score::default(),
+            wrong_time: Score::default(),
+            suspected_for: 0,
+            undecided_for: 0,
+            observed: Observed::default(),
+        }
+    }
+
+    /// The answer to a probe of another node.
+    pub fn report(&self) -> Report {
+        Report {
+            node_ms: self.clock.now_ms(),
+            wall_ms: self.clock.wall_ms(),
+            source: self.source,
+            unlinked: self.unlinked(),
+            suspects: self.suspects().collect(),
+            mark: 0,
+        }
+    }
+
+    /// The nodes to probe after a sample. Each needs a call of [`Self::handle_answer`].
+    pub fn take_probes(&mut self) -> Vec<NodeRef> {
+        let peers = self.peers.iter_mut();
+        let idle = peers.filter_map(|(node, peer)| {
+            (!std::mem::replace(&mut peer.is_being_asked, true)).then_some(*node)
+        });
+        idle.collect()
+    }
+
+    /// Handles the result of a probe that was sent at `asked_ms` of [`Clock::boot_ms`].
+    pub fn handle_answer(&mut self, node: NodeRef, asked_ms: u64, answer: Answer) {
+        let Some(peer) = self.peers.get_mut(&node) else {
+            return;
+        };
+        peer.is_being_asked = false;
+        match answer {
+            Answer::Given(report, segments) => {
+                peer.link.handle_answer(segments);
+                peer.report = report.map(|report| (report, asked_ms, self.clock.boot_ms()));
+            }
+            Answer::PortClosed => peer.link.handle_port_closed(),
+            Answer::Missing => {}
+        }
+    }
+
+    /// Whether this incarnation of a node has answered a moment ago.
+    pub(super) fn is_answering(&self, node: NodeRef) -> bool {
+        (self.peers.get(&node)).is_some_and(|peer| peer.link.is_answering())
+    }
+
+    /// Handles a sample, and corrects the clock.
+    pub fn handle_sample(&mut self, sample: &Sample<'_>) -> &Observed {
+        let listed: BTreeSet<_> = sample.peers.iter().map(|peer| peer.node).collect();
+        let ended = self.peers.extract_if(.., |node, _| !listed.contains(node));
+        for (node, _) in ended {
+            self.suspicions.remove(&node.id);
+        }
+        for node in listed {
+            self.peers.entry(node).or_default().link.handle_sample();
+        }
+        let of_links = self.judge_links(sample);
+        let of_time = self.keep_time(sample);
+        // A leader that knows no fitness would hand its ranges back.
+        let stores = (sample.peers.iter()).filter(|peer| peer.has_store && !sample.is_upgrading);
+        let stores: Vec<_> = stores
+            .map(|peer| peer.fitness.filter(|_| peer.is_alive))
+            .collect();
+        let fitness = self.judge.handle(judge::Sample {
+            busy_for: sample.busy_for,
+            is_full: sample.is_full,
+            finding: of_links.or(of_time),
+            peers: &stores,
+        });
+        let wall_ahead_ms = self.wall_ahead_ms();
+        self.clock
+            .set_wall_ahead(wall_ahead_ms.max(0).unsigned_abs());
+        let observed = &mut self.observed;
+        // The errors of measurement must not publish a new row with each sample.
+        let before = observed.fitness.clock_ahead_seconds;
+        let is_same =
+            wall_ahead_ms != 0 && before != 0 && wall_ahead_ms.abs_diff(before * 1_000) < 1_000;
+        observed.fitness = Fitness {
+            clock_ahead_seconds: if is_same {
+                before
+            } else {
+                wall_ahead_ms.saturating_add(500).div_euclid(1_000)
+            },
+            ..fitness
+        };
+        observed.closes_clients = (self.suspected_for == SERVES_FOR
+            || (observed.closes_clients && fitness.symptom == Some(Symptom::BrokenLinks)))
+            && !planted(Fault::ExcludedNodesServe);
+        observed.must_restart |= of_time.is_some_and(|finding| finding.is_outvoted);
+        observed
+    }
+
+    fn unlinked(&self) -> BTreeSet<NodeId> {
+        let broken = self.peers.iter().filter(|(_, peer)| !peer.link.works());
+        broken.map(|(node, _)| node.id).collect()
+    }
+
+    fn suspects(&self) -> impl Iterator<Item = NodeId> {
+        let raised = self
+            .suspicions
+            .iter()
+            .filter(|(_, score)| score.is_raised());
+        raised.map(|(node, _)| *node)
+    }
+
+    fn reports(&self) -> impl Iterator<Item = (NodeId, &Report)> {
+        (self.peers.iter()).filter_map(|(node, peer)| Some((node.id, peer.report()?)))
+    }
+
+    fn judge_links(&mut self, sample: &Sample<'_>) -> Option<Finding> {
+        let peers = || sample.peers.iter();
+        let nodes: BTreeSet<_> = peers().map(|peer| peer.node.id).chain([self.own]).collect();
+        let own = if sample.is_upgrading {
+            BTreeSet::new()
+        } else {
+            self.unlinked()
+        };
+        let reports = self.reports().filter(|_| !sample.is_upgrading);
+        let unlinked = reports.map(|(node, report)| (node, &report.unlinked));
+        let mut outside = outsiders(&nodes, &unlinked.chain([(self.own, &own)]).collect());
+        // A node that is cut off altogether suspects all others, and so knows of no fitter majority.
+        let alive = || {
+            peers()
+                .filter(|peer| peer.is_alive)
+                .map(|peer| peer.node.id)
+        };
+        let inside = alive()
+            .chain([self.own])
+            .filter(|node| !outside.contains(node));
+        let has_majority = 2 * inside.count() > nodes.len();
+        if !has_majority {
+            outside.clear();
+        }
+        for node in &nodes {
+            self.suspicions
+                .entry(*node)
+                .or_default()
+                .add(outside.contains(node), STEADY);
+        }
+        let is_impaired = !has_majority && alive().any(|node| own.contains(&node));
+        let is_impaired = self.impairment.add(is_impaired, STEADY);
+
+        let suspects: BTreeSet<_> = self.suspects().collect();
+        let others_suspecting = |node| {
+            self.reports()
+                .filter(|(_, it)| it.suspects.contains(&node))
+                .count()
+        };
+        let is_excluded =
+            |node: &NodeId| *node != self.own && 2 * (1 + others_suspecting(*node)) > nodes.len();
+        let excluded = suspects.iter().copied().filter(is_excluded).collect();
+        // One node suffices: it may belong to a majority whose other members this one does not hear.
+        let is_suspect = suspects.contains(&self.own) || others_suspecting(self.own) > 0;
+        let has_lost_touch =
+            self.suspected_for > 0 && !sample.peers.is_empty() && self.reports().next().is_none();
+        self.suspected_for = match is_suspect || has_lost_touch {
+            true => (self.suspected_for + 1).min(SERVES_FOR),
+            false => self.suspected_for.saturating_sub(SAMPLES_PER_SECOND),
+        };
+        if outside.contains(&self.own) {
+            outside.clear();
+        }
+        (self.observed.outsiders, self.observed.excluded) = (outside, excluded);
+        (is_suspect || is_impaired).then_some(Finding {
+            symptom: Symptom::BrokenLinks,
+            is_outvoted: is_suspect,
+        })
+    }
+
+    /// Where the times of the peers come from, and what they are ahead of this node's.
+    fn times(&self) -> Vec<(TimeSource, i64)> {
+        let (now_ms, boot_ms) = (self.clock.now_ms(), self.clock.boot_ms());
+        let time = |peer: &Watched| {
+            let ahead_ms = peer
+                .reading(|report| report.node_ms)?
+                .ahead_of(now_ms, boot_ms);
+            Some((peer.report()?.source, ahead_ms))
+        };
+        self.peers.values().filter_map(time).collect()
+    }
+
+    fn wall_ahead_ms(&self) -> i64 {
+        let (wall_ms, boot_ms) = (self.clock.wall_ms(), self.clock.boot_ms());
+        let readings = self
+            .peers
+            .values()
+            .filter_map(|peer| peer.reading(|report| report.wall_ms));
+        time::wall_ahead_ms(readings.map(|it| it.ahead_of(wall_ms, boot_ms)).collect())
+    }
+
+    fn keep_time(&mut self, sample: &Sample<'_>) -> Option<Finding> {
+        if self.source != TimeSource::Cluster {
+            self.settle(sample);
+            return None;
+        }
+        let running = self
+            .times()
+            .into_iter()
+            .filter(|time| time.0 == TimeSource::Cluster);
+        let running: Vec<_> = running
+            .map(|time| time.1)
+            .filter(|_| !sample.is_upgrading)
+            .collect();
+        let correction = time::correction(&running, 1 + sample.peers.len());
+        if let Correction::Add(ms) = correction {
+            self.clock.adjust(ms);
+        }
+        let is_wrong = !matches!(correction, Correction::Add(_));
+        (self.wrong_time.add(is_wrong, STEADY) && is_wrong).then_some(Finding {
+            symptom: Symptom::WrongTime,
+            is_outvoted: correction == Correction::Restart,
+        })
+    }
+
+    fn settle(&mut self, sample: &Sample<'_>) {
+        self.undecided_for += u32::from(sample.has_majority);
+        let times = self.times();
+        // One node decides, so that different views of who is there give no different times.
+        let is_first =
+            times.len() == self.peers.len() && self.peers.keys().all(|node| self.own < node.id);
+        let has_most = 2 * (1 + times.len()) > 1 + self.peers.len();
+        let may_decide =
+            sample.has_majority && has_most && (is_first || self.undecided_for > DECIDES_AFTER);
+        let step = if sample.is_upgrading || planted(Fault::OwnTimeKept) {
+            Some(0)
+        } else {
+            time::first_step(self.source, &times, may_decide)
+        };
+        if let Some(ms) = step {
+            self.clock.settle(ms);
+            self.source = TimeSource::Cluster;
+        }
+    }
+}

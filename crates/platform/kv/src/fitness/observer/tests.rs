@@ -1,0 +1,223 @@
+use bifrust_model::Incarnation;
+
+use super::*;
+use crate::testing::SetClocks;
+
+const HOUR_MS: u64 = 3_600_000;
+const BEGIN_MS: u64 = 500_000 * HOUR_MS;
+
+fn node(number: usize) -> NodeRef {
+    NodeRef {
+        id: NodeId(number as u128),
+        incarnation: Incarnation(1),
+    }
+}
+
+struct Nodes {
+    observers: Vec<Observer>,
+    clocks: Vec<SetClocks>,
+    /// Probes from the first node to the second get no answer.
+    broken: Vec<(usize, usize)>,
+    /// A node that has failed or stands still, and that the membership does not list as down yet.
+    suspect: Option<usize>,
+    is_upgrading: bool,
+}
+
+impl Nodes {
+    fn start(wall_ms: &[u64]) -> Self {
+        let clocks: Vec<_> = wall_ms.iter().map(|ms| SetClocks::at(*ms)).collect();
+        let start = |at: usize| Observer::new(node(at).id, Clock::over(clocks[at].clone()), true);
+        Self {
+            observers: (0..clocks.len()).map(start).collect(),
+            clocks,
+            broken: Vec::new(),
+            suspect: None,
+            is_upgrading: false,
+        }
+    }
+
+    fn running(count: usize) -> Self {
+        let mut nodes = Self::start(&vec![BEGIN_MS; count]);
+        nodes.run(2);
+        nodes
+    }
+
+    fn run(&mut self, seconds: u32) {
+        let count = self.observers.len();
+        for _ in 0..seconds * SAMPLES_PER_SECOND {
+            self.clocks.iter().for_each(|clocks| clocks.pass(250));
+            (0..count).for_each(|at| self.sample(at));
+        }
+    }
+
+    fn sample(&mut self, at: usize) {
+        if self.suspect == Some(at) {
+            return;
+        }
+        let others = (0..self.observers.len()).filter(|other| *other != at);
+        let peers = others.map(|other| Peer {
+            node: node(other),
+            is_alive: self.suspect != Some(other),
+            has_store: true,
+            fitness: Some(self.observers[other].observed.fitness),
+        });
+        let peers: Vec<_> = peers.collect();
+        self.observers[at].handle_sample(&Sample {
+            busy_for: Duration::ZERO,
+            is_full: false,
+            peers: &peers,
+            is_upgrading: self.is_upgrading,
+            has_majority: true,
+        });
+        for peer in self.observers[at].take_probes() {
+            let to = peer.id.0 as usize;
+            let answer = match self.broken.contains(&(at, to)) || self.suspect == Some(to) {
+                true => Answer::Missing,
+                false => Answer::Given(Some(self.observers[to].report()), None),
+            };
+            let asked_ms = self.observers[at].clock.boot_ms();
+            self.observers[at].handle_answer(peer, asked_ms, answer);
+        }
+    }
+
+    /// The numbers of the nodes that have concluded this.
+    fn that(&self, is_so: impl Fn(&Observed) -> bool) -> Vec<usize> {
+        (0..self.observers.len())
+            .filter(|at| is_so(&self.observers[*at].observed))
+            .collect()
+    }
+
+    fn unfit(&self) -> Vec<usize> {
+        self.that(|it| it.fitness.symptom.is_some())
+    }
+
+    /// The greatest difference of their times, in milliseconds.
+    fn spread_ms(&self) -> u64 {
+        let times = || {
+            self.observers
+                .iter()
+                .map(|observer| observer.clock.now_ms())
+        };
+        times().max().unwrap() - times().min().unwrap()
+    }
+}
+
+#[test]
+fn one_node_gives_way_closes_its_clients_and_returns_whichever_of_its_links_are_broken() {
+    let all = vec![(0, 1), (1, 0), (2, 1), (1, 2)];
+    for broken in [
+        all,
+        vec![(0, 1), (2, 1)],
+        vec![(0, 1), (1, 0)],
+        vec![(0, 1)],
+        vec![(1, 0)],
+    ] {
+        let mut nodes = Nodes::running(3);
+        nodes.broken = broken;
+        nodes.run(4);
+        assert_eq!(nodes.that(|it| it.fitness.gives_way), [1]);
+        assert_eq!(nodes.that(|it| it.excluded == [NodeId(1)].into()), [0, 2]);
+        assert_eq!(nodes.that(|it| it.closes_clients), [0; 0]);
+        nodes.run(4);
+        assert_eq!(nodes.that(|it| it.closes_clients), [1]);
+        assert_eq!(nodes.unfit(), [1]);
+        nodes.broken.clear();
+        nodes.run(4);
+        assert_eq!(nodes.that(|it| !it.excluded.is_empty()), [0; 0]);
+        assert_eq!(nodes.that(|it| it.closes_clients), [1]);
+        nodes.run(10);
+        assert_eq!(nodes.that(|it| *it != Observed::default()), [0; 0]);
+    }
+}
+
+#[test]
+fn links_that_are_broken_for_a_few_seconds_close_no_client() {
+    let mut nodes = Nodes::running(3);
+    nodes.broken = vec![(0, 1), (1, 0)];
+    nodes.run(4);
+    nodes.broken.clear();
+    for _ in 0..20 {
+        nodes.run(1);
+        assert_eq!(nodes.that(|it| it.closes_clients), [0; 0]);
+    }
+}
+
+#[test]
+fn a_dead_node_makes_no_survivor_unfit() {
+    for (count, dead) in [(2, 0), (3, 0), (3, 2), (5, 1)] {
+        let mut nodes = Nodes::running(count);
+        nodes.suspect = Some(dead);
+        nodes.run(20);
+        assert_eq!(nodes.unfit(), [0; 0]);
+    }
+}
+
+#[test]
+fn no_node_gives_way_if_no_majority_with_working_links_would_be_left() {
+    let mut nodes = Nodes::running(3);
+    nodes.broken = vec![(0, 1), (1, 2), (2, 0)];
+    // Each still hears one other node, which knows of the third link.
+    nodes.run(20);
+    assert_eq!(
+        nodes.that(|it| it.fitness.gives_way || it.closes_clients),
+        [0; 0]
+    );
+    assert_eq!(nodes.unfit(), [0, 1, 2]);
+}
+
+#[test]
+fn nothing_changes_while_a_node_runs_an_older_program() {
+    let mut nodes = Nodes::start(&[BEGIN_MS, BEGIN_MS, BEGIN_MS + HOUR_MS]);
+    (nodes.is_upgrading, nodes.broken) = (true, vec![(0, 1)]);
+    nodes.run(20);
+    assert_eq!((nodes.unfit(), nodes.spread_ms()), (vec![], HOUR_MS));
+    assert!(
+        nodes
+            .observers
+            .iter()
+            .all(|observer| observer.clock.is_settled())
+    );
+
+    (nodes.is_upgrading, nodes.broken) = (false, Vec::new());
+    nodes.run(3);
+    assert_eq!(nodes.that(|it| it.must_restart), [2]);
+}
+
+#[test]
+fn a_wrong_wall_clock_is_reported_and_changes_no_time() {
+    for wrong in 0..3 {
+        for (wall_ms, seconds) in [(BEGIN_MS + 3 * HOUR_MS, 10_800), (BEGIN_MS - 5_000, -5)] {
+            let mut walls = [BEGIN_MS; 3];
+            walls[wrong] = wall_ms;
+            let mut nodes = Nodes::start(&walls);
+            nodes.run(2);
+            assert_eq!(nodes.spread_ms(), 0);
+            assert_eq!(nodes.observers[wrong].clock.now_ms(), BEGIN_MS + 2_000);
+            assert_eq!(
+                nodes.that(|it| it.fitness.clock_ahead_seconds != 0),
+                [wrong]
+            );
+            assert_eq!(
+                nodes.observers[wrong].observed.fitness.clock_ahead_seconds,
+                seconds
+            );
+            assert_eq!(nodes.unfit(), [0; 0]);
+        }
+    }
+}
+
+#[test]
+fn a_node_whose_time_drifts_or_stood_still_catches_up() {
+    let mut nodes = Nodes::running(3);
+    for _ in 0..100 {
+        nodes.clocks[0].pass(10);
+        nodes.run(1);
+    }
+    assert!(nodes.spread_ms() <= 40, "{}", nodes.spread_ms());
+    nodes.clocks[..2]
+        .iter()
+        .for_each(|clocks| clocks.pass(HOUR_MS));
+    nodes.run(2);
+    assert!(nodes.spread_ms() <= 40, "{}", nodes.spread_ms());
+    assert_eq!(nodes.that(|it| it.must_restart), [0; 0]);
+}
