@@ -291,6 +291,12 @@ impl Broker {
         self.addresses.expect("the broker has started")
     }
 
+    /// One of its nodes. The first one is the broker itself, so some of its methods concern all nodes.
+    pub fn node(&self, node: usize) -> &Self {
+        node.checked_sub(1)
+            .map_or(self, |other| &self.others[other])
+    }
+
     pub(crate) fn others(&self) -> &[Self] {
         &self.others
     }
@@ -303,11 +309,6 @@ impl Broker {
     /// Address of the HTTP port of one of its nodes.
     pub fn api_of(&self, node: usize) -> SocketAddr {
         self.node(node).api()
-    }
-
-    fn node(&self, node: usize) -> &Self {
-        let other = node.checked_sub(1);
-        other.map_or(self, |other| &self.others[other])
     }
 
     /// The nodes that run, in turn, so that each connection of a test is on another one.

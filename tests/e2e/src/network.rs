@@ -120,6 +120,28 @@ impl Network {
         self.filter(&cut(from, to)).expect("the rule is taken");
     }
 
+    /// Drops all TCP packets between a host and some others. UDP still passes.
+    pub fn block_tcp(&self, host: usize, others: &[usize]) {
+        self.drop_between(host, others, "ether type ip ip protocol tcp");
+    }
+
+    /// Drops this percentage of all packets between a host and some others.
+    pub fn lose_between(&self, host: usize, others: &[usize], percent: u32) {
+        self.drop_between(
+            host,
+            others,
+            &format!("ether type ip numgen random mod 100 < {percent}"),
+        );
+    }
+
+    fn drop_between(&self, host: usize, others: &[usize], packets: &str) {
+        let rules = pairs(&[&[host], others]).into_iter();
+        let rules: String = rules
+            .map(|(from, to)| format!("{packets} {}", cut(from, to)))
+            .collect();
+        self.filter(&rules).expect("the rules are taken");
+    }
+
     /// Replaces the packet filter's rules.
     fn filter(&self, rules: &str) -> Result<(), String> {
         let text = format!(

@@ -129,10 +129,7 @@ impl Broker {
 
     /// Stops one of its nodes with SIGSTOP while `meanwhile` runs.
     pub fn pause(&self, node: usize, meanwhile: impl FnOnce(&Self)) {
-        let process = match node.checked_sub(1) {
-            Some(other) => &self.others[other],
-            None => self,
-        };
+        let process = self.node(node);
         process.signal_one(Signal::STOP);
         meanwhile(self);
         process.signal_one(Signal::CONT);

@@ -3,9 +3,10 @@
 
 mod roaming;
 mod roles;
+mod transient;
 
 use std::fmt;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,7 @@ use crate::wire::Version;
 pub use roaming::Nodes;
 use roaming::{Seen, roam};
 use roles::{Changer, Role};
+use transient::{Transient, count_group};
 
 /// Time from one fault to the next, unless the nodes need longer to have three copies again.
 const FAULT_EVERY: Duration = Duration::from_secs(15);
@@ -63,6 +65,12 @@ pub struct Report {
     pub redirected: u64,
     /// MQTT 5 connections that it ended otherwise.
     pub closed: u64,
+    /// The node of each transient session that ended, and when.
+    pub ended_sessions: Vec<(usize, Instant)>,
+    /// Messages that no member of a group with transient members has got. Those on a node that fails are lost with it.
+    pub group_lost: usize,
+    /// QoS 2 messages that two of its members have got, because a node did not confirm them.
+    pub group_doubled: usize,
     /// Broken guarantees.
     pub violations: Vec<String>,
 }
@@ -79,6 +87,12 @@ impl Report {
             self.subscribes,
             self.deliveries
         );
+        println!(
+            "  {} transient sessions ended; their group lost {} messages, and got {} twice",
+            self.ended_sessions.len(),
+            self.group_lost,
+            self.group_doubled
+        );
         assert_eq!(self.violations[..self.violations.len().min(20)], [""; 0]);
         assert!(self.acknowledged > 0);
     }
@@ -87,12 +101,15 @@ impl Report {
 /// Runs a plan. Nodes that are drained have their turns in order, and their replicas are compared at the end; otherwise
 /// chance decides.
 pub fn run(plan: &Plan) -> Report {
+    run_with(plan, |broker, nodes| fail(plan, broker, nodes))
+}
+
+/// The same with other faults than those of the plan.
+pub fn run_with(plan: &Plan, faults: impl FnOnce(&mut Broker, &Nodes) + Send) -> Report {
     let home = TempDir::with_prefix("bifrust-chaos-").expect("a folder");
     let mut broker = plan.builder(home.path()).start();
     wait_for_voters(&broker);
-    let mut report = under_traffic(&mut broker, plan.seed, |broker, nodes| {
-        fail(plan, broker, nodes)
-    });
+    let mut report = under_traffic(&mut broker, plan.seed, faults);
     if plan.loss == Loss::Drained {
         let checked = check_replicas(&broker);
         println!("{}", checked.stdout.trim_end());
@@ -124,9 +141,16 @@ pub fn under_traffic(
 
     let nodes = Nodes::new(count);
     nodes.serve(broker);
+    let [mut transients, mut members] = [false, true].map(|is_member| {
+        Vec::from_iter((0..count).map(|node| Transient::start(&nodes, node, is_member)))
+    });
+    let is_published = AtomicBool::new(false);
     let mut report = Report::default();
     let mut seeds = Rng::with_seed(seed);
     [report.publishes, report.subscribes, report.deliveries, _] = thread::scope(|scope| {
+        for transient in transients.iter_mut().chain(&mut members) {
+            scope.spawn(|| transient.listen(&nodes, &is_published));
+        }
         let clients = [
             spawn(scope, &nodes, &mut publishers, &mut seeds),
             spawn(scope, &nodes, &mut changers, &mut seeds),
@@ -135,9 +159,12 @@ pub fn under_traffic(
         ];
         let faults = scope.spawn(|| faults(broker, &nodes)).join();
         nodes.is_over.store(true, Ordering::Relaxed);
+        let clients =
+            clients.map(|clients| Vec::from_iter(clients.into_iter().map(|one| one.join())));
+        is_published.store(true, Ordering::Relaxed);
         faults.expect("all nodes come back");
         clients.map(|clients| {
-            let seen = clients.into_iter().map(|one| one.join().expect("a client"));
+            let seen = clients.into_iter().map(|one| one.expect("a client"));
             let waits = seen.flat_map(|seen| {
                 report.redirected += seen.redirected;
                 report.closed += seen.closed;
@@ -157,6 +184,15 @@ pub fn under_traffic(
         report.violations.extend(subscriber.violations);
     }
     report.violations.extend(group.finish(broker, &expected));
+    for transient in transients {
+        (report.ended_sessions).extend(transient.ends.iter().map(|at| (transient.node, *at)));
+        // Release a8edb4e does not recognise repeated messages.
+        let may_double = std::env::var_os("BIFRUST_FIRST_BIN").is_some();
+        report
+            .violations
+            .extend(transient.check(&expected, may_double));
+    }
+    (report.group_lost, report.group_doubled) = count_group(members, &expected);
     report
 }
 

@@ -15,7 +15,7 @@ use crate::client::{Client, Received};
 use crate::wire::{self, Ack, AckKind, Connect, Packet, Publish, Version};
 
 /// Maximum number of messages in flight.
-const WINDOW: usize = 20;
+pub(super) const WINDOW: usize = 20;
 
 /// The messages of one publisher that subscribers must have received since the last check.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,20 +14,20 @@ use bifrust_e2e::{Broker, Client, Connect, Version};
 use bifrust_fault::{Condition, SickDisk};
 use serde_json::Value;
 
-fn fault_lasts() -> Option<Duration> {
+pub(crate) fn fault_lasts() -> Option<Duration> {
     let seconds = std::env::var("BIFRUST_SICK_SECONDS").ok()?;
     Some(Duration::from_secs(seconds.parse().expect("a number")))
 }
 
-fn limit(seconds: u64) -> Duration {
+pub(crate) fn limit(seconds: u64) -> Duration {
     fault_lasts().map_or(START_WITHIN, |_| Duration::from_secs(seconds))
 }
 
-fn nodes(seen: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn nodes(seen: &Value) -> impl Iterator<Item = &Value> {
     seen["nodes"].as_array().expect("a list").iter()
 }
 
-fn node<'a>(seen: &'a Value, id: &Value) -> &'a Value {
+pub(crate) fn node<'a>(seen: &'a Value, id: &Value) -> &'a Value {
     (nodes(seen).find(|node| node["id"] == *id)).expect("a known node")
 }
 

@@ -43,6 +43,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("bifrust_auth_users", "tests/e2e/tests/cluster/meters.rs"),
     ("bifrust_auth_waiting", "tests/e2e/tests/cluster/meters.rs"),
     (
+        "bifrust_cluster_clock_ahead_seconds",
+        "tests/e2e/tests/cluster/clocks.rs",
+    ),
+    (
         "bifrust_cluster_refused_total",
         "tests/e2e/tests/cluster/membership.rs",
     ),

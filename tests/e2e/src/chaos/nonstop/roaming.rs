@@ -31,6 +31,8 @@ struct State {
     /// Since when the failed nodes stand still or are cut off.
     silent_since: Option<Instant>,
     lacks_majority: bool,
+    /// A node whose clients stay until it closes them. Their waits there do not count.
+    sick: Option<usize>,
 }
 
 impl Nodes {
@@ -51,6 +53,17 @@ impl Nodes {
         }
     }
 
+    /// Like [`Self::avoid`] for a node that runs and has to close its clients by itself.
+    pub fn sicken(&self, node: usize) {
+        self.avoid(&[node]);
+        self.state().sick = Some(node);
+    }
+
+    /// Where a node accepts clients, unless it is avoided.
+    pub(super) fn address(&self, node: usize) -> Option<SocketAddr> {
+        self.state().addresses[node]
+    }
+
     pub(super) fn begin_fault(&self, round: u32, kill: &Kill) {
         self.avoid(&kill.nodes);
         let mut state = self.state();
@@ -66,6 +79,7 @@ impl Nodes {
 
     /// All nodes accept clients.
     pub fn serve(&self, broker: &Broker) {
+        self.state().sick = None;
         for (node, address) in self.state().addresses.iter_mut().enumerate() {
             *address = Some(broker.tcp_of(node));
         }
@@ -146,6 +160,9 @@ impl<R: Role> Roamer<'_, R> {
         let mut is_accepted = false;
         while !self.is_done() {
             let received = client.poll(Instant::now() + STEP);
+            if self.nodes.state().sick == Some(node) {
+                self.waits_since = Instant::now();
+            }
             let state = self.note_wait();
             let is_counted = u64::from(is_accepted && connect.version == Version::V5);
             match received {

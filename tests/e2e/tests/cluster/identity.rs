@@ -1,0 +1,74 @@
+//! Copies and older states of a node's data folder are refused by name, and disturb no other node.
+
+use std::path::Path;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
+
+use bifrust_e2e::Broker;
+use bifrust_e2e::nodes::{self, KEY, assert_stores, status, wait_for_voters};
+
+use crate::fitness::node;
+
+fn copy(from: &Path, to: &Path) {
+    let copied = Command::new("cp").arg("-a").args([from, to]).status();
+    assert!(copied.expect("cp").success());
+}
+
+/// Starts a node with this folder three times, as a service manager would. Returns its last error.
+fn refusal(broker: &Broker, folder: &Path) -> String {
+    let config = nodes::config(
+        nodes::free_address(),
+        &[nodes::address_of(broker)],
+        None,
+        KEY,
+    );
+    let runs = [(); 3].map(|()| Broker::builder().data(folder).config(&config).run_to_end());
+    assert!(
+        runs.iter().all(|(end, _)| end.code() == Some(1)),
+        "{runs:?}"
+    );
+    runs[2].1.clone()
+}
+
+#[test]
+fn copies_and_older_states_of_a_folder_are_refused() {
+    let mut broker = Broker::builder().nodes(3).start();
+    wait_for_voters(&broker);
+    let (id, address) = (
+        status(broker.node(1))["node"].take(),
+        nodes::address_of(broker.node(1)),
+    );
+    let name = id.as_str().expect("an id");
+    let [first, second] = ["first", "second"].map(|name| broker.home().join(name));
+    broker.pause(1, |broker| copy(broker.node(1).data(), &first));
+
+    let error = refusal(&broker, &first);
+    assert!(
+        error.contains(&format!("node {name} already runs at {address}")),
+        "{error}"
+    );
+    let seen = status(&broker);
+    assert!(
+        node(&seen, &id)["incarnation"] == 1 && node(&seen, &id)["state"] == "alive",
+        "{seen}"
+    );
+    (0..3).for_each(|round| assert_stores(&broker, &format!("round {round}")));
+
+    broker.kill_and_restart(1, |_| {});
+    broker.pause(1, |broker| copy(broker.node(1).data(), &second));
+    // The node writes a mark every 10 s.
+    sleep(Duration::from_secs(13));
+    broker.kill_nodes(&[1]);
+    for folder in [first, second] {
+        let error = refusal(&broker, &folder);
+        assert!(
+            error.contains(&format!("this data folder of node {name} is older")),
+            "{error}"
+        );
+    }
+    broker
+        .restart_nodes(&[1])
+        .expect("its latest folder is accepted");
+    wait_for_voters(&broker);
+}

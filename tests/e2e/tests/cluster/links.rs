@@ -1,0 +1,141 @@
+//! Links between nodes that are broken although all nodes stay members, while clients on all nodes keep publishing and
+//! subscribing. `BIFRUST_SICK_SECONDS` works as in `fitness`.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use bifrust_e2e::chaos::nonstop::run_with;
+use bifrust_e2e::chaos::{Loss, Plan};
+use bifrust_e2e::network::Network;
+use bifrust_e2e::nodes::{status, wait_for};
+use bifrust_e2e::{Broker, Client, Connect, Publish};
+
+use crate::fitness::{fault_lasts, limit, node, nodes};
+
+const SERVER_BUSY: u8 = 0x89;
+
+fn plan() -> Option<Plan> {
+    Plan::of_cluster(env!("CARGO_TARGET_TMPDIR"), 1, Loss::Connection, 1)
+}
+
+fn health(node: &Broker) -> String {
+    let told = node.run_cli(&["health", "--api", &node.api().to_string()]);
+    told.stdout + &told.stderr
+}
+
+/// `fault` gets the node with the highest id, which has to give way if only one of its links is broken, and the others.
+fn sicken(fault: fn(&Network, usize, [usize; 2])) {
+    let Some(plan) = plan() else {
+        return;
+    };
+    let network = plan.network.clone().expect("a network");
+    let mut sickened = None;
+    let report = run_with(&plan, |broker, clients| {
+        wait_for(
+            broker,
+            limit(30),
+            "a lead on each node and version 4",
+            |seen| nodes(seen).all(|node| node["leads"] != 0) && seen["version"] == 4,
+        );
+        let ids = [0, 1, 2].map(|number| status(broker.node(number))["node"].take());
+        let sick = (0..3)
+            .max_by_key(|number| ids[*number].as_str())
+            .expect("a node");
+        let (id, others) = (&ids[sick], [(sick + 1) % 3, (sick + 2) % 3]);
+        clients.sicken(sick);
+        fault(&network, sick, others);
+        let began = sickened.insert((sick, Instant::now())).1;
+        for other in others {
+            wait_for(broker.node(other), limit(10), "the report", |seen| {
+                node(seen, id)["unfit"] == "broken_links" && seen["may_fail"] == 0
+            });
+        }
+        println!("reported after {:.1?}", began.elapsed());
+        assert!(began.elapsed() <= limit(10));
+        while !health(broker.node(sick)).contains("cut off") {
+            assert!(began.elapsed() < limit(13), "{}", broker.log());
+            sleep(Duration::from_millis(250));
+        }
+        assert!(health(broker.node(sick)).contains("its links to other nodes are broken"));
+        sleep(
+            fault_lasts()
+                .unwrap_or_default()
+                .saturating_sub(began.elapsed()),
+        );
+        for other in others {
+            assert_eq!(health(broker.node(other)), "ready\n", "{}", broker.log());
+        }
+
+        network.heal();
+        let healed = Instant::now();
+        wait_for(broker.node(sick), limit(30), "the recovery", |seen| {
+            nodes(seen).all(|node| node["unfit"].is_null())
+                && node(seen, id)["leads"] != 0
+                && seen["may_fail"] == 1
+        });
+        println!("it leads again after {:.1?}", healed.elapsed());
+        clients.serve(broker);
+        sleep(Duration::from_secs(2));
+    });
+    report.assert_no_loss();
+    assert_eq!(report.group_lost, 0);
+    let (sick, began) = sickened.expect("the fault has begun");
+    let [(node, closed)] = report.ended_sessions[..] else {
+        panic!(
+            "only the sick node may end its session: {:?}",
+            report.ended_sessions
+        );
+    };
+    println!("it closed its clients after {:.1?}", closed - began);
+    assert!(node == sick && closed - began <= limit(12));
+    for waits in [report.publishes, report.subscribes, report.deliveries] {
+        assert!(waits.percentile(100) <= limit(8));
+    }
+}
+
+#[test]
+fn a_node_whose_tcp_is_blocked_closes_its_clients() {
+    sicken(|network, sick, others| network.block_tcp(sick, &others));
+}
+
+#[test]
+fn of_two_nodes_without_a_link_one_closes_its_clients() {
+    sicken(|network, sick, others| network.split(&[&[sick], &[others[0]]]));
+}
+
+#[test]
+fn of_two_nodes_with_a_link_in_one_direction_one_closes_its_clients() {
+    sicken(|network, sick, others| network.cut_one_way(others[0], sick));
+}
+
+#[test]
+fn a_node_that_loses_30_percent_of_its_packets_closes_its_clients() {
+    sicken(|network, sick, others| network.lose_between(sick, &others, 30));
+}
+
+/// The message waits in the memory of the publisher's node, which then fails.
+#[test]
+fn a_transient_session_ends_if_an_acknowledged_message_was_lost_while_its_node_stood_still() {
+    let mut broker = Broker::builder().nodes(3).start();
+    wait_for(&broker, limit(30), "three copies and version 4", |seen| {
+        seen["may_fail"] == 1 && seen["version"] == 4
+    });
+    let subscriber = |name, qos| {
+        let mut client = Client::connect(broker.tcp_of(1), &Connect::v5(name));
+        client.subscribe("t", qos);
+        client
+    };
+    let (mut subscriber, mut indifferent) =
+        (subscriber("subscriber", 1), subscriber("indifferent", 0));
+    let mut publisher = Client::connect(broker.tcp_of(2), &Connect::v5("publisher"));
+    broker.pause_nodes(&[1]);
+    // From then on, the publisher's node sends nothing until it has an answer.
+    assert_eq!(publisher.publish(&Publish::new("t", "first").qos(1)), 0);
+    sleep(Duration::from_secs(2));
+    assert_eq!(publisher.publish(&Publish::new("t", "lost").qos(1)), 0);
+    broker.kill_nodes(&[2]);
+    broker.continue_nodes(&[1]);
+    broker.restart_nodes(&[2]).expect("it starts");
+    subscriber.expect_disconnect(SERVER_BUSY);
+    indifferent.ping();
+}
