@@ -54,6 +54,14 @@ tests:
       - eval_time: 55m
         expr: 'sum by (job, instance) (ALERTS{alertname="BifrustNodeUnfit", alertstate="firing"})'
         exp_samples: [{labels: '{job="mqtt", instance="a"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'bifrust_cluster_clock_ahead_seconds{job="mqtt", instance="a"}', values: 0x20 -40x39}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'ALERTS{alertname="BifrustClockWrong", alertstate="firing"}', exp_samples: []}
+      - eval_time: 55m
+        expr: 'sum by (job, instance) (ALERTS{alertname="BifrustClockWrong", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt", instance="a"}', value: 1}]
   # A cluster of one node never had any.
   - interval: 1m
     input_series:

@@ -36,8 +36,15 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is unfit to lead: {{ $labels.reason }}."
-          description: Repair or enlarge its disk, or replace the node; stop no other node meanwhile.
+          summary: "{{ $labels.instance }} is unfit: {{ $labels.reason }}."
+          description: Repair its disk or its network, or replace the node; stop no other node meanwhile.
+      - alert: BifrustClockWrong
+        expr: abs(bifrust_cluster_clock_ahead_seconds) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The system clock of {{ $labels.instance }} differs from the others by {{ $value }} s."
+          description: Correct it. Sessions do not depend on it, but logs, events, certificates and tokens do.
       - alert: BifrustNoRedundancy
         expr: |
           min by (job) (bifrust_cluster_nodes_may_fail) == 0
