@@ -122,9 +122,17 @@ struct Account<A> {
 }
 
 struct Dropped<A> {
+    /// Of the acknowledged parcels. Publishers repeat the others, so these end no session once they are given up.
     missed: Missed,
-    /// With the time of the drop, the oldest first.
-    unanswered: Vec<(Hlc, A)>,
+    /// The oldest first.
+    unanswered: Vec<Unanswered<A>>,
+}
+
+/// A dropped parcel whose publishers still wait.
+struct Unanswered<A> {
+    dropped_at: Hlc,
+    tenant: u64,
+    waiting: A,
 }
 
 /// A node that this one tells its debts.
@@ -192,18 +200,14 @@ impl<A> Debts<A> {
         let Some(account) = self.accounts.get_mut(&ticket.to) else {
             return; // The node has ended.
         };
-        let waiting = account.end(ticket);
-        match ticket.tenant {
-            Some(tenant) => {
-                account.dropped.missed.add(tenant, now);
-                account
-                    .dropped
-                    .unanswered
-                    .extend(waiting.map(|it| (now, it)));
-            }
-            None => self
-                .effects
-                .extend(waiting.map(|it| Effect::Answer(it, true))),
+        match (ticket.tenant, account.end(ticket)) {
+            (Some(tenant), Some(waiting)) => account.dropped.unanswered.push(Unanswered {
+                dropped_at: now,
+                tenant,
+                waiting,
+            }),
+            (Some(tenant), None) => account.dropped.missed.add(tenant, now),
+            (None, waiting) => (self.effects).extend(waiting.map(|it| Effect::Answer(it, true))),
         }
     }
 
@@ -236,13 +240,11 @@ impl<A> Debts<A> {
         let Some(account) = self.accounts.get_mut(&node) else {
             return;
         };
-        let Some(told) = account.told.take() else {
+        let Some(mut told) = account.told.take() else {
             return;
         };
         if is_handled {
-            let answers = told.unanswered.into_iter();
-            self.effects
-                .extend(answers.map(|(_, it)| Effect::Answer(it, true)));
+            told.acknowledge(&mut self.effects);
         } else {
             account.dropped.missed.merge(told.missed);
             account.dropped.unanswered.splice(..0, told.unanswered);
@@ -364,14 +366,11 @@ impl<A> Account<A> {
     }
 
     fn answer_all(&mut self, effects: &mut Vec<Effect<A>>) {
-        let told = self
-            .told
-            .iter_mut()
-            .flat_map(|told| told.unanswered.drain(..));
+        for dropped in self.told.iter_mut().chain([&mut self.dropped]) {
+            dropped.acknowledge(effects);
+        }
         let under_way = std::mem::take(&mut self.unanswered).into_values();
-        let dropped = told.chain(self.dropped.unanswered.drain(..));
-        let all = dropped.map(|(_, waiting)| waiting).chain(under_way);
-        effects.extend(all.map(|waiting| Effect::Answer(waiting, true)));
+        effects.extend(under_way.map(|waiting| Effect::Answer(waiting, true)));
     }
 
     /// Returns whether the account is still needed. `version` is that of the next list of debts.
@@ -385,6 +384,7 @@ impl<A> Account<A> {
         let standing = (view.standing)(node);
         let is_forgotten = standing == Standing::Gone
             && self.under_way == 0
+            && self.dropped.unanswered.is_empty()
             && self.dropped.missed.before().millis() + REMEMBERED_MS < view.now.millis();
         if standing == Standing::Ended || is_forgotten {
             self.answer_all(effects);
@@ -395,7 +395,7 @@ impl<A> Account<A> {
             self.owed_since = None; // Announced anew, so that a witness confirms that it still hears this node.
         }
         self.is_excused &= self.is_away;
-        let has_dropped = !self.dropped.missed.is_empty() || self.told.is_some();
+        let has_dropped = !self.dropped.is_empty() || self.told.is_some();
         // A debt that is announced stays so until it is paid.
         let is_owed = if self.is_away {
             self.under_way > 0 || has_dropped || self.is_excused
@@ -405,11 +405,11 @@ impl<A> Account<A> {
         self.owed_since = is_owed.then(|| self.owed_since.unwrap_or(version));
         let waiting = &mut self.dropped.unanswered;
         let overdue =
-            waiting.partition_point(|(at, _)| at.millis() + DOUBTED_MS < view.now.millis());
+            waiting.partition_point(|it| it.dropped_at.millis() + DOUBTED_MS < view.now.millis());
         effects.extend(
             waiting
                 .drain(..overdue)
-                .map(|(_, it)| Effect::Answer(it, false)),
+                .map(|it| Effect::Answer(it.waiting, false)),
         );
         if !self.is_away {
             self.give_notice(node, effects);
@@ -422,11 +422,26 @@ impl<A> Account<A> {
     }
 
     fn give_notice(&mut self, to: NodeRef, effects: &mut Vec<Effect<A>>) {
-        if self.told.is_none() && !self.dropped.missed.is_empty() {
+        if self.told.is_none() && !self.dropped.is_empty() {
             let told = std::mem::take(&mut self.dropped);
-            let notice = Message::Notice(told.missed.clone()).encode();
+            let mut missed = told.missed.clone();
+            (told.unanswered.iter()).for_each(|it| missed.add(it.tenant, it.dropped_at));
+            let notice = Message::Notice(missed).encode();
             effects.push(Effect::Tell(Telling { to, version: None }, notice));
             self.told = Some(told);
+        }
+    }
+}
+
+impl<A> Dropped<A> {
+    fn is_empty(&self) -> bool {
+        self.missed.is_empty() && self.unanswered.is_empty()
+    }
+
+    fn acknowledge(&mut self, effects: &mut Vec<Effect<A>>) {
+        for parcel in self.unanswered.drain(..) {
+            self.missed.add(parcel.tenant, parcel.dropped_at);
+            effects.push(Effect::Answer(parcel.waiting, true));
         }
     }
 }

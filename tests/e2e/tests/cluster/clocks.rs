@@ -47,7 +47,7 @@ fn wait_for_report(broker: &Broker, ahead: i64) {
 fn roamer(broker: &Broker, node: usize, name: &str) -> Client {
     Client::connect(
         broker.tcp_of(node),
-        &Connect::v5(name).expiry(2 * HOUR as u32),
+        &Connect::v5(name).resume().expiry(2 * HOUR as u32),
     )
 }
 

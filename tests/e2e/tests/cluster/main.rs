@@ -21,6 +21,7 @@ mod leaders;
 mod links;
 mod lost_routes;
 mod manage_clients;
+mod many_sessions;
 mod membership;
 mod metering;
 mod meters;

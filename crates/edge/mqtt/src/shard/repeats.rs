@@ -35,15 +35,24 @@ impl Repeats {
     /// Whether the publication was delivered to `receiver` before. Remembers that it is now.
     #[inline]
     pub(super) fn is_repeated(&mut self, publication: &Publication, receiver: impl Hash) -> bool {
-        let Some(key) = publication.key else {
-            return false;
-        };
-        let hash = (self.hasher).hash_one((key, publication.message.publisher.as_str(), receiver));
-        !self.add(publication.tenant.number, hash)
+        let hash = self.hash(publication, receiver);
+        hash.is_some_and(|hash| !self.add(publication.tenant.number, hash))
+    }
+
+    /// Stands for the delivery of the publication to `receiver`; `None` if its publisher never repeats it.
+    #[inline]
+    pub(super) fn hash(&self, publication: &Publication, receiver: impl Hash) -> Option<u64> {
+        let publisher = publication.message.publisher.as_str();
+        Some((self.hasher).hash_one((publication.key?, publisher, receiver)))
+    }
+
+    pub(super) fn contains(&self, tenant: TenantNumber, hash: u64) -> bool {
+        let keys = self.tenants.get(&tenant);
+        keys.is_some_and(|keys| keys.newer.contains(&hash) || keys.older.contains(&hash))
     }
 
     /// Returns whether the hash is new.
-    fn add(&mut self, tenant: TenantNumber, hash: u64) -> bool {
+    pub(super) fn add(&mut self, tenant: TenantNumber, hash: u64) -> bool {
         if self.len >= KEYS_MAX {
             let all = self.tenants.iter_mut();
             let most =

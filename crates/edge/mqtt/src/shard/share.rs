@@ -101,7 +101,9 @@ impl Shard {
 
     /// Delivers a message to a member in this shard, or passes it on if the member cannot take it.
     pub(crate) fn deliver_shared(&mut self, to: Seat, shared: Shared) {
-        if (self.repeats).is_repeated(&shared.publication, (to, shared.filter.as_str())) {
+        let tenant = shared.publication.tenant.number;
+        let delivery = (self.repeats).hash(&shared.publication, (to, shared.filter.as_str()));
+        if delivery.is_some_and(|hash| self.repeats.contains(tenant, hash)) {
             return;
         }
         self.copy_series();
@@ -110,6 +112,8 @@ impl Shard {
         }
         if let Some(shared) = self.offer_shared(to, shared) {
             self.pass_on(self.member(to), shared);
+        } else if let Some(hash) = delivery {
+            self.repeats.add(tenant, hash);
         }
     }
 

@@ -125,7 +125,7 @@ fn a_dropped_message_of_qos_0_needs_no_notice() {
 }
 
 #[test]
-fn a_node_that_is_cut_off_acknowledges_nothing_and_gives_notice_when_it_is_back() {
+fn a_node_that_is_cut_off_acknowledges_nothing_and_so_ends_no_session_when_it_is_back() {
     let mut nodes = Nodes::new();
     nodes.cut_off = Some(SENDER);
     let ticket = nodes.send(1);
@@ -137,7 +137,7 @@ fn a_node_that_is_cut_off_acknowledges_nothing_and_gives_notice_when_it_is_back(
     assert_eq!(nodes.run(), []);
     (nodes.cut_off, nodes.standings[RECEIVER]) = (None, Standing::Present);
     nodes.run();
-    assert!(nodes.is_noticed(TENANT, Hlc(1)));
+    assert_eq!(nodes.notices, []);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! Time is counted in samples, so a process that was paused blames no link.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bifrust_model::NodeId;
 use bifrust_rpc::Segments;
@@ -15,13 +15,12 @@ const SILENT_AFTER: u32 = SAMPLES_PER_SECOND + 1;
 /// Samples for which an answer counts.
 const FRESH_FOR: u32 = 2 * SAMPLES_PER_SECOND;
 
-/// A probe is lossy if the connection has lost at least one in this many segments since the one before. Congestion costs
-/// far fewer.
-const LOSSY_ONE_IN: u32 = 10;
+/// A link does not work if it has lost one in this many segments. Congestion costs far fewer.
+const LOSSY_ONE_IN: u64 = 10;
 
-/// A link does not work if this many of its last probes were lossy. An outage of a few seconds costs one or two.
-const LOSSY_PROBES: u32 = 3;
-const LAST_PROBES: u32 = 12;
+/// That counts if this many of its last probes have found losses. An outage of a few seconds costs one or two.
+const LOSSY_PROBES: usize = 3;
+const LAST_PROBES: usize = 12;
 
 /// The link to one node.
 #[derive(Default)]
@@ -29,8 +28,8 @@ pub(super) struct Link {
     /// Samples since the last answer.
     unanswered: u32,
     is_port_closed: bool,
-    /// One bit for each of the last probes.
-    lossy: u32,
+    /// The segments between each of the last probes and the one before.
+    probes: VecDeque<Segments>,
     segments: Option<Segments>,
 }
 
@@ -43,13 +42,16 @@ impl Link {
     pub(super) fn handle_answer(&mut self, segments: Option<Segments>) {
         (self.unanswered, self.is_port_closed) = (0, false);
         let before = std::mem::replace(&mut self.segments, segments);
-        let is_lossy = before.zip(segments).is_some_and(|(before, now)| {
-            let sent = now.sent.wrapping_sub(before.sent).cast_signed();
-            let lost = now.lost.wrapping_sub(before.lost).cast_signed();
-            // The numbers fall with a new connection, and `lost` when a segment turns out to have arrived twice.
-            sent > 0 && lost > 0 && lost.unsigned_abs() >= sent.unsigned_abs() / LOSSY_ONE_IN
+        // The numbers fall with a new connection, and `lost` when a segment turns out to have arrived twice.
+        let rise = |from: u32, to: u32| to.wrapping_sub(from).cast_signed().max(0).cast_unsigned();
+        let between = before.zip(segments).map(|(before, now)| Segments {
+            sent: rise(before.sent, now.sent),
+            lost: rise(before.lost, now.lost),
         });
-        self.lossy = (self.lossy << 1 | u32::from(is_lossy)) % (1 << LAST_PROBES);
+        if self.probes.len() == LAST_PROBES {
+            self.probes.pop_front();
+        }
+        (self.probes).push_back(between.filter(|it| it.sent > 0).unwrap_or_default());
     }
 
     pub(super) fn handle_port_closed(&mut self) {
@@ -67,7 +69,14 @@ impl Link {
     }
 
     pub(super) fn works(&self) -> bool {
-        self.is_answering() && self.lossy.count_ones() < LOSSY_PROBES
+        self.is_answering() && !self.is_lossy()
+    }
+
+    fn is_lossy(&self) -> bool {
+        let since_loss = || self.probes.iter().skip_while(|it| it.lost == 0);
+        let sum = |part: fn(&Segments) -> u32| since_loss().map(part).map(u64::from).sum::<u64>();
+        since_loss().filter(|it| it.lost > 0).count() >= LOSSY_PROBES
+            && LOSSY_ONE_IN * sum(|it| it.lost) >= sum(|it| it.sent)
     }
 }
 
@@ -173,6 +182,7 @@ mod tests {
         assert!(!works_after([(2, 1), (1, 0), (1, 0)].repeat(3)));
         assert!(!works_after([(1_000, 300); 3]));
         assert!(works_after([(1_000, 20); 50]));
+        assert!(works_after([(15, 1), (15, 0), (15, 0), (15, 0)].repeat(3)));
         assert!(works_after([(1, 0), (9, 5), (3, 1), (1, 0)]));
         assert!(works_after([[(2, 1); 10], [(1, 0); 10]].concat()));
     }

@@ -6,7 +6,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bifrust_model::{NodeId, NodeRef};
+use bifrust_model::{MAX_DRIFT_MS, NodeId, NodeRef};
 use bifrust_rpc::Segments;
 
 use super::judge::{self, Finding, Judge, SAMPLES_PER_SECOND};
@@ -369,7 +369,10 @@ impl Observer {
         let step = if sample.is_upgrading || planted(Fault::OwnTimeKept) {
             Some(0)
         } else {
+            // The first node that answers may be the one whose time is wrong.
+            let has_waited = times.len() == self.peers.len() || self.undecided_for > DECIDES_AFTER;
             time::first_step(self.source, &times, may_decide)
+                .filter(|ms| has_waited || ms.unsigned_abs() <= MAX_DRIFT_MS)
         };
         if let Some(ms) = step {
             self.clock.settle(ms);

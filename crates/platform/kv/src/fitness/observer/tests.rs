@@ -18,6 +18,8 @@ struct Nodes {
     clocks: Vec<SetClocks>,
     /// Probes from the first node to the second get no answer.
     broken: Vec<(usize, usize)>,
+    /// Whether all links lose each of their segments once.
+    loses_all: bool,
     /// A node that has failed or stands still, and that the membership does not list as down yet.
     suspect: Option<usize>,
     is_upgrading: bool,
@@ -31,6 +33,7 @@ impl Nodes {
             observers: (0..clocks.len()).map(start).collect(),
             clocks,
             broken: Vec::new(),
+            loses_all: false,
             suspect: None,
             is_upgrading: false,
         }
@@ -71,11 +74,13 @@ impl Nodes {
         });
         for peer in self.observers[at].take_probes() {
             let to = peer.id.0 as usize;
+            let asked_ms = self.observers[at].clock.boot_ms();
+            let (sent, lost) = (asked_ms as u32, asked_ms as u32);
+            let segments = self.loses_all.then_some(Segments { sent, lost });
             let answer = match self.broken.contains(&(at, to)) || self.suspect == Some(to) {
                 true => Answer::Missing,
-                false => Answer::Given(Some(self.observers[to].report()), None),
+                false => Answer::Given(Some(self.observers[to].report()), segments),
             };
-            let asked_ms = self.observers[at].clock.boot_ms();
             self.observers[at].handle_answer(peer, asked_ms, answer);
         }
     }
@@ -155,8 +160,7 @@ fn a_dead_node_makes_no_survivor_unfit() {
 #[test]
 fn no_node_gives_way_if_no_majority_with_working_links_would_be_left() {
     let mut nodes = Nodes::running(3);
-    nodes.broken = vec![(0, 1), (1, 2), (2, 0)];
-    // Each still hears one other node, which knows of the third link.
+    nodes.loses_all = true;
     nodes.run(20);
     assert_eq!(
         nodes.that(|it| it.fitness.gives_way || it.closes_clients),
@@ -181,6 +185,20 @@ fn nothing_changes_while_a_node_runs_an_older_program() {
     (nodes.is_upgrading, nodes.broken) = (false, Vec::new());
     nodes.run(3);
     assert_eq!(nodes.that(|it| it.must_restart), [2]);
+}
+
+#[test]
+fn the_last_node_of_an_upgrade_does_not_take_the_wrong_time_that_it_hears_first() {
+    let mut nodes = Nodes::start(&[BEGIN_MS + HOUR_MS, BEGIN_MS, BEGIN_MS]);
+    nodes.is_upgrading = true;
+    nodes.run(1);
+    nodes.observers[2] = Observer::new(node(2).id, Clock::over(nodes.clocks[2].clone()), true);
+    (nodes.is_upgrading, nodes.broken) = (false, vec![(2, 1)]);
+    nodes.run(1);
+    nodes.broken.clear();
+    nodes.run(4);
+    assert_eq!(nodes.that(|it| it.must_restart), [0]);
+    assert!(nodes.observers[1].clock.now_ms() < BEGIN_MS + HOUR_MS);
 }
 
 #[test]

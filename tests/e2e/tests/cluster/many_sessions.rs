@@ -1,0 +1,174 @@
+//! Nodes that store many sessions are killed and restarted in turn, while the clients of the others stay connected.
+//!
+//! `BIFRUST_SESSIONS` sets the number of sessions, and `BIFRUST_NODE_KILLS` that of the kills, one every 25 s. Only with
+//! the latter do the limits for waits apply, because other tests share the processor otherwise.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use bifrust_e2e::nodes::wait_for_voters;
+use bifrust_e2e::wire::{self, AckKind, Filter, Packet};
+use bifrust_e2e::{Broker, Client, Connect, Publish, Version};
+
+/// Messages in each stored session.
+const MESSAGES: usize = 20;
+
+/// Stored sessions that subscribe to the same topic.
+const PER_TOPIC: usize = 100;
+
+/// Pairs of a publisher and a persistent subscriber. Each has four messages per second.
+const PAIRS: usize = 50;
+const PUBLISH_EVERY: Duration = Duration::from_millis(250);
+
+const KILL_EVERY: Duration = Duration::from_secs(25);
+const DOWN_FOR: Duration = Duration::from_secs(6);
+
+fn number(name: &str) -> Option<usize> {
+    Some(std::env::var(name).ok()?.parse().expect("a number"))
+}
+
+fn persistent(name: &str, number: usize) -> Connect {
+    Connect::persistent(Version::V5, format!("{name} {number}"))
+}
+
+/// Stores the sessions of one topic, and their messages.
+fn store(address: SocketAddr, number: usize) {
+    let topic = format!("stored/{number}");
+    let filters = [Filter::new(&topic, 1)];
+    let subscribe = wire::subscribe(Version::V5, 1, &filters, &Default::default());
+    let dial = |session| {
+        let mut client = Client::dial(address, Version::V5);
+        client.send(&[persistent("stored", session).encode(), subscribe.clone()].concat());
+        client
+    };
+    let mut clients: Vec<_> = (number * PER_TOPIC..).take(PER_TOPIC).map(dial).collect();
+    for client in &mut clients {
+        let answers = [client.next_packet(), client.next_packet()];
+        assert!(
+            matches!(&answers, [Packet::Connack { code: 0, .. }, Packet::Suback { codes, .. }] if codes == &[1]),
+            "{answers:?}"
+        );
+    }
+    // Unlike a close, a reset leaves no port waiting.
+    clients.into_iter().for_each(Client::cut);
+    let mut publisher = Client::connect(address, &Connect::v5(&topic));
+    let message = |text: usize| Publish::new(&topic, format!("{text:064}")).qos(1);
+    let ids = Vec::from_iter((0..MESSAGES).map(|text| publisher.send_publish(&message(text))));
+    for id in ids {
+        assert_eq!(publisher.expect_ack(AckKind::Puback, id).code, 0);
+    }
+}
+
+/// Repeats `request` until `is_over`. Returns the longest of the waits that it returns.
+fn longest(is_over: &AtomicBool, mut request: impl FnMut(usize) -> Duration) -> Duration {
+    let rounds = (0..).take_while(|_| !is_over.load(Ordering::Relaxed));
+    let waits = rounds.map(|round| {
+        let wait = request(round);
+        sleep(PUBLISH_EVERY.saturating_sub(wait));
+        wait
+    });
+    waits.max().unwrap_or_default()
+}
+
+/// The longest time until a message was both acknowledged and delivered.
+fn exchange(nodes: [SocketAddr; 2], pair: usize, is_over: &AtomicBool) -> Duration {
+    let topic = format!("pair/{pair}");
+    let mut subscriber = Client::connect(nodes[pair % 2], &persistent("subscriber", pair));
+    let mut publisher = Client::connect(nodes[pair / 2 % 2], &persistent("publisher", pair));
+    sleep(PUBLISH_EVERY.mul_f64(pair as f64 / PAIRS as f64));
+    let wait = longest(is_over, |round| {
+        let (began, text) = (Instant::now(), round.to_string());
+        assert_eq!(publisher.publish(&Publish::new(&topic, &text).qos(1)), 0);
+        assert_eq!(subscriber.receive().text(), text);
+        began.elapsed()
+    });
+    subscriber.disconnect();
+    wait
+}
+
+/// The longest wait for CONNACK of clients with a stored session.
+fn visit(node: SocketAddr, first: usize, is_over: &AtomicBool) -> Duration {
+    longest(is_over, |round| {
+        let began = Instant::now();
+        let client = Client::connect(node, &persistent("visitor", first + round % 10));
+        let wait = began.elapsed();
+        client.disconnect();
+        wait
+    })
+}
+
+/// The longest waits for a message and for CONNACK while a node is killed and returns.
+fn kill(broker: &mut Broker, node: usize, lasts: Duration) -> [Duration; 2] {
+    let (began, is_over) = (Instant::now(), &AtomicBool::new(false));
+    let others = [1, 2].map(|next| broker.tcp_of((node + next) % 3));
+    scope(|scope| {
+        let pair = |pair| scope.spawn(move || exchange(others, pair, is_over));
+        let visitor = |one: usize| scope.spawn(move || visit(others[one % 2], 10 * one, is_over));
+        let clients = [
+            Vec::from_iter((0..PAIRS).map(pair)),
+            Vec::from_iter((0..8).map(visitor)),
+        ];
+        let fault = scope.spawn(move || {
+            sleep(Duration::from_secs(2));
+            broker.kill_nodes(&[node]);
+            sleep(DOWN_FOR);
+            broker.restart_nodes(&[node]).expect("it starts");
+            wait_for_voters(broker);
+            sleep(lasts.saturating_sub(began.elapsed()));
+        });
+        let fault = fault.join();
+        is_over.store(true, Ordering::Relaxed);
+        fault.expect("the node returns");
+        clients.map(|clients| {
+            let waits = clients.into_iter().map(|one| one.join().expect("a client"));
+            waits.max().expect("a client")
+        })
+    })
+}
+
+#[test]
+fn clients_of_other_nodes_wait_briefly_and_nothing_stored_is_lost() {
+    let topics = number("BIFRUST_SESSIONS").map_or(4, |all| all.div_ceil(PER_TOPIC));
+    let kills = number("BIFRUST_NODE_KILLS");
+    let mut broker = Broker::builder().nodes(3).prepare();
+    // Ranges of the real size.
+    (0..3).for_each(|node| broker.set_env(node, "BIFRUST_TEST_SPLIT_BYTES", ""));
+    broker.restart();
+    wait_for_voters(&broker);
+    let began = Instant::now();
+    scope(|scope| {
+        for first in 0..6 {
+            let address = broker.tcp_of(first % 3);
+            scope.spawn(move || (first..topics).step_by(6).for_each(|it| store(address, it)));
+        }
+    });
+    println!("stored in {:.0?}", began.elapsed());
+    for pair in 0..PAIRS {
+        let mut subscriber = broker.connect(&persistent("subscriber", pair));
+        subscriber.subscribe(&format!("pair/{pair}"), 1);
+        subscriber.disconnect();
+    }
+
+    let lasts = kills.map_or(Duration::ZERO, |_| KILL_EVERY);
+    let waits = Vec::from_iter((0..kills.unwrap_or(1)).map(|round| {
+        let waits = kill(&mut broker, round % 3, lasts);
+        println!("kill {round}: message and CONNACK after {waits:.2?}");
+        waits
+    }));
+
+    for session in (0..topics * PER_TOPIC).step_by(topics) {
+        let texts = (broker.connect(&persistent("stored", session))).receive_texts(MESSAGES);
+        let stored = (0..MESSAGES).map(|text| format!("{text:064}"));
+        assert_eq!(texts, Vec::from_iter(stored));
+    }
+    for (kind, name) in ["a message", "CONNACK"].iter().enumerate() {
+        let mut waits = Vec::from_iter(waits.iter().map(|waits| waits[kind]));
+        waits.sort_unstable();
+        let (median, longest) = (waits[waits.len() / 2], waits[waits.len() - 1]);
+        println!("{name}: median {median:.2?}, longest {longest:.2?}");
+        let is_brief = median <= Duration::from_secs(2) && longest <= Duration::from_secs(5);
+        assert!(is_brief || kills.is_none());
+    }
+}
