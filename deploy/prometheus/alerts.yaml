@@ -43,7 +43,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The system clock of {{ $labels.instance }} differs from the others by {{ $value }} s."
+          summary: "The system clock of {{ $labels.instance }} differs from those of the other nodes."
           description: Correct it. Sessions do not depend on it, but logs, events, certificates and tokens do.
       - alert: BifrustNoRedundancy
         expr: |

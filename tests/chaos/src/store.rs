@@ -74,6 +74,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let membership = Membership::join(node, options.seeds).await?;
     let mut config = Config::default();
     config.replication.log_entries_kept = options.log_kept;
+    config.replication.log_bytes_held = 0;
     let around = Around {
         node: id,
         store: store.clone(),

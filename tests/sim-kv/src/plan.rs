@@ -245,6 +245,7 @@ impl Plan {
         config.replication.sleep_ticks = SLEEP_TICKS;
         if self.logs != Logs::Long {
             config.replication.log_entries_kept = 12 * self.scale;
+            config.replication.log_bytes_held = 0;
             config.replication.install_rows_max = 9 * self.scale;
             config.replication.copy_bytes_per_tick = 5_000 * self.scale;
         }
@@ -253,7 +254,8 @@ impl Plan {
             Logs::Mixed if node.is_multiple_of(2) => {
                 config.replication.log_entries_kept = 200 * self.scale;
             }
-            Logs::Mixed | Logs::Long => {}
+            Logs::Mixed => config.replication.log_bytes_held = 20_000 * self.scale,
+            Logs::Long => {}
         }
         config
     }

@@ -66,11 +66,13 @@ pub struct Replication {
     pub message_bytes_max: usize,
     /// Bytes of log entries applied in one turn; the last entry may exceed the limit.
     pub apply_bytes_max: usize,
-    /// Log entries kept after they were applied, for followers that lag. A follower that lags more
-    /// receives a snapshot.
+    /// Log entries that each replica keeps after it has applied them, for followers that lag.
     pub log_entries_kept: usize,
     /// Bytes of applied entries that are kept; they are in memory.
     pub log_bytes_kept: usize,
+    /// Bytes of memory in which the leaders of a node hold further entries that a follower lacks. Each
+    /// replica that is awake has an equal share. A follower that lags more receives a snapshot.
+    pub log_bytes_held: usize,
     /// Bytes of rows in one piece of a snapshot; a longer row gets a piece of its own.
     pub piece_bytes_max: usize,
     /// Rows that one step of installing a snapshot removes or writes.
@@ -96,6 +98,7 @@ impl Default for Replication {
             apply_bytes_max: 4 * 1024 * 1024,
             log_entries_kept: 4_096,
             log_bytes_kept: 8 * 1024 * 1024,
+            log_bytes_held: 256 * 1024 * 1024,
             piece_bytes_max: 256 * 1024,
             install_rows_max: 4_096,
             copy_bytes_per_tick: 1024 * 1024,

@@ -65,6 +65,8 @@ pub struct Core {
     turn: u64,
     /// Bytes of snapshot rows that replicas may still write or remove before the next tick.
     copy_bytes_left: usize,
+    /// Number of replicas that were awake at the last tick.
+    awake: usize,
     /// Replicas that wait for the sync of a turn, oldest turn first.
     unsynced: VecDeque<(u64, Vec<RangeId>)>,
     services: BTreeMap<&'static str, Hosted>,
@@ -123,6 +125,7 @@ impl Core {
         Self {
             node,
             copy_bytes_left: config.replication.copy_bytes_per_tick,
+            awake: 0,
             config: Arc::new(config),
             seed,
             replicas: BTreeMap::new(),
@@ -194,7 +197,9 @@ impl Core {
         self.tick_sizes();
         self.tick_early_requests();
         self.copy_bytes_left = self.config.replication.copy_bytes_per_tick;
-        for range in self.sleepers.awake() {
+        let awake = self.sleepers.awake();
+        self.awake = awake.len();
+        for range in awake {
             let was_due = self.due.contains(&range);
             let turn = self.with(range, |replica| replica.tick());
             if turn == Some(Turn::Idle) && !was_due {
@@ -297,6 +302,7 @@ impl Core {
         for range in std::mem::take(&mut self.due) {
             let mut out = Output {
                 copy_bytes_left: self.copy_bytes_left,
+                log_bytes_held: self.config.replication.log_bytes_held / self.awake.max(1),
                 ..Output::default()
             };
             let turn = self.with(range, |replica| {

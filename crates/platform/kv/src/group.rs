@@ -19,6 +19,7 @@ use crate::config::Replication;
 use crate::descriptor::Descriptor;
 use crate::fault::{Fault, planted};
 
+mod cut;
 mod entry;
 mod fuzz;
 mod lag;
@@ -391,25 +392,6 @@ impl Group {
             index,
             term: log.term_at(index).unwrap_or_default(),
         };
-    }
-
-    /// Cuts applied entries off the front of the log while it exceeds the configured limits, and
-    /// returns their indexes.
-    pub(crate) fn cut(&mut self, config: &Replication) -> std::ops::Range<u64> {
-        let log = self.raw.mut_store();
-        let first = log.before().index + 1;
-        let end = if planted(Fault::CutPastApplied) {
-            log.last()
-        } else {
-            log.applied.index
-        };
-        while log.before().index < end
-            && (end - log.before().index > config.log_entries_kept as u64
-                || log.bytes() > config.log_bytes_kept)
-        {
-            log.cut_first();
-        }
-        first..log.before().index + 1
     }
 
     /// Whether the log has this entry, or had it before it was cut.

@@ -152,6 +152,8 @@ pub(crate) struct Output {
     pub(crate) then: Vec<Box<dyn FnOnce() + Send>>,
     /// Bytes of snapshot rows that may still be written or removed before the next tick.
     pub(crate) copy_bytes_left: usize,
+    /// The replica's share of [`Replication::log_bytes_held`](crate::Replication::log_bytes_held).
+    pub(crate) log_bytes_held: usize,
     /// Ranges that have split off; the batch has their first rows.
     pub(crate) split_off: Vec<SplitOff>,
     pub(crate) events: Vec<Event>,

@@ -1,7 +1,7 @@
 //! A wrong system clock on one of three nodes changes nothing for clients. `BIFRUST_SICK_SECONDS` works as in `fitness`.
 
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bifrust_e2e::broker::START_WITHIN;
 use bifrust_e2e::chaos::nonstop::under_traffic;
@@ -42,6 +42,12 @@ fn wait_for_report(broker: &Broker, ahead: i64) {
         reported.is_some_and(|seconds| seconds.abs_diff(ahead) <= 1)
             && others.all(|node| node["clock_ahead_seconds"] == 0)
     });
+    let metric = || broker.node(WRONG).metric("bifrust_cluster_clock_ahead_seconds");
+    let deadline = Instant::now() + START_WITHIN;
+    while (metric() - ahead as f64).abs() > 1.0 {
+        assert!(Instant::now() < deadline, "the metric is {}", metric());
+        sleep(Duration::from_millis(200));
+    }
 }
 
 fn roamer(broker: &Broker, node: usize, name: &str) -> Client {
@@ -80,7 +86,7 @@ fn change_on(broker: &Broker, second: usize, name: &str) {
         .qos(1)
         .retain();
     assert!(publisher.publish(&message) < 0x80);
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     for (topic, text) in [("kept", "old"), ("replaced", "new")] {
         publisher.subscribe(&format!("{name}/{topic}"), 1);
         assert_eq!(publisher.receive().text(), text);

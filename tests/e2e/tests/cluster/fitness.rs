@@ -172,6 +172,23 @@ fn a_nearly_full_disk_does_not_keep_a_leader_whose_disk_hangs_from_handing_over(
 }
 
 #[test]
+fn a_single_slow_sync_moves_no_client_and_no_lead() {
+    let (mut broker, disks) = start();
+    let report = under_traffic(&mut broker, 1, |broker, _| {
+        let (leader, _) = leader_of_sessions(broker);
+        disks[leader].set(Condition::Hanging).expect("a file");
+        sleep(Duration::from_secs(1));
+        disks[leader].set(Condition::Healthy).expect("a file");
+        sleep(Duration::from_secs(5));
+    });
+    report.assert_no_loss();
+    if fault_lasts().is_some() {
+        assert_eq!((report.closed, report.ended_sessions), (0, Vec::new()));
+        assert!(!broker.log().contains("unfit"), "{}", broker.log());
+    }
+}
+
+#[test]
 fn no_node_hands_over_if_all_disks_are_slow() {
     let (mut broker, disks) = start();
     let set_all = |condition| (disks.iter()).for_each(|disk| disk.set(condition).expect("a file"));

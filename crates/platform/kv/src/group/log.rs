@@ -49,6 +49,11 @@ impl Log {
         self.bytes
     }
 
+    /// Bytes that the entries take in memory.
+    pub(super) fn memory(&self) -> usize {
+        self.bytes + self.entries.len() * size_of::<Entry>()
+    }
+
     /// Term of the entry, if it is known.
     pub(super) fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.before.index {

@@ -290,10 +290,40 @@ fn only_applied_entries_are_cut() {
         log_entries_kept: 0,
         ..Replication::default()
     };
-    assert_eq!(group.cut(&config), 2..2);
+    assert_eq!(group.cut(&config, 0), 2..2);
     settle(&mut group);
-    assert_eq!(group.cut(&config), 2..6);
+    assert_eq!(group.cut(&config, 0), 2..6);
     assert_eq!(group.before(), Position { index: 5, term: 2 });
+}
+
+#[test]
+fn a_leader_holds_what_a_follower_lacks_as_far_as_its_memory_allows() {
+    let mut group = fresh(1, 3);
+    group.raw.raft.become_candidate();
+    group.raw.raft.become_leader();
+    for _ in 0..20 {
+        group.propose(Bytes::from_static(b"x")).unwrap();
+    }
+    settle(&mut group);
+    let last = group.last().index;
+    let confirm = |group: &mut Group, follower, index| {
+        let raft = &mut group.raw.raft;
+        raft.mut_prs().get_mut(follower).unwrap().matched = index;
+        raft.maybe_commit();
+        settle(group);
+    };
+    let config = Replication {
+        log_entries_kept: 2,
+        ..Replication::default()
+    };
+    confirm(&mut group, 2, last);
+    assert_eq!(group.cut(&config, usize::MAX), 2..2);
+    confirm(&mut group, 3, 5);
+    assert_eq!(group.cut(&config, usize::MAX), 2..6);
+    let memory = group.raw.store().memory();
+    assert_eq!(group.cut(&config, memory - 1), 6..7);
+    confirm(&mut group, 3, last);
+    assert_eq!(group.cut(&config, usize::MAX), 7..last - 1);
 }
 
 fn position() -> impl Strategy<Value = Position> {

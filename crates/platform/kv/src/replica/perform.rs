@@ -134,7 +134,7 @@ impl<C: Coprocessor> Replica<C> {
 
     /// Cuts the log, and writes the progress row if it has changed.
     fn note_progress(&mut self, state: State, out: &mut Output) {
-        let cut = self.group.cut(&self.config.replication);
+        let cut = self.group.cut(&self.config.replication, out.log_bytes_held);
         self.note_cut(cut, state, out);
     }
 

@@ -146,10 +146,12 @@ fn a_late_change_does_not_undo_a_later_one() {
     let bed = Bed::new();
     let late = inbox("c", 1);
     bed.add("a", inbox("c", 1));
-    bed.remove("a", late.clone());
+    let removed = wait(|done| (bed.dist).remove_route(TENANT, &filter("a"), late.clone(), done));
+    assert!(matches!(removed, Err(RouteError::Late)));
     assert_eq!(bed.matched("a").inboxes.len(), 1);
     bed.remove("a", inbox("c", 1));
-    bed.add("a", late);
+    let added = wait(|done| bed.dist.add_route(TENANT, &filter("a"), late, done));
+    assert!(matches!(added, Err(RouteError::Late)));
     assert!(bed.matched("a").is_empty());
     bed.node.stop();
 }

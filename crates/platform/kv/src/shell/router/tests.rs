@@ -151,6 +151,7 @@ impl Member {
     fn start(&mut self) {
         let mut config = Config::default();
         config.replication.log_entries_kept = 1;
+        config.replication.log_bytes_held = 0;
         let server = Server::start(self.id, self.store.clone(), &config).unwrap();
         let core = Core::new(self.id, config, 7);
         let open =
