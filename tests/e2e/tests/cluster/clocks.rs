@@ -42,7 +42,11 @@ fn wait_for_report(broker: &Broker, ahead: i64) {
         reported.is_some_and(|seconds| seconds.abs_diff(ahead) <= 1)
             && others.all(|node| node["clock_ahead_seconds"] == 0)
     });
-    let metric = || broker.node(WRONG).metric("bifrust_cluster_clock_ahead_seconds");
+    let metric = || {
+        broker
+            .node(WRONG)
+            .metric("bifrust_cluster_clock_ahead_seconds")
+    };
     let deadline = Instant::now() + START_WITHIN;
     while (metric() - ahead as f64).abs() > 1.0 {
         assert!(Instant::now() < deadline, "the metric is {}", metric());

@@ -23,7 +23,9 @@ const PAIRS: usize = 50;
 const PUBLISH_EVERY: Duration = Duration::from_millis(250);
 
 const KILL_EVERY: Duration = Duration::from_secs(25);
-const DOWN_FOR: Duration = Duration::from_secs(6);
+
+/// Long enough to miss more log entries than every replica keeps.
+const DOWN_FOR: Duration = Duration::from_secs(15);
 
 fn number(name: &str) -> Option<usize> {
     Some(std::env::var(name).ok()?.parse().expect("a number"))
@@ -100,7 +102,7 @@ fn visit(node: SocketAddr, first: usize, is_over: &AtomicBool) -> Duration {
 }
 
 /// The longest waits for a message and for CONNACK while a node is killed and returns.
-fn kill(broker: &mut Broker, node: usize, lasts: Duration) -> [Duration; 2] {
+fn kill(broker: &mut Broker, node: usize) -> [Duration; 2] {
     let (began, is_over) = (Instant::now(), &AtomicBool::new(false));
     let others = [1, 2].map(|next| broker.tcp_of((node + next) % 3));
     scope(|scope| {
@@ -115,8 +117,7 @@ fn kill(broker: &mut Broker, node: usize, lasts: Duration) -> [Duration; 2] {
             broker.kill_nodes(&[node]);
             sleep(DOWN_FOR);
             broker.restart_nodes(&[node]).expect("it starts");
-            wait_for_voters(broker);
-            sleep(lasts.saturating_sub(began.elapsed()));
+            sleep(KILL_EVERY.saturating_sub(began.elapsed()));
         });
         let fault = fault.join();
         is_over.store(true, Ordering::Relaxed);
@@ -151,12 +152,12 @@ fn clients_of_other_nodes_wait_briefly_and_nothing_stored_is_lost() {
         subscriber.disconnect();
     }
 
-    let lasts = kills.map_or(Duration::ZERO, |_| KILL_EVERY);
     let waits = Vec::from_iter((0..kills.unwrap_or(1)).map(|round| {
-        let waits = kill(&mut broker, round % 3, lasts);
+        let waits = kill(&mut broker, round % 3);
         println!("kill {round}: message and CONNACK after {waits:.2?}");
         waits
     }));
+    wait_for_voters(&broker);
 
     for session in (0..topics * PER_TOPIC).step_by(topics) {
         let texts = (broker.connect(&persistent("stored", session))).receive_texts(MESSAGES);
