@@ -30,6 +30,7 @@ impl Brokers {
         let mut witnesses = program.others();
         witnesses.retain(|node| !program.watch.observed.outsiders.contains(&node.id));
         let neighbours = program.neighbours.clone();
+        let serves_clients = neighbours.lock().expect("nothing panics").may_serve();
         let standing = |node: NodeRef| {
             let mut neighbours = neighbours.lock().expect("nothing panics");
             if neighbours.has_ended(node) {
@@ -47,6 +48,7 @@ impl Brokers {
             standing: &standing,
             witnesses: &witnesses,
             needs_witness: true,
+            serves_clients,
         });
         self.pay_debts(world, running);
     }

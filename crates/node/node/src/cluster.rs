@@ -287,10 +287,12 @@ async fn open(
     let known = Known::open(around.folder.clone());
     let addresses = known.addresses().iter().map(ToString::to_string);
     let seeds: Vec<String> = config.seeds.iter().cloned().chain(addresses).collect();
+    let gate = Arc::default();
     if around.shares_data && named.is_some() {
-        identity::check(&rpc, &seeds, &around).await?;
+        identity::check(&rpc, &seeds, [bound, advertised], &gate, &around).await?;
     }
     let surroundings = Surroundings {
+        gate,
         store: around.store.clone(),
         rpc: rpc.clone(),
         api: around.api,

@@ -59,6 +59,8 @@ pub struct View<'a> {
     pub witnesses: &'a [NodeRef],
     /// False in a cluster of two nodes, which has none.
     pub needs_witness: bool,
+    /// False while this node is cut off. Its publishers have left, and repeat their messages elsewhere.
+    pub serves_clients: bool,
 }
 
 /// What the driver has to do.
@@ -404,8 +406,9 @@ impl<A> Account<A> {
         };
         self.owed_since = is_owed.then(|| self.owed_since.unwrap_or(version));
         let waiting = &mut self.dropped.unanswered;
-        let overdue =
-            waiting.partition_point(|it| it.dropped_at.millis() + DOUBTED_MS < view.now.millis());
+        let overdue = waiting.partition_point(|it| {
+            !view.serves_clients || it.dropped_at.millis() + DOUBTED_MS < view.now.millis()
+        });
         effects.extend(
             waiting
                 .drain(..overdue)

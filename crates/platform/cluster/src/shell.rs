@@ -37,6 +37,14 @@ pub trait Surroundings: Send + Sync + 'static {
 
     /// This incarnation has left the cluster or was evicted. Must not block.
     fn stopped(&self, how: Departure);
+
+    /// While true, this node sends nothing and drops what it gets, as if its network were down. Must not block.
+    fn is_muted(&self) -> bool {
+        false
+    }
+
+    /// A packet was dropped because this node is muted. Must not block.
+    fn heard(&self, _from: SocketAddr) {}
 }
 
 /// The call failed because this node's membership has ended.
@@ -229,6 +237,7 @@ impl Shell {
         let mut packet = [0; crate::packet::PACKET_BYTES_MAX + 1];
         for _ in 0..PACKETS_PER_TURN {
             match self.socket.try_recv_from(&mut packet) {
+                Ok((_, from)) if self.surroundings.is_muted() => self.surroundings.heard(from),
                 Ok((len, from)) => {
                     let now = self.now();
                     self.core.handle_packet(now, from, &packet[..len], effects);
@@ -246,6 +255,7 @@ impl Shell {
         let core = &mut self.core;
         // Results are dropped if the caller no longer waits.
         match mail {
+            Mail::Link(..) if self.surroundings.is_muted() => {}
             Mail::Link(from, message) => core.handle_link(now, from, &message, effects),
             Mail::LinkReset(peer) => core.handle_link_reset(now, peer, effects),
             Mail::PutRow(key, value, done) => {
@@ -292,6 +302,7 @@ impl Shell {
     fn perform(&mut self, effects: &mut Vec<Effect>) {
         for effect in effects.drain(..) {
             match effect {
+                Effect::SendUdp { .. } if self.surroundings.is_muted() => {}
                 Effect::SendUdp { to, packet } => {
                     // A full socket buffer loses the packet, as a network may.
                     if self.socket.try_send_to(&packet, to).is_err() {

@@ -100,11 +100,18 @@ struct FitnessRecord {
     /// [`Observed::excluded`].
     #[prost(bytes = "vec", repeated, tag = "5")]
     excluded: Vec<Vec<u8>>,
+    /// [`Observed::silent`].
+    #[prost(bytes = "vec", repeated, tag = "6")]
+    silent: Vec<Vec<u8>>,
 }
 
 impl FitnessRecord {
     fn of(host: &HostView) -> Option<Self> {
         record::decode(host.rows.get(&row_key()?)?.value.clone(), VERSION).ok()
+    }
+
+    fn own(seen: &Snapshot) -> Option<Self> {
+        Self::of(seen.host(seen.own?)?)
     }
 }
 
@@ -119,7 +126,7 @@ impl Fitness {
             is_strained: found.is_strained,
             clock_ahead_seconds: found.clock_ahead_seconds,
         });
-        let own = seen.own.and_then(|own| FitnessRecord::of(seen.host(own)?));
+        let own = FitnessRecord::own(seen);
         let is_excluded = own.is_some_and(|own| report::ids(&own.excluded).contains(&node));
         // One that does not answer the membership either has just failed.
         if !is_excluded || host.state != HostState::Alive {
@@ -136,17 +143,27 @@ impl Fitness {
     pub(crate) fn is_sound(self) -> bool {
         self.symptom.is_none() && !self.is_strained
     }
+}
 
-    fn row(self, excluded: &BTreeSet<NodeId>) -> Option<(RowKey, Bytes)> {
+impl Observed {
+    fn row(&self) -> Option<(RowKey, Bytes)> {
+        let fitness = self.fitness;
         let record = FitnessRecord {
-            symptom: self.symptom.map_or("", Symptom::name).to_owned(),
-            gives_way: self.gives_way,
-            is_strained: self.is_strained,
-            clock_ahead_seconds: self.clock_ahead_seconds,
-            excluded: report::encoded_ids(excluded),
+            symptom: fitness.symptom.map_or("", Symptom::name).to_owned(),
+            gives_way: fitness.gives_way,
+            is_strained: fitness.is_strained,
+            clock_ahead_seconds: fitness.clock_ahead_seconds,
+            excluded: report::encoded_ids(&self.excluded),
+            silent: report::encoded_ids(&self.silent),
         };
         Some((row_key()?, record::encode(VERSION, &record)))
     }
+}
+
+/// The nodes that do not answer this one, or that it has excluded.
+pub(crate) fn unreachable(seen: &Snapshot) -> BTreeSet<NodeId> {
+    let own = FitnessRecord::own(seen).unwrap_or_default();
+    &report::ids(&own.silent) | &report::ids(&own.excluded)
 }
 
 /// Whether `node` leaves all leads to others.

@@ -31,6 +31,34 @@ fn refusal(broker: &Broker, folder: &Path) -> String {
     runs[2].1.clone()
 }
 
+/// The other nodes stand still at its start, as if its network came up late.
+#[test]
+fn an_older_state_is_refused_when_the_first_node_answers() {
+    let mut broker = Broker::builder().nodes(3).start();
+    wait_for_voters(&broker);
+    let old = broker.home().join("old");
+    broker.pause(1, |broker| copy(broker.node(1).data(), &old));
+    sleep(Duration::from_secs(13));
+    broker.kill_nodes(&[1]);
+    let seeds = [nodes::address_of(&broker)];
+    broker.pause_nodes(&[0, 2]);
+    let config = nodes::config(nodes::free_address(), &seeds, None, KEY);
+    let (end, error) = std::thread::scope(|scope| {
+        let run = scope.spawn(|| Broker::builder().data(&old).config(&config).run_to_end());
+        sleep(Duration::from_secs(5));
+        broker.continue_nodes(&[0, 2]);
+        run.join().expect("it ends")
+    });
+    assert!(
+        end.code() == Some(1) && error.contains("is older"),
+        "{error}"
+    );
+    broker
+        .restart_nodes(&[1])
+        .expect("its latest folder is accepted");
+    wait_for_voters(&broker);
+}
+
 #[test]
 fn copies_and_older_states_of_a_folder_are_refused() {
     let mut broker = Broker::builder().nodes(3).start();

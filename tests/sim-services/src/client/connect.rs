@@ -30,7 +30,9 @@ const WILL_DELAY: Duration = Duration::from_secs(5);
 /// Whether all nodes run and reach each other, and have done so for a while at `since`.
 pub(super) fn is_settled(world: &World, since: Duration) -> bool {
     let plan = world.plan();
-    since >= plan.calm + SETTLED_WITHIN && world.now() < plan.quiet - BUSY_END
+    let last_faults = (plan.faults.iter().map(|it| it.from)).filter(|from| *from > plan.calm);
+    let until = last_faults.fold(plan.quiet - BUSY_END, Duration::min);
+    since >= plan.calm + SETTLED_WITHIN && world.now() < until
 }
 
 impl Brokers {

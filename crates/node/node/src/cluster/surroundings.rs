@@ -83,6 +83,7 @@ impl WhenEnded {
 
 /// The parts of the node that the membership uses.
 pub(super) struct Surroundings {
+    pub(super) gate: std::sync::Arc<super::identity::Gate>,
     pub(super) store: Store,
     pub(super) rpc: Rpc,
     pub(super) api: ClusterSlot,
@@ -128,6 +129,14 @@ impl bifrust_cluster::Surroundings for Surroundings {
             Departure::Left => Ended::Left,
             Departure::Evicted => Ended::Evicted,
         });
+    }
+
+    fn is_muted(&self) -> bool {
+        self.gate.is_closed()
+    }
+
+    fn heard(&self, from: std::net::SocketAddr) {
+        self.gate.note_sender(from);
     }
 }
 

@@ -9,6 +9,7 @@ use bifrust_channel::publishes::Packed;
 use bifrust_channel::{Lane, Outcome, Parcel, Waiter};
 use bifrust_model::{Hlc, NodeRef};
 use bifrust_mqtt::Handed;
+use bifrust_registry::NodeLease as _;
 use bytes::Bytes;
 use tokio::time::MissedTickBehavior;
 
@@ -107,6 +108,7 @@ impl Sharing {
             standing: &standing,
             witnesses: &witnesses,
             needs_witness: self.reach.known() > 2,
+            serves_clients: self.reach.is_held(),
         };
         self.change_debts(|debts| debts.look(&view));
     }

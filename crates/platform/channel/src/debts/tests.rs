@@ -22,6 +22,7 @@ struct Nodes {
     standings: [Standing; 3],
     /// A node whose control messages do not arrive, whatever its standing.
     cut_off: Option<usize>,
+    serves_clients: bool,
     now: Hlc,
     answers: Vec<(u32, bool)>,
     notices: Vec<Missed>,
@@ -33,6 +34,7 @@ impl Nodes {
             debts: [0, 1, 2].map(|number| Debts::new(node(number))),
             standings: [Standing::Present; 3],
             cut_off: None,
+            serves_clients: true,
             now: Hlc::from_millis(1_000),
             answers: Vec::new(),
             notices: Vec::new(),
@@ -59,6 +61,7 @@ impl Nodes {
                 standing: &|node| standings[node.id.0 as usize],
                 witnesses: &witnesses,
                 needs_witness: true,
+                serves_clients: self.serves_clients,
             });
             self.perform(at);
         }
@@ -137,6 +140,16 @@ fn a_node_that_is_cut_off_acknowledges_nothing_and_so_ends_no_session_when_it_is
     assert_eq!(nodes.run(), []);
     (nodes.cut_off, nodes.standings[RECEIVER]) = (None, Standing::Present);
     nodes.run();
+    assert_eq!(nodes.notices, []);
+}
+
+#[test]
+fn a_node_that_has_closed_its_clients_gives_no_notice_of_their_unacknowledged_messages() {
+    let mut nodes = Nodes::new();
+    nodes.serves_clients = false;
+    let ticket = nodes.send(1);
+    nodes.drop_parcel(ticket);
+    assert_eq!(nodes.run(), [(1, false)]);
     assert_eq!(nodes.notices, []);
 }
 

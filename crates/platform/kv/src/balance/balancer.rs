@@ -22,7 +22,7 @@ use crate::balance::load::{Load, Placement};
 use crate::balance::rates::Rates;
 use crate::balance::{Health, NodeView, Nodes, RangeView, Rules, Step, next_step, next_transfer};
 use crate::core::RangeInfo;
-use crate::fitness::{Fitness, Observed, gives_way};
+use crate::fitness::{Fitness, Observed, gives_way, unreachable};
 use crate::group::mix;
 use crate::{Driver, RangeId, Role, RuleBook};
 
@@ -291,6 +291,10 @@ impl History {
         self.loads.clear();
         let suspects = (seen.hosts.iter()).filter(|(_, host)| host.state == HostState::Suspect);
         self.suspects = suspects.map(|(id, _)| *id).collect();
+        // A node that gives way must not hand its ranges to the other end of its broken link.
+        if seen.own.is_some_and(|own| gives_way(seen, own)) {
+            self.suspects.extend(unreachable(seen));
+        }
         let mut nodes = Nodes::new();
         let sharing = seen
             .hosts

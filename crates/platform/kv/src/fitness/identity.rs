@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use bifrust_model::record::{self, RecordError};
+use bifrust_model::record;
 use bifrust_model::{NodeId, NodeRef};
-use bifrust_rpc::{Body, Rpc};
+use bifrust_rpc::{CallError, Rpc};
 use bifrust_storage::{Read, StorageError, Store, WriteBatch};
 use bytes::Bytes;
 use tokio::task::JoinSet;
@@ -121,12 +121,14 @@ pub(super) fn write_mark(batch: &mut WriteBatch, mark: u64) {
 
 /// Asks the nodes at `addresses` whether this process may join them as the node of `store`. To be called before any of
 /// them has seen it as a member. With `accepts_loss`, the folder may lack the end of what the node has written.
+///
+/// Returns whether any of them has answered.
 pub async fn check_identity(
     rpc: &Rpc,
     store: &Store,
     addresses: &[SocketAddr],
     accepts_loss: bool,
-) -> Result<(), IdentityError> {
+) -> Result<bool, IdentityError> {
     let own = rpc.here().id();
     // A row that cannot be read ends the start anyway.
     let mark = stored_mark(store.read()).ok().filter(|_| !accepts_loss);
@@ -142,7 +144,7 @@ pub async fn check_identity(
             Err(IdentityError::Running { .. }) if Instant::now() < until => {
                 tokio::time::sleep(ASK_EVERY).await
             }
-            verdict => return verdict,
+            verdict => return verdict.map(|()| !answers.is_empty()),
         }
     }
 }
@@ -150,9 +152,12 @@ pub async fn check_identity(
 async fn ask(rpc: Rpc, address: SocketAddr) -> Option<Remembered> {
     let peer = rpc.identify(address).await.ok()?;
     let node = rpc.node(peer.node, address).ok()?;
-    let Body { payload, .. } = node.call(outgoing(REMEMBERED), ANSWER_WITHIN).await.ok()?;
-    let decoded: Result<Remembered, RecordError> = record::decode(payload, VERSION);
-    decoded.ok()
+    match node.call(outgoing(REMEMBERED), ANSWER_WITHIN).await {
+        Ok(body) => record::decode(body.payload, VERSION).ok(),
+        // It is starting itself, or runs release a8edb4e.
+        Err(CallError::Refused { .. }) => Some(Remembered::default()),
+        Err(_) => None,
+    }
 }
 
 fn verdict(

@@ -154,9 +154,9 @@ impl Monitor {
             let (observed, is_strained) = self.sample(&seen);
             // A disk without work would look healthy.
             if is_strained || number == MARK_EVERY {
-                self.mark();
+                self.mark(seen.hosts.len() > 1);
             }
-            let row = observed.fitness.row(&observed.excluded);
+            let row = observed.row();
             if published != row
                 && let Some((key, value)) = row.clone()
                 && matches!(self.cluster.put_row(key, value).await, Ok(Ok(())))
@@ -240,15 +240,16 @@ impl Monitor {
         drop(remote.request(outgoing(PROBE), Instant::now() + PROBE_FOR, answered));
     }
 
-    /// Writes and syncs the next mark, unless the last one is not synced yet.
-    fn mark(&self) {
+    /// Writes and syncs a mark, unless the last one is not synced yet. It rises only among other nodes: an outdated folder
+    /// must not catch up with what they remember while it waits for them.
+    fn mark(&self, has_others: bool) {
         if self.shared.is_marking.swap(true, Ordering::Acquire) {
             return;
         }
         let (store, shared) = (self.store.clone(), self.shared.clone());
         // On the thread of the replicas, because a write can block.
         self.driver.call(move |_| {
-            let mark = shared.mark.load(Ordering::Relaxed) + 1;
+            let mark = shared.mark.load(Ordering::Relaxed) + u64::from(has_others);
             let mut batch = WriteBatch::new();
             identity::write_mark(&mut batch, mark);
             let synced = move || {

@@ -74,6 +74,8 @@ pub struct Observed {
     pub closes_clients: bool,
     /// Whether it has to start again to get the cluster's time.
     pub must_restart: bool,
+    /// The nodes that have not answered its probes for a second.
+    pub silent: BTreeSet<NodeId>,
     /// The nodes that are at this moment outside a majority whose links work, if this one is inside.
     pub outsiders: BTreeSet<NodeId>,
     /// The nodes that most nodes have found so for seconds. They close their clients, and count as down for these.
@@ -215,7 +217,9 @@ impl Observer {
         let wall_ahead_ms = self.wall_ahead_ms();
         self.clock
             .set_wall_ahead(wall_ahead_ms.max(0).unsigned_abs());
+        let silent = (self.peers.iter()).filter(|(_, peer)| !peer.link.is_answering());
         let observed = &mut self.observed;
+        observed.silent = silent.map(|(node, _)| node.id).collect();
         // The errors of measurement must not publish a new row with each sample.
         let before = observed.fitness.clock_ahead_seconds;
         let is_same =

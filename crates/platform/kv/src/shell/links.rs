@@ -10,6 +10,7 @@
 //! This module never waits, and stores no message. A message that a link does not accept is lost, as
 //! on any network; Raft sends it again.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,6 +49,11 @@ pub trait Peers: Send + Sync + 'static {
     fn gives_way(&self, _node: NodeId) -> bool {
         false
     }
+
+    /// The nodes to which the links of this one do not work at present.
+    fn unreachable(&self) -> BTreeSet<NodeId> {
+        BTreeSet::new()
+    }
 }
 
 impl Peers for Landscape {
@@ -68,6 +74,10 @@ impl Peers for Landscape {
 
     fn gives_way(&self, node: NodeId) -> bool {
         crate::fitness::gives_way(&self.load(), node)
+    }
+
+    fn unreachable(&self) -> BTreeSet<NodeId> {
+        crate::fitness::unreachable(&self.load())
     }
 }
 

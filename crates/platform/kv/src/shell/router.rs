@@ -36,6 +36,9 @@ use wire::{AnswerHeader, Failure, Method, RequestHeader};
 /// Time between two checks whether the node that a call waits for gives way.
 const FITNESS_CHECK: Duration = Duration::from_millis(250);
 
+/// How long a request waits for a node that is unreachable. Others may name it as the leader until it has handed over.
+const UNREACHABLE_PATIENCE: Duration = Duration::from_millis(500);
+
 /// How far a range has come.
 pub(crate) struct Position {
     pub(crate) range: RangeId,
@@ -257,6 +260,9 @@ impl Inner {
                             nodes = self::nodes(&self.rpc, &*self.peers);
                             (Err(Failure::Unknown), None)
                         }
+                        () = self.until_it_is_unreachable(node), if method != Method::Call => {
+                            (Err(Failure::Unknown), None)
+                        }
                     };
                     let (leader, bounds) = self.leaders().note(key, node, place);
                     match answer {
@@ -277,6 +283,15 @@ impl Inner {
         loop {
             tokio::time::sleep(FITNESS_CHECK).await;
             if self.peers.gives_way(node) {
+                return;
+            }
+        }
+    }
+
+    async fn until_it_is_unreachable(&self, node: NodeId) {
+        loop {
+            tokio::time::sleep(UNREACHABLE_PATIENCE).await;
+            if self.peers.unreachable().contains(&node) {
                 return;
             }
         }

@@ -1,7 +1,7 @@
 //! Drives the [sender](crate::sender) of a node: the callers' threads and the links put mail into a
 //! box, and whichever thread finds the sender free handles all of it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError, Weak};
 use std::time::{Duration, Instant};
@@ -42,6 +42,7 @@ struct State<R> {
     /// Number of commands that were submitted.
     submitted: u64,
     nodes: Vec<NodeId>,
+    unreachable: BTreeSet<NodeId>,
     nodes_since: Option<Instant>,
     /// When the next timer wakes the sender.
     wakes: Option<Instant>,
@@ -86,6 +87,7 @@ impl<R: Wire> Commands<R> {
                 callers: HashMap::new(),
                 submitted: 0,
                 nodes: Vec::new(),
+                unreachable: BTreeSet::new(),
                 nodes_since: None,
                 wakes: None,
                 local: BTreeMap::new(),
@@ -166,12 +168,16 @@ impl<R: Wire> Commands<R> {
             .is_none_or(|since| now >= since + NODES_AGE)
         {
             state.nodes = super::nodes(&self.rpc, &*self.peers);
+            state.unreachable = self.peers.unreachable();
             state.nodes_since = Some(now);
         }
         let mut answers = Vec::new();
         for effect in state.sender.turn(now, &state.nodes) {
             match effect {
                 Effect::Find(node, key) => self.find(node, key),
+                Effect::Send(node, frame, _) if state.unreachable.contains(&node) => {
+                    self.send(state, node, frame, now + super::UNREACHABLE_PATIENCE)
+                }
                 Effect::Send(node, frame, patience) => {
                     self.send(state, node, frame, now + patience)
                 }
