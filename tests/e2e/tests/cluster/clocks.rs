@@ -131,7 +131,6 @@ fn clients_notice_no_wrong_clock_and_no_correction() {
     }
 
     // The node with the wrong clock is the first of a cluster that was off.
-    broker.kill_nodes(&[0, 2]);
     restart(&mut broker, &[WRONG, 0, 2], &clock, 3 * HOUR);
     wait_for_report(&broker, 3 * HOUR);
     let shown = Api::of(&broker).cli(&["cluster", "status"], "").stdout;

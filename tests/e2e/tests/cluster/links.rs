@@ -42,6 +42,7 @@ fn sicken(fault: fn(&Network, usize, [usize; 2])) {
             .max_by_key(|number| ids[*number].as_str())
             .expect("a node");
         let (id, others) = (&ids[sick], [(sick + 1) % 3, (sick + 2) % 3]);
+        println!("node {sick} is sick");
         clients.sicken(sick);
         fault(&network, sick, others);
         let began = sickened.insert((sick, Instant::now())).1;

@@ -17,6 +17,9 @@ use crate::wire::{Packet, Property, Version};
 /// Pause before a client connects again, and between two checks of its node.
 const STEP: Duration = Duration::from_millis(50);
 
+/// A client that has waited for longer prints what it gets.
+const LONG_WAIT: Duration = Duration::from_secs(4);
+
 /// The nodes, as the thread that makes them fail knows them.
 pub struct Nodes {
     state: Mutex<State>,
@@ -157,13 +160,20 @@ impl<R: Role> Roamer<'_, R> {
         let mut client = Client::over(transport, connect.version);
         let _ = client.try_send(&connect.encode());
         let keep_alive = Duration::from_millis(fastrand::u64(500..12_000));
-        let mut is_accepted = false;
+        let (mut is_accepted, connected) = (false, Instant::now());
         while !self.is_done() {
             let received = client.poll(Instant::now() + STEP);
             if self.nodes.state().sick == Some(node) {
                 self.waits_since = Instant::now();
             }
             let state = self.note_wait();
+            if !matches!(received, Received::TimedOut) && self.waits_since.elapsed() > LONG_WAIT {
+                let (name, wait) = (&connect.client_id, self.waits_since.elapsed());
+                let since_connect = connected.elapsed();
+                println!(
+                    "{name} has waited {wait:.1?}, {since_connect:.1?} on node {node}: {received:?}"
+                );
+            }
             let is_counted = u64::from(is_accepted && connect.version == Version::V5);
             match received {
                 Received::Packet(Packet::Connack {
