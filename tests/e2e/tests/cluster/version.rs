@@ -94,6 +94,13 @@ fn the_version_waits_for_every_node_and_then_keeps_older_programs_out() {
 
     // A node knows the version from its folder alone.
     nodes.iter_mut().for_each(Broker::kill);
+    // It answers packets once it has met any node. This one has another key, and so tells it nothing.
+    let _foreign = begin(config(
+        addresses[1],
+        &[],
+        Some(1),
+        &format!("another {KEY}"),
+    ));
     nodes[0].begin_restart();
     assert_eq!(status(&nodes[0])["version"], 4);
     let refusal = refusal_of_protocol_3(addresses[0]);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bifrust_kv::fitness::{IdentityError, check_identity};
 use bifrust_rpc::Rpc;
+use bifrust_rpc::hello::Reason;
 use bifrust_storage::Store;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
@@ -102,7 +103,23 @@ impl Inquiry {
         addresses.append(&mut self.gate.senders());
         let others = addresses.into_iter().filter(|it| !self.own.contains(it));
         let others: Vec<_> = others.collect();
-        check_identity(&self.rpc, &self.store, &others, self.accepts_loss).await
+        let has_answer = check_identity(&self.rpc, &self.store, &others, self.accepts_loss).await?;
+        Ok(has_answer || (self.gate.is_closed() && self.meets_foreign_node(others).await))
+    }
+
+    /// Whether one of these nodes has another cluster, key or version. The membership must then run, to report that on
+    /// both sides.
+    async fn meets_foreign_node(&self, addresses: Vec<SocketAddr>) -> bool {
+        let mut greetings = JoinSet::new();
+        for address in addresses {
+            let rpc = self.rpc.clone();
+            greetings.spawn(async move {
+                let greeted = tokio::time::timeout(STEP_WITHIN, rpc.identify(address)).await;
+                Some(greeted.ok()?.err()?.reason())
+            });
+        }
+        let mut reasons = greetings.join_all().await.into_iter().flatten();
+        reasons.any(|it| matches!(it, Reason::Cluster | Reason::Key | Reason::Version))
     }
 
     async fn repeat(self, when_ended: Arc<WhenEnded>) {
