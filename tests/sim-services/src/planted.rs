@@ -13,14 +13,15 @@ use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 fn known_seed(fault: Fault) -> u64 {
     match fault {
         Fault::PicksForgotten => 2,
-        Fault::InsertsUndivided | Fault::RetainedOfOneRange => 7,
-        Fault::InsertsUnconfirmed => 15,
-        Fault::LeasesForgotten => 23,
-        Fault::PartsTogether => 30,
+        Fault::InsertsUndivided | Fault::GapsUnbounded => 7,
+        Fault::KeysForgotten | Fault::RetainedOfOneRange => 11,
+        Fault::InsertsUnconfirmed => 23,
+        Fault::LeasesForgotten | Fault::OwnersUnfenced => 31,
+        Fault::PartsTogether => 46,
         Fault::LeasesNeverEnd => 56,
-        Fault::LateAttachesAccepted => 60,
         Fault::RetainedOvertaken => 87,
-        Fault::ChainsUnbroken => 116,
+        Fault::LateAttachesAccepted => 220,
+        Fault::ChainsUnbroken => 388,
         _ => 0, // The first fitting seed.
     }
 }
