@@ -19,7 +19,7 @@ fn known_seed(fault: Fault) -> u64 {
         Fault::LeasesForgotten | Fault::OwnersUnfenced => 31,
         Fault::PartsTogether => 46,
         Fault::LeasesNeverEnd => 56,
-        Fault::RetainedOvertaken => 87,
+        Fault::RetainedOvertaken => 163,
         Fault::LateAttachesAccepted => 220,
         Fault::ChainsUnbroken => 388,
         _ => 0, // The first fitting seed.
