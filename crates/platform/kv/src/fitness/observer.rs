@@ -364,7 +364,7 @@ impl Observer {
     fn settle(&mut self, sample: &Sample<'_>) {
         self.undecided_for += u32::from(sample.has_majority);
         let times = self.times();
-        // One node decides, so that different views of who is there give no different times.
+        // The node with the lowest id sets the time first: nodes that see different peers would compute different medians.
         let is_first =
             times.len() == self.peers.len() && self.peers.keys().all(|node| self.own < node.id);
         let has_most = 2 * (1 + times.len()) > 1 + self.peers.len();
