@@ -7,7 +7,8 @@ broker's own process, as the operating system accounts for it: wall times on a s
 little. A peer that fails or loses messages gets no figure.
 
     cargo build --profile measure && benches/compare.py
-    benches/compare.py --program target/release/bifrust --repeats 5 --separate-cores --markdown docs/benchmarks.md
+    benches/compare.py --program target/release/bifrust --repeats 5 --separate-cores \\
+        --markdown docs/reference/benchmarks.md
     benches/compare.py --only p2p-qos1,churn --peers mosquitto
     benches/compare.py --against ../before/target/measure/bifrust --repeats 5 --together
 """

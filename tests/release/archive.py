@@ -67,8 +67,8 @@ def check_ports(page: str) -> None:
 
 
 def check_service(debian: service.Debian) -> None:
-    """Runs the commands of docs/install.md. The archive is in /archive."""
-    install, upgrade, remove = blocks((debian / "archive/docs/install.md").read_text(), "sh archive")
+    """Runs the commands of docs/getting-started/install.md. The archive is in /archive."""
+    install, upgrade, remove = blocks((debian / "archive/docs/getting-started/install.md").read_text(), "sh archive")
     path = "/etc/systemd/system/bifrust.service"
 
     def as_root(script: str) -> None:

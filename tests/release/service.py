@@ -169,7 +169,7 @@ def check_package(debian: Debian, previous: pathlib.Path, present: pathlib.Path)
         install("present")
     assert "the operator's line" in config.read_text()
     assert debian.run("dpkg", "--verify", "bifrust").stdout.split()[2:] == ["/etc/bifrust/bifrust.toml"]
-    for name in ("man/man1/bifrust.1.gz", "man/man1/bifrust-start.1.gz", "doc/bifrust/docs/install.md"):
+    for name in ("man/man1/bifrust.1.gz", "man/man1/bifrust-start.1.gz", "doc/bifrust/docs/getting-started/install.md"):
         assert (debian / f"usr/share/{name}").stat().st_size > 0
     completion = ". /usr/share/bash-completion/completions/bifrust && complete -p bifrust"
     debian.run("bash", "-c", completion)

@@ -21,7 +21,7 @@ pub(crate) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut clients = test(root);
     clients.args(["--test", "mqtt", "clients::", "--", "--nocapture"]);
     if !run(clients.env("BIFRUST_CLIENTS", "all"))? {
-        problems.push("a cell of docs/clients.md fails".to_owned());
+        problems.push("a cell of docs/reference/clients.md fails".to_owned());
     }
     Ok(problems)
 }

@@ -1,4 +1,4 @@
-//! Checks that the tests named in docs/guarantees.md exist.
+//! Checks that the tests named in docs/reference/guarantees.md exist.
 //!
 //! In its tables the first cell of a row is a source file, and each code span of the second cell is
 //! a test in that file.
@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
-const PAGE: &str = "docs/guarantees.md";
+const PAGE: &str = "docs/reference/guarantees.md";
 
 /// Tests named in the page that do not exist.
 pub(crate) fn check(root: &Path) -> anyhow::Result<Vec<String>> {

@@ -24,7 +24,7 @@ Checks of the workspace itself:
   cargo xtask layers   crates depend only on lower floors, or on the same floor as stated
   cargo xtask files    no file over 800 lines, no unwrap on a product path, no mod.rs,
                        one test program for each crate, and no file of tests outside of it
-  cargo xtask docs     files and tests that ARCHITECTURE.md and docs/guarantees.md name exist
+  cargo xtask docs     files and tests that ARCHITECTURE.md and docs/reference/guarantees.md name exist
   cargo xtask house    all of these
   cargo xtask clients  end-to-end tests over every transport, and every client with every other
   cargo xtask faults   plants each fault into the product; a test or a simulation must find it

@@ -1,4 +1,4 @@
-# Three nodes that are one broker. docs/containers.md explains how to start them.
+# Three nodes that are one broker. docs/getting-started/containers.md explains how to start them.
 name: bifrust-cluster
 
 x-node: &node

@@ -1,5 +1,5 @@
 # One node. Start it with: BIFRUST_FIRST_PASSWORD=... docker compose up -d --wait
-# docs/containers.md explains the settings.
+# docs/getting-started/containers.md explains the settings.
 name: bifrust
 
 services:

@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains how to install, upgrade and scale.
+# docs/operating/kubernetes.md explains how to install, upgrade and scale.
 
 # 1, or 3 to 32. Two nodes survive no failure. Lower it by one at a time, and never below 3.
 replicas: 3
@@ -61,7 +61,7 @@ drain:
   # Allow for the clients of one node divided by clientsPerSecond, plus 20.
   timeoutSeconds: 120
 
-# The text of bifrust.toml: docs/config.md. The chart overrides the data folder, the addresses of [listen] and [api],
+# The text of bifrust.toml: docs/reference/config.md. The chart overrides the data folder, the addresses of [listen] and [api],
 # api.hosts, limits.stop_seconds, and bind, advertise, seeds, expect and key_file of [cluster].
 config: |
   [log]

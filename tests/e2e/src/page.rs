@@ -17,7 +17,7 @@ const CLEAN_UP: &str = "trap 'kill -KILL $(jobs -p) 2> /dev/null || true' EXIT\n
 pub struct Page(String);
 
 impl Page {
-    /// Reads a page; `name` is relative to the repository, such as `docs/backup.md`.
+    /// Reads a page; `name` is relative to the repository, such as `docs/operating/backup.md`.
     pub fn read(name: &str) -> Self {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         Self(fs::read_to_string(root.join(name)).unwrap_or_else(|error| panic!("{name}: {error}")))

@@ -1,4 +1,4 @@
-//! What clients did and got, and what must hold for it. The names in brackets are those in docs/guarantees.md.
+//! What clients did and got, and what must hold for it. The names in brackets are those in docs/reference/guarantees.md.
 //!
 //! | name | what |
 //! |---|---|

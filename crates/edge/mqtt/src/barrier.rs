@@ -3,7 +3,7 @@
 //! The broker routes such a publish at once, before its retained copy is stored. A subscriber whose
 //! route was added too late for the live message must find the copy, so its scan of the retained
 //! messages waits for all copies that were under way when it started. The message then arrives
-//! retained, live or both (guarantee C3 in docs/guarantees.md).
+//! retained, live or both (guarantee C3 in docs/reference/guarantees.md).
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,5 +1,5 @@
 //! Log lines about refused CONNECT and PUBLISH packets. Operators search for them, so their words
-//! and fields, which docs/transports.md documents, must not change.
+//! and fields, which docs/operating/transports.md documents, must not change.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -49,7 +49,7 @@ pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
         ClusterCommand::Share => {
             node.post("cluster/share", None)?;
             "this node shares its data with the cluster from its next start on: restart it, then let the others \
-             join it as docs/cluster.md describes\n"
+             join it as docs/operating/cluster.md describes\n"
                 .to_owned()
         }
         ClusterCommand::Evict { node: named, force } => {

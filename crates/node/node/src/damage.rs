@@ -86,7 +86,7 @@ pub(crate) async fn remove_when_replaced(
             warned = Instant::now();
             tracing::warn!(
                 "this node cannot replace its damaged data, because some ranges have no leader; start all other nodes; \
-                 if most nodes are damaged, start one of them at a time with --accept-data-loss (docs/damaged-data.md)"
+                 if most nodes are damaged, start one of them at a time with --accept-data-loss (docs/operating/damaged-data.md)"
             );
         }
     }

@@ -22,7 +22,7 @@ pub(crate) struct Timing {
 }
 
 impl Timing {
-    /// The waits that `docs/guarantees.md` promises.
+    /// The waits that `docs/reference/guarantees.md` promises.
     pub(crate) const REAL: Self = Self {
         cut_off: Duration::from_secs(8),
         leaderless: Duration::from_secs(10),

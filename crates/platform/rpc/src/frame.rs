@@ -7,7 +7,7 @@
 //!
 //! All integers are little-endian. `length` counts the bytes after it, and `fixed` those of the
 //! fixed fields. A newer version may add fixed fields at the end, and kinds of frames with the
-//! [`MAY_SKIP`] bit; older readers skip both. `docs/protocol-rpc.md` has the tables.
+//! [`MAY_SKIP`] bit; older readers skip both. `docs/internals/protocol-rpc.md` has the tables.
 
 #[cfg(test)]
 mod page;

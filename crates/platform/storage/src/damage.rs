@@ -42,7 +42,7 @@ const LOSS_FILE: &str = "loss-accepted";
 /// What an operator can do if no other node has the data.
 pub(crate) const WAYS_OUT: &str = "restore a backup into an empty folder (`bifrust restore`), or copy the folder and \
      run `bifrust start --accept-data-loss` once to go on without the damaged data, or move the folder away to start \
-     empty; see docs/damaged-data.md";
+     empty; see docs/operating/damaged-data.md";
 
 /// What opening a data folder does if synced rows are damaged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

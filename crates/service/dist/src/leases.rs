@@ -1,6 +1,6 @@
 //! Leases on the routes, for nodes that share them: which node may use the routes that it has in memory.
 //! A SUBACK or UNSUBACK waits until every node with a lease has the change (guarantee C2 in
-//! docs/guarantees.md).
+//! docs/reference/guarantees.md).
 //!
 //! ```text
 //! publisher's node                                    leader of a range of routes

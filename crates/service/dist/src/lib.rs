@@ -22,7 +22,7 @@
 //! in level order. Gaps seen by earlier scans save the read for new topics that match no filter.
 //!
 //! Two rules ensure that a client gets every message published after its SUBACK (guarantee C2 in
-//! docs/guarantees.md). A route change is acknowledged only after the index has it and all
+//! docs/reference/guarantees.md). A route change is acknowledged only after the index has it and all
 //! cached matches that it affects are stale, so a message published after the acknowledgement is
 //! matched anew. A match is not cached if a route of its topic changed while it was read. Nodes that
 //! share their routes need a lease to use what they have in memory, see `leases`.

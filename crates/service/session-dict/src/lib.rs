@@ -1,4 +1,4 @@
-//! Which connection serves a session: at most one per session (guarantee C4 in docs/guarantees.md).
+//! Which connection serves a session: at most one per session (guarantee C4 in docs/reference/guarantees.md).
 //!
 //! ```text
 //! new connection --claim--> Dict --kick--> connection that owns the session now

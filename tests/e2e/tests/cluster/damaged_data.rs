@@ -96,7 +96,7 @@ fn begin_accepting_loss(stopped: &Broker, config: &str) -> Broker {
 
 #[test]
 fn the_procedures_of_the_docs_work_alone_on_one_node_and_on_three() {
-    let output = Page::read("docs/damaged-data.md").run("127.0.6.");
+    let output = Page::read("docs/operating/damaged-data.md").run("127.0.6.");
     assert_eq!(output.stdout, "monday\nfriday\nsaturday\n", "{output:?}");
 }
 

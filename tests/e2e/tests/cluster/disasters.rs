@@ -215,7 +215,7 @@ fn the_backup_of_a_killed_node_has_what_is_only_in_its_log() {
 
 #[test]
 fn the_procedure_for_a_lost_majority_works() {
-    let output = Page::read("docs/lost-majority.md").run("127.0.4.");
+    let output = Page::read("docs/operating/lost-majority.md").run("127.0.4.");
     let expected = [
         "would be given up",
         "sessions and queues",

@@ -1,4 +1,4 @@
-//! What a node answers that is cut off from the others: the table in docs/cluster.md. Here, the two others are killed.
+//! What a node answers that is cut off from the others: the table in docs/operating/cluster.md. Here, the two others are killed.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -86,7 +86,7 @@ fn its_tour_works() {
 fn three_nodes_on_one_machine_are_one_broker() {
     // A node that does not answer for 200 ms is suspected and no longer alive.
     unless_paused(Duration::from_millis(200), || {
-        let output = Page::read("docs/cluster.md").run("127.0.1.");
+        let output = Page::read("docs/operating/cluster.md").run("127.0.1.");
         let count = |word| output.stdout.matches(word).count();
         let expected = (1, 3 + 2, 3);
         let found = (count("hello from node 1\n"), count("alive"), count("left"));
@@ -96,7 +96,7 @@ fn three_nodes_on_one_machine_are_one_broker() {
 
 #[test]
 fn a_node_and_a_cluster_start_from_the_backups_of_another_node() {
-    let output = Page::read("docs/backup.md").run("127.0.2.");
+    let output = Page::read("docs/operating/backup.md").run("127.0.2.");
     let expected =
         "kept for the worker\nany node may fail: the others have its data\nkept for the worker\n";
     assert_eq!(output.stdout, expected, "{output:?}");
@@ -105,10 +105,13 @@ fn a_node_and_a_cluster_start_from_the_backups_of_another_node() {
 #[test]
 fn a_certificate_lets_its_device_in_until_it_is_revoked() {
     if let Err(why) = fetch::program(env!("CARGO_TARGET_TMPDIR"), "openssl", "openssl") {
-        fetch::skip("certificates of clients in docs/transports.md", &why);
+        fetch::skip(
+            "certificates of clients in docs/operating/transports.md",
+            &why,
+        );
         return;
     }
-    let output = Page::read("docs/transports.md").run("127.0.3.");
+    let output = Page::read("docs/operating/transports.md").run("127.0.3.");
     assert_eq!(
         output.stdout, "added acme/pump-7\nbifrust.toml: ok\non\n",
         "{output:?}"

@@ -46,7 +46,7 @@ fn wait_until_ready(node: &Broker) -> bool {
 
 #[test]
 fn the_steps_of_the_docs_replace_two_nodes() {
-    let output = Page::read("docs/replace-node.md").run("127.0.7.");
+    let output = Page::read("docs/operating/replace-node.md").run("127.0.7.");
     assert_eq!(output.stdout, "from the first nodes\n", "{output:?}");
 }
 

@@ -81,7 +81,7 @@ fn with_changed_row(builder: Builder) -> Broker {
 
 /// Runs the commands of a section of the docs for the first node.
 fn follow(section: &str, broker: &Broker, node: &str) -> Output {
-    let script = Page::read("docs/checking-replicas.md")
+    let script = Page::read("docs/operating/checking-replicas.md")
         .section(section)
         .blocks("sh")
         .concat();

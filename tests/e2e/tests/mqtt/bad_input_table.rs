@@ -1,5 +1,5 @@
 //! Every invalid input on every transport: the answer, the event and the counters.
-//! `docs/bad-input.md` has the table; `BIFRUST_BLESS=1` writes it anew.
+//! `docs/reference/bad-input.md` has the table; `BIFRUST_BLESS=1` writes it anew.
 
 mod inputs;
 
@@ -305,13 +305,18 @@ fn the_table_of_bad_inputs_is_true() {
         return; // the table already includes all transports
     }
     let seen = table();
-    let file = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/bad-input.md");
+    let file = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/bad-input.md");
     if std::env::var_os("BIFRUST_BLESS").is_some() {
         std::fs::write(&file, &seen).expect("docs are written");
     }
     let known = std::fs::read_to_string(&file).unwrap_or_default();
     for (line, (seen, known)) in seen.lines().zip(known.lines()).enumerate() {
-        assert_eq!(seen, known, "line {} of docs/bad-input.md", line + 1);
+        assert_eq!(
+            seen,
+            known,
+            "line {} of docs/reference/bad-input.md",
+            line + 1
+        );
     }
     assert_eq!(seen.lines().count(), known.lines().count());
 }

@@ -29,7 +29,7 @@ Environment variables override the file: `BIFRUST__SECTION__NAME` for `section.n
 
 `bifrust start` exits with 2 if the config is wrong, 3 if another process uses the data folder, 4 if a port is taken, and 5 after the node was put out of its cluster.
 
-The keys below `settings` hold for every tenant. `[tenants.NAME.settings]` changes them for one tenant, and [the registry](tenants.md#settings-and-quotas) wins over both. Their names are
+The keys below `settings` hold for every tenant. `[tenants.NAME.settings]` changes them for one tenant, and [the registry](../tenants-and-security/tenants.md#settings-and-quotas) wins over both. Their names are
 BifroMQ's where BifroMQ has them.
 ";
 
@@ -39,8 +39,8 @@ const METRICS_HEAD: &str = "\
 <!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test node reference:: -->
 
 `/metrics` on the HTTP port has all metrics in Prometheus' text format. Those of links and of the cluster exist only with a
-`[cluster]` section, those with the label `method` only with [named authentication methods](auth-chains.md), and those of sinks only with an
-[event sink](event-sinks.md) or [OTLP](otlp.md), which sends the same metrics to an OpenTelemetry collector. `/healthz` answers 200 while the process
+`[cluster]` section, those with the label `method` only with [named authentication methods](../tenants-and-security/auth-chains.md), and those of sinks only with an
+[event sink](../integrating/event-sinks.md) or [OTLP](../integrating/otlp.md), which sends the same metrics to an OpenTelemetry collector. `/healthz` answers 200 while the process
 runs, `/readyz` while it serves clients.
 
 `sys.tenant` names one tenant whose clients find figures of all tenants below `$SYS/broker/`, under mosquitto's names: `version`, `uptime`,
@@ -49,7 +49,7 @@ this key. Other tenants find nothing there.
 
 Metrics with the label `tenant` show this node's part, and are up to a second old; add up all nodes. They name at most 20 tenants: those with the
 largest shares of the node's connections, traffic and stored bytes, chosen anew each minute. All others are added up as `other`. Use is counted in the
-series that shows the tenant at that moment, so `other` never falls. [Metering](metering.md) has exact figures of every tenant.
+series that shows the tenant at that moment, so `other` never falls. [Metering](../tenants-and-security/metering.md) has exact figures of every tenant.
 
 Histograms have buckets from 0.1 ms to 3 s, and round each value up to 0.1 ms. Each connection shard times its first message of each QoS every 250 ms,
 and then one in 1,024. The delivery time includes the wait for a client that is away, and the difference between the clocks of two nodes.
@@ -66,7 +66,7 @@ const OPERATIONS_HEAD: &str = "\
 <!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test node reference:: -->
 
 Each operation with the lowest role that may call it, and whether a key of one tenant may call it for that tenant. `/docs` on a node's HTTP
-port has all parameters and types. [The API](api.md) explains keys, errors and paging, and how the operations under `/bifromq` differ from BifroMQ's.
+port has all parameters and types. [The API](../integrating/api.md) explains keys, errors and paging, and how the operations under `/bifromq` differ from BifroMQ's.
 ";
 
 const QUOTAS_HEAD: &str = "\
@@ -113,7 +113,7 @@ so the client may reconnect, and its own queue may reach its limit.
 | `TotalPersistentSessionSpaceBytes` | messages that were accepted before the limit was reached. Wills, messages that clients publish with RETAIN, retained messages for new subscriptions and queued ones of QoS 0 are never refused; `SessionInboxBytes` bounds them |
 | `TotalSessionMemoryBytes` | the growth of connected sessions, which `SessionInboxBytes` bounds. The estimate is 1.5 KiB per client, 0.5 KiB per subscription of a transient session, and the messages that wait in memory |
 
-The limits of retained topics and bytes also hold for wills. [Messages of the API](managing-messages.md) count like those of clients; where a client
+The limits of retained topics and bytes also hold for wills. [Messages of the API](../operating/managing-messages.md) count like those of clients; where a client
 would pause or get 0x97, the API answers 429.
 
 `tests/e2e/tests/cluster/quotas.rs` exceeds each quota.
@@ -129,9 +129,9 @@ A node reports what happens to its clients and their messages as events. They ha
 | Where | What it has |
 |---|---|
 | `bifrust_events_total{type=\"...\"}` in the [metrics](metrics.md) | the number of each type |
-| [event sinks](event-sinks.md) | the chosen types as JSON: in a file, on standard output, by webhook or below `$events/`. Sinks add four types that sum up the others, such as `CLIENT_DISCONNECTED` |
+| [event sinks](../integrating/event-sinks.md) | the chosen types as JSON: in a file, on standard output, by webhook or below `$events/`. Sinks add four types that sum up the others, such as `CLIENT_DISCONNECTED` |
 | the log, with `log.connections = true` | each event with tenant, client, topic and reason code |
-| [`bifrust explain` and `bifrust trace`](troubleshooting.md) | the events of one client or topic, from all nodes |
+| [`bifrust explain` and `bifrust trace`](../operating/troubleshooting.md) | the events of one client or topic, from all nodes |
 
 | Type | What happened |
 |---|---|
@@ -168,7 +168,7 @@ fn the_page_of_config_keys_is_up_to_date() {
             "\n## {name}\n\n| Key | What | Default |\n|---|---|---|\n{rows}"
         );
     }
-    compare("docs/config.md", &page);
+    compare("docs/reference/config.md", &page);
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn the_page_of_metrics_is_up_to_date() {
             cell(help)
         );
     }
-    compare("docs/metrics.md", &page);
+    compare("docs/reference/metrics.md", &page);
 }
 
 #[test]
@@ -205,15 +205,15 @@ fn the_page_of_events_is_up_to_date() {
     for kind in EventKind::ALL {
         let _ = writeln!(page, "| `{}` | {} |", kind.name(), cell(kind.help()));
     }
-    compare("docs/events.md", &page);
+    compare("docs/reference/events.md", &page);
 }
 
-/// A test that triggers an event names its kind, to wait for it or to count it. `docs/bad-input.md` has the events that
+/// A test that triggers an event names its kind, to wait for it or to count it. `docs/reference/bad-input.md` has the events that
 /// its test has counted.
 #[test]
 fn a_test_names_each_kind_of_event() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let mut tests = fs::read_to_string(root.join("docs/bad-input.md")).expect("the page");
+    let mut tests = fs::read_to_string(root.join("docs/reference/bad-input.md")).expect("the page");
     let mut folders = [
         "tests/e2e/tests",
         "crates/edge/mqtt/tests",
@@ -274,7 +274,7 @@ fn the_page_of_operations_is_up_to_date() {
             "\n## {tag}\n\n| Operation | What | Role | Key of a tenant |\n|---|---|---|---|\n{rows}"
         );
     }
-    compare("docs/api-operations.md", &page);
+    compare("docs/reference/api-operations.md", &page);
 }
 
 #[test]
@@ -284,7 +284,7 @@ fn the_page_of_quotas_is_up_to_date() {
         let (unit, help, answer) = (quota.unit().name(), quota.help(), when_exceeded(*quota));
         let _ = writeln!(page, "| `{quota}` | {unit} | {help} | {answer} |");
     }
-    compare("docs/quotas.md", &(page + QUOTAS_END));
+    compare("docs/tenants-and-security/quotas.md", &(page + QUOTAS_END));
 }
 
 fn when_exceeded(quota: Quota) -> &'static str {

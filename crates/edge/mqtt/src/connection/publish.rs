@@ -4,7 +4,7 @@
 //! durable QoS 2 identifier, its retained copy, the lookup of its receivers) enters the session's
 //! pipeline, and all later ones wait behind it, which keeps the order (MQTT-4.6.0-6). A retained
 //! publish is stored before it is routed: a client that subscribes in between finds it in the
-//! store, gets it live, or both (guarantee C3 in docs/guarantees.md). Only QoS 0 publishes on a
+//! store, gets it live, or both (guarantee C3 in docs/reference/guarantees.md). Only QoS 0 publishes on a
 //! single node are routed at once, see `barrier`.
 
 mod hold;

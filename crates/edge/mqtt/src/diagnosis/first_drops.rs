@@ -1,5 +1,5 @@
 //! Log lines about the first message that a session loses. Operators search for them, so their words and fields,
-//! which docs/monitoring.md documents, must not change.
+//! which docs/operating/monitoring.md documents, must not change.
 
 use ahash::RandomState;
 use bifrust_model::{EventKind, TenantName};

@@ -1,4 +1,4 @@
-//! Decides which retained messages a session still has to get (guarantee C3 in docs/guarantees.md).
+//! Decides which retained messages a session still has to get (guarantee C3 in docs/reference/guarantees.md).
 //! A stamp is the time at which a message was published. Stamps and the current time are parameters: nothing here
 //! reads a clock, waits or sends.
 //!

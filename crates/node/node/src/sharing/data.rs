@@ -86,7 +86,7 @@ pub(crate) fn wait_for_ranges(
         let has_own_data = seen.hosts.values().any(|view| !view.host.shares_data());
         if hosted.holder().is_none() && !has_own_data {
             return Some(
-                "no node that has the cluster's data can be reached; start those nodes, or see docs/damaged-data.md \
+                "no node that has the cluster's data can be reached; start those nodes, or see docs/operating/damaged-data.md \
                  if their data is damaged"
                     .to_owned(),
             );

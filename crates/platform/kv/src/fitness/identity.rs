@@ -38,7 +38,7 @@ pub enum IdentityError {
     /// Another process is that node.
     #[error(
         "node {node} already runs at {address}, so this data folder is a copy of its folder; to add a node, start it \
-         with an empty folder (docs/replace-node.md)"
+         with an empty folder (docs/operating/replace-node.md)"
     )]
     Running {
         /// The id in the folder.
@@ -50,7 +50,7 @@ pub enum IdentityError {
     #[error(
         "this data folder of node {node} is older than what the node at {witness} has seen of it, as after the restore \
          of a disk's snapshot; start the node with its latest folder, or with an empty one to copy the data from the \
-         others (docs/replace-node.md)"
+         others (docs/operating/replace-node.md)"
     )]
     Outdated {
         /// The id in the folder.

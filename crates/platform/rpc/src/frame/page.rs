@@ -1,4 +1,4 @@
-//! Compares the tables of `docs/protocol-rpc.md` with the code. `BIFRUST_BLESS=1` rewrites them.
+//! Compares the tables of `docs/internals/protocol-rpc.md` with the code. `BIFRUST_BLESS=1` rewrites them.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -96,7 +96,8 @@ fn tables() -> String {
 
 #[test]
 fn protocol_page_matches_the_code() {
-    let file = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../../docs/protocol-rpc.md");
+    let file =
+        PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../../docs/internals/protocol-rpc.md");
     let known = std::fs::read_to_string(&file).expect("the page exists");
     let (before, rest) = known
         .split_once(BEGIN)

@@ -69,10 +69,10 @@ fn alert_queries() -> Vec<(String, String)> {
     queries.collect()
 }
 
-/// The series in docs/metrics.md, which is generated from the program, with their labels.
+/// The series in docs/reference/metrics.md, which is generated from the program, with their labels.
 fn documented() -> BTreeMap<String, BTreeSet<String>> {
     let mut series = BTreeMap::new();
-    for row in read("docs/metrics.md").replace('`', "").lines() {
+    for row in read("docs/reference/metrics.md").replace('`', "").lines() {
         let cells: Vec<_> = row.split('|').map(str::trim).collect();
         let [_, name, kind, labels, ..] = cells[..] else {
             continue;
@@ -170,7 +170,7 @@ fn dashboards_and_alerts_name_only_metrics_and_labels_that_exist() {
         assert_eq!(
             unknown_names(&query, &legend),
             [""; 0],
-            "not in docs/metrics.md: {query}"
+            "not in docs/reference/metrics.md: {query}"
         );
     }
     for (query, legend, expected) in [
@@ -223,7 +223,7 @@ fn promtool_accepts_the_alerts_and_each_one_fires_in_a_test() {
     }
     let (tests, page) = (
         read("deploy/prometheus/alerts.test.yaml"),
-        read("docs/monitoring.md"),
+        read("docs/operating/monitoring.md"),
     );
     for alert in between(&read("deploy/prometheus/alerts.yaml"), "- alert: ", "\n") {
         assert!(tests.contains(alert) && page.contains(alert), "{alert}");

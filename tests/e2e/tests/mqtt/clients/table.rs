@@ -1,4 +1,4 @@
-//! The table in `docs/clients.md`, created from the matrix; a run prints its results in the same
+//! The table in `docs/reference/clients.md`, created from the matrix; a run prints its results in the same
 //! form.
 
 use std::collections::BTreeSet;
@@ -172,13 +172,18 @@ fn release(kind: Kind) -> String {
 /// Compares the table with the page, or writes it there.
 pub(crate) fn check() {
     let seen = text();
-    let file = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/clients.md");
+    let file = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/clients.md");
     if std::env::var_os("BIFRUST_BLESS").is_some() {
         fs::write(&file, &seen).expect("docs are written");
     }
     let known = fs::read_to_string(&file).unwrap_or_default();
     for (line, (seen, known)) in seen.lines().zip(known.lines()).enumerate() {
-        assert_eq!(seen, known, "line {} of docs/clients.md", line + 1);
+        assert_eq!(
+            seen,
+            known,
+            "line {} of docs/reference/clients.md",
+            line + 1
+        );
     }
     assert_eq!(seen.lines().count(), known.lines().count());
 }

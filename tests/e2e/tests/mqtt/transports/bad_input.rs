@@ -1,4 +1,4 @@
-//! What each transport answers to unsuitable input: the table of docs/transports.md, row by row.
+//! What each transport answers to unsuitable input: the table of docs/operating/transports.md, row by row.
 //! `BIFRUST_BLESS=1` rewrites the table.
 
 use std::fmt::Write as _;
@@ -381,7 +381,8 @@ fn each_bad_input_is_answered_told_and_counted() {
 }
 
 fn check_docs(table: &str) {
-    let path: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/transports.md");
+    let path: PathBuf =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operating/transports.md");
     let text = fs::read_to_string(&path).expect("the docs");
     let [begin, end] = MARKS;
     let (before, rest) = text.split_once(begin).expect("the start of the table");

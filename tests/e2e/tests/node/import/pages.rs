@@ -46,7 +46,11 @@ fn check_command(command: &str) {
 fn what_the_pages_name_exists() {
     let keys = run_cli(&["config", "keys"], "").stdout;
     let mut checked = 0;
-    for name in ["from-mosquitto.md", "from-emqx.md", "from-bifromq.md"] {
+    for name in [
+        "getting-started/from-mosquitto.md",
+        "getting-started/from-emqx.md",
+        "getting-started/from-bifromq.md",
+    ] {
         for line in page(name).lines() {
             // The first column of a table has the names of the other broker, or the flags of the import.
             let (first, ours) = line
@@ -68,9 +72,15 @@ fn what_the_pages_name_exists() {
                         "{name}: there is no key {code}"
                     );
                 } else if code.starts_with("Total") {
-                    assert_has(&page("quotas.md"), &[&format!("| `{code}` |")]);
+                    assert_has(
+                        &page("tenants-and-security/quotas.md"),
+                        &[&format!("| `{code}` |")],
+                    );
                 } else if code.contains(" /v1/") {
-                    assert_has(&page("api-operations.md"), &[&format!("| `{code}` |")]);
+                    assert_has(
+                        &page("reference/api-operations.md"),
+                        &[&format!("| `{code}` |")],
+                    );
                 } else {
                     continue;
                 }

@@ -1,4 +1,4 @@
-//! The JSON of requests to an HTTP service and of its responses, as docs/auth-http.md describes it.
+//! The JSON of requests to an HTTP service and of its responses, as docs/tenants-and-security/auth-http.md describes it.
 
 use std::net::IpAddr;
 use std::sync::Arc;

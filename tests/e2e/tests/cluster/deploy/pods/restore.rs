@@ -1,4 +1,4 @@
-//! Restores a backup into a new release, with the manifests in docs/kubernetes.md.
+//! Restores a backup into a new release, with the manifests in docs/operating/kubernetes.md.
 
 use std::fs::{self, File};
 
@@ -14,7 +14,7 @@ use crate::deploy::{CACHE, items, text};
 
 /// The objects that the page passes to `kubectl create`.
 fn manifests_of_page(chart: &Chart) -> Manifests {
-    let section = Page::read("docs/kubernetes.md").section("Restore a backup");
+    let section = Page::read("docs/operating/kubernetes.md").section("Restore a backup");
     let script = section.blocks("sh").concat();
     let (_, yaml) = script.split_once("<<'END'\n").expect("manifests");
     let (yaml, _) = yaml.split_once("\nEND\n").expect("their end");
