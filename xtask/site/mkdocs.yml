@@ -35,6 +35,7 @@ nav:
       - docs/getting-started/from-emqx.md
       - docs/getting-started/from-bifromq.md
   - Operating:
+      - docs/operating/sizing.md
       - docs/operating/kubernetes.md
       - docs/operating/cluster.md
       - docs/operating/zones.md
@@ -86,6 +87,15 @@ nav:
       - CHANGELOG.md
   - Internals:
       - ARCHITECTURE.md
+      - Design:
+          - docs/internals/design/storage.md
+          - docs/internals/design/delivery.md
+          - docs/internals/design/connections.md
+          - docs/internals/design/tenants.md
+          - docs/internals/design/cluster.md
+          - docs/internals/design/management.md
+          - docs/internals/design/packaging.md
+          - docs/internals/design/dependencies.md
       - CONTRIBUTING.md
       - docs/internals/testing.md
       - docs/internals/replication.md
