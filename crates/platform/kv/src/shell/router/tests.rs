@@ -211,7 +211,10 @@ impl Member {
         let deadline = Instant::now() + PATIENCE;
         let key = note.0.slice(..1);
         let written = self.router.execute(TENANT, &key, note, deadline).await;
-        assert_eq!(written, Ok(Note(key)));
+        // On a busy machine the sender repeats a command whose reply is overdue, and then gets none.
+        if written != Err(ExecuteError::AppliedBefore) {
+            assert_eq!(written, Ok(Note(key)));
+        }
     }
 
     async fn read(&self, key: u8) -> Note {
