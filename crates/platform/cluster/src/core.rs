@@ -40,6 +40,10 @@ pub use status::{MemberStanding, MemberStatus, Status};
 /// Time between two searches for a cluster or for members.
 const ASK: Duration = Duration::from_millis(500);
 
+/// The same while a node without a cluster has just started, and for how long. Forming takes several rounds.
+const ASK_AT_START: Duration = Duration::from_millis(100);
+const START: Duration = Duration::from_secs(5);
+
 /// Limits for the agents and topology rows of one host.
 const TOPOLOGY: Bounds = Bounds {
     rows_max: 4_096,
@@ -79,14 +83,15 @@ pub struct Core {
     topology: Replica,
     load: Replica,
     rng: SmallRng,
+    started: Duration,
     next_ask: Duration,
     next_seeds: Duration,
     next_announce: Duration,
     next_exchange: Duration,
     exchanges: u64,
-    /// Hosts whose changed topology rows must be forwarded, each with the sequence before the
+    /// Hosts whose changed rows must be forwarded, each with the sequence before the
     /// change.
-    rumours: BTreeMap<NodeId, u64>,
+    rumours: BTreeMap<(Part, NodeId), u64>,
     rumours_due: Option<Duration>,
     /// Seed addresses that turned out to be this node's own.
     own_seeds: BTreeSet<SocketAddr>,
@@ -119,6 +124,7 @@ impl Core {
             topology: Replica::new(own.node, TOPOLOGY),
             load: Replica::new(own.node, LOAD),
             rng,
+            started: now,
             next_ask: now,
             next_seeds: now,
             next_announce: now + config.announce_period,
@@ -157,7 +163,7 @@ impl Core {
         self.swim.handle_timers(now);
         self.settle(now, effects);
         if now >= self.next_ask {
-            self.next_ask = now + ASK;
+            self.next_ask = now + self.ask_period(now);
             self.ask(now, effects);
         }
         if now >= self.next_announce {
@@ -319,6 +325,14 @@ impl Core {
         self.settle(now, effects);
     }
 
+    fn ask_period(&self, now: Duration) -> Duration {
+        if self.cluster.is_none() && now < self.started + START {
+            ASK_AT_START
+        } else {
+            ASK
+        }
+    }
+
     /// Looks for a cluster while this node has none, and contacts hosts that are not visible.
     fn ask(&mut self, now: Duration, effects: &mut Vec<Effect>) {
         if self.cluster.is_none() && self.persisting.is_none() {
@@ -328,7 +342,7 @@ impl Core {
             let is_lonely = self.cluster.is_none() || self.swim.active_count() == 0;
             self.next_seeds = now
                 + if is_lonely {
-                    ASK * 2
+                    self.ask_period(now) * 2
                 } else {
                     self.jittered(self.config.announce_period)
                 };

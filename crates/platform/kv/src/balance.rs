@@ -197,6 +197,13 @@ impl Decision<'_> {
             return Some(self.without(&[spare]));
         }
         let learners = self.living(Role::Learner);
+        // Two voters survive no failure, so a range with one makes its next two copies at the same time.
+        if (living.len(), learners.len(), lost.len()) == (1, 1, 0)
+            && wanted > 2
+            && let Some(target) = self.with_learner()
+        {
+            return Some(target);
+        }
         let ready = learners
             .iter()
             .find(|one| !self.range.behind.contains(&one.id));

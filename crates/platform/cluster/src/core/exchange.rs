@@ -292,34 +292,43 @@ impl Core {
         }
     }
 
-    /// Marks a host's rows as changed: they are published, and topology rows are also forwarded.
+    /// Marks a host's rows as changed: they are published, and topology rows are also forwarded. So are this node's own
+    /// load rows in a small cluster.
     pub(super) fn has_news(&mut self, now: Duration, part: Part, owner: NodeId, before: u64) {
         match part {
-            Part::Load => {
-                self.stale_load.insert(owner);
-            }
-            Part::Topology => {
-                self.stale_topology.insert(owner);
-                let base = self.rumours.entry(owner).or_insert(before);
-                *base = before.min(*base);
-                self.rumours_due.get_or_insert(now + RUMOUR);
-            }
+            Part::Load => self.stale_load.insert(owner),
+            Part::Topology => self.stale_topology.insert(owner),
+        };
+        let is_own = owner == self.swim.own().node.id;
+        if part == Part::Topology || (is_own && self.swim.active_count() < SMALL_CLUSTER) {
+            let base = self.rumours.entry((part, owner)).or_insert(before);
+            *base = before.min(*base);
+            self.rumours_due.get_or_insert(now + RUMOUR);
         }
     }
 
     pub(super) fn spread_rumours(&mut self, effects: &mut Vec<Effect>) {
         self.rumours_due = None;
-        let rumours = std::mem::take(&mut self.rumours);
+        self.spread(Part::Topology, effects);
+        self.spread(Part::Load, effects);
+    }
+
+    fn spread(&mut self, part: Part, effects: &mut Vec<Effect>) {
+        let rumours: Vec<_> = self
+            .rumours
+            .extract_if(.., |(of, _), _| *of == part)
+            .collect();
+        let replica = self.replica(part);
         let mut bytes = 0;
         let deltas: Vec<Delta> = rumours
             .into_iter()
-            .filter_map(|(owner, sequence)| {
-                let incarnation = self.topology.version(owner)?.incarnation;
+            .filter_map(|((_, owner), sequence)| {
+                let incarnation = replica.version(owner)?.incarnation;
                 let base = Version {
                     incarnation,
                     sequence,
                 };
-                self.topology.delta(owner, Some(base))
+                replica.delta(owner, Some(base))
             })
             .take_while(|delta| {
                 // Deltas that do not fit are left to the periodic exchanges.
@@ -331,7 +340,6 @@ impl Core {
         if deltas.is_empty() {
             return;
         }
-        let part = Part::Topology;
         let message = Message::Deltas { part, deltas };
         for host in self.swim.some_active(FAN_OUT) {
             self.send_link(host, &message, effects);

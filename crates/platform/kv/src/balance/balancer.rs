@@ -31,6 +31,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two steps for a range with too few voters. Each voter takes two steps, and a new cluster waits for them.
 const GROWTH_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Time after its start in which a node always takes such short steps: it may get ranges, leads and peers at any moment.
+const START: Duration = Duration::from_secs(3);
+
 /// Pause after a transfer of leadership. Until then other nodes have published how many ranges they
 /// lead.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(5);
@@ -144,7 +147,7 @@ impl Balancer {
     async fn decide(mut self, book: &RuleBook) {
         let mut rounds = tokio::time::interval(INTERVAL);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut is_growing = false;
+        let (began, mut is_growing) = (Instant::now(), false);
         loop {
             let is_regular = tokio::select! {
                 _ = rounds.tick() => true,
@@ -180,7 +183,7 @@ impl Balancer {
             let nodes = self.history.update(now, (self.node, own), &seen, &ranges);
             let rules = book.newest();
             let grows = |range: &RangeInfo| can_grow(&rules, &nodes, range);
-            is_growing = ranges.iter().any(grows);
+            is_growing = now < began + START || ranges.iter().any(grows);
             if !is_regular {
                 ranges.retain(grows);
             }

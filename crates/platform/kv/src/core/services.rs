@@ -103,7 +103,11 @@ impl Core {
         });
         let ranges = meta::ranges(read, C::NAME)?;
         for range in &ranges {
-            let replica = service.open(self, read, *range)?;
+            let mut replica = service.open(self, read, *range)?;
+            // No other replica could lead, so an election timeout would only delay a new cluster.
+            if matches!(&replica.descriptor().replicas[..], [only] if only.node == self.node) {
+                replica.campaign();
+            }
             self.checks.load(read, *range)?;
             self.replicas.insert(*range, replica);
             self.due.insert(*range);

@@ -20,6 +20,9 @@ use crate::rows::{log, meta};
 /// Ticks between two invitations of a replica that has never answered.
 const INVITE_TICKS: u64 = 5;
 
+/// In its first ticks, a leader invites with each one: the clients of a new cluster wait for its copies.
+const NEW_TICKS: u64 = 20;
+
 /// Ticks between two invitations that a voter without a leader sends to all other replicas.
 const SEEK_TICKS: u64 = 20;
 
@@ -163,7 +166,8 @@ impl<C: Coprocessor> Replica<C> {
         let is_seeking = self.group.is_voter()
             && self.group.leader().is_none()
             && self.ticks.is_multiple_of(SEEK_TICKS);
-        if is_seeking || (self.group.leads() && self.ticks.is_multiple_of(INVITE_TICKS)) {
+        let invites = self.ticks < NEW_TICKS || self.ticks.is_multiple_of(INVITE_TICKS);
+        if is_seeking || (self.group.leads() && invites) {
             let silent = self.descriptor.replicas.iter();
             let silent = silent.filter(|one| {
                 if is_seeking {

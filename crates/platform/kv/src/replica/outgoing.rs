@@ -72,7 +72,9 @@ pub(crate) struct RowRecord {
 
 impl<C: Coprocessor> Replica<C> {
     pub(super) fn handle_fetch(&mut self, from: u64, fetch: Fetch) {
-        if let Some(outgoing) = self.outgoing.get_mut(&from) {
+        // The first request usually comes before the next tick.
+        if self.group.fetching().contains(&from) {
+            let outgoing = self.outgoing.entry(from).or_default();
             outgoing.wanted = Some(fetch);
             outgoing.silent_ticks = 0;
         }
