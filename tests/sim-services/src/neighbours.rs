@@ -33,7 +33,7 @@ pub(crate) struct Neighbours {
     members: Members,
     /// The same for nodes that are not excluded. Those that are count as silent since just long enough to be down.
     heard: Members,
-    excluded: BTreeSet<NodeId>,
+    pub(crate) excluded: BTreeSet<NodeId>,
     /// Whether the node has the cluster's time, and its links let it keep its clients.
     is_fit: bool,
     /// Nodes that have sessions but were never heard, and since when this is known.
@@ -131,6 +131,14 @@ impl Neighbours {
     /// Whether a later start of the node is known.
     pub(crate) fn has_ended(&self, node: NodeRef) -> bool {
         (self.members.get(&node.id)).is_some_and(|known| known.0 > node.incarnation)
+    }
+
+    /// Whether a node is a member, excluded or not, or its time of grace runs.
+    pub(crate) fn may_return(&mut self, node: NodeRef) -> bool {
+        match self.members.get(&node.id) {
+            Some(known) if known.0 == node.incarnation => self.now() < known.1 + DOWN_AFTER + GRACE,
+            _ => self.is_live(node),
+        }
     }
 
     /// Other nodes whose connections do not count as lost.

@@ -45,6 +45,8 @@ pub struct Mailboxes {
     bytes_max: usize,
     /// Held for each piece of a search for clients, so that many searches delay a shard no more than one.
     pub(crate) searching: tokio::sync::Mutex<()>,
+    /// Number of messages for members on other nodes that have got a routing key here.
+    pub(crate) keys_given: AtomicU64,
 }
 
 struct Mailbox {
@@ -92,6 +94,7 @@ impl Mailboxes {
             boxes,
             bytes_max,
             searching: tokio::sync::Mutex::default(),
+            keys_given: AtomicU64::new(0),
         })
     }
 

@@ -4,6 +4,7 @@ mod deliverer;
 mod handover;
 mod missed;
 mod parcels;
+mod unreached;
 
 use std::sync::Arc;
 
@@ -23,6 +24,7 @@ pub use deliverer::LiveSessions;
 pub use handover::Handed;
 use handover::Handover;
 use parcels::{key_of, member_parcel};
+pub(crate) use unreached::Unreached;
 
 /// Reaches the nodes that share routes with this one.
 pub trait OtherNodes: Send + Sync {
@@ -38,6 +40,9 @@ pub trait OtherNodes: Send + Sync {
 
     /// Whether this incarnation of a node runs.
     fn is_live(&self, node: NodeRef) -> bool;
+
+    /// Whether it may answer again: it is a member, whatever its links do, or was one a few seconds ago.
+    fn may_return(&self, node: NodeRef) -> bool;
 
     /// Makes all stamps that other nodes give later than this one, then calls `done`.
     fn advance_clocks(&self, stamp: Hlc, done: Then<()>);
@@ -143,13 +148,6 @@ impl Shard {
             }
         }
         for (live, shared) in receivers.members {
-            if !others.is_live(live.node) {
-                self.pass_on(live, shared);
-                if let Some(done) = next() {
-                    done(Ok(()));
-                }
-                continue;
-            }
             let outgoing = self.outgoing_to(live.node);
             let (to, done) = (live, next());
             outgoing.members.push(Handover { to, shared, done });

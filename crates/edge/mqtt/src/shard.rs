@@ -6,13 +6,14 @@ mod broadcast;
 pub(crate) mod deliver;
 mod durable;
 mod event_loop;
+mod events;
 mod flush;
 mod keep_alive;
 mod mail;
 mod quotas;
 pub(crate) mod receiver;
 mod register;
-mod repeats;
+pub(crate) mod repeats;
 mod route;
 mod series;
 pub(crate) mod set;
@@ -24,28 +25,26 @@ pub(crate) mod timer;
 mod times;
 pub(crate) mod turns;
 
-use std::cell::LazyCell;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use bifrust_dist::{Recent, RouteCalls};
-use bifrust_model::{ClientInfo, Event, EventKind, TenantNumber};
+use bifrust_model::{EventKind, TenantNumber};
 use bifrust_plugin_api::{AuthError, Later};
 use bifrust_session_dict::ConnectionRef;
 use bytes::BytesMut;
 use slab::Slab;
 
-use crate::connection::observe::{Exchanges, is_trouble, subject};
+use crate::connection::observe::Exchanges;
 use crate::connection::publish::{Holds, Orphan};
 use crate::connection::review::Reviews;
 use crate::connection::spans::Spans;
 use crate::connection::{Connection, Ending, Pause, Phase};
-use crate::diagnosis::Entry;
 use crate::drain::Moving;
 use crate::epoll::Epoll;
 use crate::mailbox::{Completion, Mail, Seat, Then};
 use crate::metrics::Metrics;
-use crate::others::Outgoing;
+use crate::others::{Outgoing, Unreached};
 use crate::retained::Pace;
 use crate::server::{Edge, Host};
 use crate::session::Session;
@@ -126,6 +125,7 @@ pub(crate) struct Shard {
     outgoing: Vec<Vec<Mail>>,
     /// Publishes for subscribers on other nodes.
     pub(crate) for_others: Vec<Outgoing>,
+    pub(crate) unreached: Unreached,
     /// What the publishes of new connections wait for.
     pub(crate) holds: Holds,
     /// Refused QoS 2 publishes by their tokens, while their stored choices of group members are being removed.
@@ -230,6 +230,7 @@ impl Shard {
             doomed: Vec::new(),
             outgoing: (0..shards).map(|_| Vec::new()).collect(),
             for_others: Vec::new(),
+            unreached: Unreached::default(),
             holds: Holds::default(),
             refused_orphans: HashMap::new(),
             waiting_for_stores: Vec::new(),
@@ -448,6 +449,7 @@ impl Shard {
         self.follow_balancer();
         self.follow_drain();
         self.follow_traces();
+        self.retry_unreached();
         self.end_doomed();
         self.resume_publishers();
         self.metrics.publish();
@@ -545,60 +547,8 @@ impl Shard {
             }
         }
     }
-
-    /// Emits an event about a connected client. Trouble also goes into the node's history.
-    pub(crate) fn emit(&mut self, seat: Seat, kind: EventKind, more: impl FnOnce(Event) -> Event) {
-        let edge = self.edge.clone();
-        let client = self.publisher(seat).map(|session| &session.client);
-        let event = LazyCell::new(|| {
-            let event = Event::new(kind, edge.services.clock.event_stamp());
-            more(match client {
-                Some(client) => event.client(client),
-                None => event,
-            })
-        });
-        edge.services.events.emit(kind, || event.clone());
-        if let Some(client) = client.filter(|_| is_trouble(kind)) {
-            let entry = || Entry::of_event(&event);
-            (edge.services.diagnosis).record_sample(subject(client, None), kind, entry);
-        }
-    }
-
-    /// Emits an event about a client whose session is not available.
-    pub(crate) fn emit_client(
-        &self,
-        client: &Arc<ClientInfo>,
-        kind: EventKind,
-        more: impl FnOnce(Event) -> Event,
-    ) {
-        let services = &self.edge.services;
-        services.events.emit(kind, || {
-            more(Event::new(kind, services.clock.event_stamp()).client(client))
-        });
-    }
-
-    /// Emits an event about a connection that ended before its client was accepted.
-    pub(crate) fn emit_stranger(&mut self, seat: Seat, ending: &Ending) {
-        if ending.is_told {
-            return;
-        }
-        let edge = self.edge.clone();
-        let peer = self
-            .connection(seat)
-            .and_then(|connection| connection.transport.as_ref())
-            .map(|transport| transport.peer);
-        let kind = match ending.event {
-            EventKind::ClientChannelError => EventKind::ChannelError,
-            EventKind::BadPacket | EventKind::ProtocolViolation => EventKind::ProtocolError,
-            kind => kind,
-        };
-        edge.services.events.emit(kind, || {
-            let mut event = Event::new(kind, edge.services.clock.event_stamp());
-            event.peer = peer;
-            event.detail(ending.detail.clone())
-        });
-    }
 }
+
 #[cfg(test)]
 mod tests {
     use std::mem::size_of;

@@ -106,7 +106,10 @@ pub(crate) struct Sharing {
     services: OnceLock<Services>,
     runtime: OnceLock<Handle>,
     claims: Claims,
+    /// The nodes that are down or excluded.
     absent: absent::Absent,
+    /// Only those that are down.
+    down: absent::Absent,
     reach: Arc<Reach>,
     observed: watch::Receiver<Observed>,
     debts: Mutex<Debts<Then<bool>>>,
@@ -175,6 +178,7 @@ impl Sharing {
         Arc::new_cyclic(|own| Self {
             own: own.clone(),
             absent: absent::Absent::new(Instant::now(), timing.grace),
+            down: absent::Absent::new(Instant::now(), timing.grace),
             reach: Reach::new(health.clone(), timing),
             observed,
             debts: Mutex::new(Debts::new(node)),
@@ -288,11 +292,17 @@ impl Sharing {
 
     /// The other nodes that the cluster can reach and that share their data.
     fn live_others(&self) -> Vec<(NodeRef, SocketAddr)> {
+        let mut live = self.other_members();
+        live.retain(|(node, _)| !self.is_excluded(*node));
+        live
+    }
+
+    /// The same with those whose links do not work.
+    fn other_members(&self) -> Vec<(NodeRef, SocketAddr)> {
         let topology = self.cluster.landscape().topology();
         let hosts = topology.hosts.values().map(|host| host.host);
         let others = hosts.filter(|host| host.node.id != self.node.id && host.shares_data());
-        let live = others.filter(|host| !self.is_excluded(host.node));
-        live.map(|host| (host.node, host.rpc)).collect()
+        others.map(|host| (host.node, host.rpc)).collect()
     }
 
     fn send(
@@ -308,6 +318,8 @@ impl Sharing {
 
     /// Nodes have joined or left.
     fn handle_topology(self: &Arc<Self>) {
+        self.down
+            .handle_present(Instant::now(), &self.other_members());
         let live = self.live_others();
         for back in self.absent.handle_present(Instant::now(), &live) {
             if let Some(channels) = self.channels.get() {

@@ -40,6 +40,7 @@ use division::Division;
 pub(crate) use division::divide_commands_of;
 use expiry::Expiry;
 use finder::Finder;
+pub(crate) use window::PATIENCE_MAX;
 use window::Window;
 
 /// Commands of one sender that may be under way to a range.

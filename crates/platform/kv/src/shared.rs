@@ -218,6 +218,10 @@ impl Node {
         let others = &owner.others;
         let _entered = others.runtime.enter();
         let server = Server::start(others.node.id, owner.store.clone(), &owner.config)?;
+        server.admit_by(crate::fitness::Admission {
+            store: owner.store.clone(),
+            observed: Some(self.observed()),
+        });
         let (tell, told) = mpsc::channel();
         let (serving, driver) = (server.clone(), owner.driver.clone());
         owner.driver.call(move |core| {

@@ -156,8 +156,8 @@ impl Reason {
 /// A refused connection: which side refused it, and why.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// This node refused the connection.
-    #[error("refused by this node: {text}")]
+    /// This node refused the connection, or gave up waiting for it.
+    #[error("{}: {text}", if *.reason == Reason::Timeout { "failed" } else { "refused by this node" })]
     Own {
         /// The reason.
         reason: Reason,

@@ -42,6 +42,11 @@ pub trait OtherNodes: Send + Sync {
 
     /// Whether a node runs and can be reached, as far as the cluster's members know.
     fn is_up(&self, node: &NodeRef) -> bool;
+
+    /// Whether most nodes find the links of this one broken.
+    fn is_excluded(&self, _node: &NodeRef) -> bool {
+        false
+    }
 }
 
 /// The keys of a range.

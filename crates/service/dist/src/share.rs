@@ -52,6 +52,14 @@ pub enum MemberId {
 }
 
 impl MemberId {
+    /// The node of a live member.
+    fn node(&self) -> Option<NodeRef> {
+        match self {
+            Self::Live(live) => Some(live.node),
+            Self::Inbox { .. } => None,
+        }
+    }
+
     /// Input for the rendezvous hash of ordered groups. It is the same for all sessions of a
     /// persistent client.
     fn weight(&self) -> u64 {

@@ -69,7 +69,7 @@ pub struct Report {
     pub ended_sessions: Vec<(usize, Instant)>,
     /// Messages that no member of a group with transient members has got. Those on a node that fails are lost with it.
     pub group_lost: usize,
-    /// QoS 2 messages that two of its members have got, because a node did not confirm them.
+    /// QoS 2 messages that two of its members have got, because the node of one has failed.
     pub group_doubled: usize,
     /// Broken guarantees.
     pub violations: Vec<String>,
@@ -95,6 +95,19 @@ impl Report {
         );
         assert_eq!(self.violations[..self.violations.len().min(20)], [""; 0]);
         assert!(self.acknowledged > 0);
+    }
+
+    /// The same for a run in which no process was killed: then groups with transient members lose and double nothing either.
+    pub fn assert_exact(&self) {
+        self.assert_no_loss();
+        assert_eq!((self.group_lost, self.group_doubled), (0, 0));
+    }
+
+    /// Fails if a client has waited for longer.
+    pub fn assert_waits(&self, longest: Duration) {
+        for waits in [&self.publishes, &self.subscribes, &self.deliveries] {
+            assert!(waits.percentile(100) <= longest, "{waits}");
+        }
     }
 }
 

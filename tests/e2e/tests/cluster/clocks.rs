@@ -126,9 +126,7 @@ fn clients_notice_no_wrong_clock_and_no_correction() {
     });
     report.assert_no_loss();
     assert!(report.ended_sessions.iter().all(|(node, _)| *node == WRONG));
-    for waits in [report.publishes, report.subscribes, report.deliveries] {
-        assert!(waits.percentile(100) <= limit(8));
-    }
+    report.assert_waits(limit(8));
 
     // The node with the wrong clock is the first of a cluster that was off.
     restart(&mut broker, &[WRONG, 0, 2], &clock, 3 * HOUR);
@@ -141,6 +139,23 @@ fn clients_notice_no_wrong_clock_and_no_correction() {
     let mut absent = roamer(&broker, WRONG, "absent");
     assert!(absent.is_present);
     assert_eq!(absent.receive().text(), "kept");
+}
+
+/// The node has the first wrong time from its start on.
+#[test]
+fn groups_lose_and_double_nothing_while_the_clock_of_a_running_node_jumps() {
+    let (mut broker, clock) = start();
+    restart(&mut broker, &[WRONG], &clock, 5);
+    wait_for_voters(&broker);
+    let report = under_traffic(&mut broker, 1, |broker, _| {
+        for ahead in [5, 40, 3 * HOUR, 0] {
+            clock.set_ahead(ahead).expect("a file");
+            wait_for_report(broker, ahead);
+            sleep(fault_lasts().unwrap_or_default());
+        }
+    });
+    report.assert_exact();
+    report.assert_waits(limit(8));
 }
 
 /// Two nodes with data decide about the time of a cluster that was off, and take the earlier one. So the cluster's time can

@@ -116,16 +116,18 @@ fn sicken(
 
 fn sicken_under_traffic(condition: Condition, meanwhile: fn(&Broker, usize)) {
     let (mut broker, disks) = start();
+    let reason = match condition {
+        Condition::NearlyFull => "full_disk",
+        _ => "slow_disk",
+    };
     let report = under_traffic(&mut broker, 1, |broker, _| {
-        sicken(broker, &disks, condition, "slow_disk", |sick| {
+        sicken(broker, &disks, condition, reason, |sick| {
             meanwhile(broker, sick)
         });
     });
-    report.assert_no_loss();
+    report.assert_exact();
     assert!(report.closed == 0 || fault_lasts().is_none());
-    for waits in [report.publishes, report.subscribes, report.deliveries] {
-        assert!(waits.percentile(100) <= limit(8));
-    }
+    report.assert_waits(limit(8));
 }
 
 #[test]
@@ -147,11 +149,9 @@ fn a_leader_whose_disk_is_slow_hands_over() {
     sicken_under_traffic(Condition::Slow(1_500), |_, _| {});
 }
 
-/// Without other traffic, whose clients expect no refusal: until the hand-over, the leader refuses messages.
 #[test]
 fn a_leader_whose_disk_is_nearly_full_hands_over_and_its_clients_can_publish() {
-    let (broker, disks) = start();
-    sicken(&broker, &disks, Condition::NearlyFull, "full_disk", |_| {});
+    sicken_under_traffic(Condition::NearlyFull, |_, _| {});
 }
 
 #[test]

@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::process::Command;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bifrust_e2e::Broker;
+use bifrust_e2e::chaos::nonstop::under_traffic;
 use bifrust_e2e::nodes::{self, KEY, assert_stores, status, wait_for_voters};
 
-use crate::fitness::node;
+use crate::fitness::{fault_lasts, limit, node};
 
 fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-a").args([from, to]).status();
@@ -99,4 +100,29 @@ fn copies_and_older_states_of_a_folder_are_refused() {
         .restart_nodes(&[1])
         .expect("its latest folder is accepted");
     wait_for_voters(&broker);
+}
+
+#[test]
+fn clients_notice_no_start_of_a_copy_or_of_an_older_state() {
+    let mut broker = Broker::builder().nodes(3).start();
+    wait_for_voters(&broker);
+    let [older, clone] = ["older", "clone"].map(|name| broker.home().join(name));
+    broker.kill_and_restart(1, |broker| copy(broker.node(1).data(), &older));
+    broker.pause(1, |broker| copy(broker.node(1).data(), &clone));
+    wait_for_voters(&broker);
+    let report = under_traffic(&mut broker, 1, |broker, _| {
+        let until = Instant::now() + fault_lasts().unwrap_or(Duration::from_secs(1));
+        while Instant::now() < until {
+            for folder in [&older, &clone] {
+                let error = refusal(broker, folder);
+                assert!(
+                    error.contains("already runs") || error.contains("is older"),
+                    "{error}"
+                );
+            }
+            sleep(Duration::from_secs(1));
+        }
+    });
+    report.assert_exact();
+    report.assert_waits(limit(8));
 }

@@ -78,8 +78,7 @@ fn sicken(fault: fn(&Network, usize, [usize; 2])) {
         clients.serve(broker);
         sleep(Duration::from_secs(2));
     });
-    report.assert_no_loss();
-    assert_eq!(report.group_lost, 0);
+    report.assert_exact();
     let (sick, began) = sickened.expect("the fault has begun");
     let [(node, closed)] = report.ended_sessions[..] else {
         panic!(
@@ -89,9 +88,7 @@ fn sicken(fault: fn(&Network, usize, [usize; 2])) {
     };
     println!("it closed its clients after {:.1?}", closed - began);
     assert!(node == sick && closed - began <= limit(12));
-    for waits in [report.publishes, report.subscribes, report.deliveries] {
-        assert!(waits.percentile(100) <= limit(8));
-    }
+    report.assert_waits(limit(8));
 }
 
 #[test]
@@ -139,4 +136,34 @@ fn a_transient_session_ends_if_an_acknowledged_message_was_lost_while_its_node_s
     broker.restart_nodes(&[2]).expect("it starts");
     subscriber.expect_disconnect(SERVER_BUSY);
     indifferent.ping();
+}
+
+/// The others find the node down meanwhile. It keeps its clients, because it stands still for less than 12 s.
+#[test]
+fn messages_of_a_group_wait_for_its_only_member_while_its_node_stands_still() {
+    let mut broker = Broker::builder().nodes(3).start();
+    wait_for(&broker, limit(30), "three copies and version 4", |seen| {
+        seen["may_fail"] == 1 && seen["version"] == 4
+    });
+    let mut member = Client::connect(broker.tcp_of(1), &Connect::v5("member"));
+    member.subscribe("$share/g/t", 2);
+    let mut publisher = Client::connect(broker.tcp_of(2), &Connect::v5("publisher"));
+    let mut publish =
+        |text, qos| assert_eq!(publisher.publish(&Publish::new("t", text).qos(qos)), 0);
+    broker.pause_nodes(&[1]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            sleep(Duration::from_secs(7));
+            broker.continue_nodes(&[1]);
+        });
+        publish("a", 2);
+        sleep(Duration::from_secs(2));
+        publish("b", 1);
+        publish("c", 2);
+    });
+    let mut texts = [(); 3].map(|()| member.receive().text());
+    texts.sort();
+    assert_eq!(texts, ["a", "b", "c"]);
+    publish("last", 2);
+    assert_eq!(member.receive().text(), "last");
 }

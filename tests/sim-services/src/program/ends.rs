@@ -113,6 +113,10 @@ impl bifrust_mqtt::OtherNodes for Ends {
         self.neighbours().is_up(node)
     }
 
+    fn may_return(&self, node: NodeRef) -> bool {
+        self.neighbours().may_return(node)
+    }
+
     fn advance_clocks(&self, _: Hlc, done: Then<()>) {
         let running = self.running;
         self.outbox.push(move |brokers, world| {
@@ -156,6 +160,10 @@ impl bifrust_dist::OtherNodes for Ends {
 
     fn is_up(&self, node: &NodeRef) -> bool {
         self.neighbours().is_up(*node)
+    }
+
+    fn is_excluded(&self, node: &NodeRef) -> bool {
+        self.neighbours().excluded.contains(&node.id)
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) struct Share {
     is_certain: bool,
     /// Clients that have got it, and from which it cannot move on: persistent ones, and those that got it with QoS 2.
     keepers: BTreeSet<u8>,
-    /// Whether the node of a transient member has not confirmed it. That member may have it, and another one gets it.
+    /// Whether the node of a transient member has not confirmed it. That member may have it, and another one may get it.
     is_in_doubt: bool,
 }
 
@@ -134,6 +134,9 @@ impl Record {
         }
         self.retained.note_share(client, message, sent);
         let (of_publish, attempts) = (sent.qos, sent.attempts);
+        // Only the node of a transient member knows whether that has got a message.
+        let is_exact = of_publish == Qos::ExactlyOnce
+            && self.ended_processes.iter().all(|at| *at < sent.since);
         let Some(share) = sent.shares.get_mut(&group) else {
             return Ok(());
         };
@@ -146,7 +149,8 @@ impl Record {
             share.got.insert(client);
             let keeps = qos == Qos::ExactlyOnce || !is_transient(client);
             let is_again = keeps && !share.keepers.insert(client) && !is_repeated;
-            if (is_again || share.keepers.len() > 1) && attempts == 1 && !share.is_in_doubt {
+            let is_single = is_exact || (attempts == 1 && !share.is_in_doubt);
+            if (is_again || share.keepers.len() > 1) && is_single {
                 let what = format!("clients {:?} got {message:?} from {group:?}", share.keepers);
                 return Err(("one member gets it", what));
             }

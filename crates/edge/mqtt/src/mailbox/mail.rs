@@ -45,15 +45,18 @@ pub(crate) struct Handoff {
 }
 
 impl Handoff {
+    /// No connection has this slot.
+    pub(crate) const NO_SLOT: u32 = u32::MAX;
+
     pub(crate) fn mail(to: LiveMember, shared: Shared) -> Mail {
         let to = seat_of(to);
         Mail::Share(Box::new(Self { to, shared }))
     }
 
-    /// For any other member: no connection has this slot.
+    /// For any other member.
     pub(crate) fn refused(by: LiveMember, shared: Shared) -> Mail {
         let missing = LiveMember {
-            slot: u32::MAX,
+            slot: Self::NO_SLOT,
             ..by
         };
         Self::mail(missing, shared)

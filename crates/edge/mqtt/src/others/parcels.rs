@@ -44,7 +44,12 @@ fn publication_of(tenant: &Arc<Tenant>, publish: Publish) -> Arc<Publication> {
 
 /// A message for a member of a group on another node.
 pub(super) fn member_parcel(to: LiveMember, shared: &Shared, key: Option<Key>) -> Parcel {
-    let members = std::iter::once(to).chain(shared.avoid.iter().copied());
+    // The other node may have to wait for a member that this one has not reached.
+    let avoid = shared
+        .avoid
+        .iter()
+        .filter(|it| Some(*it) != shared.unreached.as_deref());
+    let members = std::iter::once(to).chain(avoid.copied());
     let members: Vec<StoredPick> = members
         .map(|live| StoredPick {
             filter: shared.filter.clone(),
@@ -92,10 +97,9 @@ fn read_member(tenant: &Arc<Tenant>, mut body: Bytes) -> Option<(LiveMember, Sha
     let publish = publishes::read(&body).next()?.ok()?;
     let publication = publication_of(tenant, publish);
     let shared = Shared {
-        publication,
-        filter,
         avoid: members,
         found_full,
+        ..Shared::new(&publication, &filter)
     };
     Some((to, shared))
 }

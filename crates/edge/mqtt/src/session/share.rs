@@ -19,6 +19,10 @@ pub(crate) struct Shared {
     pub(crate) avoid: Vec<LiveMember>,
     /// Whether one of them had no room.
     pub(crate) found_full: bool,
+    /// The last of them whose node did not answer.
+    pub(crate) unreached: Option<Box<LiveMember>>,
+    /// Whether it has QoS 2 and that member may have it, so that no other one should get it.
+    pub(crate) is_in_doubt: bool,
 }
 
 impl Shared {
@@ -29,6 +33,8 @@ impl Shared {
             filter: filter.clone(),
             avoid: Vec::new(),
             found_full: false,
+            unreached: None,
+            is_in_doubt: false,
         }
     }
 }

@@ -84,6 +84,7 @@ impl Shard {
     /// Disconnects all clients. Each is told another server if the balancer or the cluster has one.
     pub(super) fn stop_all(&mut self) {
         self.is_stopping = true;
+        self.retry_unreached();
         for seat in self.seats() {
             self.read_last(seat);
             if self.refuse_waiting(seat, "the node is stopping") {

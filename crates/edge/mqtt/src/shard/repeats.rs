@@ -1,7 +1,7 @@
 //! Recognises repeated messages for transient sessions, so that these get a QoS 2 message or a will once (guarantee C5).
 //!
 //! A persistent publisher repeats a message whose acknowledgement it has not got, perhaps on another node. The shard
-//! remembers the routing keys of the messages that it has delivered: for one to two minutes, and as far as they fit.
+//! remembers the routing keys of the messages that it has delivered: for two to four minutes, and as far as they fit.
 
 use std::hash::Hash;
 
@@ -11,7 +11,7 @@ use bifrust_model::TenantNumber;
 use hashbrown::{HashMap, HashSet};
 
 /// Milliseconds for which a key is kept at least, if it fits. Publishers give up after 30 s by default.
-const KEPT_MS: u64 = 60_000;
+pub(crate) const KEPT_MS: u64 = 120_000;
 
 /// Maximum number of keys; each takes about 16 bytes. Beyond it, the tenant with the most forgets its older ones.
 const KEYS_MAX: usize = 1 << 17;
@@ -35,24 +35,15 @@ impl Repeats {
     /// Whether the publication was delivered to `receiver` before. Remembers that it is now.
     #[inline]
     pub(super) fn is_repeated(&mut self, publication: &Publication, receiver: impl Hash) -> bool {
-        let hash = self.hash(publication, receiver);
-        hash.is_some_and(|hash| !self.add(publication.tenant.number, hash))
-    }
-
-    /// Stands for the delivery of the publication to `receiver`; `None` if its publisher never repeats it.
-    #[inline]
-    pub(super) fn hash(&self, publication: &Publication, receiver: impl Hash) -> Option<u64> {
-        let publisher = publication.message.publisher.as_str();
-        Some((self.hasher).hash_one((publication.key?, publisher, receiver)))
-    }
-
-    pub(super) fn contains(&self, tenant: TenantNumber, hash: u64) -> bool {
-        let keys = self.tenants.get(&tenant);
-        keys.is_some_and(|keys| keys.newer.contains(&hash) || keys.older.contains(&hash))
+        publication.key.is_some_and(|key| {
+            let publisher = publication.message.publisher.as_str();
+            let hash = self.hasher.hash_one((key, publisher, receiver));
+            !self.add(publication.tenant.number, hash)
+        })
     }
 
     /// Returns whether the hash is new.
-    pub(super) fn add(&mut self, tenant: TenantNumber, hash: u64) -> bool {
+    fn add(&mut self, tenant: TenantNumber, hash: u64) -> bool {
         if self.len >= KEYS_MAX {
             let all = self.tenants.iter_mut();
             let most =
@@ -96,7 +87,7 @@ mod tests {
     const QUIET: TenantNumber = TenantNumber(1);
 
     #[test]
-    fn keys_are_kept_for_one_to_two_minutes() {
+    fn keys_are_kept_for_two_to_four_minutes() {
         let mut repeats = Repeats::default();
         assert!(repeats.add(QUIET, 1) && !repeats.add(QUIET, 1));
         repeats.advance(KEPT_MS);

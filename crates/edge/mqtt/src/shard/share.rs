@@ -101,9 +101,11 @@ impl Shard {
 
     /// Delivers a message to a member in this shard, or passes it on if the member cannot take it.
     pub(crate) fn deliver_shared(&mut self, to: Seat, shared: Shared) {
-        let tenant = shared.publication.tenant.number;
-        let delivery = (self.repeats).hash(&shared.publication, (to, shared.filter.as_str()));
-        if delivery.is_some_and(|hash| self.repeats.contains(tenant, hash)) {
+        if to.slot == Handoff::NO_SLOT {
+            return self.move_shared(shared);
+        }
+        // Also if it moves on from here: its repetition must not reach a second member.
+        if (self.repeats).is_repeated(&shared.publication, (to, shared.filter.as_str())) {
             return;
         }
         self.copy_series();
@@ -112,8 +114,6 @@ impl Shard {
         }
         if let Some(shared) = self.offer_shared(to, shared) {
             self.pass_on(self.member(to), shared);
-        } else if let Some(hash) = delivery {
-            self.repeats.add(tenant, hash);
         }
     }
 
@@ -212,6 +212,19 @@ impl Shard {
     /// 4.8.2).
     pub(crate) fn pass_on(&mut self, from: LiveMember, mut shared: Shared) {
         shared.avoid.push(from);
+        self.move_shared(shared);
+    }
+
+    /// Passes a message on to a member that it does not avoid, unless it waits for one that may have it.
+    pub(crate) fn move_shared(&mut self, mut shared: Shared) {
+        if shared.is_in_doubt {
+            let Some(returned) = self.wait_for_member(shared) else {
+                return;
+            };
+            shared = returned;
+            shared.is_in_doubt = false;
+        }
+        self.copy_series();
         self.moving.push_back(shared);
         self.move_on();
     }
@@ -247,7 +260,11 @@ impl Shard {
         if let Some(shared) = self.moving.pop_front() {
             match result {
                 Ok(matched) => self.pass_to(&matched, shared),
-                Err(error) => self.undelivered(&shared, &error.to_string()),
+                Err(error) => {
+                    if let Some(shared) = self.wait_for_routes(shared) {
+                        self.undelivered(&shared, &error.to_string());
+                    }
+                }
             }
         }
         self.is_moving = false;
@@ -262,6 +279,7 @@ impl Shard {
             .groups
             .iter()
             .find(|group| group.filter == shared.filter);
+        let mut away = Vec::new();
         while shared.avoid.len() <= MEMBERS_TRIED_MAX {
             let seed = self.next_seed();
             let member = group.and_then(|group| {
@@ -269,7 +287,7 @@ impl Shard {
                     // The server is stopping, so all members that are connected to it are about to leave.
                     MemberId::Live(live) => {
                         let is_leaving = is_stopping && live.node == own;
-                        !is_leaving && !shared.avoid.contains(live)
+                        !is_leaving && !away.contains(&live.node) && !shared.avoid.contains(live)
                     }
                     MemberId::Inbox { .. } => true,
                 });
@@ -287,7 +305,13 @@ impl Shard {
                     {
                         return self.pass_to_node(*live, &shared);
                     }
-                    shared.avoid.push(*live);
+                    if others
+                        .as_ref()
+                        .is_some_and(|others| others.may_return(live.node))
+                    {
+                        shared.unreached = Some(Box::new(*live));
+                    }
+                    away.push(live.node);
                 }
                 MemberId::Live(live) if live.shard == self.id => {
                     match self.offer_shared(seat_of(*live), shared) {
@@ -306,6 +330,9 @@ impl Shard {
                 }
             }
         }
+        let Some(shared) = self.wait_for_member(shared) else {
+            return;
+        };
         if shared.found_full {
             self.drop_shared(&shared, Drop::Full, "no member has room")
         } else {

@@ -62,7 +62,7 @@ impl Sharing {
         let own = self.own.clone();
         let ended: Waiter = Box::new(move |outcome| match (outcome, own.upgrade()) {
             (Outcome::Handled, _) => done(Handed::Arrived),
-            (Outcome::Full | Outcome::TooLarge, _) | (_, None) => done(Handed::Returned),
+            (Outcome::Full | Outcome::TooLarge, _) | (_, None) => done(Handed::Unsent),
             (_, Some(sharing)) => {
                 let judged = move |is_safe| done(Handed::unconfirmed(is_safe));
                 sharing.change_debts(|debts| {

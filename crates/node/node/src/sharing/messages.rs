@@ -68,7 +68,8 @@ impl Sharing {
             self.ask(other, kind, message.clone(), until, tell);
             (other.0, told)
         };
-        let answers: Vec<_> = self.others().into_iter().map(ask).collect();
+        let mut answers: Vec<_> = self.others().into_iter().map(ask).collect();
+        answers.retain(|(node, _)| !self.is_excluded(*node));
         let mut left = self.left.subscribe();
         runtime.spawn(async move {
             for (node, answer) in answers {

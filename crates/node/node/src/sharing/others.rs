@@ -34,6 +34,16 @@ impl bifrust_mqtt::OtherNodes for Sharing {
         self.live_address(node).is_some()
     }
 
+    fn may_return(&self, node: NodeRef) -> bool {
+        if node.id == self.node.id {
+            return node == self.node;
+        }
+        let has_ended = self.observed.borrow().ended.contains(&node);
+        !has_ended
+            && !self.left.borrow().contains(&node)
+            && !self.down.is_gone(Instant::now(), &node)
+    }
+
     fn advance_clocks(&self, stamp: Hlc, done: Then<()>) {
         self.ask_all(STAMP, &stamp.0.to_le_bytes(), done);
     }
@@ -77,6 +87,10 @@ impl bifrust_dist::OtherNodes for Sharing {
     fn is_up(&self, node: &NodeRef) -> bool {
         // Also one that is excluded: it removes the routes of its clients itself.
         *node == self.node || self.cluster.landscape().topology().is_live(*node)
+    }
+
+    fn is_excluded(&self, node: &NodeRef) -> bool {
+        self.is_excluded(*node)
     }
 
     fn tell_all(&self, members: Bytes) {
@@ -150,7 +164,8 @@ impl bifrust_inbox::OtherNodes for Sharing {
 impl Connections for Sharing {
     fn kick(&self, key: &SessionKey, connection: ConnectionRef) -> bool {
         if connection.node != self.node {
-            return self.tell_owner(KICK, key, connection);
+            // The release of a node with broken links may never arrive.
+            return self.tell_owner(KICK, key, connection) && !self.is_excluded(connection.node);
         }
         self.claims.kick_here(key, connection);
         true

@@ -58,6 +58,10 @@ impl Link {
         self.is_port_closed = true;
     }
 
+    pub(super) fn is_port_closed(&self) -> bool {
+        self.is_port_closed
+    }
+
     /// Whether the node has answered a moment ago.
     pub(super) fn is_answering(&self) -> bool {
         self.unanswered < SILENT_AFTER && !self.is_port_closed

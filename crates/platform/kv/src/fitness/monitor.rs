@@ -40,10 +40,12 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// True also with a full disk while this node gives way: the leaders then store the data, and judge their own space.
+    /// True also with a full disk while this node gives way, or decides about that with its next sample: the leaders then
+    /// store the data, and judge their own space.
     pub fn admits_writes(&self) -> bool {
+        let leaves_it_to_others = |fitness: Fitness| fitness.gives_way || fitness.symptom.is_none();
         self.store.admits_writes()
-            || (self.observed.as_ref()).is_some_and(|it| it.borrow().fitness.gives_way)
+            || (self.observed.as_ref()).is_some_and(|it| leaves_it_to_others(it.borrow().fitness))
     }
 }
 

@@ -76,6 +76,8 @@ pub struct Observed {
     pub must_restart: bool,
     /// The nodes that have not answered its probes for a second.
     pub silent: BTreeSet<NodeId>,
+    /// Those whose process has ended: their port is closed, and they do not answer the membership either.
+    pub ended: BTreeSet<NodeRef>,
     /// The nodes that are at this moment outside a majority whose links work, if this one is inside.
     pub outsiders: BTreeSet<NodeId>,
     /// The nodes that most nodes have found so for seconds. They close their clients, and count as down for these.
@@ -184,6 +186,12 @@ impl Observer {
             Answer::PortClosed => peer.link.handle_port_closed(),
             Answer::Missing => {}
         }
+        // With the times of all nodes, a start need not wait for the next sample.
+        if self.source != TimeSource::Cluster {
+            let times = self.times();
+            let step = time::first_step(self.source, &times, false);
+            self.take_step(step.filter(|_| times.len() == self.peers.len()));
+        }
     }
 
     /// Whether this incarnation of a node has answered a moment ago.
@@ -220,6 +228,14 @@ impl Observer {
         let silent = (self.peers.iter()).filter(|(_, peer)| !peer.link.is_answering());
         let observed = &mut self.observed;
         observed.silent = silent.map(|(node, _)| node.id).collect();
+        let suspected = sample.peers.iter().filter(|peer| !peer.is_alive);
+        observed.ended = (suspected.map(|peer| peer.node))
+            .filter(|node| {
+                self.peers
+                    .get(node)
+                    .is_some_and(|it| it.link.is_port_closed())
+            })
+            .collect();
         // The errors of measurement must not publish a new row with each sample.
         let before = observed.fitness.clock_ahead_seconds;
         let is_same =
@@ -378,6 +394,10 @@ impl Observer {
             time::first_step(self.source, &times, may_decide)
                 .filter(|ms| has_waited || ms.unsigned_abs() <= MAX_DRIFT_MS)
         };
+        self.take_step(step);
+    }
+
+    fn take_step(&mut self, step: Option<i64>) {
         if let Some(ms) = step {
             self.clock.settle(ms);
             self.source = TimeSource::Cluster;

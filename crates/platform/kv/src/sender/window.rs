@@ -24,7 +24,7 @@ const FRAMES: usize = 4;
 
 /// How long the first frame waits for its answer. Each one without an answer doubles it.
 const PATIENCE_MIN: Duration = Duration::from_secs(2);
-const PATIENCE_MAX: Duration = Duration::from_secs(8);
+pub(crate) const PATIENCE_MAX: Duration = Duration::from_secs(8);
 
 pub(super) struct Window {
     range: RangeId,

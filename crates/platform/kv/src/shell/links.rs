@@ -50,6 +50,11 @@ pub trait Peers: Send + Sync + 'static {
         false
     }
 
+    /// Whether the node keeps its leads although its disk is slow, because those of most nodes are.
+    fn leads_slowly(&self, _node: NodeId) -> bool {
+        false
+    }
+
     /// The nodes to which the links of this one do not work at present.
     fn unreachable(&self) -> BTreeSet<NodeId> {
         BTreeSet::new()
@@ -74,6 +79,12 @@ impl Peers for Landscape {
 
     fn gives_way(&self, node: NodeId) -> bool {
         crate::fitness::gives_way(&self.load(), node)
+    }
+
+    fn leads_slowly(&self, node: NodeId) -> bool {
+        use crate::fitness::{Fitness, Symptom};
+        Fitness::of(&self.load(), node)
+            .is_some_and(|it| it.symptom == Some(Symptom::SlowDisk) && !it.gives_way)
     }
 
     fn unreachable(&self) -> BTreeSet<NodeId> {

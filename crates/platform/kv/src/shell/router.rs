@@ -260,7 +260,7 @@ impl Inner {
                             nodes = self::nodes(&self.rpc, &*self.peers);
                             (Err(Failure::Unknown), None)
                         }
-                        () = self.until_it_is_unreachable(node), if method != Method::Call => {
+                        () = self.until_it_is_unreachable(node) => {
                             (Err(Failure::Unknown), None)
                         }
                     };

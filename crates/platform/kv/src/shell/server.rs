@@ -8,6 +8,7 @@ use bifrust_storage::{Read, Store};
 use bytes::Bytes;
 
 use crate::backup::exports::Exports;
+use crate::fitness::Admission;
 use crate::rows::bounds::Within;
 use crate::sender;
 use crate::shell::reader::{Job, QueryJob, Readers};
@@ -37,6 +38,7 @@ struct Inner<C: Coprocessor> {
     /// Ranges by first key.
     local_ranges: RwLock<Vec<LocalRange<C>>>,
     calls: OnceLock<CallHandler>,
+    admission: OnceLock<Admission>,
     exports: Mutex<Exports>,
 }
 
@@ -88,6 +90,7 @@ where
             store,
             local_ranges: RwLock::default(),
             calls: OnceLock::new(),
+            admission: OnceLock::new(),
             exports: Mutex::new(Exports::new()),
         };
         Ok(Self {
@@ -118,6 +121,11 @@ where
     /// effect.
     pub fn answer_calls(&self, handler: CallHandler) {
         let _ = self.inner.calls.set(handler);
+    }
+
+    /// Lets commands wait for the next leader while this node hands over because its disk is full.
+    pub(crate) fn admit_by(&self, admission: Admission) {
+        let _ = self.inner.admission.set(admission);
     }
 
     /// Answers the queries that wait, and ends the threads. To be called after the driver has
@@ -186,6 +194,12 @@ where
         };
         let (node, handle) = (self.inner.node, local.handle.clone());
         let is_full = !self.inner.store.admits_writes();
+        let hands_over = is_full
+            && self
+                .inner
+                .admission
+                .get()
+                .is_some_and(Admission::admits_writes);
         let done = move |mut answer: sender::Answer<C::Reply>| {
             let bounds = answer.bounds.take().unwrap_or_default();
             let give = move |answer: sender::Answer<C::Reply>| {
@@ -205,8 +219,8 @@ where
             local.find_leader(move |leader, leads| {
                 answer.leader = leader;
                 for outcome in &mut answer.outcomes {
-                    // A full disk counts only on the leader's node: the command may fit there.
-                    if !leads && matches!(outcome, Err(ExecuteError::Full)) {
+                    // A full disk counts only on a node that keeps the lead: the command may fit on another.
+                    if (!leads || hands_over) && matches!(outcome, Err(ExecuteError::Full)) {
                         *outcome = Err(ExecuteError::NotLeader);
                     }
                 }

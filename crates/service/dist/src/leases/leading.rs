@@ -157,6 +157,14 @@ impl Leading {
         from: NodeRef,
         renewal: Renewal,
     ) -> Bytes {
+        // Each SUBACK would wait for its acknowledgement, over links that lose packets.
+        if self
+            .others
+            .get()
+            .is_some_and(|others| others.is_excluded(&from))
+        {
+            return Bytes::new();
+        }
         let grant = self.handle(range, |leader, now, effects| {
             leader.handle_renewal(now, from, renewal, effects);
             let is_question = |effect: &mut _| matches!(effect, LeaderEffect::Ask(_));

@@ -23,6 +23,8 @@ pub struct Load {
     attending: AtomicU32,
     /// Number of other nodes that serve the member.
     elsewhere: AtomicU32,
+    /// Whether it is a live member on another node. If it is not online, that node is out of reach.
+    pub(super) is_remote: bool,
 }
 
 impl Load {
@@ -30,6 +32,7 @@ impl Load {
     fn of_elsewhere() -> Self {
         Self {
             elsewhere: AtomicU32::new(1),
+            is_remote: true,
             ..Self::default()
         }
     }

@@ -17,21 +17,25 @@ pub fn hash_publisher(publisher: &ClientId) -> u64 {
 
 impl Group {
     /// Picks the member for one message among those that `may` accepts. Prefers online members to
-    /// offline ones. Of two random candidates, the one with fewer waiting messages wins. An `$oshare`
+    /// offline ones, and those to members whose node is out of reach.
+    /// Of two random candidates, the one with fewer waiting messages wins. An `$oshare`
     /// group, which keeps the order of each publisher's messages, always picks the same member for a publisher, as long
     /// as that member is online. Returns `None` if no member qualifies. The result depends only on the arguments and the
     /// loads.
     pub fn pick(&self, publisher: u64, seed: u64, may: impl Fn(&Member) -> bool) -> Option<usize> {
         let is_there = |member: &Member| member.load.is_online() && may(member);
-        // A live session that is not online has ended, and its route is about to be removed.
+        // A live session of this node that is not online has ended, and its route is about to be removed.
         let can_wait = |member: &Member| matches!(member.id, MemberId::Inbox { .. }) && may(member);
+        let may_return = |member: &Member| member.load.is_remote && may(member);
         if self.is_ordered && !planted(Fault::OrderedGroupsMixed) {
             return self
                 .weightiest(publisher, is_there)
-                .or_else(|| self.weightiest(publisher, can_wait));
+                .or_else(|| self.weightiest(publisher, can_wait))
+                .or_else(|| self.weightiest(publisher, may_return));
         }
         self.less_busy(seed, is_there)
             .or_else(|| self.less_busy(seed, can_wait))
+            .or_else(|| self.less_busy(seed, may_return))
     }
 
     /// Rendezvous hashing: when a member joins or leaves, publishers of the other members keep

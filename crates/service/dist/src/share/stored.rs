@@ -139,10 +139,11 @@ impl StoredPick {
         })
     }
 
-    /// The picked persistent session as a member, whether it still is one or not.
-    fn former(&self) -> Option<Member> {
-        let is_inbox = matches!(self.member, MemberId::Inbox { .. });
-        let options = self.options.filter(|_| is_inbox)?;
+    /// The picked session as a member, whether it still is one or not. A live one only if it is on one of `nodes`.
+    fn former(&self, nodes: &[NodeRef]) -> Option<Member> {
+        let options = self
+            .options
+            .filter(|_| self.member.node().is_none_or(|node| nodes.contains(&node)))?;
         let load = Arc::new(Load::default());
         Some(Member::new(self.member.clone(), options, load))
     }
@@ -157,6 +158,8 @@ pub struct KeyedPicks {
     resumed: Vec<StoredPick>,
     /// Whether this connection sends it to them too, because the node of the earlier one may have failed.
     reaches_live: bool,
+    /// The nodes that know whether their members among them have got the message, also if these have left.
+    remembering: Vec<NodeRef>,
     /// All picks, in the form to be stored.
     stored: Vec<StoredPick>,
     /// The picks of this connection, as indexes into `matched`.
@@ -176,15 +179,24 @@ impl KeyedPicks {
         }
     }
 
+    /// Also sends the message to the nodes of live members that have left, if these still know whether they have passed it on.
+    #[must_use]
+    pub fn remembered_by(mut self, remembers: impl Fn(NodeRef) -> bool) -> Self {
+        let nodes = self.resumed.iter().filter_map(|pick| pick.member.node());
+        self.remembering = nodes.filter(|node| remembers(*node)).collect();
+        self
+    }
+
     /// Picks a member of each of the first `groups_max` groups that has no pick yet. Picks from
     /// earlier matches of this publish remain. Returns whether there are new picks, which have to
-    /// be stored before the message is delivered.
+    /// be stored before the message is delivered. A stored pick cannot change, so it avoids nodes that are not `is_live`.
     pub fn extend(
         &mut self,
         matched: &Arc<Matched>,
         publisher: &ClientId,
         seed: u64,
         groups_max: usize,
+        is_live: impl Fn(NodeRef) -> bool,
     ) -> bool {
         let (first, merged) = match &self.matched {
             None => (0, self.with_former(matched)),
@@ -202,7 +214,10 @@ impl KeyedPicks {
                 // Deliver to the same session again: it accepts each routing key only once.
                 Some(old) => group.members.iter().position(|member| member.id == *old),
                 None => {
-                    let picked = group.pick(publisher, seed ^ at as u64, |_| true);
+                    let seed = seed ^ at as u64;
+                    let picked = (group
+                        .pick(publisher, seed, |it| it.id.node().is_none_or(&is_live)))
+                    .or_else(|| group.pick(publisher, seed, |_| true));
                     if let Some(member) = picked.and_then(|picked| group.members.get(picked)) {
                         member.load.add();
                         self.stored.push(StoredPick {
@@ -221,7 +236,7 @@ impl KeyedPicks {
         self.stored.len() > known
     }
 
-    /// Adds the persistent sessions that were picked before and have left their groups since. They may have the message,
+    /// Adds the sessions that were picked before and have left their groups since. They may have the message,
     /// so no other member can get it.
     fn with_former(&self, matched: &Arc<Matched>) -> Arc<Matched> {
         let is_member = |old: &StoredPick| {
@@ -231,7 +246,7 @@ impl KeyedPicks {
         };
         let gone = self.resumed.iter().filter(|old| !is_member(old));
         let mut gone = gone
-            .filter_map(|old| Some((&old.filter, old.former()?)))
+            .filter_map(|old| Some((&old.filter, old.former(&self.remembering)?)))
             .peekable();
         if gone.peek().is_none() {
             return matched.clone();

@@ -115,13 +115,13 @@ fn picks_of_one_publish_only_grow() {
     let second = Bed::new("$share/h/a", &[(true, false)]);
     let mut picks = KeyedPicks::default();
     let one = matched(vec![first.group.clone()]);
-    assert!(picks.extend(&one, &publisher, 1, 9));
+    assert!(picks.extend(&one, &publisher, 1, 9, |_| true));
     let before = ids(&picks);
-    assert!(!picks.extend(&one, &publisher, 2, 9));
+    assert!(!picks.extend(&one, &publisher, 2, 9, |_| true));
     assert_eq!(ids(&picks), before, "whatever the seed");
     // In the later match, the first group is gone and another one is new.
     let other = matched(vec![second.group.clone()]);
-    assert!(picks.extend(&other, &publisher, 3, 9));
+    assert!(picks.extend(&other, &publisher, 3, 9, |_| true));
     assert_eq!(ids(&picks), [before[0].clone(), inbox(0)]);
     assert_eq!(picks.stored().len(), 2);
 }
@@ -151,7 +151,7 @@ fn a_retry_goes_to_the_same_member() {
     assert_eq!(decoded, resumed);
     let mut picks = KeyedPicks::resume(decoded, false);
     let groups = [&live_group, &inboxes, &left, &new].map(|bed| bed.group.clone());
-    assert!(picks.extend(&matched(groups.into()), &publisher, 1, 9));
+    assert!(picks.extend(&matched(groups.into()), &publisher, 1, 9, |_| true));
     // A session that has left its group may have the message, so it gets the repetition too.
     let found = ids(&picks);
     assert_eq!((found.len(), &found[..2]), (3, &[inbox(3), inbox(9)][..]));
@@ -168,7 +168,37 @@ fn a_retry_goes_to_the_last_member_of_a_group_that_has_ended() {
     };
     let mut picks = KeyedPicks::resume(vec![left], false);
     let publisher = ClientId::new("p").unwrap();
-    assert!(!picks.extend(&matched(Vec::new()), &publisher, 1, 9));
+    assert!(!picks.extend(&matched(Vec::new()), &publisher, 1, 9, |_| true));
+    assert_eq!(ids(&picks), [inbox(1)]);
+}
+
+#[test]
+fn a_retry_goes_to_the_node_of_a_live_member_that_has_left_only_if_that_remembers_it() {
+    let bed = Bed::new("$share/g/a", &[(false, true)]);
+    let left = StoredPick {
+        filter: bed.group.filter.clone(),
+        member: live(7),
+        options: Some(SubscriptionOptions::default()),
+    };
+    let publisher = ClientId::new("p").unwrap();
+    for (remembers, expected) in [(true, vec![live(7)]), (false, vec![])] {
+        let mut picks = KeyedPicks::resume(vec![left.clone()], true).remembered_by(|_| remembers);
+        assert!(
+            !picks.extend(&matched(vec![bed.group.clone()]), &publisher, 1, 9, |_| {
+                true
+            })
+        );
+        assert_eq!(ids(&picks), expected);
+    }
+}
+
+#[test]
+fn a_stored_pick_prefers_an_offline_session_to_a_node_that_is_out_of_reach() {
+    let bed = Bed::new("$share/g/a", &[(false, true), (true, false)]);
+    let (mut picks, publisher) = (KeyedPicks::default(), ClientId::new("p").unwrap());
+    picks.extend(&matched(vec![bed.group.clone()]), &publisher, 1, 9, |_| {
+        false
+    });
     assert_eq!(ids(&picks), [inbox(1)]);
 }
 
@@ -178,9 +208,13 @@ fn a_match_that_the_cache_does_not_know_is_never_kept_for_later_publishes() {
     let is_stale = |picks: &KeyedPicks| picks.targets().unwrap().0.is_stale();
     let bed = Bed::new("$share/g/a", &[(false, true)]);
     let mut picks = KeyedPicks::default();
-    picks.extend(&matched(vec![bed.group.clone()]), &publisher, 1, 9);
+    picks.extend(&matched(vec![bed.group.clone()]), &publisher, 1, 9, |_| {
+        true
+    });
     assert!(!is_stale(&picks), "the cache's own match");
-    picks.extend(&matched(vec![bed.group.clone()]), &publisher, 1, 9);
+    picks.extend(&matched(vec![bed.group.clone()]), &publisher, 1, 9, |_| {
+        true
+    });
     assert!(is_stale(&picks), "merged from two matches");
 
     let mut picks = KeyedPicks::resume(
@@ -191,7 +225,7 @@ fn a_match_that_the_cache_does_not_know_is_never_kept_for_later_publishes() {
         }],
         false,
     );
-    picks.extend(&matched(Vec::new()), &publisher, 1, 9);
+    picks.extend(&matched(Vec::new()), &publisher, 1, 9, |_| true);
     assert!(is_stale(&picks), "with a former member");
 }
 

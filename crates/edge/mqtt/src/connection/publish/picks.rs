@@ -1,13 +1,13 @@
 //! QoS 2 publishes of persistent publishers to shared subscriptions: the chosen group members are
 //! stored before the message is sent to them, so that a retry goes to the same members, even after
-//! a crash. A retry leaves out the transient members among them that have left, and all of them unless it is in a cluster
-//! whose nodes recognise it. So the connection that may have stored them sends the message to them, even if it gives the
-//! publish up.
+//! a crash. A retry may leave out the transient members among them, unless it is in a cluster whose nodes recognise it. So
+//! the connection that has stored them sends the message to them, even if it gives the publish up.
 
 use std::sync::Arc;
 
-use bifrust_dist::{Matched, Picks, Publication, Taken};
+use bifrust_dist::{KeyedPicks, Matched, Picks, Publication, StoredPick, Taken};
 use bifrust_inbox::PicksError;
+use bifrust_model::Hlc;
 
 use super::pipeline::is_refusal;
 use crate::mailbox::{Completion, Seat};
@@ -45,7 +45,11 @@ impl Orphan {
 impl Shard {
     /// Chooses group members for a publish with a routing key, and stores new choices.
     pub(super) fn keep_picks(&mut self, seat: Seat, number: u64, matched: &Arc<Matched>) {
-        let inbox = self.edge.services.inbox.clone();
+        let edge = self.edge.clone();
+        let services = &edge.services;
+        let is_live = |node| {
+            node == services.node || services.others.as_ref().is_none_or(|it| it.is_live(node))
+        };
         let seed = self.next_seed();
         self.leave_out_groups_once(seat, number, matched);
         let Some(session) = self.publisher(seat) else {
@@ -59,7 +63,7 @@ impl Shard {
         let publisher = waiting.publication.message.publisher.clone();
         let picks = waiting.picks.get_or_insert_default();
         let before = picks.targets().map_or(0, |(_, picks)| picks.len());
-        let is_new = picks.extend(matched, &publisher, seed, max);
+        let is_new = picks.extend(matched, &publisher, seed, max, is_live);
         waiting.matched = picks.targets().map(|(matched, _)| matched.clone());
         let (Some(key), Some(reference), true) = (waiting.publication.key, reference, is_new)
         else {
@@ -72,7 +76,18 @@ impl Shard {
         let done = self.reply(seat, move |result| {
             Completion::Picked(number, orphan, result)
         });
-        inbox.store_picks(&reference, key, &stored, done);
+        services.inbox.store_picks(&reference, key, &stored, done);
+    }
+
+    fn recognises_repeats(&self) -> bool {
+        let others = self.edge.services.others.as_ref();
+        others.is_some_and(|others| others.recognise_repeats())
+    }
+
+    /// The choices that an earlier connection has stored for a publish that arrived first at `begun`.
+    pub(super) fn resume_picks(&self, stored: Vec<StoredPick>, begun: Hlc) -> Box<KeyedPicks> {
+        let picks = KeyedPicks::resume(stored, self.recognises_repeats());
+        Box::new(picks.remembered_by(|node| self.would_recognise(node, begun)))
     }
 
     /// Counts the groups beyond `MaxGroupFanout`, unless members were chosen before: a publish is matched again when
@@ -98,9 +113,11 @@ impl Shard {
         mut orphan: Option<Box<Orphan>>,
         result: Result<(), PicksError>,
     ) {
-        // The retry chooses anew where nothing was stored. In doubt, two members are better than none.
+        // The retry chooses anew where nothing was stored. In a cluster it reaches the stored members itself.
+        // Otherwise, in doubt, two members are better than none.
+        let is_in_doubt = result.is_err_and(|failed| failed.may_be_stored) && orphan.is_some();
         if let (Some(orphan), Err(failed)) = (&mut orphan, result)
-            && !failed.may_be_stored
+            && (!failed.may_be_stored || self.recognises_repeats())
         {
             orphan.picks.truncate(orphan.stored);
         }
@@ -113,7 +130,7 @@ impl Shard {
                 self.advance(seat);
             }
             (Some(waiting), Err(failed)) => {
-                let mut is_refused = is_refusal(&failed.error);
+                let mut is_refused = is_refusal(&failed.error) && !is_in_doubt;
                 if let (Some(picks), Some(orphan)) = (&mut waiting.picks, orphan) {
                     picks.keep_targets(orphan.picks.len());
                     // A refusal could not remove the stored choices either.

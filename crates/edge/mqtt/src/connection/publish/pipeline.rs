@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use bifrust_dist::{KeyedPicks, MatchError, Matched, Publication};
+use bifrust_dist::{MatchError, Matched, Publication};
 use bifrust_inbox::{InboundId, InboxError};
 use bifrust_model::{EventKind, Hlc, Message, Qos, Topic};
 use bifrust_mqtt_codec::ReasonCode;
@@ -196,8 +196,7 @@ impl Shard {
     ) {
         match result {
             Ok(id) => {
-                let others = self.edge.services.others.as_ref();
-                let reaches_live = others.is_some_and(|others| others.recognise_repeats());
+                let picks = (!id.picks.is_empty()).then(|| self.resume_picks(id.picks, id.begun));
                 let Some(waiting) = self
                     .publisher(seat)
                     .and_then(|session| session.inbound.get(number))
@@ -210,9 +209,7 @@ impl Shard {
                         waiting.publication.message.date_back(id.begun);
                     }
                     waiting.publication.key = Some(id.key);
-                    if !id.picks.is_empty() {
-                        waiting.picks = Some(Box::new(KeyedPicks::resume(id.picks, reaches_live)));
-                    }
+                    waiting.picks = picks;
                     self.store_copy(seat, number);
                     return;
                 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::frames;
 use super::wire::{AnswerHeader, Method, RequestHeader};
-use crate::sender::{Answer, Command, Divide, Effect, Found, Frame, Sender};
+use crate::sender::{Answer, Command, Divide, Effect, Found, Frame, PATIENCE_MAX, Sender};
 use crate::{ExecuteError, Peers, Then, Wire};
 
 /// Commands that may wait or be under way, and their bytes; a single tenant may fill half of it.
@@ -43,6 +43,8 @@ struct State<R> {
     submitted: u64,
     nodes: Vec<NodeId>,
     unreachable: BTreeSet<NodeId>,
+    /// The nodes that [lead slowly](Peers::leads_slowly).
+    slow: BTreeSet<NodeId>,
     nodes_since: Option<Instant>,
     /// When the next timer wakes the sender.
     wakes: Option<Instant>,
@@ -88,6 +90,7 @@ impl<R: Wire> Commands<R> {
                 submitted: 0,
                 nodes: Vec::new(),
                 unreachable: BTreeSet::new(),
+                slow: BTreeSet::new(),
                 nodes_since: None,
                 wakes: None,
                 local: BTreeMap::new(),
@@ -169,6 +172,10 @@ impl<R: Wire> Commands<R> {
         {
             state.nodes = super::nodes(&self.rpc, &*self.peers);
             state.unreachable = self.peers.unreachable();
+            let nodes = state.nodes.iter().copied();
+            state.slow = nodes
+                .filter(|node| self.peers.leads_slowly(*node))
+                .collect();
             state.nodes_since = Some(now);
         }
         let mut answers = Vec::new();
@@ -177,6 +184,10 @@ impl<R: Wire> Commands<R> {
                 Effect::Find(node, key) => self.find(node, key),
                 Effect::Send(node, frame, _) if state.unreachable.contains(&node) => {
                     self.send(state, node, frame, now + super::UNREACHABLE_PATIENCE)
+                }
+                // No other node would answer sooner, and a command that is sent again loses its reply.
+                Effect::Send(node, frame, _) if state.slow.contains(&node) => {
+                    self.send(state, node, frame, now + PATIENCE_MAX)
                 }
                 Effect::Send(node, frame, patience) => {
                     self.send(state, node, frame, now + patience)
