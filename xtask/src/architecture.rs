@@ -1,4 +1,5 @@
-//! Checks that everything named in ARCHITECTURE.md exists.
+//! Checks that everything named in ARCHITECTURE.md and the design pages exists, and that
+//! ARCHITECTURE.md stays short.
 //!
 //! In code spans `floor/crate` or a crate's folder name says which crate the following spans are
 //! about, until the paragraph ends: `file.rs` and `folder/` are then below its `src`. Spans that
@@ -10,21 +11,48 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 
 const PAGE: &str = "ARCHITECTURE.md";
+/// Maximum size of [`PAGE`], which a new developer reads in full.
+const BYTES_MAX: u64 = 25_000;
+/// The pages with the decisions of each area.
+const DESIGN: &str = "docs/internals/design";
 /// Folders of the repository that a path may start with.
 const ROOTS: [&str; 8] = [
     "crates", "examples", "tests", "xtask", "benches", "docs", "fuzz", "deploy",
 ];
 
-/// Paths in the page that do not exist.
+/// Paths in the pages that do not exist, and an excess of size.
 pub(crate) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
-    let text = fs::read_to_string(root.join(PAGE)).with_context(|| PAGE.to_owned())?;
-    let (named, mut problems) = named_paths(&text, &crate_folders(root)?);
+    let crates = crate_folders(root)?;
+    let mut pages = vec![PAGE.to_owned()];
+    for entry in fs::read_dir(root.join(DESIGN)).context(DESIGN)? {
+        let name = PathBuf::from(entry?.file_name());
+        if name.extension().is_some_and(|ending| ending == "md") {
+            pages.push(format!("{DESIGN}/{}", name.display()));
+        }
+    }
+    pages.sort();
+    let mut problems = Vec::new();
+    for page in pages {
+        problems.extend(check_page(root, &page, &crates)?);
+    }
+    let bytes = fs::metadata(root.join(PAGE))?.len();
+    if bytes > BYTES_MAX {
+        problems.push(format!(
+            "{PAGE} has {bytes} bytes, {BYTES_MAX} are allowed; move details to {DESIGN}"
+        ));
+    }
+    Ok(problems)
+}
+
+fn check_page(root: &Path, page: &str, crates: &[String]) -> anyhow::Result<Vec<String>> {
+    let text = fs::read_to_string(root.join(page)).with_context(|| page.to_owned())?;
+    let (named, mut problems) = named_paths(page, &text, crates);
     if !named.iter().any(|(_, path)| path.extension().is_some()) {
-        problems.push(format!("{PAGE} names no source file"));
+        problems.push(format!("{page} names no source file"));
     }
     for (line, path) in named {
         if !root.join(&path).exists() {
-            problems.push(format!("{PAGE}:{line}: {} is not there", path.display()));
+            problems.push(format!("{page}:{line}: {} is not there", path.display()));
         }
     }
     Ok(problems)
@@ -51,7 +79,7 @@ fn crate_folders(root: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 /// All paths that the page names, with their lines, and the spans that cannot be paths.
-fn named_paths(text: &str, crates: &[String]) -> (Vec<(usize, PathBuf)>, Vec<String>) {
+fn named_paths(page: &str, text: &str, crates: &[String]) -> (Vec<(usize, PathBuf)>, Vec<String>) {
     let mut named = Vec::new();
     let mut problems = Vec::new();
     let mut about: Option<&str> = None;
@@ -73,7 +101,7 @@ fn named_paths(text: &str, crates: &[String]) -> (Vec<(usize, PathBuf)>, Vec<Str
                     line,
                     Path::new("crates").join(folder).join("src").join(span),
                 )),
-                None => problems.push(format!("{PAGE}:{line}: {span}: of which crate?")),
+                None => problems.push(format!("{page}:{line}: {span}: of which crate?")),
             }
         }
     }
@@ -100,7 +128,7 @@ mod tests {
     fn files_belong_to_the_crate_named_before() {
         let crates = ["edge/mqtt".to_owned(), "platform/kv".to_owned()];
         let text = "`edge/mqtt` `a.rs`, `b/`\n`kv` `c/d.rs` and `cargo x`, `benches/e.py`\n\n`schema/`\n`f.rs`\n";
-        let (named, problems) = named_paths(text, &crates);
+        let (named, problems) = named_paths(PAGE, text, &crates);
         let named: Vec<_> = named
             .iter()
             .map(|(line, path)| format!("{line} {}", path.display()))

@@ -8,7 +8,7 @@ use anyhow::Context as _;
 /// Maximum number of lines in a source file; a longer one must be split by purpose.
 const LINES_MAX: usize = 800;
 /// Folders with source files; built and downloaded files are elsewhere.
-const FOLDERS: [&str; 6] = ["benches", "crates", "examples", "fuzz", "tests", "xtask"];
+pub(crate) const FOLDERS: [&str; 6] = ["benches", "crates", "examples", "fuzz", "tests", "xtask"];
 /// Extensions of source files.
 const ENDINGS: [&str; 5] = ["c", "h", "js", "py", "rs"];
 /// The folder with product code.
@@ -20,6 +20,9 @@ pub(crate) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
     for folder in FOLDERS {
         gather(&root.join(folder), &mut sources)?;
     }
+    sources.retain(|path| {
+        (path.extension()).is_some_and(|ending| ENDINGS.iter().any(|one| ending == *one))
+    });
     sources.sort();
     let mut problems = Vec::new();
     for source in sources {
@@ -30,7 +33,8 @@ pub(crate) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
     Ok(problems)
 }
 
-fn gather(folder: &Path, sources: &mut Vec<PathBuf>) -> anyhow::Result<()> {
+/// Adds all files below `folder`, except those that are built or downloaded.
+pub(crate) fn gather(folder: &Path, files: &mut Vec<PathBuf>) -> anyhow::Result<()> {
     if !folder.is_dir() {
         return Ok(());
     }
@@ -41,11 +45,10 @@ fn gather(folder: &Path, sources: &mut Vec<PathBuf>) -> anyhow::Result<()> {
             let is_foreign =
                 matches!(name.as_ref(), "target" | "node_modules") || name.starts_with('.');
             if !is_foreign {
-                gather(&path, sources)?;
+                gather(&path, files)?;
             }
-        } else if (path.extension()).is_some_and(|ending| ENDINGS.iter().any(|one| ending == *one))
-        {
-            sources.push(path);
+        } else {
+            files.push(path);
         }
     }
     Ok(())

@@ -8,7 +8,7 @@ use cargo_metadata::{DependencyKind, Metadata, Package};
 /// Lowest first. Test crates may use everything, nothing may use them.
 const FLOORS: [&str; 5] = ["foundation", "platform", "service", "edge", "node"];
 
-/// All allowed dependencies within a floor. A new one needs a reason in ARCHITECTURE.md.
+/// All allowed dependencies within a floor. A new one needs a reason in `docs/internals/design/`.
 const ARROWS: [(&str, &[&str]); 12] = [
     ("bifrust-fair-queue", &["bifrust-model"]),
     ("bifrust-plugin-api", &["bifrust-model"]),
@@ -93,7 +93,7 @@ fn undrawn(crates: &BTreeMap<String, Crate>) -> impl Iterator<Item = String> {
         .map(|(name, arrow)| {
             format!(
                 "{name} states an arrow to {arrow} that ARROWS in xtask/src/layers.rs does not have; \
-                 turn it round, or add it there, with its reason in ARCHITECTURE.md"
+                 turn it round, or add it there, with its reason in docs/internals/design/"
             )
         })
 }

@@ -10,6 +10,7 @@ mod files;
 mod fuzz;
 mod guarantees;
 mod layers;
+mod pages;
 mod programs;
 mod release;
 mod site;
@@ -24,7 +25,8 @@ Checks of the workspace itself:
   cargo xtask layers   crates depend only on lower floors, or on the same floor as stated
   cargo xtask files    no file over 800 lines, no unwrap on a product path, no mod.rs,
                        one test program for each crate, and no file of tests outside of it
-  cargo xtask docs     files and tests that ARCHITECTURE.md and docs/reference/guarantees.md name exist
+  cargo xtask docs     files and tests that ARCHITECTURE.md, the design pages and the guarantees
+                       name exist, and so do the pages that messages, comments and alerts name
   cargo xtask house    all of these
   cargo xtask clients  end-to-end tests over every transport, and every client with every other
   cargo xtask faults   plants each fault into the product; a test or a simulation must find it
@@ -60,6 +62,13 @@ fn main() -> ExitCode {
     }
 }
 
+fn check_docs(root: &Path) -> anyhow::Result<Vec<String>> {
+    let mut problems = architecture::check(root)?;
+    problems.extend(guarantees::check(root)?);
+    problems.extend(pages::check(root)?);
+    Ok(problems)
+}
+
 fn run(asked: &str, arguments: &[String]) -> anyhow::Result<Vec<String>> {
     let metadata = || MetadataCommand::new().exec();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -68,13 +77,12 @@ fn run(asked: &str, arguments: &[String]) -> anyhow::Result<Vec<String>> {
     Ok(match asked {
         "layers" => layers::check(&metadata()?),
         "files" => [files::check(root)?, programs::check(&metadata()?)?].concat(),
-        "docs" => [architecture::check(root)?, guarantees::check(root)?].concat(),
+        "docs" => check_docs(root)?,
         "house" => [
             layers::check(&metadata()?),
             files::check(root)?,
             programs::check(&metadata()?)?,
-            architecture::check(root)?,
-            guarantees::check(root)?,
+            check_docs(root)?,
         ]
         .concat(),
         "changed" => {
