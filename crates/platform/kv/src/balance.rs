@@ -198,7 +198,7 @@ impl Decision<'_> {
         }
         let learners = self.living(Role::Learner);
         // Two voters survive no failure, so a range with one makes its next two copies at the same time.
-        if (living.len(), learners.len(), lost.len()) == (1, 1, 0)
+        if (living.len(), learners.len(), self.range.replicas.len()) == (1, 1, 2)
             && wanted > 2
             && let Some(target) = self.with_learner()
         {

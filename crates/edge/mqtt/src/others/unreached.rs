@@ -72,7 +72,7 @@ impl Shard {
         self.wait_for(self.edge.services.node, shared)
     }
 
-    fn wait_for(&mut self, node: NodeRef, shared: Shared) -> Option<Shared> {
+    fn wait_for(&mut self, node: NodeRef, mut shared: Shared) -> Option<Shared> {
         let (tenant, message) = (
             shared.publication.tenant.number,
             &shared.publication.message,
@@ -82,6 +82,7 @@ impl Shard {
             && !self.is_stopping
             && self.would_recognise(node, message.stamp);
         if !may_wait || bytes > LIMIT.bytes / 2 || !self.unreached.room.take(tenant, bytes) {
+            shared.found_full |= may_wait;
             return Some(shared);
         }
         self.unreached

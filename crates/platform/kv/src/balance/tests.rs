@@ -92,6 +92,21 @@ fn a_missing_voter_starts_as_a_learner_on_the_emptiest_node_and_votes_when_it_ha
 }
 
 #[test]
+fn a_range_with_one_voter_makes_two_copies_at_the_same_time() {
+    let four = nodes(&[up(1, 0), up(1, 0), up(0, 0), up(5, 0)]);
+    let (one, two) = (range(&[Voter, Learner]), range(&[Voter, Learner, Learner]));
+    assert_eq!(
+        change(&four, &one),
+        [(1, Voter), (2, Learner), (3, Learner)]
+    );
+    assert_eq!(change(&four, &two), [(1, Voter), (2, Voter), (3, Learner)]);
+    assert_eq!(
+        change(&nodes(&[up(1, 0); 2]), &one),
+        [(1, Voter), (2, Voter)]
+    );
+}
+
+#[test]
 fn a_dead_voter_is_removed_only_when_another_replaces_it() {
     let down = |seconds| NodeView {
         health: Health::Down(Duration::from_secs(seconds)),

@@ -352,7 +352,8 @@ fn a_replica_that_starts_again_goes_on_with_its_log() {
     let disk = Rows(disk.0.crash(0).unwrap());
     let (core, _) = open(NodeId(1), &disk, channel().0);
     let status = core.status(RANGE).unwrap();
-    assert_eq!((status.commit, status.last), (22, 22));
+    // As the only replica, it begins its next term at once.
+    assert_eq!((status.commit, status.last), (22, 23));
 }
 
 #[test]
