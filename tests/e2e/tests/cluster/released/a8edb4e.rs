@@ -4,12 +4,14 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use bifrust_e2e::broker::run_cli;
 use bifrust_e2e::nodes::{
     check_replicas, config, free_address, restart_all, status, wait_for_voters, wait_formed,
 };
 use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version};
+use bifrust_fault::WallClock;
 use tempfile::TempDir;
 
 use crate::released::{MESSAGES, RETAINED, SESSIONS, TENANTS, builder, unpacked};
@@ -22,6 +24,9 @@ const UNRELEASED: u16 = 60_000;
 
 /// The CONNACK code for the clients of a suspended tenant.
 const BANNED: u8 = 0x8A;
+
+/// A few minutes after the nodes were killed, in seconds since 1970.
+const KILLED_AT: i64 = 1_798_300_800;
 
 fn release() -> TempDir {
     unpacked("released-a8edb4e.tar.xz", 1)
@@ -139,6 +144,12 @@ fn the_folders_of_a_cluster_open_whole_and_restart_one_by_one() {
     let release = release();
     let key = fs::read_to_string(release.path().join("cluster.key")).expect("the key");
     let addresses = [free_address(), free_address(), free_address()];
+    let clock = WallClock::new(release.path().join("wall")).expect("a C compiler");
+    // After days off and without a synchronised clock, a8edb4e resumes before its last stamps, and refuses their sessions.
+    if std::env::var_os("BIFRUST_FIRST_BIN").is_some() {
+        let now = UNIX_EPOCH.elapsed().expect("a time after 1970").as_secs() as i64;
+        clock.set_ahead(KILLED_AT - now).expect("the clock is set");
+    }
     let mut nodes = [0, 1, 2].map(|number| {
         let data = release.path().join(format!("node{}", number + 1));
         // The addresses that the node remembers may belong to others now.
@@ -146,11 +157,12 @@ fn the_folders_of_a_cluster_open_whole_and_restart_one_by_one() {
         let known: String = known.map(|address| format!("{address}\n")).collect();
         fs::write(data.join("known-nodes"), known).expect("the folder is ours");
         let config = config(addresses[number], &addresses, Some(3), key.trim());
-        (builder(&release)
+        (clock.environment().into_iter())
+            .fold(builder(&release), |it, (name, value)| it.env(name, value))
             .data(data)
             .api(free_address())
-            .config(config))
-        .begin()
+            .config(config)
+            .begin()
     });
     nodes.iter_mut().for_each(Broker::wait_ready);
     wait_formed(&nodes.each_ref());
