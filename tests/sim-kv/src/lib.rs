@@ -19,7 +19,7 @@ mod service;
 pub mod world;
 
 pub use check::{Broken, Violation};
-pub use plan::{Fault, Operator, Plan, Planned};
+pub use plan::{Fault, Logs, Operator, Plan, Planned};
 pub use report::{Histogram, Report};
 pub use service::Kind;
 pub use world::World;

@@ -13,14 +13,17 @@ use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 fn known_seed(fault: Fault) -> u64 {
     match fault {
         Fault::PicksForgotten => 2,
-        Fault::InsertsUndivided | Fault::GapsUnbounded => 7,
-        Fault::KeysForgotten | Fault::RetainedOfOneRange => 11,
-        Fault::InsertsUnconfirmed => 23,
-        Fault::LeasesForgotten | Fault::OwnersUnfenced => 31,
-        Fault::PartsTogether => 46,
+        Fault::GapsUnbounded => 11,
+        Fault::RostersUnstored => 17,
+        Fault::InsertsUndivided => 19,
+        Fault::NoticesIgnored => 22,
+        Fault::InsertsUnconfirmed | Fault::KeysForgotten => 23,
+        Fault::LeasesForgotten => 35,
+        Fault::OwnersUnfenced | Fault::RetainedOfOneRange => 43,
         Fault::LeasesNeverEnd => 56,
-        Fault::RetainedOvertaken => 163,
+        Fault::PartsTogether => 58,
         Fault::LateAttachesAccepted => 220,
+        Fault::RetainedOvertaken => 227,
         Fault::ChainsUnbroken => 388,
         _ => 0, // The first fitting seed.
     }
