@@ -19,6 +19,9 @@ pub(crate) const GRACE: Duration = Duration::from_secs(15);
 /// A node that reaches fewer than half of the nodes for this long closes its clients, as in the node's program.
 const CUT_OFF: Duration = Duration::from_secs(8);
 
+/// How long an excluded node may keep its clients, as in the node's program.
+const STILL_SERVES: Duration = Duration::from_secs(5);
+
 pub(crate) type Members = BTreeMap<NodeId, (Incarnation, Duration)>;
 
 pub(crate) struct Neighbours {
@@ -184,12 +187,13 @@ impl Neighbours {
         now < since + DOWN_AFTER + GRACE
     }
 
-    /// Nodes that are down, and for how many milliseconds they were silent, unless their connections count as lost.
+    /// Nodes that are down, and for how many milliseconds they have served no client, unless their connections count as lost.
     pub(crate) fn away(&self) -> Vec<(NodeRef, u64)> {
         let down = self.known().into_iter().filter(|node| !self.is_up(*node));
         let silent = down.filter_map(|node| {
             let heard = self.heard.get(&node.id)?;
-            let silent = self.now().saturating_sub(heard.1);
+            let served = (heard.1 + DOWN_AFTER + STILL_SERVES).min(self.members.get(&node.id)?.1);
+            let silent = self.now().saturating_sub(served);
             Some((node, u64::try_from(silent.as_millis()).ok()?))
         });
         silent.collect()

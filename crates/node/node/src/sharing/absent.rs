@@ -11,6 +11,9 @@ use bifrust_model::NodeRef;
 /// How long a node does not answer at least before the others call it down, in milliseconds.
 const SUSPECTED_MS: u64 = 2_000;
 
+/// How long a node with broken links may keep its clients after the others have excluded it, in milliseconds.
+const STILL_SERVES_MS: u64 = 5_000;
+
 /// Maximum number of nodes in [`State::unseen`]. Further ones count as lost.
 const UNSEEN_MAX: usize = 1_024;
 
@@ -84,7 +87,7 @@ impl Absent {
     }
 
     /// The nodes that do not answer, for how many milliseconds at least, unless their time of grace is over.
-    pub(super) fn away(&self, now: Instant) -> Vec<(NodeRef, u64)> {
+    fn away(&self, now: Instant) -> Vec<(NodeRef, u64)> {
         let state = self.lock();
         let away = state.away.iter().filter_map(|(node, (_, since))| {
             let passed = now.saturating_duration_since(*since);
@@ -92,6 +95,17 @@ impl Absent {
             (passed < self.grace).then_some((*node, passed_ms + SUSPECTED_MS))
         });
         away.collect()
+    }
+
+    /// The same with the time for which they have served no client. `down` has those that are not merely excluded.
+    pub(super) fn without_clients(&self, down: &Self, now: Instant) -> Vec<(NodeRef, u64)> {
+        let down: HashMap<_, _> = down.away(now).into_iter().collect();
+        let mut away = self.away(now);
+        for (node, ms) in &mut away {
+            let closed_ms = ms.saturating_sub(SUSPECTED_MS + STILL_SERVES_MS);
+            *ms = closed_ms.max(down.get(node).copied().unwrap_or_default());
+        }
+        away
     }
 
     /// Whether the connections of a node count as lost.
@@ -153,6 +167,24 @@ mod tests {
             id: NodeId(id),
             incarnation: Incarnation(incarnation),
         }
+    }
+
+    #[test]
+    fn the_delay_of_a_will_on_an_excluded_node_counts_from_when_it_closes_its_clients() {
+        let node = NodeRef {
+            id: NodeId(1),
+            incarnation: Incarnation(1),
+        };
+        let start = Instant::now();
+        let [absent, down] = [(); 2].map(|()| Absent::new(start, Duration::from_secs(15)));
+        for one in [&absent, &down] {
+            one.handle_present(start, &[(node, ([127, 0, 0, 1], 1).into())]);
+        }
+        absent.handle_present(start, &[]);
+        let after = |seconds| absent.without_clients(&down, start + Duration::from_secs(seconds));
+        assert_eq!([after(4), after(8)], [[(node, 0)], [(node, 3_000)]]);
+        down.handle_present(start, &[]);
+        assert_eq!(after(8), [(node, 10_000)]);
     }
 
     #[test]

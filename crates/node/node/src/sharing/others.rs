@@ -153,7 +153,7 @@ impl bifrust_inbox::OtherNodes for Sharing {
     }
 
     fn away(&self) -> Vec<(NodeRef, u64)> {
-        self.absent.away(Instant::now())
+        self.absent.without_clients(&self.down, Instant::now())
     }
 
     fn settle_wills(&self) -> bool {
