@@ -298,9 +298,16 @@ impl Guest for Brokers {
             client.check_end(world.now())?;
         }
         let plan = world.plan();
-        self.record.check_end(plan.calm, world.now())?;
-        // A node that went off just before `calm` is still thought to serve its members.
         let is_off = |planned: &Planned| matches!(planned.fault, Fault::Off(_));
+        // A node may stay off after `calm`, and messages of groups wait for it in the memory of others.
+        let returns = plan
+            .faults
+            .iter()
+            .filter(|it| is_off(it))
+            .map(|it| it.until);
+        self.record
+            .check_end(returns.fold(plan.calm, Ord::max), world.now())?;
+        // A node that went off just before `calm` is still thought to serve its members.
         let since = if plan.faults.iter().any(is_off) {
             plan.calm + DOWN_AFTER
         } else {
