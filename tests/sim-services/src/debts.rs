@@ -27,6 +27,9 @@ impl Brokers {
         let Some(program) = self.program(running) else {
             return;
         };
+        if !program.clock.is_settled() {
+            return;
+        }
         let mut witnesses = program.others();
         witnesses.retain(|node| !program.watch.observed.outsiders.contains(&node.id));
         let neighbours = program.neighbours.clone();

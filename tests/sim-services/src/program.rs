@@ -191,7 +191,7 @@ impl Program {
     pub(crate) fn handle(&mut self, from: NodeRef, message: Message) {
         match message {
             Message::Debts(_, bytes) => {
-                let decoded = self.debts.handle_message(from, &bytes, self.clock.stamp());
+                let decoded = self.debts.handle_message(from, &bytes);
                 decoded.expect("another node has encoded it");
             }
             Message::Routes(bytes) => self.dist.handle_message(from, bytes),

@@ -146,6 +146,10 @@ impl Reporter {
     }
 
     async fn report(&mut self, is_last: bool) -> Result<(), MeteringError> {
+        // A wrong time would delete records that are not old yet.
+        if !self.clock.is_settled() {
+            return Ok(());
+        }
         self.send_unconfirmed().await?;
         let hour_of = |ms: u64| u32::try_from(ms / 3_600_000).unwrap_or(u32::MAX);
         let hour = hour_of(self.clock.wall_ms());

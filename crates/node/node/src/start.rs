@@ -156,6 +156,10 @@ fn open(
         &meters,
     )?;
     let clock = Clock::new();
+    if shares {
+        // Before the timekeeper or a link reads it.
+        clock.unsettle();
+    }
     let timekeeper = Timekeeper::start(&store, &clock, bifrust_inbox::last_attached);
     node.timekeeper = Some(timekeeper.map_err(StartError::service("clock"))?);
     let (ranges, is_creator) = if shares {

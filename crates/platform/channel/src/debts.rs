@@ -10,7 +10,8 @@
 //! A node that returns gets the messages that have waited for it, or a notice. If the node that owes them has ended by
 //! then, the witness sends the notice. A node that is cut off itself finds no witness, and acknowledges nothing.
 //!
-//! This is a deterministic core. Its driver performs the [`Effect`]s, and calls [`Debts::look`] about every 100 ms.
+//! This is a deterministic core. Its driver performs the [`Effect`]s, and calls [`Debts::look`] about every 100 ms
+//! once its node has the cluster's time.
 
 mod message;
 #[cfg(test)]
@@ -149,8 +150,9 @@ struct Witness {
 struct Debtor {
     version: u64,
     owed: Vec<NodeRef>,
-    /// When it was last present. It has acknowledged nothing long after that.
-    seen: Hlc,
+    /// When it was last present. It has acknowledged nothing long after that. `None` until the next look: its message may
+    /// come before this node has the cluster's time, and a stamp that is too early would spare sessions.
+    seen: Option<Hlc>,
 }
 
 impl<A> Debts<A> {
@@ -254,12 +256,7 @@ impl<A> Debts<A> {
     }
 
     /// Handles a control message of another node's [`Debts`].
-    pub fn handle_message(
-        &mut self,
-        from: NodeRef,
-        bytes: &[u8],
-        now: Hlc,
-    ) -> Result<(), Malformed> {
+    pub fn handle_message(&mut self, from: NodeRef, bytes: &[u8]) -> Result<(), Malformed> {
         match Message::decode(bytes)? {
             Message::Notice(missed) => self.effects.push(Effect::EndSessions(missed)),
             Message::Owed(version, owed) => {
@@ -268,15 +265,12 @@ impl<A> Debts<A> {
                     .get(&from)
                     .is_none_or(|known| known.version < version)
                 {
-                    let seen = now;
-                    self.debtors.insert(
-                        from,
-                        Debtor {
-                            version,
-                            owed,
-                            seen,
-                        },
-                    );
+                    let debtor = Debtor {
+                        version,
+                        owed,
+                        seen: None,
+                    };
+                    self.debtors.insert(from, debtor);
                 }
             }
         }
@@ -302,11 +296,12 @@ impl<A> Debts<A> {
     fn inherit(&mut self, view: &View<'_>) {
         let mut inherited = Vec::new();
         self.debtors.retain(|node, debtor| {
+            let seen = debtor.seen.get_or_insert(view.now);
             match (view.standing)(*node) {
-                Standing::Present => debtor.seen = view.now,
+                Standing::Present => *seen = view.now,
                 Standing::Away => {}
                 Standing::Gone | Standing::Ended => {
-                    inherited.extend(debtor.owed.iter().map(|to| (*to, debtor.seen)));
+                    inherited.extend(debtor.owed.iter().map(|to| (*to, *seen)));
                     return false;
                 }
             }

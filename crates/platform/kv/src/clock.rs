@@ -139,15 +139,17 @@ impl Clock {
         self.0.is_settled.load(Ordering::Acquire)
     }
 
-    /// Makes the node's time a proposal, until [`Self::settle`].
-    pub(crate) fn unsettle(&self) {
+    /// Makes the node's time a proposal, until the node has taken the cluster's.
+    pub fn unsettle(&self) {
         self.0.is_settled.store(false, Ordering::Release);
     }
 
-    /// Steps to the cluster's time, in either direction.
+    /// Steps to the cluster's time, in either direction. Stamps follow: if they went on after one from before a step
+    /// back, they would stay ahead by the whole step, and a CONNECT would find its session expired.
     pub(crate) fn settle(&self, by_ms: i64) {
         self.adjust(by_ms);
         self.0.latest_ms.store(0, Ordering::Relaxed);
+        *lock(&self.0.stamps) = HybridClock::new();
         self.0.is_settled.store(true, Ordering::Release);
     }
 
@@ -188,7 +190,7 @@ impl Clock {
     /// The next stamp, later than every one before it.
     pub fn stamp(&self) -> Hlc {
         if !self.is_settled() {
-            // It must not hold up the stamps of the cluster's time, which may be earlier.
+            // Not counted: the step may come between reading the time and counting the stamp.
             return Hlc::from_millis(self.now_ms());
         }
         self.stamp_at(self.now_ms())
@@ -311,7 +313,8 @@ mod tests {
     #[test]
     fn stamps_from_before_the_step_to_the_time_of_the_cluster_are_forgotten() {
         let clock = Clock::over(SetClocks::at(4 * HOUR_MS));
-        clock.now_ms();
+        clock.stamp();
+        assert_eq!(clock.observe(Hlc::from_millis(4 * HOUR_MS + 1)), Ok(()));
         clock.unsettle();
         clock.stamp();
         assert_eq!(clock.stamp_for_others(), Hlc::default());

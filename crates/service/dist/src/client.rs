@@ -134,6 +134,8 @@ impl Dist {
                         leader.resign(range);
                     }
                     Effect::Removed(removal) => noted.add(removal),
+                    // In a cluster, a stored stamp that is far ahead is from a wrong clock.
+                    Effect::Latest(_) if is_shared => {}
                     Effect::Latest(stamp) => {
                         latest.fetch_max(stamp.0, Ordering::Relaxed);
                     }
@@ -430,8 +432,8 @@ impl Dist {
     }
 }
 
-/// Creates the stamps of this node's commands. Each is later than the one before and than all
-/// stamps in the rows, even if the wall clock is set back.
+/// Creates the stamps of this node's commands. Each is later than the one before. On a node without a cluster it is also
+/// later than all stamps in the rows, even if the wall clock is set back.
 struct Stamps {
     clock: Clock,
     latest: Arc<AtomicU64>,

@@ -20,8 +20,10 @@ impl World {
             return Ok(());
         }
         self.after(ROUND, Event::Round);
+        let now_ms = self.now.as_millis() as u64;
         let round = Round {
-            now_ms: self.now.as_millis() as u64,
+            now_ms,
+            boot_ms: now_ms,
             up: self.node_ids().into_iter().collect(),
             // A check would keep the ranges awake.
             period_ms: self.plan.naps.end(self.now).is_none().then_some(PERIOD_MS),

@@ -89,6 +89,7 @@ impl Checks {
         let topology = landscape.topology();
         Round {
             now_ms: self.clock.now_ms(),
+            boot_ms: self.clock.boot_ms(),
             up: topology.hosts.keys().copied().chain([self.this]).collect(),
             unavailable: unavailable.map(|(node, _)| node).collect(),
             period_ms: period.map(|period| period.as_millis() as u64),

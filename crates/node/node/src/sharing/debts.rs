@@ -74,14 +74,15 @@ impl Sharing {
     }
 
     pub(super) fn handle_debts(&self, from: NodeRef, message: &[u8]) {
-        if let Err(error) =
-            self.change_debts(|debts| debts.handle_message(from, message, self.stamp()))
-        {
+        if let Err(error) = self.change_debts(|debts| debts.handle_message(from, message)) {
             tracing::error!(node = %from.id, %error, "could not decode what another node says about missed messages");
         }
     }
 
     fn look_at_debts(&self) {
+        if !(self.services.get()).is_some_and(|services| services.clock.is_settled()) {
+            return;
+        }
         let live = self.live_others();
         let outsiders = self.observed.borrow().outsiders.clone();
         let present = live.iter().map(|(node, _)| *node);

@@ -82,9 +82,7 @@ impl Nodes {
                     let to = telling.to.id.0 as usize;
                     let arrives = self.cut_off.is_none_or(|it| it != at && it != to);
                     if arrives {
-                        self.debts[to]
-                            .handle_message(node(at), &message, self.now)
-                            .unwrap();
+                        self.debts[to].handle_message(node(at), &message).unwrap();
                     }
                     self.debts[at].handle_told(telling, arrives);
                 }
@@ -95,6 +93,17 @@ impl Nodes {
     fn is_noticed(&self, tenant: u64, began: Hlc) -> bool {
         (self.notices.iter()).any(|missed| missed.concerns(TenantNumber(tenant), began))
     }
+}
+
+#[test]
+fn a_witness_that_gets_the_clusters_time_late_spares_no_session() {
+    let mut nodes = Nodes::new();
+    let owed = Message::Owed(1, vec![node(RECEIVER)]).encode();
+    (nodes.debts[WITNESS].handle_message(node(SENDER), &owed)).unwrap();
+    let began = Hlc::from_millis(3_600_000);
+    (nodes.now, nodes.standings[SENDER]) = (began, Standing::Ended);
+    nodes.run();
+    assert!(nodes.is_noticed(TENANT, began));
 }
 
 #[test]

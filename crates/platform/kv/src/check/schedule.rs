@@ -17,6 +17,8 @@ const URGENT_RETRY_MS: u64 = 2_000;
 pub struct Round {
     /// The node's time in milliseconds.
     pub now_ms: u64,
+    /// Milliseconds since a fixed moment. Unlike the node's time, they do not step to the cluster's after a start.
+    pub boot_ms: u64,
     /// The nodes that the cluster sees, this one included.
     pub up: BTreeSet<NodeId>,
     /// The nodes that an operator wants to stop, and those that give way.

@@ -26,8 +26,8 @@ impl Core {
         let arrivals = &mut self.arrivals.0;
         arrivals.retain(|node, _| round.up.contains(node));
         let is_new = |node: &NodeId| {
-            let since_ms = *arrivals.entry(*node).or_insert(round.now_ms);
-            round.now_ms.abs_diff(since_ms) < TELL_FOR_MS
+            let since_ms = *arrivals.entry(*node).or_insert(round.boot_ms);
+            round.boot_ms.abs_diff(since_ms) < TELL_FOR_MS
         };
         let new: Vec<_> = round.up.iter().copied().filter(is_new).collect();
         for (range, replica) in &self.replicas {

@@ -222,9 +222,7 @@ impl Observer {
             finding: of_links.or(of_time),
             peers: &stores,
         });
-        let wall_ahead_ms = self.wall_ahead_ms();
-        self.clock
-            .set_wall_ahead(wall_ahead_ms.max(0).unsigned_abs());
+        let wall_ahead_ms = self.compare_wall_clocks();
         let silent = (self.peers.iter()).filter(|(_, peer)| !peer.link.is_answering());
         let observed = &mut self.observed;
         observed.silent = silent.map(|(node, _)| node.id).collect();
@@ -344,13 +342,17 @@ impl Observer {
         self.peers.values().filter_map(time).collect()
     }
 
-    fn wall_ahead_ms(&self) -> i64 {
+    /// Tells the clock what this node's wall clock is ahead of the others, and returns that, in milliseconds.
+    fn compare_wall_clocks(&self) -> i64 {
         let (wall_ms, boot_ms) = (self.clock.wall_ms(), self.clock.boot_ms());
         let readings = self
             .peers
             .values()
             .filter_map(|peer| peer.reading(|report| report.wall_ms));
-        time::wall_ahead_ms(readings.map(|it| it.ahead_of(wall_ms, boot_ms)).collect())
+        let ahead_ms =
+            time::wall_ahead_ms(readings.map(|it| it.ahead_of(wall_ms, boot_ms)).collect());
+        self.clock.set_wall_ahead(ahead_ms.max(0).unsigned_abs());
+        ahead_ms
     }
 
     fn keep_time(&mut self, sample: &Sample<'_>) -> Option<Finding> {
@@ -399,6 +401,8 @@ impl Observer {
 
     fn take_step(&mut self, step: Option<i64>) {
         if let Some(ms) = step {
+            // The timekeeper may read the wall clock as soon as the time is settled.
+            self.compare_wall_clocks();
             self.clock.settle(ms);
             self.source = TimeSource::Cluster;
         }

@@ -39,9 +39,9 @@ impl Hub {
 
     /// Counts and reports messages deleted with their session.
     pub(super) fn discarded(&self, session: &SessionKey, messages: Vec<Discarded>) {
-        let now_ms = self.clock.now_ms();
+        let (is_settled, now_ms) = (self.clock.is_settled(), self.clock.now_ms());
         for message in messages {
-            if message.expires_ms.is_some_and(|at| at <= now_ms) {
+            if is_settled && message.expires_ms.is_some_and(|at| at <= now_ms) {
                 self.reporting.metrics.expired.add(1);
                 continue;
             }

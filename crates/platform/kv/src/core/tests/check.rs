@@ -14,6 +14,7 @@ impl Cluster {
         let living: Vec<_> = living.collect();
         let round = Round {
             now_ms: self.now_ms,
+            boot_ms: self.now_ms,
             up: living.iter().map(|at| NodeId(*at as u128 + 1)).collect(),
             period_ms,
             ..Round::default()

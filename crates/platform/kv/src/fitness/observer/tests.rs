@@ -225,6 +225,17 @@ fn a_wrong_wall_clock_is_reported_and_changes_no_time() {
 }
 
 #[test]
+fn a_wrong_wall_clock_is_known_at_the_moment_of_the_step() {
+    let mut nodes = Nodes::running(3);
+    nodes.clocks[2].set_wall(BEGIN_MS + 1_000 * HOUR_MS);
+    nodes.observers[2] = Observer::new(node(2).id, Clock::over(nodes.clocks[2].clone()), true);
+    nodes.sample(2);
+    let [right, wrong] = [0, 2].map(|at| &nodes.observers[at].clock);
+    assert!(wrong.is_settled());
+    assert_eq!(wrong.agreed_wall_ms(), right.wall_ms());
+}
+
+#[test]
 fn a_node_whose_time_drifts_or_stood_still_catches_up() {
     let mut nodes = Nodes::running(3);
     for _ in 0..100 {
