@@ -144,7 +144,8 @@ impl Process {
                 site.read("mosquitto.conf")
             ),
         );
-        let is_ready = || site.read("log").contains(" running");
+        // Only the end of a line counts: without a listener, an earlier one has "clients running on this machine".
+        let is_ready = || site.read("log").contains(" running\n");
         Self::start(
             site,
             Command::new(peer::PROGRAM).args(["-c", "run.conf"]),
