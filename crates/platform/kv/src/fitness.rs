@@ -146,7 +146,7 @@ impl Fitness {
 }
 
 impl Observed {
-    fn row(&self) -> Option<(RowKey, Bytes)> {
+    pub(crate) fn row(&self) -> Option<(RowKey, Bytes)> {
         let fitness = self.fitness;
         let record = FitnessRecord {
             symptom: fitness.symptom.map_or("", Symptom::name).to_owned(),

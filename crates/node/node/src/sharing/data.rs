@@ -126,8 +126,8 @@ fn reason_to_wait(hosted: Hosted, expect: Option<u16>, is_creator: bool) -> Opti
     }
     if hosted.led < SERVICES.len() {
         return Some(
-            "too few of the nodes that store the cluster's data can be reached; start the others, or run \
-             `bifrust cluster recover` if they are lost for good"
+            "too few of the nodes that store the cluster's data can be reached; start the others and check \
+             that TCP and UDP pass to their cluster port, or run `bifrust cluster recover` if they are lost for good"
                 .to_owned(),
         );
     }

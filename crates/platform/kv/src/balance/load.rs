@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::redundancy::Voters;
 use crate::Role;
 use crate::core::RangeInfo;
-use crate::fitness::Fitness;
+use crate::fitness::{Fitness, unreachable};
 
 const VERSION: u8 = 1;
 
@@ -249,7 +249,12 @@ impl Hosted {
             }
         }
         // What leaders have published is about a second old, and may still count a node that has just failed.
-        let is_suspect = |id| (seen.host(id)).is_some_and(|host| host.state == HostState::Suspect);
+        // The probes notice that before the membership does.
+        let unreachable = unreachable(seen);
+        let is_suspect = |id| {
+            unreachable.contains(&id)
+                || (seen.host(id)).is_some_and(|host| host.state == HostState::Suspect)
+        };
         let suspects = (loads.iter())
             .filter(|(id, load)| load.replicas > 0 && is_suspect(*id))
             .count();

@@ -1,7 +1,8 @@
 use std::sync::Arc;
 
-use bifrust_cluster::{Host, HostState, HostView, Row, SHARING_PROTOCOL};
+use bifrust_cluster::{Host, HostState, HostView, Row, RowKey, SHARING_PROTOCOL};
 use bifrust_model::{Incarnation, NodeRef};
+use bytes::Bytes;
 
 use super::*;
 use crate::{Bounds, Replica, Role, Status};
@@ -14,8 +15,11 @@ fn seen(nodes: &[u128]) -> Snapshot {
     nodes.iter().fold(without_loads(nodes), publish)
 }
 
-fn with_load(mut seen: Snapshot, node: u128, load: &Load) -> Snapshot {
-    let (key, value) = load.row().unwrap();
+fn with_load(seen: Snapshot, node: u128, load: &Load) -> Snapshot {
+    with_row(seen, node, load.row().unwrap())
+}
+
+fn with_row(mut seen: Snapshot, node: u128, (key, value): (RowKey, Bytes)) -> Snapshot {
     let host = Arc::make_mut(seen.hosts.get_mut(&NodeId(node)).unwrap());
     let row = Row {
         owner: host.host.node,
@@ -325,6 +329,17 @@ fn no_node_may_fail_while_another_is_behind_or_suspected() {
         crate::Hosted::of(&seen).may_fail,
         0,
         "before the leader has noticed"
+    );
+    let observed = crate::fitness::Observed {
+        silent: [NodeId(3)].into(),
+        ..Default::default()
+    };
+    let mut seen = with_row(published(&ranges), 1, observed.row().unwrap());
+    seen.own = Some(OWN);
+    assert_eq!(
+        crate::Hosted::of(&seen).may_fail,
+        0,
+        "before the membership has noticed"
     );
     ranges[0].behind = vec![3];
     assert_eq!(crate::Hosted::of(&published(&ranges)).may_fail, 0);
