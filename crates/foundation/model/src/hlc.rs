@@ -32,7 +32,8 @@ pub struct DriftError {
 }
 
 /// Creates stamps that never repeat and never go back. It reads no clock: the caller passes
-/// `now_ms`.
+/// `now_ms`. After a `now_ms` that was too late, its stamps stay ahead until the time has caught
+/// up, so a caller whose time steps back needs a new one.
 #[derive(Debug, Default)]
 pub struct HybridClock {
     last: Hlc,

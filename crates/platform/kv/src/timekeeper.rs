@@ -25,7 +25,7 @@ const KEY: &[u8] = b"last-run";
 /// Between two looks at the wall clock.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Between two writes of the row while the wall clock does not jump.
+/// Between two writes of the row while the wall clock does not jump, on a node without a cluster.
 const WRITE_EVERY_MS: u64 = 60_000;
 
 /// Smaller jumps of the wall clock are not written at once.
@@ -67,6 +67,7 @@ pub struct Timekeeper {
 impl Timekeeper {
     /// Sets the clock to the node's time and starts the thread that stores it regularly. `last_used` returns the latest
     /// time up to the given one at which clients used the store, or zero. It is only called if the store has no row yet.
+    /// A node that shares its data has to [unsettle](Clock::unsettle) the clock first.
     pub fn start(
         store: &Store,
         clock: &Clock,
@@ -181,6 +182,9 @@ struct Keeper {
     written: LastRun,
     /// The last run before this start, while the time since then is in doubt.
     doubt: Option<LastRun>,
+    /// Whether the node takes a cluster's time. It then writes the row with each look: if it is killed and starts with a
+    /// wall clock that is behind, the cluster may go on from this row, and would refuse sessions with later stamps.
+    is_replicated: bool,
 }
 
 impl Keeper {
@@ -203,6 +207,7 @@ impl Keeper {
             clock.set(last.node_ms + off_ms);
         }
         let mut keeper = Self {
+            is_replicated: !clock.is_settled(),
             clock,
             written: last,
             doubt: is_doubtful.then_some(last.latest()),
@@ -228,7 +233,7 @@ impl Keeper {
         let now = self.now();
         let passed_ms = now.node_ms.saturating_sub(self.written.node_ms);
         let has_jumped = now.wall_ms.abs_diff(self.written.wall_ms + passed_ms) > JUMP_MS;
-        if !is_settled && !has_jumped && passed_ms < WRITE_EVERY_MS {
+        if !self.is_replicated && !is_settled && !has_jumped && passed_ms < WRITE_EVERY_MS {
             return None;
         }
         self.written = now;

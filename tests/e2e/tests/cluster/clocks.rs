@@ -141,6 +141,18 @@ fn clients_notice_no_wrong_clock_and_no_correction() {
     assert_eq!(absent.receive().text(), "kept");
 }
 
+/// Its time is the earlier one of the two that decide, so the cluster goes on from what that node has stored.
+#[test]
+fn sessions_resume_at_once_if_one_of_the_first_two_nodes_has_a_clock_that_is_behind() {
+    let (mut broker, clock) = start();
+    // Longer than a restart takes, in which the time would catch up.
+    sleep(Duration::from_secs(12));
+    leave_stamps(&broker, 0, "early");
+    broker.kill_nodes(&[2]);
+    restart(&mut broker, &[WRONG, 0], &clock, -5 * HOUR);
+    change_on(&broker, 0, "early");
+}
+
 /// The node has the first wrong time from its start on.
 #[test]
 fn groups_lose_and_double_nothing_while_the_clock_of_a_running_node_jumps() {

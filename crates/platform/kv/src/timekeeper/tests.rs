@@ -138,6 +138,21 @@ fn the_row_is_written_once_a_minute() {
 }
 
 #[test]
+fn a_killed_node_of_a_cluster_goes_on_from_its_last_second_if_its_clock_went_back() {
+    let clocks = SetClocks::at(LAST_MS);
+    let clock = Clock::over(clocks.clone());
+    clock.unsettle();
+    let mut killed = Keeper::resume(clock.clone(), last_run_at(LAST_MS));
+    clock.settle(0);
+    for _ in 0..50 {
+        clocks.pass(1_000);
+        killed.look();
+    }
+    let next = Start::after(killed.written, LAST_MS - 5 * HOUR_MS, true);
+    assert_eq!(next.clock.now_ms(), clock.now_ms());
+}
+
+#[test]
 fn time_off_does_not_count_when_the_clock_was_set_in_it() {
     for is_synchronised in [false, true] {
         let mut start = Start::after(last_run_at(HOUR_MS), LAST_MS, is_synchronised);
