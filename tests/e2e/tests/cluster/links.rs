@@ -8,7 +8,7 @@ use bifrust_e2e::chaos::nonstop::run_with;
 use bifrust_e2e::chaos::{Loss, Plan};
 use bifrust_e2e::network::Network;
 use bifrust_e2e::nodes::{status, wait_for};
-use bifrust_e2e::{Broker, Client, Connect, Publish};
+use bifrust_e2e::{Broker, Client, Connect, Packet, Publish};
 
 use crate::fitness::{fault_lasts, limit, node, nodes};
 
@@ -134,7 +134,16 @@ fn a_transient_session_ends_if_an_acknowledged_message_was_lost_while_its_node_s
     broker.kill_nodes(&[2]);
     broker.continue_nodes(&[1]);
     broker.restart_nodes(&[2]).expect("it starts");
-    subscriber.expect_disconnect(SERVER_BUSY);
+    // The first message is in the node's socket, and is delivered if it is not too old by now.
+    let mut packet = subscriber.next_packet();
+    if matches!(&packet, Packet::Publish(publish) if publish.text() == "first") {
+        packet = subscriber.next_packet();
+    }
+    assert!(
+        matches!(packet, Packet::Disconnect { code, .. } if code == SERVER_BUSY),
+        "{packet:?}"
+    );
+    subscriber.expect_closed();
     indifferent.ping();
 }
 
