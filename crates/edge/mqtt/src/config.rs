@@ -6,35 +6,9 @@ use std::time::Duration;
 
 use bifrust_model::TenantName;
 use bifrust_plugin_api::{AuthMethod, PeerTls};
+use bifrust_transport::{ListenerKind, Proxies, Tls, TransportConfig, WebSocketRules};
 
 use crate::chain::Chain;
-use crate::network::Network;
-use crate::tls::Tls;
-
-/// The protocol below MQTT.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum ListenerKind {
-    /// Plain TCP.
-    Tcp,
-    /// TLS over TCP.
-    Tls,
-    /// WebSocket over TCP, on `/mqtt` and `/`.
-    Ws,
-    /// WebSocket over TLS, on the same paths.
-    Wss,
-}
-
-impl ListenerKind {
-    /// Whether the listener uses TLS.
-    pub fn has_tls(self) -> bool {
-        matches!(self, Self::Tls | Self::Wss)
-    }
-
-    /// Whether the listener uses WebSocket.
-    pub fn is_websocket(self) -> bool {
-        matches!(self, Self::Ws | Self::Wss)
-    }
-}
 
 /// The field of a client certificate that names the tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,38 +19,6 @@ pub enum CertificateTenant {
     Organization,
     /// OU of the subject.
     OrganizationalUnit,
-}
-
-/// Proxies in front of a listener.
-#[derive(Clone, Debug, Default)]
-pub struct Proxies {
-    /// Addresses of the proxies. Headers from any other address are not trusted.
-    pub trusted: Vec<Network>,
-    /// Whether each connection begins with a PROXY protocol header. Connections that do not come
-    /// from a trusted proxy are closed.
-    pub has_header: bool,
-    /// Whether the `X-Forwarded-For` header of a WebSocket request gives the client's address.
-    /// Requests that have the header and do not come from a trusted proxy are refused.
-    pub has_forwarded_for: bool,
-}
-
-/// Which WebSocket requests are accepted.
-#[derive(Clone, Debug)]
-pub struct WebSocketRules {
-    /// Allowed values of the `Origin` header, such as `https://app.example.com`; empty allows all.
-    /// Requests without the header, which do not come from a web page, are always accepted.
-    pub allowed_origins: Vec<String>,
-    /// Whether a request without a sub-protocol is refused.
-    pub needs_protocol: bool,
-}
-
-impl Default for WebSocketRules {
-    fn default() -> Self {
-        Self {
-            allowed_origins: Vec::new(),
-            needs_protocol: true,
-        }
-    }
 }
 
 /// A socket on which the broker accepts clients.
@@ -124,6 +66,16 @@ impl Listener {
             tls: None,
             proxies: Proxies::default(),
             websocket: WebSocketRules::default(),
+        }
+    }
+
+    /// The layers below MQTT. They share the certificates with `self`, and so see when these are replaced.
+    pub(crate) fn transport(&self) -> TransportConfig {
+        TransportConfig {
+            kind: self.kind,
+            tls: self.tls.clone(),
+            proxies: self.proxies.clone(),
+            websocket: self.websocket.clone(),
         }
     }
 

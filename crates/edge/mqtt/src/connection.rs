@@ -29,6 +29,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bifrust_mqtt_codec::{PacketId, ReasonCode, Version};
+use bifrust_transport::{Out, Transport};
 use bytes::BytesMut;
 
 pub(crate) use close::{Closing, Ending, LINGER_MS};
@@ -42,7 +43,6 @@ use crate::session::charge::Loan;
 use crate::session::rate::Rate;
 use crate::session::window::packet_id;
 use crate::shard::tallies::TallyId;
-use crate::transport::{Out, Transport};
 
 /// The phase of a connection's life.
 pub(crate) enum Phase {

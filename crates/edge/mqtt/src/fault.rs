@@ -53,8 +53,7 @@ pub(crate) enum Fault {
     SubscriptionIdentifierLost = 21,
     /// Topic aliases above the maximum are accepted.
     AliasMaximumIgnored = 22,
-    /// WebSocket text frames are accepted like binary ones.
-    TextFrameTaken = 23,
+    // 23 is a fault of `bifrust-transport`.
     /// CONNACK does not contain the assigned client identifier.
     AssignedIdentifierUntold = 24,
     /// PUBREL is not repeated on the next connection.

@@ -1,8 +1,9 @@
 //! Properties that must hold for any input: entry points of the fuzz targets.
 
 use bifrust_model::{Topic, TopicFilter};
+use bifrust_transport as transport;
 
-use crate::{subscriptions, transport};
+use crate::subscriptions;
 
 /// Checks the bytes of a WebSocket client, including the handshake. The first byte determines how
 /// the rest is split into reads.

@@ -21,7 +21,6 @@ mod config;
 mod connection;
 mod diagnosis;
 mod drain;
-mod epoll;
 mod error;
 mod exports;
 mod fault;
@@ -34,7 +33,6 @@ mod mailbox;
 mod management;
 pub mod memory;
 mod metrics;
-mod network;
 mod others;
 mod publisher;
 mod refusals;
@@ -46,16 +44,15 @@ mod shard;
 mod subscriptions;
 mod sys;
 mod time;
-mod tls;
-mod transport;
 mod waiter;
 mod will;
 mod workers;
 
-pub use chain::{Chain, ChainAnswer, Denial, Grant, Permissions};
-pub use config::{
-    CertificateTenant, Config, Listener, ListenerKind, Proxies, TcpKeepAlive, WebSocketRules,
+pub use bifrust_transport::{
+    ListenerKind, Network, NetworkError, Proxies, Tls, TlsError, TlsMaterial, WebSocketRules,
 };
+pub use chain::{Chain, ChainAnswer, Denial, Grant, Permissions};
+pub use config::{CertificateTenant, Config, Listener, TcpKeepAlive};
 pub use diagnosis::{Diagnosis, Entry, Step, TooManyTraces, Trace, TracePage, Trouble, Watch};
 pub use drain::Drain;
 pub use error::StartError;
@@ -65,11 +62,9 @@ pub use management::{
     ConnectedClient, Kick, Selection, Stopping, SubscriptionChange, SubscriptionOutcome,
 };
 pub use metrics::Durations;
-pub use network::{Network, NetworkError};
 pub use others::{Handed, LiveSessions, OtherNodes};
 pub use publisher::{Draft, Publisher, Unpublished};
 pub use server::{Bound, Server, start};
 pub use services::{Acls, Services};
 pub use sys::{Figures, SysConfig, SysTopics};
-pub use tls::{Tls, TlsError, TlsMaterial};
 pub use will::will_sender;

@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bifrust_model::{Event, EventKind};
+use bifrust_transport::{Refused, Stream, canonical};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::{SocketFlags, acceptfrom_with};
@@ -15,10 +16,8 @@ use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use crate::config::TcpKeepAlive;
 use crate::error::StartError;
 use crate::mailbox::{Arrival, Mail};
-use crate::metrics::{Refused, refused_counter};
-use crate::network::canonical;
+use crate::metrics::refused_counter;
 use crate::server::Edge;
-use crate::transport::Stream;
 
 /// Maximum number of connections that the operating system queues until they are accepted.
 const BACKLOG: i32 = 4096;

@@ -12,17 +12,18 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use crate::epoll::{Epoll, Source};
+use bifrust_transport::Stream;
+use bifrust_transport::epoll::{Epoll, Source};
+use bifrust_transport::pipe::Reports;
+
 use crate::listener::hand_over;
 use crate::server::{Edge, Host};
 use crate::shard::Shard;
 use crate::shard::set::ShardSet;
 use crate::time::Time;
-use crate::transport::Stream;
-use crate::transport::pipe::Reports;
 use crate::{Config, Mailboxes, Services};
 
-pub use crate::transport::pipe::ClientEnd as Socket;
+pub use bifrust_transport::pipe::ClientEnd as Socket;
 pub use late::LateAnswers;
 
 /// All shards of a node. Times are durations since any moment that the caller chooses. Dropping the server is like a

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bifrust_model::Qos;
 use bifrust_plugin_api::{Counter, Gauge, Histogram, Meter, Meters};
+use bifrust_transport::Refused;
 
 /// A shard times the first message of each QoS in a tick, and then one in this many.
 const TIMED_EVERY: u64 = 1024;
@@ -77,25 +78,6 @@ pub(crate) fn dropped_counter(meters: &dyn Meters, why: Drop) -> Counter {
         "Messages that did not reach a receiver.",
     );
     meters.counter(meter.label("reason", reason.map_or("", |(_, reason)| *reason)))
-}
-
-/// Why a connection was refused below MQTT.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refused {
-    /// The listener has reached its maximum number of connections.
-    Full,
-    /// The listener requires a PROXY header, and the peer is not a trusted proxy.
-    UntrustedProxy,
-    /// The PROXY header is invalid.
-    ProxyHeader,
-    /// The TLS handshake failed, or a TLS record is invalid.
-    Tls,
-    /// The HTTP request does not ask for a WebSocket that the broker serves.
-    Http,
-    /// The origin or the proxy of the request is not allowed.
-    Forbidden,
-    /// The client violated the WebSocket protocol.
-    WebSocket,
 }
 
 const REFUSALS: [(Refused, &str); 7] = [

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use bifrust_model::{ClientInfo, SessionKey};
 use bifrust_plugin_api::{Counter, Gauge, Meter};
+use bifrust_transport::{ListenerKind, TransportConfig};
 
 use crate::barrier::Barrier;
-use crate::config::{Config, Listener, ListenerKind};
+use crate::config::{Config, Listener};
 use crate::error::StartError;
 use crate::flapping::{Flapping, Takeover};
 use crate::listener::{self, Acceptor};
@@ -51,6 +52,8 @@ pub(crate) struct Edge {
     /// Retained copies on their way to the store.
     pub(crate) copies: Barrier,
     pub(crate) listeners: Vec<Arc<Listener>>,
+    /// The layers below MQTT, by the index of the listener.
+    pub(crate) transports: Vec<Arc<TransportConfig>>,
     /// Number of connections per listener.
     pub(crate) per_listener: Vec<AtomicUsize>,
     /// Recent takeovers of sessions on all shards.
@@ -89,6 +92,12 @@ impl Edge {
         active_workers.set(1);
         Arc::new(Self {
             listeners: config.listeners.iter().cloned().map(Arc::new).collect(),
+            transports: config
+                .listeners
+                .iter()
+                .map(Listener::transport)
+                .map(Arc::new)
+                .collect(),
             per_listener: config
                 .listeners
                 .iter()

@@ -16,11 +16,11 @@ use std::task::Wake;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use bifrust_transport::epoll::{Epoll, Ready, Source};
 use rustix::event::epoll::EventFlags;
 use rustix::event::{EventfdFlags, eventfd};
 use tokio::runtime::Handle;
 
-use crate::epoll::{Epoll, Ready, Source};
 use crate::listener::{Acceptor, Next};
 use crate::mailbox::Mail;
 use crate::server::Edge;

@@ -414,7 +414,7 @@ impl Shard {
         };
         if let Phase::Closing(_) = connection.phase {
             connection.transport = None;
-            connection.out = crate::transport::Out::default();
+            connection.out = bifrust_transport::Out::default();
             self.free_if_done(seat);
         }
     }

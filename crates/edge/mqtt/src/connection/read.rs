@@ -7,6 +7,7 @@ use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{
     DecodeError, Frame, Packet, PacketType, ReasonCode, decode, decode_publish, peek,
 };
+use bifrust_transport::{Read, Transport};
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{Connection, Ending, Pause, Phase};
@@ -16,7 +17,6 @@ use crate::metrics::Way;
 use crate::shard::timer::Timer;
 use crate::shard::turns::{Allowance, Owner, PACKET_WORK, SOCKET_WORK};
 use crate::shard::{ANSWERS_MAX, Shard};
-use crate::transport::{Read, Transport};
 
 /// Maximum number of packets handled from one buffer per turn.
 const PACKETS_PER_TURN: usize = 2048;

@@ -14,6 +14,7 @@ use bifrust_plugin_api::{Access, AuthAnswer, ExchangeAnswer};
 use bifrust_registry::RegistryError;
 use bifrust_retain::{Page, RetainError};
 use bifrust_session_dict::Claim;
+use bifrust_transport::Stream;
 
 use crate::chain::ChainAnswer;
 use crate::connection::publish::Orphan;
@@ -21,7 +22,6 @@ use crate::session::share::Shared;
 use crate::shard::Shard;
 use crate::shard::share::seat_of;
 use crate::shard::stores::Ticket;
-use crate::transport::Stream;
 
 /// An accepted connection.
 pub(crate) struct Arrival {

@@ -4,12 +4,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::task::Waker;
 use std::time::Instant;
 
+use bifrust_transport::epoll::Source;
 use rustix::event::epoll::EventFlags;
 
 use super::timer::STEP_MS;
 use super::{READ_BUFFER, Shard};
 use crate::connection::Ending;
-use crate::epoll::Source;
 use crate::server::Host;
 
 impl Shard {

@@ -6,14 +6,14 @@ use std::num::NonZeroU64;
 
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Packet, ReasonCode, encode_within};
+use bifrust_transport::Out;
+use bifrust_transport::epoll::Source;
 
 use super::{HANDSHAKES_PER_TURN, Shard};
 use crate::connection::{Ending, LINGER_MS, Pause, Phase};
-use crate::epoll::Source;
 use crate::mailbox::Seat;
 use crate::metrics::Way;
 use crate::shard::timer::{STEP_MS, Timer};
-use crate::transport::Out;
 
 /// Maximum number of buffers kept for reuse.
 const BUFFERS_MAX: usize = 1024;

@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use bifrust_fair_queue::{FairQueue, Weights};
+use bifrust_transport::Transport;
+use bifrust_transport::epoll::Source;
 
 use super::Shard;
 use super::turns::{DELIVERY_WORK, Owner, SOCKET_WORK};
-use crate::epoll::Source;
 use crate::mailbox::{Arrival, Completion, Handed, Mail, Seat};
-use crate::transport::Transport;
 
 /// Maximum work for waiting mail before the shard goes on to read, or to write.
 const PER_TURN: u64 = 2048 * DELIVERY_WORK;
@@ -122,7 +122,7 @@ impl Shard {
             listener,
         } = arrival;
         self.work += SOCKET_WORK;
-        let settled = match self.edge.listeners.get(listener) {
+        let settled = match self.edge.transports.get(listener) {
             Some(listener) if !self.is_stopping => listener,
             _ => return self.turn_away(listener),
         };

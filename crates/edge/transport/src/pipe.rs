@@ -7,22 +7,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustix::event::epoll::EventFlags;
 
-use super::out::Sink;
-use super::readiness::Readiness;
 use crate::epoll::Source;
+use crate::out::Sink;
+use crate::readiness::Readiness;
 
 /// The client's end of a connection in memory. Dropping it tells the server nothing, like a client that loses power.
 pub struct ClientEnd(Arc<Pipe>);
 
 /// The shard's end. Dropping it closes the connection.
-pub(crate) struct ServerEnd {
+pub struct ServerEnd {
     pipe: Arc<Pipe>,
-    pub(super) readiness: Readiness,
+    pub(crate) readiness: Readiness,
 }
 
 /// The reports that the shards have not got yet, in the order of their causes. It stands for an epoll instance.
 #[derive(Clone, Default)]
-pub(crate) struct Reports(Arc<Mutex<Vec<(Source, EventFlags)>>>);
+pub struct Reports(Arc<Mutex<Vec<(Source, EventFlags)>>>);
 
 struct Pipe {
     state: Mutex<State>,
@@ -51,7 +51,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Reports {
     /// A new connection that reports here. The server can write `room` bytes that the client has not read.
-    pub(crate) fn pipe(&self, room: usize) -> (ClientEnd, ServerEnd) {
+    pub fn pipe(&self, room: usize) -> (ClientEnd, ServerEnd) {
         let state = Mutex::new(State {
             room,
             ..State::default()
@@ -62,11 +62,13 @@ impl Reports {
         (ClientEnd(pipe.clone()), ServerEnd { pipe, readiness })
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Whether no report waits.
+    pub fn is_empty(&self) -> bool {
         lock(&self.0).is_empty()
     }
 
-    pub(crate) fn take(&self) -> Vec<(Source, EventFlags)> {
+    /// Takes the reports.
+    pub fn take(&self) -> Vec<(Source, EventFlags)> {
         std::mem::take(&mut lock(&self.0))
     }
 }
@@ -192,12 +194,12 @@ impl ClientEnd {
 
 impl ServerEnd {
     /// Reports from now on, beginning with the present state.
-    pub(super) fn register(&self, source: Source) {
+    pub(crate) fn register(&self, source: Source) {
         self.pipe.change(|state| state.source = Some(source));
     }
 
     /// Also reports when there is room.
-    pub(super) fn watch_writes(&self) {
+    pub(crate) fn watch_writes(&self) {
         if !lock(&self.pipe.state).has_write_reports {
             self.pipe.change(|state| state.has_write_reports = true);
         }
@@ -205,12 +207,12 @@ impl ServerEnd {
 
     /// Reads what has arrived; `None` if nothing has.
     #[cold]
-    pub(super) fn read(&mut self, buffer: &mut [u8]) -> Option<io::Result<usize>> {
+    pub(crate) fn read(&mut self, buffer: &mut [u8]) -> Option<io::Result<usize>> {
         self.readiness.read(&*self.pipe, buffer)
     }
 
     /// Closes the sending direction.
-    pub(super) fn shutdown(&self) {
+    pub(crate) fn shutdown(&self) {
         lock(&self.pipe.state).has_server_closed = true;
     }
 }

@@ -1,24 +1,4 @@
-//! Reads and writes the bytes of a connection, whatever protocols lie below MQTT. Sessions never
-//! access a socket.
-//!
-//! ```text
-//! socket -> PROXY header -> TLS -> WebSocket -> MQTT
-//! ```
-//!
-//! Plain TCP has none of these layers and reads directly into the shard's buffer. The other layers
-//! allocate memory only while there are bytes to decode. Tests and simulations use a connection in memory
-//! instead of a socket, also without layers.
-
-mod certificate;
-pub(crate) mod fuzz;
-mod out;
-pub(crate) mod pipe;
-mod proxy;
-mod readiness;
-mod socket;
-mod tls;
-mod wire;
-mod ws;
+//! One connection: its socket or pipe, and the layers between that and MQTT.
 
 use std::borrow::Cow;
 use std::io;
@@ -29,24 +9,24 @@ use bifrust_model::EventKind;
 use bifrust_plugin_api::PeerTls;
 use bytes::{Buf, BytesMut};
 
-pub(crate) use out::Out;
-use out::Sink as _;
-use pipe::ServerEnd;
-use readiness::Readiness;
-use socket::Socket;
-use tls::Tls;
-use wire::Wire;
-use ws::{Fed, Ws};
-
-use crate::config::Listener;
+use crate::config::TransportConfig;
 use crate::epoll::{Epoll, Source};
-use crate::metrics::Refused;
 use crate::network::canonical;
+use crate::out::{Out, Sink as _};
+use crate::pipe::ServerEnd;
+use crate::proxy;
+use crate::readiness::Readiness;
+use crate::refusal::{Refusal, Refused};
+use crate::socket::Socket;
+use crate::tls::session::Tls;
+use crate::wire::Wire;
+use crate::ws::{Fed, Ws};
 
 /// The layers below MQTT, and the peer's address.
-pub(crate) struct Transport {
+pub struct Transport {
     kind: Kind,
-    pub(crate) peer: SocketAddr,
+    /// The client's address. The header of a trusted proxy replaces that of the socket.
+    pub peer: SocketAddr,
 }
 
 enum Kind {
@@ -56,13 +36,15 @@ enum Kind {
 }
 
 /// An accepted connection that no shard serves yet.
-pub(crate) enum Stream {
+pub enum Stream {
+    /// A non-blocking socket.
     Tcp(TcpStream),
+    /// A connection in memory.
     Memory(Box<ServerEnd>),
 }
 
 /// The result of a read.
-pub(crate) enum Read {
+pub enum Read {
     /// Number of MQTT bytes; 0 if only bytes of other layers arrived.
     Bytes(usize),
     /// The peer has closed its side.
@@ -71,17 +53,9 @@ pub(crate) enum Read {
     Refused(Refusal),
 }
 
-/// Why a layer refuses a connection.
-#[derive(Debug)]
-pub(crate) struct Refusal {
-    pub(crate) why: Refused,
-    pub(crate) event: EventKind,
-    pub(crate) detail: Cow<'static, str>,
-}
-
 struct Layers {
     wire: Wire,
-    listener: Arc<Listener>,
+    listener: Arc<TransportConfig>,
     /// The address at the other end of the socket, which is the last proxy if there are any. It
     /// determines whether proxy headers are trusted, whatever client the PROXY header names.
     sender: IpAddr,
@@ -105,8 +79,8 @@ enum End {
 
 impl Transport {
     /// The transport of an accepted connection. Its reports name `source`.
-    pub(crate) fn new(
-        listener: &Arc<Listener>,
+    pub fn new(
+        listener: &Arc<TransportConfig>,
         stream: Stream,
         peer: SocketAddr,
         epoll: &Epoll,
@@ -148,7 +122,9 @@ impl Transport {
         Ok(Self { kind, peer })
     }
 
-    pub(crate) fn readiness(&self) -> &Readiness {
+    /// What has been reported about the socket.
+    #[inline]
+    pub fn readiness(&self) -> &Readiness {
         match &self.kind {
             Kind::Tcp(stream) => &stream.readiness,
             Kind::Layered(layers) => &layers.wire.stream.readiness,
@@ -156,7 +132,9 @@ impl Transport {
         }
     }
 
-    pub(crate) fn readiness_mut(&mut self) -> &mut Readiness {
+    /// The same, to record a report.
+    #[inline]
+    pub fn readiness_mut(&mut self) -> &mut Readiness {
         match &mut self.kind {
             Kind::Tcp(stream) => &mut stream.readiness,
             Kind::Layered(layers) => &mut layers.wire.stream.readiness,
@@ -165,7 +143,7 @@ impl Transport {
     }
 
     /// Has the reports go to this worker from now on, beginning with the present state.
-    pub(crate) fn register_again(&mut self, epoll: &Epoll, source: Source) -> io::Result<()> {
+    pub fn register_again(&mut self, epoll: &Epoll, source: Source) -> io::Result<()> {
         match &mut self.kind {
             Kind::Tcp(stream) => stream.register_again(epoll, source)?,
             Kind::Layered(layers) => layers.wire.stream.register_again(epoll, source)?,
@@ -175,7 +153,7 @@ impl Transport {
     }
 
     /// Asks for a report whenever the full socket has room again.
-    pub(crate) fn watch_writes(&mut self, epoll: &Epoll, source: Source) -> io::Result<()> {
+    pub fn watch_writes(&mut self, epoll: &Epoll, source: Source) -> io::Result<()> {
         match &mut self.kind {
             Kind::Tcp(stream) => stream.watch_writes(epoll, source)?,
             Kind::Layered(layers) => layers.wire.stream.watch_writes(epoll, source)?,
@@ -185,7 +163,7 @@ impl Transport {
     }
 
     /// Closes the sending direction.
-    pub(crate) fn shutdown(&self) {
+    pub fn shutdown(&self) {
         match &self.kind {
             Kind::Tcp(stream) => stream.shutdown(),
             Kind::Layered(layers) => layers.wire.stream.shutdown(),
@@ -194,7 +172,8 @@ impl Transport {
     }
 
     /// Reads up to `max` bytes of MQTT into `buffer`; `None` if nothing has arrived.
-    pub(crate) fn read(&mut self, buffer: &mut [u8], max: usize) -> Option<io::Result<Read>> {
+    #[inline]
+    pub fn read(&mut self, buffer: &mut [u8], max: usize) -> Option<io::Result<Read>> {
         let read = match &mut self.kind {
             Kind::Tcp(stream) => stream.read(&mut buffer[..max])?,
             Kind::Layered(layers) => return layers.read(&mut self.peer, buffer, max),
@@ -204,7 +183,8 @@ impl Transport {
     }
 
     /// Writes as much of `out` as the socket accepts. Returns `Ok` if nothing is left.
-    pub(crate) fn write(&mut self, out: &mut Out) -> io::Result<()> {
+    #[inline]
+    pub fn write(&mut self, out: &mut Out) -> io::Result<()> {
         match &mut self.kind {
             Kind::Tcp(stream) => out.write_to(stream),
             Kind::Layered(layers) => layers.write(out),
@@ -214,7 +194,7 @@ impl Transport {
 
     /// Tries to write to a socket that counts as full. Returns the number of bytes accepted, which
     /// proves that the peer still reads.
-    pub(crate) fn press(&mut self, out: &mut Out) -> usize {
+    pub fn press(&mut self, out: &mut Out) -> usize {
         let layers = match &mut self.kind {
             Kind::Tcp(stream) => return out.press(stream),
             Kind::Layered(layers) => layers,
@@ -234,7 +214,8 @@ impl Transport {
     }
 
     /// Bytes that the layers below MQTT still have to write. Encrypted bytes count as one.
-    pub(crate) fn unwritten(&self) -> usize {
+    #[inline]
+    pub fn unwritten(&self) -> usize {
         match &self.kind {
             Kind::Tcp(_) | Kind::Memory(_) => 0,
             Kind::Layered(layers) => {
@@ -244,7 +225,8 @@ impl Transport {
     }
 
     /// Whether the next bytes belong to a TLS handshake, which is expensive.
-    pub(crate) fn is_handshaking(&self) -> bool {
+    #[inline]
+    pub fn is_handshaking(&self) -> bool {
         match &self.kind {
             Kind::Tcp(_) | Kind::Memory(_) => false,
             Kind::Layered(layers) => {
@@ -255,7 +237,7 @@ impl Transport {
     }
 
     /// The facts from the TLS handshake; `None` without TLS.
-    pub(crate) fn tls_facts(&self) -> Option<PeerTls> {
+    pub fn tls_facts(&self) -> Option<PeerTls> {
         match &self.kind {
             Kind::Tcp(_) | Kind::Memory(_) => None,
             Kind::Layered(layers) => layers.wire.tls.as_ref().map(|tls| tls.facts()),
@@ -263,7 +245,7 @@ impl Transport {
     }
 
     /// Prepares the closing messages of TLS and WebSocket; [`write`](Self::write) sends them.
-    pub(crate) fn close_carrier(&mut self, code: u16) {
+    pub fn close_carrier(&mut self, code: u16) {
         if let Kind::Layered(layers) = &mut self.kind {
             if let Some(ws) = &mut layers.ws {
                 ws.close(code);

@@ -13,7 +13,7 @@ pub struct Network {
 
 /// Converts an IPv4-mapped IPv6 address to IPv4, so that a peer has the same address on every
 /// listener.
-pub(crate) fn canonical(peer: SocketAddr) -> SocketAddr {
+pub fn canonical(peer: SocketAddr) -> SocketAddr {
     match peer.ip().to_canonical() {
         ip @ IpAddr::V4(_) => SocketAddr::new(ip, peer.port()),
         IpAddr::V6(_) => peer,

@@ -4,14 +4,14 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use bytes::BytesMut;
 
-use super::certificate;
-use super::proxy::{self, UNKNOWN, V1_START};
-use super::ws::{Fed, Ws};
-use crate::config::{Listener, ListenerKind};
+use crate::certificate;
+use crate::config::{ListenerKind, TransportConfig};
+use crate::proxy::{self, UNKNOWN, V1_START};
+use crate::ws::{Fed, Ws};
 
 /// Checks the PROXY header parser: an incomplete header waits for more bytes, and bytes after the
 /// header do not matter.
-pub(crate) fn check_proxy(bytes: &[u8]) {
+pub fn check_proxy(bytes: &[u8]) {
     let parsed = proxy::parse(bytes);
     let Ok(Some(header)) = parsed else { return };
     let whole = &bytes[..header.len];
@@ -42,7 +42,7 @@ pub(crate) fn check_proxy(bytes: &[u8]) {
 
 /// Checks the certificate parser: names are text without U+0000, and no longer than the
 /// certificate.
-pub(crate) fn check_certificate(der: &[u8]) {
+pub fn check_certificate(der: &[u8]) {
     let found = certificate::read(der);
     let single = [
         &found.common_name,
@@ -72,7 +72,7 @@ struct Unframed {
 
 /// Checks that the same bytes give the same MQTT bytes and answers, however they are split into
 /// reads. The first byte determines the split.
-pub(crate) fn check_websocket(bytes: &[u8]) {
+pub fn check_websocket(bytes: &[u8]) {
     let Some((cut, bytes)) = bytes.split_first() else {
         return;
     };
@@ -87,7 +87,7 @@ pub(crate) fn check_websocket(bytes: &[u8]) {
 
 fn unframed<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Unframed {
     let peer = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    let mut listener = Listener::new(ListenerKind::Ws, (peer, 0).into());
+    let mut listener = TransportConfig::new(ListenerKind::Ws);
     listener.proxies.has_forwarded_for = true;
     listener.proxies.trusted = "127.0.0.0/8".parse().into_iter().collect();
     let mut ws = Ws::new();

@@ -8,7 +8,8 @@ use std::io;
 
 use rustix::event::epoll::EventFlags;
 
-pub(crate) struct Readiness {
+/// Whether a socket can be read and written, as far as reports and calls have shown.
+pub struct Readiness {
     is_readable: bool,
     /// The peer has closed its side, or the connection has failed. No further report follows.
     is_ended: bool,
@@ -17,7 +18,7 @@ pub(crate) struct Readiness {
 
 impl Readiness {
     /// That of a new socket, before the first report.
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             is_readable: false,
             is_ended: false,
@@ -26,7 +27,8 @@ impl Readiness {
     }
 
     /// Records a report of the kernel.
-    pub(crate) fn note(&mut self, flags: EventFlags) {
+    #[inline]
+    pub fn note(&mut self, flags: EventFlags) {
         let is_broken = flags.intersects(EventFlags::HUP | EventFlags::ERR);
         self.is_ended |= is_broken || flags.contains(EventFlags::RDHUP);
         self.is_readable |= flags.contains(EventFlags::IN) || self.is_ended;
@@ -34,26 +36,33 @@ impl Readiness {
     }
 
     /// Lets reads ask the kernel until it has nothing more, although no report has arrived.
-    pub(crate) fn assume_readable(&mut self) {
+    #[inline]
+    pub fn assume_readable(&mut self) {
         (self.is_readable, self.is_ended) = (true, true);
     }
 
-    pub(crate) fn is_readable(&self) -> bool {
+    /// Whether a read may find bytes, or the end of the stream.
+    #[inline]
+    pub fn is_readable(&self) -> bool {
         self.is_readable
     }
 
     /// Whether the kernel has reported that the peer sends no more.
-    pub(crate) fn is_ended(&self) -> bool {
+    #[inline]
+    pub fn is_ended(&self) -> bool {
         self.is_ended
     }
 
-    pub(crate) fn is_writable(&self) -> bool {
+    /// Whether a write may find room.
+    #[inline]
+    pub fn is_writable(&self) -> bool {
         self.is_writable.get()
     }
 
     /// Reads what has arrived; `None` if nothing has. A read that does not fill the buffer has emptied the socket,
     /// which saves another system call.
-    pub(super) fn read(
+    #[inline]
+    pub(crate) fn read(
         &mut self,
         mut stream: impl io::Read,
         buffer: &mut [u8],
@@ -75,7 +84,8 @@ impl Readiness {
     }
 
     /// Calls `write`, unless the socket counts as full.
-    pub(super) fn write(&self, write: impl FnOnce() -> io::Result<usize>) -> io::Result<usize> {
+    #[inline]
+    pub(crate) fn write(&self, write: impl FnOnce() -> io::Result<usize>) -> io::Result<usize> {
         if !self.is_writable() {
             return Err(io::ErrorKind::WouldBlock.into());
         }

@@ -13,16 +13,16 @@ use tungstenite::{Error, WebSocket};
 
 use self::cut::{Cutter, PIECE};
 use self::upgrade::{Status, Upgrade};
-use super::{Out, Refusal};
-use crate::config::Listener;
+use crate::config::TransportConfig;
 use crate::fault::{Fault, planted};
-use crate::metrics::Refused;
+use crate::out::Out;
+use crate::refusal::{Refusal, Refused};
 
 /// Number of bytes copied at once, and the size of the buffer that an idle connection keeps.
 const READ_STEP: usize = 256;
 
 /// A WebSocket without its socket.
-pub(super) struct Ws {
+pub(crate) struct Ws {
     state: State,
     /// Bytes outside the WebSocket library: HTTP responses and the last Close frame.
     answer: BytesMut,
@@ -37,7 +37,7 @@ enum State {
 }
 
 /// The result of processing received bytes.
-pub(super) enum Fed {
+pub(crate) enum Fed {
     /// The connection continues. Contains the client's address if a proxy has named it.
     More(Option<SocketAddr>),
     /// The peer has closed the WebSocket.
@@ -78,7 +78,7 @@ impl io::Write for Pipe {
 }
 
 impl Ws {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             state: State::Request(BytesMut::new()),
             answer: BytesMut::new(),
@@ -86,7 +86,8 @@ impl Ws {
         }
     }
 
-    pub(super) fn unwritten(&self) -> usize {
+    #[inline]
+    pub(crate) fn unwritten(&self) -> usize {
         let framed = match &self.state {
             State::Open(ws) => ws.get_ref().output.len(),
             State::Request(_) | State::Ended => 0,
@@ -95,7 +96,7 @@ impl Ws {
     }
 
     /// The next bytes to write.
-    pub(super) fn output(&mut self) -> &mut BytesMut {
+    pub(crate) fn output(&mut self) -> &mut BytesMut {
         match &mut self.state {
             State::Open(ws) if self.answer.is_empty() => &mut ws.get_mut().output,
             _ => &mut self.answer,
@@ -103,11 +104,11 @@ impl Ws {
     }
 
     /// Processes received bytes and adds the MQTT bytes to `decoded`.
-    pub(super) fn feed(
+    pub(crate) fn feed(
         &mut self,
         bytes: &[u8],
         decoded: &mut BytesMut,
-        listener: &Listener,
+        listener: &TransportConfig,
         peer: IpAddr,
     ) -> Fed {
         match &mut self.state {
@@ -216,7 +217,7 @@ impl Ws {
     }
 
     /// Puts the bytes of `out` into frames.
-    pub(super) fn frame(&mut self, out: &mut Out) -> io::Result<()> {
+    pub(crate) fn frame(&mut self, out: &mut Out) -> io::Result<()> {
         match &mut self.state {
             State::Open(ws) => {
                 for bytes in out.drain() {
@@ -232,7 +233,7 @@ impl Ws {
     }
 
     /// Closes the WebSocket with a status code (RFC 6455, 7.4.1).
-    pub(super) fn close(&mut self, code: u16) {
+    pub(crate) fn close(&mut self, code: u16) {
         if let State::Open(ws) = &mut self.state {
             let frame = CloseFrame {
                 code: code.into(),
@@ -254,7 +255,7 @@ mod tests {
 
     fn fed(ws: &mut Ws, bytes: &[u8]) -> Fed {
         let peer = IpAddr::from([127, 0, 0, 1]);
-        let listener = Listener::new(ListenerKind::Ws, (peer, 0).into());
+        let listener = TransportConfig::new(ListenerKind::Ws);
         ws.feed(bytes, &mut BytesMut::new(), &listener, peer)
     }
 

@@ -7,25 +7,26 @@ use bifrust_plugin_api::PeerTls;
 use bytes::BytesMut;
 use rustls::{ServerConfig, ServerConnection};
 
-use super::out::Sink as _;
-use super::{Socket, certificate};
+use crate::certificate;
+use crate::out::Sink as _;
+use crate::socket::Socket;
 
 /// Maximum bytes that are encrypted before the socket accepts them.
 const AHEAD: usize = 64 << 10;
 
-pub(super) struct Tls {
+pub(crate) struct Tls {
     connection: ServerConnection,
 }
 
 impl Tls {
-    pub(super) fn new(config: Arc<ServerConfig>) -> Result<Self, rustls::Error> {
+    pub(crate) fn new(config: Arc<ServerConfig>) -> Result<Self, rustls::Error> {
         let mut connection = ServerConnection::new(config)?;
         connection.set_buffer_limit(Some(AHEAD));
         Ok(Self { connection })
     }
 
     /// Decrypts received bytes into `plain`. Returns false after the peer has closed its side.
-    pub(super) fn feed(&mut self, mut wire: &[u8], plain: &mut BytesMut) -> io::Result<bool> {
+    pub(crate) fn feed(&mut self, mut wire: &[u8], plain: &mut BytesMut) -> io::Result<bool> {
         while !wire.is_empty() {
             let n = self.connection.read_tls(&mut wire)?;
             let state = self.connection.process_new_packets();
@@ -48,21 +49,21 @@ impl Tls {
         Ok(true)
     }
 
-    pub(super) fn is_handshaking(&self) -> bool {
+    pub(crate) fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
     }
 
-    pub(super) fn has_output(&self) -> bool {
+    pub(crate) fn has_output(&self) -> bool {
         self.connection.wants_write()
     }
 
     /// Encrypts as many bytes as the buffer accepts.
-    pub(super) fn encrypt(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    pub(crate) fn encrypt(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         self.connection.writer().write_vectored(slices)
     }
 
     /// Writes encrypted bytes. The rest stays here, with an error of kind `WouldBlock`.
-    pub(super) fn write_to(&mut self, stream: &Socket) -> io::Result<()> {
+    pub(crate) fn write_to(&mut self, stream: &Socket) -> io::Result<()> {
         while self.connection.wants_write() {
             if self.connection.write_tls(&mut Writable(stream))? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
@@ -71,17 +72,17 @@ impl Tls {
         Ok(())
     }
 
-    /// Like [`Out::press`](super::Out::press), for encrypted bytes.
-    pub(super) fn press(&mut self, stream: &Socket) -> usize {
+    /// Like [`Out::press`](crate::Out::press), for encrypted bytes.
+    pub(crate) fn press(&mut self, stream: &Socket) -> usize {
         self.connection.write_tls(&mut Full(stream)).unwrap_or(0) // as there
     }
 
-    pub(super) fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.connection.send_close_notify();
     }
 
     /// The facts about the peer from the handshake.
-    pub(super) fn facts(&self) -> PeerTls {
+    pub(crate) fn facts(&self) -> PeerTls {
         let certificate = self
             .connection
             .peer_certificates()

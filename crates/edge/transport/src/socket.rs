@@ -6,16 +6,16 @@ use std::net::{Shutdown, TcpStream};
 use rustix::event::epoll::EventFlags;
 use rustix::net::SendFlags;
 
-use super::out::Sink;
-use super::readiness::Readiness;
 use crate::epoll::{Epoll, Source};
+use crate::out::Sink;
+use crate::readiness::Readiness;
 
 /// What the kernel reports about every socket: new bytes, and the end of the stream.
 const READS: EventFlags = (EventFlags::IN.union(EventFlags::RDHUP)).union(EventFlags::ET);
 
 pub(crate) struct Socket {
     stream: TcpStream,
-    pub(super) readiness: Readiness,
+    pub(crate) readiness: Readiness,
     /// Whether the kernel also reports when the socket has room again.
     has_write_reports: bool,
     /// The worker that gets the reports.
@@ -53,17 +53,19 @@ impl Socket {
     }
 
     /// Reads what has arrived; `None` if nothing has.
-    pub(super) fn read(&mut self, buffer: &mut [u8]) -> Option<io::Result<usize>> {
+    #[inline]
+    pub(crate) fn read(&mut self, buffer: &mut [u8]) -> Option<io::Result<usize>> {
         self.readiness.read(&self.stream, buffer)
     }
 
     /// Closes the sending direction.
-    pub(super) fn shutdown(&self) {
+    pub(crate) fn shutdown(&self) {
         let _ = self.stream.shutdown(Shutdown::Write); // the peer may be gone already
     }
 }
 
 impl Sink for Socket {
+    #[inline]
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         self.readiness.write(|| (&self.stream).write(bytes))
     }

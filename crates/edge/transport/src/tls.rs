@@ -1,6 +1,8 @@
 //! TLS settings of a listener. They can be replaced while the listener is running; later handshakes
 //! use the new ones.
 
+pub(crate) mod session;
+
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;

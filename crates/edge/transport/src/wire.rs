@@ -4,20 +4,20 @@ use std::io::{self, IoSlice};
 
 use bytes::{Buf, BytesMut};
 
-use super::Socket;
-use super::out::{Out, SLICES, Sink as _};
-use super::tls::Tls;
+use crate::out::{Out, SLICES, Sink as _};
+use crate::socket::Socket;
+use crate::tls::session::Tls;
 
-pub(super) struct Wire {
-    pub(super) stream: Socket,
+pub(crate) struct Wire {
+    pub(crate) stream: Socket,
     /// Boxed, because it is large and most connections do not need it.
-    pub(super) tls: Option<Box<Tls>>,
+    pub(crate) tls: Option<Box<Tls>>,
 }
 
 impl Wire {
     /// Writes as many bytes as possible. The rest stays in `out`, with an error of kind
     /// `WouldBlock`.
-    pub(super) fn write_out(&mut self, out: &mut Out) -> io::Result<()> {
+    pub(crate) fn write_out(&mut self, out: &mut Out) -> io::Result<()> {
         self.flush()?;
         while !out.is_empty() {
             let mut slices = [IoSlice::new(&[]); SLICES];
@@ -30,7 +30,7 @@ impl Wire {
 
     /// Like [`write_out`](Self::write_out) for a single buffer, whose memory is freed when it is
     /// empty.
-    pub(super) fn write_bytes(&mut self, bytes: &mut BytesMut) -> io::Result<()> {
+    pub(crate) fn write_bytes(&mut self, bytes: &mut BytesMut) -> io::Result<()> {
         self.flush()?;
         while !bytes.is_empty() {
             let written = self.write(&[IoSlice::new(bytes)])?;
@@ -61,7 +61,7 @@ impl Wire {
     }
 
     /// Writes the bytes that are already encrypted.
-    pub(super) fn flush(&mut self) -> io::Result<()> {
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         match &mut self.tls {
             Some(tls) => tls.write_to(&self.stream),
             None => Ok(()),
@@ -69,7 +69,8 @@ impl Wire {
     }
 
     /// Whether encrypted bytes wait for the socket.
-    pub(super) fn has_output(&self) -> bool {
+    #[inline]
+    pub(crate) fn has_output(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.has_output())
     }
 }

@@ -6,10 +6,10 @@ use std::io::{self, IoSlice};
 use bytes::{Buf, Bytes, BytesMut};
 
 /// Maximum number of slices per vectored write.
-pub(super) const SLICES: usize = 16;
+pub(crate) const SLICES: usize = 16;
 
 /// Takes outgoing bytes without blocking. Writes return an error of kind `WouldBlock` while it counts as full.
-pub(super) trait Sink {
+pub(crate) trait Sink {
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize>;
 
     fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize>;
@@ -21,11 +21,11 @@ pub(super) trait Sink {
 
 /// Bytes to write, in order. Uses no memory while empty.
 #[derive(Debug, Default)]
-pub(crate) struct Out {
+pub struct Out {
     /// Written before `tail`. Only needed for large payloads.
     front: Option<Box<Front>>,
     /// The buffer to which packets are encoded.
-    pub(crate) tail: BytesMut,
+    pub tail: BytesMut,
 }
 
 #[derive(Debug, Default)]
@@ -35,16 +35,20 @@ struct Front {
 }
 
 impl Out {
-    pub(crate) fn len(&self) -> usize {
+    /// Number of bytes to write.
+    #[inline]
+    pub fn len(&self) -> usize {
         self.front.as_ref().map_or(0, |front| front.len) + self.tail.len()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Whether everything is written.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Appends bytes without copying them.
-    pub(crate) fn push(&mut self, bytes: Bytes) {
+    pub fn push(&mut self, bytes: Bytes) {
         let head = self.tail.split().freeze();
         let front = self.front.get_or_insert_default();
         front.len += head.len() + bytes.len();
@@ -55,7 +59,7 @@ impl Out {
     }
 
     /// Takes all bytes, in order.
-    pub(super) fn drain(&mut self) -> impl Iterator<Item = Bytes> {
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = Bytes> {
         let tail = std::mem::take(&mut self.tail).freeze();
         let front = self.front.take().map(|front| front.parts);
         front
@@ -67,7 +71,8 @@ impl Out {
 
     /// Writes as much as the socket accepts. The rest stays here, with an error of kind
     /// `WouldBlock`.
-    pub(super) fn write_to(&mut self, stream: &impl Sink) -> io::Result<()> {
+    #[inline]
+    pub(crate) fn write_to(&mut self, stream: &impl Sink) -> io::Result<()> {
         while !self.is_empty() {
             let written = match &self.front {
                 None => stream.try_write(&self.tail)?,
@@ -86,7 +91,7 @@ impl Out {
     }
 
     /// Tries to write to a socket that counts as full.
-    pub(super) fn press(&mut self, stream: &impl Sink) -> usize {
+    pub(crate) fn press(&mut self, stream: &impl Sink) -> usize {
         let front = self.front.as_ref().and_then(|front| front.parts.front());
         let taken = stream.press(front.map_or(&self.tail, |part| part));
         let taken = taken.unwrap_or(0); // the next write returns the same error
@@ -95,7 +100,7 @@ impl Out {
     }
 
     /// Fills `slices` with the next bytes and returns the number of slices used.
-    pub(super) fn fill<'a>(&'a self, slices: &mut [IoSlice<'a>; SLICES]) -> usize {
+    pub(crate) fn fill<'a>(&'a self, slices: &mut [IoSlice<'a>; SLICES]) -> usize {
         let mut used = 0;
         if let Some(front) = &self.front {
             for bytes in front.parts.iter().take(SLICES - 1) {
@@ -110,7 +115,8 @@ impl Out {
         used + 1
     }
 
-    pub(super) fn advance(&mut self, mut written: usize) {
+    #[inline]
+    pub(crate) fn advance(&mut self, mut written: usize) {
         if let Some(front) = &mut self.front {
             while let Some(first) = front.parts.front_mut() {
                 let step = first.len().min(written);

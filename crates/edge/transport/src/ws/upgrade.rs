@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use tungstenite::handshake::derive_accept_key;
 
-use crate::config::Listener;
+use crate::config::TransportConfig;
 use crate::network::Network;
 
 /// Accepted paths.
@@ -75,7 +75,7 @@ impl Status {
 }
 
 /// Checks the request at the start of `bytes`.
-pub(super) fn judge(bytes: &[u8], listener: &Listener, peer: IpAddr) -> Upgrade {
+pub(super) fn judge(bytes: &[u8], listener: &TransportConfig, peer: IpAddr) -> Upgrade {
     let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
     let mut request = httparse::Request::new(&mut fields);
     match request.parse(bytes) {
@@ -97,7 +97,7 @@ pub(super) fn judge(bytes: &[u8], listener: &Listener, peer: IpAddr) -> Upgrade 
 
 fn accept(
     request: &httparse::Request<'_, '_>,
-    listener: &Listener,
+    listener: &TransportConfig,
     peer: IpAddr,
 ) -> Result<(String, Option<SocketAddr>), Status> {
     let path = request.path.unwrap_or_default();
@@ -183,7 +183,7 @@ fn check_origin(request: &httparse::Request<'_, '_>, allowed: &[String]) -> Resu
 /// The client's address from trusted proxies: the last address in the header that is not a proxy.
 fn source(
     request: &httparse::Request<'_, '_>,
-    listener: &Listener,
+    listener: &TransportConfig,
     peer: IpAddr,
 ) -> Result<Option<SocketAddr>, Status> {
     let proxies = &listener.proxies;
@@ -262,15 +262,15 @@ mod tests {
                         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
                         Sec-WebSocket-Protocol: amqp, mqtt\r\n\r\n";
 
-    fn listener() -> Listener {
-        Listener::new(ListenerKind::Ws, ([127, 0, 0, 1], 0).into())
+    fn listener() -> TransportConfig {
+        TransportConfig::new(ListenerKind::Ws)
     }
 
     fn peer() -> IpAddr {
         [127, 0, 0, 1].into()
     }
 
-    fn status(request: &str, listener: &Listener) -> String {
+    fn status(request: &str, listener: &TransportConfig) -> String {
         match judge(request.as_bytes(), listener, peer()) {
             Upgrade::Refused(status) => status.answer()[9..12].to_owned(),
             Upgrade::Accepted { answer, .. } => answer[9..12].to_owned(),
@@ -339,7 +339,7 @@ mod tests {
     fn only_proxies_name_other_clients() {
         let forwarded =
             |list: &str| GOOD.replace("Host: h", &format!("Host: h\r\nX-Forwarded-For: {list}"));
-        let source = |list: &str, listener: &Listener| match judge(
+        let source = |list: &str, listener: &TransportConfig| match judge(
             forwarded(list).as_bytes(),
             listener,
             peer(),

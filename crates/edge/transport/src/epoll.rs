@@ -20,9 +20,12 @@ const REPORTS_MAX: usize = 4096;
 
 /// What a report is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+pub enum Source {
+    /// The socket of a connection.
     Socket {
+        /// The shard that serves it.
         shard: u16,
+        /// Its place in that shard.
         slot: u32,
     },
     /// The listener with this index.
@@ -44,6 +47,7 @@ impl Source {
         EventData::new_u64(u64::from(high) << 32 | u64::from(low))
     }
 
+    #[inline]
     fn decode(data: EventData) -> Self {
         match ((data.u64() >> 32) as u16, data.u64() as u32) {
             (BELL, _) => Self::Bell,
@@ -55,14 +59,14 @@ impl Source {
 
 /// The epoll instance of one worker, with access to those of the others.
 #[derive(Clone)]
-pub(crate) struct Epoll {
+pub struct Epoll {
     all: Arc<[OwnedFd]>,
     worker: u8,
 }
 
 impl Epoll {
     /// One for each of `count` workers.
-    pub(crate) fn for_workers(count: usize) -> io::Result<Vec<Self>> {
+    pub fn for_workers(count: usize) -> io::Result<Vec<Self>> {
         let all = (0..count).map(|_| epoll::create(CreateFlags::CLOEXEC));
         let all: Arc<[_]> = all.collect::<Result<_, _>>()?;
         let of = |worker| {
@@ -73,12 +77,14 @@ impl Epoll {
     }
 
     /// For shards whose connections are all in memory. Nothing may be registered with it.
-    pub(crate) fn without_sockets() -> Self {
+    pub fn without_sockets() -> Self {
         let all = Arc::default();
         Self { all, worker: 0 }
     }
 
-    pub(crate) fn worker(&self) -> u8 {
+    /// The number of the worker whose instance this is.
+    #[inline]
+    pub fn worker(&self) -> u8 {
         self.worker
     }
 
@@ -87,12 +93,12 @@ impl Epoll {
     }
 
     /// Registers a file until it is closed or removed. If it is ready already, that is reported too.
-    pub(crate) fn add(&self, file: impl AsFd, source: Source, flags: EventFlags) -> io::Result<()> {
+    pub fn add(&self, file: impl AsFd, source: Source, flags: EventFlags) -> io::Result<()> {
         Ok(epoll::add(self.own(), file, source.encode(), flags)?)
     }
 
     /// Like [`add`](Self::add), for a file that is registered with the worker `from`, which may be this one.
-    pub(crate) fn take_over(
+    pub fn take_over(
         &self,
         from: u8,
         file: impl AsFd,
@@ -106,12 +112,13 @@ impl Epoll {
         Ok(epoll::delete(&self.all[usize::from(from)], file)?)
     }
 
-    pub(crate) fn remove(&self, file: impl AsFd) {
+    /// Ends the reports about a file.
+    pub fn remove(&self, file: impl AsFd) {
         let _ = epoll::delete(self.own(), file); // This fails only if the file is not registered.
     }
 
     /// Sleeps until a file is ready, at most for `timeout`, which is rounded up to whole milliseconds.
-    pub(crate) fn wait(&self, ready: &mut Ready, timeout: Option<Duration>) {
+    pub fn wait(&self, ready: &mut Ready, timeout: Option<Duration>) {
         let mut timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
         ready.0.clear();
         // A signal ends the call without reports, even if files are ready.
@@ -124,14 +131,23 @@ impl Epoll {
 }
 
 /// The reports of the last [`Epoll::wait`].
-pub(crate) struct Ready(Vec<Event>);
+pub struct Ready(Vec<Event>);
+
+impl Default for Ready {
+    fn default() -> Self {
+        Self::new()
+    }
+}
 
 impl Ready {
-    pub(crate) fn new() -> Self {
+    /// Without reports, and with room for as many as one call takes.
+    pub fn new() -> Self {
         Self(Vec::with_capacity(REPORTS_MAX))
     }
 
-    pub(crate) fn pop_all(&mut self) -> impl Iterator<Item = (Source, EventFlags)> {
+    /// Takes the reports.
+    #[inline]
+    pub fn pop_all(&mut self) -> impl Iterator<Item = (Source, EventFlags)> {
         (self.0.drain(..)).map(|event| (Source::decode(event.data), event.flags))
     }
 }

@@ -9,9 +9,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// The first bytes of a version 2 header.
 const SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
-pub(super) const V1_START: &[u8] = b"PROXY ";
+pub(crate) const V1_START: &[u8] = b"PROXY ";
 /// In version 1, the rest of the line after this word is ignored.
-pub(super) const UNKNOWN: &[u8] = b"UNKNOWN";
+pub(crate) const UNKNOWN: &[u8] = b"UNKNOWN";
 /// Maximum length of a version 1 line in bytes, including its end.
 const V1_MAX: usize = 107;
 /// Length of the fixed part of a version 2 header in bytes.
@@ -23,16 +23,16 @@ const PROTOCOL_MAX: u8 = 2;
 
 /// A parsed header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Header {
+pub(crate) struct Header {
     /// Length in bytes, at most 16 + 65,535.
-    pub(super) len: usize,
+    pub(crate) len: usize,
     /// The client's address; `None` if the proxy speaks for itself or does not know it.
-    pub(super) source: Option<SocketAddr>,
+    pub(crate) source: Option<SocketAddr>,
 }
 
 /// Why a header is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum ProxyError {
+pub(crate) enum ProxyError {
     #[error("the connection does not begin with a PROXY header")]
     NotProxy,
     #[error("a PROXY line that is too long or has no end")]
@@ -52,7 +52,7 @@ pub(super) enum ProxyError {
 }
 
 /// Parses the header at the start of `bytes`; `None` if it is incomplete.
-pub(super) fn parse(bytes: &[u8]) -> Result<Option<Header>, ProxyError> {
+pub(crate) fn parse(bytes: &[u8]) -> Result<Option<Header>, ProxyError> {
     if begins(bytes, SIGNATURE) {
         return parse_v2(bytes);
     }
