@@ -6,43 +6,26 @@
 //! [`answer`]), ends the connection ([`close`]) and releases its session ([`leave`]). [`review`]
 //! applies changed rules to connected clients, and [`operator`] what operators ask for.
 
-mod answer;
-mod close;
-mod connect;
-mod enhanced;
-mod explain;
-pub(crate) mod filters;
-mod grant;
-mod leave;
-pub(crate) mod observe;
-mod operator;
-pub(crate) mod publish;
-mod read;
-pub(crate) mod review;
-mod shortcut;
-pub(crate) mod spans;
-mod standing;
-pub(crate) mod subscribe;
-mod unsubscribe;
+pub(crate) mod closing;
+pub(crate) mod connecting;
+pub(crate) mod encode;
+pub(crate) mod ending;
+pub(crate) mod receiver;
+mod table;
 
 use std::num::NonZeroU64;
-use std::sync::Arc;
 
-use bifrust_mqtt_codec::{PacketId, ReasonCode, Version};
+use bifrust_mqtt_codec::{PacketId, Version};
 use bifrust_transport::{Out, Transport};
 use bytes::BytesMut;
 
-pub(crate) use close::{Closing, Ending, LINGER_MS};
-pub(crate) use connect::Connecting;
-use enhanced::Exchange;
-pub(crate) use grant::Authenticated;
-use leave::Leaving;
-
+use crate::id::TallyId;
 use crate::session::Session;
 use crate::session::charge::Loan;
 use crate::session::rate::Rate;
 use crate::session::window::packet_id;
-use crate::shard::tallies::TallyId;
+use closing::{Closing, Leaving};
+use connecting::Connecting;
 
 /// The phase of a connection's life.
 pub(crate) enum Phase {
@@ -306,37 +289,16 @@ impl Connection {
     }
 }
 
-/// An ending for a protocol error. Only v5 clients receive the reason code.
-pub(crate) fn protocol_error(detail: &'static str) -> Ending {
-    Ending::violation(ReasonCode::PROTOCOL_ERROR, detail)
-}
+#[cfg(test)]
+mod tests {
+    use std::mem::size_of;
 
-pub(crate) fn model_qos(qos: bifrust_mqtt_codec::Qos) -> bifrust_model::Qos {
-    match qos {
-        bifrust_mqtt_codec::Qos::AtMostOnce => bifrust_model::Qos::AtMostOnce,
-        bifrust_mqtt_codec::Qos::AtLeastOnce => bifrust_model::Qos::AtLeastOnce,
-        bifrust_mqtt_codec::Qos::ExactlyOnce => bifrust_model::Qos::ExactlyOnce,
+    use super::*;
+
+    #[test]
+    fn an_idle_connection_stays_small() {
+        assert!(size_of::<Connection>() + size_of::<Session>() <= 448);
+        assert!(size_of::<Option<Transport>>() <= 48);
+        assert!(size_of::<Connection>() <= 216);
     }
-}
-
-pub(crate) fn codec_qos(qos: bifrust_model::Qos) -> bifrust_mqtt_codec::Qos {
-    match qos {
-        bifrust_model::Qos::AtMostOnce => bifrust_mqtt_codec::Qos::AtMostOnce,
-        bifrust_model::Qos::AtLeastOnce => bifrust_mqtt_codec::Qos::AtLeastOnce,
-        bifrust_model::Qos::ExactlyOnce => bifrust_mqtt_codec::Qos::ExactlyOnce,
-    }
-}
-
-/// The protocol version as the model names it.
-pub(crate) fn model_protocol(version: Version) -> bifrust_model::Protocol {
-    match version {
-        Version::V31 => bifrust_model::Protocol::V31,
-        Version::V311 => bifrust_model::Protocol::V311,
-        Version::V5 => bifrust_model::Protocol::V5,
-    }
-}
-
-/// The tenant's current settings.
-pub(crate) fn settings_of(tenant: &bifrust_model::Tenant) -> Arc<bifrust_model::Settings> {
-    tenant.settings.load_full()
 }

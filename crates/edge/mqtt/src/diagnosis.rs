@@ -21,15 +21,15 @@ use bifrust_kv::Clock;
 use bifrust_model::{ClientId, EventKind, TenantName};
 use bifrust_registry::Registry;
 
-pub use entry::{Entry, Step};
+use crate::mailbox::Mailboxes;
+use crate::shard::Shard;
 use first_drops::FirstDrops;
-pub use history::Trouble;
 use history::{History, Sampler};
 use traces::Traces;
-pub use traces::{TooManyTraces, Trace, TracePage, Watch};
 
-use crate::Mailboxes;
-use crate::shard::Shard;
+pub use entry::{Entry, Step};
+pub use history::Trouble;
+pub use traces::{TooManyTraces, Trace, TracePage, Watch};
 
 /// The traces and the history of one node. Clones share them.
 #[derive(Clone)]

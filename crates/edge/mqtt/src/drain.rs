@@ -4,11 +4,6 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use bifrust_model::ClientInfo;
-use bifrust_plugin_api::Redirect;
-
-use crate::services::Services;
-
 /// Whether this node moves its clients to other nodes. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Drain(Arc<AtomicU32>);
@@ -53,30 +48,6 @@ impl Moving {
 
     pub(crate) fn count(&mut self) {
         self.moved += 1;
-    }
-}
-
-impl Services {
-    /// The server that a client of a listener should use. `turn` spreads clients over several.
-    pub(crate) fn redirect(
-        &self,
-        client: &ClientInfo,
-        listener: u16,
-        turn: u32,
-    ) -> Option<Redirect> {
-        self.balancer.redirect(client).or_else(|| {
-            self.drain.clients_per_second()?;
-            Some(self.other_server(listener, turn))
-        })
-    }
-
-    /// Another node for a client of a listener, as far as the nodes state addresses for clients.
-    pub(crate) fn other_server(&self, listener: u16, turn: u32) -> Redirect {
-        let others = self.others.as_ref();
-        Redirect {
-            is_permanent: false,
-            reference: others.and_then(|others| others.server(listener, turn)),
-        }
     }
 }
 

@@ -3,10 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use bifrust_model::{ClientInfo, Event, EventKind, Qos, TopicFilter};
+use bifrust_model::{ClientInfo, Event, Qos, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
-
-use crate::Services;
 
 /// The receivers of reports. Nothing is made for one that is `None`.
 #[derive(Clone, Default)]
@@ -128,39 +126,6 @@ impl TraceParent {
             span_id,
             is_sampled: flags & 1 == 1,
         })
-    }
-}
-
-impl Services {
-    /// Reports an activity. Creates the event only if there is a receiver.
-    pub(crate) fn report(
-        &self,
-        activity: Activity<'_>,
-        epoch: Option<u64>,
-        event: impl FnOnce() -> Event,
-    ) {
-        if let Some(sink) = &self.exports.activities {
-            sink.accept(activity, epoch, &event());
-        }
-    }
-
-    /// Reports that one subscription of a client was added or removed.
-    pub(crate) fn report_filter(
-        &self,
-        activity: Activity<'_>,
-        client: &Arc<ClientInfo>,
-        epoch: Option<u64>,
-        detail: &str,
-    ) {
-        let kind = if matches!(activity, Activity::Subscribed(..)) {
-            EventKind::SubAcked
-        } else {
-            EventKind::UnsubAcked
-        };
-        self.report(activity, epoch, || {
-            let event = Event::new(kind, self.clock.event_stamp());
-            event.client(client).detail(detail)
-        });
     }
 }
 

@@ -15,39 +15,47 @@
 //!
 //! [`start`] serves TCP sockets with worker threads. [`memory`] runs the same shards without sockets, threads and clocks.
 
+mod admin;
 mod barrier;
 mod chain;
+mod client;
 mod config;
 mod connection;
+mod context;
+mod convert;
 mod diagnosis;
 mod drain;
+mod edge;
 mod error;
 mod exports;
+mod fanout;
 mod fault;
 mod flapping;
 #[doc(hidden)]
 pub mod fuzz;
+mod id;
+mod keeper;
+mod late;
 mod line_limit;
-mod listener;
 mod mailbox;
-mod management;
 pub mod memory;
 mod metrics;
+mod operator;
 mod others;
-mod publisher;
+mod publication;
 mod refusals;
-mod retained;
-mod server;
+mod reports;
+mod runtime;
 mod services;
 mod session;
 mod shard;
 mod subscriptions;
-mod sys;
 mod time;
-mod waiter;
 mod will;
-mod workers;
 
+pub use admin::publisher::{Draft, Publisher, Unpublished};
+pub use admin::sys::{SysConfig, SysTopics};
+pub use admin::{ConnectedClient, Selection, Stopping};
 pub use bifrust_transport::{
     ListenerKind, Network, NetworkError, Proxies, Tls, TlsError, TlsMaterial, WebSocketRules,
 };
@@ -58,13 +66,9 @@ pub use drain::Drain;
 pub use error::StartError;
 pub use exports::{Activity, ActivitySink, Exports, Request, Span, SpanSink, TraceParent};
 pub use mailbox::Mailboxes;
-pub use management::{
-    ConnectedClient, Kick, Selection, Stopping, SubscriptionChange, SubscriptionOutcome,
-};
 pub use metrics::Durations;
-pub use others::{Handed, LiveSessions, OtherNodes};
-pub use publisher::{Draft, Publisher, Unpublished};
-pub use server::{Bound, Server, start};
+pub use operator::{Kick, SubscriptionChange, SubscriptionOutcome};
+pub use others::{Figures, Handed, LiveSessions, OtherNodes};
+pub use runtime::{Bound, Server, start};
 pub use services::{Acls, Services};
-pub use sys::{Figures, SysConfig, SysTopics};
 pub use will::will_sender;

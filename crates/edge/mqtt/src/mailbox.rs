@@ -1,6 +1,13 @@
 //! Mailboxes for messages between shards, and from services to shards. Senders add single messages
 //! or batches; a shard takes everything at once.
 
+mod load;
+mod mail;
+mod services;
+pub(crate) mod stores;
+#[cfg(test)]
+mod tests;
+
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,21 +16,16 @@ use std::time::Instant;
 
 use bifrust_model::TenantNumber;
 
-mod load;
-mod mail;
-mod services;
-#[cfg(test)]
-mod tests;
+use load::{Load, bytes_of};
 
 pub(crate) use load::Handed;
-use load::{Load, bytes_of};
-pub(crate) use mail::{Arrival, Completion, Handoff, Mail, Seat};
+pub(crate) use mail::{Arrival, Completion, Handoff, Mail};
 
 /// A callback. It is called exactly once, on any thread, and must not block.
 pub(crate) type Then<T> = Box<dyn FnOnce(T) + Send>;
 
 /// Maximum number of shards per node: a route has one bit for each.
-pub(crate) const SHARDS_MAX: usize = 64;
+const SHARDS_MAX: usize = 64;
 
 /// Maximum number of deliveries per tenant that may wait in a mailbox. Above it, senders stop
 /// reading from the tenant's clients. Publishes count until the shard has delivered them.

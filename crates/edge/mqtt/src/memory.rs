@@ -5,8 +5,6 @@
 //! other nodes reach the shards through the [`Mailboxes`], as always. The same calls with the same seed give the same
 //! bytes.
 
-mod late;
-
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::Waker;
@@ -16,15 +14,17 @@ use bifrust_transport::Stream;
 use bifrust_transport::epoll::{Epoll, Source};
 use bifrust_transport::pipe::Reports;
 
-use crate::listener::hand_over;
-use crate::server::{Edge, Host};
+use crate::config::Config;
+use crate::edge::{Edge, Host};
+use crate::mailbox::Mailboxes;
+use crate::runtime::listener::hand_over;
+use crate::services::Services;
 use crate::shard::Shard;
 use crate::shard::set::ShardSet;
 use crate::time::Time;
-use crate::{Config, Mailboxes, Services};
 
+pub use crate::late::LateAnswers;
 pub use bifrust_transport::pipe::ClientEnd as Socket;
-pub use late::LateAnswers;
 
 /// All shards of a node. Times are durations since any moment that the caller chooses. Dropping the server is like a
 /// crash: its connections close, and no session is detached.

@@ -1,30 +1,22 @@
 //! Live sessions on other nodes. A shard collects what it publishes in a turn for each node, and sends it together.
 
 mod deliverer;
-mod handover;
-mod missed;
-mod parcels;
-mod unreached;
+pub(crate) mod handover;
+pub(crate) mod parcels;
 
 use std::sync::Arc;
 
 use bifrust_channel::Parcel;
-use bifrust_channel::publishes::{Packed, Turn};
-use bifrust_dist::{
-    LiveMember, LiveTarget, Matched, MemberId, Pick, Publication, PublishError, share_done,
-};
+use bifrust_channel::publishes::Packed;
+use bifrust_dist::{LiveMember, LiveTarget, Matched, MemberId, Pick, Publication, PublishError};
 use bifrust_model::{Hlc, NodeRef, TenantNumber};
 
-use crate::mailbox::{Seat, Then};
+use crate::fanout::repeats::KEPT_MS;
+use crate::mailbox::Then;
 use crate::session::share::Shared;
-use crate::shard::Shard;
-use crate::sys::Figures;
 
 pub use deliverer::LiveSessions;
 pub use handover::Handed;
-use handover::Handover;
-use parcels::{key_of, member_parcel};
-pub(crate) use unreached::Unreached;
 
 /// Reaches the nodes that share routes with this one.
 pub trait OtherNodes: Send + Sync {
@@ -62,21 +54,11 @@ pub trait OtherNodes: Send + Sync {
     fn server(&self, listener: u16, turn: u32) -> Option<String>;
 }
 
-/// What a shard publishes in this turn for one node.
-pub(crate) struct Outgoing {
-    to: NodeRef,
-    turn: Turn,
-    /// Messages for members of groups.
-    members: Vec<Handover>,
-    /// Publishers that wait until the node has the other messages.
-    waiting: Vec<Then<Result<(), PublishError>>>,
-}
-
 /// The receivers of a publish on other nodes.
 #[derive(Default)]
 pub(crate) struct Elsewhere {
-    live: Vec<LiveTarget>,
-    members: Vec<(LiveMember, Shared)>,
+    pub(crate) live: Vec<LiveTarget>,
+    pub(crate) members: Vec<(LiveMember, Shared)>,
 }
 
 impl Elsewhere {
@@ -104,113 +86,27 @@ impl Elsewhere {
     }
 }
 
-impl Shard {
-    /// The receivers on other nodes. None on a node that shares its routes with no other.
-    pub(crate) fn elsewhere(
-        &self,
-        publication: &Arc<Publication>,
-        matched: &Matched,
-        picks: &[Pick],
-    ) -> Elsewhere {
-        let own = self.edge.services.node;
-        if self.edge.services.others.is_none() {
-            return Elsewhere::default();
-        }
-        let live = matched.live.iter().filter(|live| live.node != own);
-        let live = live.copied().collect();
-        let members = Vec::new();
-        Elsewhere { live, members }.with_members(own, publication, matched, picks)
-    }
-
-    /// Adds a publish to those for other nodes. `done` runs when it may be acknowledged, or when that is given up.
-    pub(crate) fn route_to_others(
-        &mut self,
-        publisher: Seat,
-        publication: &Arc<Publication>,
-        receivers: Elsewhere,
-        done: Option<Then<Result<(), PublishError>>>,
-    ) {
-        let edge = self.edge.clone();
-        let Some(others) = &edge.services.others else {
-            return;
-        };
-        let tenant = publication.tenant.number;
-        let key = key_of(publication, &**others);
-        let parts = receivers.live.len() + receivers.members.len();
-        let mut dones = done.map(|done| share_done(done, parts));
-        let mut next = || dones.as_mut().and_then(Vec::pop);
-        for live in receivers.live {
-            let outgoing = self.outgoing_to(live.node);
-            (outgoing.turn).add(tenant, live.shards, &publication.message, key);
-            outgoing.waiting.extend(next());
-            if others.must_wait(live.node, tenant) {
-                self.hold_publisher(publisher);
-            }
-        }
-        for (live, shared) in receivers.members {
-            let outgoing = self.outgoing_to(live.node);
-            let (to, done) = (live, next());
-            outgoing.members.push(Handover { to, shared, done });
-            if others.must_wait(live.node, tenant) {
-                self.hold_publisher(publisher);
-            }
-        }
-        self.request_flush();
-    }
-
-    fn outgoing_to(&mut self, to: NodeRef) -> &mut Outgoing {
-        let at = self.for_others.iter().position(|one| one.to == to);
-        let at = at.unwrap_or_else(|| {
-            self.for_others.push(Outgoing {
-                to,
-                turn: Turn::default(),
-                members: Vec::new(),
-                waiting: Vec::new(),
-            });
-            self.for_others.len() - 1
-        });
-        &mut self.for_others[at]
-    }
-
-    /// Sends a message to a member of a group on another node.
-    pub(crate) fn pass_to_node(&mut self, live: LiveMember, shared: &Shared) {
-        let handover = Handover {
-            to: live,
-            shared: shared.clone(),
-            done: None,
-        };
-        self.outgoing_to(live.node).members.push(handover);
-        self.request_flush();
-    }
-
-    /// Sends the collected publishes to the other nodes.
-    pub(crate) fn send_to_others(&mut self) {
-        if self.for_others.is_empty() {
-            return;
-        }
-        let edge = self.edge.clone();
-        let Some(others) = &edge.services.others else {
-            return;
-        };
-        for outgoing in self.for_others.drain(..) {
-            let Outgoing {
-                to,
-                mut turn,
-                members,
-                waiting,
-            } = outgoing;
-            let done = move |is_safe| waiting.into_iter().for_each(|done| done(outcome(is_safe)));
-            others.publish(to, turn.take().collect(), Box::new(done));
-            for member in members {
-                member.send(others, &edge.mailboxes);
-            }
-        }
-    }
-}
-
 /// Without an answer, the publisher repeats the message on its next connection (guarantee C1).
-fn outcome(may_be_acknowledged: bool) -> Result<(), PublishError> {
+pub(crate) fn outcome(may_be_acknowledged: bool) -> Result<(), PublishError> {
     may_be_acknowledged
         .then_some(())
         .ok_or(PublishError::Unknown)
+}
+
+/// Age in milliseconds up to which a message waits. Its node must still recognise it after its way there.
+const AGE_MAX_MS: u64 = KEPT_MS - 20_000;
+
+pub(crate) fn is_recent(stamp: Hlc, now_ms: u64) -> bool {
+    now_ms < stamp.millis() + AGE_MAX_MS
+}
+
+/// What a node has counted for the topics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Figures {
+    /// Connected clients.
+    pub connected: u64,
+    /// PUBLISH packets received since the start.
+    pub received: u64,
+    /// PUBLISH packets sent since the start.
+    pub sent: u64,
 }

@@ -4,14 +4,74 @@ use std::sync::Arc;
 
 use bifrust_dist::Dist;
 use bifrust_inbox::Inbox;
-use bifrust_model::{ClientInfo, NodeRef};
-use bifrust_plugin_api::{Auth, Balancer, Events, Meters, Quotas};
+use bifrust_model::{ClientInfo, Event, EventKind, NodeRef};
+use bifrust_plugin_api::{Auth, Balancer, Events, Meters, Quotas, Redirect};
 use bifrust_registry::{NodeLease, Registry};
 use bifrust_retain::Retain;
 use bifrust_session_dict::Dict;
 use bifrust_usage::Usage;
 
-use crate::{Diagnosis, Drain, Exports, OtherNodes};
+use crate::diagnosis::Diagnosis;
+use crate::drain::Drain;
+use crate::exports::{Activity, Exports};
+use crate::others::OtherNodes;
+
+impl Services {
+    /// The server that a client of a listener should use. `turn` spreads clients over several.
+    pub(crate) fn redirect(
+        &self,
+        client: &ClientInfo,
+        listener: u16,
+        turn: u32,
+    ) -> Option<Redirect> {
+        self.balancer.redirect(client).or_else(|| {
+            self.drain.clients_per_second()?;
+            Some(self.other_server(listener, turn))
+        })
+    }
+
+    /// Another node for a client of a listener, as far as the nodes state addresses for clients.
+    pub(crate) fn other_server(&self, listener: u16, turn: u32) -> Redirect {
+        let others = self.others.as_ref();
+        Redirect {
+            is_permanent: false,
+            reference: others.and_then(|others| others.server(listener, turn)),
+        }
+    }
+}
+
+impl Services {
+    /// Reports an activity. Creates the event only if there is a receiver.
+    pub(crate) fn report(
+        &self,
+        activity: Activity<'_>,
+        epoch: Option<u64>,
+        event: impl FnOnce() -> Event,
+    ) {
+        if let Some(sink) = &self.exports.activities {
+            sink.accept(activity, epoch, &event());
+        }
+    }
+
+    /// Reports that one subscription of a client was added or removed.
+    pub(crate) fn report_filter(
+        &self,
+        activity: Activity<'_>,
+        client: &Arc<ClientInfo>,
+        epoch: Option<u64>,
+        detail: &str,
+    ) {
+        let kind = if matches!(activity, Activity::Subscribed(..)) {
+            EventKind::SubAcked
+        } else {
+            EventKind::UnsubAcked
+        };
+        self.report(activity, epoch, || {
+            let event = Event::new(kind, self.clock.event_stamp());
+            event.client(client).detail(detail)
+        });
+    }
+}
 
 /// Permissions that are checked for each message to a client, in addition to the check of its SUBSCRIBE. Neither method
 /// may block.

@@ -9,6 +9,8 @@
 mod members;
 mod numbers;
 mod route;
+#[cfg(test)]
+mod tests;
 mod trie;
 
 use std::sync::Arc;
@@ -23,11 +25,12 @@ use hashbrown::{Equivalent, HashMap};
 use slab::Slab;
 use smallvec::SmallVec;
 
-use crate::mailbox::Seat;
+use crate::id::Seat;
 use numbers::Numbers;
+use trie::Trie;
+
 pub(crate) use route::Route;
 pub(crate) use route::RouteStep;
-use trie::Trie;
 
 /// For the fuzz targets: the indexes of the matching filters.
 pub(crate) fn matching(filters: &[TopicFilter], topic: &str) -> Vec<usize> {
@@ -443,6 +446,3 @@ fn merge<'a>(slot: u32, all: impl Iterator<Item = &'a SubscriptionOptions>) -> T
     }
     target
 }
-
-#[cfg(test)]
-mod tests;

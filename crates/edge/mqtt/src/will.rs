@@ -11,10 +11,10 @@ use bifrust_registry::Standing;
 use bifrust_retain::RetainError;
 use tokio::sync::mpsc;
 
-use crate::connection::observe::subject;
 use crate::diagnosis::Entry;
+use crate::late::LateAnswers;
 use crate::mailbox::Then;
-use crate::memory::LateAnswers;
+use crate::reports::subject;
 use crate::services::Services;
 use crate::shard::Shard;
 

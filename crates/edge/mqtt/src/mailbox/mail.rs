@@ -16,12 +16,12 @@ use bifrust_retain::{Page, RetainError};
 use bifrust_session_dict::Claim;
 use bifrust_transport::Stream;
 
+use super::stores::Ticket;
 use crate::chain::ChainAnswer;
-use crate::connection::publish::Orphan;
+use crate::id::{Seat, seat_of};
+use crate::session::orphan::Orphan;
 use crate::session::share::Shared;
 use crate::shard::Shard;
-use crate::shard::share::seat_of;
-use crate::shard::stores::Ticket;
 
 /// An accepted connection.
 pub(crate) struct Arrival {
@@ -29,13 +29,6 @@ pub(crate) struct Arrival {
     pub(crate) peer: SocketAddr,
     /// Index into the configured listeners.
     pub(crate) listener: usize,
-}
-
-/// Names a connection. If its slot has a new generation, mail for the old one is ignored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Seat {
-    pub(crate) slot: u32,
-    pub(crate) generation: u32,
 }
 
 /// A message for one member of a shared subscription.

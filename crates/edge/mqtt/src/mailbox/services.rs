@@ -7,7 +7,8 @@ use bifrust_inbox::{Delivery, Owner, Push};
 use bifrust_model::{NodeRef, SessionKey, TenantNumber};
 use bifrust_session_dict::{ConnectionRef, Connections};
 
-use super::{Handoff, Mail, Mailboxes, Seat, Then};
+use super::{Handoff, Mail, Mailboxes, Then};
+use crate::id::Seat;
 use crate::session::share::Shared;
 
 impl Owner for Mailboxes {

@@ -6,9 +6,10 @@ use bifrust_channel::publishes::Turn;
 use bifrust_dist::{Deliverer, Matched, Pick, Publication, PublishError, share_done};
 use bifrust_model::NodeRef;
 
-use super::{Elsewhere, Handover, OtherNodes, key_of, outcome};
-use crate::Mailboxes;
-use crate::mailbox::Then;
+use super::handover::Handover;
+use super::parcels::key_of;
+use super::{Elsewhere, OtherNodes, outcome};
+use crate::mailbox::{Mailboxes, Then};
 
 /// The live sessions of all nodes.
 pub struct LiveSessions {

@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 use bifrust_dist::{LiveMember, PublishError, RoutingKey};
 use bifrust_model::Qos;
 
-use super::{OtherNodes, key_of, member_parcel, outcome};
-use crate::Mailboxes;
-use crate::mailbox::{Handoff, Then};
+use super::parcels::{key_of, member_parcel};
+use super::{OtherNodes, outcome};
+use crate::mailbox::{Handoff, Mailboxes, Then};
 use crate::session::share::Shared;
 
 /// What has become of a message for a member on another node.

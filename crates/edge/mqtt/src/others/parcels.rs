@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use bifrust_channel::Parcel;
-use bifrust_channel::publishes::{self, Key, Publish, Turn};
+use bifrust_channel::publishes::{Key, Publish, Turn};
+use bifrust_channel::{Parcel, publishes};
 use bifrust_dist::{LiveMember, MemberId, Publication, RoutingKey, StoredPick};
 use bifrust_model::{NodeRef, Tenant};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
@@ -21,7 +21,7 @@ use crate::session::share::Shared;
 const MEMBER: u8 = 0x81;
 
 /// The routing key that travels with a publication.
-pub(super) fn key_of(publication: &Publication, others: &dyn OtherNodes) -> Option<Key> {
+pub(crate) fn key_of(publication: &Publication, others: &dyn OtherNodes) -> Option<Key> {
     let key = publication.key.filter(|_| others.recognise_repeats())?;
     Some((key.session, key.packet_id, key.generation))
 }

@@ -7,10 +7,11 @@ use std::time::Instant;
 use bifrust_transport::epoll::Source;
 use rustix::event::epoll::EventFlags;
 
-use super::timer::STEP_MS;
-use super::{READ_BUFFER, Shard};
-use crate::connection::Ending;
-use crate::server::Host;
+use super::Shard;
+use crate::connection::ending::Ending;
+use crate::context::timer::STEP_MS;
+use crate::context::{HANDSHAKES_PER_TURN, READ_BUFFER};
+use crate::edge::Host;
 
 impl Shard {
     /// Records a report of the kernel about a socket, which is then served in the next turn.
@@ -55,7 +56,7 @@ impl Shard {
     }
 
     /// Handles mail, ready sockets and timers. With `posts`, sends its mail to the other shards before any write.
-    pub(crate) fn begin_turn(&mut self, posts: bool) {
+    pub(super) fn begin_turn(&mut self, posts: bool) {
         self.is_in_turn = true;
         self.guarded(|shard| {
             shard.read_all();
@@ -66,7 +67,7 @@ impl Shard {
     }
 
     /// Writes what the turn has collected. With a waker, first handles the mail that has arrived meanwhile.
-    pub(crate) fn end_turn(&mut self, waker: Option<&Waker>) {
+    pub(super) fn end_turn(&mut self, waker: Option<&Waker>) {
         let has_mail = waker.is_some_and(|it| self.edge.mailboxes.has_mail(self.id.into(), it));
         if std::mem::take(&mut self.is_in_turn) || has_mail {
             self.guarded(|shard| {
@@ -125,17 +126,8 @@ impl Shard {
         }
     }
 
-    /// Has the connection read, or write what waited for its socket, in this turn or the next.
-    pub(crate) fn wake(&mut self, slot: u32) {
-        if let Some(connection) = self.connections.get_mut(slot as usize)
-            && !std::mem::replace(&mut connection.is_woken, true)
-        {
-            self.woken.push_back(slot);
-        }
-    }
-
     /// Whether the shard has closed its connections for a stop, or has run out of time for that.
-    pub(crate) fn has_ended(&self) -> bool {
+    pub(super) fn has_ended(&self) -> bool {
         let is_late = |deadline| self.edge.time.now() >= deadline;
         self.is_stopping && (self.connections.is_empty() || self.post.stop_by.is_some_and(is_late))
     }
@@ -145,5 +137,25 @@ impl Shard {
         self.edge.mailboxes.close(self.id.into());
         self.metrics.publish();
         self.tallies.publish();
+    }
+
+    /// Writes to all connections that have something new, sends mail to the other shards, and writes broadcasts that
+    /// are due.
+    fn flush(&mut self) {
+        // Connections that are marked during this loop are flushed within it, or in the next turn.
+        self.must_flush = false;
+        let dirty = std::mem::take(&mut self.dirty);
+        for &slot in &dirty {
+            self.flush_connection(slot);
+        }
+        if self.dirty.is_empty() {
+            self.dirty = dirty;
+            self.dirty.clear();
+        }
+        // Mail first, so that other shards can write their broadcasts while this one does.
+        self.post_all_outgoing();
+        self.flush_broadcasts();
+        self.end_doomed();
+        self.handshakes_left = HANDSHAKES_PER_TURN;
     }
 }

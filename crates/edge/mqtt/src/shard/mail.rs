@@ -9,8 +9,11 @@ use bifrust_transport::Transport;
 use bifrust_transport::epoll::Source;
 
 use super::Shard;
-use super::turns::{DELIVERY_WORK, Owner, SOCKET_WORK};
-use crate::mailbox::{Arrival, Completion, Handed, Mail, Seat};
+use crate::connection::Connection;
+use crate::context::timer::Timer;
+use crate::context::turns::{DELIVERY_WORK, Owner, SOCKET_WORK};
+use crate::id::Seat;
+use crate::mailbox::{Arrival, Completion, Handed, Mail};
 
 /// Maximum work for waiting mail before the shard goes on to read, or to write.
 const PER_TURN: u64 = 2048 * DELIVERY_WORK;
@@ -115,7 +118,7 @@ impl Shard {
         }
     }
 
-    fn arrive(&mut self, arrival: Arrival) {
+    pub(crate) fn arrive(&mut self, arrival: Arrival) {
         let Arrival {
             stream,
             peer,
@@ -216,51 +219,26 @@ impl Shard {
         }
     }
 
-    fn complete(&mut self, to: Seat, what: Completion) {
-        match what {
-            Completion::Authenticated(answer) => self.authenticated(to, *answer),
-            Completion::Exchanged(answer) => self.exchanged(to, *answer, None),
-            Completion::Chained(answer) => self.chain_answered(to, *answer),
-            Completion::WillAccess(access) => self.will_checked(to, access),
-            Completion::Tenant(result) => self.tenant_found(to, result),
-            Completion::Claimed(claim) => self.claimed(to, claim),
-            Completion::Attached(result) => self.attached(to, *result),
-            Completion::Detached(result) => self.detached(to, result),
-            Completion::HoldEnded(_, epoch) => self.end_hold(to, epoch),
-            Completion::PublishAccess(number, access) => self.publish_access(to, number, access),
-            Completion::FilterAccess(at, access) => self.filter_access(to, at, access),
-            Completion::Begun(number, result) => self.publish_begun(to, number, result),
-            Completion::Retained(number, result) => self.publish_retained(to, number, result),
-            Completion::RetainedUnasked(topic, is_cleared, result) => {
-                self.retained_unasked(to, &topic, is_cleared, result);
-            }
-            Completion::Matched(number, result) => {
-                self.lookups = self.lookups.saturating_sub(1);
-                self.publish_matched(to, number, result);
-            }
-            Completion::Picked(number, orphan, result) => self.picked(to, number, orphan, result),
-            Completion::Delivered(token, result) => self.delivered(to, token, result),
-            Completion::DeliveredUnasked(result) => self.delivered_unasked(to, result),
-            Completion::Released(token, id, reason, result) => {
-                self.released(to, token, id, reason, result);
-            }
-            Completion::FilterReviewed(filter, access) => {
-                self.filter_reviewed(to, filter, &access);
-            }
-            Completion::LookedUp(result) => self.looked_up(to, result),
-            Completion::HeldRead(result) => self.held_read(to, result),
-            Completion::Subscriptions(result) => self.subscriptions_read(to, result),
-            Completion::TakenAway(result) => self.taken_away(to, result),
-            Completion::Subscribed(result) => self.subscribed(to, result),
-            Completion::Unsubscribed(result) => self.unsubscribed(to, result),
-            Completion::Fetched(result) => self.fetched(to, result),
-            Completion::Settled(result) => self.settled(to, result),
-            Completion::ClocksAdvanced(begun) => self.acknowledge_filters(to, begun),
-            Completion::ScanReady(number) => self.scan_ready(to, number),
-            Completion::RetainedPage(tenant, number, result) => {
-                self.retained_page(to, tenant, number, *result)
-            }
-            Completion::RetainedInserted(result) => self.retained_inserted(to, result),
-        }
+    pub(crate) fn admit(&mut self, listener: usize, transport: Transport) {
+        self.next_generation = self.next_generation.wrapping_add(1);
+        let generation = self.next_generation;
+        let packet_max = self.edge.config.max_connect_bytes;
+        let connection = Connection::new(generation, listener, transport, packet_max, self.now_ms);
+        let slot = self.connections.insert(Box::new(connection));
+        let seat = Seat {
+            slot: u32::try_from(slot).unwrap_or(u32::MAX),
+            generation,
+        };
+        self.metrics.connections(1);
+        let timeout = self.edge.config.connect_timeout.as_millis();
+        let due = self.now_ms + u64::try_from(timeout).unwrap_or(u64::MAX);
+        self.wheel.arm(due, seat, Timer::Connect);
+    }
+
+    /// Corrects the counters for a connection that is closed before it is served.
+    fn turn_away(&mut self, listener: usize) {
+        let edge = &self.edge;
+        edge.mailboxes.count_connections(usize::from(self.id), -1);
+        edge.leave(listener);
     }
 }

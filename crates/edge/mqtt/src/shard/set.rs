@@ -4,7 +4,7 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use super::Shard;
-use super::timer::STEP_MS;
+use crate::context::timer::STEP_MS;
 
 /// Shards that take their turns together.
 pub(crate) struct ShardSet {

@@ -5,7 +5,7 @@ use bifrust_model::{SubscriptionOptions, TenantNumber, TopicFilter};
 use smallvec::smallvec;
 
 use super::{Filter, RouteStep, Subscriptions};
-use crate::mailbox::Seat;
+use crate::id::Seat;
 
 impl Subscriptions {
     /// Adds the connection to the group of `filter`, or replaces its options.

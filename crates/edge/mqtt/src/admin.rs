@@ -1,0 +1,196 @@
+//! Lets operators see and change the connections of this node, from any tokio runtime.
+//!
+//! Shards keep no index of their clients, because it would cost memory for each idle connection. A search goes through
+//! all slots in pieces, with one mail for each piece, and the shard serves its clients in between. A connection keeps
+//! its slot, so a search finds every client that stays connected while it runs.
+
+mod act;
+mod list;
+mod missed;
+pub(crate) mod publisher;
+mod stored;
+pub(crate) mod sys;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bifrust_model::{ClientInfo, SessionKey, TenantNumber};
+use bifrust_session_dict::ConnectionRef;
+use bifrust_transport::ListenerKind;
+use tokio::sync::oneshot;
+
+use crate::connection::Phase;
+use crate::id::Seat;
+use crate::mailbox::{Mail, Mailboxes};
+use crate::session::Session;
+use crate::shard::Shard;
+
+/// Maximum work for one piece of a search. Looking at a slot counts 1.
+const PIECE: usize = 2048;
+
+/// The shards have ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the node is stopping")]
+pub struct Stopping;
+
+/// Selects clients. The default selects all.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    /// Only those of this tenant.
+    pub tenant: Option<TenantNumber>,
+    /// Only those of this user.
+    pub user: Option<String>,
+    /// Only those whose client identifier starts with this text.
+    pub prefix: String,
+}
+
+impl Selection {
+    fn has(&self, session: &Session) -> bool {
+        let client = &session.client;
+        (self.tenant).is_none_or(|tenant| tenant == session.tenant.number)
+            && (self.user.as_deref()).is_none_or(|user| Some(user) == client.user.as_deref())
+            && client.client.as_str().starts_with(&self.prefix)
+    }
+}
+
+/// A connected client.
+#[derive(Clone, Debug)]
+pub struct ConnectedClient {
+    /// Its connection.
+    pub connection: ConnectionRef,
+    /// Its tenant.
+    pub tenant: TenantNumber,
+    /// Its identity and address.
+    pub client: Arc<ClientInfo>,
+    /// The kind and the configured address of its listener.
+    pub listener: (ListenerKind, SocketAddr),
+    /// The keep alive in seconds; 0 means none.
+    pub keep_alive: u16,
+    /// The number of the connection, which is the stamp of its beginning.
+    pub epoch: u64,
+    /// How long the session outlives the connection, in seconds.
+    pub expiry_seconds: u32,
+    /// Whether the inbox service has its subscriptions and its queue.
+    pub is_persistent: bool,
+    /// Number of messages that wait to be sent.
+    pub queued_messages: u64,
+    /// Bytes of those that wait in memory only.
+    pub queued_bytes: u64,
+    /// Number of messages that are sent and not acknowledged.
+    pub in_flight: u32,
+}
+
+impl Mailboxes {
+    /// The client with this key. With `connection`, looks only there; without, searches all shards.
+    pub async fn find_client(
+        &self,
+        key: SessionKey,
+        connection: Option<ConnectionRef>,
+    ) -> Result<Option<ConnectedClient>, Stopping> {
+        if let Some(connection) = connection {
+            let look = move |shard: &mut Shard, seat| {
+                shard.session(seat).filter(|session| session.key() == key)?;
+                shard.describe(seat)
+            };
+            return Ok(self.visit_client(connection, look).await?.flatten());
+        }
+        let search = self.search((key, None), |(key, found), shard, seat| {
+            let is_it = |session: &mut Session| {
+                session.tenant.number == key.tenant && session.client.client == key.client
+            };
+            if shard.session(seat).is_some_and(is_it) {
+                *found = shard.describe(seat);
+            }
+            0
+        });
+        Ok(search.await?.1)
+    }
+
+    /// Runs a function on a shard's thread.
+    pub(crate) async fn visit<T: Send + 'static>(
+        &self,
+        shard: usize,
+        run: impl FnOnce(&mut Shard) -> T + Send + 'static,
+    ) -> Result<T, Stopping> {
+        let (tell, told) = oneshot::channel();
+        let visit = move |shard: &mut Shard| {
+            if !tell.is_closed() {
+                let _ = tell.send(run(shard)); // The caller may no longer wait.
+            }
+        };
+        self.post(shard, Mail::Visit(Box::new(visit)));
+        told.await.map_err(|_| Stopping)
+    }
+
+    /// Runs a function on the shard of a connection. `None` if this node has no such connection.
+    async fn visit_client<T: Send + 'static>(
+        &self,
+        connection: ConnectionRef,
+        run: impl FnOnce(&mut Shard, Seat) -> T + Send + 'static,
+    ) -> Result<Option<T>, Stopping> {
+        let shard = usize::from(connection.shard);
+        if shard >= self.shards() {
+            return Ok(None);
+        }
+        let checked = move |shard: &mut Shard| {
+            let seat = shard.seat(connection.slot)?;
+            (shard.reference(seat) == connection).then(|| run(shard, seat))
+        };
+        self.visit(shard, checked).await
+    }
+
+    /// Calls `step` for the connections of all shards. It returns the work that it did beyond looking at the slot.
+    async fn search<S: Send + 'static>(
+        &self,
+        mut state: S,
+        step: fn(&mut S, &mut Shard, Seat) -> usize,
+    ) -> Result<S, Stopping> {
+        for shard in 0..self.shards() {
+            let mut next = Some(0);
+            while let Some(mut slot) = next {
+                let piece = move |shard: &mut Shard| {
+                    let mut work = 0;
+                    while (slot as usize) < shard.connections.capacity() {
+                        if work >= PIECE {
+                            return (state, Some(slot));
+                        }
+                        let seat = shard.seat(slot);
+                        work += 1 + seat.map_or(0, |seat| step(&mut state, shard, seat));
+                        slot += 1;
+                    }
+                    (state, None)
+                };
+                let _turn = self.searching.lock().await;
+                (state, next) = self.visit(shard, piece).await?;
+            }
+        }
+        Ok(state)
+    }
+}
+
+impl Shard {
+    fn describe(&self, seat: Seat) -> Option<ConnectedClient> {
+        let connection = self.connections.get(seat.slot as usize)?;
+        let Phase::Serving(session) = &connection.phase else {
+            return None;
+        };
+        let listener = self.edge.listeners.get(usize::from(connection.listener))?;
+        let stored = session.durable.as_ref().and_then(|durable| {
+            let end = self.edge.services.inbox.queue_end(&durable.session)?;
+            Some(end.saturating_sub(durable.first_unsent()))
+        });
+        Some(ConnectedClient {
+            connection: self.reference(seat),
+            tenant: session.tenant.number,
+            client: session.client.clone(),
+            listener: (listener.kind, listener.address),
+            keep_alive: connection.keep_alive,
+            epoch: session.epoch,
+            expiry_seconds: session.expiry_seconds,
+            is_persistent: session.durable.is_some(),
+            queued_messages: session.queue.len() as u64 + stored.unwrap_or(0),
+            queued_bytes: session.queue.bytes(),
+            in_flight: session.window.in_flight(),
+        })
+    }
+}

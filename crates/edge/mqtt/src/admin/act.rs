@@ -1,0 +1,106 @@
+//! What operators do to clients: disconnect them, and change their subscriptions.
+
+use std::time::Duration;
+
+use bifrust_model::Qos;
+use bifrust_plugin_api::{Access, Action, Answer};
+use bifrust_session_dict::ConnectionRef;
+use tokio::sync::oneshot;
+
+use super::{Selection, Stopping};
+use crate::connection::ending::Ending;
+use crate::id::Seat;
+use crate::mailbox::Mailboxes;
+use crate::operator::{Kick, SubscriptionChange, SubscriptionOutcome};
+use crate::shard::Shard;
+
+/// Time between two looks at a connection that is busy.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+/// The work to end a connection, counted in slots.
+const KICK_WORK: usize = 64;
+
+impl Mailboxes {
+    /// Disconnects a client, and returns when the connection has left its session durably. Returns false if the
+    /// connection had ended before.
+    pub async fn kick_client(
+        &self,
+        connection: ConnectionRef,
+        kick: Kick,
+    ) -> Result<bool, Stopping> {
+        let kicked = self.visit_client(connection, move |shard, seat| shard.kick(seat, &kick));
+        let was_connected = kicked.await? == Some(true);
+        while self.visit_client(connection, Shard::is_leaving).await? == Some(true) {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        Ok(was_connected)
+    }
+
+    /// Whether a client with permissions of its own may publish to a topic. `None` if it has those of its user, or its
+    /// connection has ended.
+    pub async fn may_publish(
+        &self,
+        connection: ConnectionRef,
+        topic: String,
+        qos: Qos,
+    ) -> Result<Option<Answer<Access>>, Stopping> {
+        let ask = move |shard: &mut Shard, seat| {
+            let session = shard.session(seat)?;
+            let (topic, retain) = (topic.as_str(), false);
+            let action = Action::Publish { topic, qos, retain };
+            Some(session.grant()?.permissions.access(&session.client, action))
+        };
+        Ok(self.visit_client(connection, ask).await?.flatten())
+    }
+
+    /// Disconnects the selected clients, and returns their number.
+    pub async fn kick_clients(&self, selection: Selection, kick: Kick) -> Result<u64, Stopping> {
+        let search = self.search(
+            (selection, kick, 0),
+            |(selection, kick, count), shard, seat| {
+                if !shard.session(seat).is_some_and(|it| selection.has(it)) {
+                    return 0;
+                }
+                *count += u64::from(shard.kick(seat, kick));
+                KICK_WORK
+            },
+        );
+        Ok(search.await?.2)
+    }
+
+    /// Changes a subscription of a connected client, with the checks and guarantees of its own packets. Waits while the
+    /// session handles another change.
+    pub async fn change_subscription(
+        &self,
+        connection: ConnectionRef,
+        change: SubscriptionChange,
+    ) -> Result<SubscriptionOutcome, Stopping> {
+        loop {
+            let ((tell, told), change) = (oneshot::channel(), change.clone());
+            let begin = move |shard: &mut Shard, seat| {
+                let is_free = shard.session(seat)?.filter_request.is_none();
+                if is_free {
+                    shard.change_for_operator(seat, change, tell);
+                }
+                Some(is_free)
+            };
+            match self.visit_client(connection, begin).await?.flatten() {
+                None => return Ok(SubscriptionOutcome::Moved),
+                Some(false) => tokio::time::sleep(LOOK_EVERY).await,
+                // There is no answer if the connection ends meanwhile.
+                Some(true) => return Ok(told.await.unwrap_or(SubscriptionOutcome::Unknown)),
+            }
+        }
+    }
+}
+
+impl Shard {
+    fn kick(&mut self, seat: Seat, kick: &Kick) -> bool {
+        self.read_last(seat);
+        let is_connected = self.session(seat).is_some();
+        if is_connected {
+            self.end(seat, Ending::by_operator(kick));
+        }
+        is_connected
+    }
+}

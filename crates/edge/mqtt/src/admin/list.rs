@@ -1,0 +1,144 @@
+//! Lists of this node's clients and subscriptions. A search keeps only the entries that it returns.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bifrust_model::{ClientId, SessionKey, Subscription, TopicFilter};
+use bifrust_session_dict::ConnectionRef;
+
+use super::{ConnectedClient, Selection, Stopping};
+use crate::mailbox::Mailboxes;
+
+/// The work to describe a client and to sort it into a list, counted in slots.
+const ENTRY_WORK: usize = 8;
+
+/// The entries with the lowest keys.
+struct Lowest<K, V> {
+    entries: BTreeMap<K, V>,
+    limit: usize,
+}
+
+impl<K: Ord, V> Lowest<K, V> {
+    fn new(limit: usize) -> Self {
+        let entries = BTreeMap::new();
+        Self { entries, limit }
+    }
+
+    /// The key above which no entry is kept, once the list is full.
+    fn highest(&self) -> Option<&K> {
+        let last = self.entries.last_key_value().map(|(key, _)| key);
+        last.filter(|_| self.entries.len() >= self.limit)
+    }
+
+    fn insert(&mut self, key: K, value: V) {
+        self.entries.insert(key, value);
+        if self.entries.len() > self.limit {
+            self.entries.pop_last();
+        }
+    }
+
+    fn into_values(self) -> Vec<V> {
+        self.entries.into_values().collect()
+    }
+}
+
+impl Mailboxes {
+    /// The first `limit` clients after a key, in the order of tenant numbers and client identifiers.
+    pub async fn list_clients(
+        &self,
+        selection: Selection,
+        after: Option<SessionKey>,
+        limit: usize,
+    ) -> Result<Vec<ConnectedClient>, Stopping> {
+        let state = (selection, after, Lowest::new(limit));
+        let search = self.search(state, |(selection, after, found), shard, seat| {
+            let session = shard.session(seat).filter(|session| selection.has(session));
+            let key = session.map(|session| session.key()).filter(|key| {
+                Some(key) > after.as_ref() && found.highest().is_none_or(|highest| key < highest)
+            });
+            let Some(key) = key else {
+                return 0;
+            };
+            if let Some(client) = shard.describe(seat) {
+                found.insert(key, client);
+            }
+            ENTRY_WORK
+        });
+        Ok(search.await?.2.into_values())
+    }
+
+    /// The `limit` clients with the most messages that wait to be sent, in that order. Leaves out those without any.
+    pub async fn slow_subscribers(
+        &self,
+        selection: Selection,
+        limit: usize,
+    ) -> Result<Vec<ConnectedClient>, Stopping> {
+        let state = (selection, Lowest::new(limit));
+        let search = self.search(state, |(selection, found), shard, seat| {
+            let session = shard.session(seat).filter(|session| {
+                let stored = session.durable.as_ref().map_or(0, |it| it.waiting());
+                session.queue.len() + stored > 0 && selection.has(session)
+            });
+            let Some(key) = session.map(|session| session.key()) else {
+                return 0;
+            };
+            if let Some(client) = shard.describe(seat).filter(|it| it.queued_messages > 0) {
+                found.insert((Reverse(client.queued_messages), key), client);
+            }
+            ENTRY_WORK
+        });
+        Ok(search.await?.1.into_values())
+    }
+
+    /// The first `limit` subscriptions of transient sessions, in the order of client identifiers and filters. The list
+    /// begins after the filter of a client, or after all its filters. The selection must name a tenant.
+    pub async fn list_subscriptions(
+        &self,
+        selection: Selection,
+        after: Option<(ClientId, Option<TopicFilter>)>,
+        limit: usize,
+    ) -> Result<Vec<(ClientId, Subscription)>, Stopping> {
+        let state = (selection, after, Lowest::new(limit));
+        let search = self.search(state, |(selection, after, found), shard, seat| {
+            let Some(session) = shard.session(seat).filter(|session| selection.has(session)) else {
+                return 0;
+            };
+            let client = &session.client.client;
+            let after_filter = match after {
+                Some((last, Some(filter))) if last == client => Some(&*filter),
+                Some((last, _)) if client <= &*last => return 0,
+                _ => None,
+            };
+            if found.highest().is_some_and(|(highest, _)| highest < client) {
+                return 0;
+            }
+            let mut work = 0;
+            for subscription in session.subscriptions.all() {
+                work += ENTRY_WORK;
+                if Some(&subscription.filter) > after_filter {
+                    let key = (client.clone(), subscription.filter.clone());
+                    found.insert(key, (client.clone(), subscription));
+                }
+            }
+            work
+        });
+        Ok(search.await?.2.into_values())
+    }
+
+    /// The first `limit` subscriptions of a transient session after a filter, in the order of the filters.
+    pub async fn subscriptions_of(
+        &self,
+        connection: ConnectionRef,
+        after: Option<TopicFilter>,
+        limit: usize,
+    ) -> Result<Vec<Subscription>, Stopping> {
+        let all = self.visit_client(connection, |shard, seat| {
+            Some(shard.session(seat)?.subscriptions.all())
+        });
+        let mut all = all.await?.flatten().unwrap_or_default();
+        all.retain(|subscription| Some(&subscription.filter) > after.as_ref());
+        all.sort_unstable_by(|one, other| one.filter.cmp(&other.filter));
+        all.truncate(limit);
+        Ok(all)
+    }
+}

@@ -1,0 +1,58 @@
+//! Ends the transient sessions that may have missed acknowledged messages of another node. Their clients then know that
+//! they start without their session (guarantee C1).
+
+use std::sync::Arc;
+
+use bifrust_channel::debts::Missed;
+use bifrust_model::{EventKind, Hlc, Qos};
+use bifrust_mqtt_codec::ReasonCode;
+
+use crate::connection::ending::Ending;
+use crate::fault::{ClusterFault, planted_in_cluster};
+use crate::mailbox::{Mail, Mailboxes};
+use crate::session::Session;
+use crate::shard::Shard;
+
+const WHY: &str = "the session may have missed messages of QoS 1 or 2, which another node could not pass to this one";
+
+impl Mailboxes {
+    /// Ends the sessions that a notice of another node concerns.
+    pub fn end_sessions(&self, missed: Missed) {
+        if planted_in_cluster(ClusterFault::NoticesIgnored) {
+            return;
+        }
+        let missed = Arc::new(missed);
+        for shard in 0..self.shards() {
+            let missed = missed.clone();
+            self.post(
+                shard,
+                Mail::Visit(Box::new(move |shard| shard.end_missed(&missed))),
+            );
+        }
+    }
+}
+
+impl Shard {
+    fn end_missed(&mut self, missed: &Missed) {
+        for seat in self.seats() {
+            if self
+                .session(seat)
+                .is_some_and(|session| may_have_missed(session, missed))
+            {
+                self.doom(
+                    seat,
+                    Ending::of(EventKind::ServerBusy, ReasonCode::SERVER_BUSY, WHY),
+                );
+            }
+        }
+    }
+}
+
+/// Persistent sessions read their messages from their queues, and those of groups go to other members.
+fn may_have_missed(session: &Session, missed: &Missed) -> bool {
+    // The epoch of a transient session is the stamp of its CONNECT.
+    session.durable.is_none()
+        && missed.concerns(session.tenant.number, Hlc(session.epoch))
+        && (session.subscriptions.all().iter())
+            .any(|it| it.options.qos != Qos::AtMostOnce && !it.filter.is_shared())
+}

@@ -1,0 +1,91 @@
+//! Applies a tenant's quotas to a message of the API or of the broker. Where a client would pause, the message is refused.
+
+use bifrust_dist::{Matched, MemberId};
+use bifrust_model::{EventKind, Message, Qos, TenantNumber};
+use bifrust_registry::Quota;
+use bifrust_usage::{Exceeded, Level};
+
+use super::{Publisher, Unpublished, answer};
+use crate::publication::is_kept;
+use crate::services::Services;
+
+impl Services {
+    /// Refuses a message of QoS 1 or 2 from the broker itself, if a persistent session would store it and the queues of
+    /// the tenant have no room.
+    pub fn check_session_space(
+        &self,
+        tenant: TenantNumber,
+        message: &Message,
+        matched: &Matched,
+    ) -> Result<(), Exceeded> {
+        let space = Quota::TotalPersistentSessionSpaceBytes;
+        let Some(limit) = self.usage.limits(tenant).and_then(|it| it.get(space)) else {
+            return Ok(());
+        };
+        let picks = matched.pick_members(&message.publisher, message.stamp.0, usize::MAX);
+        let account = self.usage.account(tenant);
+        if is_kept(matched, &picks) && !account.has_room(Level::QueuedBytes, 1, limit) {
+            return Err(self.usage.exceeded(space));
+        }
+        Ok(())
+    }
+}
+
+impl Publisher<'_> {
+    /// Charges the message to the rates, unless one of them is exceeded or the queues of persistent sessions have no
+    /// room. `is_sent` is false for a message that is only retained.
+    pub(super) async fn admit(&self, message: &Message, is_sent: bool) -> Result<(), Unpublished> {
+        let (usage, tenant) = (&self.services.usage, self.tenant.number);
+        let Some(limits) = usage.limits(tenant) else {
+            return Ok(());
+        };
+        // Only an estimate for the quotas: a retained message must be matched after it is stored.
+        let mut matched = std::sync::Arc::<Matched>::default();
+        if is_sent {
+            let found = answer(|done| self.services.dist.match_topic(tenant, &message.topic, done));
+            matched = found.await.and_then(Result::ok).unwrap_or_default();
+        }
+        let picks = matched.pick_members(&message.publisher, message.stamp.0, usize::MAX);
+        let members = picks.iter().filter_map(|pick| matched.picked(*pick));
+        let durable = members.filter(|(_, member)| matches!(member.id, MemberId::Inbox { .. }));
+        let durable_members = durable.count();
+        let copies = matched.inboxes.len() + durable_members;
+        let has_live = !matched.live.is_empty() || picks.len() > durable_members;
+        let weight = message.weight();
+        let charges = [
+            (true, Quota::TotalInboundBytesPerSecond, weight),
+            (message.retain, Quota::TotalRetainedMessagesPerSeconds, 1),
+            (message.retain, Quota::TotalRetainedBytesPerSecond, weight),
+            (
+                copies > 0,
+                Quota::TotalPersistentFanOutBytesPerSeconds,
+                copies.saturating_mul(weight),
+            ),
+            // The shards of the receivers charge these copies.
+            (has_live, Quota::TotalTransientFanOutBytesPerSeconds, 0),
+        ];
+        let charges = charges.into_iter().filter(|(applies, ..)| *applies);
+        let charges =
+            charges.filter_map(|(_, quota, amount)| Some((quota, amount, limits.get(quota)?)));
+        let account = usage.account(tenant);
+        let space = Quota::TotalPersistentSessionSpaceBytes;
+        let is_full = message.qos != Qos::AtMostOnce
+            && is_kept(&matched, &picks)
+            && (limits.get(space))
+                .is_some_and(|limit| !account.has_room(Level::QueuedBytes, 1, limit));
+        let mut exceeded = (charges.clone())
+            .filter(|(quota, _, limit)| !account.spend(*quota, 0, *limit).is_zero());
+        if let Some(quota) = is_full
+            .then_some(space)
+            .or_else(|| Some(exceeded.next()?.0))
+        {
+            let exceeded = usage.exceeded(quota);
+            self.report(EventKind::OutOfTenantResource, message, &exceeded);
+            return Err(Unpublished::Quota(exceeded));
+        }
+        for (quota, amount, limit) in charges {
+            account.spend(quota, amount as u64, limit);
+        }
+        Ok(())
+    }
+}

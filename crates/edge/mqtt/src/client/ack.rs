@@ -1,0 +1,387 @@
+//! Acknowledgements in both directions.
+
+use bifrust_inbox::{InboxError, Settle};
+use bifrust_model::EventKind;
+use bifrust_mqtt_codec::{Ack, Packet, PacketId, ReasonCode, Suback, Unsuback};
+use bytes::BufMut;
+
+use super::explain;
+use crate::connection::ending::{Ending, protocol_error};
+use crate::connection::{Connection, Pause};
+use crate::context::timer::Timer;
+use crate::fault::{Fault, planted};
+use crate::id::Seat;
+use crate::mailbox::Completion;
+use crate::session::acks::{AckKind, Answer};
+use crate::session::inbound::Seen;
+use crate::session::window::{Pubrec, WrongAck};
+use crate::shard::Shard;
+
+/// Maximum number of waiting acknowledgements in addition to the Receive Maximum.
+const ANSWERS_EXTRA: usize = 4096;
+
+impl Shard {
+    pub(super) fn handle_puback(&mut self, seat: Seat, ack: &Ack) -> Result<(), Ending> {
+        let Some(session) = self.session(seat) else {
+            return Ok(());
+        };
+        let id = ack.packet_id.get();
+        if let Some(seq) = session.window.puback(id).map_err(wrong)? {
+            self.finish(seat, seq);
+        }
+        Ok(())
+    }
+
+    pub(super) fn handle_pubrec(&mut self, seat: Seat, ack: &Ack) -> Result<(), Ending> {
+        let Some(session) = self.session(seat) else {
+            return Ok(());
+        };
+        let id = ack.packet_id.get();
+        if ack.reason.is_error() {
+            if let Some(seq) = session.window.pubrec_failed(id).map_err(wrong)? {
+                self.finish(seat, seq);
+            }
+            return Ok(());
+        }
+        match session.window.pubrec(id).map_err(wrong)? {
+            Pubrec::New(seq) => match &mut session.durable {
+                // PUBREL waits until the receipt is durable.
+                Some(durable) => {
+                    durable.settle(Settle::Received(seq));
+                    self.mark_dirty(seat.slot);
+                }
+                None => {
+                    session.window.received(seq);
+                    if let Some(shares) = &mut session.shares {
+                        // The client has taken responsibility for the message.
+                        shares.done(seq);
+                    }
+                    self.send_pubrel(seat, id, ReasonCode::SUCCESS);
+                }
+            },
+            Pubrec::Repeated => self.send_pubrel(seat, id, ReasonCode::SUCCESS),
+            Pubrec::Pending => {}
+            Pubrec::Unknown => self.send_pubrel(seat, id, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND),
+        }
+        Ok(())
+    }
+
+    pub(super) fn handle_pubcomp(&mut self, seat: Seat, ack: &Ack) -> Result<(), Ending> {
+        let Some(session) = self.session(seat) else {
+            return Ok(());
+        };
+        let id = ack.packet_id.get();
+        if let Some(seq) = session.window.pubcomp(id).map_err(wrong)? {
+            self.finish(seat, seq);
+        }
+        Ok(())
+    }
+
+    /// The client has acknowledged a message completely.
+    pub(crate) fn finish(&mut self, seat: Seat, seq: u64) {
+        let Some(session) = self.session(seat) else {
+            return;
+        };
+        match &mut session.durable {
+            Some(durable) => durable.settle(Settle::Done(seq)),
+            None => {
+                session.window.done(seq);
+                if let Some(shares) = &mut session.shares {
+                    shares.done(seq);
+                    session.note_load();
+                }
+                if session.queue.is_empty() && session.scans.is_none() {
+                    return;
+                }
+            }
+        }
+        self.mark_dirty(seat.slot);
+    }
+
+    pub(super) fn handle_pubrel(&mut self, seat: Seat, ack: &Ack) -> Result<(), Ending> {
+        let now_ms = self.now_ms;
+        let Some(session) = self.session(seat) else {
+            return Ok(());
+        };
+        let id = ack.packet_id.get();
+        let token = session.acks.wait(id, AckKind::Pubcomp, now_ms);
+        if session.inbound.seen(id) == Seen::New {
+            session
+                .acks
+                .ready(token, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND);
+            self.release_acks(seat);
+        } else {
+            self.end_exchange(seat, token, id, ReasonCode::SUCCESS);
+        }
+        Ok(())
+    }
+
+    /// Sends the last packet of a QoS 2 exchange. A persistent session first frees the packet
+    /// identifier on disk, so that its next use is a new message even after a crash.
+    pub(super) fn end_exchange(&mut self, seat: Seat, token: u64, id: u16, reason: ReasonCode) {
+        let Some(connection) = self.connection(seat) else {
+            return;
+        };
+        let is_told = connection.session().is_some();
+        let Some(session) = connection.publisher() else {
+            return;
+        };
+        if let (true, Some(durable)) = (is_told, &session.durable) {
+            let reference = durable.session.clone();
+            let released = move |result| Completion::Released(token, id, reason, result);
+            let inbox = &self.edge.services.inbox;
+            inbox.release_inbound(&reference, id, self.reply(seat, released));
+            self.limit_reading(seat);
+            return;
+        }
+        session.inbound.release(id);
+        session.acks.ready(token, reason);
+        self.release_acks(seat);
+    }
+
+    pub(super) fn released(
+        &mut self,
+        seat: Seat,
+        token: u64,
+        id: u16,
+        reason: ReasonCode,
+        result: Result<(), InboxError>,
+    ) {
+        self.finish_refusal(seat, token, result.is_ok());
+        let Some(session) = self.publisher(seat) else {
+            return;
+        };
+        match result {
+            Ok(()) => {
+                session.inbound.release(id);
+                session.acks.ready(token, reason);
+                self.release_acks(seat);
+            }
+            Err(error) => {
+                session.acks.give_up(token);
+                self.emit(seat, EventKind::InboxTransientError, |event| {
+                    event.detail(error.to_string())
+                });
+                // No acknowledgement: the client repeats its packet on the next connection.
+                self.pause(seat, Pause::Unknown);
+                self.leave_if_done(seat);
+            }
+        }
+    }
+
+    /// Sends the acknowledgements that are ready, in the order of their packets.
+    pub(super) fn release_acks(&mut self, seat: Seat) {
+        if self.session(seat).is_none() {
+            self.leave_if_done(seat);
+            return;
+        }
+        self.lend_buffer(seat.slot);
+        let mut has_sent = false;
+        while let Some(connection) = self.connection(seat) {
+            let is_v5 = connection.is_v5();
+            let Some(session) = connection.session() else {
+                return;
+            };
+            let client_packet_max = session.client_packet_max;
+            let Some(answer) = session.acks.pop() else {
+                break;
+            };
+            if is_answered(&answer, is_v5) {
+                session.inbound.answered();
+            }
+            has_sent = true;
+            let short = short(&answer, is_v5, client_packet_max);
+            if let Some((bytes, len)) = short {
+                connection.out.tail.put_slice(&bytes[..len]);
+            }
+            if self.is_observed {
+                self.observe_answer(seat, &answer);
+            }
+            if short.is_none() {
+                self.send_answer(seat, answer);
+            }
+        }
+        if has_sent {
+            self.mark_dirty(seat.slot);
+            if self.times.is_timing(seat) {
+                self.time_acknowledgements(seat);
+            }
+        }
+        self.limit_reading(seat);
+    }
+
+    /// Limits the unanswered packets of a client: stops reading while they are too many, and watches the time that the
+    /// oldest one waits.
+    pub(super) fn limit_reading(&mut self, seat: Seat) {
+        let now_ms = self.now_ms;
+        let Some(connection) = self.connection(seat) else {
+            return;
+        };
+        let is_v5 = connection.is_v5();
+        let Some(session) = connection.session() else {
+            return;
+        };
+        let (max, is_waiting) = (session.receive_max, !session.acks.is_empty());
+        // v3 has no Receive Maximum that the client could exceed, so reading stops instead.
+        let is_full = !is_v5 && session.inbound.unanswered() >= max.into();
+        let is_full = is_full || session.acks.len() > usize::from(max) + ANSWERS_EXTRA;
+        let needs_timer = is_waiting && !connection.is_publish_timed;
+        if is_full {
+            connection.pause(Pause::Window, now_ms);
+        } else if connection.unpause(Pause::Window, now_ms) {
+            self.wake(seat.slot);
+        }
+        if needs_timer {
+            self.watch_answers(seat);
+        }
+    }
+
+    /// Answers a PINGREQ after all packets before it.
+    pub(super) fn handle_pingreq(&mut self, seat: Seat) {
+        let now_ms = self.now_ms;
+        let Some(session) = self.session(seat) else {
+            return;
+        };
+        if planted(Fault::PingUnanswered) {
+            return;
+        }
+        if session.acks.is_empty() {
+            return self.send_packet(seat, &Packet::Pingresp);
+        }
+        let token = session.acks.wait(0, AckKind::Pingresp, now_ms);
+        session.acks.ready(token, ReasonCode::SUCCESS);
+        self.limit_reading(seat);
+    }
+
+    fn send_answer(&mut self, seat: Seat, answer: Answer) {
+        if answer.kind == AckKind::Pingresp {
+            self.copy_series();
+            return self.send_packet(seat, &Packet::Pingresp);
+        }
+        let Some(packet_id) = PacketId::new(answer.packet_id) else {
+            return;
+        };
+        let wants = self
+            .connection(seat)
+            .filter(|connection| connection.is_v5())
+            .and_then(Connection::session)
+            .is_some_and(|session| session.wants_explanations);
+        let properties = wants
+            .then(|| explain::properties(&answer.kind, answer.reason))
+            .flatten();
+        let ack = |properties| Ack {
+            properties,
+            ..Ack::with_reason(packet_id, answer.reason)
+        };
+        let packet = match answer.kind {
+            AckKind::Puback => Packet::Puback(ack(properties)),
+            AckKind::Pubrec => Packet::Pubrec(ack(properties)),
+            AckKind::Pubcomp => Packet::Pubcomp(ack(properties)),
+            AckKind::Suback(reasons) => Packet::Suback(Suback {
+                packet_id,
+                reasons,
+                properties,
+            }),
+            AckKind::Unsuback(reasons) => Packet::Unsuback(Unsuback {
+                packet_id,
+                reasons,
+                properties,
+            }),
+            AckKind::Pingresp => return,
+        };
+        self.send_packet(seat, &packet);
+    }
+
+    /// Starts the timer that checks the oldest waiting acknowledgement.
+    pub(super) fn watch_answers(&mut self, seat: Seat) {
+        let now_ms = self.now_ms;
+        let timeout = self.publish_timeout_ms();
+        let Some(connection) = self.connection(seat) else {
+            return;
+        };
+        if connection.is_publish_timed {
+            return;
+        }
+        connection.is_publish_timed = true;
+        let since = connection
+            .session()
+            .and_then(|session| session.waits_since_ms())
+            .unwrap_or(now_ms);
+        let due_ms = since + timeout + self.standstill.since(since);
+        self.wheel.arm(due_ms, seat, Timer::Publish);
+    }
+
+    /// Ends the connection if its oldest acknowledgement has waited longer than `publish_timeout`.
+    pub(crate) fn check_answers(&mut self, seat: Seat) {
+        let (now_ms, timeout) = (self.now_ms, self.publish_timeout_ms());
+        let Some(connection) = self.connection(seat) else {
+            return;
+        };
+        connection.is_publish_timed = false;
+        let oldest = connection
+            .session()
+            .and_then(|session| session.waits_since_ms());
+        match oldest {
+            Some(since) if since + timeout + self.standstill.since(since) <= now_ms => {
+                self.end(
+                    seat,
+                    Ending::of(
+                        EventKind::ServerBusy,
+                        ReasonCode::SERVER_BUSY,
+                        "an acknowledgement took too long",
+                    ),
+                );
+            }
+            Some(_) => self.watch_answers(seat),
+            None => {}
+        }
+    }
+
+    pub(super) fn send_pubrel(&mut self, seat: Seat, id: u16, reason: ReasonCode) {
+        if let Some(id) = PacketId::new(id) {
+            self.send_packet(seat, &Packet::Pubrel(Ack::with_reason(id, reason)));
+        }
+    }
+}
+
+/// Whether a publish stops counting against the Receive Maximum with this acknowledgement.
+fn is_answered(answer: &Answer, is_v5: bool) -> bool {
+    match answer.kind {
+        AckKind::Puback => true,
+        // 5.0, 4.9: the quota is given back by PUBCOMP, or by a PUBREC with an error.
+        AckKind::Pubrec => !is_v5 || answer.reason.is_error(),
+        AckKind::Pubcomp => is_v5 && !answer.reason.is_error(),
+        AckKind::Suback(_) | AckKind::Unsuback(_) | AckKind::Pingresp => false,
+    }
+}
+
+/// Encodes a successful acknowledgement and gives its length: four bytes in all versions, five if a
+/// v5 client learns that there were no matching subscribers.
+#[inline]
+pub(crate) fn short(
+    answer: &Answer,
+    is_v5: bool,
+    client_packet_max: u32,
+) -> Option<([u8; 5], usize)> {
+    let first = match answer.kind {
+        AckKind::Puback => 0x40,
+        AckKind::Pubrec => 0x50,
+        AckKind::Pubcomp => 0x70,
+        AckKind::Suback(_) | AckKind::Unsuback(_) | AckKind::Pingresp => return None,
+    };
+    let off = u16::from(planted(Fault::PubackIdentifier));
+    let [high, low] = answer.packet_id.wrapping_add(off).to_be_bytes();
+    match answer.reason {
+        ReasonCode::NO_MATCHING_SUBSCRIBERS if is_v5 && client_packet_max >= 5 => {
+            Some(([first, 3, high, low, answer.reason.0], 5))
+        }
+        ReasonCode::SUCCESS | ReasonCode::NO_MATCHING_SUBSCRIBERS => {
+            Some(([first, 2, high, low, 0], 4))
+        }
+        _ => None,
+    }
+}
+
+fn wrong(_: WrongAck) -> Ending {
+    protocol_error("an acknowledgement of another kind than its message")
+}

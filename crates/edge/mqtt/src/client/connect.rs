@@ -1,0 +1,327 @@
+//! CONNECT: decode, check, authenticate, find the tenant, claim the session, open it, send CONNACK.
+//!
+//! Each step may be answered later by mail. Packets behind the CONNECT wait meanwhile.
+
+mod chained;
+mod claim;
+mod enhanced;
+mod grant;
+mod judge;
+mod opened;
+mod quotas;
+mod refuse;
+
+use std::sync::Arc;
+
+use bifrust_model::{ClientId, ClientInfo, EventKind, Tenant};
+use bifrust_mqtt_codec::{Connect, Frame, ReasonCode, Version, decode_connect};
+use bifrust_plugin_api::{Answer, AuthAnswer, AuthMethod, AuthRequest, Credentials};
+use bifrust_registry::RegistryError;
+use bytestring::ByteString;
+
+use crate::connection::connecting::{Accepted, Connecting};
+use crate::connection::ending::Ending;
+use crate::connection::{Pause, Phase};
+use crate::context::timer::Timer;
+use crate::convert::model_protocol;
+use crate::id::Seat;
+use crate::mailbox::Completion;
+use crate::session::exchange::Exchange;
+use crate::session::grant::JudgedBy;
+use crate::shard::Shard;
+use grant::objection;
+use opened::takes_connack;
+use refuse::Refused;
+
+impl Shard {
+    pub(super) fn handle_connect(
+        &mut self,
+        seat: Seat,
+        frame: Frame,
+        body: &[u8],
+    ) -> Result<(), Ending> {
+        let connect = match decode_connect(frame.first, body) {
+            Ok(connect) => connect,
+            Err(error) => return self.refuse_bytes(seat, error.version, &error.source),
+        };
+        let Some(connection) = self.connection(seat) else {
+            return Ok(());
+        };
+        connection.version = connect.version;
+        if let Some(spans) = &mut self.spans {
+            spans.begin_connect(seat, &connect);
+        }
+        if let Err(refused) = judge::packet(&connect) {
+            if refused.reason == ReasonCode::TOPIC_NAME_INVALID && connect.version != Version::V5 {
+                // 3.1.1, MQTT-3.1.4-1: a malformed CONNECT, for which v3 has no return code.
+                return Err(self.refuse_silently(seat, Some(&connect), &refused));
+            }
+            return self.refuse(seat, Some(&connect), &refused);
+        }
+        let is_id_assigned = connect.client_id.is_empty();
+        let client_id = if is_id_assigned {
+            assigned_id(&mut self.rng)
+        } else {
+            ClientId::new(&connect.client_id)
+        };
+        let Ok(client_id) = client_id else {
+            let refused = Refused::new(
+                ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
+                EventKind::IdentifierRejected,
+                "the client identifier is not valid",
+            );
+            return self.refuse(seat, Some(&connect), &refused);
+        };
+        if !self.edge.services.lease.is_held() {
+            let refused = Refused::new(
+                ReasonCode::SERVER_UNAVAILABLE,
+                EventKind::ServerBusy,
+                "this node refuses clients, because it was cut off from its cluster or stood still",
+            );
+            return self.refuse(seat, Some(&connect), &refused);
+        }
+        self.authenticate(seat, connect, client_id, is_id_assigned, frame.total_len())
+    }
+
+    fn authenticate(
+        &mut self,
+        seat: Seat,
+        mut connect: Connect,
+        client_id: ClientId,
+        is_id_assigned: bool,
+        packet_len: usize,
+    ) -> Result<(), Ending> {
+        let edge = self.edge.clone();
+        let now_ms = self.now_ms;
+        let Some(connection) = self.connection(seat) else {
+            return Ok(());
+        };
+        let Some(transport) = &connection.transport else {
+            return Ok(());
+        };
+        let peer = transport.peer;
+        let tls = transport.tls_facts();
+        let listener = edge.listeners.get(usize::from(connection.listener));
+        let tenant = listener.map_or(Ok(None), |listener| listener.tenant_of(tls.as_ref()));
+        let Ok(listener_tenant) = tenant else {
+            let refused = Refused::new(
+                ReasonCode::NOT_AUTHORIZED,
+                EventKind::NotAuthorizedClient,
+                "the client's certificate names no tenant",
+            );
+            return self.refuse(seat, Some(&connect), &refused);
+        };
+        let methods = listener.map_or_else(Vec::new, |listener| listener.auth.clone());
+        let is_named = |name: &&ByteString| {
+            // Many clients send an empty user name if none is configured.
+            !name.is_empty() || !methods.contains(&AuthMethod::Anonymous)
+        };
+        let user_name = connect.user_name.as_ref().filter(is_named);
+        let request = AuthRequest {
+            credentials: Credentials {
+                user_name: user_name.map(ToString::to_string),
+                // Taken out, so that the password is not kept longer than needed.
+                password: connect.password.take(),
+            },
+            client_id: connect.client_id.to_string(),
+            peer,
+            protocol: model_protocol(connect.version),
+            listener_tenant,
+            tls,
+            methods,
+        };
+        let method = connect.properties.authentication_method.take();
+        let data = connect.properties.authentication_data.take();
+        let is_enhanced = method.is_some();
+        let exchange = method.map(|method| Box::new(Exchange::new(method, request.clone())));
+        connection.phase = Phase::Connecting(Box::new(Connecting {
+            connect,
+            exchange,
+            packet_len,
+            client_id,
+            is_id_assigned,
+            granted: None,
+            grant: None,
+            accepted: None,
+            is_claiming: false,
+            claimed_ms: now_ms,
+            is_attaching: false,
+            is_kicked: false,
+            judged_by: JudgedBy::new(edge.services.auth.version()),
+        }));
+        connection.pause(Pause::Connect, now_ms);
+        if is_enhanced {
+            self.begin_exchange(seat, data);
+            return Ok(());
+        }
+        if let Some(chain) = listener.and_then(|listener| listener.chain.as_ref()) {
+            let later = chain.authenticate(request, &edge.services.registry);
+            self.ask(seat, later, |answer| Completion::Chained(Box::new(answer)));
+            return Ok(());
+        }
+        match edge.services.auth.authenticate(request) {
+            Answer::Now(answer) => self.authenticated(seat, answer),
+            Answer::Later(later) => {
+                self.ask(seat, later, |answer| {
+                    Completion::Authenticated(Box::new(answer))
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Closes a connection without CONNACK when `connect_timeout` has passed. The client gets a
+    /// reason only if the broker caused the delay.
+    pub(crate) fn check_connect(&mut self, seat: Seat) {
+        let is_ours = match self.connection(seat).map(|connection| &connection.phase) {
+            Some(Phase::Fresh(_)) => false,
+            Some(Phase::Connecting(connecting)) => {
+                (connecting.exchange.as_ref()).is_none_or(|exchange| !exchange.waits_for_client())
+            }
+            _ => return,
+        };
+        if is_ours {
+            let timeout = self.edge.config.connect_timeout.as_millis();
+            let begun_ms = (self.now_ms).saturating_sub(u64::try_from(timeout).unwrap_or(u64::MAX));
+            let stood_still_ms = self.standstill.since(begun_ms);
+            if stood_still_ms > 0 {
+                let due_ms = self.now_ms + stood_still_ms;
+                return self.wheel.arm(due_ms, seat, Timer::Connect);
+            }
+            return self.refuse_late(seat);
+        }
+        self.end(
+            seat,
+            Ending::silent(EventKind::ConnectTimeout, "no CONNECT in time"),
+        );
+    }
+
+    fn refuse_late(&mut self, seat: Seat) {
+        let detail = "CONNECT could not be answered in time";
+        let refused = Refused::new(ReasonCode::SERVER_BUSY, EventKind::ConnectTimeout, detail);
+        self.refuse_and_end(seat, &refused);
+    }
+
+    pub(crate) fn connecting(&mut self, seat: Seat) -> Option<&mut Connecting> {
+        match &mut self.connection(seat)?.phase {
+            Phase::Connecting(connecting) => Some(connecting),
+            _ => None,
+        }
+    }
+
+    pub(super) fn authenticated(&mut self, seat: Seat, answer: AuthAnswer) {
+        let edge = self.edge.clone();
+        let Some(connecting) = self.connecting(seat) else {
+            return;
+        };
+        let granted = match answer {
+            Ok(Ok(granted)) => granted,
+            Ok(Err(refusal)) => return self.refuse_and_end(seat, &judge::refusal(refusal)),
+            Err(error) => return self.refuse_and_end(seat, &judge::auth_error(&error)),
+        };
+        let client_id = &connecting.client_id;
+        let is_id_accepted = match &connecting.grant {
+            Some(grant) => grant.accepts_client_id(&granted, client_id),
+            None => edge.services.auth.accepts_client_id(&granted, client_id),
+        };
+        let name = granted.tenant.clone();
+        connecting.granted = Some(granted);
+        if !is_id_accepted {
+            let refused = Refused::new(
+                ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
+                EventKind::IdentifierRejected,
+                "the user may not use this client identifier",
+            );
+            return self.refuse_and_end(seat, &refused);
+        }
+        if let Some(tenant) = edge.services.registry.known(&name) {
+            return self.tenant_found(seat, Ok(tenant));
+        }
+        if edge.services.registry.must_exist() {
+            let refused = Refused::new(
+                ReasonCode::NOT_AUTHORIZED,
+                EventKind::NotAuthorizedClient,
+                "the tenant does not exist",
+            );
+            return self.refuse_and_end(seat, &refused);
+        }
+        let done = self.reply(seat, Completion::Tenant);
+        edge.services.registry.tenant(&name, done);
+    }
+
+    pub(super) fn tenant_found(&mut self, seat: Seat, result: Result<Arc<Tenant>, RegistryError>) {
+        let edge = self.edge.clone();
+        let peer = self.connection(seat).and_then(|connection| {
+            let transport = connection.transport.as_ref()?;
+            Some((transport.peer, connection.listener))
+        });
+        let Some(connecting) = self.connecting(seat) else {
+            return;
+        };
+        let (Some(granted), Some((peer, listener))) = (connecting.granted.clone(), peer) else {
+            return;
+        };
+        let tenant = match result {
+            Ok(tenant) => tenant,
+            Err(error) => {
+                let refused = Refused::new(
+                    ReasonCode::SERVER_UNAVAILABLE,
+                    EventKind::ServerBusy,
+                    error.to_string(),
+                );
+                return self.refuse_and_end(seat, &refused);
+            }
+        };
+        if let Some(why) = objection(edge.services.registry.standing(tenant.number)) {
+            let refused = Refused::new(ReasonCode::BANNED, EventKind::NotAuthorizedClient, why);
+            return self.refuse_and_end(seat, &refused);
+        }
+        let settings = settings_of(&tenant);
+        let connect = &connecting.connect;
+        let client = Arc::new(ClientInfo {
+            tenant: tenant.name.clone(),
+            user: granted.user,
+            client: connecting.client_id.clone(),
+            peer: Some(peer),
+            protocol: model_protocol(connect.version),
+        });
+        let judged = judge::settings(connect, connecting.packet_len, &settings)
+            .and_then(|()| judge::quotas(&edge.services, &tenant))
+            .and_then(|()| judge::server(&edge.services, &client, listener, seat.generation));
+        if let Err(refused) = judged {
+            return self.refuse_and_end(seat, &refused);
+        }
+        let accepted = Accepted {
+            expiry_seconds: judge::session_expiry(connect, &settings),
+            keep_alive: judge::keep_alive(connect, &settings),
+            window: judge::window(connect, &settings),
+            has_will: connect.will.as_deref().is_some_and(judge::is_will_kept),
+            tenant,
+            client,
+            settings,
+        };
+        if !takes_connack(connecting, &accepted) {
+            // Checked before claiming the session, so that a client that cannot connect takes over
+            // no other.
+            let refused = Refused::new(
+                ReasonCode::PACKET_TOO_LARGE,
+                EventKind::OversizePacketDropped,
+                "CONNACK is larger than the client takes",
+            );
+            return self.refuse_and_end(seat, &refused);
+        }
+        connecting.accepted = Some(accepted);
+        self.check_will(seat);
+    }
+}
+
+/// A unique client identifier with 96 random bits.
+fn assigned_id(rng: &mut fastrand::Rng) -> Result<ClientId, bifrust_model::ClientIdError> {
+    let (high, low) = (rng.u64(..), rng.u32(..));
+    ClientId::new(&format!("auto-{high:016x}{low:08x}"))
+}
+
+/// The tenant's current settings.
+fn settings_of(tenant: &bifrust_model::Tenant) -> Arc<bifrust_model::Settings> {
+    tenant.settings.load_full()
+}

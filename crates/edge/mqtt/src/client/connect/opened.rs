@@ -1,0 +1,246 @@
+//! After the session has been opened: sends CONNACK and starts to serve the client.
+
+use std::num::{NonZeroU16, NonZeroU32};
+
+use bifrust_inbox::{Opened, SessionRef};
+use bifrust_model::{Event, EventKind};
+use bifrust_mqtt_codec::{
+    Connack, ConnackProperties, Packet, Qos, REMAINING_LENGTH_MAX, ReasonCode, Version,
+    encode_within,
+};
+use bytes::BytesMut;
+
+use crate::connection::connecting::{Accepted, Connecting};
+use crate::connection::{Pause, Phase};
+use crate::context::timer::Timer;
+use crate::exports::Activity;
+use crate::fault::{Fault, planted};
+use crate::id::Seat;
+use crate::session::Session;
+use crate::session::charge::Room;
+use crate::session::durable::Durable;
+use crate::session::filters::Filters;
+use crate::session::grant::{Authenticated, JudgedBy};
+use crate::session::inbound::Inbound;
+use crate::session::known_topics::KnownTopics;
+use crate::session::rate::Rate;
+use crate::session::scans::Scans;
+use crate::session::window::{Window, packet_id};
+use crate::shard::Shard;
+
+/// The largest Maximum Packet Size in a CONNACK. A packet can be 5 bytes larger, but clients such
+/// as Paho Python take the largest remaining length for the limit and refuse a CONNACK with a
+/// higher value.
+const PACKET_SIZE_TOLD_MAX: u32 = REMAINING_LENGTH_MAX as u32;
+
+impl Shard {
+    pub(super) fn open_session(&mut self, seat: Seat, opened: Opened) {
+        let (now_ms, room) = (self.now_ms, self.room.clone());
+        // Messages published after CONNACK get a later stamp.
+        let begun = self.edge.services.clock.stamp();
+        let alias_seed = self.rng.u64(..);
+        let Some(connection) = self.connection(seat) else {
+            return;
+        };
+        let Phase::Connecting(connecting) = &mut connection.phase else {
+            return;
+        };
+        let Some(accepted) = connecting.accepted.take() else {
+            return;
+        };
+        let is_kicked = connecting.is_kicked;
+        let connack = connack(connecting, &accepted, opened.session_present);
+        let authenticated = Authenticated::new(connecting.exchange.take(), connecting.grant.take());
+        let asked = &connecting.connect;
+        let wants_explanations = asked.properties.request_problem_information;
+        let is_v3_bridge = asked.is_bridge && asked.version != Version::V5;
+        let may_set_expiry = asked.properties.session_expiry.unwrap_or(0) > 0;
+        let aliases_taken =
+            (connecting.connect.properties.topic_alias_maximum).min(accepted.topic_alias_max());
+        let client_packet_max = connecting.client_packet_max();
+        let client = accepted.client.clone();
+        let packet_max = accepted.settings.max_user_payload_bytes;
+        let mut session = session(&accepted, &opened, client_packet_max, &room);
+        session.judged_by = connecting.judged_by;
+        session.authenticated = authenticated;
+        session.wants_explanations = wants_explanations;
+        session.is_v3_bridge = is_v3_bridge;
+        session.may_set_expiry = may_set_expiry;
+        if let Some(known) = KnownTopics::new(aliases_taken, alias_seed) {
+            session.topic_aliases.get_or_insert_default().to_client = Some(known);
+        }
+        connection.phase = Phase::Serving(Box::new(session));
+        connection.packet_max = packet_max;
+        connection.keep_alive = accepted.keep_alive;
+        connection.heard_ms = now_ms;
+        connection.rate = Rate::of(&accepted.settings).map(Box::new);
+        let tally = connection.tally;
+        self.tallies.get(tally).traffic.connects += 1;
+        self.note_acl(seat.slot);
+        self.hold_for_wills(seat, opened.earlier_wills);
+        self.send_packet(seat, &Packet::Connack(connack));
+        if (opened.subscriptions.iter()).any(|subscription| subscription.filter.is_shared()) {
+            self.attend_inbox(seat);
+        }
+        let released = if planted(Fault::PubrelNotRepeated) {
+            Vec::new()
+        } else {
+            opened.released
+        };
+        for seq in released {
+            // 4.4: repeat PUBREL in the original order, before new messages.
+            self.send_pubrel(seat, packet_id(seq), ReasonCode::SUCCESS);
+        }
+        self.report_connected(&accepted, opened.epoch, opened.session_present);
+        if let Some(spans) = &mut self.spans {
+            spans.end_connect(seat, ReasonCode::SUCCESS, || Some(client.clone()));
+        }
+        if self.is_tracing {
+            self.trace_connected(seat, opened.session_present);
+        }
+        if !opened.session_present {
+            self.emit_client(&client, EventKind::MqttSessionStart, |event| event);
+        }
+        if accepted.keep_alive > 0 && !planted(Fault::KeepAliveIgnored) {
+            let due = now_ms + u64::from(accepted.keep_alive) * 1500;
+            self.wheel.arm(due, seat, Timer::KeepAlive);
+        }
+        for owed in opened.owed {
+            self.scan(seat, owed.filter, owed.options, begun);
+        }
+        // The rules may have changed while the client was away, and the users while it connected.
+        self.judge_again(seat, opened.subscriptions);
+        self.review(seat);
+        self.check_standing(seat);
+        self.check_expiry(seat);
+        self.resume(seat, Pause::Connect);
+        self.mark_dirty(seat.slot);
+        if is_kicked {
+            self.kicked(seat);
+        }
+    }
+
+    fn report_connected(&self, accepted: &Accepted, epoch: u64, is_resumed: bool) {
+        let (services, kind) = (&self.edge.services, EventKind::ClientConnected);
+        let event = || {
+            let session = if is_resumed { "resumed" } else { "new" };
+            let event = Event::new(kind, services.clock.event_stamp()).client(&accepted.client);
+            event.detail(format!(
+                "{session} session, session expiry {} s, keep alive {} s",
+                accepted.expiry_seconds, accepted.keep_alive
+            ))
+        };
+        services.events.emit(kind, event);
+        services.report(Activity::Connected, Some(epoch), event);
+    }
+}
+
+fn session(accepted: &Accepted, opened: &Opened, client_packet_max: u32, room: &Room) -> Session {
+    let mut inbound = Inbound::default();
+    for id in &opened.inbound {
+        inbound.resume(id.packet_id, id.is_routed);
+    }
+    let mut window = Window::new(accepted.window);
+    for seq in &opened.released {
+        window.released(*seq);
+    }
+    let reference = SessionRef {
+        tenant: accepted.tenant.clone(),
+        client: accepted.client.client.clone(),
+        epoch: opened.epoch,
+    };
+    let durable = opened.is_durable.then(|| {
+        let (incarnation, next) = (opened.incarnation, opened.next_seq);
+        Box::new(Durable::new(reference, incarnation, next, room.lend()))
+    });
+    Session {
+        tenant: accepted.tenant.clone(),
+        client: accepted.client.clone(),
+        epoch: opened.epoch,
+        expiry_seconds: accepted.expiry_seconds,
+        has_rows: opened.is_durable || accepted.has_will,
+        client_packet_max,
+        subscriptions: Filters::default(),
+        filter_request: None,
+        // The stored queue may still contain retained messages, which must not follow newer live
+        // values.
+        scans: (opened.next_seq < opened.queue_end).then(|| Box::new(Scans::new(opened.queue_end))),
+        queue: Default::default(),
+        window,
+        next_seq: 1,
+        durable,
+        shares: None,
+        acks: Default::default(),
+        inbound,
+        memo: None,
+        topic_aliases: None,
+        topic_alias_max: accepted.topic_alias_max(),
+        judged_by: JudgedBy::default(),
+        receive_max: accepted.receive_max(),
+        is_doomed: false,
+        wants_explanations: true,
+        authenticated: None,
+        is_v3_bridge: false,
+        has_acl: false,
+        may_set_expiry: false,
+    }
+}
+
+fn connack(connecting: &Connecting, accepted: &Accepted, session_present: bool) -> Connack {
+    let settings = &accepted.settings;
+    let asked = &connecting.connect;
+    let properties = (asked.version == Version::V5).then(|| {
+        let expiry = accepted.expiry_seconds;
+        let expiry_asked = asked.properties.session_expiry.unwrap_or(0);
+        Box::new(ConnackProperties {
+            session_expiry: (expiry != expiry_asked).then_some(expiry),
+            receive_maximum: NonZeroU16::new(accepted.receive_max())
+                .filter(|max| max.get() < u16::MAX),
+            maximum_qos: match settings.maximum_qos {
+                0 => Qos::AtMostOnce,
+                1 => Qos::AtLeastOnce,
+                _ => Qos::ExactlyOnce,
+            },
+            retain_available: settings.retain_enabled,
+            topic_alias_maximum: accepted.topic_alias_max(),
+            maximum_packet_size: NonZeroU32::new(
+                settings.max_user_payload_bytes.min(PACKET_SIZE_TOLD_MAX),
+            ),
+            assigned_client_id: (connecting.is_id_assigned
+                && !planted(Fault::AssignedIdentifierUntold))
+            .then(|| connecting.client_id.as_str().into()),
+            wildcard_subscription_available: settings.wildcard_subscription_enabled,
+            subscription_ids_available: settings.subscription_identifier_enabled,
+            // MQTT-4.12.0-5: the same method as in CONNECT.
+            authentication_method: (connecting.exchange.as_ref())
+                .map(|exchange| exchange.method().clone()),
+            authentication_data: (connecting.exchange.as_ref())
+                .and_then(|exchange| exchange.data().cloned()),
+            shared_subscription_available: settings.shared_subscription_enabled,
+            server_keep_alive: (accepted.keep_alive != asked.keep_alive)
+                .then_some(accepted.keep_alive),
+            ..ConnackProperties::default()
+        })
+    });
+    Connack {
+        session_present: session_present && !planted(Fault::SessionPresentZero),
+        reason: ReasonCode::SUCCESS,
+        properties,
+    }
+}
+
+/// Whether CONNACK fits into the client's Maximum Packet Size (MQTT-3.1.2-24).
+pub(super) fn takes_connack(connecting: &Connecting, accepted: &Accepted) -> bool {
+    let max = connecting.client_packet_max();
+    if max == u32::MAX {
+        return true;
+    }
+    let packet = Packet::Connack(connack(connecting, accepted, false));
+    encode_within(
+        &packet,
+        connecting.connect.version,
+        max,
+        &mut BytesMut::new(),
+    )
+    .is_ok()
+}

@@ -1,0 +1,238 @@
+//! Refuses a CONNECT: the CONNACK for the client, the event and the log line for the operator.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bifrust_model::{ClientId, ClientInfo, Event, EventKind, Protocol, TenantName, tenant_of};
+use bifrust_mqtt_codec::{
+    Connack, ConnackProperties, Connect, DecodeError, Packet, ReasonCode, Version,
+};
+use bytestring::ByteString;
+
+use crate::connection::Phase;
+use crate::connection::ending::Ending;
+use crate::convert::model_protocol;
+use crate::diagnosis::{Entry, Step};
+use crate::exports::Activity;
+use crate::id::Seat;
+use crate::refusals::Sender;
+use crate::shard::Shard;
+
+/// Why a CONNECT is refused.
+pub(super) struct Refused {
+    pub(super) reason: ReasonCode,
+    pub(super) event: EventKind,
+    pub(super) detail: String,
+    /// The reason string for the client, if `detail` is only for the operator.
+    pub(super) told: Option<String>,
+    pub(super) reference: Option<String>,
+}
+
+impl Refused {
+    pub(super) fn new(reason: ReasonCode, event: EventKind, detail: impl Into<String>) -> Self {
+        Self {
+            reason,
+            event,
+            detail: detail.into(),
+            told: None,
+            reference: None,
+        }
+    }
+}
+
+/// The identity of a refused client. Before authentication it is what the client claims.
+#[derive(Default)]
+struct Applicant {
+    is_granted: bool,
+    tenant: Option<TenantName>,
+    user: Option<Arc<str>>,
+    client_id: ByteString,
+    peer: Option<SocketAddr>,
+    protocol: Option<Protocol>,
+}
+
+impl Applicant {
+    /// `None` without a valid tenant name or client identifier.
+    fn info(&self) -> Option<ClientInfo> {
+        Some(ClientInfo {
+            tenant: self.tenant.clone()?,
+            user: self.user.clone().filter(|user| !user.is_empty()),
+            client: ClientId::new(&self.client_id).ok()?,
+            peer: self.peer,
+            protocol: self.protocol?,
+        })
+    }
+}
+
+impl Shard {
+    /// Refuses a CONNECT that cannot be decoded. The client gets a CONNACK only if there is one
+    /// that its protocol version defines for this case.
+    pub(super) fn refuse_bytes(
+        &mut self,
+        seat: Seat,
+        version: Option<Version>,
+        error: &DecodeError,
+    ) -> Result<(), Ending> {
+        let version = match (version, error) {
+            // MQTT-3.1.2-2: answer in a version that the client may know. Bridges set the highest
+            // bit of the protocol level.
+            (None, DecodeError::UnsupportedVersion { level }) if level & 0x7F > 5 => Version::V5,
+            (None, DecodeError::UnsupportedVersion { .. }) => Version::V311,
+            (Some(version), _) => version,
+            (None, _) => return Err(self.refuse_malformed(seat, error)),
+        };
+        let is_version = matches!(error, DecodeError::UnsupportedVersion { .. });
+        if version != Version::V5 && !is_version {
+            // 3.1.1, 3.1.4: closed without CONNACK.
+            return Err(self.refuse_malformed(seat, error));
+        }
+        if let Some(connection) = self.connection(seat) {
+            connection.version = version;
+        }
+        let event = if is_version {
+            EventKind::UnacceptedProtocolVer
+        } else {
+            EventKind::ProtocolError
+        };
+        let refused = Refused::new(error.reason(), event, error.to_string());
+        self.refuse(seat, None, &refused)
+    }
+
+    fn refuse_malformed(&mut self, seat: Seat, error: &DecodeError) -> Ending {
+        let event = EventKind::ProtocolError;
+        let refused = Refused::new(error.reason(), event, error.to_string());
+        self.refuse_silently(seat, None, &refused)
+    }
+
+    /// Sends CONNACK with a reason and ends the connection. `connect` is needed only while the
+    /// connection does not hold the packet.
+    pub(super) fn refuse(
+        &mut self,
+        seat: Seat,
+        connect: Option<&Connect>,
+        refused: &Refused,
+    ) -> Result<(), Ending> {
+        let mut connack = Connack::refusal(refused.reason);
+        let is_v5 = self
+            .connection(seat)
+            .is_some_and(|connection| connection.is_v5());
+        if is_v5 {
+            // Internal errors of an authentication provider are for the operator, not for the
+            // client.
+            let is_public = refused.event != EventKind::AuthError;
+            let told = refused.told.as_ref().unwrap_or(&refused.detail);
+            connack.properties = Some(Box::new(ConnackProperties {
+                reason_string: is_public.then(|| told.as_str().into()),
+                server_reference: refused.reference.clone().map(Into::into),
+                ..ConnackProperties::default()
+            }));
+        }
+        self.send_packet(seat, &Packet::Connack(connack));
+        Err(self.refuse_silently(seat, connect, refused))
+    }
+
+    /// Refuses a client whose CONNECT waits for an answer, because this node serves no clients any more. Returns false if
+    /// no CONNECT waits.
+    pub(crate) fn refuse_waiting(&mut self, seat: Seat, why: &'static str) -> bool {
+        let is_waiting = (self.connection(seat))
+            .is_some_and(|connection| matches!(connection.phase, Phase::Connecting(_)));
+        if is_waiting {
+            let reason = ReasonCode::SERVER_UNAVAILABLE;
+            self.refuse_and_end(seat, &Refused::new(reason, EventKind::ServerBusy, why));
+        }
+        is_waiting
+    }
+
+    pub(super) fn refuse_and_end(&mut self, seat: Seat, refused: &Refused) {
+        if let Err(ending) = self.refuse(seat, None, refused) {
+            self.end(seat, ending);
+        }
+    }
+
+    /// Refuses without a CONNACK: emits an event and writes a log line.
+    pub(super) fn refuse_silently(
+        &mut self,
+        seat: Seat,
+        connect: Option<&Connect>,
+        refused: &Refused,
+    ) -> Ending {
+        let (edge, now_ms) = (self.edge.clone(), self.now_ms);
+        let applicant = self.applicant(seat, connect);
+        let event = || {
+            let event = Event::new(refused.event, edge.services.clock.event_stamp());
+            let mut event = event.reason(refused.reason.0).detail(&refused.detail);
+            event.tenant = applicant.tenant.clone();
+            event.peer = applicant.peer; // Sinks tell a refusal from an event of an accepted client by this.
+            event.client = applicant.info().map(Arc::new);
+            event
+        };
+        edge.services.events.emit(refused.event, event);
+        // A method that denies a client may name it too; then `detail` is only for the operator.
+        let is_authenticated = applicant.is_granted && refused.told.is_none();
+        edge.services
+            .report(Activity::Refused { is_authenticated }, None, event);
+        if let Some(spans) = &mut self.spans {
+            spans.end_connect(seat, refused.reason, || applicant.info().map(Arc::new));
+        }
+        if let Some(tenant) = &applicant.tenant {
+            let entry = Entry {
+                event: Some(refused.event),
+                client: Some(applicant.client_id.to_string()),
+                user: applicant.user.as_deref().map(Into::into),
+                peer: applicant.peer,
+                reason: Some(refused.reason.0),
+                detail: refused.detail.clone(),
+                ..Entry::new(Step::Refused)
+            };
+            edge.services.diagnosis.record(tenant, entry);
+        }
+        let sender = Sender {
+            tenant: applicant.tenant.as_ref().map_or("", TenantName::as_str),
+            user: applicant.user.as_deref().unwrap_or_default(),
+            client: &applicant.client_id,
+            peer: applicant.peer,
+        };
+        edge.refusals
+            .connect(now_ms, sender, refused.reason, &refused.detail);
+        Ending::refused(refused.event, refused.detail.clone())
+    }
+
+    fn applicant(&mut self, seat: Seat, connect: Option<&Connect>) -> Applicant {
+        let edge = self.edge.clone();
+        let mut applicant = Applicant::default();
+        let Some(connection) = self.connection(seat) else {
+            return applicant;
+        };
+        let tls = connection.transport.as_ref().and_then(|it| it.tls_facts());
+        applicant.peer = connection.transport.as_ref().map(|it| it.peer);
+        let (connect, granted) = match &connection.phase {
+            Phase::Connecting(connecting) => {
+                applicant.client_id = connecting.client_id.as_str().into();
+                (Some(&connecting.connect), connecting.granted.clone())
+            }
+            _ => (connect, None),
+        };
+        if let Some(granted) = granted {
+            applicant.is_granted = true;
+            applicant.tenant = Some(granted.tenant);
+            applicant.user = granted.user;
+        } else if let Some(connect) = connect
+            && let Some(listener) = edge.listeners.get(usize::from(connection.listener))
+        {
+            let name = listener.user_of(tls.as_ref(), connect.user_name.as_deref());
+            let tenant = listener.tenant_of(tls.as_ref()).ok().flatten();
+            let implied = (edge.config.implied_tenant.clone()).filter(|_| !name.contains('/'));
+            let tenant = tenant.or(implied);
+            let named = tenant_of(name, tenant.as_ref());
+            applicant.user = Some(named.as_ref().map_or(name, |named| named.user).into());
+            applicant.tenant = named.map(|named| named.tenant);
+        }
+        if let Some(connect) = connect {
+            applicant.protocol = Some(model_protocol(connect.version));
+            if applicant.client_id.is_empty() {
+                applicant.client_id = connect.client_id.clone();
+            }
+        }
+        applicant
+    }
+}

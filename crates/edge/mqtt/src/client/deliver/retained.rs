@@ -1,0 +1,399 @@
+//! Sends retained messages to new subscribers (guarantee C3). They are read page by page after the
+//! route has been added, as fast as the client accepts them. [`scans`] decides which of them are
+//! sent.
+
+use std::sync::Arc;
+
+use bifrust_inbox::{InboxError, Queued};
+use bifrust_model::{
+    EventKind, Hlc, Message, Qos, RetainHandling, SubscriptionOptions, Tenant, TenantNumber,
+    TopicFilter,
+};
+use bifrust_mqtt_codec::ReasonCode;
+use bifrust_registry::Quota;
+use bifrust_retain::{Page, PageLimit, RetainError};
+
+use crate::connection::ending::Ending;
+use crate::connection::receiver::OUT_MAX;
+use crate::context::pace::PAGE_MESSAGES;
+use crate::context::timer::Timer;
+use crate::context::turns::DELIVERY_WORK;
+use crate::id::Seat;
+use crate::mailbox::Completion;
+use crate::session::queue::{Body, Outgoing, Queue};
+use crate::session::scans::{Found, Scan, Scans};
+use crate::shard::Shard;
+
+const PAGE_BYTES: usize = 256 << 10;
+
+/// The next page is read when fewer messages than this wait for the client.
+const QUEUE_LOW: usize = 64;
+
+/// Work for sending a retained message, which is copied and encoded for one receiver.
+const RETAINED_WORK: u64 = 2 * DELIVERY_WORK;
+
+/// Milliseconds until a refused page is requested again.
+const RETRY_MS: u64 = 250;
+
+impl Shard {
+    /// Starts to send the retained messages of a granted filter, if its options ask for them. Every
+    /// publish with a stamp later than `begun` matches the filter.
+    pub(crate) fn start_scan(
+        &mut self,
+        seat: Seat,
+        filter: TopicFilter,
+        options: SubscriptionOptions,
+        is_new: bool,
+        begun: Hlc,
+    ) {
+        let wants = match options.retain_handling {
+            RetainHandling::Send => true,
+            RetainHandling::SendIfNew => is_new,
+            RetainHandling::DoNotSend => false,
+        };
+        if wants && !filter.is_shared() {
+            self.scan(seat, filter, options, begun);
+        }
+    }
+
+    /// Starts to send all retained messages of a subscription.
+    pub(crate) fn scan(
+        &mut self,
+        seat: Seat,
+        filter: TopicFilter,
+        options: SubscriptionOptions,
+        begun: Hlc,
+    ) {
+        let edge = self.edge.clone();
+        let Some(session) = self.session(seat) else {
+            return;
+        };
+        let (tenant, settings) = (session.tenant.number, session.tenant.settings.load());
+        if !settings.retain_enabled {
+            return;
+        }
+        // A persistent session always scans, because its inbox waits for the end of the scan, and a running scan of
+        // the filter has to be cancelled below. Copies are checked first: one that has arrived is known to `may_match`.
+        let may_skip = session.durable.is_none() && session.scans.is_none();
+        if may_skip
+            && edge.copies.is_idle(tenant)
+            && !edge.services.retain.may_match(tenant, &filter)
+        {
+            return;
+        }
+        let left = settings.retain_message_match_limit.unwrap_or(u32::MAX);
+        drop(settings);
+        let scans = session.scans.get_or_insert_with(|| Box::new(Scans::new(0)));
+        // A repeated SUBSCRIBE sends all messages again, which replaces a scan that is still
+        // running.
+        scans.cancel(&filter);
+        let number = scans.add(Scan {
+            filter,
+            options,
+            cursor: None,
+            left,
+            is_ready: false,
+            begun,
+        });
+        let done = self.reply(seat, move |()| Completion::ScanReady(number));
+        if !self.edge.copies.wait(tenant, done) {
+            self.scan_ready(seat, number);
+        }
+    }
+
+    /// The retained copies that the scan has to find are stored.
+    pub(crate) fn scan_ready(&mut self, seat: Seat, number: u64) {
+        let Some(scans) = self.scans(seat) else {
+            return;
+        };
+        if let Some(scan) = scans.get_mut(number) {
+            scan.is_ready = true;
+        }
+        self.pump_scans(seat.slot);
+    }
+
+    pub(crate) fn scans(&mut self, seat: Seat) -> Option<&mut Scans> {
+        self.session(seat)?.scans.as_deref_mut()
+    }
+
+    /// Records that a publish with RETAIN was sent to a session live, or waits in its queue.
+    pub(crate) fn note_live(&mut self, slot: u32, message: &Message) {
+        let session = self.session_at(slot);
+        if let Some(scans) = session.and_then(|session| session.scans.as_mut()) {
+            scans.note_live(&message.topic, message.stamp);
+        }
+    }
+
+    /// Continues with the retained messages of a session, if there are any left.
+    pub(crate) fn pump_scans(&mut self, slot: u32) {
+        let Some(session) = self.session_at(slot) else {
+            return;
+        };
+        let Some(scans) = &mut session.scans else {
+            return;
+        };
+        scans.forget_arrived();
+        let queued = scans.take_queued();
+        if scans.is_done() {
+            let durable = session.durable.as_ref();
+            let first_unsent = durable.map_or(u64::MAX, |durable| durable.first_unsent());
+            if scans.is_sent_before(first_unsent) || scans.is_overrun() {
+                session.scans = None;
+            }
+        }
+        if !queued.is_empty() && session.durable.is_some() {
+            let reference = session.reference();
+            let inbox = &self.edge.services.inbox;
+            inbox.end_retained(&reference, queued);
+        }
+        self.read_page(slot);
+    }
+
+    /// Reads the next page if the client has room for it.
+    pub(crate) fn read_page(&mut self, slot: u32) {
+        let Some(seat) = self.seat(slot) else {
+            return;
+        };
+        let Some(connection) = self.connection(seat) else {
+            return;
+        };
+        let pending = connection.pending();
+        let Some(session) = connection.session() else {
+            return;
+        };
+        let Some(scans) = &mut session.scans else {
+            return;
+        };
+        if scans.is_done() {
+            return;
+        }
+        if scans.is_overrun() {
+            let ending = Ending::of(
+                EventKind::Overflowed,
+                ReasonCode::QUOTA_EXCEEDED,
+                "too many live changes while retained messages are sent",
+            );
+            return self.doom(seat, ending);
+        }
+        let is_behind = session.durable.is_none() && pending >= OUT_MAX;
+        if is_behind || session.queue.len() >= QUEUE_LOW || !scans.may_read() {
+            return;
+        }
+        let room = room(&session.queue, &session.tenant);
+        if room.messages == 0 || room.bytes == 0 {
+            return;
+        }
+        if !scans.front().is_some_and(|(_, scan)| scan.is_ready) {
+            return;
+        }
+        let tenant = session.tenant.number;
+        if self.tallies.has_limits() && self.must_delay_page(seat) {
+            return self.wait_with_scans(seat);
+        }
+        let may_read = self.pace.begin(tenant, seat, self.page_window(tenant));
+        let Some(scans) = self.scans(seat) else {
+            return;
+        };
+        scans.is_queued = !may_read;
+        let Some((number, scan)) = scans.front().filter(|_| may_read) else {
+            return;
+        };
+        let limit = PageLimit {
+            messages: PAGE_MESSAGES.min(scan.left as usize).min(room.messages),
+            bytes: PAGE_BYTES.min(room.bytes),
+        };
+        let (filter, cursor) = (scan.filter.clone(), scan.cursor.take());
+        scans.is_reading = true;
+        let now_ms = self.edge.services.clock.now_ms();
+        let done = self.reply(seat, move |result| {
+            Completion::RetainedPage(tenant, number, Box::new(result))
+        });
+        let retain = &self.edge.services.retain;
+        retain.scan(tenant, &filter, cursor, limit, now_ms, done);
+    }
+
+    pub(crate) fn retained_page(
+        &mut self,
+        seat: Seat,
+        tenant: TenantNumber,
+        number: u64,
+        result: Result<Page, RetainError>,
+    ) {
+        self.page_ended(
+            tenant,
+            result.as_ref().map_or(0, |page| page.messages.len()),
+        );
+        // By then, the publisher of a message has got its acknowledgement, or its connection is closed. From another
+        // node, the live copy may come later, if this one did not answer.
+        let waits_ms = match self.edge.services.others {
+            Some(_) => bifrust_channel::Terms::PUBLISHES.waits_ms,
+            None => 0,
+        };
+        let until_ms = self.now_ms + self.publish_timeout_ms() + waits_ms;
+        let node_ms = self.edge.services.clock.now_ms();
+        let Some(session) = self.session(seat) else {
+            return;
+        };
+        let client = session.client.clone();
+        let Some(scans) = &mut session.scans else {
+            return;
+        };
+        if !scans.is_at_front(number) {
+            return;
+        }
+        scans.is_reading = false;
+        let mut page = match result {
+            Ok(page) => page,
+            Err(error) => {
+                // The messages must still be sent: read again, if necessary from the start of the
+                // subscription.
+                self.emit(seat, EventKind::MatchRetainError, |event| {
+                    event.detail(error.to_string())
+                });
+                return self.wait_with_scans(seat);
+            }
+        };
+        scans.correct_stamps(&mut page, node_ms);
+        let found = scans.found(page, &client.client, until_ms);
+        if scans.is_awaiting() {
+            self.wheel.arm(until_ms, seat, Timer::Retry);
+        }
+        if let Some(limited) = self.limited(seat.slot) {
+            let bytes = found.iter().map(|(message, _)| message.weight()).sum();
+            limited.spend(Quota::TotalRetainMatchBytesPerSecond, bytes);
+        }
+        self.hand_over(seat, found);
+    }
+
+    /// Sends retained messages, or puts them into the queue of a persistent session. That queue
+    /// keeps no QoS 0 messages for a connected client.
+    pub(crate) fn hand_over(&mut self, seat: Seat, found: Vec<Found>) {
+        let Some(session) = self.session(seat) else {
+            return;
+        };
+        let is_durable = session.durable.is_some();
+        let Some(scans) = &mut session.scans else {
+            return;
+        };
+        let is_kept = |(message, options): &Found| {
+            is_durable && message.qos.min(options.qos) > Qos::AtMostOnce
+        };
+        let work = found.len() as u64 * RETAINED_WORK;
+        let (kept, sent): (Vec<_>, Vec<_>) = found.into_iter().partition(is_kept);
+        scans.held.extend(kept);
+        // A flush during this loop makes room for these messages, not for the next page.
+        let was_reading = std::mem::replace(&mut scans.is_reading, true);
+        self.work += work;
+        for (message, options) in sent {
+            self.send_or_offer(seat.slot, retained(message, options));
+        }
+        if let Some(scans) = self.scans(seat) {
+            scans.is_reading = was_reading;
+        }
+        self.insert_held(seat);
+        self.mark_dirty(seat.slot);
+        self.pump_scans(seat.slot);
+    }
+
+    /// Adds the messages to the queue of a persistent session, as far as it has room.
+    fn insert_held(&mut self, seat: Seat) {
+        let inbox = self.edge.services.inbox.clone();
+        let Some(session) = self.session(seat) else {
+            return;
+        };
+        let reference = session.reference();
+        let Some(scans) = &mut session.scans else {
+            return;
+        };
+        if scans.held.is_empty() || scans.is_inserting {
+            return;
+        }
+        scans.is_inserting = true;
+        let messages = scans.held.clone();
+        let done = self.reply(seat, Completion::RetainedInserted);
+        inbox.insert_retained(&reference, messages, done);
+    }
+
+    pub(crate) fn retained_inserted(&mut self, seat: Seat, result: Result<Queued, InboxError>) {
+        let Some(scans) = self.scans(seat) else {
+            return;
+        };
+        scans.is_inserting = false;
+        match result {
+            Ok(Queued { taken, end }) => {
+                scans.inserted(taken, end);
+                if scans.held.is_empty() {
+                    self.pump_scans(seat.slot);
+                } else {
+                    self.wait_with_scans(seat);
+                }
+            }
+            Err(InboxError::Refused | InboxError::Unknown) => self.wait_with_scans(seat),
+            Err(error) => self.inbox_failed(seat, error),
+        }
+    }
+
+    fn wait_with_scans(&mut self, seat: Seat) {
+        let due = self.now_ms + RETRY_MS;
+        if let Some(scans) = self.scans(seat)
+            && !std::mem::replace(&mut scans.is_waiting, true)
+        {
+            self.wheel.arm(due, seat, Timer::Retry);
+        }
+    }
+
+    /// Repeats refused requests, and sends messages whose live copy did not arrive in time.
+    pub(crate) fn retry_scans(&mut self, seat: Seat) {
+        let now_ms = self.now_ms;
+        let Some(session) = self.session(seat) else {
+            return;
+        };
+        let room = room(&session.queue, &session.tenant);
+        let Some(scans) = &mut session.scans else {
+            return;
+        };
+        scans.is_waiting = false;
+        let overdue = scans.take_overdue(now_ms, room);
+        if scans.is_overdue(now_ms) {
+            self.wait_with_scans(seat);
+        }
+        self.hand_over(seat, overdue);
+    }
+
+    /// Whether the client's next page of retained messages has to wait for its tenant's rate.
+    #[cold]
+    fn must_delay_page(&mut self, seat: Seat) -> bool {
+        let quota = Quota::TotalRetainMatchBytesPerSecond;
+        let Some(limited) = self.limited(seat.slot) else {
+            return false;
+        };
+        if limited.spend(quota, 0).is_none() {
+            return false;
+        }
+        let exceeded = self.edge.services.usage.exceeded(quota);
+        self.emit(seat, EventKind::OutOfTenantResource, |event| {
+            event.detail(format!("{exceeded}; retained messages are sent later"))
+        });
+        true
+    }
+}
+
+/// Room for retained messages: half of the session's queue. The other half is for live messages
+/// that arrive meanwhile.
+fn room(queue: &Queue, tenant: &Tenant) -> PageLimit {
+    let (messages, bytes) = queue.half_room(&tenant.settings.load());
+    PageLimit {
+        messages,
+        bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
+    }
+}
+
+fn retained(message: Message, options: SubscriptionOptions) -> Outgoing {
+    Outgoing {
+        qos: message.qos.min(options.qos),
+        // MQTT-3.3.1-8.
+        retain: true,
+        ids: options.id.map(|id| [id.get()].as_slice().into()),
+        body: Body::Stored(Arc::new(message)),
+    }
+}

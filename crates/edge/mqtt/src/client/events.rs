@@ -1,0 +1,53 @@
+//! Emits events about connections.
+
+use std::cell::LazyCell;
+
+use bifrust_model::{Event, EventKind};
+
+use crate::connection::ending::Ending;
+use crate::diagnosis::Entry;
+use crate::id::Seat;
+use crate::reports::{is_trouble, subject};
+use crate::shard::Shard;
+
+impl Shard {
+    /// Emits an event about a connected client. Trouble also goes into the node's history.
+    pub(crate) fn emit(&mut self, seat: Seat, kind: EventKind, more: impl FnOnce(Event) -> Event) {
+        let edge = self.edge.clone();
+        let client = self.publisher(seat).map(|session| &session.client);
+        let event = LazyCell::new(|| {
+            let event = Event::new(kind, edge.services.clock.event_stamp());
+            more(match client {
+                Some(client) => event.client(client),
+                None => event,
+            })
+        });
+        edge.services.events.emit(kind, || event.clone());
+        if let Some(client) = client.filter(|_| is_trouble(kind)) {
+            let entry = || Entry::of_event(&event);
+            (edge.services.diagnosis).record_sample(subject(client, None), kind, entry);
+        }
+    }
+
+    /// Emits an event about a connection that ended before its client was accepted.
+    pub(super) fn emit_stranger(&mut self, seat: Seat, ending: &Ending) {
+        if ending.is_told {
+            return;
+        }
+        let edge = self.edge.clone();
+        let peer = self
+            .connection(seat)
+            .and_then(|connection| connection.transport.as_ref())
+            .map(|transport| transport.peer);
+        let kind = match ending.event {
+            EventKind::ClientChannelError => EventKind::ChannelError,
+            EventKind::BadPacket | EventKind::ProtocolViolation => EventKind::ProtocolError,
+            kind => kind,
+        };
+        edge.services.events.emit(kind, || {
+            let mut event = Event::new(kind, edge.services.clock.event_stamp());
+            event.peer = peer;
+            event.detail(ending.detail.clone())
+        });
+    }
+}

@@ -1,0 +1,191 @@
+//! Whether a client may publish a message: checks the topic, the tenant's settings and the
+//! permission.
+
+use bifrust_model::{EventKind, Qos, Settings, Topic, TopicError};
+use bifrust_mqtt_codec::{Publish, ReasonCode};
+use bifrust_plugin_api::{Action, Answer};
+use bytestring::ByteString;
+
+use super::refuse::Refusal;
+use crate::connection::ending::{Ending, protocol_error};
+use crate::convert::model_qos;
+use crate::id::Seat;
+use crate::mailbox::Completion;
+use crate::publication::{is_bridge_state, is_reserved};
+use crate::session::{Memo, Session};
+use crate::shard::Shard;
+
+/// The result of the checks.
+pub(super) enum Verdict {
+    Allowed(Topic),
+    /// The permission answer will arrive later.
+    Asked(Topic),
+    Refused(Refusal),
+    /// The connection state of a bridge: acknowledged, but delivered to no client.
+    BridgeState,
+}
+
+impl Shard {
+    /// Checks topic, permission and payload format.
+    pub(super) fn judge(
+        &mut self,
+        seat: Seat,
+        publish: &Publish,
+        qos: Qos,
+        settings: &Settings,
+    ) -> Result<Verdict, Ending> {
+        let Some(session) = self.session(seat) else {
+            return Err(Ending::lost("the session has ended"));
+        };
+        let topic = match topic_of(session, &publish.topic, settings) {
+            Ok(topic) => topic,
+            Err(TopicError::Empty | TopicError::Wildcard | TopicError::Nul) => {
+                // MQTT-3.3.2-2.
+                return Err(Ending::of(
+                    EventKind::InvalidTopic,
+                    ReasonCode::TOPIC_NAME_INVALID,
+                    "not a topic name",
+                ));
+            }
+            Err(_) if is_bridge_state(&publish.topic) => return Ok(Verdict::BridgeState),
+            Err(_) => return Ok(Verdict::Refused(Refusal::no_topic())),
+        };
+        if is_reserved(topic.as_str()) {
+            if is_bridge_state(topic.as_str()) {
+                return Ok(Verdict::BridgeState);
+            }
+            return Ok(Verdict::Refused(Refusal {
+                reason: ReasonCode::NOT_AUTHORIZED,
+                event: EventKind::PubActionDisallow,
+                topic: Some(topic),
+            }));
+        }
+        let says_utf8 = publish.properties.payload_format_utf8 == Some(true);
+        if says_utf8
+            && settings.payload_format_validation_enabled
+            && std::str::from_utf8(&publish.payload).is_err()
+        {
+            return Ok(Verdict::Refused(Refusal {
+                reason: ReasonCode::PAYLOAD_FORMAT_INVALID,
+                event: EventKind::ProtocolViolation,
+                topic: Some(topic),
+            }));
+        }
+        let bypass = settings.by_pass_perm_check_error;
+        Ok(self.permit(seat, topic, qos, publish.retain, bypass))
+    }
+
+    /// Checks the permission. The session remembers the answer for the last topic.
+    fn permit(
+        &mut self,
+        seat: Seat,
+        topic: Topic,
+        qos: Qos,
+        retain: bool,
+        bypass: bool,
+    ) -> Verdict {
+        let refused = |topic| {
+            Verdict::Refused(Refusal {
+                reason: ReasonCode::NOT_AUTHORIZED,
+                event: EventKind::PubActionDisallow,
+                topic: Some(topic),
+            })
+        };
+        let auth = &*self.edge.services.auth;
+        let connection = self.connections.get_mut(seat.slot as usize);
+        let connection = connection.filter(|it| it.generation == seat.generation);
+        let Some(session) = connection.and_then(|connection| connection.session()) else {
+            return refused(topic);
+        };
+        let version = auth.version();
+        if (session.memo.as_ref()).is_some_and(|memo| memo.permits(version, qos, retain)) {
+            return Verdict::Allowed(topic);
+        }
+        let action = Action::Publish {
+            topic: topic.as_str(),
+            qos,
+            retain,
+        };
+        match session.access(auth, action) {
+            Answer::Now(access) => {
+                if matches!(access, Ok(true))
+                    && (session.grant()).is_none_or(|grant| grant.permissions.are_fixed())
+                    && let Some(memo) = &mut session.memo
+                {
+                    memo.permit(version, qos, retain);
+                }
+                if self.is_granted(seat, access, bypass) {
+                    Verdict::Allowed(topic)
+                } else {
+                    refused(topic)
+                }
+            }
+            Answer::Later(later) => {
+                // The number that the publish will get in the pipeline.
+                let number = session.inbound.next_number();
+                self.ask(seat, later, move |access| {
+                    Completion::PublishAccess(number, access)
+                });
+                Verdict::Asked(topic)
+            }
+        }
+    }
+}
+
+/// The topic; it shares its memory with the previous publish if both have the same topic.
+fn topic_of(
+    session: &mut Session,
+    name: &ByteString,
+    settings: &Settings,
+) -> Result<Topic, TopicError> {
+    if let Some(memo) = &session.memo
+        && memo.topic.as_bytestring() == name
+    {
+        return Ok(memo.topic.clone());
+    }
+    // Copied, because the given name keeps the memory of a whole packet alive.
+    let topic = Topic::within(ByteString::from(&**name), &settings.topic_limits())?;
+    session.memo = Some(Box::new(Memo {
+        topic: topic.clone(),
+        access: (0, 0),
+        matched: None,
+        local: None,
+    }));
+    Ok(topic)
+}
+
+/// Checks that depend on the tenant's settings and the standard, but not on the topic.
+pub(super) fn check_features(
+    publish: &Publish,
+    settings: &Settings,
+    is_v5: bool,
+) -> Result<(), Ending> {
+    // A v3 CONNACK cannot tell bridges that a QoS or RETAIN is not available.
+    let is_exempt = || !is_v5 && is_bridge_state(&publish.topic);
+    let properties = &publish.properties;
+    if !properties.subscription_ids.is_empty() {
+        // MQTT-3.3.4-6.
+        return Err(protocol_error("a subscription identifier from a client"));
+    }
+    if u32::from(model_qos(publish.qos).level()) > settings.maximum_qos && !is_exempt() {
+        // MQTT-3.2.2-11.
+        return Err(Ending::violation(
+            ReasonCode::QOS_NOT_SUPPORTED,
+            "QoS above the maximum",
+        ));
+    }
+    if publish.retain && !settings.retain_enabled && !is_exempt() {
+        // MQTT-3.2.2-14.
+        return Err(Ending::violation(
+            ReasonCode::RETAIN_NOT_SUPPORTED,
+            "retained messages are not available",
+        ));
+    }
+    if let Some(topic) = &properties.response_topic
+        && topic.contains(['+', '#'])
+    {
+        // MQTT-3.3.2-14.
+        return Err(protocol_error("a wildcard in the response topic"));
+    }
+    Ok(())
+}

@@ -1,0 +1,462 @@
+//! The pipeline of publishes that wait, in order of arrival: for a permission, an earlier will, a durable QoS 2
+//! identifier, a durable retained copy, or the lookup of their receivers. It continues after the
+//! connection has ended.
+
+use std::sync::Arc;
+
+use bifrust_dist::{MatchError, Matched, Publication};
+use bifrust_inbox::{InboundId, InboxError};
+use bifrust_model::{EventKind, Hlc, Message, Qos, Topic};
+use bifrust_mqtt_codec::ReasonCode;
+use bifrust_plugin_api::Access;
+use bifrust_retain::{Retain, RetainError};
+
+use super::refuse::Refusal;
+use super::{PIPELINE_MAX, is_unkeepable};
+use crate::connection::Pause;
+use crate::id::Seat;
+use crate::mailbox::Completion;
+use crate::publication::DURABLE_MAX;
+use crate::reports::retained_kind;
+use crate::session::inbound::{Stage, Waiting};
+use crate::shard::Shard;
+
+impl Shard {
+    /// Requests what the publish needs before it can be routed.
+    pub(super) fn prepare(&mut self, seat: Seat, number: u64) {
+        let Some(session) = self.publisher(seat) else {
+            return;
+        };
+        if session.inbound.has_holds {
+            return self.hold_or_prepare(seat, number);
+        }
+        self.prepare_unheld(seat, number);
+    }
+
+    /// The same for a publish that waits for no will.
+    pub(super) fn prepare_unheld(&mut self, seat: Seat, number: u64) {
+        let Some(session) = self.publisher(seat) else {
+            return;
+        };
+        let reference = session
+            .durable
+            .as_ref()
+            .map(|durable| durable.session.clone());
+        let Some(waiting) = session.inbound.get(number) else {
+            return;
+        };
+        let packet_id = waiting.packet_id;
+        match reference {
+            Some(reference) if waiting.publication.message.qos == Qos::ExactlyOnce => {
+                waiting.stage = Stage::Begin;
+                let done = self.reply(seat, move |result| Completion::Begun(number, result));
+                (self.edge.services.inbox).begin_inbound(&reference, packet_id, done);
+            }
+            _ => self.store_copy(seat, number),
+        }
+    }
+
+    /// Stores the retained copy before the message is routed, unless the message need not wait.
+    fn store_copy(&mut self, seat: Seat, number: u64) {
+        let edge = self.edge.clone();
+        let Some(session) = self.publisher(seat) else {
+            return;
+        };
+        let Some(waiting) = session.inbound.get(number) else {
+            return;
+        };
+        if !waiting.publication.message.retain || waiting.is_stored {
+            return self.match_waiting(seat, number);
+        }
+        let Publication {
+            tenant, message, ..
+        } = &waiting.publication;
+        if !waits_for_copy(&edge.services.retain, message, waiting.token.is_some()) {
+            let publication = waiting.publication.clone();
+            self.store_unasked(seat, &publication);
+            return self.match_waiting(seat, number);
+        }
+        waiting.stage = Stage::Store;
+        let (tenant, bytes) = (tenant.number, message.weight());
+        let done = self.store_reply(seat, tenant, bytes, move |result| {
+            Completion::Retained(number, result)
+        });
+        let waiting = (self.publisher(seat)).and_then(|session| session.inbound.get(number));
+        let waiting = waiting.expect("it was found above");
+        let Publication {
+            tenant,
+            message,
+            key,
+            ..
+        } = &waiting.publication;
+        // `publish_begun` has given it the stamp of the first attempt, which it has to keep.
+        let is_dated_back = waiting.is_repeated && key.is_some();
+        if is_dated_back {
+            let stamp = message.stamp;
+            let stored = move |result: Result<_, _>| done(result.map(|_| stamp));
+            (edge.services.retain).store(tenant, message, Box::new(stored));
+        } else {
+            edge.keeper.keep(tenant, message, done);
+        }
+        self.wait_for_stores(seat);
+    }
+
+    /// Stores the retained copy of a QoS 0 message; the message does not wait for it.
+    pub(super) fn store_unasked(&mut self, seat: Seat, publication: &Publication) {
+        let edge = self.edge.clone();
+        let message = &publication.message;
+        if message.weight() > DURABLE_MAX {
+            return self.publish_oversize(seat, message);
+        }
+        let topic = message.topic.clone();
+        let is_cleared = message.payload.is_empty();
+        let tenant = publication.tenant.number;
+        edge.copies.begin(tenant);
+        let copies = edge.clone();
+        let done = self.store_reply(seat, tenant, message.weight(), move |result| {
+            copies.copies.end(tenant);
+            Completion::RetainedUnasked(topic, is_cleared, result)
+        });
+        (edge.keeper).keep(&publication.tenant, message, done);
+        self.wait_for_stores(seat);
+    }
+
+    pub(crate) fn retained_unasked(
+        &mut self,
+        seat: Seat,
+        topic: &Topic,
+        is_cleared: bool,
+        result: Result<Hlc, RetainError>,
+    ) {
+        match result {
+            Ok(_) => {
+                let kind = retained_kind(is_cleared);
+                self.emit(seat, kind, |event| event.topic(topic));
+            }
+            Err(error) => self.report_unretained(seat, topic, error),
+        }
+    }
+
+    fn report_unretained(&mut self, seat: Seat, topic: &Topic, error: RetainError) {
+        if let RetainError::Quota(exceeded) = error {
+            self.report_refusal(seat, exceeded, Some(topic));
+        }
+        self.emit(seat, EventKind::MsgRetainedError, |event| {
+            event.topic(topic).detail(error.to_string())
+        });
+    }
+
+    pub(crate) fn publish_access(&mut self, seat: Seat, number: u64, access: Access) {
+        let Some(session) = self.publisher(seat) else {
+            return;
+        };
+        let bypass = session.tenant.settings.load().by_pass_perm_check_error;
+        let is_granted = self.is_granted(seat, access, bypass);
+        let waiting = (self.publisher(seat)).and_then(|session| session.inbound.get(number));
+        let is_unkeepable = waiting
+            .is_some_and(|waiting| is_unkeepable(&waiting.publication.message, waiting.token));
+        if is_granted && !is_unkeepable {
+            self.prepare(seat, number);
+            return;
+        }
+        let Some((token, packet_id, qos, topic)) = self.drop_waiting(seat, number) else {
+            return;
+        };
+        let refusal = if is_granted {
+            Refusal::too_large(topic)
+        } else {
+            Refusal {
+                reason: ReasonCode::NOT_AUTHORIZED,
+                event: EventKind::PubActionDisallow,
+                topic: Some(topic),
+            }
+        };
+        if let Err(ending) = self.refuse_publish(seat, token, packet_id, qos, refusal) {
+            self.end(seat, ending);
+        }
+        self.advance(seat);
+    }
+
+    /// Marks a publish as dropped. It keeps its place in the pipeline until its turn.
+    fn drop_waiting(&mut self, seat: Seat, number: u64) -> Option<(Option<u64>, u16, Qos, Topic)> {
+        let waiting = self.publisher(seat)?.inbound.get(number)?;
+        waiting.is_dropped = true;
+        waiting.stage = Stage::Ready;
+        let message = &waiting.publication.message;
+        Some((
+            waiting.token.take(),
+            waiting.packet_id,
+            message.qos,
+            message.topic.clone(),
+        ))
+    }
+
+    pub(crate) fn publish_begun(
+        &mut self,
+        seat: Seat,
+        number: u64,
+        result: Result<InboundId, InboxError>,
+    ) {
+        match result {
+            Ok(id) => {
+                let picks = (!id.picks.is_empty()).then(|| self.resume_picks(id.picks, id.begun));
+                let Some(waiting) = self
+                    .publisher(seat)
+                    .and_then(|session| session.inbound.get(number))
+                else {
+                    return;
+                };
+                if !id.is_routed {
+                    if waiting.is_repeated {
+                        // A repeated message must not replace a newer retained one.
+                        waiting.publication.message.date_back(id.begun);
+                    }
+                    waiting.publication.key = Some(id.key);
+                    waiting.picks = picks;
+                    self.store_copy(seat, number);
+                    return;
+                }
+                // An earlier connection has already routed the message; only its acknowledgement is
+                // missing.
+                let packet_id = waiting.packet_id;
+                let token = waiting.token.take();
+                waiting.is_dropped = true;
+                waiting.stage = Stage::Ready;
+                self.publish_done(seat, token, packet_id, ReasonCode::SUCCESS);
+                self.advance(seat);
+            }
+            Err(error) => self.publish_failed(seat, number, is_refusal(&error)),
+        }
+    }
+
+    pub(crate) fn publish_retained(
+        &mut self,
+        seat: Seat,
+        number: u64,
+        result: Result<Hlc, RetainError>,
+    ) {
+        let Some(waiting) = self
+            .publisher(seat)
+            .and_then(|session| session.inbound.get(number))
+        else {
+            return;
+        };
+        let topic = waiting.publication.message.topic.clone();
+        let is_cleared = waiting.publication.message.payload.is_empty();
+        let is_answered = waiting.token.is_some();
+        match result {
+            Ok(stamp) => {
+                waiting.publication.message.stamp = stamp; // The live copies have the same.
+                waiting.is_stored = true;
+                let kind = retained_kind(is_cleared);
+                self.emit(seat, kind, |event| event.topic(&topic));
+                self.find_receivers(seat, number);
+            }
+            Err(error) => {
+                self.report_unretained(seat, &topic, error);
+                if is_answered {
+                    self.publish_failed(seat, number, is_retain_refusal(&error));
+                } else {
+                    self.find_receivers(seat, number);
+                }
+            }
+        }
+    }
+
+    /// A step of a publish has failed. `is_refused` means that the failed step changed nothing.
+    pub(super) fn publish_failed(&mut self, seat: Seat, number: u64, is_refused: bool) {
+        let waiting = (self.publisher(seat)).and_then(|session| session.inbound.get(number));
+        let is_refused = is_refused && waiting.is_some_and(|waiting| waiting.is_undone());
+        if is_refused
+            && self.hears_refusals(seat)
+            && let Some(waiting) = (self.publisher(seat)).and_then(|it| it.inbound.get(number))
+            && let Some(picks) = waiting.picks.take()
+            && let Some(targets) = picks.targets()
+        {
+            let (publication, token) = (waiting.publication.clone(), waiting.token);
+            self.hand_over_stored(seat, &publication, targets, token);
+        }
+        let Some((token, packet_id, qos, topic)) = self.drop_waiting(seat, number) else {
+            return;
+        };
+        self.publish_undone(seat, token, packet_id, qos, Some(&topic), is_refused);
+        self.advance(seat);
+    }
+
+    /// The publish needs nothing but its receivers any more. `advance` looks up those of the first publish, mostly
+    /// in memory. For others the lookup begins now, because it may have to read rows.
+    fn find_receivers(&mut self, seat: Seat, number: u64) {
+        let Some(session) = self.publisher(seat) else {
+            return;
+        };
+        match session.inbound.head() {
+            Some((first, head)) if first == number => {
+                head.stage = Stage::Ready;
+                self.advance(seat);
+            }
+            _ => self.match_waiting(seat, number),
+        }
+    }
+
+    /// Looks up the receivers, the last thing that the publish needs. This does not wait for
+    /// earlier publishes, so that the lookups of a burst can be sent together.
+    fn match_waiting(&mut self, seat: Seat, number: u64) {
+        let edge = self.edge.clone();
+        let Some(session) = self.publisher(seat) else {
+            return;
+        };
+        let tenant = session.tenant.number;
+        let Some(waiting) = session.inbound.get(number) else {
+            return;
+        };
+        waiting.stage = Stage::Match;
+        let topic = waiting.publication.message.topic.clone();
+        let done = self.reply(seat, move |result| Completion::Matched(number, result));
+        self.lookups += 1;
+        edge.services.dist.match_topic(tenant, &topic, done);
+        self.wait_for_stores(seat);
+    }
+
+    pub(crate) fn publish_matched(
+        &mut self,
+        seat: Seat,
+        number: u64,
+        result: Result<Arc<Matched>, MatchError>,
+    ) {
+        let Some(waiting) = self
+            .publisher(seat)
+            .and_then(|session| session.inbound.get(number))
+        else {
+            return;
+        };
+        match result {
+            Ok(matched) if waiting.needs_picks(&matched) => {
+                self.keep_picks(seat, number, &matched);
+            }
+            Ok(matched) => {
+                waiting.matched = Some(matched);
+                waiting.stage = Stage::Ready;
+                self.advance(seat);
+            }
+            Err(error) => {
+                self.emit(seat, EventKind::DistError, |event| {
+                    event.detail(error.to_string())
+                });
+                // Without an answer, the client sends the message again when the routes can be read.
+                let is_refused = error != MatchError::NoLeader;
+                self.publish_failed(seat, number, is_refused);
+            }
+        }
+    }
+
+    /// Matches the first publish from memory. Returns false if that takes longer: the match arrives later.
+    fn match_head(&mut self, seat: Seat) -> bool {
+        let head = (self.publisher(seat)).and_then(|session| session.inbound.head());
+        let Some((number, head)) = head else {
+            return false;
+        };
+        let message = &head.publication.message;
+        let (topic, qos) = (message.topic.clone(), message.qos);
+        let found = self.lookup(seat, &topic, qos);
+        let head = (self.publisher(seat)).and_then(|session| session.inbound.get(number));
+        let Some(head) = head else {
+            return false;
+        };
+        match found {
+            Some(matched) if !head.needs_picks(&matched) => {
+                head.matched = Some(matched);
+                true
+            }
+            _ => {
+                head.is_rematched = head.matched.is_some();
+                self.match_waiting(seat, number);
+                false
+            }
+        }
+    }
+
+    /// Routes the publishes at the head of the pipeline that are ready.
+    pub(crate) fn advance(&mut self, seat: Seat) {
+        while let Some(session) = self.publisher(seat) {
+            let Some((_, head)) = session.inbound.head() else {
+                break;
+            };
+            if head.stage != Stage::Ready {
+                break;
+            }
+            if head.is_dropped {
+                if let Some(waiting) = session.inbound.pop() {
+                    self.hand_over_orphan(seat, &waiting);
+                }
+                continue;
+            }
+            if head.is_withheld {
+                if let Some(waiting) = session.inbound.pop() {
+                    self.hand_over_orphan(seat, &waiting);
+                    let Message { qos, topic, .. } = &waiting.publication.message;
+                    let (token, id) = (waiting.token, waiting.packet_id);
+                    self.publish_undone(seat, token, id, *qos, Some(topic), false);
+                }
+                continue;
+            }
+            // Routes may have changed while the publish waited for earlier ones (guarantee C2).
+            let is_stale = head.matched.as_ref().is_none_or(|found| found.is_stale());
+            if is_stale && !head.is_rematched && !self.match_head(seat) {
+                break;
+            }
+            let Some(session) = self.publisher(seat) else {
+                break;
+            };
+            let Some(Waiting {
+                publication,
+                token,
+                packet_id,
+                matched: Some(matched),
+                picks,
+                ..
+            }) = session.inbound.pop()
+            else {
+                break;
+            };
+            if let Some(memo) = &mut session.memo
+                && memo.topic == publication.message.topic
+            {
+                memo.matched = Some(matched.clone());
+            }
+            let picks = picks.and_then(|picks| Some(picks.targets()?.1.clone()));
+            self.route(seat, publication, &matched, picks, token, packet_id);
+        }
+        if self.leave_if_done(seat) {
+            return;
+        }
+        let Some(session) = self.session(seat) else {
+            return;
+        };
+        // Reading stays paused while a permission answer is outstanding, since it belongs to one
+        // place in the pipeline.
+        let is_asked = session.inbound.is_asking();
+        if !is_asked && session.inbound.len() < PIPELINE_MAX {
+            self.resume(seat, Pause::Publish);
+        }
+    }
+}
+
+/// Whether a message is routed only after its retained copy is stored.
+///
+/// On a single node, new subscriptions wait for the copies of QoS 0 messages that are under way, so these messages
+/// are routed at once. Other nodes do not know of these copies: a client there could get the message live, subscribe
+/// again, and then get the older retained message.
+pub(super) fn waits_for_copy(retain: &Retain, message: &Message, is_answered: bool) -> bool {
+    let is_kept = message.retain && message.weight() <= DURABLE_MAX;
+    message.retain && is_answered || is_kept && retain.is_shared()
+}
+
+/// Whether the failed command has certainly not been applied.
+pub(super) fn is_refusal(error: &InboxError) -> bool {
+    !matches!(error, InboxError::Unknown)
+}
+
+/// The same for the store of retained messages.
+fn is_retain_refusal(error: &RetainError) -> bool {
+    !matches!(error, RetainError::Unknown)
+}

@@ -1,0 +1,189 @@
+//! Refused publishes, and how their clients are told.
+
+use bifrust_model::{EventKind, ForbiddenPublish, Message, Qos, Topic};
+use bifrust_mqtt_codec::ReasonCode;
+
+use crate::client::explain;
+use crate::connection::ending::Ending;
+use crate::id::Seat;
+use crate::metrics::Drop;
+use crate::refusals::Sender;
+use crate::shard::Shard;
+
+/// Why a publish is refused.
+pub(super) struct Refusal {
+    pub(super) reason: ReasonCode,
+    pub(super) event: EventKind,
+    pub(super) topic: Option<Topic>,
+}
+
+impl Refusal {
+    /// The topic exceeds a limit.
+    pub(super) fn no_topic() -> Self {
+        Self {
+            reason: ReasonCode::TOPIC_NAME_INVALID,
+            event: EventKind::InvalidTopic,
+            topic: None,
+        }
+    }
+
+    /// The message is larger than the durable stores accept.
+    pub(super) fn too_large(topic: Topic) -> Self {
+        Self {
+            // PUBACK has no reason "packet too large". "Quota exceeded" is the closest one.
+            reason: ReasonCode::QUOTA_EXCEEDED,
+            event: EventKind::ResourceThrottled,
+            topic: Some(topic),
+        }
+    }
+}
+
+impl Shard {
+    /// Answers a refused publish.
+    pub(super) fn refuse_publish(
+        &mut self,
+        seat: Seat,
+        token: Option<u64>,
+        packet_id: u16,
+        qos: Qos,
+        refusal: Refusal,
+    ) -> Result<(), Ending> {
+        let Refusal {
+            reason,
+            event,
+            topic,
+        } = refusal;
+        self.metrics.dropped(Drop::Refused);
+        let why = explain::publish(reason).unwrap_or_default();
+        self.emit(seat, event, |event| {
+            let event = event.reason(reason.0).detail(why);
+            match &topic {
+                Some(topic) => event.topic(topic),
+                None => event,
+            }
+        });
+        self.log_refused_publish(seat, topic.as_ref(), reason);
+        let Some(connection) = self.connection(seat) else {
+            return Ok(());
+        };
+        let is_v5 = connection.is_v5();
+        let Some(session) = connection.publisher() else {
+            return Ok(());
+        };
+        if !is_v5 {
+            // v3 cannot refuse a publish: the connection is closed, or the publish is acknowledged
+            // although it was dropped, if the tenant's settings say so.
+            let settings = session.tenant.settings.load();
+            let is_forbidden = reason == ReasonCode::NOT_AUTHORIZED;
+            if !is_forbidden || settings.forbidden_publish_v3 == ForbiddenPublish::Close {
+                let event = if is_forbidden {
+                    EventKind::NoPubPermission
+                } else {
+                    EventKind::ProtocolViolation
+                };
+                self.give_up(seat, token);
+                return Err(Ending::of(event, reason, "publish refused"));
+            }
+        } else if qos == Qos::AtMostOnce && reason == ReasonCode::PAYLOAD_FORMAT_INVALID {
+            return Err(Ending::violation(reason, "payload is not UTF-8"));
+        }
+        let Some(token) = token else {
+            return Ok(());
+        };
+        if is_v5 {
+            self.answer_failure(seat, token, packet_id, qos, reason);
+            return Ok(());
+        }
+        if qos == Qos::ExactlyOnce {
+            session.inbound.routed(packet_id);
+        }
+        session.acks.ready(token, ReasonCode::SUCCESS);
+        self.release_acks(seat);
+        Ok(())
+    }
+
+    /// Writes a log line about a refused publish, with the reason that the client may be told.
+    pub(super) fn log_refused_publish(
+        &mut self,
+        seat: Seat,
+        topic: Option<&Topic>,
+        reason: ReasonCode,
+    ) {
+        let why = explain::publish(reason).unwrap_or_default();
+        self.log_refused(seat, topic, reason, why);
+    }
+
+    pub(super) fn log_refused(
+        &mut self,
+        seat: Seat,
+        topic: Option<&Topic>,
+        reason: ReasonCode,
+        why: &str,
+    ) {
+        let (edge, now_ms) = (self.edge.clone(), self.now_ms);
+        let Some(session) = self.publisher(seat) else {
+            return;
+        };
+        let client = &session.client;
+        let sender = Sender {
+            tenant: client.tenant.as_str(),
+            user: client.user.as_deref().unwrap_or_default(),
+            client: client.client.as_str(),
+            peer: client.peer,
+        };
+        let topic = topic.map_or("", Topic::as_str);
+        edge.refusals.publish(now_ms, sender, topic, reason, why);
+    }
+
+    /// Reports a refused publish to a v5 client.
+    pub(super) fn answer_failure(
+        &mut self,
+        seat: Seat,
+        token: u64,
+        packet_id: u16,
+        qos: Qos,
+        reason: ReasonCode,
+    ) {
+        if qos == Qos::ExactlyOnce {
+            // MQTT-4.3.3-9: a PUBREC with an error ends the exchange, which an earlier connection
+            // may have started.
+            return self.end_exchange(seat, token, packet_id, reason);
+        }
+        if let Some(session) = self.publisher(seat) {
+            session.acks.ready(token, reason);
+        }
+        self.release_acks(seat);
+    }
+
+    /// Refuses a message that is too large for its durable receivers. No subscriber gets it.
+    pub(super) fn refuse_durable(
+        &mut self,
+        seat: Seat,
+        token: Option<u64>,
+        packet_id: u16,
+        message: &Message,
+    ) {
+        let refusal = Refusal::too_large(message.topic.clone());
+        if let Err(ending) = self.refuse_publish(seat, token, packet_id, message.qos, refusal) {
+            self.doom(seat, ending);
+        }
+    }
+
+    /// Reports a QoS 0 message that is too large for durable stores. Its client gets no answer, and
+    /// only the durable receivers miss it.
+    pub(super) fn publish_oversize(&mut self, seat: Seat, message: &Message) {
+        self.metrics.dropped(Drop::Oversize);
+        self.emit(seat, EventKind::ResourceThrottled, |event| {
+            event
+                .topic(&message.topic)
+                .detail("the message is too large to be stored")
+        });
+    }
+
+    /// Gives up the acknowledgement of a publish that ends its connection.
+    pub(crate) fn give_up(&mut self, seat: Seat, token: Option<u64>) {
+        if let (Some(token), Some(session)) = (token, self.publisher(seat)) {
+            session.acks.give_up(token);
+        }
+    }
+}

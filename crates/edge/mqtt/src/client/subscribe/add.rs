@@ -1,0 +1,215 @@
+//! SUBSCRIBE: a filter is granted once it matches every later publish (guarantee C2).
+
+use std::num::NonZeroU32;
+
+use bifrust_inbox::{InboxError, Subscribed};
+use bifrust_model::{
+    EventKind, Hlc, Qos, RetainHandling, Settings, Subscription, SubscriptionOptions, TenantNumber,
+    TopicFilter,
+};
+use bifrust_mqtt_codec::{ReasonCode, Subscribe, Version};
+use bytestring::ByteString;
+
+use crate::connection::ending::{Ending, protocol_error};
+use crate::convert::model_qos;
+use crate::fault::{Fault, planted};
+use crate::id::Seat;
+use crate::mailbox::Completion;
+use crate::session::filters::Added;
+use crate::session::request::{Item, Operation};
+use crate::shard::Shard;
+use crate::subscriptions::RouteStep;
+
+impl Shard {
+    pub(crate) fn handle_subscribe(
+        &mut self,
+        seat: Seat,
+        subscribe: Subscribe,
+    ) -> Result<(), Ending> {
+        let Some(connection) = self.connection(seat) else {
+            return Ok(());
+        };
+        let version = connection.version;
+        let Some(session) = connection.session() else {
+            return Ok(());
+        };
+        let is_v3_bridge = session.is_v3_bridge;
+        let settings = session.tenant.settings.load();
+        let id = subscribe
+            .subscription_id
+            .filter(|_| !planted(Fault::SubscriptionIdentifierLost))
+            .and_then(NonZeroU32::new);
+        let max = settings.max_topic_filters_per_sub as usize;
+        let mut items = Vec::with_capacity(subscribe.subscriptions.len());
+        for asked in subscribe.subscriptions {
+            let options = SubscriptionOptions {
+                qos: model_qos(asked.options.qos),
+                no_local: asked.options.no_local || is_v3_bridge,
+                retain_as_published: asked.options.retain_as_published || is_v3_bridge,
+                retain_handling: RetainHandling::from_number(asked.options.retain_handling as u8)
+                    .unwrap_or_default(),
+                id,
+            };
+            items.push(if items.len() < max {
+                judge(asked.filter, options, version, &settings)?
+            } else {
+                Item::refused(ReasonCode::QUOTA_EXCEEDED)
+            });
+        }
+        drop(settings);
+        let (packet_id, operation) = (subscribe.packet_id, Operation::Subscribe);
+        self.begin_filters(seat, packet_id, operation, items, max);
+        Ok(())
+    }
+
+    pub(super) fn subscribe_here(&mut self, seat: Seat) {
+        let Some(session) = self.session(seat) else {
+            return;
+        };
+        let Some(mut request) = session.filter_request.take() else {
+            return;
+        };
+        let tenant = session.tenant.number;
+        let max = session.tenant.settings.load().max_topic_filters_per_inbox as usize;
+        let mut steps = Vec::new();
+        for item in &mut request.items {
+            let Some(filter) = item.undecided() else {
+                continue;
+            };
+            let filter = &self.subscriptions.own(tenant, filter);
+            let Some(session) = self.session(seat) else {
+                return;
+            };
+            let Some(added) = session.subscriptions.add(filter, item.options, max) else {
+                item.reason = Some(ReasonCode::QUOTA_EXCEEDED);
+                continue;
+            };
+            item.is_new = added == Added::New;
+            let (at, step) = self.add_filter(seat, tenant, filter, item.options);
+            match step {
+                RouteStep::Nothing => item.reason = Some(granted(item.options.qos)),
+                step => {
+                    item.route = Some(at);
+                    request.waiting += 1;
+                    self.subscriptions.wait(at, seat);
+                    steps.push((at, step));
+                }
+            }
+        }
+        let new = request.items.iter().filter(|item| item.is_new);
+        self.count_filters(seat, new.filter_map(|item| item.filter.as_ref()), 1);
+        self.await_routes(seat, request, steps);
+    }
+
+    /// Removes a subscription whose route could not be added.
+    pub(super) fn take_back(&mut self, seat: Seat, tenant: TenantNumber, filter: &TopicFilter) {
+        if let Some(session) = self.session(seat) {
+            session.subscriptions.remove(filter);
+        }
+        // The removal of its route is already under way.
+        self.remove_filter(seat, tenant, filter);
+        self.emit(seat, EventKind::MatchError, |event| {
+            event.detail(filter.to_string())
+        });
+    }
+
+    pub(super) fn subscribe_inbox(&mut self, seat: Seat) {
+        let inbox = self.edge.services.inbox.clone();
+        let Some(session) = self.session(seat) else {
+            return;
+        };
+        let max = session.tenant.settings.load().max_topic_filters_per_inbox;
+        let reference = session.reference();
+        let Some(request) = &session.filter_request else {
+            return;
+        };
+        let undecided = request.items.iter().filter_map(|item| {
+            Some(Subscription {
+                filter: item.undecided()?.clone(),
+                options: item.options,
+            })
+        });
+        let subscriptions: Vec<Subscription> = undecided.collect();
+        if subscriptions.is_empty() {
+            return self.finish_filters(seat);
+        }
+        if subscriptions.iter().any(|new| new.filter.is_shared()) {
+            self.attend_inbox(seat);
+        }
+        let done = self.reply(seat, Completion::Subscribed);
+        inbox.subscribe(&reference, subscriptions, max, done);
+        self.watch_answers(seat);
+    }
+
+    pub(crate) fn subscribed(&mut self, seat: Seat, result: Result<Vec<Subscribed>, InboxError>) {
+        self.filters_changed(seat, result, |item, outcome| {
+            item.is_new = outcome == Subscribed::New;
+            item.reason = Some(match outcome {
+                Subscribed::New | Subscribed::Replaced => granted(item.options.qos),
+                Subscribed::QuotaExceeded => ReasonCode::QUOTA_EXCEEDED,
+                Subscribed::Failed => ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR,
+            });
+        });
+    }
+
+    /// Starts to send retained messages, after the SUBACK.
+    pub(super) fn scan_granted(&mut self, seat: Seat, items: Vec<Item>, begun: Hlc) {
+        for item in items {
+            let is_granted = item.reason.is_some_and(|reason| !reason.is_error());
+            if let (Some(filter), true) = (item.filter, is_granted) {
+                self.start_scan(seat, filter, item.options, item.is_new, begun);
+            }
+        }
+    }
+}
+
+pub(super) fn granted(qos: Qos) -> ReasonCode {
+    match qos {
+        Qos::AtMostOnce => ReasonCode::GRANTED_QOS_0,
+        Qos::AtLeastOnce => ReasonCode::GRANTED_QOS_1,
+        Qos::ExactlyOnce => ReasonCode::GRANTED_QOS_2,
+    }
+}
+
+/// Checks one filter against the standard and the tenant's settings.
+fn judge(
+    text: ByteString,
+    mut options: SubscriptionOptions,
+    version: Version,
+    settings: &Settings,
+) -> Result<Item, Ending> {
+    let Ok(filter) = TopicFilter::new(text) else {
+        return Ok(Item::refused(ReasonCode::TOPIC_FILTER_INVALID));
+    };
+    if filter.is_shared() {
+        if options.no_local && version == Version::V5 {
+            // MQTT-3.8.3-4.
+            return Err(protocol_error("no-local on a shared subscription"));
+        }
+        // The no-local option was set for a v3 bridge, which did not ask for it.
+        options.no_local = false;
+    }
+    Ok(match refusal_of(&filter, &options, settings) {
+        Some(reason) => Item::refused(reason),
+        None => Item::open(filter, options),
+    })
+}
+
+/// Why the tenant's settings do not allow a subscription; `None` if they do.
+pub(crate) fn refusal_of(
+    filter: &TopicFilter,
+    options: &SubscriptionOptions,
+    settings: &Settings,
+) -> Option<ReasonCode> {
+    if filter.is_shared() && !settings.shared_subscription_enabled {
+        Some(ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED)
+    } else if settings.topic_limits().check(filter.plain()).is_err() {
+        Some(ReasonCode::TOPIC_FILTER_INVALID)
+    } else if filter.has_wildcard() && !settings.wildcard_subscription_enabled {
+        Some(ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED)
+    } else if options.id.is_some() && !settings.subscription_identifier_enabled {
+        Some(ReasonCode::SUBSCRIPTION_IDENTIFIERS_NOT_SUPPORTED)
+    } else {
+        None
+    }
+}

@@ -1,0 +1,61 @@
+//! Subscriptions that an operator adds or removes for a connected client. They take the way of SUBSCRIBE and UNSUBSCRIBE
+//! ([`super::filters`]), so they have the same checks, guarantees and time limit.
+
+use bifrust_model::{Subscription, SubscriptionOptions};
+use bifrust_mqtt_codec::ReasonCode;
+use tokio::sync::oneshot;
+
+use super::add::refusal_of;
+use crate::id::Seat;
+use crate::operator::{SubscriptionChange, SubscriptionOutcome};
+use crate::session::request::{Asker, Item, Operation};
+use crate::shard::Shard;
+
+impl Shard {
+    /// Begins the change. The session must not be handling another one.
+    pub(crate) fn change_for_operator(
+        &mut self,
+        seat: Seat,
+        change: SubscriptionChange,
+        tell: oneshot::Sender<SubscriptionOutcome>,
+    ) {
+        let since_ms = self.now_ms;
+        let Some(session) = self.session(seat) else {
+            return;
+        };
+        let (operation, item) = match change {
+            SubscriptionChange::Add(Subscription { filter, options }) => {
+                let options = SubscriptionOptions {
+                    no_local: (options.no_local || session.is_v3_bridge) && !filter.is_shared(),
+                    retain_as_published: options.retain_as_published || session.is_v3_bridge,
+                    ..options
+                };
+                let item = match refusal_of(&filter, &options, &session.tenant.settings.load()) {
+                    Some(reason) => Item::refused(reason),
+                    None => Item::open(filter, options),
+                };
+                (Operation::Subscribe, item)
+            }
+            SubscriptionChange::Remove(filter) => {
+                let item = Item::open(filter, SubscriptionOptions::default());
+                (Operation::Unsubscribe, item)
+            }
+        };
+        let asker = Asker::Operator { since_ms, tell };
+        self.check_filters(seat, asker, operation, vec![item]);
+    }
+}
+
+/// The result of a request with one filter.
+pub(super) fn outcome(operation: Operation, items: &[Item]) -> SubscriptionOutcome {
+    let Some((item, Some(reason))) = items.first().map(|item| (item, item.reason)) else {
+        return SubscriptionOutcome::Unknown;
+    };
+    match operation {
+        _ if reason.is_error() => SubscriptionOutcome::Refused(reason.0),
+        Operation::Subscribe if item.is_new => SubscriptionOutcome::Added,
+        Operation::Subscribe => SubscriptionOutcome::Replaced,
+        Operation::Unsubscribe if reason == ReasonCode::SUCCESS => SubscriptionOutcome::Removed,
+        Operation::Unsubscribe => SubscriptionOutcome::Absent,
+    }
+}

@@ -1,0 +1,169 @@
+//! The quotas on SUBSCRIBE and UNSUBSCRIBE. A filter is refused before it is added, so a refusal leaves nothing.
+
+use std::collections::HashSet;
+
+use bifrust_inbox::InboxError;
+use bifrust_model::{RetainHandling, Subscription, TopicFilter};
+use bifrust_mqtt_codec::ReasonCode;
+use bifrust_registry::Quota;
+use bifrust_usage::{Level, Levels, NoRoom};
+
+use crate::context::tallies::Limited;
+use crate::context::timer::{STEP_MS, Timer};
+use crate::id::Seat;
+use crate::mailbox::Completion;
+use crate::session::request::{Item, Operation};
+use crate::shard::Shard;
+
+/// What is known about the subscriptions that a session already has. Repeating one needs no room.
+enum Held {
+    /// A transient session has them in memory.
+    InSession,
+    /// Those of a persistent session have not been read.
+    Unknown,
+    Read(HashSet<TopicFilter>),
+}
+
+impl Shard {
+    /// Applies the tenant's quotas to the permitted filters of a request, then carries it out.
+    pub(super) fn limit_filters(&mut self, seat: Seat, limited: &Limited) {
+        let Some(session) = self.session(seat) else {
+            return;
+        };
+        let is_durable = session.durable.is_some();
+        let has_retained = session.tenant.settings.load().retain_enabled;
+        let Some(request) = &mut session.filter_request else {
+            return;
+        };
+        let rate = match (request.operation, is_durable) {
+            (Operation::Subscribe, false) => Quota::TotalTransientSubscribePerSecond,
+            (Operation::Subscribe, true) => Quota::TotalPersistentSubscribePerSecond,
+            (Operation::Unsubscribe, false) => Quota::TotalTransientUnsubscribePerSecond,
+            (Operation::Unsubscribe, true) => Quota::TotalPersistentUnsubscribePerSecond,
+        };
+        if request.operation == Operation::Unsubscribe {
+            // Never refused: it frees resources, and an UNSUBACK of MQTT 3 could not report a refusal.
+            let count = request.items.iter().filter_map(Item::undecided).count();
+            self.charge(seat, rate, count);
+            return self.change_filters(seat);
+        }
+        let mut refused = Vec::new();
+        for item in &mut request.items {
+            let Some(filter) = item.undecided() else {
+                continue;
+            };
+            let is_searching = has_retained
+                && !filter.is_shared()
+                && item.options.retain_handling != RetainHandling::DoNotSend;
+            let search = is_searching.then_some(Quota::TotalRetainMatchPerSeconds);
+            let mut rates = [rate].into_iter().chain(search);
+            if let Some(quota) = rates.find(|quota| !limited.take(*quota)) {
+                item.reason = Some(ReasonCode::QUOTA_EXCEEDED);
+                refused.push(quota);
+            }
+        }
+        self.report_refusals(seat, refused);
+        self.retry_room(seat);
+    }
+
+    /// Finds room for the new filters of a SUBSCRIBE, then carries it out.
+    pub(crate) fn retry_room(&mut self, seat: Seat) {
+        let is_durable = self.session(seat).is_some_and(|it| it.durable.is_some());
+        self.find_room(
+            seat,
+            if is_durable {
+                &Held::Unknown
+            } else {
+                &Held::InSession
+            },
+        );
+    }
+
+    /// The subscriptions of a persistent session near a limit have been read.
+    pub(crate) fn held_read(&mut self, seat: Seat, result: Result<Vec<Subscription>, InboxError>) {
+        match result {
+            Ok(held) => {
+                let held = held.into_iter().map(|subscription| subscription.filter);
+                self.find_room(seat, &Held::Read(held.collect()));
+            }
+            Err(error) => self.filters_failed(seat, error),
+        }
+    }
+
+    fn find_room(&mut self, seat: Seat, held: &Held) {
+        let Some(limited) = self.limited(seat.slot) else {
+            return self.change_filters(seat);
+        };
+        let Some(session) = self.session(seat) else {
+            return;
+        };
+        let Some(request) = &mut session.filter_request else {
+            return;
+        };
+        let (mut reserved, mut full, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
+        let mut own = Levels::default();
+        for (at, item) in request.items.iter().enumerate() {
+            let Some(filter) = item.undecided() else {
+                continue;
+            };
+            let (is_held, plain) = match held {
+                Held::InSession => (
+                    session.subscriptions.get(filter).is_some(),
+                    Quota::TotalTransientSubscriptions,
+                ),
+                Held::Unknown => (false, Quota::TotalPersistentSubscriptions),
+                Held::Read(held) => (held.contains(filter), Quota::TotalPersistentSubscriptions),
+            };
+            let quota = if filter.is_shared() {
+                Quota::TotalSharedSubscriptions
+            } else {
+                plain
+            };
+            let (Some(level), Some(limit)) = (Level::of(quota), limited.limits.get(quota)) else {
+                continue;
+            };
+            if is_held || seen.contains(filter) {
+                continue;
+            }
+            match (limited.account.reserve(level, 1, limit), held) {
+                (Ok(reservation), _) => {
+                    seen.insert(filter.clone());
+                    own[level] += 1;
+                    reserved.push(reservation);
+                }
+                (Err(_), Held::Unknown) => {
+                    let reference = session.reference();
+                    let done = self.reply(seat, Completion::HeldRead);
+                    self.edge.services.inbox.subscriptions(&reference, done);
+                    return self.watch_answers(seat);
+                }
+                // The requests of other clients may end without using the room.
+                (Err(NoRoom::Reserved), _)
+                    if limited
+                        .account
+                        .has_room(level, own.amount(level) + 1, limit) =>
+                {
+                    self.wheel.arm(self.now_ms + STEP_MS, seat, Timer::Room);
+                    return self.watch_answers(seat);
+                }
+                (Err(_), _) => full.push((at, quota)),
+            }
+        }
+        for (at, _) in &full {
+            request.items[*at].reason = Some(ReasonCode::QUOTA_EXCEEDED);
+        }
+        // The filters of a transient session count as soon as they are added, which happens below.
+        if !matches!(held, Held::InSession) {
+            request.reserved = std::mem::take(&mut reserved);
+        }
+        self.report_refusals(seat, full.into_iter().map(|(_, quota)| quota).collect());
+        self.change_filters(seat);
+    }
+
+    fn report_refusals(&mut self, seat: Seat, quotas: Vec<Quota>) {
+        for quota in quotas {
+            let exceeded = self.edge.services.usage.exceeded(quota);
+            self.report_refusal(seat, exceeded, None);
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! UNSUBSCRIBE: after the UNSUBACK, the filter matches no newly accepted publish (guarantee C2).
+
+use bifrust_inbox::InboxError;
+use bifrust_model::{EventKind, FilterError, SubscriptionOptions, TopicFilter};
+use bifrust_mqtt_codec::{ReasonCode, Unsubscribe, Version};
+
+use crate::connection::ending::Ending;
+use crate::fault::{Fault, planted};
+use crate::id::Seat;
+use crate::mailbox::Completion;
+use crate::session::request::{Item, Operation};
+use crate::shard::Shard;
+use crate::subscriptions::RouteStep;
+
+impl Shard {
+    pub(crate) fn handle_unsubscribe(
+        &mut self,
+        seat: Seat,
+        unsubscribe: Unsubscribe,
+    ) -> Result<(), Ending> {
+        let Some(connection) = self.connection(seat) else {
+            return Ok(());
+        };
+        let (version, is_v5) = (connection.version, connection.is_v5());
+        let Some(session) = connection.session() else {
+            return Ok(());
+        };
+        let max = if is_v5 {
+            session.tenant.settings.load().max_topic_filters_per_sub as usize
+        } else {
+            usize::MAX // A v3 UNSUBACK cannot report that some filters remain.
+        };
+        let filters = unsubscribe.filters.into_iter().enumerate();
+        let items = filters.map(|(at, filter)| match TopicFilter::new(filter) {
+            // 5.0, 3.11.3 defines no reason code for a quota.
+            _ if at >= max => Ok(Item::refused(ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR)),
+            Ok(filter) => Ok(Item::open(filter, SubscriptionOptions::default())),
+            Err(error) if breaks_v311(version, error) => Err(Ending::of(
+                EventKind::InvalidTopicFilter,
+                ReasonCode::TOPIC_FILTER_INVALID,
+                error.to_string(),
+            )),
+            Err(_) => Ok(Item::refused(ReasonCode::TOPIC_FILTER_INVALID)),
+        });
+        let items = items.collect::<Result<_, _>>()?;
+        let operation = Operation::Unsubscribe;
+        self.begin_filters(seat, unsubscribe.packet_id, operation, items, max);
+        Ok(())
+    }
+
+    pub(super) fn unsubscribe_here(&mut self, seat: Seat) {
+        let Some(mut request) = self
+            .session(seat)
+            .and_then(|session| session.filter_request.take())
+        else {
+            return;
+        };
+        let mut steps = Vec::new();
+        for item in &mut request.items {
+            let Some(filter) = item.undecided() else {
+                continue;
+            };
+            let Some(session) = self.session(seat) else {
+                return;
+            };
+            if planted(Fault::UnsubscribeIgnored) {
+                item.reason = Some(ReasonCode::SUCCESS);
+                continue;
+            }
+            let tenant = session.tenant.number;
+            let existed = session.subscriptions.remove(filter);
+            if let Some(scans) = &mut session.scans {
+                scans.cancel(filter);
+            }
+            let is_shared = filter.is_shared();
+            let left = self.remove_filter(seat, tenant, filter);
+            item.reason = Some(removed(existed));
+            if let Some((at, step)) = left {
+                if is_shared && step == RouteStep::Remove {
+                    // Wait for the removal: the group then has room for another member.
+                    item.route = Some(at);
+                    request.waiting += 1;
+                    self.subscriptions.wait(at, seat);
+                }
+                steps.push((at, step));
+            }
+        }
+        self.await_routes(seat, request, steps);
+    }
+
+    pub(super) fn unsubscribe_inbox(&mut self, seat: Seat) {
+        let inbox = self.edge.services.inbox.clone();
+        let Some(session) = self.session(seat) else {
+            return;
+        };
+        let reference = session.reference();
+        let Some(request) = &session.filter_request else {
+            return;
+        };
+        let undecided = request.items.iter().filter_map(Item::undecided);
+        let filters: Vec<TopicFilter> = undecided.cloned().collect();
+        if let Some(scans) = &mut session.scans {
+            for filter in &filters {
+                scans.cancel(filter);
+            }
+        }
+        if filters.is_empty() {
+            return self.finish_filters(seat);
+        }
+        let done = self.reply(seat, Completion::Unsubscribed);
+        inbox.unsubscribe(&reference, filters, done);
+        self.watch_answers(seat);
+    }
+
+    pub(crate) fn unsubscribed(&mut self, seat: Seat, result: Result<Vec<bool>, InboxError>) {
+        self.filters_changed(seat, result, |item, existed| {
+            item.reason = Some(removed(existed));
+        });
+    }
+}
+
+/// Whether an invalid filter in UNSUBSCRIBE ends the connection: UNSUBACK of 3.1.1 cannot report a failure
+/// (3.1.1, MQTT-4.8.0-1). Filters that only break the rules of shared subscriptions are valid there.
+fn breaks_v311(version: Version, error: FilterError) -> bool {
+    version == Version::V311 && error != FilterError::BadShare
+}
+
+fn removed(existed: bool) -> ReasonCode {
+    if existed {
+        ReasonCode::SUCCESS
+    } else {
+        ReasonCode::NO_SUBSCRIPTION_EXISTED
+    }
+}

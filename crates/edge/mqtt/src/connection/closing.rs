@@ -1,0 +1,51 @@
+//! What remains of a connection that has ended.
+
+use std::sync::Arc;
+
+use bifrust_inbox::{Cause, Detach, SessionRef};
+use bifrust_model::{SessionKey, Tenant};
+
+use crate::session::Session;
+
+/// Time in milliseconds for the peer to read the last bytes, and for the broker to read those of a
+/// peer that accepts no more.
+pub(crate) const LINGER_MS: u64 = 2000;
+
+/// The remaining work for a connection that has ended.
+#[derive(Default)]
+pub(crate) struct Closing {
+    /// The session to release once the inbox service has confirmed the detach.
+    pub(crate) release: Option<SessionKey>,
+    /// The connection ended during CONNECT, and the inbox service has not answered yet.
+    pub(crate) is_attaching: bool,
+    /// The session to release or detach after that answer.
+    pub(crate) attaching: Option<(SessionKey, Arc<Tenant>)>,
+    /// The session, while its publishes are still being delivered.
+    pub(crate) leaving: Option<Leaving>,
+    pub(crate) detach: Option<(SessionRef, Detach)>,
+    /// The WebSocket close code.
+    pub(crate) carrier_code: u16,
+    pub(crate) has_said_all: bool,
+}
+
+impl Closing {
+    pub(crate) fn waits_for_services(&self) -> bool {
+        self.release.is_some() || self.is_attaching || self.leaving.is_some()
+    }
+}
+
+/// A session whose connection has ended. It is kept until its publishes have been delivered with
+/// the usual checks and in order, so that the session's next connection publishes behind them
+/// (guarantees C5, C6).
+pub(crate) struct Leaving {
+    pub(crate) session: Session,
+    pub(crate) cause: Cause,
+    /// The session expiry that DISCONNECT set, in seconds.
+    pub(crate) expiry_seconds: Option<u32>,
+}
+
+impl Leaving {
+    pub(crate) fn session(&mut self) -> &mut Session {
+        &mut self.session
+    }
+}

@@ -1,0 +1,62 @@
+//! What a live session gets of a message, and whether it can take it at once.
+
+use bifrust_model::Qos;
+
+use super::Connection;
+use crate::fault::{Fault, planted};
+use crate::session::Session;
+use crate::session::durable::Pace;
+use crate::subscriptions::Target;
+
+/// Maximum bytes in a socket's buffer; above it, messages are queued.
+pub(crate) const OUT_MAX: usize = 64 << 10;
+
+impl Connection {
+    /// Whether the next message of the persistent session could be written at once.
+    pub(crate) fn pace(&mut self) -> Pace {
+        let is_full = self.pending() >= OUT_MAX;
+        let may_send = |session: &mut Session| {
+            let next = session.durable.as_ref().map_or(0, |durable| durable.next());
+            session.window.has_room(next)
+        };
+        if !is_full && self.session().is_some_and(may_send) {
+            Pace::KeepsUp
+        } else {
+            Pace::Lags
+        }
+    }
+}
+
+/// The QoS at which a receiver gets a message (MQTT-3.8.4-8).
+#[inline]
+pub(crate) fn delivered_qos(published: Qos, target: &Target) -> Qos {
+    if planted(Fault::QosNotLowered) {
+        published
+    } else {
+        published.min(target.qos)
+    }
+}
+
+/// Whether `count` packets of at most `len` bytes can go straight into the receiver's buffer, as they are for everyone: no
+/// rule may withhold one, they need neither an alias nor identifiers, and they overtake nothing.
+#[inline]
+pub(crate) fn takes_at_once(
+    connection: &mut Connection,
+    target: &Target,
+    qos: Qos,
+    count: usize,
+    len: usize,
+) -> bool {
+    let has_room = connection.pending() < OUT_MAX;
+    let Some(session) = connection.session() else {
+        return false;
+    };
+    has_room
+        && !target.has_no_local
+        && target.ids.is_none()
+        && !session.has_acl
+        && session.known_topics().is_none()
+        && len <= session.client_packet_max as usize
+        && session.queue.is_empty()
+        && (qos == Qos::AtMostOnce || session.window.has_room_for(session.next_seq, count))
+}

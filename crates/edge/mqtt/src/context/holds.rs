@@ -1,0 +1,61 @@
+//! The wills for which the publishes of new connections wait (guarantee C10).
+
+use ahash::RandomState;
+use bifrust_inbox::EarlierWill;
+use bifrust_model::{SessionKey, TenantNumber, Topic};
+use hashbrown::HashMap;
+
+use crate::fault::{ClusterFault, planted_in_cluster};
+use crate::id::Seat;
+use crate::mailbox::{Completion, Mail};
+use crate::shard::Shard;
+
+/// The connections of a shard that have holds. Kept apart from the sessions, because a hold mostly lasts milliseconds.
+#[derive(Default)]
+pub(crate) struct Holds(pub(crate) HashMap<Seat, Held, RandomState>);
+
+/// What the publishes of one connection wait for.
+#[derive(Default)]
+pub(crate) struct Held {
+    pub(crate) wills: Vec<EarlierWill>,
+    /// Whether publishes of the tenant waited in the shard's mail at the connect. Any of them may be a will of this client.
+    pub(crate) is_behind_mail: bool,
+    pub(crate) is_timed: bool,
+}
+
+impl Held {
+    pub(crate) fn covers(&self, topic: &Topic) -> bool {
+        let is_covered = self.is_behind_mail || self.wills.iter().any(|will| will.topic == *topic);
+        is_covered && !planted_in_cluster(ClusterFault::EarlierWillIgnored)
+    }
+}
+
+impl Holds {
+    pub(crate) fn remove(&mut self, seat: Seat) -> Option<Held> {
+        let held = self.0.remove(&seat)?;
+        if self.0.is_empty() {
+            self.0.shrink_to_fit();
+        }
+        Some(held)
+    }
+}
+
+impl Shard {
+    /// Holds all publishes of a client that is being connected, until the shard handles the returned mail.
+    pub(crate) fn hold_behind_mail(&mut self, to: Seat, tenant: TenantNumber) -> Mail {
+        self.holds.0.entry(to).or_default().is_behind_mail = true;
+        Mail::Completed {
+            to,
+            what: Completion::HoldEnded(tenant, None),
+            ticket: Default::default(),
+        }
+    }
+
+    /// Forgets the holds of a connection that releases its session.
+    pub(crate) fn drop_holds(&mut self, seat: Seat, key: &SessionKey) {
+        let me = self.reference(seat);
+        for will in self.holds.remove(seat).unwrap_or_default().wills {
+            (self.edge.services.inbox).stop_awaiting_will(key, will.epoch, me);
+        }
+    }
+}

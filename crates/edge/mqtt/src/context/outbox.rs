@@ -1,0 +1,162 @@
+//! Collects what a shard publishes in a turn for other shards and nodes, and sends it together.
+
+use std::sync::Arc;
+
+use bifrust_channel::publishes::Turn;
+use bifrust_dist::{LiveMember, Matched, Pick, Publication, PublishError, share_done};
+use bifrust_model::{NodeRef, TenantNumber};
+
+use crate::id::Seat;
+use crate::mailbox::Then;
+use crate::others::handover::Handover;
+use crate::others::parcels::key_of;
+use crate::others::{Elsewhere, outcome};
+use crate::session::share::Shared;
+use crate::shard::Shard;
+
+/// Maximum number of collected publishes for another shard; at this number they are sent before the
+/// turn ends.
+const OUTGOING_MAX: usize = 256;
+
+/// What a shard publishes in this turn for one node.
+pub(crate) struct Outgoing {
+    to: NodeRef,
+    turn: Turn,
+    /// Messages for members of groups.
+    pub(crate) members: Vec<Handover>,
+    /// Publishers that wait until the node has the other messages.
+    waiting: Vec<Then<Result<(), PublishError>>>,
+}
+
+impl Shard {
+    /// Accounts for one more publish in the mail for another shard.
+    pub(crate) fn sent_outgoing(&mut self, shard: usize, publisher: Seat, tenant: TenantNumber) {
+        if self.outgoing[shard].len() >= OUTGOING_MAX {
+            self.post_outgoing(shard);
+        }
+        let from = usize::from(self.id);
+        if self.edge.mailboxes.must_wait(shard, tenant, from) {
+            self.hold_publisher(publisher);
+        }
+        self.request_flush();
+    }
+
+    /// Sends the collected publishes to another shard.
+    fn post_outgoing(&mut self, shard: usize) {
+        if self.outgoing[shard].is_empty() {
+            return;
+        }
+        let mails = &mut self.outgoing[shard];
+        self.edge.mailboxes.post_publishes(shard, mails);
+    }
+
+    /// Sends the collected publishes to all other shards and nodes.
+    pub(crate) fn post_all_outgoing(&mut self) {
+        for shard in 0..self.outgoing.len() {
+            self.post_outgoing(shard);
+        }
+        self.send_to_others();
+    }
+
+    /// The receivers on other nodes. None on a node that shares its routes with no other.
+    pub(crate) fn elsewhere(
+        &self,
+        publication: &Arc<Publication>,
+        matched: &Matched,
+        picks: &[Pick],
+    ) -> Elsewhere {
+        let own = self.edge.services.node;
+        if self.edge.services.others.is_none() {
+            return Elsewhere::default();
+        }
+        let live = matched.live.iter().filter(|live| live.node != own);
+        let live = live.copied().collect();
+        let members = Vec::new();
+        Elsewhere { live, members }.with_members(own, publication, matched, picks)
+    }
+
+    /// Adds a publish to those for other nodes. `done` runs when it may be acknowledged, or when that is given up.
+    pub(crate) fn route_to_others(
+        &mut self,
+        publisher: Seat,
+        publication: &Arc<Publication>,
+        receivers: Elsewhere,
+        done: Option<Then<Result<(), PublishError>>>,
+    ) {
+        let edge = self.edge.clone();
+        let Some(others) = &edge.services.others else {
+            return;
+        };
+        let tenant = publication.tenant.number;
+        let key = key_of(publication, &**others);
+        let parts = receivers.live.len() + receivers.members.len();
+        let mut dones = done.map(|done| share_done(done, parts));
+        let mut next = || dones.as_mut().and_then(Vec::pop);
+        for live in receivers.live {
+            let outgoing = self.outgoing_to(live.node);
+            (outgoing.turn).add(tenant, live.shards, &publication.message, key);
+            outgoing.waiting.extend(next());
+            if others.must_wait(live.node, tenant) {
+                self.hold_publisher(publisher);
+            }
+        }
+        for (live, shared) in receivers.members {
+            let outgoing = self.outgoing_to(live.node);
+            let (to, done) = (live, next());
+            outgoing.members.push(Handover { to, shared, done });
+            if others.must_wait(live.node, tenant) {
+                self.hold_publisher(publisher);
+            }
+        }
+        self.request_flush();
+    }
+
+    fn outgoing_to(&mut self, to: NodeRef) -> &mut Outgoing {
+        let at = self.for_others.iter().position(|one| one.to == to);
+        let at = at.unwrap_or_else(|| {
+            self.for_others.push(Outgoing {
+                to,
+                turn: Turn::default(),
+                members: Vec::new(),
+                waiting: Vec::new(),
+            });
+            self.for_others.len() - 1
+        });
+        &mut self.for_others[at]
+    }
+
+    /// Sends a message to a member of a group on another node.
+    pub(crate) fn pass_to_node(&mut self, live: LiveMember, shared: &Shared) {
+        let handover = Handover {
+            to: live,
+            shared: shared.clone(),
+            done: None,
+        };
+        self.outgoing_to(live.node).members.push(handover);
+        self.request_flush();
+    }
+
+    /// Sends the collected publishes to the other nodes.
+    fn send_to_others(&mut self) {
+        if self.for_others.is_empty() {
+            return;
+        }
+        let edge = self.edge.clone();
+        let Some(others) = &edge.services.others else {
+            return;
+        };
+        for outgoing in self.for_others.drain(..) {
+            let Outgoing {
+                to,
+                mut turn,
+                members,
+                waiting,
+            } = outgoing;
+            let done = move |is_safe| waiting.into_iter().for_each(|done| done(outcome(is_safe)));
+            others.publish(to, turn.take().collect(), Box::new(done));
+            for member in members {
+                member.send(others, &edge.mailboxes);
+            }
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Callbacks that bring the answers of services and providers back to a connection, by mail.
+
+use bifrust_model::TenantNumber;
+use bifrust_plugin_api::{AuthError, Later};
+
+use crate::edge::Host;
+use crate::id::Seat;
+use crate::mailbox::stores::Ticket;
+use crate::mailbox::{Completion, Mail, Then};
+use crate::shard::Shard;
+
+impl Shard {
+    /// A callback that sends the result to this connection by mail.
+    pub(crate) fn reply<T: Send + 'static>(
+        &self,
+        to: Seat,
+        wrap: impl FnOnce(T) -> Completion + Send + 'static,
+    ) -> Then<T> {
+        self.reply_with(to, Ticket::default(), wrap)
+    }
+
+    /// Like [`reply`](Self::reply), and counts bytes that are on their way to a durable store until
+    /// then.
+    pub(crate) fn store_reply<T: Send + 'static>(
+        &mut self,
+        to: Seat,
+        tenant: TenantNumber,
+        bytes: usize,
+        wrap: impl FnOnce(T) -> Completion + Send + 'static,
+    ) -> Then<T> {
+        let ticket = self.stores.begin(tenant, bytes);
+        self.reply_with(to, ticket, wrap)
+    }
+
+    fn reply_with<T: Send + 'static>(
+        &self,
+        to: Seat,
+        ticket: Ticket,
+        wrap: impl FnOnce(T) -> Completion + Send + 'static,
+    ) -> Then<T> {
+        let (mailboxes, shard) = (self.edge.mailboxes.clone(), usize::from(self.id));
+        Box::new(move |answer| {
+            let what = wrap(answer);
+            mailboxes.post(shard, Mail::Completed { to, what, ticket });
+        })
+    }
+
+    /// The error of [`ask`](Self::ask) when its time limit has passed.
+    pub(crate) fn late() -> AuthError {
+        AuthError::Failed("no answer in time".to_owned())
+    }
+
+    /// Waits for a provider's answer without blocking the shard, at most `auth_timeout`.
+    pub(crate) fn ask<T: Send + 'static>(
+        &self,
+        to: Seat,
+        answer: Later<Result<T, AuthError>>,
+        wrap: impl FnOnce(Result<T, AuthError>) -> Completion + Send + 'static,
+    ) {
+        let done = self.reply(to, wrap);
+        let timeout = self.edge.config.auth_timeout;
+        let done = move |answer: Option<_>| done(answer.unwrap_or_else(|| Err(Self::late())));
+        match &self.edge.host {
+            Host::Threads(runtime) => {
+                runtime
+                    .spawn(async move { done(tokio::time::timeout(timeout, answer).await.ok()) });
+            }
+            Host::Memory(late) => late.wait(answer, timeout, Box::new(done)),
+        }
+    }
+}

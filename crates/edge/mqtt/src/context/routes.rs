@@ -1,0 +1,134 @@
+//! Registers the shard's filters in the node's routes, and removes them there.
+
+use bifrust_dist::{Receiver, RouteError};
+use bifrust_model::TenantNumber;
+use smallvec::{SmallVec, smallvec};
+
+use super::timer::Timer;
+use crate::id::Seat;
+use crate::mailbox::{Mail, Then};
+use crate::shard::Shard;
+use crate::subscriptions::RouteStep;
+
+/// Milliseconds until a failed removal of a route is repeated.
+const ROUTE_RETRY_MS: u64 = 1000;
+
+/// Maximum number of routes that one call adds.
+const TOGETHER_MAX: usize = 256;
+
+impl Shard {
+    /// Performs the next step for a filter's route.
+    pub(crate) fn step_route(&mut self, at: usize, step: RouteStep) {
+        self.step_routes([(at, step)]);
+    }
+
+    /// The same for several filters, whose routes may then be added together.
+    pub(crate) fn step_routes(&mut self, steps: impl IntoIterator<Item = (usize, RouteStep)>) {
+        let mut has_calls = false;
+        for (at, step) in steps {
+            match (step, self.subscriptions.filter(at)) {
+                (RouteStep::Add | RouteStep::Remove, Some((tenant, _))) => {
+                    self.route_calls.add(tenant, (at, step));
+                    has_calls = true;
+                }
+                (RouteStep::RetryRemoval, _) => self.retry_route_later(at),
+                _ => {}
+            }
+        }
+        if has_calls {
+            self.call_routes();
+        }
+    }
+
+    pub(crate) fn call_routes(&mut self) {
+        let mut additions = Vec::new();
+        while let Some((tenant, (at, step))) = self.route_calls.begin() {
+            let dist = &self.edge.services.dist;
+            let filter = self
+                .subscriptions
+                .filter(at)
+                .filter(|_| step == RouteStep::Add);
+            if filter.is_some_and(|(_, filter)| dist.can_add_together(filter)) {
+                additions.push((tenant, at));
+            } else {
+                self.call_route(tenant, at, step);
+            }
+        }
+        additions.sort_by_key(|(tenant, _)| *tenant);
+        let of_tenants = additions.chunk_by(|a, b| a.0 == b.0);
+        for some in of_tenants.flat_map(|all| all.chunks(TOGETHER_MAX)) {
+            let (tenant, indexes): (_, SmallVec<_>) =
+                (some[0].0, some.iter().map(|(_, at)| *at).collect());
+            let filters = indexes
+                .iter()
+                .filter_map(|at| self.subscriptions.filter(*at));
+            let filters = filters.map(|(_, filter)| filter.clone()).collect();
+            let done = self.when_routed(tenant, indexes);
+            (self.edge.services.dist).add_live_routes(tenant, filters, self.id, done);
+        }
+    }
+
+    /// The callback of a call that changes the routes of the filters with these indexes.
+    fn when_routed(
+        &self,
+        tenant: TenantNumber,
+        filters: SmallVec<[usize; 1]>,
+    ) -> Then<Result<(), RouteError>> {
+        let (mailboxes, shard) = (self.edge.mailboxes.clone(), usize::from(self.id));
+        Box::new(move |result| {
+            let mail = Mail::Routed {
+                tenant,
+                filters,
+                result,
+            };
+            mailboxes.post(shard, mail);
+        })
+    }
+
+    fn call_route(&mut self, tenant: TenantNumber, at: usize, step: RouteStep) {
+        let edge = &self.edge;
+        let Some((_, filter)) = self.subscriptions.filter(at) else {
+            return self.route_calls.ended(tenant);
+        };
+        let (receiver, members_max) = match self.subscriptions.member(at) {
+            Some((seat, options)) => {
+                let session = self.member(seat);
+                let session_of = self.connections.get_mut(seat.slot as usize);
+                let settings = session_of.and_then(|connection| connection.session());
+                let max = settings.map(|s| s.tenant.settings.load().max_shared_group_members);
+                (Receiver::Member { session, options }, max)
+            }
+            None => {
+                let (node, shard) = (edge.services.node, self.id);
+                (Receiver::Live { node, shard }, None)
+            }
+        };
+        let done = self.when_routed(tenant, smallvec![at]);
+        let dist = &edge.services.dist;
+        match (step, members_max) {
+            (RouteStep::Remove, _) => dist.remove_route(tenant, filter, receiver, done),
+            (_, Some(max)) => dist.join_group(tenant, filter, receiver, max as usize, done),
+            (_, None) => dist.add_route(tenant, filter, receiver, done),
+        }
+    }
+
+    pub(crate) fn retry_route_later(&mut self, at: usize) {
+        let seat = Seat {
+            slot: u32::try_from(at).unwrap_or(u32::MAX),
+            generation: 0,
+        };
+        let due = self.now_ms + ROUTE_RETRY_MS;
+        self.wheel.arm(due, seat, Timer::Route);
+    }
+
+    /// Repeats a refused change of a route.
+    pub(crate) fn retry_route(&mut self, at: usize) {
+        let Some((tenant, _)) = self.subscriptions.filter(at) else {
+            return;
+        };
+        let step = self.subscriptions.retry_removal(at);
+        self.step_route(at, step);
+        self.route_calls.wake(tenant);
+        self.call_routes();
+    }
+}

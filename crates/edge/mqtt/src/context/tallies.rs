@@ -1,0 +1,188 @@
+//! Counts what the tenants of a shard's connections use.
+//!
+//! A connection has the index of its tenant's tally, so counting traffic needs no lookup and no lock. Each tick moves
+//! the traffic to the tenant's account. Connections and subscriptions go there at once, because quotas check them.
+
+use std::sync::Arc;
+
+use ahash::RandomState;
+use bifrust_model::TenantNumber;
+use bifrust_registry::{Limits, Metered, Quota};
+use bifrust_usage::{Account, Level, Levels, Usage};
+use hashbrown::HashMap;
+
+use crate::connection::Connection;
+use crate::id::TallyId;
+
+/// Estimated memory of an idle connection with its session, in bytes.
+pub(crate) const CONNECTION_BYTES: u32 = 1536;
+
+/// Estimated memory of a transient session's subscription, without the text of its filter, in bytes.
+pub(crate) const SUBSCRIPTION_BYTES: i64 = 512;
+
+/// Maximum number of connections whose queues are measured per tick.
+pub(crate) const MEASURED_PER_TICK: usize = 8192;
+
+/// A connection under a limit of inbound bytes reads at least this many bytes at once.
+const READ_MIN: usize = 512;
+
+/// What one tenant uses in this shard.
+#[derive(Default)]
+pub(crate) struct Tally {
+    /// Traffic since the last tick.
+    pub(crate) traffic: Metered,
+    /// Maximum number of bytes per read, if the tenant has a limit of inbound bytes. Short reads keep the pauses short.
+    pub(crate) read_max: Option<usize>,
+    pub(crate) account: Option<(TenantNumber, Arc<Account>)>,
+    pub(crate) limits: Option<Arc<Limits>>,
+    /// Number of connections that have its index.
+    holders: u32,
+    /// Bytes of messages in the memory of sessions: as the account has them, and so far in the present pass.
+    pub(crate) queued: (i64, i64),
+}
+
+/// A tenant that has quotas.
+pub(crate) struct Limited {
+    pub(crate) account: Arc<Account>,
+    pub(crate) limits: Arc<Limits>,
+}
+
+/// The tallies of a shard.
+pub(crate) struct Tallies {
+    pub(crate) all: Vec<Tally>,
+    free: Vec<TallyId>,
+    pub(crate) by_tenant: HashMap<TenantNumber, TallyId, RandomState>,
+    /// Number of tallies with limits.
+    pub(crate) limited: usize,
+    pub(crate) limits_version: u64,
+    /// The next slot whose queues are measured.
+    pub(crate) measured: usize,
+    /// Whether the last pass found messages.
+    pub(crate) has_queued: bool,
+}
+
+impl Tally {
+    pub(crate) fn change(&self, change: Levels) {
+        if let Some((_, account)) = &self.account {
+            account.change(change);
+        }
+    }
+
+    pub(crate) fn set_limits(&mut self, limits: Option<Arc<Limits>>) {
+        let inbound = (limits.as_ref()).and_then(|it| it.get(Quota::TotalInboundBytesPerSecond));
+        let per_tick = inbound.map(|bytes| usize::try_from(bytes / 4).unwrap_or(usize::MAX));
+        self.read_max = per_tick.map(|bytes| bytes.max(READ_MIN));
+        self.limits = limits;
+    }
+
+    fn publish(&mut self) {
+        if let Some((_, account)) = &self.account
+            && !self.traffic.is_zero()
+        {
+            account.meter(&std::mem::take(&mut self.traffic));
+        }
+    }
+}
+
+impl Tallies {
+    pub(crate) fn new() -> Self {
+        Self {
+            all: vec![Tally::default()],
+            free: Vec::new(),
+            by_tenant: HashMap::default(),
+            limited: 0,
+            limits_version: 0,
+            measured: 0,
+            has_queued: false,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn get(&mut self, id: TallyId) -> &mut Tally {
+        &mut self.all[id.0 as usize]
+    }
+
+    /// Whether any tenant of this shard has quotas.
+    #[inline]
+    pub(crate) fn has_limits(&self) -> bool {
+        self.limited > 0
+    }
+
+    /// Whether this tenant has quotas.
+    #[inline]
+    pub(crate) fn is_limited(&self, id: TallyId) -> bool {
+        self.has_limits() && self.all[id.0 as usize].limits.is_some()
+    }
+
+    /// Counts a write to a connection that had `unsent` bytes of MQTT before it.
+    #[inline]
+    pub(crate) fn count_write(&mut self, connection: &mut Connection, unsent: usize) {
+        let traffic = &mut self.get(connection.tally).traffic;
+        traffic.messages_out += u64::from(std::mem::take(&mut connection.untallied));
+        traffic.bytes_out += unsent.saturating_sub(connection.out.len()) as u64;
+    }
+
+    /// Counts a connection of a tenant.
+    pub(crate) fn connect(&mut self, tenant: TenantNumber, usage: &Usage) -> TallyId {
+        let id = *self.by_tenant.entry(tenant).or_insert_with(|| {
+            let id = self.free.pop().unwrap_or_else(|| {
+                self.all.push(Tally::default());
+                TallyId(u32::try_from(self.all.len() - 1).unwrap_or(0))
+            });
+            let tally = &mut self.all[id.0 as usize];
+            tally.account = Some((tenant, usage.account(tenant)));
+            tally.set_limits(usage.limits(tenant));
+            self.limited += usize::from(tally.limits.is_some());
+            id
+        });
+        self.get(id).holders += 1;
+        self.get(id).change(connections(1));
+        id
+    }
+
+    /// The client is no longer connected. The last bytes to it still count.
+    pub(crate) fn disconnect(&mut self, id: TallyId) {
+        self.get(id).change(connections(-1));
+    }
+
+    /// The connection is gone.
+    pub(crate) fn release(&mut self, id: TallyId) {
+        let tally = &mut self.all[id.0 as usize];
+        let Some((tenant, _)) = tally.account else {
+            return;
+        };
+        tally.holders -= 1;
+        if tally.holders == 0 {
+            tally.publish();
+            tally.change([(Level::SessionMemoryBytes, -tally.queued.0)].into());
+            self.limited -= usize::from(tally.limits.is_some());
+            *tally = Tally::default();
+            self.by_tenant.remove(&tenant);
+            self.free.push(id);
+        }
+    }
+
+    /// Moves the traffic to the accounts.
+    pub(crate) fn publish(&mut self) {
+        self.all.iter_mut().for_each(Tally::publish);
+    }
+}
+
+impl Limited {
+    /// Charges a rate if it has a limit. Returns how long the tenant has to wait, in milliseconds.
+    pub(crate) fn spend(&self, quota: Quota, amount: usize) -> Option<u64> {
+        let wait = (self.account).spend(quota, amount as u64, self.limits.get(quota)?);
+        u64::try_from(wait.as_millis()).ok().filter(|ms| *ms > 0)
+    }
+
+    /// Charges one operation to a rate, unless that would exceed its limit.
+    pub(crate) fn take(&self, quota: Quota) -> bool {
+        let limit = self.limits.get(quota);
+        limit.is_none_or(|limit| self.account.take(quota, limit))
+    }
+}
+
+fn connections(by: i64) -> Levels {
+    let bytes = by * i64::from(CONNECTION_BYTES);
+    [(Level::Connections, by), (Level::SessionMemoryBytes, bytes)].into()
+}

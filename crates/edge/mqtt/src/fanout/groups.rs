@@ -1,0 +1,282 @@
+//! Shared subscriptions: sends a message to the chosen member of each group, or to another member
+//! if that one cannot take it (5.0, 4.8.2).
+
+use std::sync::Arc;
+
+use bifrust_dist::{
+    Group, LiveMember, MatchError, Matched, MemberId, Pick, Picks, Publication, PublishError,
+    hash_publisher,
+};
+use bifrust_model::Qos;
+
+use crate::id::{Seat, seat_of};
+use crate::mailbox::{Handoff, Mail};
+use crate::metrics::Drop;
+use crate::others::Elsewhere;
+use crate::session::Session;
+use crate::session::orphan::Orphan;
+use crate::session::queue::Body;
+use crate::session::share::Shared;
+use crate::shard::Shard;
+
+/// Maximum number of members that a message is offered to.
+const MEMBERS_TRIED_MAX: usize = 8;
+
+impl Shard {
+    /// Sends a publication to those chosen members that are connected to this node.
+    pub(crate) fn route_shared(
+        &mut self,
+        seat: Seat,
+        publication: &Arc<Publication>,
+        matched: &Matched,
+        picks: &Picks,
+    ) {
+        for pick in picks {
+            let Some((group, member)) = matched.picked(*pick) else {
+                continue;
+            };
+            let MemberId::Live(live) = member.id else {
+                continue;
+            };
+            if live.node != self.edge.services.node {
+                continue; // `route_to_others` sends these.
+            }
+            let shared = Shared::new(publication, &group.filter);
+            if live.shard == self.id {
+                self.deliver_shared(seat_of(live), shared);
+                continue;
+            }
+            let shard = usize::from(live.shard);
+            let Some(outgoing) = self.outgoing.get_mut(shard) else {
+                continue;
+            };
+            outgoing.push(Handoff::mail(live, shared));
+            self.sent_outgoing(shard, seat, publication.tenant.number);
+        }
+    }
+
+    /// Delivers a message to a member in this shard, or passes it on if the member cannot take it.
+    pub(crate) fn deliver_shared(&mut self, to: Seat, shared: Shared) {
+        if to.slot == Handoff::NO_SLOT {
+            return self.move_shared(shared);
+        }
+        // Also if it moves on from here: its repetition must not reach a second member.
+        if (self.repeats).is_repeated(&shared.publication, (to, shared.filter.as_str())) {
+            return;
+        }
+        self.copy_series();
+        if self.tallies.has_limits() && self.session(to).is_some() {
+            self.charge_copies(to.slot, 1, &shared.publication.message);
+        }
+        if let Some(shared) = self.offer_shared(to, shared) {
+            self.pass_on(self.member(to), shared);
+        }
+    }
+
+    /// Passes a message on to another member, behind those that are already moving. The first
+    /// member's socket did not get any of it, or its session ended without acknowledging it (5.0,
+    /// 4.8.2).
+    fn pass_on(&mut self, from: LiveMember, mut shared: Shared) {
+        shared.avoid.push(from);
+        self.move_shared(shared);
+    }
+
+    /// Passes a message on to a member that it does not avoid, unless it waits for one that may have it.
+    pub(super) fn move_shared(&mut self, mut shared: Shared) {
+        if shared.is_in_doubt {
+            let Some(returned) = self.wait_for_member(shared) else {
+                return;
+            };
+            shared = returned;
+            shared.is_in_doubt = false;
+        }
+        self.copy_series();
+        self.moving.push_back(shared);
+        self.move_on();
+    }
+
+    /// Moves messages in order while their members are cached. Then looks up the members for the
+    /// next one.
+    fn move_on(&mut self) {
+        if self.is_moving {
+            return;
+        }
+        self.is_moving = true;
+        let edge = self.edge.clone();
+        while let Some(shared) = self.moving.pop_front() {
+            let tenant = shared.publication.tenant.number;
+            let topic = shared.publication.message.topic.clone();
+            if edge.services.dist.may_match(shared.publication.message.qos)
+                && let Some(matched) = edge.services.dist.matched(tenant, topic.as_str())
+            {
+                self.pass_to(&matched, shared);
+                continue;
+            }
+            self.moving.push_front(shared);
+            let (mailboxes, shard) = (edge.mailboxes.clone(), usize::from(self.id));
+            let done = Box::new(move |result| mailboxes.post(shard, Mail::Rematched { result }));
+            edge.services.dist.match_topic(tenant, &topic, done);
+            return;
+        }
+        self.is_moving = false;
+    }
+
+    /// Continues after the members for the first moving message have been looked up.
+    pub(crate) fn rematched(&mut self, result: Result<Arc<Matched>, MatchError>) {
+        if let Some(shared) = self.moving.pop_front() {
+            match result {
+                Ok(matched) => self.pass_to(&matched, shared),
+                Err(error) => {
+                    if let Some(shared) = self.wait_for_routes(shared) {
+                        self.undelivered(&shared, &error.to_string());
+                    }
+                }
+            }
+        }
+        self.is_moving = false;
+        self.move_on();
+    }
+
+    fn pass_to(&mut self, matched: &Matched, mut shared: Shared) {
+        let publisher = hash_publisher(&shared.publication.message.publisher);
+        let is_stopping = self.is_stopping;
+        let (own, others) = (self.edge.services.node, self.edge.services.others.clone());
+        let group = matched
+            .groups
+            .iter()
+            .find(|group| group.filter == shared.filter);
+        let mut away = Vec::new();
+        while shared.avoid.len() <= MEMBERS_TRIED_MAX {
+            let seed = self.next_seed();
+            let member = group.and_then(|group| {
+                let picked = group.pick(publisher, seed, |member| match &member.id {
+                    // The server is stopping, so all members that are connected to it are about to leave.
+                    MemberId::Live(live) => {
+                        let is_leaving = is_stopping && live.node == own;
+                        !is_leaving && !away.contains(&live.node) && !shared.avoid.contains(live)
+                    }
+                    MemberId::Inbox { .. } => true,
+                });
+                group.members.get(picked?)
+            });
+            let Some(member) = member else {
+                break;
+            };
+            member.load.add();
+            match &member.id {
+                MemberId::Live(live) if live.node != own => {
+                    if others
+                        .as_ref()
+                        .is_some_and(|others| others.is_live(live.node))
+                    {
+                        return self.pass_to_node(*live, &shared);
+                    }
+                    if others
+                        .as_ref()
+                        .is_some_and(|others| others.may_return(live.node))
+                    {
+                        shared.unreached = Some(Box::new(*live));
+                    }
+                    away.push(live.node);
+                }
+                MemberId::Live(live) if live.shard == self.id => {
+                    match self.offer_shared(seat_of(*live), shared) {
+                        Some(refused) => shared = refused,
+                        None => return,
+                    }
+                    shared.avoid.push(*live);
+                }
+                MemberId::Live(live) => {
+                    let mailboxes = &self.edge.mailboxes;
+                    return mailboxes.post(usize::from(live.shard), Handoff::mail(*live, shared));
+                }
+                MemberId::Inbox { .. } => {
+                    let only = Group::new(shared.filter.clone(), vec![member.clone()]);
+                    return self.pass_to_inbox(shared, only);
+                }
+            }
+        }
+        let Some(shared) = self.wait_for_member(shared) else {
+            return;
+        };
+        if shared.found_full {
+            self.drop_shared(&shared, Drop::Full, "no member has room")
+        } else {
+            self.drop_shared(&shared, Drop::Memberless, "no other member is left")
+        }
+    }
+
+    fn pass_to_inbox(&mut self, shared: Shared, only: Group) {
+        let only = Arc::new(Matched::default().with_groups(vec![only]));
+        let picks = [Pick {
+            group: 0,
+            member: 0,
+        }];
+        let edge = self.edge.clone();
+        // The publisher does not repeat this copy. With its key, a queue that has the message for another subscription
+        // would refuse it as a repetition; with its chain, it would fail or hold up the publisher's later messages.
+        let publication = Arc::new(Publication {
+            key: None,
+            chain: None,
+            ..Publication::clone(&shared.publication)
+        });
+        let (mailboxes, shard) = (edge.mailboxes.clone(), usize::from(self.id));
+        let done = Box::new(move |result: Result<(), PublishError>| {
+            if let Err(error) = result {
+                let shared = Box::new(shared);
+                mailboxes.post(shard, Mail::Undelivered { shared, error });
+            }
+        });
+        (edge.services.dist.durable()).deliver(&publication, &only, &picks, done);
+    }
+
+    /// Drops a moving message that no member could take.
+    pub(crate) fn undelivered(&mut self, shared: &Shared, detail: &str) {
+        self.drop_shared(shared, Drop::Undelivered, detail);
+    }
+
+    /// Handles the group messages of an ended session. Messages that were never sent and those with
+    /// QoS 1 go to other members; QoS 2 messages that were sent must not (MQTT-4.8.2-5).
+    pub(crate) fn leave_groups(&mut self, seat: Seat, session: &mut Session) {
+        let Some(mut shares) = session.shares.take() else {
+            return;
+        };
+        if session.durable.is_some() {
+            return;
+        }
+        for (qos, shared) in shares.take_out() {
+            match qos {
+                Qos::ExactlyOnce => {
+                    self.drop_shared(&shared, Drop::Unfinished, "its member's session has ended");
+                }
+                _ => self.pass_on(self.member(seat), shared),
+            }
+        }
+        while let Some(item) = session.queue.pop() {
+            match item.body {
+                Body::Shared(shared) => self.pass_on(self.member(seat), *shared),
+                _ => self.drop_unsent(&session.client, &item),
+            }
+        }
+        // Publishers may notice the end of the session only now, so that their next messages follow
+        // these.
+        drop(shares);
+    }
+
+    /// Sends a publish to its picked members. Its publisher gets no answer.
+    pub(crate) fn route_orphan(&mut self, seat: Seat, orphan: &Orphan) {
+        let Orphan {
+            publication,
+            matched,
+            picks,
+            ..
+        } = orphan;
+        self.route_shared(seat, publication, matched, picks);
+        if self.edge.services.others.is_some() {
+            let members = Elsewhere::default();
+            let members =
+                members.with_members(self.edge.services.node, publication, matched, picks);
+            self.route_to_others(seat, publication, members, None);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Starts and stops the server: binds the listeners and starts the workers that run the shards.
+
+pub(crate) mod listener;
+mod waiter;
+mod workers;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use bifrust_transport::ListenerKind;
+
+use crate::config::Config;
+use crate::edge::{Edge, Host};
+use crate::error::StartError;
+use crate::mailbox::{Mail, Mailboxes};
+use crate::services::Services;
+use crate::time::Time;
+use listener::Acceptor;
+use waiter::Waiter;
+use workers::Workers;
+
+/// A bound listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bound {
+    /// The protocol below MQTT.
+    pub kind: ListenerKind,
+    /// The bound address, with the actual port.
+    pub address: SocketAddr,
+}
+
+/// The running listeners and shards. End them with [`Server::stop`]; after a drop they run on, without the late
+/// answers of providers.
+pub struct Server {
+    addresses: Vec<Bound>,
+    mailboxes: Arc<Mailboxes>,
+    workers: Arc<Workers>,
+    threads: Vec<JoinHandle<()>>,
+    waiter: Waiter,
+}
+
+/// Binds all listeners and starts to serve clients.
+pub fn start(
+    config: Config,
+    services: Services,
+    mailboxes: Arc<Mailboxes>,
+) -> Result<Server, StartError> {
+    let mut sockets = Vec::new();
+    let mut addresses = Vec::new();
+    for listener in &config.listeners {
+        if listener.kind.has_tls() && listener.tls.is_none() {
+            return Err(StartError::NoCertificate(listener.address));
+        }
+        let socket = listener::bind(listener.address, config.tcp_keep_alive)?;
+        addresses.push(Bound {
+            kind: listener.kind,
+            address: socket.local_addr()?,
+        });
+        sockets.push(socket);
+    }
+    let waiter = Waiter::start()?;
+    let host = Host::Threads(waiter.runtime.clone());
+    let edge = Edge::new(config, services, mailboxes.clone(), Time::of_system(), host);
+    let (workers, threads) = Workers::start(&edge, Acceptor::new(sockets)?, &waiter.runtime)?;
+    Ok(Server {
+        addresses,
+        mailboxes,
+        workers,
+        threads,
+        waiter,
+    })
+}
+
+impl Server {
+    /// The bound listeners, in the order of the configuration.
+    pub fn addresses(&self) -> &[Bound] {
+        &self.addresses
+    }
+
+    /// Number of open connections.
+    pub fn connections(&self) -> usize {
+        self.mailboxes.connections()
+    }
+
+    /// Lets each shard call the function that `answer_of` returns for its number, after its connections have had a turn.
+    pub fn ping_shards<F: FnOnce() + Send + 'static>(&self, mut answer_of: impl FnMut(usize) -> F) {
+        for shard in 0..self.mailboxes.shards() {
+            let answer = answer_of(shard);
+            let visit = Mail::Visit(Box::new(move |_| answer()));
+            self.mailboxes.post(shard, visit);
+        }
+    }
+
+    /// Accepts no more clients, disconnects the current ones and detaches their sessions. Returns
+    /// when this is done or `within` has passed, with the number of connections that are left.
+    pub fn stop(self, within: Duration) -> usize {
+        let deadline = Instant::now() + within;
+        self.workers.acceptor.stop();
+        self.mailboxes.stop(deadline);
+        self.threads.into_iter().for_each(join);
+        join(self.waiter.stop());
+        self.mailboxes.connections()
+    }
+}
+
+fn join(thread: JoinHandle<()>) {
+    let name = thread.thread().name().unwrap_or_default().to_owned();
+    if thread.join().is_err() {
+        tracing::error!(thread = name, "a thread of the broker panicked");
+    }
+}

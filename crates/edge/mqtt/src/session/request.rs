@@ -1,0 +1,109 @@
+//! A SUBSCRIBE or UNSUBSCRIBE that is being processed.
+
+use bifrust_model::{EventKind, SubscriptionOptions, TopicFilter};
+use bifrust_mqtt_codec::ReasonCode;
+use bifrust_plugin_api::Action;
+use bifrust_usage::Reservation;
+use tokio::sync::oneshot;
+
+use crate::operator::SubscriptionOutcome;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Operation {
+    Subscribe,
+    Unsubscribe,
+}
+
+/// A SUBSCRIBE or UNSUBSCRIBE that is being processed.
+pub(crate) struct FilterRequest {
+    pub(crate) asker: Asker,
+    pub(crate) operation: Operation,
+    pub(crate) items: Vec<Item>,
+    /// Number of outstanding answers: first about permissions, then about routes.
+    pub(crate) waiting: usize,
+    /// The first item that may still wait for its route. Routes are mostly answered in order, so searches begin here.
+    pub(crate) first_open: usize,
+    /// Room for the new filters of a persistent session, until they are stored.
+    pub(crate) reserved: Vec<Reservation>,
+}
+
+impl FilterRequest {
+    pub(crate) fn operator_since_ms(&self) -> Option<u64> {
+        match self.asker {
+            Asker::Client { .. } => None,
+            Asker::Operator { since_ms, .. } => Some(since_ms),
+        }
+    }
+}
+
+/// Who gets the answer to a request.
+pub(crate) enum Asker {
+    /// The client, by the acknowledgement with this token.
+    Client { token: u64 },
+    /// An operator. The client gets no packet.
+    Operator {
+        since_ms: u64,
+        tell: oneshot::Sender<SubscriptionOutcome>,
+    },
+}
+
+/// One filter of the packet.
+pub(crate) struct Item {
+    pub(crate) filter: Option<TopicFilter>,
+    pub(crate) options: SubscriptionOptions,
+    /// The reason code for the filter, once known.
+    pub(crate) reason: Option<ReasonCode>,
+    pub(crate) is_new: bool,
+    /// Index of the shard's filter whose route is being changed.
+    pub(crate) route: Option<usize>,
+}
+
+impl Item {
+    pub(crate) fn refused(reason: ReasonCode) -> Self {
+        Self {
+            filter: None,
+            options: SubscriptionOptions::default(),
+            reason: Some(reason),
+            is_new: false,
+            route: None,
+        }
+    }
+
+    pub(crate) fn open(filter: TopicFilter, options: SubscriptionOptions) -> Self {
+        Self {
+            filter: Some(filter),
+            options,
+            reason: None,
+            is_new: false,
+            route: None,
+        }
+    }
+
+    /// The filter, while its reason code is not known.
+    pub(crate) fn undecided(&self) -> Option<&TopicFilter> {
+        match self.reason {
+            None => self.filter.as_ref(),
+            Some(_) => None,
+        }
+    }
+}
+
+impl Operation {
+    pub(crate) fn too_large(self) -> EventKind {
+        match self {
+            Self::Subscribe => EventKind::TooLargeSubscription,
+            Self::Unsubscribe => EventKind::TooLargeUnsubscription,
+        }
+    }
+
+    pub(crate) fn action(self, item: &Item) -> Option<Action<'_>> {
+        let filter = item.undecided()?.plain();
+        Some(match self {
+            Self::Subscribe => Action::Subscribe {
+                filter,
+                qos: item.options.qos,
+            },
+            Self::Unsubscribe => Action::Unsubscribe { filter },
+        })
+    }
+}
