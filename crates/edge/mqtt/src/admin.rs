@@ -6,7 +6,7 @@
 
 mod act;
 mod list;
-mod missed;
+pub(crate) mod missed;
 pub(crate) mod publisher;
 mod stored;
 pub(crate) mod sys;
@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 
 use crate::connection::Phase;
 use crate::id::Seat;
-use crate::mailbox::{Mail, Mailboxes};
+use crate::mailbox::Mailboxes;
 use crate::session::Session;
 use crate::shard::Shard;
 
@@ -89,8 +89,11 @@ impl Mailboxes {
     ) -> Result<Option<ConnectedClient>, Stopping> {
         if let Some(connection) = connection {
             let look = move |shard: &mut Shard, seat| {
-                shard.session(seat).filter(|session| session.key() == key)?;
-                shard.describe(seat)
+                shard
+                    .connections
+                    .session(seat)
+                    .filter(|session| session.key() == key)?;
+                describe(shard, seat)
             };
             return Ok(self.visit_client(connection, look).await?.flatten());
         }
@@ -98,8 +101,8 @@ impl Mailboxes {
             let is_it = |session: &mut Session| {
                 session.tenant.number == key.tenant && session.client.client == key.client
             };
-            if shard.session(seat).is_some_and(is_it) {
-                *found = shard.describe(seat);
+            if shard.connections.session(seat).is_some_and(is_it) {
+                *found = describe(shard, seat);
             }
             0
         });
@@ -118,7 +121,7 @@ impl Mailboxes {
                 let _ = tell.send(run(shard)); // The caller may no longer wait.
             }
         };
-        self.post(shard, Mail::Visit(Box::new(visit)));
+        self.post(shard, Shard::visit(visit));
         told.await.map_err(|_| Stopping)
     }
 
@@ -133,8 +136,8 @@ impl Mailboxes {
             return Ok(None);
         }
         let checked = move |shard: &mut Shard| {
-            let seat = shard.seat(connection.slot)?;
-            (shard.reference(seat) == connection).then(|| run(shard, seat))
+            let seat = shard.connections.id_at(connection.slot as usize)?;
+            (shard.cx.reference(seat) == connection).then(|| run(shard, seat))
         };
         self.visit(shard, checked).await
     }
@@ -150,11 +153,11 @@ impl Mailboxes {
             while let Some(mut slot) = next {
                 let piece = move |shard: &mut Shard| {
                     let mut work = 0;
-                    while (slot as usize) < shard.connections.capacity() {
+                    while slot < shard.connections.slots() {
                         if work >= PIECE {
                             return (state, Some(slot));
                         }
-                        let seat = shard.seat(slot);
+                        let seat = shard.connections.id_at(slot);
                         work += 1 + seat.map_or(0, |seat| step(&mut state, shard, seat));
                         slot += 1;
                     }
@@ -168,29 +171,31 @@ impl Mailboxes {
     }
 }
 
-impl Shard {
-    fn describe(&self, seat: Seat) -> Option<ConnectedClient> {
-        let connection = self.connections.get(seat.slot as usize)?;
-        let Phase::Serving(session) = &connection.phase else {
-            return None;
-        };
-        let listener = self.edge.listeners.get(usize::from(connection.listener))?;
-        let stored = session.durable.as_ref().and_then(|durable| {
-            let end = self.edge.services.inbox.queue_end(&durable.session)?;
-            Some(end.saturating_sub(durable.first_unsent()))
-        });
-        Some(ConnectedClient {
-            connection: self.reference(seat),
-            tenant: session.tenant.number,
-            client: session.client.clone(),
-            listener: (listener.kind, listener.address),
-            keep_alive: connection.keep_alive,
-            epoch: session.epoch,
-            expiry_seconds: session.expiry_seconds,
-            is_persistent: session.durable.is_some(),
-            queued_messages: session.queue.len() as u64 + stored.unwrap_or(0),
-            queued_bytes: session.queue.bytes(),
-            in_flight: session.window.in_flight(),
-        })
-    }
+fn describe(shard: &mut Shard, seat: Seat) -> Option<ConnectedClient> {
+    let connection = shard.connections.get(seat)?;
+    let Phase::Serving(session) = &connection.phase else {
+        return None;
+    };
+    let listener = shard
+        .cx
+        .edge
+        .listeners
+        .get(usize::from(connection.listener))?;
+    let stored = session.durable.as_ref().and_then(|durable| {
+        let end = shard.cx.edge.services.inbox.queue_end(&durable.session)?;
+        Some(end.saturating_sub(durable.first_unsent()))
+    });
+    Some(ConnectedClient {
+        connection: shard.cx.reference(seat),
+        tenant: session.tenant.number,
+        client: session.client.clone(),
+        listener: (listener.kind, listener.address),
+        keep_alive: connection.keep_alive,
+        epoch: session.epoch,
+        expiry_seconds: session.expiry_seconds,
+        is_persistent: session.durable.is_some(),
+        queued_messages: session.queue.len() as u64 + stored.unwrap_or(0),
+        queued_bytes: session.queue.bytes(),
+        in_flight: session.window.in_flight(),
+    })
 }

@@ -1,6 +1,13 @@
 //! The rules of MQTT for one connection.
+//!
+//! A [`Client`] borrows one connection and the shard's [`Context`], so it cannot reach another connection. A handler that
+//! needs more returns it: an [`Ending`] closes the connection, and a [`Next`] routes its publishes. The caller acts on
+//! these after the borrow has ended, so a client can also receive its own messages.
+//!
+//! `Client` itself reads, writes, acknowledges and closes. The larger topics have a handler each, which borrows the same
+//! three things: [`Handshake`], [`Publishing`], [`Subscribing`] and [`Delivering`].
 
-pub(crate) mod ack;
+mod ack;
 mod acl;
 mod close;
 mod connect;
@@ -12,40 +19,104 @@ pub(crate) mod input;
 mod leave;
 mod observe;
 mod output;
-mod publish;
+pub(crate) mod publish;
 mod quotas;
 pub(crate) mod subscribe;
 mod timers;
 
-use crate::connection::Pause;
+use crate::connection::{Connection, Pause};
+use crate::context::Context;
 use crate::id::Seat;
-use crate::shard::Shard;
+use connect::Handshake;
+use deliver::Delivering;
+use publish::Publishing;
+use publish::route::Route;
+use subscribe::Subscribing;
 
-impl Shard {
-    pub(crate) fn pause(&mut self, seat: Seat, pause: Pause) {
-        let now_ms = self.now_ms;
-        if let Some(connection) = self.connection(seat) {
-            connection.pause(pause, now_ms);
+/// One connection, while the shard works on it.
+pub(crate) struct Client<'a> {
+    pub(crate) id: Seat,
+    pub(crate) connection: &'a mut Connection,
+    pub(crate) cx: &'a mut Context,
+}
+
+/// What is left to do for other connections when a handler has returned.
+pub(crate) enum Next {
+    Continue,
+    /// A publish goes to its receivers.
+    Route(Route),
+    /// Publishes in the pipeline may be ready: see [`Publishing::next_route`].
+    Advance,
+}
+
+impl From<()> for Next {
+    fn from((): ()) -> Self {
+        Self::Continue
+    }
+}
+
+impl Client<'_> {
+    #[inline]
+    pub(crate) fn handshake(&mut self) -> Handshake<'_> {
+        let Self { id, connection, cx } = self;
+        Handshake {
+            id: *id,
+            connection,
+            cx,
         }
+    }
+
+    #[inline]
+    pub(crate) fn publishing(&mut self) -> Publishing<'_> {
+        let Self { id, connection, cx } = self;
+        Publishing {
+            id: *id,
+            connection,
+            cx,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn subscribing(&mut self) -> Subscribing<'_> {
+        let Self { id, connection, cx } = self;
+        Subscribing {
+            id: *id,
+            connection,
+            cx,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn delivering(&mut self) -> Delivering<'_> {
+        let Self { id, connection, cx } = self;
+        Delivering {
+            id: *id,
+            connection,
+            cx,
+        }
+    }
+
+    /// Stops reading, until this reason is removed.
+    pub(crate) fn pause(&mut self, pause: Pause) {
+        self.connection.pause(pause, self.cx.now_ms);
         if pause == Pause::Unknown {
-            self.watch_answers(seat);
+            self.watch_answers();
         }
     }
 
     /// Removes one reason for a pause. Reading continues after the last one is removed.
-    pub(crate) fn resume(&mut self, seat: Seat, pause: Pause) {
-        let now_ms = self.now_ms;
-        if (self.connection(seat)).is_some_and(|connection| connection.unpause(pause, now_ms)) {
-            self.wake(seat.slot);
+    #[inline]
+    pub(crate) fn resume(&mut self, pause: Pause) {
+        if self.connection.unpause(pause, self.cx.now_ms) {
+            self.wake();
         }
     }
 
     /// Has the connection read, or write what waited for its socket, in this turn or the next.
-    pub(crate) fn wake(&mut self, slot: u32) {
-        if let Some(connection) = self.connections.get_mut(slot as usize)
-            && !std::mem::replace(&mut connection.is_woken, true)
-        {
-            self.woken.push_back(slot);
+    #[inline]
+    pub(crate) fn wake(&mut self) {
+        if !std::mem::replace(&mut self.connection.is_woken, true) {
+            self.cx.woken.push_back(self.id.slot);
         }
     }
 }

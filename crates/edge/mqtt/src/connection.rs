@@ -11,8 +11,9 @@ pub(crate) mod connecting;
 pub(crate) mod encode;
 pub(crate) mod ending;
 pub(crate) mod receiver;
-mod table;
+pub(crate) mod table;
 
+use std::net::SocketAddr;
 use std::num::NonZeroU64;
 
 use bifrust_mqtt_codec::{PacketId, Version};
@@ -44,7 +45,7 @@ impl Phase {
     pub(crate) fn uses_session(&self) -> bool {
         match self {
             Self::Fresh(_) => false,
-            Self::Connecting(connecting) => connecting.is_accepted(),
+            Self::Connecting(connecting) => connecting.accepted().is_some(),
             Self::Serving(_) => true,
             Self::Closing(closing) => closing.waits_for_services(),
         }
@@ -154,7 +155,7 @@ impl Connection {
     pub(crate) fn new(
         generation: u32,
         listener: usize,
-        transport: Transport,
+        transport: Option<Transport>,
         packet_max: usize,
         now_ms: u64,
     ) -> Self {
@@ -163,7 +164,7 @@ impl Connection {
             listener: u16::try_from(listener).unwrap_or(u16::MAX),
             version: Version::V311,
             phase: Phase::Fresh(None),
-            transport: Some(transport),
+            transport,
             out: Out::default(),
             tail: BytesMut::new(),
             tail_packet: 0,
@@ -286,6 +287,47 @@ impl Connection {
                 .max(silent_until),
             _ => self.heard_ms + now_ms.saturating_sub(self.paused_ms.max(self.heard_ms)),
         }
+    }
+
+    /// Stands for a connection that is gone.
+    #[cold]
+    pub(crate) fn gone() -> Self {
+        Self {
+            phase: Phase::Closing(Box::default()),
+            // So that it enters no list of the shard.
+            is_dirty: true,
+            is_woken: true,
+            ..Self::new(0, 0, None, 0, 0)
+        }
+    }
+
+    pub(crate) fn connecting(&mut self) -> Option<&mut Connecting> {
+        match &mut self.phase {
+            Phase::Connecting(connecting) => Some(connecting),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn closing(&mut self) -> Option<&mut Closing> {
+        match &mut self.phase {
+            Phase::Closing(closing) => Some(closing),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_closing(&self) -> bool {
+        matches!(self.phase, Phase::Closing(_))
+    }
+
+    /// Whether the connection has ended and has not released its session yet.
+    pub(crate) fn is_leaving(&self) -> bool {
+        matches!(&self.phase, Phase::Closing(closing) if closing.leaving.is_some() || closing.release.is_some())
+    }
+
+    /// The client's address; `None` once the socket is closed.
+    pub(crate) fn peer(&self) -> Option<SocketAddr> {
+        self.transport.as_ref().map(|transport| transport.peer)
     }
 }
 

@@ -2,37 +2,59 @@
 
 mod events;
 pub(crate) mod exchanges;
-pub(crate) mod holds;
+mod holds;
 pub(crate) mod outbox;
 pub(crate) mod pace;
 pub(crate) mod passes;
 mod replies;
 mod routes;
 pub(crate) mod spans;
-pub(crate) mod standstill;
+mod standstill;
 pub(crate) mod tallies;
 pub(crate) mod timer;
-pub(crate) mod times;
+mod times;
 pub(crate) mod turns;
 
-use bifrust_dist::LiveMember;
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use bifrust_dist::{LiveMember, Recent, RouteCalls};
 use bifrust_model::{Expiry, Hlc, Message, NodeRef};
 use bifrust_session_dict::ConnectionRef;
+use bifrust_transport::Transport;
+use bifrust_transport::epoll::{Epoll, Source};
+use bytes::BytesMut;
 
 use crate::connection::encode::Unsent;
+use crate::connection::ending::Ending;
+use crate::edge::{Edge, Host};
 use crate::fault::{Fault, planted};
 use crate::id::Seat;
+use crate::mailbox::Mail;
+use crate::mailbox::stores::StoreLoad;
+use crate::metrics::Metrics;
 use crate::others::is_recent;
-use crate::shard::Shard;
-use timer::STEP_MS;
-use turns::Owner;
+use crate::session::charge::Room;
+use crate::session::orphan::Orphan;
+use crate::subscriptions::{RouteStep, Subscriptions};
+use exchanges::Exchanges;
+use holds::Holds;
+use outbox::Outgoing;
+use pace::Pace;
+use passes::Broadcasts;
+use spans::Spans;
+use standstill::Standstill;
+use tallies::Tallies;
+use timer::{STEP_MS, Wheel};
+use times::Times;
+use turns::{Owner, Turns};
 
 /// Size in bytes of the read buffer that all connections of a shard share.
 pub(crate) const READ_BUFFER: usize = 64 << 10;
 
 /// Large CONNECTs that are still arriving may use up to 1/4 of `max_queue_bytes`, in addition to
 /// it.
-pub(crate) const STRANGERS_PART: usize = 4;
+const STRANGERS_PART: usize = 4;
 
 /// Maximum number of TLS handshake steps per turn: each takes as much time as thousands of
 /// messages.
@@ -41,7 +63,175 @@ pub(crate) const HANDSHAKES_PER_TURN: u32 = 8;
 /// Maximum number of outstanding lookups of receivers, over all shards.
 const LOOKUPS_MAX: usize = 4096;
 
-impl Shard {
+/// The time, the services, the counters and the lists of one shard. It has no access to connections.
+pub(crate) struct Context {
+    /// The number of the shard.
+    pub(crate) shard: u16,
+    /// Some handlers clone this. The outer `Arc` gives the shard a reference count of its own: one that all shards share
+    /// would move between their cores each time.
+    #[expect(clippy::redundant_allocation, reason = "see above")]
+    pub(crate) edge: Arc<Arc<Edge>>,
+    /// That of the worker which runs the shard.
+    pub(crate) epoll: Epoll,
+    pub(crate) is_stopping: bool,
+
+    /// Milliseconds since the server started, at the beginning of this turn.
+    pub(crate) now_ms: u64,
+    /// The node's time, taken once for all publishes of one read.
+    pub(crate) arrived_ms: Option<u64>,
+    /// When the shard last ticked.
+    pub(crate) ticked_ms: u64,
+    pub(crate) standstill: Standstill,
+    pub(crate) wheel: Wheel,
+    /// The source of all random choices.
+    pub(crate) rng: fastrand::Rng,
+    /// Random seed for choosing members of groups.
+    seed: u64,
+
+    /// The slots of the connections to serve.
+    pub(crate) woken: VecDeque<u32>,
+    /// The slots of the connections that have something to write.
+    pub(crate) dirty: Vec<u32>,
+    pub(crate) broadcasts: Broadcasts,
+    pub(crate) must_flush: bool,
+    /// Connections to close after the current operation.
+    pub(crate) doomed: Vec<(Seat, Ending)>,
+    /// The connection whose packets are being handled.
+    pub(crate) reading: Option<Seat>,
+    pub(crate) turns: Turns,
+    /// Work done so far, in the unit of [`Turns`].
+    pub(crate) work: u64,
+    /// Number of TLS handshake steps left in this turn.
+    pub(crate) handshakes_left: u32,
+
+    pub(crate) read_buffer: Vec<u8>,
+    /// Empty buffers for outgoing packets.
+    pub(crate) buffers: Vec<BytesMut>,
+    /// Memory for the queues of transient sessions.
+    pub(crate) room: Room,
+    /// Memory for CONNECTs that are still arriving, whose tenant is not known yet.
+    pub(crate) strangers: Room,
+
+    pub(crate) subscriptions: Subscriptions,
+    /// By the index of the filter.
+    pub(crate) route_calls: RouteCalls<(usize, RouteStep)>,
+    pub(crate) pace: Pace,
+    /// Whether this shard has ever served a user with an ACL. Until then, deliveries skip the check.
+    pub(crate) has_acls: bool,
+    /// Whether the shortcut and series are used. Tests compare the results with and without them.
+    pub(crate) has_fast_paths: bool,
+
+    /// Publishes for the other shards.
+    outgoing: Vec<Vec<Mail>>,
+    /// Publishes for subscribers on other nodes.
+    for_others: Vec<Outgoing>,
+    /// What the publishes of new connections wait for.
+    pub(crate) holds: Holds,
+    /// Messages of the client whose handler runs, which go to their members when it has returned.
+    pub(crate) orphans: Vec<Orphan>,
+    /// Refused QoS 2 publishes by their tokens, while their stored choices of group members are being removed.
+    pub(crate) refused_orphans: HashMap<(Seat, u64), Box<Orphan>>,
+    /// Publishers that wait for durable stores or other shards.
+    pub(crate) waiting_for_stores: Vec<Seat>,
+    /// Bytes on their way to durable stores.
+    pub(crate) stores: StoreLoad,
+    /// Number of outstanding lookups of receivers.
+    pub(crate) lookups: usize,
+
+    pub(crate) tallies: Tallies,
+    /// Clients that are not read because of a quota, and until when.
+    pub(crate) paused_by_quota: HashMap<Seat, u64>,
+    pub(crate) metrics: Metrics,
+    pub(crate) times: Times,
+    /// Whether a trace runs on this node.
+    pub(crate) is_tracing: bool,
+    /// Whether a trace runs or spans are exported. One flag for both keeps it at one branch per packet.
+    pub(crate) is_observed: bool,
+    /// `None` unless spans are exported.
+    pub(crate) spans: Option<Spans>,
+    pub(crate) exchanges: Exchanges,
+}
+
+impl Context {
+    pub(crate) fn new(shard: usize, edge: Arc<Edge>, epoll: Epoll, mut rng: fastrand::Rng) -> Self {
+        let (config, services, shards) = (&edge.config, &edge.services, edge.mailboxes.shards());
+        let weights = services.registry.weights();
+        let recent = match edge.host {
+            Host::Threads(_) => Recent::new(),
+            // Only cached topics form a series, so the keys of this table can change when bytes are written.
+            Host::Memory(_) => Recent::with_seed(rng.u64(..)),
+        };
+        let spans = services.exports.spans.clone();
+        let spans = spans.map(|sink| Spans::new(sink, edge.time.clone(), rng.fork()));
+        Self {
+            shard: u16::try_from(shard).unwrap_or(u16::MAX),
+            epoll,
+            is_stopping: false,
+            now_ms: 0,
+            arrived_ms: None,
+            ticked_ms: 0,
+            standstill: Standstill::default(),
+            wheel: Wheel::new(),
+            seed: rng.u64(..),
+            rng,
+            woken: VecDeque::new(),
+            dirty: Vec::new(),
+            broadcasts: Broadcasts::default(),
+            must_flush: false,
+            doomed: Vec::new(),
+            reading: None,
+            turns: Turns::new(weights.clone()),
+            work: 0,
+            handshakes_left: HANDSHAKES_PER_TURN,
+            read_buffer: vec![0; READ_BUFFER],
+            buffers: Vec::new(),
+            room: Room::of(config.max_queue_bytes),
+            strangers: Room::of(config.max_queue_bytes / STRANGERS_PART),
+            subscriptions: Subscriptions::within(config.max_result_bytes, recent),
+            // Persistent sessions count as one more caller.
+            route_calls: RouteCalls::new(shards + 1, weights.clone()),
+            pace: Pace::default(),
+            has_acls: false,
+            has_fast_paths: true,
+            outgoing: (0..shards).map(|_| Vec::new()).collect(),
+            for_others: Vec::new(),
+            holds: Holds::default(),
+            orphans: Vec::new(),
+            refused_orphans: HashMap::new(),
+            waiting_for_stores: Vec::new(),
+            stores: StoreLoad::new(config.max_store_bytes),
+            lookups: 0,
+            tallies: Tallies::new(),
+            paused_by_quota: HashMap::new(),
+            metrics: Metrics::new(&*services.meters),
+            times: Times::new(&*services.meters),
+            is_tracing: false,
+            is_observed: spans.is_some(),
+            spans,
+            exchanges: Exchanges::default(),
+            edge: Arc::new(edge),
+        }
+    }
+
+    /// Has the kernel report when a connection's transport accepts bytes again.
+    pub(crate) fn watch_writes(&self, id: Seat, transport: &mut Transport) -> std::io::Result<()> {
+        transport.watch_writes(&self.epoll, self.source(id.slot))
+    }
+
+    /// How the kernel's reports name the socket in this slot.
+    pub(crate) fn source(&self, slot: u32) -> Source {
+        let shard = self.shard;
+        Source::Socket { shard, slot }
+    }
+
+    /// Corrects the node's counters for a connection that has ended, or is closed before it is served.
+    pub(crate) fn uncount_connection(&self, listener: usize) {
+        self.edge
+            .mailboxes
+            .count_connections(usize::from(self.shard), -1);
+        self.edge.leave(listener);
+    }
+
     pub(crate) fn refresh_clock(&mut self) {
         self.now_ms = u64::try_from(self.edge.time.elapsed().as_millis()).unwrap_or(u64::MAX);
     }
@@ -50,7 +240,7 @@ impl Shard {
     pub(crate) fn reference(&self, seat: Seat) -> ConnectionRef {
         ConnectionRef {
             node: self.edge.services.node,
-            shard: self.id,
+            shard: self.shard,
             slot: seat.slot,
             generation: seat.generation,
         }
@@ -94,7 +284,7 @@ impl Shard {
     pub(crate) fn member(&self, seat: Seat) -> LiveMember {
         LiveMember {
             node: self.edge.services.node,
-            shard: self.id,
+            shard: self.shard,
             slot: seat.slot,
             generation: seat.generation,
         }

@@ -78,7 +78,9 @@ impl Diagnosis {
         (self.0.traces).start(id, watch, duration, self.0.clock.boot_ms())?;
         for shard in 0..mailboxes.shards() {
             // A shard that has stopped has nothing to trace.
-            let _ = mailboxes.visit(shard, Shard::follow_traces).await;
+            let _ = mailboxes
+                .visit(shard, |shard: &mut Shard| shard.cx.follow_traces())
+                .await;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bifrust_model::{ClientInfo, SessionKey};
-use bifrust_plugin_api::{Counter, Gauge, Meter};
+use bifrust_plugin_api::{AuthError, Counter, Gauge, Later, Meter};
 use bifrust_transport::TransportConfig;
 
 use crate::barrier::Barrier;
@@ -12,7 +12,7 @@ use crate::config::{Config, Listener};
 use crate::flapping::{Flapping, Takeover};
 use crate::keeper::Keeper;
 use crate::late::LateAnswers;
-use crate::mailbox::Mailboxes;
+use crate::mailbox::{Mailboxes, Then};
 use crate::refusals::Refusals;
 use crate::services::Services;
 use crate::time::Time;
@@ -117,4 +117,26 @@ impl Edge {
             count.fetch_sub(1, Ordering::Relaxed);
         }
     }
+
+    /// Calls `done` with the answer of a provider, or with an error after `auth_timeout`. Does not block.
+    pub(crate) fn await_answer<T: Send + 'static>(
+        &self,
+        answer: Later<Result<T, AuthError>>,
+        done: Then<Result<T, AuthError>>,
+    ) {
+        let timeout = self.config.auth_timeout;
+        let done = move |answer: Option<_>| done(answer.unwrap_or_else(|| Err(late_answer())));
+        match &self.host {
+            Host::Threads(runtime) => {
+                runtime
+                    .spawn(async move { done(tokio::time::timeout(timeout, answer).await.ok()) });
+            }
+            Host::Memory(late) => late.wait(answer, timeout, Box::new(done)),
+        }
+    }
+}
+
+/// The error of a provider whose time limit has passed.
+pub(crate) fn late_answer() -> AuthError {
+    AuthError::Failed("no answer in time".to_owned())
 }

@@ -1,4 +1,8 @@
-//! The only code that touches two connections.
+//! The only code that touches two connections: it hands out one [`Client`] after the other, and takes messages from
+//! publishers to receivers.
+//!
+//! Two fast paths give the same packets as the full one. A [`shortcut`] copies a publish from the read buffer to its only
+//! receiver. A [`series`] of broadcasts waits, and is then copied to one receiver after the other.
 
 mod broadcast;
 mod close;
@@ -6,6 +10,162 @@ mod deliver;
 mod groups;
 pub(crate) mod repeats;
 mod routes;
-pub(crate) mod series;
+mod series;
 mod shortcut;
-pub(crate) mod unreached;
+mod unreached;
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use crate::client::{Client, Next};
+use crate::connection::Connection;
+use crate::connection::ending::Ending;
+use crate::connection::table::Connections;
+use crate::context::Context;
+use crate::context::passes::Broadcasts;
+use crate::id::Seat;
+use crate::session::share::Shared;
+use repeats::Repeats;
+use series::Series;
+use unreached::Unreached;
+
+/// The connections of a shard, while it works on them.
+pub(crate) struct Fanout<'a> {
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) cx: &'a mut Context,
+    pub(crate) transit: &'a mut Transit,
+}
+
+/// Messages that have left their publishers and have not reached their receivers, and the keys of those that have.
+#[derive(Default)]
+pub(crate) struct Transit {
+    /// The latest broadcasts, if they are not copied to their receivers yet.
+    series: Option<Series>,
+    /// Messages that move from one member of a group to another.
+    moving: VecDeque<Shared>,
+    /// Whether the first of these messages is being moved, or its members looked up.
+    is_moving: bool,
+    unreached: Unreached,
+    repeats: Repeats,
+}
+
+impl Transit {
+    /// When the next pass of broadcasts is due, if anything waits for it.
+    pub(crate) fn due(&self, broadcasts: &Broadcasts) -> Option<Instant> {
+        match self.series {
+            Some(_) => broadcasts.next_pass(),
+            None => broadcasts.due(),
+        }
+    }
+
+    /// Forgets the keys of old messages.
+    pub(crate) fn advance(&mut self, now_ms: u64) {
+        self.repeats.advance(now_ms);
+    }
+}
+
+impl Fanout<'_> {
+    /// The client in a slot. If a series may wait for it, it gets that first, so that nothing overtakes or loses it.
+    #[inline]
+    fn receiver(&mut self, slot: u32) -> Option<Client<'_>> {
+        if self.transit.series.is_some() {
+            self.copy_series_before(slot);
+        }
+        self.in_flow_at(slot)
+    }
+
+    /// The same for a connection that may have ended.
+    #[inline]
+    pub(crate) fn client(&mut self, id: Seat) -> Option<Client<'_>> {
+        self.receiver(id.slot).filter(|client| client.id == id)
+    }
+
+    /// A client whose series goes on waiting. Only for the flow of messages, which must not cut every series short: to
+    /// read and write bytes, and to handle PUBLISH and its acknowledgements.
+    #[inline]
+    pub(crate) fn in_flow(&mut self, id: Seat) -> Option<Client<'_>> {
+        let (connection, cx) = (self.connections.get(id)?, &mut *self.cx);
+        Some(Client { id, connection, cx })
+    }
+
+    /// The same for the connection that has a slot now.
+    #[inline]
+    pub(crate) fn in_flow_at(&mut self, slot: u32) -> Option<Client<'_>> {
+        let (connection, cx) = (self.connections.at(slot)?, &mut *self.cx);
+        let generation = connection.generation;
+        let id = Seat { slot, generation };
+        Some(Client { id, connection, cx })
+    }
+
+    /// Runs a handler. If the connection is gone, the handler gets a closed one: a late answer or message may still have
+    /// to be counted, reported or passed on.
+    #[inline]
+    pub(crate) fn with<T>(&mut self, id: Seat, handler: impl FnOnce(&mut Client<'_>) -> T) -> T {
+        let mut gone;
+        let mut client = match self.client(id) {
+            Some(client) => client,
+            None => {
+                gone = Connection::gone();
+                let (connection, cx) = (&mut gone, &mut *self.cx);
+                Client { id, connection, cx }
+            }
+        };
+        handler(&mut client)
+    }
+
+    /// Runs a handler, then does what it has left for other connections.
+    #[inline]
+    pub(crate) fn serve<T: Into<Next>>(
+        &mut self,
+        id: Seat,
+        handler: impl FnOnce(&mut Client<'_>) -> Result<T, Ending>,
+    ) {
+        let handled = self.with(id, handler).map(Into::into);
+        self.conclude(id, handled);
+        self.free_if_done(id);
+    }
+
+    /// Does what a handler has returned.
+    #[inline]
+    pub(crate) fn conclude(&mut self, id: Seat, handled: Result<Next, Ending>) {
+        self.route_orphans(id);
+        match handled {
+            Ok(Next::Continue) => {}
+            Ok(Next::Route(route)) => self.route(id, &route),
+            Ok(Next::Advance) => self.advance(id),
+            Err(ending) => self.close(id, &ending),
+        }
+    }
+
+    /// Writes to all connections that have something new, sends mail to the other shards, and writes broadcasts that
+    /// are due.
+    pub(crate) fn flush(&mut self) {
+        // Connections that are marked during this loop are flushed within it, or in the next turn.
+        self.cx.must_flush = false;
+        let dirty = std::mem::take(&mut self.cx.dirty);
+        for &slot in &dirty {
+            self.write(slot, |client| client.flush_connection());
+        }
+        if self.cx.dirty.is_empty() {
+            self.cx.dirty = dirty;
+            self.cx.dirty.clear();
+        }
+        // Mail first, so that other shards can write their broadcasts while this one does.
+        self.cx.post_all_outgoing();
+        self.flush_broadcasts();
+        self.end_doomed();
+    }
+
+    /// Lets the connection in a slot write. If it has ended, the write can be the last thing that it waits for.
+    #[inline]
+    pub(crate) fn write(&mut self, slot: u32, write: impl FnOnce(&mut Client<'_>)) {
+        let Some(mut client) = self.in_flow_at(slot) else {
+            return;
+        };
+        write(&mut client);
+        if client.connection.is_closing() {
+            let id = client.id;
+            self.free_if_done(id);
+        }
+    }
+}

@@ -19,7 +19,7 @@ use bifrust_model::TenantNumber;
 use load::{Load, bytes_of};
 
 pub(crate) use load::Handed;
-pub(crate) use mail::{Arrival, Completion, Handoff, Mail};
+pub(crate) use mail::{Arrival, Completion, Handoff, Mail, PublishStep, Visit};
 
 /// A callback. It is called exactly once, on any thread, and must not block.
 pub(crate) type Then<T> = Box<dyn FnOnce(T) + Send>;

@@ -24,7 +24,7 @@ use bifrust_dist::Matched;
 use bifrust_inbox::SessionRef;
 use bifrust_model::{ClientInfo, Qos, SessionKey, Tenant, Topic};
 
-use crate::subscriptions::LocalMatch;
+use crate::subscriptions::{LocalMatch, Target};
 use acks::Acks;
 use aliases::Aliases;
 use durable::Durable;
@@ -122,6 +122,16 @@ impl Memo {
         }
         self.access.1 |= access_bit(qos, retain);
     }
+
+    /// The topic's receivers, if they are cached and may be used for a publish of this QoS (guarantee C2).
+    #[inline]
+    pub(crate) fn current_match(
+        &self,
+        dist: &bifrust_dist::Dist,
+        qos: Qos,
+    ) -> Option<&Arc<Matched>> {
+        (self.matched.as_ref()).filter(|matched| dist.may_match(qos) && !matched.is_stale())
+    }
 }
 
 fn access_bit(qos: Qos, retain: bool) -> u8 {
@@ -169,5 +179,35 @@ impl Session {
             let in_flight = self.window.in_flight() as usize;
             shares.set_waiting(self.queue.len() + durable + in_flight);
         }
+    }
+
+    /// Whether the window has places for `count` further messages of a transient session.
+    #[inline]
+    pub(crate) fn has_window_for(&self, qos: Qos, count: usize) -> bool {
+        qos == Qos::AtMostOnce || self.window.has_room_for(self.next_seq, count)
+    }
+
+    /// Whether `count` new messages need not wait in the queue, if the connection's buffer has room.
+    #[inline]
+    pub(crate) fn is_free_for(&self, qos: Qos, count: usize) -> bool {
+        self.queue.is_empty() && self.has_window_for(qos, count)
+    }
+
+    /// Whether its PUBLISH has neither a topic alias nor subscription identifiers, which differ between clients.
+    #[inline]
+    pub(crate) fn gets_common_packet(&mut self, target: &Target) -> bool {
+        self.known_topics().is_none() && target.ids.is_none()
+    }
+
+    /// Whether anything may be sent or stored when a place in the window becomes free.
+    #[inline]
+    pub(crate) fn waits_for_window(&self) -> bool {
+        self.durable.is_some() || self.scans.is_some() || !self.queue.is_empty()
+    }
+
+    /// Whether the client's unanswered publishes are fewer than its Receive Maximum.
+    #[inline]
+    pub(crate) fn may_publish_more(&self) -> bool {
+        self.inbound.unanswered() < self.receive_max.into()
     }
 }

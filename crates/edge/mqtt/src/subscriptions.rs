@@ -134,7 +134,7 @@ pub(crate) struct Subscriptions {
     cache: HashMap<Key, Arc<LocalMatch>, RandomState>,
     recent: Recent,
     /// Filters of shared subscriptions: one for each member.
-    members: HashMap<(Seat, TopicFilter), usize, RandomState>,
+    members: HashMap<(Seat, TopicFilter), members::Member, RandomState>,
     cache_bytes: usize,
     /// The cache is emptied above this size.
     cache_bytes_max: usize,

@@ -12,11 +12,11 @@ use bifrust_retain::RetainError;
 use tokio::sync::mpsc;
 
 use crate::diagnosis::Entry;
+use crate::edge::late_answer;
 use crate::late::LateAnswers;
 use crate::mailbox::Then;
 use crate::reports::subject;
 use crate::services::Services;
-use crate::shard::Shard;
 
 /// Maximum number of outstanding permission answers; above it, wills are sent later.
 const WAITING_MAX: usize = 1024;
@@ -79,7 +79,7 @@ impl WillSender for Sender {
                 let services = self.services.clone();
                 let (done, undone) = either(done);
                 let answered = move |access: Option<Access>| {
-                    let access = access.unwrap_or_else(|| Err(Shard::late()));
+                    let access = access.unwrap_or_else(|| Err(late_answer()));
                     decide(&services, &tenant, (will, key, claim), access, done);
                 };
                 let timeout = self.auth_timeout;

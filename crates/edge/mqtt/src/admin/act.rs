@@ -28,9 +28,17 @@ impl Mailboxes {
         connection: ConnectionRef,
         kick: Kick,
     ) -> Result<bool, Stopping> {
-        let kicked = self.visit_client(connection, move |shard, seat| shard.kick(seat, &kick));
+        let kicked = self.visit_client(connection, move |shard, seat| {
+            disconnect(shard, seat, &kick)
+        });
         let was_connected = kicked.await? == Some(true);
-        while self.visit_client(connection, Shard::is_leaving).await? == Some(true) {
+        let is_leaving = |shard: &mut Shard, seat| {
+            shard
+                .connections
+                .get(seat)
+                .is_some_and(|it| it.is_leaving())
+        };
+        while self.visit_client(connection, is_leaving).await? == Some(true) {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         Ok(was_connected)
@@ -45,7 +53,7 @@ impl Mailboxes {
         qos: Qos,
     ) -> Result<Option<Answer<Access>>, Stopping> {
         let ask = move |shard: &mut Shard, seat| {
-            let session = shard.session(seat)?;
+            let session = shard.connections.session(seat)?;
             let (topic, retain) = (topic.as_str(), false);
             let action = Action::Publish { topic, qos, retain };
             Some(session.grant()?.permissions.access(&session.client, action))
@@ -58,10 +66,14 @@ impl Mailboxes {
         let search = self.search(
             (selection, kick, 0),
             |(selection, kick, count), shard, seat| {
-                if !shard.session(seat).is_some_and(|it| selection.has(it)) {
+                if !shard
+                    .connections
+                    .session(seat)
+                    .is_some_and(|it| selection.has(it))
+                {
                     return 0;
                 }
-                *count += u64::from(shard.kick(seat, kick));
+                *count += u64::from(disconnect(shard, seat, kick));
                 KICK_WORK
             },
         );
@@ -78,9 +90,14 @@ impl Mailboxes {
         loop {
             let ((tell, told), change) = (oneshot::channel(), change.clone());
             let begin = move |shard: &mut Shard, seat| {
-                let is_free = shard.session(seat)?.filter_request.is_none();
+                let is_free = shard.connections.session(seat)?.filter_request.is_none();
                 if is_free {
-                    shard.change_for_operator(seat, change, tell);
+                    let tell = Box::new(move |outcome| {
+                        let _ = tell.send(outcome); // The operator may no longer wait.
+                    });
+                    shard.fanout().serve(seat, |client| {
+                        client.subscribing().change_for_operator(change, tell)
+                    });
                 }
                 Some(is_free)
             };
@@ -94,13 +111,12 @@ impl Mailboxes {
     }
 }
 
-impl Shard {
-    fn kick(&mut self, seat: Seat, kick: &Kick) -> bool {
-        self.read_last(seat);
-        let is_connected = self.session(seat).is_some();
-        if is_connected {
-            self.end(seat, Ending::by_operator(kick));
-        }
-        is_connected
+/// Returns whether the client was connected.
+fn disconnect(shard: &mut Shard, seat: Seat, kick: &Kick) -> bool {
+    shard.reader().read_last(seat);
+    let is_connected = shard.connections.session(seat).is_some();
+    if is_connected {
+        shard.fanout().close(seat, &Ending::by_operator(kick));
     }
+    is_connected
 }

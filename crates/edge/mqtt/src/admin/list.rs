@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bifrust_model::{ClientId, SessionKey, Subscription, TopicFilter};
 use bifrust_session_dict::ConnectionRef;
 
-use super::{ConnectedClient, Selection, Stopping};
+use super::{ConnectedClient, Selection, Stopping, describe};
 use crate::mailbox::Mailboxes;
 
 /// The work to describe a client and to sort it into a list, counted in slots.
@@ -52,14 +52,17 @@ impl Mailboxes {
     ) -> Result<Vec<ConnectedClient>, Stopping> {
         let state = (selection, after, Lowest::new(limit));
         let search = self.search(state, |(selection, after, found), shard, seat| {
-            let session = shard.session(seat).filter(|session| selection.has(session));
+            let session = shard
+                .connections
+                .session(seat)
+                .filter(|session| selection.has(session));
             let key = session.map(|session| session.key()).filter(|key| {
                 Some(key) > after.as_ref() && found.highest().is_none_or(|highest| key < highest)
             });
             let Some(key) = key else {
                 return 0;
             };
-            if let Some(client) = shard.describe(seat) {
+            if let Some(client) = describe(shard, seat) {
                 found.insert(key, client);
             }
             ENTRY_WORK
@@ -75,14 +78,14 @@ impl Mailboxes {
     ) -> Result<Vec<ConnectedClient>, Stopping> {
         let state = (selection, Lowest::new(limit));
         let search = self.search(state, |(selection, found), shard, seat| {
-            let session = shard.session(seat).filter(|session| {
+            let session = shard.connections.session(seat).filter(|session| {
                 let stored = session.durable.as_ref().map_or(0, |it| it.waiting());
                 session.queue.len() + stored > 0 && selection.has(session)
             });
             let Some(key) = session.map(|session| session.key()) else {
                 return 0;
             };
-            if let Some(client) = shard.describe(seat).filter(|it| it.queued_messages > 0) {
+            if let Some(client) = describe(shard, seat).filter(|it| it.queued_messages > 0) {
                 found.insert((Reverse(client.queued_messages), key), client);
             }
             ENTRY_WORK
@@ -100,7 +103,11 @@ impl Mailboxes {
     ) -> Result<Vec<(ClientId, Subscription)>, Stopping> {
         let state = (selection, after, Lowest::new(limit));
         let search = self.search(state, |(selection, after, found), shard, seat| {
-            let Some(session) = shard.session(seat).filter(|session| selection.has(session)) else {
+            let Some(session) = shard
+                .connections
+                .session(seat)
+                .filter(|session| selection.has(session))
+            else {
                 return 0;
             };
             let client = &session.client.client;
@@ -133,7 +140,7 @@ impl Mailboxes {
         limit: usize,
     ) -> Result<Vec<Subscription>, Stopping> {
         let all = self.visit_client(connection, |shard, seat| {
-            Some(shard.session(seat)?.subscriptions.all())
+            Some(shard.connections.session(seat)?.subscriptions.all())
         });
         let mut all = all.await?.flatten().unwrap_or_default();
         all.retain(|subscription| Some(&subscription.filter) > after.as_ref());

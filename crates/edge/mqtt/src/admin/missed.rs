@@ -9,7 +9,7 @@ use bifrust_mqtt_codec::ReasonCode;
 
 use crate::connection::ending::Ending;
 use crate::fault::{ClusterFault, planted_in_cluster};
-use crate::mailbox::{Mail, Mailboxes};
+use crate::mailbox::Mailboxes;
 use crate::session::Session;
 use crate::shard::Shard;
 
@@ -24,26 +24,17 @@ impl Mailboxes {
         let missed = Arc::new(missed);
         for shard in 0..self.shards() {
             let missed = missed.clone();
-            self.post(
-                shard,
-                Mail::Visit(Box::new(move |shard| shard.end_missed(&missed))),
-            );
+            self.post(shard, Shard::visit(move |shard| end_missed(shard, &missed)));
         }
     }
 }
 
-impl Shard {
-    fn end_missed(&mut self, missed: &Missed) {
-        for seat in self.seats() {
-            if self
-                .session(seat)
-                .is_some_and(|session| may_have_missed(session, missed))
-            {
-                self.doom(
-                    seat,
-                    Ending::of(EventKind::ServerBusy, ReasonCode::SERVER_BUSY, WHY),
-                );
-            }
+fn end_missed(shard: &mut Shard, missed: &Missed) {
+    for seat in shard.connections.ids() {
+        if (shard.connections.session(seat)).is_some_and(|session| may_have_missed(session, missed))
+        {
+            let ending = Ending::of(EventKind::ServerBusy, ReasonCode::SERVER_BUSY, WHY);
+            shard.fanout().with(seat, |client| client.doom(ending));
         }
     }
 }

@@ -5,41 +5,39 @@ use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Ack, Packet, PacketId, ReasonCode, Suback, Unsuback};
 use bytes::BufMut;
 
-use super::explain;
+use super::{Client, explain};
+use crate::connection::Pause;
 use crate::connection::ending::{Ending, protocol_error};
-use crate::connection::{Connection, Pause};
 use crate::context::timer::Timer;
 use crate::fault::{Fault, planted};
-use crate::id::Seat;
 use crate::mailbox::Completion;
 use crate::session::acks::{AckKind, Answer};
 use crate::session::inbound::Seen;
 use crate::session::window::{Pubrec, WrongAck};
-use crate::shard::Shard;
 
 /// Maximum number of waiting acknowledgements in addition to the Receive Maximum.
 const ANSWERS_EXTRA: usize = 4096;
 
-impl Shard {
-    pub(super) fn handle_puback(&mut self, seat: Seat, ack: &Ack) -> Result<(), Ending> {
-        let Some(session) = self.session(seat) else {
+impl Client<'_> {
+    pub(super) fn handle_puback(&mut self, ack: &Ack) -> Result<(), Ending> {
+        let Some(session) = self.connection.session() else {
             return Ok(());
         };
         let id = ack.packet_id.get();
         if let Some(seq) = session.window.puback(id).map_err(wrong)? {
-            self.finish(seat, seq);
+            self.finish(seq);
         }
         Ok(())
     }
 
-    pub(super) fn handle_pubrec(&mut self, seat: Seat, ack: &Ack) -> Result<(), Ending> {
-        let Some(session) = self.session(seat) else {
+    pub(super) fn handle_pubrec(&mut self, ack: &Ack) -> Result<(), Ending> {
+        let Some(session) = self.connection.session() else {
             return Ok(());
         };
         let id = ack.packet_id.get();
         if ack.reason.is_error() {
             if let Some(seq) = session.window.pubrec_failed(id).map_err(wrong)? {
-                self.finish(seat, seq);
+                self.finish(seq);
             }
             return Ok(());
         }
@@ -48,7 +46,7 @@ impl Shard {
                 // PUBREL waits until the receipt is durable.
                 Some(durable) => {
                     durable.settle(Settle::Received(seq));
-                    self.mark_dirty(seat.slot);
+                    self.mark_dirty();
                 }
                 None => {
                     session.window.received(seq);
@@ -56,30 +54,30 @@ impl Shard {
                         // The client has taken responsibility for the message.
                         shares.done(seq);
                     }
-                    self.send_pubrel(seat, id, ReasonCode::SUCCESS);
+                    self.send_pubrel(id, ReasonCode::SUCCESS);
                 }
             },
-            Pubrec::Repeated => self.send_pubrel(seat, id, ReasonCode::SUCCESS),
+            Pubrec::Repeated => self.send_pubrel(id, ReasonCode::SUCCESS),
             Pubrec::Pending => {}
-            Pubrec::Unknown => self.send_pubrel(seat, id, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND),
+            Pubrec::Unknown => self.send_pubrel(id, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND),
         }
         Ok(())
     }
 
-    pub(super) fn handle_pubcomp(&mut self, seat: Seat, ack: &Ack) -> Result<(), Ending> {
-        let Some(session) = self.session(seat) else {
+    pub(super) fn handle_pubcomp(&mut self, ack: &Ack) -> Result<(), Ending> {
+        let Some(session) = self.connection.session() else {
             return Ok(());
         };
         let id = ack.packet_id.get();
         if let Some(seq) = session.window.pubcomp(id).map_err(wrong)? {
-            self.finish(seat, seq);
+            self.finish(seq);
         }
         Ok(())
     }
 
     /// The client has acknowledged a message completely.
-    pub(crate) fn finish(&mut self, seat: Seat, seq: u64) {
-        let Some(session) = self.session(seat) else {
+    fn finish(&mut self, seq: u64) {
+        let Some(session) = self.connection.session() else {
             return;
         };
         match &mut session.durable {
@@ -90,18 +88,17 @@ impl Shard {
                     shares.done(seq);
                     session.note_load();
                 }
-                if session.queue.is_empty() && session.scans.is_none() {
-                    return;
-                }
             }
         }
-        self.mark_dirty(seat.slot);
+        if session.waits_for_window() {
+            self.mark_dirty();
+        }
     }
 
-    pub(super) fn handle_pubrel(&mut self, seat: Seat, ack: &Ack) -> Result<(), Ending> {
-        let now_ms = self.now_ms;
-        let Some(session) = self.session(seat) else {
-            return Ok(());
+    pub(super) fn handle_pubrel(&mut self, ack: &Ack) {
+        let now_ms = self.cx.now_ms;
+        let Some(session) = self.connection.session() else {
+            return;
         };
         let id = ack.packet_id.get();
         let token = session.acks.wait(id, AckKind::Pubcomp, now_ms);
@@ -109,79 +106,69 @@ impl Shard {
             session
                 .acks
                 .ready(token, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND);
-            self.release_acks(seat);
+            self.release_acks();
         } else {
-            self.end_exchange(seat, token, id, ReasonCode::SUCCESS);
+            self.end_exchange(token, id, ReasonCode::SUCCESS);
         }
-        Ok(())
     }
 
     /// Sends the last packet of a QoS 2 exchange. A persistent session first frees the packet
     /// identifier on disk, so that its next use is a new message even after a crash.
-    pub(super) fn end_exchange(&mut self, seat: Seat, token: u64, id: u16, reason: ReasonCode) {
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        let is_told = connection.session().is_some();
-        let Some(session) = connection.publisher() else {
+    pub(super) fn end_exchange(&mut self, token: u64, id: u16, reason: ReasonCode) {
+        let is_told = self.connection.session().is_some();
+        let Some(session) = self.connection.publisher() else {
             return;
         };
         if let (true, Some(durable)) = (is_told, &session.durable) {
             let reference = durable.session.clone();
             let released = move |result| Completion::Released(token, id, reason, result);
-            let inbox = &self.edge.services.inbox;
-            inbox.release_inbound(&reference, id, self.reply(seat, released));
-            self.limit_reading(seat);
+            let inbox = &self.cx.edge.services.inbox;
+            inbox.release_inbound(&reference, id, self.cx.reply(self.id, released));
+            self.limit_reading();
             return;
         }
         session.inbound.release(id);
         session.acks.ready(token, reason);
-        self.release_acks(seat);
+        self.release_acks();
     }
 
     pub(super) fn released(
         &mut self,
-        seat: Seat,
         token: u64,
         id: u16,
         reason: ReasonCode,
         result: Result<(), InboxError>,
     ) {
-        self.finish_refusal(seat, token, result.is_ok());
-        let Some(session) = self.publisher(seat) else {
+        self.publishing().finish_refusal(token, result.is_ok());
+        let Some(session) = self.connection.publisher() else {
             return;
         };
         match result {
             Ok(()) => {
                 session.inbound.release(id);
                 session.acks.ready(token, reason);
-                self.release_acks(seat);
+                self.release_acks();
             }
             Err(error) => {
                 session.acks.give_up(token);
-                self.emit(seat, EventKind::InboxTransientError, |event| {
+                self.emit(EventKind::InboxTransientError, |event| {
                     event.detail(error.to_string())
                 });
                 // No acknowledgement: the client repeats its packet on the next connection.
-                self.pause(seat, Pause::Unknown);
-                self.leave_if_done(seat);
+                self.pause(Pause::Unknown);
             }
         }
     }
 
     /// Sends the acknowledgements that are ready, in the order of their packets.
-    pub(super) fn release_acks(&mut self, seat: Seat) {
-        if self.session(seat).is_none() {
-            self.leave_if_done(seat);
+    pub(super) fn release_acks(&mut self) {
+        if self.connection.session().is_none() {
             return;
         }
-        self.lend_buffer(seat.slot);
+        self.lend_buffer();
         let mut has_sent = false;
-        while let Some(connection) = self.connection(seat) {
-            let is_v5 = connection.is_v5();
-            let Some(session) = connection.session() else {
-                return;
-            };
+        let is_v5 = self.connection.is_v5();
+        while let Some(session) = self.connection.session() {
             let client_packet_max = session.client_packet_max;
             let Some(answer) = session.acks.pop() else {
                 break;
@@ -192,80 +179,78 @@ impl Shard {
             has_sent = true;
             let short = short(&answer, is_v5, client_packet_max);
             if let Some((bytes, len)) = short {
-                connection.out.tail.put_slice(&bytes[..len]);
+                self.connection.out.tail.put_slice(&bytes[..len]);
             }
-            if self.is_observed {
-                self.observe_answer(seat, &answer);
+            if self.cx.is_observed {
+                self.observe_answer(&answer);
             }
             if short.is_none() {
-                self.send_answer(seat, answer);
+                self.send_answer(answer);
             }
         }
         if has_sent {
-            self.mark_dirty(seat.slot);
-            if self.times.is_timing(seat) {
-                self.time_acknowledgements(seat);
+            self.mark_dirty();
+            if self.cx.times.is_timing(self.id)
+                && let Some(session) = self.connection.session()
+            {
+                self.cx.time_acknowledgements(self.id, &session.acks);
             }
         }
-        self.limit_reading(seat);
+        self.limit_reading();
     }
 
     /// Limits the unanswered packets of a client: stops reading while they are too many, and watches the time that the
     /// oldest one waits.
-    pub(super) fn limit_reading(&mut self, seat: Seat) {
-        let now_ms = self.now_ms;
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        let is_v5 = connection.is_v5();
-        let Some(session) = connection.session() else {
+    pub(super) fn limit_reading(&mut self) {
+        let now_ms = self.cx.now_ms;
+        let is_v5 = self.connection.is_v5();
+        let Some(session) = self.connection.session() else {
             return;
         };
         let (max, is_waiting) = (session.receive_max, !session.acks.is_empty());
         // v3 has no Receive Maximum that the client could exceed, so reading stops instead.
-        let is_full = !is_v5 && session.inbound.unanswered() >= max.into();
+        let is_full = !is_v5 && !session.may_publish_more();
         let is_full = is_full || session.acks.len() > usize::from(max) + ANSWERS_EXTRA;
-        let needs_timer = is_waiting && !connection.is_publish_timed;
+        let needs_timer = is_waiting && !self.connection.is_publish_timed;
         if is_full {
-            connection.pause(Pause::Window, now_ms);
-        } else if connection.unpause(Pause::Window, now_ms) {
-            self.wake(seat.slot);
+            self.connection.pause(Pause::Window, now_ms);
+        } else if self.connection.unpause(Pause::Window, now_ms) {
+            self.wake();
         }
         if needs_timer {
-            self.watch_answers(seat);
+            self.watch_answers();
         }
     }
 
     /// Answers a PINGREQ after all packets before it.
-    pub(super) fn handle_pingreq(&mut self, seat: Seat) {
-        let now_ms = self.now_ms;
-        let Some(session) = self.session(seat) else {
+    pub(super) fn handle_pingreq(&mut self) {
+        let now_ms = self.cx.now_ms;
+        let Some(session) = self.connection.session() else {
             return;
         };
         if planted(Fault::PingUnanswered) {
             return;
         }
         if session.acks.is_empty() {
-            return self.send_packet(seat, &Packet::Pingresp);
+            return self.send_packet(&Packet::Pingresp);
         }
         let token = session.acks.wait(0, AckKind::Pingresp, now_ms);
         session.acks.ready(token, ReasonCode::SUCCESS);
-        self.limit_reading(seat);
+        self.limit_reading();
     }
 
-    fn send_answer(&mut self, seat: Seat, answer: Answer) {
+    fn send_answer(&mut self, answer: Answer) {
         if answer.kind == AckKind::Pingresp {
-            self.copy_series();
-            return self.send_packet(seat, &Packet::Pingresp);
+            return self.send_packet(&Packet::Pingresp);
         }
         let Some(packet_id) = PacketId::new(answer.packet_id) else {
             return;
         };
-        let wants = self
-            .connection(seat)
-            .filter(|connection| connection.is_v5())
-            .and_then(Connection::session)
-            .is_some_and(|session| session.wants_explanations);
+        let wants = self.connection.is_v5()
+            && self
+                .connection
+                .session()
+                .is_some_and(|session| session.wants_explanations);
         let properties = wants
             .then(|| explain::properties(&answer.kind, answer.reason))
             .flatten();
@@ -289,57 +274,51 @@ impl Shard {
             }),
             AckKind::Pingresp => return,
         };
-        self.send_packet(seat, &packet);
+        self.send_packet(&packet);
     }
 
     /// Starts the timer that checks the oldest waiting acknowledgement.
-    pub(super) fn watch_answers(&mut self, seat: Seat) {
-        let now_ms = self.now_ms;
-        let timeout = self.publish_timeout_ms();
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        if connection.is_publish_timed {
+    pub(super) fn watch_answers(&mut self) {
+        let now_ms = self.cx.now_ms;
+        let timeout = self.cx.publish_timeout_ms();
+        if self.connection.is_publish_timed {
             return;
         }
-        connection.is_publish_timed = true;
-        let since = connection
+        self.connection.is_publish_timed = true;
+        let since = self
+            .connection
             .session()
             .and_then(|session| session.waits_since_ms())
             .unwrap_or(now_ms);
-        let due_ms = since + timeout + self.standstill.since(since);
-        self.wheel.arm(due_ms, seat, Timer::Publish);
+        let due_ms = since + timeout + self.cx.standstill.since(since);
+        self.cx.wheel.arm(due_ms, self.id, Timer::Publish);
     }
 
     /// Ends the connection if its oldest acknowledgement has waited longer than `publish_timeout`.
-    pub(crate) fn check_answers(&mut self, seat: Seat) {
-        let (now_ms, timeout) = (self.now_ms, self.publish_timeout_ms());
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        connection.is_publish_timed = false;
-        let oldest = connection
+    pub(super) fn check_answers(&mut self) -> Result<(), Ending> {
+        let (now_ms, timeout) = (self.cx.now_ms, self.cx.publish_timeout_ms());
+        self.connection.is_publish_timed = false;
+        let oldest = self
+            .connection
             .session()
             .and_then(|session| session.waits_since_ms());
         match oldest {
-            Some(since) if since + timeout + self.standstill.since(since) <= now_ms => {
-                self.end(
-                    seat,
-                    Ending::of(
-                        EventKind::ServerBusy,
-                        ReasonCode::SERVER_BUSY,
-                        "an acknowledgement took too long",
-                    ),
-                );
+            Some(since) if since + timeout + self.cx.standstill.since(since) <= now_ms => {
+                return Err(Ending::of(
+                    EventKind::ServerBusy,
+                    ReasonCode::SERVER_BUSY,
+                    "an acknowledgement took too long",
+                ));
             }
-            Some(_) => self.watch_answers(seat),
+            Some(_) => self.watch_answers(),
             None => {}
         }
+        Ok(())
     }
 
-    pub(super) fn send_pubrel(&mut self, seat: Seat, id: u16, reason: ReasonCode) {
+    pub(super) fn send_pubrel(&mut self, id: u16, reason: ReasonCode) {
         if let Some(id) = PacketId::new(id) {
-            self.send_packet(seat, &Packet::Pubrel(Ack::with_reason(id, reason)));
+            self.send_packet(&Packet::Pubrel(Ack::with_reason(id, reason)));
         }
     }
 }
@@ -358,7 +337,7 @@ fn is_answered(answer: &Answer, is_v5: bool) -> bool {
 /// Encodes a successful acknowledgement and gives its length: four bytes in all versions, five if a
 /// v5 client learns that there were no matching subscribers.
 #[inline]
-pub(crate) fn short(
+pub(super) fn short(
     answer: &Answer,
     is_v5: bool,
     client_packet_max: u32,

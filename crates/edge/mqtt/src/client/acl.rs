@@ -3,50 +3,48 @@
 use bifrust_model::{EventKind, Message};
 use bifrust_plugin_api::Access;
 
-use crate::id::Seat;
-use crate::shard::Shard;
+use super::Client;
 
-impl Shard {
+impl Client<'_> {
     /// Finds out whether the client's user has an ACL. A session stays marked if the ACL or the user is removed: from then
     /// on each check gives the current answer. A client with a grant has permissions of its own instead.
-    pub(crate) fn note_acl(&mut self, slot: u32) {
-        let Some(acls) = self.edge.services.acls.clone() else {
+    pub(crate) fn note_acl(&mut self) {
+        let Some(acls) = self.cx.edge.services.acls.clone() else {
             return;
         };
-        if let Some(session) = self.session_at(slot)
+        if let Some(session) = self.connection.session()
             && session.grant().is_none()
             && acls.has_acl(&session.client)
         {
             session.has_acl = true;
-            self.has_acls = true;
+            self.cx.has_acls = true;
         }
     }
 
     /// Whether the client must not get this message, which is then counted.
     #[inline]
-    pub(super) fn withholds(&mut self, slot: u32, message: &Message) -> bool {
-        self.has_acls && self.check_acl(slot, message)
+    pub(super) fn withholds(&mut self, message: &Message) -> bool {
+        self.cx.has_acls && self.check_acl(message)
     }
 
     #[cold]
-    fn check_acl(&mut self, slot: u32, message: &Message) -> bool {
-        let connection = self.connections.get_mut(slot as usize);
-        let session = connection.and_then(|connection| connection.session());
-        let (Some(session), Some(acls)) = (session, &self.edge.services.acls) else {
+    fn check_acl(&mut self, message: &Message) -> bool {
+        let (Some(session), Some(acls)) = (self.connection.session(), &self.cx.edge.services.acls)
+        else {
             return false;
         };
         if !session.has_acl || acls.may_receive(&session.client, message.topic.as_str()) {
             return false;
         }
-        self.metrics.withheld();
+        self.cx.metrics.withheld();
         true
     }
 
-    pub(super) fn is_granted(&mut self, seat: Seat, access: Access, bypass: bool) -> bool {
+    pub(super) fn is_granted(&mut self, access: Access, bypass: bool) -> bool {
         match access {
             Ok(is_granted) => is_granted,
             Err(error) => {
-                self.emit(seat, EventKind::AccessControlError, |event| {
+                self.emit(EventKind::AccessControlError, |event| {
                     event.detail(error.to_string())
                 });
                 bypass

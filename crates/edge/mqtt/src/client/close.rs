@@ -3,27 +3,24 @@
 use bifrust_inbox::{Cause, Detach, InboxError, SessionRef};
 use bifrust_model::SessionKey;
 use bifrust_mqtt_codec::{Disconnect, ReasonCode};
+use bifrust_transport::Out;
 use bytes::BytesMut;
 
+use super::Client;
 use crate::connection::closing::{Closing, LINGER_MS};
 use crate::connection::ending::{Ending, protocol_error};
 use crate::connection::{Pauses, Phase};
 use crate::context::timer::Timer;
 use crate::fault::{Fault, planted};
-use crate::id::Seat;
 use crate::mailbox::Completion;
-use crate::shard::Shard;
+use crate::session::Session;
 
 /// Milliseconds until a refused detach is repeated.
 const DETACH_RETRY_MS: u64 = 500;
 
-impl Shard {
-    pub(super) fn handle_disconnect(
-        &mut self,
-        seat: Seat,
-        disconnect: &Disconnect,
-    ) -> Result<(), Ending> {
-        let Some(session) = self.session(seat) else {
+impl Client<'_> {
+    pub(super) fn handle_disconnect(&mut self, disconnect: &Disconnect) -> Result<(), Ending> {
+        let Some(session) = self.connection.session() else {
             return Ok(());
         };
         let asked = disconnect
@@ -49,214 +46,167 @@ impl Shard {
             }
             _ => Cause::WithWill,
         };
-        self.end(seat, Ending::by_client(cause, expiry));
-        Ok(())
-    }
-
-    /// Ends a connection. Sends the last bytes, informs the services, and frees the slot when all
-    /// have answered.
-    pub(crate) fn end(&mut self, seat: Seat, ending: Ending) {
-        self.copy_series();
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        if matches!(connection.phase, Phase::Closing(_)) {
-            return;
-        }
-        let closing = Phase::Closing(Box::new(Closing {
-            carrier_code: ending.carrier_code(),
-            ..Closing::default()
-        }));
-        let phase = std::mem::replace(&mut connection.phase, closing);
-        connection.tail = BytesMut::new();
-        connection.is_held = false;
-        connection.pauses = Pauses::default();
-        tracing::debug!(
-            peer = ?connection.transport.as_ref().map(|transport| transport.peer),
-            event = %ending.event, detail = %ending.detail, "connection ends"
-        );
-        let tally = connection.tally;
-        self.tallies.disconnect(tally);
-        self.times.forget(seat);
-        if let Some(spans) = &mut self.spans {
-            spans.end_unanswered(seat);
-        }
-        match phase {
-            Phase::Serving(session) => self.end_session(seat, *session, &ending),
-            Phase::Connecting(connecting) => self.abort_connect(seat, *connecting, &ending),
-            Phase::Fresh(_) => self.emit_stranger(seat, &ending),
-            Phase::Closing(_) => {}
-        }
-        self.say_goodbye(seat, &ending);
-        self.free_if_done(seat);
+        Err(Ending::by_client(cause, expiry))
     }
 
     /// Tells the inbox service that the connection has left its session.
-    pub(super) fn detach(
-        &mut self,
-        seat: Seat,
-        key: SessionKey,
-        session: SessionRef,
-        detach: Detach,
-    ) {
-        let inbox = self.edge.services.inbox.clone();
-        let done = self.reply(seat, Completion::Detached);
-        if let Some(closing) = self.closing(seat) {
+    pub(super) fn detach(&mut self, key: SessionKey, session: SessionRef, detach: Detach) {
+        let inbox = self.cx.edge.services.inbox.clone();
+        let done = self.cx.reply(self.id, Completion::Detached);
+        if let Some(closing) = self.connection.closing() {
             closing.release = Some(key);
             closing.detach = Some((session.clone(), detach.clone()));
         }
         inbox.detach(&session, detach, done);
     }
 
-    pub(super) fn detached(&mut self, seat: Seat, result: Result<(), InboxError>) {
+    pub(super) fn detached(&mut self, result: Result<(), InboxError>) {
         let is_over = matches!(
             result,
             Ok(()) | Err(InboxError::Fenced | InboxError::OtherUser)
-        ) || self.is_stopping;
-        let Some(closing) = self.closing(seat) else {
+        ) || self.cx.is_stopping;
+        let Some(closing) = self.connection.closing() else {
             return;
         };
         if !is_over {
-            let due = self.now_ms + DETACH_RETRY_MS;
-            self.wheel.arm(due, seat, Timer::Retry);
+            let due = self.cx.now_ms + DETACH_RETRY_MS;
+            self.cx.wheel.arm(due, self.id, Timer::Retry);
             return;
         }
         closing.detach = None;
         if let Some(key) = closing.release.take() {
-            self.release(seat, &key);
+            self.release(&key);
         }
-        self.free_if_done(seat);
     }
 
     /// Repeats a detach that the inbox service refused.
-    pub(crate) fn retry_detach(&mut self, seat: Seat) {
-        let inbox = self.edge.services.inbox.clone();
-        let done = self.reply(seat, Completion::Detached);
-        if let Some((session, detach)) = self.closing(seat).and_then(|c| c.detach.clone()) {
+    pub(super) fn retry_detach(&mut self) {
+        let inbox = self.cx.edge.services.inbox.clone();
+        let done = self.cx.reply(self.id, Completion::Detached);
+        if let Some((session, detach)) = self.connection.closing().and_then(|c| c.detach.clone()) {
             inbox.detach(&session, detach, done);
         }
     }
 
     /// Releases the session for its next connection.
-    pub(crate) fn release(&mut self, seat: Seat, key: &SessionKey) {
+    pub(crate) fn release(&mut self, key: &SessionKey) {
         // First send this session's publishes to the other shards: its next connection may be on
         // any of them and must publish behind them (guarantee C6).
-        self.post_all_outgoing();
-        self.drop_holds(seat, key);
-        let me = self.reference(seat);
-        self.edge.services.dict.release(key, me);
+        self.cx.post_all_outgoing();
+        self.cx.drop_holds(self.id, key);
+        let me = self.cx.reference(self.id);
+        self.cx.edge.services.dict.release(key, me);
     }
 
     /// Writes the remaining bytes. Then closes the socket, or gives the peer time to read them.
-    fn say_goodbye(&mut self, seat: Seat, ending: &Ending) {
+    fn say_goodbye(&mut self, ending: &Ending) {
         if ending.is_gone {
-            let has_more = self
-                .connection(seat)
-                .is_some_and(|connection| connection.pending() > 0);
-            if has_more {
-                self.flush_connection(seat.slot);
+            if self.connection.pending() > 0 {
+                self.flush_connection();
             }
-            self.close_carrier(seat);
-            self.leave_socket(seat);
+            self.close_carrier();
+            self.leave_socket();
             return;
         }
-        self.flush_connection(seat.slot);
+        self.flush_connection();
         if ending.is_silent {
-            self.close_carrier(seat);
-            return self.leave_socket(seat);
+            self.close_carrier();
+            return self.leave_socket();
         }
-        let due = self.now_ms + LINGER_MS;
-        self.wheel.arm(due, seat, Timer::Linger);
-        self.wake(seat.slot);
+        let due = self.cx.now_ms + LINGER_MS;
+        self.cx.wheel.arm(due, self.id, Timer::Linger);
+        self.wake();
     }
 
     /// Everything is written. Closes only the sending direction and waits for the peer to close
     /// too: closing the whole socket could discard bytes that the peer has not read yet.
-    pub(super) fn say_no_more(&mut self, slot: u32) {
-        let Some(seat) = self.seat(slot) else {
-            return;
-        };
-        let Some(closing) = self.closing(seat) else {
+    pub(super) fn say_no_more(&mut self) {
+        let Some(closing) = self.connection.closing() else {
             return;
         };
         if std::mem::replace(&mut closing.has_said_all, true) {
             return;
         }
-        self.close_carrier(seat);
-        if let Some(connection) = self.connection(seat)
-            && let Some(transport) = &mut connection.transport
-        {
+        self.close_carrier();
+        if let Some(transport) = &mut self.connection.transport {
             transport.shutdown();
         }
     }
 
     /// Sends the closing messages of TLS and WebSocket.
-    fn close_carrier(&mut self, seat: Seat) {
-        let Some(carrier_code) = self.closing(seat).map(|closing| closing.carrier_code) else {
+    fn close_carrier(&mut self) {
+        let Some(carrier_code) = self
+            .connection
+            .closing()
+            .map(|closing| closing.carrier_code)
+        else {
             return;
         };
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        if let Some(transport) = &mut connection.transport {
+        if let Some(transport) = &mut self.connection.transport {
             transport.close_carrier(carrier_code);
             if transport.unwritten() > 0 {
                 // Best effort: if the peer does not accept these bytes either, the linger timer
                 // closes the socket.
-                let _ = transport.write(&mut connection.out);
+                let _ = transport.write(&mut self.connection.out);
             }
         }
     }
 
-    /// Closes the socket.
-    pub(crate) fn leave_socket(&mut self, seat: Seat) {
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        if let Phase::Closing(_) = connection.phase {
-            connection.transport = None;
-            connection.out = bifrust_transport::Out::default();
-            self.free_if_done(seat);
+    /// Closes the socket of a connection that has ended.
+    pub(super) fn leave_socket(&mut self) {
+        if self.connection.is_closing() {
+            self.connection.transport = None;
+            self.connection.out = Out::default();
         }
     }
 
-    pub(super) fn closing(&mut self, seat: Seat) -> Option<&mut Closing> {
-        match &mut self.connection(seat)?.phase {
-            Phase::Closing(closing) => Some(closing),
-            _ => None,
-        }
-    }
-
-    /// Whether the connection has ended and has not released its session yet.
-    pub(crate) fn is_leaving(&mut self, seat: Seat) -> bool {
-        let closing = self.closing(seat);
-        closing.is_some_and(|closing| closing.leaving.is_some() || closing.release.is_some())
-    }
-
-    /// Frees the slot once the socket is closed and every service has answered.
-    pub(super) fn free_if_done(&mut self, seat: Seat) {
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        let Phase::Closing(closing) = &connection.phase else {
-            return;
-        };
-        if closing.waits_for_services() || connection.transport.is_some() {
-            return;
-        }
-        let listener = usize::from(connection.listener);
-        self.remove_connection(seat);
-        self.edge.leave(listener);
-    }
-
-    /// Marks a connection to be ended after the current operation.
-    pub(crate) fn doom(&mut self, seat: Seat, ending: Ending) {
-        if let Some(session) = self.session(seat)
+    /// Marks the connection to be closed after the current operation, which may be that of another connection.
+    pub(crate) fn doom(&mut self, ending: Ending) {
+        if let Some(session) = self.connection.session()
             && std::mem::replace(&mut session.is_doomed, true)
         {
             return;
         }
-        self.doomed.push((seat, ending));
-        self.request_flush();
+        self.cx.doomed.push((self.id, ending));
+        self.cx.request_flush();
+    }
+
+    /// The first half of closing a connection that is not closed yet. Returns the session, if there is one: its messages
+    /// of groups have to go to other members before [`Self::finish_close`].
+    pub(crate) fn begin_close(&mut self, ending: &Ending) -> Option<Box<Session>> {
+        let closing = Phase::Closing(Box::new(Closing {
+            carrier_code: ending.carrier_code(),
+            ..Closing::default()
+        }));
+        let phase = std::mem::replace(&mut self.connection.phase, closing);
+        self.connection.tail = BytesMut::new();
+        self.connection.is_held = false;
+        self.connection.pauses = Pauses::default();
+        tracing::debug!(
+            peer = ?self.connection.peer(), event = %ending.event, detail = %ending.detail, "connection ends"
+        );
+        self.cx.tallies.disconnect(self.connection.tally);
+        self.cx.times.forget(self.id);
+        if let Some(spans) = &mut self.cx.spans {
+            spans.end_unanswered(self.id);
+        }
+        match phase {
+            Phase::Serving(mut session) => {
+                self.end_session(&mut session, ending);
+                return Some(session);
+            }
+            Phase::Connecting(connecting) => self.handshake().abort_connect(*connecting, ending),
+            Phase::Fresh(_) => self.emit_stranger(ending),
+            Phase::Closing(_) => {}
+        }
+        None
+    }
+
+    /// The second half: informs the services, and sends the last bytes.
+    pub(crate) fn finish_close(&mut self, session: Option<Box<Session>>, ending: &Ending) {
+        if let Some(session) = session {
+            self.begin_leaving(*session, ending);
+        }
+        self.say_goodbye(ending);
     }
 }

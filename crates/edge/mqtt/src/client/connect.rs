@@ -19,48 +19,58 @@ use bifrust_plugin_api::{Answer, AuthAnswer, AuthMethod, AuthRequest, Credential
 use bifrust_registry::RegistryError;
 use bytestring::ByteString;
 
-use crate::connection::connecting::{Accepted, Connecting};
+use super::Client;
+use crate::chain::Grant;
+use crate::connection::connecting::{Accepted, ConnectState, Connecting, Identity};
 use crate::connection::ending::Ending;
-use crate::connection::{Pause, Phase};
+use crate::connection::{Connection, Pause, Phase};
+use crate::context::Context;
 use crate::context::timer::Timer;
 use crate::convert::model_protocol;
 use crate::id::Seat;
 use crate::mailbox::Completion;
 use crate::session::exchange::Exchange;
 use crate::session::grant::JudgedBy;
-use crate::shard::Shard;
 use grant::objection;
 use opened::takes_connack;
 use refuse::Refused;
 
-impl Shard {
-    pub(super) fn handle_connect(
-        &mut self,
-        seat: Seat,
-        frame: Frame,
-        body: &[u8],
-    ) -> Result<(), Ending> {
+/// Authenticates one client, and opens its session.
+pub(crate) struct Handshake<'a> {
+    pub(super) id: Seat,
+    pub(super) connection: &'a mut Connection,
+    pub(super) cx: &'a mut Context,
+}
+
+impl Handshake<'_> {
+    pub(crate) fn client(&mut self) -> Client<'_> {
+        let Self { id, connection, cx } = self;
+        Client {
+            id: *id,
+            connection,
+            cx,
+        }
+    }
+
+    pub(super) fn handle_connect(&mut self, frame: Frame, body: &[u8]) -> Result<(), Ending> {
         let connect = match decode_connect(frame.first, body) {
             Ok(connect) => connect,
-            Err(error) => return self.refuse_bytes(seat, error.version, &error.source),
+            Err(error) => return Err(self.refuse_bytes(error.version, &error.source)),
         };
-        let Some(connection) = self.connection(seat) else {
-            return Ok(());
-        };
-        connection.version = connect.version;
-        if let Some(spans) = &mut self.spans {
-            spans.begin_connect(seat, &connect);
+        self.connection.version = connect.version;
+        if let Some(spans) = &mut self.cx.spans {
+            spans.begin_connect(self.id, &connect);
         }
         if let Err(refused) = judge::packet(&connect) {
             if refused.reason == ReasonCode::TOPIC_NAME_INVALID && connect.version != Version::V5 {
                 // 3.1.1, MQTT-3.1.4-1: a malformed CONNECT, for which v3 has no return code.
-                return Err(self.refuse_silently(seat, Some(&connect), &refused));
+                return Err(self.refuse_silently(Some(&connect), &refused));
             }
-            return self.refuse(seat, Some(&connect), &refused);
+            return Err(self.refuse(Some(&connect), &refused));
         }
         let is_id_assigned = connect.client_id.is_empty();
         let client_id = if is_id_assigned {
-            assigned_id(&mut self.rng)
+            assigned_id(&mut self.cx.rng)
         } else {
             ClientId::new(&connect.client_id)
         };
@@ -70,38 +80,34 @@ impl Shard {
                 EventKind::IdentifierRejected,
                 "the client identifier is not valid",
             );
-            return self.refuse(seat, Some(&connect), &refused);
+            return Err(self.refuse(Some(&connect), &refused));
         };
-        if !self.edge.services.lease.is_held() {
+        if !self.cx.edge.services.lease.is_held() {
             let refused = Refused::new(
                 ReasonCode::SERVER_UNAVAILABLE,
                 EventKind::ServerBusy,
                 "this node refuses clients, because it was cut off from its cluster or stood still",
             );
-            return self.refuse(seat, Some(&connect), &refused);
+            return Err(self.refuse(Some(&connect), &refused));
         }
-        self.authenticate(seat, connect, client_id, is_id_assigned, frame.total_len())
+        self.authenticate(connect, client_id, is_id_assigned, frame.total_len())
     }
 
     fn authenticate(
         &mut self,
-        seat: Seat,
         mut connect: Connect,
         client_id: ClientId,
         is_id_assigned: bool,
         packet_len: usize,
     ) -> Result<(), Ending> {
-        let edge = self.edge.clone();
-        let now_ms = self.now_ms;
-        let Some(connection) = self.connection(seat) else {
-            return Ok(());
-        };
-        let Some(transport) = &connection.transport else {
+        let edge = self.cx.edge.clone();
+        let now_ms = self.cx.now_ms;
+        let Some(transport) = &self.connection.transport else {
             return Ok(());
         };
         let peer = transport.peer;
         let tls = transport.tls_facts();
-        let listener = edge.listeners.get(usize::from(connection.listener));
+        let listener = edge.listeners.get(usize::from(self.connection.listener));
         let tenant = listener.map_or(Ok(None), |listener| listener.tenant_of(tls.as_ref()));
         let Ok(listener_tenant) = tenant else {
             let refused = Refused::new(
@@ -109,7 +115,7 @@ impl Shard {
                 EventKind::NotAuthorizedClient,
                 "the client's certificate names no tenant",
             );
-            return self.refuse(seat, Some(&connect), &refused);
+            return Err(self.refuse(Some(&connect), &refused));
         };
         let methods = listener.map_or_else(Vec::new, |listener| listener.auth.clone());
         let is_named = |name: &&ByteString| {
@@ -134,35 +140,31 @@ impl Shard {
         let data = connect.properties.authentication_data.take();
         let is_enhanced = method.is_some();
         let exchange = method.map(|method| Box::new(Exchange::new(method, request.clone())));
-        connection.phase = Phase::Connecting(Box::new(Connecting {
+        self.connection.phase = Phase::Connecting(Box::new(Connecting {
             connect,
             exchange,
             packet_len,
             client_id,
             is_id_assigned,
-            granted: None,
-            grant: None,
-            accepted: None,
-            is_claiming: false,
-            claimed_ms: now_ms,
-            is_attaching: false,
+            state: ConnectState::Authenticating,
             is_kicked: false,
             judged_by: JudgedBy::new(edge.services.auth.version()),
         }));
-        connection.pause(Pause::Connect, now_ms);
+        self.connection.pause(Pause::Connect, now_ms);
         if is_enhanced {
-            self.begin_exchange(seat, data);
-            return Ok(());
+            return self.begin_exchange(data);
         }
         if let Some(chain) = listener.and_then(|listener| listener.chain.as_ref()) {
             let later = chain.authenticate(request, &edge.services.registry);
-            self.ask(seat, later, |answer| Completion::Chained(Box::new(answer)));
+            self.cx.ask(self.id, later, |answer| {
+                Completion::Chained(Box::new(answer))
+            });
             return Ok(());
         }
         match edge.services.auth.authenticate(request) {
-            Answer::Now(answer) => self.authenticated(seat, answer),
+            Answer::Now(answer) => self.authenticated(answer, None)?,
             Answer::Later(later) => {
-                self.ask(seat, later, |answer| {
+                self.cx.ask(self.id, later, |answer| {
                     Completion::Authenticated(Box::new(answer))
                 });
             }
@@ -172,70 +174,70 @@ impl Shard {
 
     /// Closes a connection without CONNACK when `connect_timeout` has passed. The client gets a
     /// reason only if the broker caused the delay.
-    pub(crate) fn check_connect(&mut self, seat: Seat) {
-        let is_ours = match self.connection(seat).map(|connection| &connection.phase) {
-            Some(Phase::Fresh(_)) => false,
-            Some(Phase::Connecting(connecting)) => {
+    pub(super) fn check_connect(&mut self) -> Result<(), Ending> {
+        let is_ours = match &self.connection.phase {
+            Phase::Fresh(_) => false,
+            Phase::Connecting(connecting) => {
                 (connecting.exchange.as_ref()).is_none_or(|exchange| !exchange.waits_for_client())
             }
-            _ => return,
+            _ => return Ok(()),
         };
         if is_ours {
-            let timeout = self.edge.config.connect_timeout.as_millis();
-            let begun_ms = (self.now_ms).saturating_sub(u64::try_from(timeout).unwrap_or(u64::MAX));
-            let stood_still_ms = self.standstill.since(begun_ms);
+            let timeout = self.cx.edge.config.connect_timeout.as_millis();
+            let begun_ms =
+                (self.cx.now_ms).saturating_sub(u64::try_from(timeout).unwrap_or(u64::MAX));
+            let stood_still_ms = self.cx.standstill.since(begun_ms);
             if stood_still_ms > 0 {
-                let due_ms = self.now_ms + stood_still_ms;
-                return self.wheel.arm(due_ms, seat, Timer::Connect);
+                let due_ms = self.cx.now_ms + stood_still_ms;
+                self.cx.wheel.arm(due_ms, self.id, Timer::Connect);
+                return Ok(());
             }
-            return self.refuse_late(seat);
+            return self.refuse_late();
         }
-        self.end(
-            seat,
-            Ending::silent(EventKind::ConnectTimeout, "no CONNECT in time"),
-        );
+        Err(Ending::silent(
+            EventKind::ConnectTimeout,
+            "no CONNECT in time",
+        ))
     }
 
-    fn refuse_late(&mut self, seat: Seat) {
+    fn refuse_late(&mut self) -> Result<(), Ending> {
         let detail = "CONNECT could not be answered in time";
         let refused = Refused::new(ReasonCode::SERVER_BUSY, EventKind::ConnectTimeout, detail);
-        self.refuse_and_end(seat, &refused);
+        Err(self.refuse(None, &refused))
     }
 
-    pub(crate) fn connecting(&mut self, seat: Seat) -> Option<&mut Connecting> {
-        match &mut self.connection(seat)?.phase {
-            Phase::Connecting(connecting) => Some(connecting),
-            _ => None,
-        }
-    }
-
-    pub(super) fn authenticated(&mut self, seat: Seat, answer: AuthAnswer) {
-        let edge = self.edge.clone();
-        let Some(connecting) = self.connecting(seat) else {
-            return;
+    /// `grant` is set if the connection gets permissions of its own.
+    pub(super) fn authenticated(
+        &mut self,
+        answer: AuthAnswer,
+        grant: Option<Grant>,
+    ) -> Result<(), Ending> {
+        let edge = self.cx.edge.clone();
+        let Some(connecting) = self.connection.connecting() else {
+            return Ok(());
         };
         let granted = match answer {
             Ok(Ok(granted)) => granted,
-            Ok(Err(refusal)) => return self.refuse_and_end(seat, &judge::refusal(refusal)),
-            Err(error) => return self.refuse_and_end(seat, &judge::auth_error(&error)),
+            Ok(Err(refusal)) => return Err(self.refuse(None, &judge::refusal(refusal))),
+            Err(error) => return Err(self.refuse(None, &judge::auth_error(&error))),
         };
         let client_id = &connecting.client_id;
-        let is_id_accepted = match &connecting.grant {
+        let is_id_accepted = match &grant {
             Some(grant) => grant.accepts_client_id(&granted, client_id),
             None => edge.services.auth.accepts_client_id(&granted, client_id),
         };
         let name = granted.tenant.clone();
-        connecting.granted = Some(granted);
+        connecting.state = ConnectState::Authenticated(Identity { granted, grant });
         if !is_id_accepted {
             let refused = Refused::new(
                 ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
                 EventKind::IdentifierRejected,
                 "the user may not use this client identifier",
             );
-            return self.refuse_and_end(seat, &refused);
+            return Err(self.refuse(None, &refused));
         }
         if let Some(tenant) = edge.services.registry.known(&name) {
-            return self.tenant_found(seat, Ok(tenant));
+            return self.tenant_found(Ok(tenant));
         }
         if edge.services.registry.must_exist() {
             let refused = Refused::new(
@@ -243,24 +245,27 @@ impl Shard {
                 EventKind::NotAuthorizedClient,
                 "the tenant does not exist",
             );
-            return self.refuse_and_end(seat, &refused);
+            return Err(self.refuse(None, &refused));
         }
-        let done = self.reply(seat, Completion::Tenant);
+        let done = self.cx.reply(self.id, Completion::Tenant);
         edge.services.registry.tenant(&name, done);
+        Ok(())
     }
 
-    pub(super) fn tenant_found(&mut self, seat: Seat, result: Result<Arc<Tenant>, RegistryError>) {
-        let edge = self.edge.clone();
-        let peer = self.connection(seat).and_then(|connection| {
-            let transport = connection.transport.as_ref()?;
-            Some((transport.peer, connection.listener))
-        });
-        let Some(connecting) = self.connecting(seat) else {
-            return;
+    pub(super) fn tenant_found(
+        &mut self,
+        result: Result<Arc<Tenant>, RegistryError>,
+    ) -> Result<(), Ending> {
+        let edge = self.cx.edge.clone();
+        let (peer, listener) = (self.connection.peer(), self.connection.listener);
+        let Some(connecting) = self.connection.connecting() else {
+            return Ok(());
         };
-        let (Some(granted), Some((peer, listener))) = (connecting.granted.clone(), peer) else {
-            return;
+        let (ConnectState::Authenticated(identity), Some(peer)) = (&mut connecting.state, peer)
+        else {
+            return Ok(());
         };
+        let (user, grant) = (identity.granted.user.clone(), identity.grant.take());
         let tenant = match result {
             Ok(tenant) => tenant,
             Err(error) => {
@@ -269,27 +274,27 @@ impl Shard {
                     EventKind::ServerBusy,
                     error.to_string(),
                 );
-                return self.refuse_and_end(seat, &refused);
+                return Err(self.refuse(None, &refused));
             }
         };
         if let Some(why) = objection(edge.services.registry.standing(tenant.number)) {
             let refused = Refused::new(ReasonCode::BANNED, EventKind::NotAuthorizedClient, why);
-            return self.refuse_and_end(seat, &refused);
+            return Err(self.refuse(None, &refused));
         }
         let settings = settings_of(&tenant);
         let connect = &connecting.connect;
         let client = Arc::new(ClientInfo {
             tenant: tenant.name.clone(),
-            user: granted.user,
+            user,
             client: connecting.client_id.clone(),
             peer: Some(peer),
             protocol: model_protocol(connect.version),
         });
         let judged = judge::settings(connect, connecting.packet_len, &settings)
             .and_then(|()| judge::quotas(&edge.services, &tenant))
-            .and_then(|()| judge::server(&edge.services, &client, listener, seat.generation));
+            .and_then(|()| judge::server(&edge.services, &client, listener, self.id.generation));
         if let Err(refused) = judged {
-            return self.refuse_and_end(seat, &refused);
+            return Err(self.refuse(None, &refused));
         }
         let accepted = Accepted {
             expiry_seconds: judge::session_expiry(connect, &settings),
@@ -298,6 +303,7 @@ impl Shard {
             has_will: connect.will.as_deref().is_some_and(judge::is_will_kept),
             tenant,
             client,
+            grant,
             settings,
         };
         if !takes_connack(connecting, &accepted) {
@@ -308,10 +314,10 @@ impl Shard {
                 EventKind::OversizePacketDropped,
                 "CONNACK is larger than the client takes",
             );
-            return self.refuse_and_end(seat, &refused);
+            return Err(self.refuse(None, &refused));
         }
-        connecting.accepted = Some(accepted);
-        self.check_will(seat);
+        connecting.state = ConnectState::Accepted(accepted);
+        self.check_will()
     }
 }
 

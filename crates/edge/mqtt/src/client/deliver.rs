@@ -11,20 +11,42 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bifrust_dist::Publication;
-use bifrust_model::{Message, Qos};
-use bifrust_mqtt_codec::{PacketId, PublishTemplate};
+use bifrust_model::Qos;
+use bifrust_mqtt_codec::{PacketId, PublishHead, PublishTemplate, encode_publish};
 
+use super::Client;
+use crate::connection::Connection;
 use crate::connection::encode::{Unsent, head, write_publish, write_template};
-use crate::connection::receiver::{OUT_MAX, delivered_qos};
+use crate::connection::receiver::delivered_qos;
+use crate::context::Context;
+use crate::convert::codec_qos;
 use crate::fault::{Fault, planted};
+use crate::id::Seat;
+use crate::session::Session;
 use crate::session::queue::{Body, Outgoing};
 use crate::session::window::packet_id;
-use crate::shard::Shard;
 use crate::subscriptions::Target;
 use templates::Templates;
 
-impl Shard {
-    /// Delivers to one session, unless its ACL or No Local forbids that.
+/// Sends messages to one client.
+pub(crate) struct Delivering<'a> {
+    pub(super) id: Seat,
+    pub(super) connection: &'a mut Connection,
+    pub(super) cx: &'a mut Context,
+}
+
+impl Delivering<'_> {
+    #[inline]
+    pub(crate) fn client(&mut self) -> Client<'_> {
+        let Self { id, connection, cx } = self;
+        Client {
+            id: *id,
+            connection,
+            cx,
+        }
+    }
+
+    /// Delivers a message, unless the client's ACL or No Local forbids that.
     #[inline]
     pub(crate) fn deliver_if_wanted(
         &mut self,
@@ -33,12 +55,16 @@ impl Shard {
         templates: &mut Templates<'_>,
     ) {
         let message = &publication.message;
-        if self.withholds(target.slot, message) {
+        if self.client().withholds(message) {
             return;
         }
-        if target.has_no_local && !planted(Fault::NoLocalIgnored) && self.is_own(target, message) {
+        let is_own = |session: &mut Session| session.client.client == message.publisher;
+        if target.has_no_local
+            && !planted(Fault::NoLocalIgnored)
+            && self.connection.session().is_some_and(is_own)
+        {
             let (tenant, topic) = (publication.tenant.number, message.topic.as_str());
-            if let Some(own) = self.subscriptions.own_target(target.slot, tenant, topic) {
+            if let Some(own) = self.cx.subscriptions.own_target(target.slot, tenant, topic) {
                 self.deliver_to(publication, &own, templates);
             }
             return;
@@ -46,11 +72,16 @@ impl Shard {
         self.deliver_to(publication, target, templates);
     }
 
-    fn is_own(&mut self, target: &Target, message: &Message) -> bool {
-        self.connections
-            .get_mut(target.slot as usize)
-            .and_then(|connection| connection.session())
-            .is_some_and(|session| session.client.client == message.publisher)
+    /// Writes a message without RETAIN and properties to a client that [takes it at once](takes_at_once).
+    #[inline]
+    pub(crate) fn write_plain(&mut self, topic: &str, qos: Qos, payload: &[u8]) {
+        self.client().lend_buffer();
+        let head = PublishHead::new(self.connection.version, codec_qos(qos), false, topic);
+        let id = self.connection.number_deliveries(qos, 1).next();
+        encode_publish(&head, false, id, payload, &mut self.connection.out.tail)
+            .expect("the topic is valid, and the packet is small");
+        self.cx.metrics.sent(qos);
+        self.client().mark_dirty();
     }
 
     fn deliver_to(
@@ -61,7 +92,7 @@ impl Shard {
     ) {
         let is_taken = self.write_or_queue(publication, target, templates);
         if publication.message.retain && is_taken {
-            self.note_live(target.slot, &publication.message);
+            self.note_live(&publication.message);
         }
     }
 
@@ -72,23 +103,17 @@ impl Shard {
         target: &Target,
         templates: &mut Templates<'_>,
     ) -> bool {
-        let slot = target.slot;
-        let Some(connection) = self.connections.get_mut(slot as usize) else {
-            return false;
-        };
-        let (version, pending) = (connection.version, connection.pending());
-        let Some(session) = connection.session() else {
+        let (version, has_room) = (self.connection.version, self.connection.has_room());
+        let Some(session) = self.connection.session() else {
             return false;
         };
         let message = &publication.message;
         let qos = delivered_qos(message.qos, target);
         let retain =
             message.retain && (target.retain_as_published || planted(Fault::RetainPassedOn));
-        let is_free = session.queue.is_empty()
-            && (qos == Qos::AtMostOnce || session.window.has_room(session.next_seq));
-        if is_free && pending < OUT_MAX {
-            // Topic aliases and subscription identifiers differ between clients.
-            let is_alike = session.known_topics().is_none() && target.ids.is_none();
+        let is_free = session.is_free_for(qos, 1);
+        if is_free && has_room {
+            let is_alike = session.gets_common_packet(target);
             let template = is_alike.then(|| templates.get(version, qos, retain));
             let template = template.flatten().cloned();
             self.write_live(target, qos, retain, templates, template);
@@ -100,14 +125,14 @@ impl Shard {
             retain,
             ids: target.ids.clone(),
         };
-        if is_free && pending >= OUT_MAX {
+        if is_free {
             // The buffer filled up within this turn: write it to the socket first.
-            self.flush_connection(slot);
+            self.client().flush_connection();
         }
-        let room = &self.room;
+        let room = &self.cx.room;
         let charge = (templates.charge).get_or_insert_with(|| room.charge(&publication.message));
         let charge = charge.clone();
-        self.offer_charged(slot, item, charge)
+        self.offer_charged(item, charge)
     }
 
     /// Writes a message that does not have to wait for earlier ones.
@@ -119,13 +144,10 @@ impl Shard {
         templates: &Templates<'_>,
         template: Option<Rc<PublishTemplate>>,
     ) {
-        let (slot, message, expiry) = (target.slot, templates.message, templates.expiry);
-        self.lend_buffer(slot);
-        let Some(connection) = self.connections.get_mut(slot as usize) else {
-            return;
-        };
-        let version = connection.version;
-        let Some(session) = connection.session() else {
+        let (message, expiry) = (templates.message, templates.expiry);
+        self.client().lend_buffer();
+        let version = self.connection.version;
+        let Some(session) = self.connection.session() else {
             return;
         };
         let max = session.client_packet_max as usize;
@@ -137,30 +159,31 @@ impl Shard {
         let written = match &template {
             Some(template) if template.len() > max => Err(Unsent::Oversize),
             Some(template) => {
-                write_template(connection, template, false, id);
+                write_template(self.connection, template, false, id);
                 Ok(())
             }
             None => {
                 let ids = target.ids.as_deref().unwrap_or_default();
                 let head = head(message, version, qos, retain, expiry, ids);
-                write_publish(connection, head, message, false, id, max)
+                write_publish(self.connection, head, message, false, id, max)
             }
         };
         if written.is_ok() {
-            let _ = connection.number_deliveries(qos, 1); // It returns `id`.
-            if self.metrics.sent(qos) {
-                self.time_delivery(message);
+            let _ = self.connection.number_deliveries(qos, 1); // It returns `id`.
+            if self.cx.metrics.sent(qos) {
+                self.cx.time_delivery(message);
             }
             if templates.is_broadcast {
-                self.mark_broadcast(slot, qos);
+                self.client().mark_broadcast(qos);
             } else {
-                self.mark_dirty(slot);
+                self.client().mark_dirty();
             }
-            if self.is_tracing {
-                self.trace_delivery(slot, message, (qos, retain, false), id);
+            if self.cx.is_tracing {
+                self.client()
+                    .trace_delivery(message, (qos, retain, false), id);
             }
         } else {
-            self.oversize(slot, message, qos);
+            self.oversize(message, qos);
         }
     }
 }

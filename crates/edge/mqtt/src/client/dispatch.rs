@@ -2,129 +2,123 @@
 
 use bifrust_mqtt_codec::{Frame, Packet, PacketType, decode, decode_publish};
 
-use super::input::Body;
+use super::input::PacketBody;
+use super::{Client, Next};
 use crate::connection::Phase;
 use crate::connection::ending::{Ending, malformed, protocol_error};
 use crate::fault::{Fault, planted};
-use crate::id::Seat;
 use crate::mailbox::Completion;
-use crate::shard::Shard;
 
-impl Shard {
-    pub(crate) fn complete(&mut self, to: Seat, what: Completion) {
-        match what {
-            Completion::Authenticated(answer) => self.authenticated(to, *answer),
-            Completion::Exchanged(answer) => self.exchanged(to, *answer, None),
-            Completion::Chained(answer) => self.chain_answered(to, *answer),
-            Completion::WillAccess(access) => self.will_checked(to, access),
-            Completion::Tenant(result) => self.tenant_found(to, result),
-            Completion::Claimed(claim) => self.claimed(to, claim),
-            Completion::Attached(result) => self.attached(to, *result),
-            Completion::Detached(result) => self.detached(to, result),
-            Completion::HoldEnded(_, epoch) => self.end_hold(to, epoch),
-            Completion::PublishAccess(number, access) => self.publish_access(to, number, access),
-            Completion::FilterAccess(at, access) => self.filter_access(to, at, access),
-            Completion::Begun(number, result) => self.publish_begun(to, number, result),
-            Completion::Retained(number, result) => self.publish_retained(to, number, result),
-            Completion::RetainedUnasked(topic, is_cleared, result) => {
-                self.retained_unasked(to, &topic, is_cleared, result);
+impl Client<'_> {
+    /// Decodes and handles a packet.
+    #[inline]
+    pub(crate) fn handle(&mut self, frame: Frame, body: PacketBody<'_>) -> Result<Next, Ending> {
+        let is_publish = frame.first >> 4 == PacketType::Publish as u8 && !self.cx.is_observed;
+        let version = self.connection.version;
+        match (&self.connection.phase, body) {
+            (Phase::Fresh(_), body) => self.handshake().handle_connect(frame, body.as_slice())?,
+            (Phase::Connecting(_), body) => {
+                self.handshake().handle_exchange(frame, body.as_slice())?
             }
-            Completion::Matched(number, result) => {
-                self.lookups = self.lookups.saturating_sub(1);
-                self.publish_matched(to, number, result);
-            }
-            Completion::Picked(number, orphan, result) => self.picked(to, number, orphan, result),
-            Completion::Delivered(token, result) => self.delivered(to, token, result),
-            Completion::DeliveredUnasked(result) => self.delivered_unasked(to, result),
-            Completion::Released(token, id, reason, result) => {
-                self.released(to, token, id, reason, result);
-            }
-            Completion::FilterReviewed(filter, access) => {
-                self.filter_reviewed(to, filter, &access);
-            }
-            Completion::LookedUp(result) => self.looked_up(to, result),
-            Completion::HeldRead(result) => self.held_read(to, result),
-            Completion::Subscriptions(result) => self.subscriptions_read(to, result),
-            Completion::TakenAway(result) => self.taken_away(to, result),
-            Completion::Subscribed(result) => self.subscribed(to, result),
-            Completion::Unsubscribed(result) => self.unsubscribed(to, result),
-            Completion::Fetched(result) => self.fetched(to, result),
-            Completion::Settled(result) => self.settled(to, result),
-            Completion::ClocksAdvanced(begun) => self.acknowledge_filters(to, begun),
-            Completion::ScanReady(number) => self.scan_ready(to, number),
-            Completion::RetainedPage(tenant, number, result) => {
-                self.retained_page(to, tenant, number, *result)
-            }
-            Completion::RetainedInserted(result) => self.retained_inserted(to, result),
-        }
-    }
-
-    pub(crate) fn handle(&mut self, seat: Seat, frame: Frame, body: Body<'_>) {
-        let is_publish = frame.first >> 4 == PacketType::Publish as u8 && !self.is_observed;
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        let result = match &connection.phase {
-            Phase::Fresh(_) => self.handle_connect(seat, frame, body.as_slice()),
             // Most publishes have the topic of the one before.
-            Phase::Serving(session) if is_publish && matches!(body, Body::Borrowed(_)) => {
+            (Phase::Serving(session), PacketBody::Borrowed(body)) if is_publish => {
                 let known = session.memo.as_ref().map(|memo| memo.topic.as_bytestring());
-                match decode_publish(connection.version, frame.first, body.as_slice(), known) {
-                    Ok(publish) => self.handle_publish(seat, publish),
+                return match decode_publish(version, frame.first, body, known) {
+                    Ok(publish) => self.publishing().handle_publish(publish),
                     Err(error) => Err(malformed(&error)),
-                }
+                };
             }
-            Phase::Serving(_) => {
-                let version = connection.version;
+            (Phase::Serving(_), body) => {
                 let decoded = match body {
-                    Body::Borrowed(body) => decode(version, frame.first, body),
-                    Body::Owned(body) => {
+                    PacketBody::Borrowed(body) => decode(version, frame.first, body),
+                    PacketBody::Owned(body) => {
                         bifrust_mqtt_codec::decode_owned(version, frame.first, body)
                     }
                 };
-                match decoded {
-                    Ok(packet) => self.handle_packet(seat, packet),
+                return match decoded {
+                    Ok(packet) => self.handle_packet(packet),
                     Err(error) => Err(malformed(&error)),
-                }
+                };
             }
-            Phase::Connecting(_) => self.handle_exchange(seat, frame, body.as_slice()),
-            Phase::Closing(_) => Ok(()),
-        };
-        if let Err(ending) = result {
-            self.end(seat, ending);
+            (Phase::Closing(_), _) => {}
         }
+        Ok(Next::Continue)
     }
 
-    fn handle_packet(&mut self, seat: Seat, packet: Packet) -> Result<(), Ending> {
-        if self.is_observed {
-            self.observe_packet(seat, &packet);
-        }
-        if matches!(
-            packet,
-            Packet::Subscribe(_) | Packet::Unsubscribe(_) | Packet::Pingreq
-        ) {
-            self.copy_series();
+    fn handle_packet(&mut self, packet: Packet) -> Result<Next, Ending> {
+        if self.cx.is_observed {
+            self.observe_packet(&packet);
         }
         match packet {
-            Packet::Publish(publish) => self.handle_publish(seat, publish),
-            Packet::Puback(ack) => self.handle_puback(seat, &ack),
-            Packet::Pubrec(ack) => self.handle_pubrec(seat, &ack),
-            Packet::Pubrel(ack) => self.handle_pubrel(seat, &ack),
-            Packet::Pubcomp(ack) => self.handle_pubcomp(seat, &ack),
-            Packet::Subscribe(subscribe) => self.handle_subscribe(seat, subscribe),
-            Packet::Unsubscribe(unsubscribe) => self.handle_unsubscribe(seat, unsubscribe),
-            Packet::Pingreq => {
-                self.handle_pingreq(seat);
-                Ok(())
+            Packet::Publish(publish) => return self.publishing().handle_publish(publish),
+            Packet::Puback(ack) => self.handle_puback(&ack)?,
+            Packet::Pubrec(ack) => self.handle_pubrec(&ack)?,
+            Packet::Pubrel(ack) => self.handle_pubrel(&ack),
+            Packet::Pubcomp(ack) => self.handle_pubcomp(&ack)?,
+            Packet::Subscribe(subscribe) => self.subscribing().handle_subscribe(subscribe)?,
+            Packet::Unsubscribe(unsubscribe) => {
+                self.subscribing().handle_unsubscribe(unsubscribe)?
             }
-            Packet::Disconnect(disconnect) => self.handle_disconnect(seat, &disconnect),
-            Packet::Connect(_) if planted(Fault::SecondConnect) => Ok(()),
+            Packet::Pingreq => self.handle_pingreq(),
+            Packet::Disconnect(disconnect) => self.handle_disconnect(&disconnect)?,
+            Packet::Connect(_) if planted(Fault::SecondConnect) => {}
             // MQTT-3.1.0-2.
-            Packet::Connect(_) => Err(protocol_error("a second CONNECT")),
-            Packet::Auth(auth) => self.handle_auth(seat, auth),
+            Packet::Connect(_) => return Err(protocol_error("a second CONNECT")),
+            Packet::Auth(auth) => self.handshake().handle_auth(auth)?,
             Packet::Connack(_) | Packet::Suback(_) | Packet::Unsuback(_) | Packet::Pingresp => {
-                Err(protocol_error("a packet only servers send"))
+                return Err(protocol_error("a packet only servers send"));
             }
         }
+        Ok(Next::Continue)
+    }
+
+    /// Handles the answer of a service or a provider.
+    pub(crate) fn complete(&mut self, what: Completion) -> Result<Next, Ending> {
+        match what {
+            Completion::Authenticated(answer) => self.handshake().authenticated(*answer, None)?,
+            Completion::Exchanged(answer) => self.handshake().exchanged(*answer, None)?,
+            Completion::Chained(answer) => self.handshake().chain_answered(*answer)?,
+            Completion::WillAccess(access) => self.handshake().will_checked(access)?,
+            Completion::Tenant(result) => self.handshake().tenant_found(result)?,
+            Completion::Claimed(claim) => self.handshake().claimed(claim)?,
+            Completion::LookedUp(result) => self.handshake().looked_up(result)?,
+            Completion::Attached(result) => self.handshake().attached(*result)?,
+            Completion::Detached(result) => self.detached(result),
+            Completion::Released(token, id, reason, result) => {
+                self.released(token, id, reason, result)
+            }
+
+            Completion::Step(number, step) => {
+                self.publishing().step_ended(number, step)?;
+                return Ok(Next::Advance);
+            }
+            Completion::HoldEnded(_, epoch) => self.publishing().end_hold(epoch),
+            Completion::RetainedUnasked(topic, is_cleared, result) => {
+                self.publishing()
+                    .retained_unasked(&topic, is_cleared, result);
+            }
+            Completion::Delivered(token, result) => self.publishing().delivered(token, result),
+            Completion::DeliveredUnasked(result) => self.publishing().delivered_unasked(result),
+
+            Completion::FilterAccess(at, access) => self.subscribing().filter_access(at, access)?,
+            Completion::FilterReviewed(filter, access) => {
+                self.subscribing().filter_reviewed(filter, &access)?
+            }
+            Completion::HeldRead(result) => self.subscribing().held_read(result)?,
+            Completion::Subscriptions(result) => self.subscribing().subscriptions_read(result)?,
+            Completion::TakenAway(result) => self.subscribing().taken_away(result)?,
+            Completion::Subscribed(result) => self.subscribing().subscribed(result)?,
+            Completion::Unsubscribed(result) => self.subscribing().unsubscribed(result)?,
+            Completion::ClocksAdvanced(begun) => self.subscribing().acknowledge_filters(begun)?,
+
+            Completion::Fetched(result) => self.delivering().fetched(result)?,
+            Completion::Settled(result) => self.delivering().settled(result)?,
+            Completion::ScanReady(number) => self.delivering().scan_ready(number),
+            Completion::RetainedPage(_, number, result) => {
+                self.delivering().retained_page(number, *result)
+            }
+            Completion::RetainedInserted(result) => self.delivering().retained_inserted(result)?,
+        }
+        Ok(Next::Continue)
     }
 }

@@ -4,17 +4,16 @@ use std::cell::LazyCell;
 
 use bifrust_model::{Event, EventKind};
 
+use super::Client;
 use crate::connection::ending::Ending;
 use crate::diagnosis::Entry;
-use crate::id::Seat;
 use crate::reports::{is_trouble, subject};
-use crate::shard::Shard;
 
-impl Shard {
+impl Client<'_> {
     /// Emits an event about a connected client. Trouble also goes into the node's history.
-    pub(crate) fn emit(&mut self, seat: Seat, kind: EventKind, more: impl FnOnce(Event) -> Event) {
-        let edge = self.edge.clone();
-        let client = self.publisher(seat).map(|session| &session.client);
+    pub(crate) fn emit(&mut self, kind: EventKind, more: impl FnOnce(Event) -> Event) {
+        let edge = &self.cx.edge;
+        let client = self.connection.publisher().map(|session| &session.client);
         let event = LazyCell::new(|| {
             let event = Event::new(kind, edge.services.clock.event_stamp());
             more(match client {
@@ -30,15 +29,12 @@ impl Shard {
     }
 
     /// Emits an event about a connection that ended before its client was accepted.
-    pub(super) fn emit_stranger(&mut self, seat: Seat, ending: &Ending) {
+    pub(super) fn emit_stranger(&mut self, ending: &Ending) {
         if ending.is_told {
             return;
         }
-        let edge = self.edge.clone();
-        let peer = self
-            .connection(seat)
-            .and_then(|connection| connection.transport.as_ref())
-            .map(|transport| transport.peer);
+        let edge = &self.cx.edge;
+        let peer = self.connection.peer();
         let kind = match ending.event {
             EventKind::ClientChannelError => EventKind::ChannelError,
             EventKind::BadPacket | EventKind::ProtocolViolation => EventKind::ProtocolError,

@@ -8,13 +8,13 @@ use bifrust_mqtt_codec::{Frame, PacketType, ReasonCode, peek};
 use bifrust_transport::Read;
 use bytes::{Buf, Bytes, BytesMut};
 
+use super::Client;
 use super::output::ANSWERS_MAX;
-use crate::connection::ending::{Ending, malformed};
+use crate::connection::ending::{Ending, malformed, protocol_error};
 use crate::connection::{Connection, Pause, Phase};
 use crate::context::timer::Timer;
-use crate::id::Seat;
+use crate::context::turns::PACKET_WORK;
 use crate::metrics::Way;
-use crate::shard::Shard;
 
 /// Maximum number of reads per turn from a closing connection, whose bytes are discarded.
 const DISCARDS_PER_TURN: usize = 8;
@@ -29,6 +29,7 @@ const CONNECT_SMALL: usize = 4 << 10;
 /// This many bytes of an incomplete packet count as a sign of life.
 const SIGN_OF_LIFE: u32 = 1000;
 
+/// Why no further packet is handled now.
 pub(crate) enum Stop {
     /// The rest is an incomplete packet of this length; 0 if the length is unknown.
     Incomplete(usize),
@@ -38,13 +39,24 @@ pub(crate) enum Stop {
     Ended,
 }
 
-pub(crate) enum Body<'a> {
+/// What one read has brought.
+pub(crate) enum Received {
+    /// The buffer has this many unhandled bytes, with those of earlier reads.
+    InBuffer(usize),
+    /// The last bytes of a large packet, which was collected in its own memory.
+    Large(Frame, Bytes),
+    /// Further bytes of a large packet.
+    Part,
+}
+
+/// The bytes of a packet behind its fixed header.
+pub(crate) enum PacketBody<'a> {
     Borrowed(&'a [u8]),
     Owned(Bytes),
 }
 
-impl Body<'_> {
-    pub(crate) fn as_slice(&self) -> &[u8] {
+impl PacketBody<'_> {
+    pub(super) fn as_slice(&self) -> &[u8] {
         match self {
             Self::Borrowed(body) => body,
             Self::Owned(body) => body,
@@ -52,227 +64,203 @@ impl Body<'_> {
     }
 }
 
-pub(crate) enum Next {
+/// What a buffer begins with.
+pub(crate) enum Framed {
     Whole(Frame),
-    /// The packet is incomplete. Its length, or 0 if the header is incomplete too.
-    Part(usize),
+    Stopped(Stop),
 }
 
-impl Shard {
+impl Client<'_> {
     /// Whether a TLS handshake may continue now. If not, its connection is woken in the next turn.
-    pub(crate) fn may_shake_hands(&mut self, slot: u32) -> bool {
-        match self.handshakes_left.checked_sub(1) {
+    pub(crate) fn may_shake_hands(&mut self) -> bool {
+        match self.cx.handshakes_left.checked_sub(1) {
             Some(left) => {
-                self.handshakes_left = left;
+                self.cx.handshakes_left = left;
                 true
             }
             None => {
-                self.wake(slot);
+                self.wake();
                 false
             }
         }
     }
 
-    pub(crate) fn read_into(&mut self, seat: Seat, buffer: &mut [u8]) -> Option<usize> {
-        let connection = self.connections.get_mut(seat.slot as usize);
-        let connection = connection.filter(|it| it.generation == seat.generation)?;
-        let tally = connection.tally;
-        let read_max = self.tallies.get(tally).read_max;
-        let tail_packet = connection.tail_packet as usize;
+    /// Reads once from the transport. Returns the number of new bytes too; `None` if there are none.
+    #[inline]
+    pub(crate) fn read_into(
+        &mut self,
+        buffer: &mut [u8],
+    ) -> Result<Option<(usize, Received)>, Ending> {
+        let tally = self.connection.tally;
+        let read_max = self.cx.tallies.get(tally).read_max;
+        let tail_packet = self.connection.tail_packet as usize;
         let is_large = tail_packet > LARGE;
         let (from, to) = if is_large {
             // Reads exactly to the end of the packet, so that its memory contains nothing else.
-            let missing = tail_packet.saturating_sub(connection.tail.len());
+            let missing = tail_packet.saturating_sub(self.connection.tail.len());
             (0, missing.min(buffer.len()))
         } else {
-            let held = connection.tail.len();
-            buffer[..held].copy_from_slice(&connection.tail);
+            let held = self.connection.tail.len();
+            buffer[..held].copy_from_slice(&self.connection.tail);
             (held, buffer.len())
         };
-        let transport = connection.transport.as_mut()?;
+        let Some(transport) = &mut self.connection.transport else {
+            return Ok(None);
+        };
         let max = read_max.map_or(to - from, |max| max.min(to - from));
         let n = match transport.read(&mut buffer[from..], max) {
             Some(Ok(Read::Bytes(n))) => n,
             Some(Ok(Read::End)) => {
                 // TLS and WebSocket may have closing messages to send.
-                self.mark_dirty(seat.slot);
-                self.end(seat, Ending::lost("the client closed the connection"));
-                return None;
+                self.mark_dirty();
+                return Err(Ending::lost("the client closed the connection"));
             }
             Some(Ok(Read::Refused(refusal))) => {
-                self.metrics.refused(refusal.why);
-                self.end(seat, Ending::silent(refusal.event, refusal.detail));
-                return None;
+                self.cx.metrics.refused(refusal.why);
+                return Err(Ending::silent(refusal.event, refusal.detail));
             }
-            Some(Err(error)) => {
-                self.end(seat, Ending::lost(error.to_string()));
-                return None;
-            }
-            None => return None,
+            Some(Err(error)) => return Err(Ending::lost(error.to_string())),
+            None => return Ok(None),
         };
         if transport.unwritten() > 0 {
-            self.mark_dirty(seat.slot);
+            self.mark_dirty();
         }
-        self.metrics.bytes_received(n);
-        self.tallies.get(tally).traffic.bytes_in += n as u64;
+        self.cx.metrics.bytes_received(n);
+        self.cx.tallies.get(tally).traffic.bytes_in += n as u64;
         if read_max.is_some() {
-            self.charge_read(seat, n, (!is_large).then(|| &buffer[..from + n]));
+            self.charge_read(n, (!is_large).then(|| &buffer[..from + n]));
         }
-        let now_ms = self.now_ms;
-        let connection = self.connection(seat)?;
-        count_partial(connection, n, now_ms);
-        let slow_until = connection
-            .rate
-            .as_mut()
-            .and_then(|rate| rate.read(n, now_ms));
-        if slow_until.is_some() {
-            self.metrics.slowed(Way::In);
+        let now_ms = self.cx.now_ms;
+        count_partial(self.connection, n, now_ms);
+        if let Some(until_ms) =
+            (self.connection.rate.as_mut()).and_then(|rate| rate.read(n, now_ms))
+        {
+            self.cx.metrics.slowed(Way::In);
+            self.slow_down(until_ms);
         }
-        self.slow_down(seat, slow_until);
         if is_large {
-            let connection = self.connection(seat)?;
-            connection.tail.extend_from_slice(&buffer[..n]);
-            if connection.tail.len() >= tail_packet {
-                self.take_large(seat);
-            }
-        } else {
-            if let Some(connection) = self.connection(seat) {
-                connection.tail = BytesMut::new();
-            }
-            let filled = &buffer[..from + n];
-            let consumed = self.consume(seat, filled);
-            self.keep_rest(seat, &filled[consumed.used..], consumed.stop);
+            return Ok(Some((n, self.collect_large(&buffer[..n]))));
         }
-        Some(n.max(1))
+        self.connection.tail = BytesMut::new();
+        Ok(Some((n, Received::InBuffer(from + n))))
     }
 
     /// Stops reading until the given time.
-    pub(super) fn slow_down(&mut self, seat: Seat, until_ms: Option<u64>) {
-        if let Some(until_ms) = until_ms {
-            self.pause(seat, Pause::Rate);
-            self.wheel.arm(until_ms, seat, Timer::Rate);
+    pub(super) fn slow_down(&mut self, until_ms: u64) {
+        self.pause(Pause::Rate);
+        self.cx.wheel.arm(until_ms, self.id, Timer::Rate);
+    }
+
+    /// Adds bytes to a packet that is collected in its own memory.
+    fn collect_large(&mut self, bytes: &[u8]) -> Received {
+        self.connection.tail.extend_from_slice(bytes);
+        if self.connection.tail.len() < self.connection.tail_packet as usize {
+            return Received::Part;
         }
+        let mut packet = std::mem::take(&mut self.connection.tail).freeze();
+        self.connection.tail_packet = 0;
+        let Ok(Some(frame)) = peek(&packet) else {
+            return Received::Part;
+        };
+        packet.advance(frame.header_len);
+        self.heard();
+        Received::Large(frame, packet)
+    }
+
+    /// The packet at the start of `buffer`, if it is whole and may be handled now. Its size is checked before its body
+    /// arrives.
+    #[inline]
+    pub(crate) fn next_frame(&mut self, buffer: &[u8]) -> Result<Framed, Ending> {
+        if self.connection.is_closing() {
+            return Ok(Framed::Stopped(Stop::Ended));
+        }
+        if !self.connection.pauses.is_empty() {
+            return Ok(Framed::Stopped(Stop::Held));
+        }
+        let frame = peek(buffer).map_err(|error| malformed(&error))?;
+        if matches!(self.connection.phase, Phase::Fresh(_)) && !starts_connect(buffer) {
+            return Err(protocol_error("the first packet is not CONNECT"));
+        }
+        let Some(frame) = frame else {
+            return Ok(Framed::Stopped(Stop::Incomplete(0)));
+        };
+        let (total, max) = (frame.total_len(), self.connection.packet_max);
+        if total > max as usize {
+            return Err(too_large(total, max));
+        }
+        if buffer.len() < total {
+            return Ok(Framed::Stopped(Stop::Incomplete(total)));
+        }
+        self.heard();
+        self.cx.work += PACKET_WORK;
+        Ok(Framed::Whole(frame))
     }
 
     /// Keeps the bytes that could not be handled yet.
-    pub(crate) fn keep_rest(&mut self, seat: Seat, rest: &[u8], stop: Stop) {
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
+    #[inline]
+    pub(crate) fn keep_rest(&mut self, rest: &[u8], stop: Stop) -> Result<(), Ending> {
         match stop {
             Stop::Ended => {}
             Stop::Held => {
-                connection.is_held = true;
-                connection.tail = BytesMut::from(rest);
+                self.connection.is_held = true;
+                self.connection.tail = BytesMut::from(rest);
             }
             Stop::Incomplete(total) => {
-                connection.tail_packet = u32::try_from(total).unwrap_or(u32::MAX);
+                self.connection.tail_packet = u32::try_from(total).unwrap_or(u32::MAX);
                 if !rest.is_empty() {
-                    connection.tail = BytesMut::from(rest);
+                    self.connection.tail = BytesMut::from(rest);
                 }
                 if total > CONNECT_SMALL {
-                    self.make_room(seat, total);
+                    self.make_room(total)?;
                 }
             }
         }
+        Ok(())
     }
 
     /// Reserves memory for a large CONNECT before the rest of it arrives. Otherwise, clients that
     /// have not authenticated could use up all memory. Ends the connection if there is too little.
-    fn make_room(&mut self, seat: Seat, total: usize) {
-        let strangers = self.strangers.clone();
-        let Some(connection) = self.connection(seat) else {
-            return;
+    fn make_room(&mut self, total: usize) -> Result<(), Ending> {
+        let Phase::Fresh(reserved @ None) = &mut self.connection.phase else {
+            return Ok(());
         };
-        let Phase::Fresh(reserved @ None) = &mut connection.phase else {
-            return;
-        };
-        *reserved = strangers.reserve(total).map(Box::new);
-        if reserved.is_none() {
-            let detail = "too many large CONNECTs are arriving";
-            self.end(seat, Ending::silent(EventKind::ResourceThrottled, detail));
-        }
-    }
-
-    /// Handles a complete packet that was collected in its own memory.
-    fn take_large(&mut self, seat: Seat) {
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        let mut packet = std::mem::take(&mut connection.tail).freeze();
-        connection.tail_packet = 0;
-        let Ok(Some(frame)) = peek(&packet) else {
-            return;
-        };
-        packet.advance(frame.header_len);
-        self.arrived_ms = None;
-        self.heard(seat);
-        self.handle(seat, frame, Body::Owned(packet));
+        let loan = self.cx.strangers.reserve(total).ok_or_else(|| {
+            Ending::silent(
+                EventKind::ResourceThrottled,
+                "too many large CONNECTs are arriving",
+            )
+        })?;
+        *reserved = Some(Box::new(loan));
+        Ok(())
     }
 
     /// Notes that a complete packet has arrived (3.1.2.10).
-    pub(crate) fn heard(&mut self, seat: Seat) {
-        let now_ms = self.now_ms;
-        if let Some(connection) = self.connection(seat) {
-            connection.heard_ms = now_ms;
-            connection.partial = 0;
-        }
+    #[inline]
+    fn heard(&mut self) {
+        self.connection.heard_ms = self.cx.now_ms;
+        self.connection.partial = 0;
     }
 
     /// Reads and discards what a peer sends after its connection has ended.
-    pub(crate) fn discard(&mut self, seat: Seat) {
-        let mut buffer = std::mem::take(&mut self.read_buffer);
-        let max = buffer.len();
-        for turn in 0.. {
-            if turn == DISCARDS_PER_TURN {
-                // Let other connections run, then continue with this one.
-                self.wake(seat.slot);
-                break;
-            }
-            let transport = match self.connection(seat) {
-                Some(connection) => connection.transport.as_mut(),
-                None => None,
-            };
-            let Some(transport) = transport else {
-                break;
+    pub(crate) fn discard(&mut self) {
+        for _ in 0..DISCARDS_PER_TURN {
+            let Some(transport) = &mut self.connection.transport else {
+                return;
             };
             if transport.unwritten() > ANSWERS_MAX {
-                break; // The peer sends requests and reads no answers: wait until the socket is closed.
+                return; // The peer sends requests and reads no answers: wait until the socket is closed.
             }
-            match transport.read(&mut buffer, max) {
+            let buffer = &mut self.cx.read_buffer[..];
+            let max = buffer.len();
+            match transport.read(buffer, max) {
                 Some(Ok(Read::Bytes(_) | Read::Refused(_))) => {}
-                Some(Ok(Read::End) | Err(_)) => {
-                    self.leave_socket(seat);
-                    break;
-                }
-                None => break,
+                Some(Ok(Read::End) | Err(_)) => return self.leave_socket(),
+                None => return,
             }
         }
-        self.read_buffer = buffer;
+        // Let other connections run, then continue with this one.
+        self.wake();
     }
-}
-
-/// Reads the header of the packet at the start of `buffer`. Its size is checked before its body
-/// arrives.
-pub(crate) fn next_frame(connection: &Connection, buffer: &[u8]) -> Result<Next, Ending> {
-    let Some(frame) = peek(buffer).map_err(|error| malformed(&error))? else {
-        if matches!(connection.phase, Phase::Fresh(_)) && !starts_connect(buffer) {
-            return Err(not_connect());
-        }
-        return Ok(Next::Part(0));
-    };
-    if matches!(connection.phase, Phase::Fresh(_)) && !starts_connect(buffer) {
-        return Err(not_connect());
-    }
-    let total = frame.total_len();
-    if total > connection.packet_max as usize {
-        let detail = format!("{total} bytes, {} are allowed", connection.packet_max);
-        return Err(Ending::violation(ReasonCode::PACKET_TOO_LARGE, detail));
-    }
-    if buffer.len() < total {
-        return Ok(Next::Part(total));
-    }
-    Ok(Next::Whole(frame))
 }
 
 /// MQTT-3.1.0-1: the first packet must be CONNECT. Its first byte is enough to tell.
@@ -280,13 +268,6 @@ fn starts_connect(buffer: &[u8]) -> bool {
     buffer
         .first()
         .is_none_or(|first| first >> 4 == PacketType::Connect as u8)
-}
-
-fn not_connect() -> Ending {
-    Ending::violation(
-        ReasonCode::PROTOCOL_ERROR,
-        "the first packet is not CONNECT",
-    )
 }
 
 /// Counts the bytes of an incomplete packet, so that slow transfers count as signs of life.
@@ -300,4 +281,10 @@ fn count_partial(connection: &mut Connection, n: usize, now_ms: u64) {
     } else {
         connection.partial = partial;
     }
+}
+
+#[cold]
+fn too_large(total: usize, max: u32) -> Ending {
+    let detail = format!("{total} bytes, {max} are allowed");
+    Ending::violation(ReasonCode::PACKET_TOO_LARGE, detail)
 }

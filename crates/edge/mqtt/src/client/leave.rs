@@ -5,20 +5,20 @@ use bifrust_inbox::Detach;
 use bifrust_model::{Event, EventKind};
 use bifrust_mqtt_codec::{Disconnect, DisconnectProperties, Packet, ReasonCode};
 
+use super::Client;
 use crate::connection::closing::Leaving;
 use crate::connection::ending::Ending;
 use crate::context::timer::Timer;
 use crate::exports::Activity;
-use crate::id::Seat;
 use crate::metrics::Drop;
 use crate::reports::undelivered_kind;
 use crate::session::Session;
 use crate::session::request::Asker;
-use crate::shard::Shard;
 
-impl Shard {
-    pub(super) fn end_session(&mut self, seat: Seat, mut session: Session, ending: &Ending) {
-        let services = &self.edge.services;
+impl Client<'_> {
+    /// Reports the end of the session's connection, to the client too, and removes its subscriptions from the shard.
+    pub(super) fn end_session(&mut self, session: &mut Session, ending: &Ending) {
+        let services = &self.cx.edge.services;
         let event = || Event {
             reason: ending.reason.map(|reason| reason.0),
             detail: ending.detail.to_string(),
@@ -26,25 +26,31 @@ impl Shard {
         };
         services.events.emit(ending.event, event);
         services.report(Activity::Disconnected, Some(session.epoch), event);
-        self.record_end(&session.client, ending);
+        self.cx.record_end(&session.client, ending);
         let expiry = ending.expiry_seconds.unwrap_or(session.expiry_seconds);
         if expiry == 0 {
-            self.emit_client(&session.client, EventKind::MqttSessionStop, |event| event);
+            self.cx
+                .emit_client(&session.client, EventKind::MqttSessionStop, |event| event);
         }
         for filter in session.subscriptions.drain() {
-            let removed = self.remove_filter(seat, session.tenant.number, &filter);
+            let removed = self
+                .subscribing()
+                .remove_filter(session.tenant.number, &filter);
             if let Some((at, step)) = removed {
-                self.step_route(at, step);
+                self.cx.step_route(at, step);
             }
         }
         if !ending.is_gone
             && let Some(reason) = ending.reason
         {
-            self.write_disconnect(seat, &session, reason, ending);
+            self.write_disconnect(session, reason, ending);
         }
-        self.leave_groups(seat, &mut session);
+    }
+
+    /// Drops what waits for the client, and keeps the session until its own publishes are delivered.
+    pub(super) fn begin_leaving(&mut self, mut session: Session, ending: &Ending) {
         while let Some(item) = session.queue.pop() {
-            self.drop_unsent(&session.client, &item);
+            self.cx.drop_unsent(&session.client, &item);
         }
         session.queue = Default::default();
         session.scans = None;
@@ -54,29 +60,21 @@ impl Shard {
             session.acks.give_up(token);
         }
         let (cause, expiry_seconds) = (ending.cause, ending.expiry_seconds);
-        if let Some(closing) = self.closing(seat) {
+        if let Some(closing) = self.connection.closing() {
             closing.leaving = Some(Leaving {
                 session,
                 cause,
                 expiry_seconds,
             });
         }
-        if !self.leave_if_done(seat) {
-            let due = self.now_ms + self.publish_timeout_ms();
-            self.wheel.arm(due, seat, Timer::Leave);
+        if !self.leave_if_done() {
+            let due = self.cx.now_ms + self.cx.publish_timeout_ms();
+            self.cx.wheel.arm(due, self.id, Timer::Leave);
         }
     }
 
-    fn write_disconnect(
-        &mut self,
-        seat: Seat,
-        session: &Session,
-        reason: ReasonCode,
-        ending: &Ending,
-    ) {
-        let is_v5 = self
-            .connection(seat)
-            .is_some_and(|connection| connection.is_v5());
+    fn write_disconnect(&mut self, session: &Session, reason: ReasonCode, ending: &Ending) {
+        let is_v5 = self.connection.is_v5();
         let mut disconnect = Disconnect::with_reason(reason);
         disconnect.properties = Some(Box::new(DisconnectProperties {
             reason_string: Some(ending.detail.as_ref().into()),
@@ -87,56 +85,43 @@ impl Shard {
         // (MQTT-3.1.2-24).
         if is_v5 {
             let max = session.client_packet_max;
-            self.send_packet_within(seat, &Packet::Disconnect(disconnect), max);
+            self.send_packet_within(&Packet::Disconnect(disconnect), max);
         }
     }
 
-    /// Releases a leaving session once all its publishes have been delivered. Returns false before
-    /// that.
-    pub(super) fn leave_if_done(&mut self, seat: Seat) -> bool {
-        let Some(closing) = self.closing(seat) else {
-            return false;
+    /// Releases a leaving session once all its publishes have been delivered. Returns false before that.
+    pub(crate) fn leave_if_done(&mut self) -> bool {
+        let is_done = |leaving: &mut Leaving| {
+            // The connection is closed, so these acknowledgements cannot be sent.
+            leaving.session.acks.drop_decided();
+            leaving.session.inbound.is_clear() && leaving.session.acks.is_empty()
         };
-        let Some(leaving) = &mut closing.leaving else {
-            return false;
-        };
-        // The connection is closed, so these acknowledgements cannot be sent.
-        leaving.session.acks.drop_decided();
-        if !leaving.session.inbound.is_clear() || !leaving.session.acks.is_empty() {
-            return false;
-        }
-        if let Some(leaving) = closing.leaving.take() {
-            self.leave(seat, leaving);
-            self.free_if_done(seat);
-        }
-        true
+        let done = self
+            .connection
+            .closing()
+            .and_then(|closing| closing.leaving.take_if(is_done));
+        done.map(|leaving| self.leave(leaving)).is_some()
     }
 
-    /// The time for leaving is over: publishes that still wait are dropped.
-    pub(crate) fn leave_at_last(&mut self, seat: Seat) {
-        let Some(mut leaving) = self
-            .closing(seat)
-            .and_then(|closing| closing.leaving.take())
-        else {
-            return;
-        };
+    /// The time for leaving is over: publishes that still wait are dropped. Returns the session for [`Self::leave`].
+    pub(crate) fn drop_publishes(&mut self) -> Option<Leaving> {
+        let mut leaving = self.connection.closing()?.leaving.take()?;
         while let Some(waiting) = leaving.session.inbound.pop() {
-            self.hand_over_orphan(seat, &waiting);
+            self.publishing().hand_over_orphan(&waiting);
             if waiting.is_dropped {
                 continue;
             }
             let message = &waiting.publication.message;
-            self.metrics.dropped(Drop::Undelivered);
+            self.cx.metrics.dropped(Drop::Undelivered);
             let kind = undelivered_kind(message.qos);
-            self.emit_client(&leaving.session.client, kind, |event| {
+            self.cx.emit_client(&leaving.session.client, kind, |event| {
                 event.topic(&message.topic)
             });
         }
-        self.leave(seat, leaving);
-        self.free_if_done(seat);
+        Some(leaving)
     }
 
-    pub(crate) fn leave(&mut self, seat: Seat, leaving: Leaving) {
+    pub(crate) fn leave(&mut self, leaving: Leaving) {
         let Leaving {
             mut session,
             cause,
@@ -144,14 +129,14 @@ impl Shard {
         } = leaving;
         let key = session.key();
         if !session.has_rows {
-            self.release(seat, &key);
+            self.release(&key);
             return;
         }
         if let Some(durable) = &mut session.durable {
             // The inbox applies a session's commands in order: these take effect before the detach.
             let settles = durable.last_settles();
             if !settles.is_empty() {
-                let inbox = &self.edge.services.inbox;
+                let inbox = &self.cx.edge.services.inbox;
                 inbox.settle(&durable.session, settles, Box::new(|_| ()));
             }
         }
@@ -164,6 +149,6 @@ impl Shard {
                 .map_or(0, |durable| durable.sent_before()),
             routed: session.inbound.routed_ids(),
         };
-        self.detach(seat, key, session.reference(), detach);
+        self.detach(key, session.reference(), detach);
     }
 }

@@ -1,6 +1,6 @@
 //! Reports what happens in a shard to the node's traces and history (`diagnosis`).
 //!
-//! Callers check [`Shard::is_tracing`] before they call a `trace_` function, and [`Shard::is_observed`] before an
+//! Callers check `cx.is_tracing` before they call a `trace_` function, and `cx.is_observed` before an
 //! `observe_` function, so that a packet costs one branch while no trace runs and no spans are exported.
 
 use bifrust_model::{EventKind, Message, Qos, TopicFilter};
@@ -9,55 +9,52 @@ use bifrust_mqtt_codec::{
 };
 use bytestring::ByteString;
 
+use super::Client;
 use crate::context::exchanges::{Exchange, Origin};
 use crate::context::spans::new_span;
 use crate::convert::model_qos;
 use crate::diagnosis::{Entry, Step};
 use crate::exports::{Request, Span, TraceParent};
-use crate::id::Seat;
 use crate::reports::subject;
 use crate::session::acks::{AckKind, Answer};
 use crate::session::aliases::Meaning;
-use crate::shard::Shard;
 
 /// Maximum length of the topic of a span, in bytes.
 const TOPIC_MAX: usize = 256;
 
-impl Shard {
+impl Client<'_> {
     /// Passes a packet from a client to the traces and the spans.
     #[cold]
-    pub(super) fn observe_packet(&mut self, seat: Seat, packet: &Packet) {
-        if self.is_tracing {
-            self.trace_packet(seat, packet);
+    pub(super) fn observe_packet(&mut self, packet: &Packet) {
+        if self.cx.is_tracing {
+            self.trace_packet(packet);
         }
-        self.begin_span(seat, packet);
+        self.begin_span(packet);
     }
 
     /// Passes an answer to a client to the traces and the spans.
     #[cold]
-    pub(super) fn observe_answer(&mut self, seat: Seat, answer: &Answer) {
-        if self.is_tracing {
-            self.trace_answer(seat, answer);
+    pub(super) fn observe_answer(&mut self, answer: &Answer) {
+        if self.cx.is_tracing {
+            self.trace_answer(answer);
         }
-        if let Some(spans) = &mut self.spans {
-            spans.end_answered(seat, answer);
+        if let Some(spans) = &mut self.cx.spans {
+            spans.end_answered(self.id, answer);
         }
     }
 
     /// Adds an entry about a connected client to the traces that want it. Returns whether there are any.
     pub(crate) fn trace(
         &mut self,
-        seat: Seat,
         step: Step,
         topic: Option<&str>,
         more: impl FnOnce(Entry) -> Entry,
     ) -> bool {
-        let connection = self.connections.get_mut(seat.slot as usize);
-        let Some(session) = connection.and_then(|connection| connection.session()) else {
+        let Some(session) = self.connection.session() else {
             return false;
         };
         let client = &session.client;
-        (self.edge.services.diagnosis).trace(subject(client, topic), || {
+        (self.cx.edge.services.diagnosis).trace(subject(client, topic), || {
             more(Entry {
                 topic: topic.map(Into::into),
                 ..Entry::of_client(step, client)
@@ -66,15 +63,12 @@ impl Shard {
     }
 
     #[cold]
-    pub(super) fn trace_connected(&mut self, seat: Seat, is_resumed: bool) {
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        let keep_alive = connection.keep_alive;
-        let version = if connection.is_v5() { 5 } else { 3 };
-        let expiry = connection.session().map_or(0, |it| it.expiry_seconds);
+    pub(super) fn trace_connected(&mut self, is_resumed: bool) {
+        let keep_alive = self.connection.keep_alive;
+        let version = if self.connection.is_v5() { 5 } else { 3 };
+        let expiry = self.connection.session().map_or(0, |it| it.expiry_seconds);
         let session = if is_resumed { "resumed" } else { "new" };
-        self.trace(seat, Step::Connected, None, |entry| Entry {
+        self.trace(Step::Connected, None, |entry| Entry {
             event: Some(EventKind::ClientConnected),
             detail: format!(
                 "MQTT {version}, {session} session, session expiry {expiry} s, keep alive {keep_alive} s"
@@ -84,26 +78,29 @@ impl Shard {
     }
 
     /// Traces a packet from a client. SUBSCRIBE, UNSUBSCRIBE and DISCONNECT are traced with their results.
-    fn trace_packet(&mut self, seat: Seat, packet: &Packet) {
+    fn trace_packet(&mut self, packet: &Packet) {
         let (name, origin, ack): (_, _, &Ack) = match packet {
-            Packet::Publish(publish) => return self.trace_publish(seat, publish),
+            Packet::Publish(publish) => return self.trace_publish(publish),
             Packet::Puback(ack) => ("PUBACK", Origin::Broker, ack),
             Packet::Pubrec(ack) => ("PUBREC", Origin::Broker, ack),
             Packet::Pubcomp(ack) => ("PUBCOMP", Origin::Broker, ack),
             Packet::Pubrel(ack) => ("PUBREL", Origin::Client, ack),
             Packet::Pingreq => {
-                self.trace(seat, Step::Pinged, None, |entry| entry);
+                self.trace(Step::Pinged, None, |entry| entry);
                 return;
             }
             _ => return,
         };
-        let exchange = (seat, origin, ack.packet_id.get());
+        let exchange = (self.id, origin, ack.packet_id.get());
         self.trace_ack(Step::Acknowledged, name, exchange, ack.reason);
     }
 
     /// The topic of a publish, also if it has only an alias.
-    fn topic_of(&mut self, seat: Seat, publish: &Publish) -> ByteString {
-        let aliases = self.session(seat).and_then(|it| it.topic_aliases.as_ref());
+    fn topic_of(&mut self, publish: &Publish) -> ByteString {
+        let aliases = self
+            .connection
+            .session()
+            .and_then(|it| it.topic_aliases.as_ref());
         let alias = (publish.properties.topic_alias).filter(|_| publish.topic.is_empty());
         match aliases.zip(alias).map(|(known, alias)| known.get(alias)) {
             Some(Meaning::Topic(topic)) => topic.clone(),
@@ -111,10 +108,10 @@ impl Shard {
         }
     }
 
-    fn trace_publish(&mut self, seat: Seat, publish: &Publish) {
-        let topic = self.topic_of(seat, publish);
+    fn trace_publish(&mut self, publish: &Publish) {
+        let topic = self.topic_of(publish);
         let packet_id = publish.packet_id.map(PacketId::get);
-        let is_traced = self.trace(seat, Step::Published, Some(&topic), |entry| Entry {
+        let is_traced = self.trace(Step::Published, Some(&topic), |entry| Entry {
             qos: Some(model_qos(publish.qos)),
             retain: publish.retain,
             packet_id,
@@ -122,26 +119,28 @@ impl Shard {
             ..entry.with_payload(&publish.payload)
         });
         if let Some(id) = packet_id.filter(|_| is_traced) {
-            self.exchanges.begin((seat, Origin::Client, id), &topic);
+            self.cx
+                .exchanges
+                .begin((self.id, Origin::Client, id), &topic);
         }
     }
 
     /// Traces an acknowledgement for a client's publish.
-    fn trace_answer(&mut self, seat: Seat, answer: &Answer) {
+    fn trace_answer(&mut self, answer: &Answer) {
         let name = match answer.kind {
             AckKind::Puback => "PUBACK",
             AckKind::Pubrec => "PUBREC",
             AckKind::Pubcomp => "PUBCOMP",
             AckKind::Suback(_) | AckKind::Unsuback(_) | AckKind::Pingresp => return,
         };
-        let exchange = (seat, Origin::Client, answer.packet_id);
+        let exchange = (self.id, Origin::Client, answer.packet_id);
         self.trace_ack(Step::Answered, name, exchange, answer.reason);
     }
 
     fn trace_ack(&mut self, step: Step, name: &str, exchange: Exchange, reason: ReasonCode) {
-        let (seat, _, packet_id) = exchange;
-        let topic = self.exchanges.end(exchange);
-        self.trace(seat, step, topic.as_deref(), |entry| Entry {
+        let (_, _, packet_id) = exchange;
+        let topic = self.cx.exchanges.end(exchange);
+        self.trace(step, topic.as_deref(), |entry| Entry {
             packet_id: Some(packet_id),
             reason: Some(reason.0),
             detail: name.to_owned(),
@@ -149,7 +148,7 @@ impl Shard {
         });
         let goes_on = matches!(name, "PUBREC" | "PUBREL") && !reason.is_error();
         if let Some(topic) = topic.filter(|_| goes_on) {
-            self.exchanges.begin(exchange, &topic);
+            self.cx.exchanges.begin(exchange, &topic);
         }
     }
 
@@ -157,12 +156,11 @@ impl Shard {
     #[cold]
     pub(super) fn trace_filter(
         &mut self,
-        seat: Seat,
         step: Step,
         filter: Option<&TopicFilter>,
         reason: Option<ReasonCode>,
     ) {
-        self.trace(seat, step, filter.map(TopicFilter::plain), |entry| Entry {
+        self.trace(step, filter.map(TopicFilter::plain), |entry| Entry {
             topic: filter.map(|filter| filter.as_str().into()),
             reason: reason.map(|reason| reason.0),
             ..entry
@@ -173,16 +171,12 @@ impl Shard {
     #[cold]
     pub(super) fn trace_delivery(
         &mut self,
-        slot: u32,
         message: &Message,
         (qos, retain, dup): (Qos, bool, bool),
         id: Option<PacketId>,
     ) {
-        let Some(seat) = self.seat(slot) else {
-            return;
-        };
         let (topic, packet_id) = (message.topic.as_str(), id.map(PacketId::get));
-        let is_traced = self.trace(seat, Step::Delivered, Some(topic), |entry| Entry {
+        let is_traced = self.trace(Step::Delivered, Some(topic), |entry| Entry {
             qos: Some(qos),
             retain,
             packet_id,
@@ -190,21 +184,28 @@ impl Shard {
             ..entry.with_message(message)
         });
         if let Some(id) = packet_id.filter(|_| is_traced) {
-            self.exchanges.begin((seat, Origin::Broker, id), topic);
+            self.cx
+                .exchanges
+                .begin((self.id, Origin::Broker, id), topic);
         }
     }
 
     /// Records that a message expired while it waited for a connected client.
     #[cold]
-    pub(super) fn record_expired(&mut self, slot: u32, message: &Message) {
-        if let Some(client) = self.session_at(slot).map(|session| session.client.clone()) {
-            self.record_drop(&client, message, "the message expired before it was sent");
+    pub(super) fn record_expired(&mut self, message: &Message) {
+        if let Some(client) = self
+            .connection
+            .session()
+            .map(|session| session.client.clone())
+        {
+            self.cx
+                .record_drop(&client, message, "the message expired before it was sent");
         }
     }
 
     /// Begins a span if the packet has an answer and is sampled.
-    fn begin_span(&mut self, seat: Seat, packet: &Packet) {
-        let Some(spans) = &mut self.spans else {
+    fn begin_span(&mut self, packet: &Packet) {
+        let Some(spans) = &mut self.cx.spans else {
             return;
         };
         let (request, packet_id, parent) = match packet {
@@ -233,14 +234,17 @@ impl Shard {
         if !spans.samples(parent) {
             return;
         }
-        let client = self.session(seat).map(|session| session.client.clone());
-        if let (Some(spans), Some(client)) = (&mut self.spans, &client)
-            && !spans.admits(&client.tenant, self.now_ms)
+        let client = self
+            .connection
+            .session()
+            .map(|session| session.client.clone());
+        if let (Some(spans), Some(client)) = (&mut self.cx.spans, &client)
+            && !spans.admits(&client.tenant, self.cx.now_ms)
         {
             return;
         }
         let topic = match packet {
-            Packet::Publish(publish) => Some(self.topic_of(seat, publish)),
+            Packet::Publish(publish) => Some(self.topic_of(publish)),
             Packet::Subscribe(it) => it.subscriptions.first().map(|first| first.filter.clone()),
             Packet::Unsubscribe(it) => it.filters.first().cloned(),
             _ => None,
@@ -248,10 +252,10 @@ impl Shard {
         let span = Span {
             client,
             topic: topic.map(|topic| topic[..topic.floor_char_boundary(TOPIC_MAX)].into()),
-            ..new_span(request, parent, self.edge.time.wall())
+            ..new_span(request, parent, self.cx.edge.time.wall())
         };
-        if let Some(spans) = &mut self.spans {
-            spans.begin(seat, packet_id.get(), span);
+        if let Some(spans) = &mut self.cx.spans {
+            spans.begin(self.id, packet_id.get(), span);
         }
     }
 }

@@ -11,17 +11,20 @@ mod hold;
 mod judge;
 mod picks;
 mod pipeline;
+mod plain;
 mod quotas;
 mod refuse;
-mod route;
+pub(crate) mod route;
 
 use bifrust_dist::Publication;
 use bifrust_model::{EventKind, Message, Qos, Settings, Topic};
 use bifrust_mqtt_codec::{PacketId, Publish, ReasonCode};
 use bytestring::ByteString;
 
-use crate::connection::Pause;
+use super::{Client, Next};
 use crate::connection::ending::{Ending, protocol_error};
+use crate::connection::{Connection, Pause};
+use crate::context::Context;
 use crate::convert::model_qos;
 use crate::fault::{Fault, planted};
 use crate::id::Seat;
@@ -30,57 +33,98 @@ use crate::session::Session;
 use crate::session::acks::AckKind;
 use crate::session::aliases::Meaning;
 use crate::session::inbound::{Seen, Stage, Waiting};
-use crate::shard::Shard;
 use judge::{Verdict, check_features};
 use pipeline::waits_for_copy;
 use refuse::Refusal;
+use route::Route;
 
 /// Maximum number of publishes in the pipeline; reading stops at this number.
 const PIPELINE_MAX: usize = 256;
 
-impl Shard {
-    pub(super) fn handle_publish(&mut self, seat: Seat, publish: Publish) -> Result<(), Ending> {
-        let packet_id = publish.packet_id.map_or(0, PacketId::get);
-        let qos = model_qos(publish.qos);
-        match self.take_publish(seat, publish) {
-            Ok(None) => Ok(()),
-            Ok(Some((token, refusal))) => self.refuse_publish(seat, token, packet_id, qos, refusal),
-            Err(ending) => {
-                if let Some(reason) = ending.reason {
-                    self.log_refused(seat, None, reason, &ending.detail);
-                }
-                Err(ending)
-            }
+/// Handles the publishes of one client.
+pub(crate) struct Publishing<'a> {
+    pub(super) id: Seat,
+    pub(super) connection: &'a mut Connection,
+    pub(super) cx: &'a mut Context,
+}
+
+impl Publishing<'_> {
+    #[inline]
+    pub(crate) fn client(&mut self) -> Client<'_> {
+        let Self { id, connection, cx } = self;
+        Client {
+            id: *id,
+            connection,
+            cx,
         }
     }
 
-    /// Accepts a publish. Returns the refusal and the token of its acknowledgement if the publish
-    /// is refused. A violation of the standard ends the connection instead.
+    /// Accepts or refuses a publish. A violation of the standard ends the connection.
+    #[inline]
+    pub(super) fn handle_publish(&mut self, mut publish: Publish) -> Result<Next, Ending> {
+        let packet_id = publish.packet_id.map_or(0, PacketId::get);
+        let qos = model_qos(publish.qos);
+        let (token, verdict) = match self.take_publish(&mut publish) {
+            Ok(Some(taken)) => taken,
+            Ok(None) => return Ok(Next::Continue),
+            Err(ending) => {
+                if let Some(reason) = ending.reason {
+                    self.log_refused(None, reason, &ending.detail);
+                }
+                return Err(ending);
+            }
+        };
+        let is_asked = matches!(verdict, Verdict::Asked(_));
+        match verdict {
+            Verdict::Allowed(topic) | Verdict::Asked(topic) => {
+                if let Some(route) = self.accept_publish(publish, topic, token, packet_id, is_asked)
+                {
+                    return Ok(Next::Route(route));
+                }
+                if token.is_some() {
+                    self.client().limit_reading();
+                }
+            }
+            Verdict::Refused(refusal) => self.refuse_publish(token, packet_id, qos, refusal)?,
+            Verdict::BridgeState => {
+                self.publish_done(token, packet_id, ReasonCode::NO_MATCHING_SUBSCRIBERS)
+            }
+        }
+        Ok(Next::Continue)
+    }
+
+    /// Counts a publish. Returns whether it is one of those that are timed.
+    #[inline]
+    fn count_publish(&mut self, qos: Qos) -> bool {
+        self.cx
+            .tallies
+            .get(self.connection.tally)
+            .traffic
+            .messages_in += 1;
+        self.cx.metrics.received(qos)
+    }
+
+    /// Checks a publish, and reserves the place of its acknowledgement. Returns the token of that place with the result;
+    /// `None` if the publish repeats one that was accepted before.
+    #[inline]
     fn take_publish(
         &mut self,
-        seat: Seat,
-        mut publish: Publish,
-    ) -> Result<Option<(Option<u64>, Refusal)>, Ending> {
-        let now_ms = self.now_ms;
-        let qos = model_qos(publish.qos);
-        let is_timed = self.metrics.received(qos);
-        let connection = self.connections.get_mut(seat.slot as usize);
-        let Some(connection) = connection.filter(|it| it.generation == seat.generation) else {
-            return Ok(None);
-        };
-        self.tallies.get(connection.tally).traffic.messages_in += 1;
-        let is_v5 = connection.is_v5();
-        if let Some(rate) = &mut connection.rate
+        publish: &mut Publish,
+    ) -> Result<Option<(Option<u64>, Verdict)>, Ending> {
+        let (now_ms, qos) = (self.cx.now_ms, model_qos(publish.qos));
+        let is_timed = self.count_publish(qos);
+        let is_v5 = self.connection.is_v5();
+        if let Some(rate) = &mut self.connection.rate
             && let Some(until_ms) = rate.published(now_ms)
         {
-            self.slow_down(seat, Some(until_ms));
-            self.emit(seat, EventKind::ExceedPubRate, |event| event);
+            self.client().slow_down(until_ms);
+            self.client().emit(EventKind::ExceedPubRate, |event| event);
         }
-        let Some(session) = self.session(seat) else {
+        let Some(session) = self.connection.session() else {
             return Ok(None);
         };
         let settings = session.tenant.settings.load();
-        check_features(&publish, &settings, is_v5)?;
+        check_features(publish, &settings, is_v5)?;
         let is_too_long = match publish.properties.topic_alias {
             Some(alias) => resolve_alias(session, alias, &mut publish.topic, &settings)?,
             None => false,
@@ -92,15 +136,12 @@ impl Shard {
                 _ if planted(Fault::DuplicateTaken) => {}
                 Seen::Pending => return Ok(None),
                 Seen::Routed => {
-                    self.receive_again(seat, packet_id);
+                    self.receive_again(packet_id);
                     return Ok(None);
                 }
             }
         }
-        if qos != Qos::AtMostOnce
-            && session.inbound.unanswered() >= session.receive_max.into()
-            && is_v5
-        {
+        if qos != Qos::AtMostOnce && !session.may_publish_more() && is_v5 {
             // MQTT-3.3.4-7.
             return Err(Ending::of(
                 EventKind::ExceedReceivingLimit,
@@ -110,43 +151,25 @@ impl Shard {
         }
         let token = await_answer(session, packet_id, qos, now_ms);
         if is_timed && let Some(token) = token {
-            self.times.start(seat, token, self.edge.time.now());
+            self.cx.times.start(self.id, token, self.cx.edge.time.now());
         }
-        let verdict = if is_too_long {
-            Ok(Verdict::Refused(Refusal::no_topic()))
-        } else {
-            self.judge(seat, &publish, qos, &settings)
-        };
-        drop(settings);
-        let (topic, is_asked) = match verdict {
-            Ok(Verdict::Allowed(topic)) => (topic, false),
-            Ok(Verdict::Asked(topic)) => (topic, true),
+        if is_too_long {
+            return Ok(Some((token, Verdict::Refused(Refusal::no_topic()))));
+        }
+        match self.judge(publish, qos, &settings) {
+            Ok(verdict) => Ok(Some((token, verdict))),
             Err(ending) => {
-                self.give_up(seat, token);
-                return Err(ending);
+                self.give_up(token);
+                Err(ending)
             }
-            Ok(Verdict::Refused(refusal)) => return Ok(Some((token, refusal))),
-            Ok(Verdict::BridgeState) => {
-                let reason = ReasonCode::NO_MATCHING_SUBSCRIBERS;
-                self.publish_done(seat, token, packet_id, reason);
-                return Ok(None);
-            }
-        };
-        self.accept_publish(seat, publish, topic, token, packet_id, is_asked);
-        if token.is_some() {
-            self.limit_reading(seat);
         }
-        Ok(None)
     }
 
     /// MQTT-4.3.3-9, -10: acknowledge a repeated publish again, without delivering it again.
-    fn receive_again(&mut self, seat: Seat, packet_id: u16) {
-        let now_ms = self.now_ms;
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        let is_v5 = connection.is_v5();
-        let Some(session) = connection.session() else {
+    fn receive_again(&mut self, packet_id: u16) {
+        let now_ms = self.cx.now_ms;
+        let is_v5 = self.connection.is_v5();
+        let Some(session) = self.connection.session() else {
             return;
         };
         if !is_v5 {
@@ -154,24 +177,22 @@ impl Shard {
         }
         let token = session.acks.wait(packet_id, AckKind::Pubrec, now_ms);
         session.acks.ready(token, ReasonCode::SUCCESS);
-        self.release_acks(seat);
+        self.client().release_acks();
     }
 
-    /// Routes an accepted publish at once, or puts it into the pipeline.
+    /// Returns the route of an accepted publish that need not wait. Puts any other into the pipeline.
+    #[inline]
     fn accept_publish(
         &mut self,
-        seat: Seat,
         publish: Publish,
         topic: Topic,
         token: Option<u64>,
         packet_id: u16,
         is_asked: bool,
-    ) {
-        let clock = &self.edge.services.clock;
-        let stamp = clock.stamp_at(*self.arrived_ms.get_or_insert_with(|| clock.now_ms()));
-        let Some(session) = self.session(seat) else {
-            return;
-        };
+    ) -> Option<Route> {
+        let clock = &self.cx.edge.services.clock;
+        let stamp = clock.stamp_at(*self.cx.arrived_ms.get_or_insert_with(|| clock.now_ms()));
+        let session = self.connection.session()?;
         // Only clients with persistent sessions repeat publishes, and only those of QoS 1 and 2.
         let durable = session.durable.as_mut().filter(|_| token.is_some());
         let chain = durable.map(|durable| durable.chain.get_or_insert_default().clone());
@@ -195,35 +216,31 @@ impl Shard {
             chain,
         };
         if !is_asked && is_unkeepable(&publication.message, token) {
-            return self.refuse_durable(seat, token, packet_id, &publication.message);
+            self.refuse_durable(token, packet_id, &publication.message);
+            return None;
         }
-        if publication.message.retain && self.tallies.has_limits() {
-            self.charge_retained(seat, &publication.message);
+        if publication.message.retain && self.cx.tallies.has_limits() {
+            self.charge_retained(&publication.message);
         }
         let needs_store = waits_for_copy(
-            &self.edge.services.retain,
+            &self.cx.edge.services.retain,
             &publication.message,
             token.is_some(),
         );
-        let Some(session) = self.session(seat) else {
-            return;
-        };
+        let session = self.connection.session()?;
         let needs_row = session.durable.is_some() && publication.message.qos == Qos::ExactlyOnce;
         let mut is_stored = false;
         if !is_asked && !needs_row && !needs_store && session.inbound.is_open() {
             if publication.message.retain {
-                self.store_unasked(seat, &publication);
+                self.store_unasked(&publication);
             }
             let message = &publication.message;
             is_stored = message.retain;
-            if let Some(matched) = self.lookup(seat, &message.topic, message.qos) {
-                self.route(seat, publication, &matched, None, token, packet_id);
-                return;
+            if let Some(matched) = self.lookup(&message.topic, message.qos) {
+                return self.admit(publication, matched, None, token, packet_id);
             }
         }
-        let Some(session) = self.session(seat) else {
-            return;
-        };
+        let session = self.connection.session()?;
         let number = session.inbound.push(Waiting {
             stage: if is_asked {
                 Stage::Access
@@ -243,11 +260,12 @@ impl Shard {
         });
         let is_full = session.inbound.len() >= PIPELINE_MAX;
         if is_asked || is_full {
-            self.pause(seat, Pause::Publish);
+            self.client().pause(Pause::Publish);
         }
         if !is_asked {
-            self.prepare(seat, number);
+            self.prepare(number);
         }
+        None
     }
 }
 

@@ -6,122 +6,115 @@
 use bifrust_model::{EventKind, Message, Topic, TopicFilter};
 use bifrust_mqtt_codec::{PacketType, ReasonCode};
 use bifrust_registry::Quota;
-use bifrust_usage::{Exceeded, Level};
+use bifrust_usage::Exceeded;
 
+use super::Client;
 use crate::connection::Pause;
-use crate::context::tallies::{Limited, SUBSCRIPTION_BYTES};
+use crate::context::tallies::Limited;
 use crate::context::timer::Timer;
-use crate::id::Seat;
-use crate::shard::Shard;
+use crate::session::rate::Rate;
 
-impl Shard {
+impl Client<'_> {
     /// Charges a rate of the client's tenant, and stops reading from the client while the rate is exceeded.
     #[cold]
-    pub(crate) fn charge(&mut self, seat: Seat, quota: Quota, amount: usize) {
-        if let Some(limited) = self.limited(seat.slot) {
-            self.charge_to(&limited, seat, quota, amount);
+    pub(crate) fn charge(&mut self, quota: Quota, amount: usize) {
+        if let Some(limited) = self.limited() {
+            self.charge_to(&limited, quota, amount);
         }
     }
 
     /// Charges `bytes` that were read from a client. `packets` are all its unhandled bytes, unless they belong to a large
     /// packet. Acknowledgements cause no pause: the queue of a subscriber would overflow while its publishers go on.
     #[cold]
-    pub(super) fn charge_read(&mut self, seat: Seat, bytes: usize, packets: Option<&[u8]>) {
+    pub(super) fn charge_read(&mut self, bytes: usize, packets: Option<&[u8]>) {
         let quota = Quota::TotalInboundBytesPerSecond;
         if !packets.is_some_and(are_acknowledgements) {
-            self.charge(seat, quota, bytes);
-        } else if let Some(limited) = self.limited(seat.slot) {
+            self.charge(quota, bytes);
+        } else if let Some(limited) = self.limited() {
             limited.spend(quota, bytes);
         }
     }
 
-    pub(super) fn charge_to(&mut self, limited: &Limited, seat: Seat, quota: Quota, amount: usize) {
+    pub(super) fn charge_to(&mut self, limited: &Limited, quota: Quota, amount: usize) {
         let Some(wait_ms) = limited.spend(quota, amount) else {
             return;
         };
-        if self.session(seat).is_none() {
+        if self.connection.session().is_none() {
             return;
         }
-        let until_ms = self.now_ms + wait_ms;
-        if let Some(paused) = self.paused_by_quota.get_mut(&seat) {
+        let until_ms = self.cx.now_ms + wait_ms;
+        if let Some(paused) = self.cx.paused_by_quota.get_mut(&self.id) {
             *paused = until_ms.max(*paused);
             return;
         }
-        self.paused_by_quota.insert(seat, until_ms);
-        self.pause(seat, Pause::Quota);
-        self.wheel.arm(until_ms, seat, Timer::Quota);
-        let exceeded = self.edge.services.usage.exceeded(quota);
-        self.emit(seat, EventKind::OutOfTenantResource, |event| {
+        self.cx.paused_by_quota.insert(self.id, until_ms);
+        self.pause(Pause::Quota);
+        self.cx.wheel.arm(until_ms, self.id, Timer::Quota);
+        let exceeded = self.cx.edge.services.usage.exceeded(quota);
+        self.emit(EventKind::OutOfTenantResource, |event| {
             event.detail(format!("{exceeded}; reading pauses for {wait_ms} ms"))
         });
     }
 
     /// Reads from the client again, unless its pause has become longer.
-    pub(crate) fn check_pause(&mut self, seat: Seat) {
-        match self.paused_by_quota.get(&seat) {
-            Some(&until_ms) if until_ms > self.now_ms => {
-                self.wheel.arm(until_ms, seat, Timer::Quota);
+    pub(super) fn check_pause(&mut self) {
+        match self.cx.paused_by_quota.get(&self.id) {
+            Some(&until_ms) if until_ms > self.cx.now_ms => {
+                self.cx.wheel.arm(until_ms, self.id, Timer::Quota);
             }
             _ => {
-                self.paused_by_quota.remove(&seat);
-                self.resume(seat, Pause::Quota);
+                self.cx.paused_by_quota.remove(&self.id);
+                self.resume(Pause::Quota);
             }
         }
     }
 
     /// Reports that a quota has refused a request.
-    pub(super) fn report_refusal(&mut self, seat: Seat, exceeded: Exceeded, topic: Option<&Topic>) {
-        self.emit(seat, EventKind::OutOfTenantResource, |mut event| {
+    pub(super) fn report_refusal(&mut self, exceeded: Exceeded, topic: Option<&Topic>) {
+        self.emit(EventKind::OutOfTenantResource, |mut event| {
             event.topic = topic.cloned();
             (event.reason(ReasonCode::QUOTA_EXCEEDED.0)).detail(exceeded.to_string())
         });
     }
 
-    /// Charges copies for the transient session in `slot` and others of its tenant. The publisher may be on another
+    /// Charges copies for this transient session and others of its tenant. The publisher may be on another
     /// shard or node; it pauses at its next message.
     #[cold]
-    pub(crate) fn charge_copies(&self, slot: u32, copies: usize, message: &Message) {
-        if let Some(limited) = self.limited(slot) {
+    pub(crate) fn charge_copies(&self, copies: usize, message: &Message) {
+        if let Some(limited) = self.limited() {
             let bytes = copies.saturating_mul(message.weight());
             limited.spend(Quota::TotalTransientFanOutBytesPerSeconds, bytes);
         }
     }
 
-    /// The account and limits of the tenant of a connection; `None` if it has no quotas.
-    pub(super) fn limited(&self, slot: u32) -> Option<Limited> {
-        let connection = self.connections.get(slot as usize)?;
-        let tally = &self.tallies.all[connection.tally.0 as usize];
-        Some(Limited {
-            limits: tally.limits.clone()?,
-            account: tally.account.as_ref()?.1.clone(),
-        })
+    /// The account and limits of the client's tenant; `None` if it has no quotas.
+    pub(super) fn limited(&self) -> Option<Limited> {
+        self.cx.tallies.limited(self.connection.tally)
     }
 
     /// Counts subscriptions that a transient session has added or removed.
     pub(super) fn count_filters<'f>(
         &mut self,
-        seat: Seat,
         filters: impl IntoIterator<Item = &'f TopicFilter>,
         by: i64,
     ) {
-        let Some(id) = self.connection(seat).map(|connection| connection.tally) else {
+        self.cx
+            .tallies
+            .count_filters(self.connection.tally, filters, by);
+    }
+
+    /// Applies a changed rate limit of the tenant's settings.
+    pub(crate) fn follow_rate(&mut self) {
+        let Some(session) = self.connection.session() else {
             return;
         };
-        let (mut shared, mut plain, mut bytes) = (0, 0, 0);
-        for filter in filters {
-            if filter.is_shared() {
-                shared += by;
-            } else {
-                plain += by;
-            }
-            bytes += by * (SUBSCRIPTION_BYTES + filter.as_str().len() as i64);
+        let rate = Rate::of(&session.tenant.settings.load()).map(Box::new);
+        // A change for another tenant must not give this connection a new budget.
+        if self.connection.rate.as_deref().map(Rate::limits) != rate.as_deref().map(Rate::limits) {
+            self.connection.rate = rate;
+            self.resume(Pause::Rate);
+            self.mark_dirty();
         }
-        let change = [
-            (Level::SharedSubscriptions, shared),
-            (Level::TransientSubscriptions, plain),
-            (Level::SessionMemoryBytes, bytes),
-        ];
-        self.tallies.get(id).change(change.into());
     }
 }
 

@@ -16,9 +16,7 @@ pub(crate) const LINGER_MS: u64 = 2000;
 pub(crate) struct Closing {
     /// The session to release once the inbox service has confirmed the detach.
     pub(crate) release: Option<SessionKey>,
-    /// The connection ended during CONNECT, and the inbox service has not answered yet.
-    pub(crate) is_attaching: bool,
-    /// The session to release or detach after that answer.
+    /// The connection ended during CONNECT. The session is released or detached when the inbox service has answered.
     pub(crate) attaching: Option<(SessionKey, Arc<Tenant>)>,
     /// The session, while its publishes are still being delivered.
     pub(crate) leaving: Option<Leaving>,
@@ -30,7 +28,7 @@ pub(crate) struct Closing {
 
 impl Closing {
     pub(crate) fn waits_for_services(&self) -> bool {
-        self.release.is_some() || self.is_attaching || self.leaving.is_some()
+        self.release.is_some() || self.attaching.is_some() || self.leaving.is_some()
     }
 }
 

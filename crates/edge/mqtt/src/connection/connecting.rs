@@ -3,16 +3,14 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use bifrust_model::{ClientId, ClientInfo, Protocol, SessionKey, Settings, Tenant, TenantNumber};
+use bifrust_model::{ClientId, ClientInfo, Protocol, SessionKey, Settings, Tenant};
 use bifrust_mqtt_codec::Connect;
 use bifrust_plugin_api::Granted;
 
 use crate::chain::Grant;
 use crate::fault::{Fault, planted};
-use crate::id::Seat;
 use crate::session::exchange::Exchange;
 use crate::session::grant::JudgedBy;
-use crate::shard::Shard;
 
 /// A CONNECT that is being processed.
 pub(crate) struct Connecting {
@@ -20,25 +18,52 @@ pub(crate) struct Connecting {
     pub(crate) packet_len: usize,
     pub(crate) client_id: ClientId,
     pub(crate) is_id_assigned: bool,
-    /// Set after authentication.
-    pub(crate) granted: Option<Granted>,
-    /// Set after authentication, if the connection has permissions of its own.
-    pub(crate) grant: Option<Grant>,
-    pub(crate) accepted: Option<Accepted>,
-    pub(crate) is_claiming: bool,
-    /// When the session was claimed, in the shard's time.
-    pub(crate) claimed_ms: u64,
-    pub(crate) is_attaching: bool,
-    pub(crate) is_kicked: bool,
     /// The version of users and rules before authentication started.
     pub(crate) judged_by: JudgedBy,
     /// Set if the client named an authentication method (enhanced authentication).
     pub(crate) exchange: Option<Box<Exchange>>,
+    /// A newer connection claims the session.
+    pub(crate) is_kicked: bool,
+    pub(crate) state: ConnectState,
 }
 
 impl Connecting {
-    pub(crate) fn is_accepted(&self) -> bool {
-        self.accepted.is_some()
+    pub(crate) fn accepted(&self) -> Option<&Accepted> {
+        match &self.state {
+            ConnectState::Authenticating | ConnectState::Authenticated(_) => None,
+            ConnectState::Accepted(accepted)
+            | ConnectState::Claiming { accepted, .. }
+            | ConnectState::Attaching(accepted)
+            | ConnectState::Unopened(accepted) => Some(accepted),
+        }
+    }
+
+    /// The tenant and the user, once the client is authenticated.
+    pub(crate) fn granted(&self) -> Option<Granted> {
+        if let ConnectState::Authenticated(identity) = &self.state {
+            return Some(identity.granted.clone());
+        }
+        let client = &self.accepted()?.client;
+        Some(Granted {
+            tenant: client.tenant.clone(),
+            user: client.user.clone(),
+        })
+    }
+
+    /// Takes the state out. The caller replaces it, or the whole phase.
+    pub(crate) fn take_state(&mut self) -> ConnectState {
+        std::mem::replace(&mut self.state, ConnectState::Authenticating)
+    }
+
+    /// Changes from one state of an accepted client to another.
+    pub(crate) fn go_to(&mut self, next: impl FnOnce(Accepted) -> ConnectState) {
+        self.state = match self.take_state() {
+            ConnectState::Accepted(accepted)
+            | ConnectState::Claiming { accepted, .. }
+            | ConnectState::Attaching(accepted)
+            | ConnectState::Unopened(accepted) => next(accepted),
+            earlier => earlier,
+        };
     }
 
     pub(crate) fn client_packet_max(&self) -> u32 {
@@ -50,10 +75,11 @@ impl Connecting {
 }
 
 /// What is known about the client once its tenant is found.
-#[derive(Clone)]
 pub(crate) struct Accepted {
     pub(crate) tenant: Arc<Tenant>,
     pub(crate) client: Arc<ClientInfo>,
+    /// Set if the connection has permissions of its own.
+    pub(crate) grant: Option<Grant>,
     pub(crate) settings: Arc<Settings>,
     pub(crate) expiry_seconds: u32,
     pub(crate) keep_alive: u16,
@@ -83,9 +109,26 @@ impl Accepted {
     }
 }
 
-impl Shard {
-    /// The tenant of a client that is being connected.
-    pub(crate) fn connecting_tenant(&mut self, seat: Seat) -> Option<TenantNumber> {
-        Some(self.connecting(seat)?.accepted.as_ref()?.tenant.number)
-    }
+/// How far a CONNECT has come, in the order of its steps.
+pub(crate) enum ConnectState {
+    /// Waits for a provider, or for the client's next AUTH.
+    Authenticating,
+    /// Waits for the tenant.
+    Authenticated(Identity),
+    /// The tenant's settings allow the client. It has no claim to its session: it waits for the permission of its will,
+    /// or its claim was refused.
+    Accepted(Accepted),
+    /// Has claimed the session at this time of the shard. Waits for the dictionary, then for what quotas need to know.
+    Claiming { accepted: Accepted, since_ms: u64 },
+    /// Has the session, and waits for the inbox service to open it.
+    Attaching(Accepted),
+    /// Has the session, but the inbox service has not opened it.
+    Unopened(Accepted),
+}
+
+/// Who an authenticated client is.
+pub(crate) struct Identity {
+    pub(crate) granted: Granted,
+    /// Set if the connection has permissions of its own.
+    pub(crate) grant: Option<Grant>,
 }

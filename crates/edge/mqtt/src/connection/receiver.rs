@@ -9,21 +9,26 @@ use crate::session::durable::Pace;
 use crate::subscriptions::Target;
 
 /// Maximum bytes in a socket's buffer; above it, messages are queued.
-pub(crate) const OUT_MAX: usize = 64 << 10;
+const OUT_MAX: usize = 64 << 10;
 
 impl Connection {
     /// Whether the next message of the persistent session could be written at once.
     pub(crate) fn pace(&mut self) -> Pace {
-        let is_full = self.pending() >= OUT_MAX;
         let may_send = |session: &mut Session| {
             let next = session.durable.as_ref().map_or(0, |durable| durable.next());
             session.window.has_room(next)
         };
-        if !is_full && self.session().is_some_and(may_send) {
+        if self.has_room() && self.session().is_some_and(may_send) {
             Pace::KeepsUp
         } else {
             Pace::Lags
         }
+    }
+
+    /// Whether the buffer takes another message. If not, messages wait in the session's queue.
+    #[inline]
+    pub(crate) fn has_room(&self) -> bool {
+        self.pending() < OUT_MAX
     }
 }
 
@@ -47,16 +52,14 @@ pub(crate) fn takes_at_once(
     count: usize,
     len: usize,
 ) -> bool {
-    let has_room = connection.pending() < OUT_MAX;
+    let has_room = connection.has_room();
     let Some(session) = connection.session() else {
         return false;
     };
     has_room
         && !target.has_no_local
-        && target.ids.is_none()
         && !session.has_acl
-        && session.known_topics().is_none()
+        && session.gets_common_packet(target)
         && len <= session.client_packet_max as usize
-        && session.queue.is_empty()
-        && (qos == Qos::AtMostOnce || session.window.has_room_for(session.next_seq, count))
+        && session.is_free_for(qos, count)
 }

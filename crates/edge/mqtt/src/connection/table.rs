@@ -1,50 +1,81 @@
 //! The connections of a shard.
 
+use slab::Slab;
+
 use super::Connection;
 use crate::id::Seat;
 use crate::session::Session;
-use crate::shard::Shard;
 
-impl Shard {
+/// Connections by their slots. A slot is used again, with a new generation.
+#[derive(Default)]
+pub(crate) struct Connections {
+    /// Boxed, because moving many large slots would make growth expensive.
+    slots: Slab<Box<Connection>>,
+    last_generation: u32,
+}
+
+impl Connections {
+    /// The slot that the next connection gets.
+    pub(crate) fn vacant_slot(&self) -> u32 {
+        u32::try_from(self.slots.vacant_key()).unwrap_or(u32::MAX)
+    }
+
+    /// Adds the connection that `create` returns for its generation.
+    pub(crate) fn insert(&mut self, create: impl FnOnce(u32) -> Connection) -> Seat {
+        self.last_generation = self.last_generation.wrapping_add(1);
+        let (slot, generation) = (self.vacant_slot(), self.last_generation);
+        self.slots.insert(Box::new(create(generation)));
+        Seat { slot, generation }
+    }
+
+    pub(crate) fn remove(&mut self, id: Seat) -> Option<Box<Connection>> {
+        self.get(id)?;
+        self.slots.try_remove(id.slot as usize)
+    }
+
     #[inline]
-    pub(crate) fn connection(&mut self, seat: Seat) -> Option<&mut Connection> {
-        self.connections
-            .get_mut(seat.slot as usize)
-            .filter(|connection| connection.generation == seat.generation)
+    pub(crate) fn get(&mut self, id: Seat) -> Option<&mut Connection> {
+        self.at(id.slot)
+            .filter(|connection| connection.generation == id.generation)
+    }
+
+    /// The connection that has this slot now.
+    #[inline]
+    pub(crate) fn at(&mut self, slot: u32) -> Option<&mut Connection> {
+        self.slots
+            .get_mut(slot as usize)
             .map(|connection| &mut **connection)
     }
 
     #[inline]
-    pub(crate) fn session(&mut self, seat: Seat) -> Option<&mut Session> {
-        self.connection(seat)?.session()
-    }
-
-    /// The session whose publishes are still being delivered, also after its connection has ended.
-    #[inline]
-    pub(crate) fn publisher(&mut self, seat: Seat) -> Option<&mut Session> {
-        self.connection(seat)?.publisher()
+    pub(crate) fn session(&mut self, id: Seat) -> Option<&mut Session> {
+        self.get(id)?.session()
     }
 
     #[inline]
-    pub(crate) fn session_at(&mut self, slot: u32) -> Option<&mut Session> {
-        self.connections.get_mut(slot as usize)?.session()
+    pub(crate) fn id_at(&self, slot: usize) -> Option<Seat> {
+        let generation = self.slots.get(slot)?.generation;
+        let slot = u32::try_from(slot).ok()?;
+        Some(Seat { slot, generation })
     }
 
-    pub(crate) fn seat(&self, slot: u32) -> Option<Seat> {
-        let connection = self.connections.get(slot as usize)?;
-        Some(Seat {
-            slot,
-            generation: connection.generation,
-        })
+    pub(crate) fn ids(&self) -> Vec<Seat> {
+        self.slots
+            .iter()
+            .filter_map(|(slot, _)| self.id_at(slot))
+            .collect()
     }
 
-    pub(crate) fn seats(&self) -> Vec<Seat> {
-        let seats = self.connections.iter().filter_map(|(slot, connection)| {
-            Some(Seat {
-                slot: u32::try_from(slot).ok()?,
-                generation: connection.generation,
-            })
-        });
-        seats.collect()
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Connection> {
+        self.slots.iter().map(|(_, connection)| &**connection)
+    }
+
+    /// A number above all slots that are in use.
+    pub(crate) fn slots(&self) -> usize {
+        self.slots.capacity()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bifrust_model::{ClientInfo, Event, EventKind, Message};
 
+use super::Context;
 use super::exchanges::Exchanges;
 use crate::connection::ending::Ending;
 use crate::diagnosis::{Entry, Step, Subject};
@@ -11,9 +12,8 @@ use crate::metrics::Drop;
 use crate::reports::{dropped_kind, subject};
 use crate::session::queue::Outgoing;
 use crate::session::share::Shared;
-use crate::shard::Shard;
 
-impl Shard {
+impl Context {
     /// Emits an event about a client whose session is not available.
     pub(crate) fn emit_client(
         &self,

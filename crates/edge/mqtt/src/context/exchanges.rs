@@ -1,5 +1,7 @@
 //! Remembers the topics of traced messages until they are acknowledged.
 
+use std::hash::Hash;
+
 use ahash::RandomState;
 use hashbrown::HashMap;
 

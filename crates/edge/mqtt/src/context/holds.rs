@@ -5,10 +5,10 @@ use bifrust_inbox::EarlierWill;
 use bifrust_model::{SessionKey, TenantNumber, Topic};
 use hashbrown::HashMap;
 
+use super::Context;
 use crate::fault::{ClusterFault, planted_in_cluster};
 use crate::id::Seat;
 use crate::mailbox::{Completion, Mail};
-use crate::shard::Shard;
 
 /// The connections of a shard that have holds. Kept apart from the sessions, because a hold mostly lasts milliseconds.
 #[derive(Default)]
@@ -40,7 +40,7 @@ impl Holds {
     }
 }
 
-impl Shard {
+impl Context {
     /// Holds all publishes of a client that is being connected, until the shard handles the returned mail.
     pub(crate) fn hold_behind_mail(&mut self, to: Seat, tenant: TenantNumber) -> Mail {
         self.holds.0.entry(to).or_default().is_behind_mail = true;

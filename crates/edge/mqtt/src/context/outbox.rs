@@ -6,13 +6,12 @@ use bifrust_channel::publishes::Turn;
 use bifrust_dist::{LiveMember, Matched, Pick, Publication, PublishError, share_done};
 use bifrust_model::{NodeRef, TenantNumber};
 
-use crate::id::Seat;
-use crate::mailbox::Then;
+use super::Context;
+use crate::mailbox::{Mail, Then};
 use crate::others::handover::Handover;
 use crate::others::parcels::key_of;
 use crate::others::{Elsewhere, outcome};
 use crate::session::share::Shared;
-use crate::shard::Shard;
 
 /// Maximum number of collected publishes for another shard; at this number they are sent before the
 /// turn ends.
@@ -28,19 +27,22 @@ pub(crate) struct Outgoing {
     waiting: Vec<Then<Result<(), PublishError>>>,
 }
 
-impl Shard {
-    /// Accounts for one more publish in the mail for another shard.
-    pub(crate) fn sent_outgoing(&mut self, shard: usize, publisher: Seat, tenant: TenantNumber) {
-        if self.outgoing[shard].len() >= OUTGOING_MAX {
-            self.post_outgoing(shard);
-        }
-        let from = usize::from(self.id);
-        if self.edge.mailboxes.must_wait(shard, tenant, from) {
-            self.hold_publisher(publisher);
-        }
-        self.request_flush();
-    }
+/// How much of a tenant waits for another shard or node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[must_use]
+pub(crate) enum Backlog {
+    Short,
+    /// The publisher has to wait.
+    Long,
+}
 
+impl Backlog {
+    fn of(must_wait: bool) -> Self {
+        if must_wait { Self::Long } else { Self::Short }
+    }
+}
+
+impl Context {
     /// Sends the collected publishes to another shard.
     fn post_outgoing(&mut self, shard: usize) {
         if self.outgoing[shard].is_empty() {
@@ -78,37 +80,34 @@ impl Shard {
     /// Adds a publish to those for other nodes. `done` runs when it may be acknowledged, or when that is given up.
     pub(crate) fn route_to_others(
         &mut self,
-        publisher: Seat,
         publication: &Arc<Publication>,
         receivers: Elsewhere,
         done: Option<Then<Result<(), PublishError>>>,
-    ) {
+    ) -> Backlog {
         let edge = self.edge.clone();
         let Some(others) = &edge.services.others else {
-            return;
+            return Backlog::Short;
         };
         let tenant = publication.tenant.number;
         let key = key_of(publication, &**others);
         let parts = receivers.live.len() + receivers.members.len();
         let mut dones = done.map(|done| share_done(done, parts));
         let mut next = || dones.as_mut().and_then(Vec::pop);
+        let mut must_wait = false;
         for live in receivers.live {
             let outgoing = self.outgoing_to(live.node);
             (outgoing.turn).add(tenant, live.shards, &publication.message, key);
             outgoing.waiting.extend(next());
-            if others.must_wait(live.node, tenant) {
-                self.hold_publisher(publisher);
-            }
+            must_wait |= others.must_wait(live.node, tenant);
         }
         for (live, shared) in receivers.members {
             let outgoing = self.outgoing_to(live.node);
             let (to, done) = (live, next());
             outgoing.members.push(Handover { to, shared, done });
-            if others.must_wait(live.node, tenant) {
-                self.hold_publisher(publisher);
-            }
+            must_wait |= others.must_wait(live.node, tenant);
         }
         self.request_flush();
+        Backlog::of(must_wait)
     }
 
     fn outgoing_to(&mut self, to: NodeRef) -> &mut Outgoing {
@@ -158,5 +157,28 @@ impl Shard {
                 member.send(others, &edge.mailboxes);
             }
         }
+    }
+
+    /// Adds a publish to the mail for another shard.
+    #[inline]
+    pub(crate) fn route_to_shard(
+        &mut self,
+        shard: usize,
+        tenant: TenantNumber,
+        mail: Mail,
+    ) -> Backlog {
+        let Some(outgoing) = self.outgoing.get_mut(shard) else {
+            return Backlog::Short;
+        };
+        outgoing.push(mail);
+        if outgoing.len() >= OUTGOING_MAX {
+            self.post_outgoing(shard);
+        }
+        self.request_flush();
+        Backlog::of(
+            self.edge
+                .mailboxes
+                .must_wait(shard, tenant, self.shard.into()),
+        )
     }
 }

@@ -10,9 +10,8 @@ use bifrust_fair_queue::Key as _;
 use bifrust_model::TenantNumber;
 use hashbrown::HashMap;
 
-use super::pace;
+use super::{Context, pace};
 use crate::id::Seat;
-use crate::shard::Shard;
 
 /// Messages that a tenant of weight 1 may have under way: three full pages.
 const WINDOW: usize = 3 * (PAGE_MESSAGES + PAGE_COST);
@@ -76,7 +75,7 @@ impl Pace {
     }
 }
 
-impl Shard {
+impl Context {
     /// The messages that a tenant may have under way. There is no limit while it has the shard to itself.
     pub(crate) fn page_window(&self, tenant: TenantNumber) -> usize {
         if !self.turns.is_shared(self.now_ms) {

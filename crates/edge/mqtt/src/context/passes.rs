@@ -11,8 +11,6 @@ use std::time::{Duration, Instant};
 
 use bifrust_model::Qos;
 
-use crate::fanout::series::Series;
-
 /// Each connection written in a pass delays the next pass by this much: about three times the cost of a write. It doubles
 /// at QoS 1 and 2, where each write also causes a read.
 const GAP_PER_CONNECTION: Duration = Duration::from_micros(20);
@@ -33,8 +31,7 @@ const RECHECK: Duration = Duration::from_millis(1);
 #[derive(Default)]
 pub(crate) struct Broadcasts {
     slots: Vec<u32>,
-    /// The latest messages, if they are not copied to their receivers yet.
-    pub(crate) series: Option<Series>,
+
     /// Bytes of the messages since the last pass; each message counts once.
     pub(crate) bytes: usize,
     /// The sum of the gaps of `slots`.
@@ -54,7 +51,7 @@ impl Broadcasts {
     }
 
     pub(crate) fn has_waiting(&self) -> bool {
-        !self.slots.is_empty() || self.series.is_some()
+        !self.slots.is_empty()
     }
 
     pub(crate) fn is_due(&self, now: Instant) -> bool {
@@ -84,6 +81,11 @@ impl Broadcasts {
         (self.next_pass, self.latest_pass) = (Some(from + gap), Some(from + 2 * gap));
         self.bytes = 0;
         Some(std::mem::take(&mut self.slots))
+    }
+
+    /// When the next pass is due; `None` before the first one.
+    pub(crate) fn next_pass(&self) -> Option<Instant> {
+        self.next_pass
     }
 }
 

@@ -3,13 +3,12 @@
 use bifrust_model::TenantNumber;
 use bifrust_plugin_api::{AuthError, Later};
 
-use crate::edge::Host;
+use super::Context;
 use crate::id::Seat;
 use crate::mailbox::stores::Ticket;
 use crate::mailbox::{Completion, Mail, Then};
-use crate::shard::Shard;
 
-impl Shard {
+impl Context {
     /// A callback that sends the result to this connection by mail.
     pub(crate) fn reply<T: Send + 'static>(
         &self,
@@ -38,16 +37,11 @@ impl Shard {
         ticket: Ticket,
         wrap: impl FnOnce(T) -> Completion + Send + 'static,
     ) -> Then<T> {
-        let (mailboxes, shard) = (self.edge.mailboxes.clone(), usize::from(self.id));
+        let (mailboxes, shard) = (self.edge.mailboxes.clone(), usize::from(self.shard));
         Box::new(move |answer| {
             let what = wrap(answer);
             mailboxes.post(shard, Mail::Completed { to, what, ticket });
         })
-    }
-
-    /// The error of [`ask`](Self::ask) when its time limit has passed.
-    pub(crate) fn late() -> AuthError {
-        AuthError::Failed("no answer in time".to_owned())
     }
 
     /// Waits for a provider's answer without blocking the shard, at most `auth_timeout`.
@@ -57,15 +51,6 @@ impl Shard {
         answer: Later<Result<T, AuthError>>,
         wrap: impl FnOnce(Result<T, AuthError>) -> Completion + Send + 'static,
     ) {
-        let done = self.reply(to, wrap);
-        let timeout = self.edge.config.auth_timeout;
-        let done = move |answer: Option<_>| done(answer.unwrap_or_else(|| Err(Self::late())));
-        match &self.edge.host {
-            Host::Threads(runtime) => {
-                runtime
-                    .spawn(async move { done(tokio::time::timeout(timeout, answer).await.ok()) });
-            }
-            Host::Memory(late) => late.wait(answer, timeout, Box::new(done)),
-        }
+        self.edge.await_answer(answer, self.reply(to, wrap));
     }
 }

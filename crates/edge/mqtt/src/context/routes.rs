@@ -4,10 +4,10 @@ use bifrust_dist::{Receiver, RouteError};
 use bifrust_model::TenantNumber;
 use smallvec::{SmallVec, smallvec};
 
+use super::Context;
 use super::timer::Timer;
 use crate::id::Seat;
 use crate::mailbox::{Mail, Then};
-use crate::shard::Shard;
 use crate::subscriptions::RouteStep;
 
 /// Milliseconds until a failed removal of a route is repeated.
@@ -16,7 +16,7 @@ const ROUTE_RETRY_MS: u64 = 1000;
 /// Maximum number of routes that one call adds.
 const TOGETHER_MAX: usize = 256;
 
-impl Shard {
+impl Context {
     /// Performs the next step for a filter's route.
     pub(crate) fn step_route(&mut self, at: usize, step: RouteStep) {
         self.step_routes([(at, step)]);
@@ -64,7 +64,7 @@ impl Shard {
                 .filter_map(|at| self.subscriptions.filter(*at));
             let filters = filters.map(|(_, filter)| filter.clone()).collect();
             let done = self.when_routed(tenant, indexes);
-            (self.edge.services.dist).add_live_routes(tenant, filters, self.id, done);
+            (self.edge.services.dist).add_live_routes(tenant, filters, self.shard, done);
         }
     }
 
@@ -74,7 +74,7 @@ impl Shard {
         tenant: TenantNumber,
         filters: SmallVec<[usize; 1]>,
     ) -> Then<Result<(), RouteError>> {
-        let (mailboxes, shard) = (self.edge.mailboxes.clone(), usize::from(self.id));
+        let (mailboxes, shard) = (self.edge.mailboxes.clone(), usize::from(self.shard));
         Box::new(move |result| {
             let mail = Mail::Routed {
                 tenant,
@@ -91,15 +91,12 @@ impl Shard {
             return self.route_calls.ended(tenant);
         };
         let (receiver, members_max) = match self.subscriptions.member(at) {
-            Some((seat, options)) => {
+            Some((seat, options, max)) => {
                 let session = self.member(seat);
-                let session_of = self.connections.get_mut(seat.slot as usize);
-                let settings = session_of.and_then(|connection| connection.session());
-                let max = settings.map(|s| s.tenant.settings.load().max_shared_group_members);
-                (Receiver::Member { session, options }, max)
+                (Receiver::Member { session, options }, Some(max))
             }
             None => {
-                let (node, shard) = (edge.services.node, self.id);
+                let (node, shard) = (edge.services.node, self.shard);
                 (Receiver::Live { node, shard }, None)
             }
         };

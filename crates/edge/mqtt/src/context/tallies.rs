@@ -6,22 +6,23 @@
 use std::sync::Arc;
 
 use ahash::RandomState;
-use bifrust_model::TenantNumber;
+use bifrust_model::{TenantNumber, TopicFilter};
 use bifrust_registry::{Limits, Metered, Quota};
 use bifrust_usage::{Account, Level, Levels, Usage};
 use hashbrown::HashMap;
 
 use crate::connection::Connection;
+use crate::connection::table::Connections;
 use crate::id::TallyId;
 
 /// Estimated memory of an idle connection with its session, in bytes.
 pub(crate) const CONNECTION_BYTES: u32 = 1536;
 
 /// Estimated memory of a transient session's subscription, without the text of its filter, in bytes.
-pub(crate) const SUBSCRIPTION_BYTES: i64 = 512;
+const SUBSCRIPTION_BYTES: i64 = 512;
 
 /// Maximum number of connections whose queues are measured per tick.
-pub(crate) const MEASURED_PER_TICK: usize = 8192;
+const MEASURED_PER_TICK: usize = 8192;
 
 /// A connection under a limit of inbound bytes reads at least this many bytes at once.
 const READ_MIN: usize = 512;
@@ -33,12 +34,12 @@ pub(crate) struct Tally {
     pub(crate) traffic: Metered,
     /// Maximum number of bytes per read, if the tenant has a limit of inbound bytes. Short reads keep the pauses short.
     pub(crate) read_max: Option<usize>,
-    pub(crate) account: Option<(TenantNumber, Arc<Account>)>,
-    pub(crate) limits: Option<Arc<Limits>>,
+    account: Option<(TenantNumber, Arc<Account>)>,
+    limits: Option<Arc<Limits>>,
     /// Number of connections that have its index.
     holders: u32,
     /// Bytes of messages in the memory of sessions: as the account has them, and so far in the present pass.
-    pub(crate) queued: (i64, i64),
+    queued: (i64, i64),
 }
 
 /// A tenant that has quotas.
@@ -49,26 +50,26 @@ pub(crate) struct Limited {
 
 /// The tallies of a shard.
 pub(crate) struct Tallies {
-    pub(crate) all: Vec<Tally>,
+    all: Vec<Tally>,
     free: Vec<TallyId>,
-    pub(crate) by_tenant: HashMap<TenantNumber, TallyId, RandomState>,
+    by_tenant: HashMap<TenantNumber, TallyId, RandomState>,
     /// Number of tallies with limits.
-    pub(crate) limited: usize,
-    pub(crate) limits_version: u64,
+    limited: usize,
+    limits_version: u64,
     /// The next slot whose queues are measured.
-    pub(crate) measured: usize,
+    measured: usize,
     /// Whether the last pass found messages.
-    pub(crate) has_queued: bool,
+    has_queued: bool,
 }
 
 impl Tally {
-    pub(crate) fn change(&self, change: Levels) {
+    fn change(&self, change: Levels) {
         if let Some((_, account)) = &self.account {
             account.change(change);
         }
     }
 
-    pub(crate) fn set_limits(&mut self, limits: Option<Arc<Limits>>) {
+    fn set_limits(&mut self, limits: Option<Arc<Limits>>) {
         let inbound = (limits.as_ref()).and_then(|it| it.get(Quota::TotalInboundBytesPerSecond));
         let per_tick = inbound.map(|bytes| usize::try_from(bytes / 4).unwrap_or(usize::MAX));
         self.read_max = per_tick.map(|bytes| bytes.max(READ_MIN));
@@ -165,6 +166,86 @@ impl Tallies {
     /// Moves the traffic to the accounts.
     pub(crate) fn publish(&mut self) {
         self.all.iter_mut().for_each(Tally::publish);
+    }
+
+    /// The account and limits of a tenant; `None` if it has no quotas.
+    pub(crate) fn limited(&self, id: TallyId) -> Option<Limited> {
+        let tally = &self.all[id.0 as usize];
+        Some(Limited {
+            limits: tally.limits.clone()?,
+            account: tally.account.as_ref()?.1.clone(),
+        })
+    }
+
+    /// Counts subscriptions that a transient session has added or removed.
+    pub(crate) fn count_filters<'f>(
+        &mut self,
+        id: TallyId,
+        filters: impl IntoIterator<Item = &'f TopicFilter>,
+        by: i64,
+    ) {
+        let (mut shared, mut plain, mut bytes) = (0, 0, 0);
+        for filter in filters {
+            if filter.is_shared() {
+                shared += by;
+            } else {
+                plain += by;
+            }
+            bytes += by * (SUBSCRIPTION_BYTES + filter.as_str().len() as i64);
+        }
+        let change = [
+            (Level::SharedSubscriptions, shared),
+            (Level::TransientSubscriptions, plain),
+            (Level::SessionMemoryBytes, bytes),
+        ];
+        self.get(id).change(change.into());
+    }
+
+    /// Takes over changed quotas. Returns the tallies that have other limits than before.
+    pub(crate) fn follow_limits(&mut self, usage: &Usage) -> Vec<TallyId> {
+        let (mut changed, version) = (Vec::new(), usage.limits_version());
+        if std::mem::replace(&mut self.limits_version, version) == version {
+            return changed;
+        }
+        for (tenant, id) in &self.by_tenant {
+            let (tally, limits) = (&mut self.all[id.0 as usize], usage.limits(*tenant));
+            if tally.limits != limits {
+                self.limited -= usize::from(tally.limits.is_some());
+                self.limited += usize::from(limits.is_some());
+                tally.set_limits(limits);
+                changed.push(*id);
+            }
+        }
+        changed
+    }
+
+    /// Measures the messages in the memory of some sessions. Counting them one by one would slow down each message.
+    /// `is_any_queued` is whether the shard has such messages at all.
+    pub(crate) fn measure_queues(&mut self, connections: &mut Connections, is_any_queued: bool) {
+        if !is_any_queued && !self.has_queued && self.measured == 0 {
+            return;
+        }
+        let (from, slots) = (self.measured, connections.slots());
+        self.measured = slots.min(from + MEASURED_PER_TICK);
+        for slot in from..self.measured {
+            if let Some(connection) = connections.at(slot as u32) {
+                let id = connection.tally;
+                let bytes = connection.session().map_or(0, |it| it.queued_bytes());
+                self.get(id).queued.1 += i64::try_from(bytes).unwrap_or(0);
+            }
+        }
+        if self.measured < slots {
+            return;
+        }
+        (self.measured, self.has_queued) = (0, false);
+        for tally in &mut self.all {
+            let (before, now) = tally.queued;
+            if before != now {
+                tally.change([(Level::SessionMemoryBytes, now - before)].into());
+            }
+            tally.queued = (now, 0);
+            self.has_queued |= now > 0;
+        }
     }
 }
 

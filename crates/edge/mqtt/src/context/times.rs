@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use bifrust_model::Message;
 use bifrust_plugin_api::Meters;
 
+use super::Context;
 use crate::id::Seat;
 use crate::metrics::Durations;
-use crate::shard::Shard;
+use crate::session::acks::Acks;
 
 /// Maximum number of publishes that are timed at once.
 const TIMED_MAX: usize = 32;
@@ -56,17 +57,12 @@ impl Times {
     }
 }
 
-impl Shard {
+impl Context {
     /// Records the timed publishes of a connection whose acknowledgements have been sent.
     #[cold]
-    pub(crate) fn time_acknowledgements(&mut self, seat: Seat) {
-        let connection = self.connections.get_mut(seat.slot as usize);
-        let Some(session) = connection.and_then(|connection| connection.session()) else {
-            return;
-        };
-        let is_sent = |(of, token, _): &mut (Seat, u64, Instant)| {
-            *of == seat && session.acks.get(*token).is_none()
-        };
+    pub(crate) fn time_acknowledgements(&mut self, seat: Seat, acks: &Acks) {
+        let is_sent =
+            |(of, token, _): &mut (Seat, u64, Instant)| *of == seat && acks.get(*token).is_none();
         let now = self.edge.time.now();
         for (_, _, start) in self.times.timed.extract_if(.., is_sent) {
             self.times.acknowledgement.record(now - start);

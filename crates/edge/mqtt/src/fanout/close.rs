@@ -1,25 +1,63 @@
-//! Ends connections and frees their slots.
+//! Closes connections and frees their slots.
 
+use super::Fanout;
+use crate::connection::ending::Ending;
 use crate::id::Seat;
-use crate::shard::Shard;
 
-impl Shard {
-    pub(crate) fn remove_connection(&mut self, seat: Seat) {
-        if self.connection(seat).is_none() {
+impl Fanout<'_> {
+    /// Ends a connection. Sends the last bytes, informs the services, and frees the slot when all have answered.
+    pub(crate) fn close(&mut self, id: Seat, ending: &Ending) {
+        let Some(mut client) = self.client(id) else {
             return;
+        };
+        if !client.connection.is_closing() {
+            let mut session = client.begin_close(ending);
+            if let Some(session) = &mut session {
+                self.leave_groups(id, session);
+            }
+            self.with(id, |client| client.finish_close(session, ending));
         }
-        let connection = self.connections.remove(seat.slot as usize);
-        self.tallies.release(connection.tally);
-        self.paused_by_quota.remove(&seat);
-        self.metrics.connections(-1);
-        let mailboxes = &self.edge.mailboxes;
-        mailboxes.count_connections(usize::from(self.id), -1);
+        // Publishes may have waited behind the one that has ended the connection.
+        self.advance(id);
+        self.free_if_done(id);
     }
 
-    /// Ends the connections that [`Self::doom`] has marked.
+    /// Closes the connections that [`Client::doom`](crate::client::Client::doom) has marked.
+    #[inline]
     pub(crate) fn end_doomed(&mut self) {
-        while let Some((seat, ending)) = self.doomed.pop() {
-            self.end(seat, ending);
+        while let Some((id, ending)) = self.cx.doomed.pop() {
+            self.close(id, &ending);
+        }
+    }
+
+    /// Releases the session of a closed connection, although some of its publishes still wait.
+    pub(crate) fn leave_at_last(&mut self, id: Seat) {
+        if let Some(leaving) = self.with(id, |client| client.drop_publishes()) {
+            self.route_orphans(id);
+            self.with(id, |client| client.leave(leaving));
+            self.free_if_done(id);
+        }
+    }
+
+    /// For a closed connection: releases its session once its publishes are delivered, and frees its slot once its
+    /// socket is closed and every service has answered.
+    #[inline]
+    pub(crate) fn free_if_done(&mut self, id: Seat) {
+        if self.connections.get(id).is_some_and(|it| it.is_closing()) {
+            self.free_closed(id);
+        }
+    }
+
+    fn free_closed(&mut self, id: Seat) {
+        let is_done = self.with(id, |client| {
+            client.leave_if_done();
+            !client.connection.phase.uses_session() && client.connection.transport.is_none()
+        });
+        if is_done && let Some(connection) = self.connections.remove(id) {
+            self.cx.tallies.release(connection.tally);
+            self.cx.paused_by_quota.remove(&id);
+            self.cx.metrics.connections(-1);
+            self.cx.uncount_connection(connection.listener.into());
         }
     }
 }

@@ -1,68 +1,100 @@
-//! Takes a publish to its live receivers on this node.
+//! Takes publishes to their transient receivers on this node.
 
 use std::sync::Arc;
 
-use bifrust_dist::{Matched, Publication};
+use bifrust_dist::Publication;
 
+use super::Fanout;
 use crate::client::deliver::templates::Templates;
+use crate::client::publish::route::Route;
+use crate::context::outbox::Backlog;
 use crate::context::turns::DELIVERY_WORK;
 use crate::id::Seat;
 use crate::mailbox::Mail;
 use crate::metrics::Drop;
-use crate::shard::Shard;
 use crate::subscriptions::LocalMatch;
 
-impl Shard {
-    /// Delivers a publication to its matching sessions.
-    pub(crate) fn deliver_live(&mut self, publication: &Arc<Publication>, local: &Arc<LocalMatch>) {
-        if self.repeats.is_repeated(publication, ()) {
-            return;
-        }
-        let message = &publication.message;
-        let Ok(expiry) = self.left_of(message) else {
-            (self.metrics).dropped_several(Drop::Expired, local.targets.len());
-            return;
-        };
-        self.work += DELIVERY_WORK * local.targets.len() as u64;
-        if self.tallies.has_limits()
-            && let Some(first) = local.targets.first()
-        {
-            self.charge_copies(first.slot, local.targets.len(), message);
-        }
-        let is_broadcast = self.begin_broadcast(message, local.targets.len());
-        if is_broadcast && self.join_series(publication, local) {
-            return;
-        }
-        self.copy_series();
-        let mut templates = Templates::new(message, expiry, local.targets.len(), is_broadcast);
-        for target in &local.targets {
-            self.deliver_if_wanted(publication, target, &mut templates);
+impl Fanout<'_> {
+    /// Routes the publish that a client has just sent.
+    pub(super) fn route(&mut self, publisher: Seat, route: &Route) {
+        self.route_here(publisher, route);
+        if let Some(mut client) = self.in_flow(publisher) {
+            client.publishing().routed(route);
         }
     }
 
-    /// Delivers a publication to live sessions on this node.
-    pub(crate) fn route_live(
-        &mut self,
-        seat: Seat,
-        publication: &Arc<Publication>,
-        matched: &Arc<Matched>,
-    ) {
-        let node = self.edge.services.node;
-        let own = matched.live.iter().filter(|live| live.node == node);
-        let mut shards = own.fold(0, |all, live| all | live.shards);
-        if shards >> self.id & 1 == 1 {
-            let local = self.local_match(seat, publication);
-            self.deliver_live(publication, &local);
-            shards &= !(1 << self.id);
+    /// Routes the publishes at the head of a client's pipeline that are ready.
+    pub(crate) fn advance(&mut self, publisher: Seat) {
+        loop {
+            let route = self.with(publisher, |client| client.publishing().next_route());
+            self.route_orphans(publisher);
+            let Some(route) = route else {
+                return;
+            };
+            self.route_here(publisher, &route);
+            self.with(publisher, |client| client.publishing().routed(&route));
         }
+    }
+
+    /// Delivers a publish in this shard, and adds it to the mail for the others.
+    #[inline]
+    fn route_here(&mut self, publisher: Seat, route: &Route) {
+        let publication = &route.publication;
+        if let Some(local) = &route.local {
+            self.deliver_live(publication, local);
+        }
+        let mut shards = route.other_shards;
         while shards != 0 {
             let shard = shards.trailing_zeros() as usize;
             shards &= shards - 1;
-            let Some(outgoing) = self.outgoing.get_mut(shard) else {
-                continue;
-            };
-            outgoing.push(Mail::Publish(publication.clone()));
-            self.sent_outgoing(shard, seat, publication.tenant.number);
+            let mail = Mail::Publish(publication.clone());
+            let backlog = self
+                .cx
+                .route_to_shard(shard, publication.tenant.number, mail);
+            self.slow_publisher(publisher, backlog);
+        }
+        if !route.picks.is_empty() {
+            self.route_shared(publisher, publication, &route.matched, &route.picks);
+        }
+    }
+
+    /// Stops reading from a publisher whose tenant has a long backlog.
+    #[inline]
+    pub(super) fn slow_publisher(&mut self, publisher: Seat, backlog: Backlog) {
+        if backlog == Backlog::Long
+            && let Some(mut client) = self.in_flow(publisher)
+        {
+            client.publishing().hold_publisher();
+        }
+    }
+
+    /// Delivers a publication to its matching sessions in this shard.
+    pub(crate) fn deliver_live(&mut self, publication: &Arc<Publication>, local: &Arc<LocalMatch>) {
+        if self.transit.repeats.is_repeated(publication, ()) {
+            return;
+        }
+        let (message, receivers) = (&publication.message, local.targets.len());
+        let Ok(expiry) = self.cx.left_of(message) else {
+            return self.cx.metrics.dropped_several(Drop::Expired, receivers);
+        };
+        self.cx.work += DELIVERY_WORK * receivers as u64;
+        if self.cx.tallies.has_limits()
+            && let Some(first) = local.targets.first()
+            && let Some(client) = self.in_flow_at(first.slot)
+        {
+            client.charge_copies(receivers, message);
+        }
+        let is_broadcast = self.begin_broadcast(message, receivers);
+        if is_broadcast && self.join_series(publication, local) {
+            return;
+        }
+        let mut templates = Templates::new(message, expiry, receivers, is_broadcast);
+        for target in &local.targets {
+            if let Some(mut client) = self.receiver(target.slot) {
+                client
+                    .delivering()
+                    .deliver_if_wanted(publication, target, &mut templates);
+            }
         }
     }
 }

@@ -9,6 +9,7 @@ use bifrust_dist::{
 };
 use bifrust_model::Qos;
 
+use super::Fanout;
 use crate::id::{Seat, seat_of};
 use crate::mailbox::{Handoff, Mail};
 use crate::metrics::Drop;
@@ -17,16 +18,15 @@ use crate::session::Session;
 use crate::session::orphan::Orphan;
 use crate::session::queue::Body;
 use crate::session::share::Shared;
-use crate::shard::Shard;
 
 /// Maximum number of members that a message is offered to.
 const MEMBERS_TRIED_MAX: usize = 8;
 
-impl Shard {
+impl Fanout<'_> {
     /// Sends a publication to those chosen members that are connected to this node.
-    pub(crate) fn route_shared(
+    pub(super) fn route_shared(
         &mut self,
-        seat: Seat,
+        publisher: Seat,
         publication: &Arc<Publication>,
         matched: &Matched,
         picks: &Picks,
@@ -38,20 +38,17 @@ impl Shard {
             let MemberId::Live(live) = member.id else {
                 continue;
             };
-            if live.node != self.edge.services.node {
+            if live.node != self.cx.edge.services.node {
                 continue; // `route_to_others` sends these.
             }
             let shared = Shared::new(publication, &group.filter);
-            if live.shard == self.id {
+            if live.shard == self.cx.shard {
                 self.deliver_shared(seat_of(live), shared);
                 continue;
             }
-            let shard = usize::from(live.shard);
-            let Some(outgoing) = self.outgoing.get_mut(shard) else {
-                continue;
-            };
-            outgoing.push(Handoff::mail(live, shared));
-            self.sent_outgoing(shard, seat, publication.tenant.number);
+            let (tenant, mail) = (publication.tenant.number, Handoff::mail(live, shared));
+            let backlog = self.cx.route_to_shard(live.shard.into(), tenant, mail);
+            self.slow_publisher(publisher, backlog);
         }
     }
 
@@ -61,15 +58,27 @@ impl Shard {
             return self.move_shared(shared);
         }
         // Also if it moves on from here: its repetition must not reach a second member.
-        if (self.repeats).is_repeated(&shared.publication, (to, shared.filter.as_str())) {
+        if (self.transit.repeats).is_repeated(&shared.publication, (to, shared.filter.as_str())) {
             return;
         }
-        self.copy_series();
-        if self.tallies.has_limits() && self.session(to).is_some() {
-            self.charge_copies(to.slot, 1, &shared.publication.message);
+        let refused = self.with(to, |client| {
+            if client.cx.tallies.has_limits() && client.connection.session().is_some() {
+                client.charge_copies(1, &shared.publication.message);
+            }
+            client.delivering().offer_shared(shared)
+        });
+        if let Some(shared) = refused {
+            self.pass_on(self.cx.member(to), shared);
         }
-        if let Some(shared) = self.offer_shared(to, shared) {
-            self.pass_on(self.member(to), shared);
+    }
+
+    /// Sends the publishes that a client has given up to their picked members. The client gets no answer.
+    #[inline]
+    pub(super) fn route_orphans(&mut self, publisher: Seat) {
+        if !self.cx.orphans.is_empty() {
+            for orphan in std::mem::take(&mut self.cx.orphans) {
+                self.route_orphan(publisher, &orphan);
+            }
         }
     }
 
@@ -90,20 +99,19 @@ impl Shard {
             shared = returned;
             shared.is_in_doubt = false;
         }
-        self.copy_series();
-        self.moving.push_back(shared);
+        self.transit.moving.push_back(shared);
         self.move_on();
     }
 
     /// Moves messages in order while their members are cached. Then looks up the members for the
     /// next one.
     fn move_on(&mut self) {
-        if self.is_moving {
+        if self.transit.is_moving {
             return;
         }
-        self.is_moving = true;
-        let edge = self.edge.clone();
-        while let Some(shared) = self.moving.pop_front() {
+        self.transit.is_moving = true;
+        let edge = self.cx.edge.clone();
+        while let Some(shared) = self.transit.moving.pop_front() {
             let tenant = shared.publication.tenant.number;
             let topic = shared.publication.message.topic.clone();
             if edge.services.dist.may_match(shared.publication.message.qos)
@@ -112,42 +120,46 @@ impl Shard {
                 self.pass_to(&matched, shared);
                 continue;
             }
-            self.moving.push_front(shared);
-            let (mailboxes, shard) = (edge.mailboxes.clone(), usize::from(self.id));
+            self.transit.moving.push_front(shared);
+            let (mailboxes, shard) = (edge.mailboxes.clone(), usize::from(self.cx.shard));
             let done = Box::new(move |result| mailboxes.post(shard, Mail::Rematched { result }));
             edge.services.dist.match_topic(tenant, &topic, done);
             return;
         }
-        self.is_moving = false;
+        self.transit.is_moving = false;
     }
 
     /// Continues after the members for the first moving message have been looked up.
     pub(crate) fn rematched(&mut self, result: Result<Arc<Matched>, MatchError>) {
-        if let Some(shared) = self.moving.pop_front() {
+        if let Some(shared) = self.transit.moving.pop_front() {
             match result {
                 Ok(matched) => self.pass_to(&matched, shared),
                 Err(error) => {
                     if let Some(shared) = self.wait_for_routes(shared) {
-                        self.undelivered(&shared, &error.to_string());
+                        self.cx
+                            .drop_shared(&shared, Drop::Undelivered, &error.to_string());
                     }
                 }
             }
         }
-        self.is_moving = false;
+        self.transit.is_moving = false;
         self.move_on();
     }
 
     fn pass_to(&mut self, matched: &Matched, mut shared: Shared) {
         let publisher = hash_publisher(&shared.publication.message.publisher);
-        let is_stopping = self.is_stopping;
-        let (own, others) = (self.edge.services.node, self.edge.services.others.clone());
+        let is_stopping = self.cx.is_stopping;
+        let (own, others) = (
+            self.cx.edge.services.node,
+            self.cx.edge.services.others.clone(),
+        );
         let group = matched
             .groups
             .iter()
             .find(|group| group.filter == shared.filter);
         let mut away = Vec::new();
         while shared.avoid.len() <= MEMBERS_TRIED_MAX {
-            let seed = self.next_seed();
+            let seed = self.cx.next_seed();
             let member = group.and_then(|group| {
                 let picked = group.pick(publisher, seed, |member| match &member.id {
                     // The server is stopping, so all members that are connected to it are about to leave.
@@ -169,7 +181,7 @@ impl Shard {
                         .as_ref()
                         .is_some_and(|others| others.is_live(live.node))
                     {
-                        return self.pass_to_node(*live, &shared);
+                        return self.cx.pass_to_node(*live, &shared);
                     }
                     if others
                         .as_ref()
@@ -179,15 +191,17 @@ impl Shard {
                     }
                     away.push(live.node);
                 }
-                MemberId::Live(live) if live.shard == self.id => {
-                    match self.offer_shared(seat_of(*live), shared) {
+                MemberId::Live(live) if live.shard == self.cx.shard => {
+                    match self.with(seat_of(*live), |client| {
+                        client.delivering().offer_shared(shared)
+                    }) {
                         Some(refused) => shared = refused,
                         None => return,
                     }
                     shared.avoid.push(*live);
                 }
                 MemberId::Live(live) => {
-                    let mailboxes = &self.edge.mailboxes;
+                    let mailboxes = &self.cx.edge.mailboxes;
                     return mailboxes.post(usize::from(live.shard), Handoff::mail(*live, shared));
                 }
                 MemberId::Inbox { .. } => {
@@ -200,9 +214,11 @@ impl Shard {
             return;
         };
         if shared.found_full {
-            self.drop_shared(&shared, Drop::Full, "no member has room")
+            self.cx
+                .drop_shared(&shared, Drop::Full, "no member has room")
         } else {
-            self.drop_shared(&shared, Drop::Memberless, "no other member is left")
+            self.cx
+                .drop_shared(&shared, Drop::Memberless, "no other member is left")
         }
     }
 
@@ -212,7 +228,7 @@ impl Shard {
             group: 0,
             member: 0,
         }];
-        let edge = self.edge.clone();
+        let edge = self.cx.edge.clone();
         // The publisher does not repeat this copy. With its key, a queue that has the message for another subscription
         // would refuse it as a repetition; with its chain, it would fail or hold up the publisher's later messages.
         let publication = Arc::new(Publication {
@@ -220,7 +236,7 @@ impl Shard {
             chain: None,
             ..Publication::clone(&shared.publication)
         });
-        let (mailboxes, shard) = (edge.mailboxes.clone(), usize::from(self.id));
+        let (mailboxes, shard) = (edge.mailboxes.clone(), usize::from(self.cx.shard));
         let done = Box::new(move |result: Result<(), PublishError>| {
             if let Err(error) = result {
                 let shared = Box::new(shared);
@@ -230,14 +246,9 @@ impl Shard {
         (edge.services.dist.durable()).deliver(&publication, &only, &picks, done);
     }
 
-    /// Drops a moving message that no member could take.
-    pub(crate) fn undelivered(&mut self, shared: &Shared, detail: &str) {
-        self.drop_shared(shared, Drop::Undelivered, detail);
-    }
-
     /// Handles the group messages of an ended session. Messages that were never sent and those with
     /// QoS 1 go to other members; QoS 2 messages that were sent must not (MQTT-4.8.2-5).
-    pub(crate) fn leave_groups(&mut self, seat: Seat, session: &mut Session) {
+    pub(super) fn leave_groups(&mut self, seat: Seat, session: &mut Session) {
         let Some(mut shares) = session.shares.take() else {
             return;
         };
@@ -247,15 +258,19 @@ impl Shard {
         for (qos, shared) in shares.take_out() {
             match qos {
                 Qos::ExactlyOnce => {
-                    self.drop_shared(&shared, Drop::Unfinished, "its member's session has ended");
+                    self.cx.drop_shared(
+                        &shared,
+                        Drop::Unfinished,
+                        "its member's session has ended",
+                    );
                 }
-                _ => self.pass_on(self.member(seat), shared),
+                _ => self.pass_on(self.cx.member(seat), shared),
             }
         }
         while let Some(item) = session.queue.pop() {
             match item.body {
-                Body::Shared(shared) => self.pass_on(self.member(seat), *shared),
-                _ => self.drop_unsent(&session.client, &item),
+                Body::Shared(shared) => self.pass_on(self.cx.member(seat), *shared),
+                _ => self.cx.drop_unsent(&session.client, &item),
             }
         }
         // Publishers may notice the end of the session only now, so that their next messages follow
@@ -263,20 +278,21 @@ impl Shard {
         drop(shares);
     }
 
-    /// Sends a publish to its picked members. Its publisher gets no answer.
-    pub(crate) fn route_orphan(&mut self, seat: Seat, orphan: &Orphan) {
+    #[cold]
+    fn route_orphan(&mut self, publisher: Seat, orphan: &Orphan) {
         let Orphan {
             publication,
             matched,
             picks,
             ..
         } = orphan;
-        self.route_shared(seat, publication, matched, picks);
-        if self.edge.services.others.is_some() {
-            let members = Elsewhere::default();
+        self.route_shared(publisher, publication, matched, picks);
+        let services = &self.cx.edge.services;
+        if services.others.is_some() {
             let members =
-                members.with_members(self.edge.services.node, publication, matched, picks);
-            self.route_to_others(seat, publication, members, None);
+                Elsewhere::default().with_members(services.node, publication, matched, picks);
+            let backlog = self.cx.route_to_others(publication, members, None);
+            self.slow_publisher(publisher, backlog);
         }
     }
 }

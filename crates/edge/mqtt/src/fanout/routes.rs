@@ -4,10 +4,10 @@ use bifrust_dist::RouteError;
 use bifrust_model::{Event, EventKind, TenantNumber};
 use bifrust_mqtt_codec::ReasonCode;
 
-use crate::shard::Shard;
+use super::Fanout;
 use crate::subscriptions::RouteStep;
 
-impl Shard {
+impl Fanout<'_> {
     /// Handles the result of a call that has changed the routes of these filters.
     pub(crate) fn routed(
         &mut self,
@@ -18,18 +18,18 @@ impl Shard {
         let is_refused = result.as_ref().is_err_and(|error| error.is_temporary());
         let mut has_ended = false;
         for &at in filters {
-            if is_refused && let Some(step) = self.subscriptions.step_under_way(at) {
-                if self.route_calls.refused(tenant, (at, step)) {
-                    self.retry_route_later(at);
+            if is_refused && let Some(step) = self.cx.subscriptions.step_under_way(at) {
+                if self.cx.route_calls.refused(tenant, (at, step)) {
+                    self.cx.retry_route_later(at);
                 }
             } else {
-                self.route_calls.ended(tenant);
+                self.cx.route_calls.ended(tenant);
                 self.route_ended(at, result);
                 has_ended = true;
             }
         }
         if has_ended {
-            self.call_routes();
+            self.cx.call_routes();
         }
     }
 
@@ -42,30 +42,30 @@ impl Shard {
             RouteError::GroupFull => ReasonCode::QUOTA_EXCEEDED,
             _ => ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR,
         });
-        let (step, waiters) = self.subscriptions.routed(at, failure.is_none());
+        let (step, waiters) = self.cx.subscriptions.routed(at, failure.is_none());
         if let (RouteStep::RetryRemoval, Err(error), Some((_, filter))) =
-            (&step, result, self.subscriptions.filter(at))
+            (&step, result, self.cx.subscriptions.filter(at))
         {
-            let services = &self.edge.services;
+            let services = &self.cx.edge.services;
             services.events.emit(EventKind::UnmatchError, || {
                 let event = Event::new(EventKind::UnmatchError, services.clock.event_stamp());
                 event.detail(format!("{filter}: {error}"))
             });
         }
-        self.step_route(at, step);
+        self.cx.step_route(at, step);
         for seat in waiters {
-            self.filter_routed(seat, at, failure);
+            self.serve(seat, |client| {
+                client.subscribing().filter_routed(at, failure)
+            });
         }
     }
 
-    /// Lets the connections that have waited read their pages, before the one whose page has arrived.
+    /// A page with this many retained messages has arrived. Lets the connections that have waited read theirs, before
+    /// the one whose page it is.
     pub(crate) fn page_ended(&mut self, tenant: TenantNumber, messages: usize) {
-        self.pace.end(tenant, messages);
-        while let Some(seat) = self.pace.next(tenant, self.page_window(tenant)) {
-            if let Some(scans) = self.scans(seat) {
-                scans.is_queued = false;
-                self.read_page(seat.slot);
-            }
+        self.cx.pace.end(tenant, messages);
+        while let Some(id) = self.cx.pace.next(tenant, self.cx.page_window(tenant)) {
+            self.with(id, |client| client.delivering().read_queued_page());
         }
     }
 }

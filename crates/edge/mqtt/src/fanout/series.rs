@@ -4,8 +4,7 @@
 //! Copying each message as it arrives would visit every receiver once per message, and would fill a buffer for each. A series
 //! checks a receiver once, and writes its bytes while they are in the processor's cache.
 //!
-//! Clients must not notice the delay. So the shard calls [`Shard::copy_series`] before it delivers anything else, handles a
-//! SUBSCRIBE, answers a PINGREQ, removes a subscription or ends a connection.
+//! Clients must not notice the delay. So [`Fanout::client`] copies the series before it hands out a possible receiver.
 
 use std::sync::Arc;
 
@@ -14,10 +13,12 @@ use bifrust_model::Qos;
 use bifrust_mqtt_codec::{PacketId, PublishTemplate, Version};
 use bytes::BytesMut;
 
+use super::Fanout;
+use crate::client::Client;
 use crate::client::deliver::templates::Templates;
+use crate::connection::Connection;
 use crate::connection::encode::{COPY_MAX, head};
 use crate::connection::receiver::{delivered_qos, takes_at_once};
-use crate::shard::Shard;
 use crate::subscriptions::{LocalMatch, Target};
 
 /// Maximum number of messages in a series. It bounds the time for which the copies occupy the shard.
@@ -70,7 +71,7 @@ impl Encoded {
     }
 }
 
-impl Shard {
+impl Fanout<'_> {
     /// Adds a broadcast to the series, or begins a new series with it. Returns false if the message has to be copied now.
     pub(super) fn join_series(
         &mut self,
@@ -79,14 +80,15 @@ impl Shard {
     ) -> bool {
         let message = &publication.message;
         let (bytes, settings) = (message.weight(), publication.tenant.settings.load());
-        if message.retain
+        if !self.cx.has_fast_paths
+            || message.retain
             || message.expiry_seconds.is_some()
             || bytes > BYTES_MAX
             || (settings.session_inbox_size as usize) < PER_QUEUE_MIN * MESSAGES_MAX
         {
             return false;
         }
-        if let Some(series) = &mut self.broadcasts.series
+        if let Some(series) = &mut self.transit.series
             && Arc::ptr_eq(&series.receivers, receivers)
             && series.publications[0].message.qos == message.qos
             && series.publications.len() < MESSAGES_MAX
@@ -97,7 +99,7 @@ impl Shard {
             return true;
         }
         self.copy_series();
-        self.broadcasts.series = Some(Series {
+        self.transit.series = Some(Series {
             receivers: receivers.clone(),
             publications: vec![publication.clone()],
             bytes,
@@ -106,13 +108,12 @@ impl Shard {
     }
 
     /// Copies the series, if there is one, to the buffers or queues of its receivers.
-    #[inline]
-    pub(crate) fn copy_series(&mut self) {
-        if let Some(series) = self.broadcasts.series.take() {
+    fn copy_series(&mut self) {
+        if let Some(series) = self.transit.series.take() {
             // A panic here would lose the messages of other clients, so it must not count as the reader's.
-            let reading = self.reading.take();
+            let reading = self.cx.reading.take();
             self.deliver_series(&series, false);
-            self.reading = reading;
+            self.cx.reading = reading;
         }
     }
 
@@ -124,48 +125,61 @@ impl Shard {
             .collect();
         let mut encodings = Encodings::default();
         for target in targets {
-            if !self.write_series(publications, target, &mut encodings) {
+            let Some(mut client) = self.in_flow_at(target.slot) else {
+                continue;
+            };
+            if !write_series(&mut client, publications, target, &mut encodings) {
                 for (publication, templates) in publications.iter().zip(&mut templates) {
-                    self.deliver_if_wanted(publication, target, templates);
+                    client
+                        .delivering()
+                        .deliver_if_wanted(publication, target, templates);
                 }
             }
             if is_pass {
-                self.flush_broadcast(target.slot);
+                client.flush_broadcast();
             }
         }
     }
 
-    /// Writes all messages to a receiver's buffer. Returns false, and writes none, if the receiver needs a closer look.
-    fn write_series(
-        &mut self,
-        publications: &[Arc<Publication>],
-        target: &Target,
-        encodings: &mut Encodings,
-    ) -> bool {
-        let Some(connection) = self.connections.get_mut(target.slot as usize) else {
-            return true;
-        };
-        let (version, count) = (connection.version, publications.len());
-        let qos = delivered_qos(publications[0].message.qos, target);
-        let encoded = encodings[usize::from(version == Version::V5)][usize::from(qos.level())]
-            .get_or_insert_with(|| Encoded::new(publications, version, qos));
-        if self.is_tracing || !takes_at_once(connection, target, qos, count, encoded.longest) {
-            return false;
+    /// Copies the series if the connection in this slot may be one of its receivers.
+    #[cold]
+    pub(super) fn copy_series_before(&mut self, slot: u32) {
+        let session = self.connections.at(slot).and_then(Connection::session);
+        if session.is_some_and(|session| !session.subscriptions.is_empty()) {
+            self.copy_series();
         }
-        self.lend_buffer(target.slot);
-        let connection = &mut self.connections[target.slot as usize];
-        for (at, id) in encoded
-            .ids_at
-            .iter()
-            .zip(connection.number_deliveries(qos, count))
-        {
-            encoded.packets[*at..at + 2].copy_from_slice(&id.get().to_be_bytes());
-        }
-        connection.out.tail.extend_from_slice(&encoded.packets);
-        if let Some(timed) = self.metrics.sent_several(qos, count) {
-            self.time_delivery(&publications[timed].message);
-        }
-        self.mark_broadcast(target.slot, qos);
-        true
     }
+}
+
+/// Writes all messages to a receiver's buffer. Returns false, and writes none, if the receiver needs a closer look.
+fn write_series(
+    client: &mut Client<'_>,
+    publications: &[Arc<Publication>],
+    target: &Target,
+    encodings: &mut Encodings,
+) -> bool {
+    let (version, count) = (client.connection.version, publications.len());
+    let qos = delivered_qos(publications[0].message.qos, target);
+    let encoded = encodings[usize::from(version == Version::V5)][usize::from(qos.level())]
+        .get_or_insert_with(|| Encoded::new(publications, version, qos));
+    if client.cx.is_tracing
+        || !takes_at_once(client.connection, target, qos, count, encoded.longest)
+    {
+        return false;
+    }
+    client.lend_buffer();
+    let ids = client.connection.number_deliveries(qos, count);
+    for (at, id) in encoded.ids_at.iter().zip(ids) {
+        encoded.packets[*at..at + 2].copy_from_slice(&id.get().to_be_bytes());
+    }
+    client
+        .connection
+        .out
+        .tail
+        .extend_from_slice(&encoded.packets);
+    if let Some(timed) = client.cx.metrics.sent_several(qos, count) {
+        client.cx.time_delivery(&publications[timed].message);
+    }
+    client.mark_broadcast(qos);
+    true
 }

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use bifrust_fair_queue::{Room, Usage};
 use bifrust_model::{NodeRef, Qos};
 
+use super::Fanout;
 use crate::others::is_recent;
 use crate::session::share::Shared;
-use crate::shard::Shard;
 
 /// Milliseconds between two attempts.
 const RETRY_MS: u64 = 500;
@@ -38,7 +38,7 @@ impl Default for Unreached {
     }
 }
 
-impl Shard {
+impl Fanout<'_> {
     /// Keeps a message for the member that it has not reached. Returns it if there is none, or if it cannot wait.
     pub(super) fn wait_for_member(&mut self, shared: Shared) -> Option<Shared> {
         match &shared.unreached {
@@ -49,7 +49,7 @@ impl Shard {
 
     /// The same for a message whose members could not be looked up.
     pub(super) fn wait_for_routes(&mut self, shared: Shared) -> Option<Shared> {
-        self.wait_for(self.edge.services.node, shared)
+        self.wait_for(self.cx.edge.services.node, shared)
     }
 
     fn wait_for(&mut self, node: NodeRef, mut shared: Shared) -> Option<Shared> {
@@ -59,13 +59,15 @@ impl Shard {
         );
         let bytes = usage(&shared).bytes;
         let may_wait = message.qos != Qos::AtMostOnce
-            && !self.is_stopping
-            && self.would_recognise(node, message.stamp);
-        if !may_wait || bytes > LIMIT.bytes / 2 || !self.unreached.room.take(tenant, bytes) {
+            && !self.cx.is_stopping
+            && self.cx.would_recognise(node, message.stamp);
+        if !may_wait || bytes > LIMIT.bytes / 2 || !self.transit.unreached.room.take(tenant, bytes)
+        {
             shared.found_full |= may_wait;
             return Some(shared);
         }
-        self.unreached
+        self.transit
+            .unreached
             .messages
             .entry(node)
             .or_default()
@@ -75,18 +77,19 @@ impl Shard {
 
     /// Sends the waiting messages to nodes that are back. Those that cannot wait any longer go to other members.
     pub(crate) fn retry_unreached(&mut self) {
-        let is_due = self.is_stopping || self.now_ms >= self.unreached.tried_ms + RETRY_MS;
-        let edge = self.edge.clone();
+        let is_due =
+            self.cx.is_stopping || self.cx.now_ms >= self.transit.unreached.tried_ms + RETRY_MS;
+        let edge = self.cx.edge.clone();
         let Some(others) = edge.services.others.as_ref().filter(|_| is_due) else {
             return;
         };
-        self.unreached.tried_ms = self.now_ms;
+        self.transit.unreached.tried_ms = self.cx.now_ms;
         let now_ms = edge.services.clock.now_ms();
         let stamp = |shared: &Shared| shared.publication.message.stamp;
         let mut due = Vec::new();
-        self.unreached.messages.retain(|node, messages| {
+        self.transit.unreached.messages.retain(|node, messages| {
             let may_return =
-                *node != edge.services.node && others.may_return(*node) && !self.is_stopping;
+                *node != edge.services.node && others.may_return(*node) && !self.cx.is_stopping;
             let may_wait = |shared: &Shared| may_return && is_recent(stamp(shared), now_ms);
             let is_live = others.is_live(*node);
             let taken = messages.extract_if(.., |shared| is_live || !may_wait(shared));
@@ -96,10 +99,10 @@ impl Shard {
         // Those that were under way have returned later than newer ones.
         due.sort_by_key(|(_, shared)| stamp(shared));
         for (is_sent_again, mut shared) in due {
-            (self.unreached.room).give(shared.publication.tenant.number, usage(&shared));
+            (self.transit.unreached.room).give(shared.publication.tenant.number, usage(&shared));
             if let Some(&to) = shared.unreached.as_deref().filter(|_| is_sent_again) {
                 shared.avoid.retain(|member| member.node != to.node);
-                self.pass_to_node(to, &shared);
+                self.cx.pass_to_node(to, &shared);
             } else {
                 self.move_shared(shared);
             }

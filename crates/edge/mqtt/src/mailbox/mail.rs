@@ -21,7 +21,6 @@ use crate::chain::ChainAnswer;
 use crate::id::{Seat, seat_of};
 use crate::session::orphan::Orphan;
 use crate::session::share::Shared;
-use crate::shard::Shard;
 
 /// An accepted connection.
 pub(crate) struct Arrival {
@@ -99,7 +98,7 @@ pub(crate) enum Mail {
         result: Result<(), RouteError>,
     },
     /// Runs a function on the shard, for an operator.
-    Visit(Box<dyn FnOnce(&mut Shard) + Send>),
+    Visit(Visit),
     /// Only wakes the shard.
     Nothing,
     /// Closes all connections, at the latest at the deadline.
@@ -121,18 +120,15 @@ pub(crate) enum Completion {
     Detached(Result<(), InboxError>),
     /// The will with this epoch has been sent. Without an epoch: the mail that waited at the connect is delivered.
     HoldEnded(TenantNumber, Option<u64>),
-    /// Whether a publish is permitted. The number is its place in the inbound pipeline.
-    PublishAccess(u64, Access),
+    /// For the publish at this place in the inbound pipeline.
+    Step(u64, PublishStep),
     /// Whether a filter of a SUBSCRIBE or UNSUBSCRIBE is permitted. The number is its index in the
     /// packet.
     FilterAccess(usize, Access),
-    Begun(u64, Result<InboundId, InboxError>),
-    Retained(u64, Result<Hlc, RetainError>),
+
     /// For a QoS 0 message: its topic, and whether it cleared the retained message.
     RetainedUnasked(Topic, bool, Result<Hlc, RetainError>),
-    Matched(u64, Result<Arc<Matched>, MatchError>),
-    /// The members chosen for a publish have been stored, or that failed.
-    Picked(u64, Option<Box<Orphan>>, Result<(), PicksError>),
+
     /// The number is the token of the waiting acknowledgement.
     Delivered(u64, Result<(), PublishError>),
     /// Whether a QoS 0 publish reached its durable receivers.
@@ -172,3 +168,19 @@ impl Mail {
         }
     }
 }
+
+/// The result of a step that a publish in the pipeline has waited for.
+pub(crate) enum PublishStep {
+    /// Whether it is permitted.
+    Access(Access),
+    /// Its QoS 2 identifier is stored.
+    Begun(Result<InboundId, InboxError>),
+    /// Its retained copy is stored.
+    Retained(Result<Hlc, RetainError>),
+    Matched(Result<Arc<Matched>, MatchError>),
+    /// The members that were chosen for it are stored.
+    Picked(Option<Box<Orphan>>, Result<(), PicksError>),
+}
+
+/// A function that a shard calls with itself. Mailboxes do not know the type of the shard.
+pub(crate) type Visit = Box<dyn FnOnce(&mut dyn std::any::Any) + Send>;

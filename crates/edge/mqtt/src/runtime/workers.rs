@@ -267,7 +267,7 @@ impl Worker {
             self.schedule.take();
         }
         for mut shard in std::mem::take(&mut lock(&self.workers.moves).given[self.id]) {
-            shard.epoll = self.epoll.clone();
+            shard.cx.epoll = self.epoll.clone();
             self.set.shards.push(shard);
         }
         self.workers.running.load(Ordering::SeqCst) > 0

@@ -139,6 +139,10 @@ impl Filters {
         }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     fn len(&self) -> usize {
         match self {
             Self::Few(few) => few.len(),

@@ -4,7 +4,6 @@ use bifrust_model::{EventKind, SubscriptionOptions, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::Action;
 use bifrust_usage::Reservation;
-use tokio::sync::oneshot;
 
 use crate::operator::SubscriptionOutcome;
 
@@ -43,7 +42,7 @@ pub(crate) enum Asker {
     /// An operator. The client gets no packet.
     Operator {
         since_ms: u64,
-        tell: oneshot::Sender<SubscriptionOutcome>,
+        tell: Box<dyn FnOnce(SubscriptionOutcome) + Send>,
     },
 }
 

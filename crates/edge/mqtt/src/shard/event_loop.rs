@@ -4,7 +4,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::task::Waker;
 use std::time::Instant;
 
-use bifrust_transport::epoll::Source;
 use rustix::event::epoll::EventFlags;
 
 use super::Shard;
@@ -17,42 +16,44 @@ impl Shard {
     /// Records a report of the kernel about a socket, which is then served in the next turn.
     pub(crate) fn note_ready(&mut self, slot: u32, flags: EventFlags) {
         self.reports.add(slot as usize);
-        if let Some(connection) = self.connections.get_mut(slot as usize)
-            && let Some(transport) = &mut connection.transport
+        let mut fanout = self.fanout();
+        if let Some(mut client) = fanout.in_flow_at(slot)
+            && let Some(transport) = &mut client.connection.transport
         {
             let readiness = transport.readiness_mut();
             readiness.note(flags);
-            if readiness.is_readable() || connection.is_write_blocked {
-                self.wake(slot);
+            if readiness.is_readable() || client.connection.is_write_blocked {
+                client.wake();
             }
         }
     }
 
     /// Registers a socket with the worker that runs the shard now. The slot may have a new connection, which does no harm.
     pub(super) fn register_again(&mut self, slot: u32) {
-        let shard = self.id;
-        if let Some(seat) = self.seat(slot)
-            && let Some(transport) = &mut self.connections[slot as usize].transport
-            && let Err(error) =
-                transport.register_again(&self.epoll, Source::Socket { shard, slot })
+        if let Some(id) = self.connections.id_at(slot as usize)
+            && let Some(transport) = self
+                .connections
+                .get(id)
+                .and_then(|it| it.transport.as_mut())
+            && let Err(error) = transport.register_again(&self.cx.epoll, self.cx.source(slot))
         {
             let ending = Ending::lost(format!("cannot watch the socket: {error}"));
-            self.end(seat, ending);
+            self.fanout().close(id, &ending);
         }
     }
 
     /// Whether the shard needs a turn. If not, `waker` is woken by its next mail.
-    pub(crate) fn has_work(&self, waker: &Waker) -> bool {
-        self.must_flush
-            || !self.woken.is_empty()
-            || self.turns.has_waiting()
+    pub(super) fn has_work(&self, waker: &Waker) -> bool {
+        self.cx.must_flush
+            || !self.cx.woken.is_empty()
+            || self.cx.turns.has_waiting()
             || self.post.has_waiting()
-            || self.edge.mailboxes.has_mail(self.id.into(), waker)
+            || self.cx.edge.mailboxes.has_mail(self.cx.shard.into(), waker)
     }
 
     /// When the shard needs a turn although nothing arrives. Ticks come in addition.
     pub(crate) fn due(&self) -> Option<Instant> {
-        self.broadcasts.due()
+        self.transit.due(&self.cx.broadcasts)
     }
 
     /// Handles mail, ready sockets and timers. With `posts`, sends its mail to the other shards before any write.
@@ -61,22 +62,24 @@ impl Shard {
         self.guarded(|shard| {
             shard.read_all();
             if posts {
-                shard.post_all_outgoing();
+                shard.cx.post_all_outgoing();
             }
         });
     }
 
     /// Writes what the turn has collected. With a waker, first handles the mail that has arrived meanwhile.
     pub(super) fn end_turn(&mut self, waker: Option<&Waker>) {
-        let has_mail = waker.is_some_and(|it| self.edge.mailboxes.has_mail(self.id.into(), it));
+        let has_mail =
+            waker.is_some_and(|it| self.cx.edge.mailboxes.has_mail(self.cx.shard.into(), it));
         if std::mem::take(&mut self.is_in_turn) || has_mail {
             self.guarded(|shard| {
-                shard.end_doomed(); // First, because a connection that has caused a panic must not be used again.
+                shard.fanout().end_doomed(); // First, because a connection that has caused a panic must not be used again.
                 if has_mail {
-                    shard.refresh_clock();
+                    shard.cx.refresh_clock();
                     shard.take_mail();
                 }
-                shard.flush();
+                shard.fanout().flush();
+                shard.cx.handshakes_left = HANDSHAKES_PER_TURN;
             });
         }
     }
@@ -86,39 +89,40 @@ impl Shard {
         let Err(panic) = catch_unwind(AssertUnwindSafe(|| part(self))) else {
             return;
         };
-        if let Host::Memory(_) = self.edge.host {
+        if let Host::Memory(_) = self.cx.edge.host {
             resume_unwind(panic); // The test has to fail.
         }
         // The panic hook has printed the cause.
-        let Some(seat) = self.reading.take() else {
+        let Some(seat) = self.cx.reading.take() else {
             // Mail or timers of other clients may be lost. What was acknowledged is on disk.
-            eprintln!("bifrust: fatal failure of connection shard {}", self.id);
+            eprintln!(
+                "bifrust: fatal failure of connection shard {}",
+                self.cx.shard
+            );
             std::process::exit(1);
         };
         tracing::error!(
             "a client is disconnected, because the broker panicked on one of its packets"
         );
-        self.read_buffer.resize(READ_BUFFER, 0);
-        self.doom(
-            seat,
-            Ending::lost("the broker failed on a packet of this client"),
-        );
+        self.cx.read_buffer.resize(READ_BUFFER, 0);
+        let ending = Ending::lost("the broker failed on a packet of this client");
+        self.fanout().with(seat, |client| client.doom(ending));
     }
 
     fn read_all(&mut self) {
-        self.refresh_clock();
-        self.end_doomed();
-        let is_tick = self.now_ms / STEP_MS != self.ticked_ms / STEP_MS;
+        self.cx.refresh_clock();
+        self.fanout().end_doomed();
+        let is_tick = self.cx.now_ms / STEP_MS != self.cx.ticked_ms / STEP_MS;
         // A connection that has to wait in this turn continues in the next, after quiet ones were seen.
-        let has_waiting = self.turns.has_waiting();
+        let has_waiting = self.cx.turns.has_waiting();
         self.take_mail();
-        for _ in 0..self.woken.len() {
-            if let Some(slot) = self.woken.pop_front() {
-                self.serve_connection(slot);
+        for _ in 0..self.cx.woken.len() {
+            if let Some(slot) = self.cx.woken.pop_front() {
+                self.reader().serve_connection(slot);
             }
         }
         if has_waiting {
-            self.run_round();
+            self.reader().run_round();
         }
         self.run_visits();
         if is_tick {
@@ -128,34 +132,15 @@ impl Shard {
 
     /// Whether the shard has closed its connections for a stop, or has run out of time for that.
     pub(super) fn has_ended(&self) -> bool {
-        let is_late = |deadline| self.edge.time.now() >= deadline;
-        self.is_stopping && (self.connections.is_empty() || self.post.stop_by.is_some_and(is_late))
+        let is_late = |deadline| self.cx.edge.time.now() >= deadline;
+        self.cx.is_stopping
+            && (self.connections.is_empty() || self.post.stop_by.is_some_and(is_late))
     }
 
     /// Refuses further mail, and publishes the last figures.
     pub(crate) fn close(mut self: Box<Self>) {
-        self.edge.mailboxes.close(self.id.into());
-        self.metrics.publish();
-        self.tallies.publish();
-    }
-
-    /// Writes to all connections that have something new, sends mail to the other shards, and writes broadcasts that
-    /// are due.
-    fn flush(&mut self) {
-        // Connections that are marked during this loop are flushed within it, or in the next turn.
-        self.must_flush = false;
-        let dirty = std::mem::take(&mut self.dirty);
-        for &slot in &dirty {
-            self.flush_connection(slot);
-        }
-        if self.dirty.is_empty() {
-            self.dirty = dirty;
-            self.dirty.clear();
-        }
-        // Mail first, so that other shards can write their broadcasts while this one does.
-        self.post_all_outgoing();
-        self.flush_broadcasts();
-        self.end_doomed();
-        self.handshakes_left = HANDSHAKES_PER_TURN;
+        self.cx.edge.mailboxes.close(self.cx.shard.into());
+        self.cx.metrics.publish();
+        self.cx.tallies.publish();
     }
 }

@@ -6,14 +6,14 @@ use std::time::Instant;
 
 use bifrust_fair_queue::{FairQueue, Weights};
 use bifrust_transport::Transport;
-use bifrust_transport::epoll::Source;
 
 use super::Shard;
 use crate::connection::Connection;
 use crate::context::timer::Timer;
 use crate::context::turns::{DELIVERY_WORK, Owner, SOCKET_WORK};
 use crate::id::Seat;
-use crate::mailbox::{Arrival, Completion, Handed, Mail};
+use crate::mailbox::{Arrival, Completion, Handed, Mail, Visit};
+use crate::metrics::Drop;
 
 /// Maximum work for waiting mail before the shard goes on to read, or to write.
 const PER_TURN: u64 = 2048 * DELIVERY_WORK;
@@ -22,8 +22,6 @@ const PER_TURN: u64 = 2048 * DELIVERY_WORK;
 const QUANTUM: u32 = 256 * DELIVERY_WORK as u32;
 
 type Lanes = FairQueue<Mail, Owner>;
-
-type Visit = Box<dyn FnOnce(&mut Shard) + Send>;
 
 /// The mail that a shard has taken from its mailbox and not handled yet.
 #[derive(Default)]
@@ -47,12 +45,15 @@ impl Shard {
     /// Handles the mail of one turn.
     pub(super) fn take_mail(&mut self) {
         let mut mails = std::mem::take(&mut self.post.spare);
-        self.edge.mailboxes.take(self.id.into(), &mut mails);
+        self.cx
+            .edge
+            .mailboxes
+            .take(self.cx.shard.into(), &mut mails);
         if mails.is_empty() && !self.post.has_waiting() {
             self.post.spare = mails;
             return;
         }
-        let weights = || Weights::clone(self.edge.services.registry.weights());
+        let weights = || Weights::clone(self.cx.edge.services.registry.weights());
         let mut lanes = (self.post.lanes.take()).unwrap_or_else(|| Lanes::new(QUANTUM, weights()));
         for mail in mails.drain(..) {
             self.sort_mail(mail, &mut lanes);
@@ -60,14 +61,14 @@ impl Shard {
         self.post.spare = mails;
         self.hand_on(&mut lanes);
         // Deliver what was sent before the stop request first.
-        let is_due = |deadline| lanes.is_empty() || self.edge.time.now() >= deadline;
-        let must_stop = self.post.stop_by.is_some_and(is_due) && !self.is_stopping;
+        let is_due = |deadline| lanes.is_empty() || self.cx.edge.time.now() >= deadline;
+        let must_stop = self.post.stop_by.is_some_and(is_due) && !self.cx.is_stopping;
         self.post.lanes = Some(lanes);
         if must_stop {
-            self.stop_all();
+            self.sweeper().stop_all();
         }
-        self.end_doomed();
-        self.resume_publishers();
+        self.fanout().end_doomed();
+        self.sweeper().resume_publishers();
     }
 
     /// Handles an answer at once, and queues other mail.
@@ -93,14 +94,15 @@ impl Shard {
                 what: Completion::Attached(_),
                 ..
             } => {
-                let tenant = self.connecting_tenant(to);
+                let connecting = self.connections.get(to).and_then(Connection::connecting);
+                let tenant = connecting.and_then(|it| Some(it.accepted()?.tenant.number));
                 if let Some(tenant) = tenant.filter(|tenant| lanes.cost_of(&Some(*tenant)) > 0) {
-                    lanes.push(Some(tenant), 1, self.hold_behind_mail(to, tenant));
+                    lanes.push(Some(tenant), 1, self.cx.hold_behind_mail(to, tenant));
                 }
                 self.handle_mail(mail);
             }
             Mail::Arrived(arrival) => {
-                let owner = self.owner_of_listener(arrival.listener);
+                let owner = self.cx.owner_of_listener(arrival.listener);
                 lanes.push(owner, 1, Mail::Arrived(arrival));
             }
             Mail::Visit(run) => self.post.visits.push_back(run),
@@ -112,9 +114,9 @@ impl Shard {
     /// Runs the visits after the connections have had their turn, so that a series of them cannot keep clients waiting.
     pub(super) fn run_visits(&mut self) {
         while let Some(run) = self.post.visits.pop_front() {
-            self.refresh_clock();
+            self.cx.refresh_clock();
             run(self);
-            self.end_doomed();
+            self.fanout().end_doomed();
         }
     }
 
@@ -124,91 +126,119 @@ impl Shard {
             peer,
             listener,
         } = arrival;
-        self.work += SOCKET_WORK;
-        let settled = match self.edge.transports.get(listener) {
-            Some(listener) if !self.is_stopping => listener,
-            _ => return self.turn_away(listener),
+        let cx = &mut self.cx;
+        cx.work += SOCKET_WORK;
+        let Some(layers) = cx.edge.transports.get(listener).filter(|_| !cx.is_stopping) else {
+            return cx.uncount_connection(listener);
         };
-        let slot = u32::try_from(self.connections.vacant_key()).unwrap_or(u32::MAX);
-        let shard = self.id;
-        let source = Source::Socket { shard, slot };
-        match Transport::new(settled, stream, peer, &self.epoll, source) {
-            Ok(transport) => self.admit(listener, transport),
+        let source = cx.source(self.connections.vacant_slot());
+        let transport = match Transport::new(layers, stream, peer, &cx.epoll, source) {
+            Ok(transport) => transport,
             Err(error) => {
                 tracing::debug!(%peer, %error, "connection lost before it was served");
-                self.turn_away(listener);
+                return cx.uncount_connection(listener);
             }
+        };
+        let packet_max = cx.edge.config.max_connect_bytes;
+        let id = (self.connections).insert(|generation| {
+            Connection::new(generation, listener, Some(transport), packet_max, cx.now_ms)
+        });
+        cx.metrics.connections(1);
+        let timeout = cx.edge.config.connect_timeout.as_millis();
+        let due = cx.now_ms + u64::try_from(timeout).unwrap_or(u64::MAX);
+        cx.wheel.arm(due, id, Timer::Connect);
+    }
+
+    /// Passes the answer of a service to the connection that has asked.
+    fn complete(&mut self, to: Seat, what: Completion) {
+        let mut is_kicked = false;
+        match &what {
+            Completion::RetainedPage(tenant, _, page) => {
+                let messages = (**page).as_ref().map_or(0, |page| page.messages.len());
+                self.fanout().page_ended(*tenant, messages);
+            }
+            Completion::Attached(_) => {
+                let connecting = self.connections.get(to).and_then(Connection::connecting);
+                is_kicked = connecting.is_some_and(|connecting| connecting.is_kicked);
+            }
+            _ => {}
+        }
+        self.fanout().serve(to, |client| client.complete(what));
+        if is_kicked {
+            self.reader().kicked(to);
         }
     }
 
     /// Handles waiting mail, tenant by tenant, until this turn is over or none is left.
     fn hand_on(&mut self, lanes: &mut Lanes) {
-        let turn_ends = self.work + PER_TURN;
-        while self.work < turn_ends {
+        let turn_ends = self.cx.work + PER_TURN;
+        while self.cx.work < turn_ends {
             let mut handed = Handed::default();
-            let served = lanes.serve((turn_ends - self.work) as usize, |mail| {
-                let before = self.work;
+            let served = lanes.serve((turn_ends - self.cx.work) as usize, |mail| {
+                let before = self.cx.work;
                 self.hand_on_one(mail, &mut handed);
-                (self.work - before) as usize
+                (self.cx.work - before) as usize
             });
             let Some(owner) = served else {
                 return;
             };
-            self.turns.note(owner, self.now_ms);
+            self.cx.turns.note(owner, self.cx.now_ms);
             if let Some(tenant) = owner.filter(|_| handed.publishes > 0) {
-                (self.edge.mailboxes).handed_on(self.id.into(), tenant, &handed);
+                (self.cx.edge.mailboxes).handed_on(self.cx.shard.into(), tenant, &handed);
             }
         }
     }
 
     fn hand_on_one(&mut self, mail: Mail, handed: &mut Handed) {
-        let before = self.work;
+        let before = self.cx.work;
         match mail {
             Mail::Publish(publication) => {
                 let tenant = publication.tenant.number;
                 let topic = publication.message.topic.as_str();
-                let local = self.subscriptions.matches(tenant, topic);
-                self.deliver_live(&publication, &local);
+                let local = self.cx.subscriptions.matches(tenant, topic);
+                self.fanout().deliver_live(&publication, &local);
                 handed.add(&publication, self.receivers_since(before));
             }
             Mail::Share(handoff) => {
                 let publication = handoff.shared.publication.clone();
-                self.deliver_shared(handoff.to, handoff.shared);
+                self.fanout().deliver_shared(handoff.to, handoff.shared);
                 handed.add(&publication, 1);
             }
             Mail::Arrived(arrival) => self.arrive(arrival),
-            page => {
-                self.copy_series();
-                self.handle_mail(page);
-            }
+            page => self.handle_mail(page),
         }
-        self.work += DELIVERY_WORK; // publishes without receivers cost a lookup too
+        self.cx.work += DELIVERY_WORK; // publishes without receivers cost a lookup too
     }
 
     fn receivers_since(&self, before: u64) -> usize {
-        usize::try_from((self.work - before) / DELIVERY_WORK).unwrap_or(usize::MAX)
+        usize::try_from((self.cx.work - before) / DELIVERY_WORK).unwrap_or(usize::MAX)
     }
 
     fn handle_mail(&mut self, mail: Mail) {
         match mail {
-            Mail::Rematched { result } => self.rematched(result),
-            Mail::Undelivered { shared, error } => self.undelivered(&shared, &error.to_string()),
+            Mail::Rematched { result } => self.fanout().rematched(result),
+            Mail::Undelivered { shared, error } => {
+                self.cx
+                    .drop_shared(&shared, Drop::Undelivered, &error.to_string())
+            }
             Mail::Push {
                 to,
                 epoch,
                 deliveries,
-            } => self.pushed(to, epoch, deliveries),
-            Mail::Kick { to } => self.kicked(to),
+            } => self
+                .fanout()
+                .with(to, |client| client.delivering().pushed(epoch, deliveries)),
+            Mail::Kick { to } => self.reader().kicked(to),
             Mail::Ready { slot } => self.register_again(slot),
             Mail::Completed { to, what, ticket } => {
-                self.stores.end(ticket);
+                self.cx.stores.end(ticket);
                 self.complete(to, what);
             }
             Mail::Routed {
                 tenant,
                 filters,
                 result,
-            } => self.routed(tenant, &filters, &result),
+            } => self.fanout().routed(tenant, &filters, &result),
             // These are handled when they are taken from the mailbox.
             Mail::Publish(_)
             | Mail::Share(_)
@@ -217,28 +247,5 @@ impl Shard {
             | Mail::Stop { .. } => {}
             Mail::Nothing => {}
         }
-    }
-
-    pub(crate) fn admit(&mut self, listener: usize, transport: Transport) {
-        self.next_generation = self.next_generation.wrapping_add(1);
-        let generation = self.next_generation;
-        let packet_max = self.edge.config.max_connect_bytes;
-        let connection = Connection::new(generation, listener, transport, packet_max, self.now_ms);
-        let slot = self.connections.insert(Box::new(connection));
-        let seat = Seat {
-            slot: u32::try_from(slot).unwrap_or(u32::MAX),
-            generation,
-        };
-        self.metrics.connections(1);
-        let timeout = self.edge.config.connect_timeout.as_millis();
-        let due = self.now_ms + u64::try_from(timeout).unwrap_or(u64::MAX);
-        self.wheel.arm(due, seat, Timer::Connect);
-    }
-
-    /// Corrects the counters for a connection that is closed before it is served.
-    fn turn_away(&mut self, listener: usize) {
-        let edge = &self.edge;
-        edge.mailboxes.count_connections(usize::from(self.id), -1);
-        edge.leave(listener);
     }
 }

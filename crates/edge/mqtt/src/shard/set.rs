@@ -30,7 +30,7 @@ impl ShardSet {
 
     /// The shard with this number, if it is in the set.
     pub(crate) fn get_mut(&mut self, id: u16) -> Option<&mut Shard> {
-        let shard = self.shards.iter_mut().find(|shard| shard.id == id)?;
+        let shard = self.shards.iter_mut().find(|shard| shard.cx.shard == id)?;
         Some(shard)
     }
 

@@ -7,17 +7,28 @@ use smallvec::smallvec;
 use super::{Filter, RouteStep, Subscriptions};
 use crate::id::Seat;
 
+/// One member of one group.
+pub(super) struct Member {
+    /// The index of its filter.
+    at: usize,
+    /// The tenant's limit for the group when the member joined.
+    members_max: u32,
+}
+
 impl Subscriptions {
-    /// Adds the connection to the group of `filter`, or replaces its options.
+    /// Adds the connection to the group of `filter`, or replaces its options. The group may have `members_max` members.
     pub(crate) fn join(
         &mut self,
         seat: Seat,
         tenant: TenantNumber,
         filter: &TopicFilter,
         options: SubscriptionOptions,
+        members_max: u32,
     ) -> (usize, RouteStep) {
         let key = (seat, filter.clone());
-        if let Some(&at) = self.members.get(&key) {
+        if let Some(member) = self.members.get_mut(&key) {
+            member.members_max = members_max;
+            let at = member.at;
             let entry = &mut self.filters[at];
             entry.subscribers.clear();
             entry.subscribers.push((seat.slot, options));
@@ -31,23 +42,25 @@ impl Subscriptions {
             route: Default::default(),
             waiter: None,
         });
-        self.members.insert(key, at);
+        self.members.insert(key, Member { at, members_max });
         (at, self.filters[at].route.wanted())
     }
 
     /// Removes the connection from its group; `None` if it is not a member.
     pub(crate) fn leave(&mut self, seat: Seat, filter: &TopicFilter) -> Option<(usize, RouteStep)> {
-        let at = *self.members.get(&(seat, filter.clone()))?;
+        let at = self.members.get(&(seat, filter.clone()))?.at;
         let entry = &mut self.filters[at];
         entry.subscribers.pop()?;
         Some((at, entry.route.unwanted()))
     }
 
-    /// The group member that the filter belongs to, with its options; `None` for a filter that is
-    /// not shared.
-    pub(crate) fn member(&self, at: usize) -> Option<(Seat, SubscriptionOptions)> {
+    /// The group member that the filter belongs to, with its options and the limit of its group; `None` for a filter
+    /// that is not shared.
+    pub(crate) fn member(&self, at: usize) -> Option<(Seat, SubscriptionOptions, u32)> {
         let entry = self.filters.get(at)?;
         let options = entry.subscribers.first().map(|(_, options)| *options);
-        Some((entry.member?, options.unwrap_or_default()))
+        let seat = entry.member?;
+        let member = self.members.get(&(seat, entry.filter.clone()))?;
+        Some((seat, options.unwrap_or_default(), member.members_max))
     }
 }

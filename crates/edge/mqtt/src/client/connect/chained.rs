@@ -4,23 +4,25 @@ use bifrust_model::EventKind;
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::{Access, Action, Answer, AuthError, Exchanged};
 
+use super::Handshake;
 use super::judge;
 use super::refuse::Refused;
 use crate::chain::{ChainAnswer, Denial};
+use crate::connection::ending::Ending;
 use crate::convert::model_qos;
-use crate::id::Seat;
+use crate::edge::late_answer;
 use crate::mailbox::Completion;
-use crate::shard::Shard;
 
-impl Shard {
+impl Handshake<'_> {
     /// Handles the answer of a chain, to a CONNECT or to a step of enhanced authentication.
-    pub(crate) fn chain_answered(&mut self, seat: Seat, answer: ChainAnswer) {
-        let Some(connecting) = self.connecting(seat) else {
-            return match answer {
-                Ok(Ok((step, grant))) => self.exchanged(seat, Ok(Ok(step)), grant),
-                Ok(Err(denial)) => self.reauth_denied(seat, &denial.why),
-                Err(error) => self.reauth_denied(seat, &error.to_string()),
-            };
+    pub(crate) fn chain_answered(&mut self, answer: ChainAnswer) -> Result<(), Ending> {
+        let Some(connecting) = self.connection.connecting() else {
+            match answer {
+                Ok(Ok((step, grant))) => self.exchanged(Ok(Ok(step)), grant)?,
+                Ok(Err(denial)) => self.reauth_denied(&denial.why)?,
+                Err(error) => self.reauth_denied(&error.to_string())?,
+            }
+            return Ok(());
         };
         match answer {
             Ok(Ok((step, grant))) => {
@@ -28,12 +30,12 @@ impl Shard {
                 if let Some(named) = named.filter(|_| connecting.is_id_assigned) {
                     connecting.client_id = named;
                 }
-                connecting.grant = grant;
+
                 match step {
                     Exchanged::Granted { granted, .. } if connecting.exchange.is_none() => {
-                        self.authenticated(seat, Ok(Ok(granted)));
+                        self.authenticated(Ok(Ok(granted)), grant)?;
                     }
-                    step => self.exchanged(seat, Ok(Ok(step)), None),
+                    step => self.exchanged(Ok(Ok(step)), grant)?,
                 }
             }
             Ok(Err(Denial {
@@ -41,31 +43,35 @@ impl Shard {
                 why,
                 identity,
             })) => {
-                connecting.granted = identity;
                 let refused = Refused {
                     detail: why,
+                    identity,
                     told: Some(refusal.to_string()),
                     ..judge::refusal(refusal)
                 };
-                self.refuse_and_end(seat, &refused);
+                return Err(self.refuse(None, &refused));
             }
             // This time limit can end just before the timer of the CONNECT, and must give the same answer.
-            Err(error) if error == Self::late() => self.refuse_late(seat),
-            Err(error) => self.refuse_and_end(seat, &unavailable(&error)),
+            Err(error) if error == late_answer() => self.refuse_late()?,
+            Err(error) => return Err(self.refuse(None, &unavailable(&error))),
         }
+        Ok(())
     }
 
     /// Checks the will of a client with a grant, then claims the session. A grant ends with its connection, and any node
     /// may have to send the will, so its permission cannot be checked later.
-    pub(super) fn check_will(&mut self, seat: Seat) {
-        let Some(connecting) = self.connecting(seat) else {
-            return;
+    pub(super) fn check_will(&mut self) -> Result<(), Ending> {
+        let Some(connecting) = self.connection.connecting() else {
+            return Ok(());
         };
-        let accepted = connecting.accepted.as_ref().filter(|it| it.has_will);
-        let (Some(grant), Some(accepted), Some(will)) =
-            (&connecting.grant, accepted, &connecting.connect.will)
-        else {
-            return self.claim(seat);
+        let accepted = connecting.accepted().filter(|it| it.has_will);
+        let (Some(grant), Some(accepted), Some(will)) = (
+            accepted.and_then(|it| it.grant.as_ref()),
+            accepted,
+            &connecting.connect.will,
+        ) else {
+            self.claim();
+            return Ok(());
         };
         let action = Action::Publish {
             topic: &will.topic,
@@ -73,28 +79,30 @@ impl Shard {
             retain: will.retain,
         };
         match grant.permissions.access(&accepted.client, action) {
-            Answer::Now(access) => self.will_checked(seat, access),
-            Answer::Later(later) => self.ask(seat, later, Completion::WillAccess),
+            Answer::Now(access) => self.will_checked(access)?,
+            Answer::Later(later) => self.cx.ask(self.id, later, Completion::WillAccess),
         }
+        Ok(())
     }
 
-    pub(crate) fn will_checked(&mut self, seat: Seat, access: Access) {
-        let Some(accepted) = self.connecting(seat).and_then(|it| it.accepted.as_ref()) else {
-            return;
+    pub(crate) fn will_checked(&mut self, access: Access) -> Result<(), Ending> {
+        let Some(accepted) = self.connection.connecting().and_then(|it| it.accepted()) else {
+            return Ok(());
         };
         match access {
-            Ok(true) => self.claim(seat),
-            Err(_) if accepted.settings.by_pass_perm_check_error => self.claim(seat),
-            Err(error) => self.refuse_and_end(seat, &unavailable(&error)),
+            Ok(true) => self.claim(),
+            Err(_) if accepted.settings.by_pass_perm_check_error => self.claim(),
+            Err(error) => return Err(self.refuse(None, &unavailable(&error))),
             Ok(false) => {
                 let refused = Refused::new(
                     ReasonCode::NOT_AUTHORIZED,
                     EventKind::NotAuthorizedClient,
                     "no permission to publish the will to its topic",
                 );
-                self.refuse_and_end(seat, &refused);
+                return Err(self.refuse(None, &refused));
             }
         }
+        Ok(())
     }
 }
 

@@ -1,96 +1,90 @@
 //! The steps of a CONNECT that get the session: the claim in the dictionary, then its opening in the inbox service.
 
+use std::sync::Arc;
+
 use bifrust_inbox::{Cause, Detach, InboxError, Open, Opened, SessionRef, Will};
-use bifrust_model::{EventKind, Message, Topic};
+use bifrust_model::{EventKind, Message, SessionKey, Tenant, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_session_dict::Claim;
 use bifrust_usage::Reservation;
 
-use super::judge;
 use super::refuse::Refused;
+use super::{Handshake, judge};
 use crate::connection::Phase;
-use crate::connection::connecting::Connecting;
+use crate::connection::connecting::{ConnectState, Connecting};
 use crate::connection::ending::Ending;
 use crate::convert::model_qos;
 use crate::fault::{Fault, planted};
-use crate::id::Seat;
 use crate::mailbox::Completion;
-use crate::shard::Shard;
 
-impl Shard {
-    pub(super) fn claim(&mut self, seat: Seat) {
-        let edge = self.edge.clone();
-        let me = self.reference(seat);
-        self.refresh_clock();
-        let now_ms = self.now_ms;
-        let Some(connecting) = self.connecting(seat) else {
+impl Handshake<'_> {
+    pub(super) fn claim(&mut self) {
+        self.cx.refresh_clock();
+        let Some(connecting) = self.connection.connecting() else {
             return;
         };
-        let Some(accepted) = &connecting.accepted else {
+        let ConnectState::Accepted(accepted) = &connecting.state else {
             return;
         };
         let (key, user) = (accepted.key(), accepted.client.user.clone());
-        connecting.is_claiming = true;
-        connecting.claimed_ms = now_ms;
-        let done = self.reply(seat, Completion::Claimed);
-        let stamp = edge.services.clock.stamp();
-        edge.services.dict.claim(key, user, me, stamp, done);
+        let since_ms = self.cx.now_ms;
+        connecting.go_to(|accepted| ConnectState::Claiming { accepted, since_ms });
+        let (me, done) = (
+            self.cx.reference(self.id),
+            self.cx.reply(self.id, Completion::Claimed),
+        );
+        let services = &self.cx.edge.services;
+        services
+            .dict
+            .claim(key, user, me, services.clock.stamp(), done);
     }
 
-    pub(crate) fn claimed(&mut self, seat: Seat, claim: Claim) {
-        let Some(connecting) = self.connecting(seat) else {
-            return;
+    pub(crate) fn claimed(&mut self, claim: Claim) -> Result<(), Ending> {
+        let Some(connecting) = self.connection.connecting() else {
+            return Ok(());
         };
-        match claim {
-            Claim::Granted { took_over } => self.admit_client(seat, took_over),
-            Claim::OtherUser => {
-                connecting.is_claiming = false;
-                self.refuse_and_end(seat, &judge::other_user());
-            }
-            Claim::Undecided => {
-                connecting.is_claiming = false;
-                let refused = Refused::new(
-                    ReasonCode::SERVER_BUSY,
-                    EventKind::ServerBusy,
-                    "no node can decide at present which connection owns the session",
-                );
-                self.refuse_and_end(seat, &refused);
-            }
-            Claim::Superseded => {
-                connecting.is_claiming = false;
-                let refused = Refused::new(
-                    ReasonCode::SERVER_BUSY,
-                    EventKind::Kicked,
-                    "a newer connection claims the session",
-                );
-                self.refuse_and_end(seat, &refused);
-            }
-        }
+        let refused = match claim {
+            Claim::Granted { took_over } => return self.admit_client(took_over),
+            Claim::OtherUser => judge::other_user(),
+            Claim::Undecided => Refused::new(
+                ReasonCode::SERVER_BUSY,
+                EventKind::ServerBusy,
+                "no node can decide at present which connection owns the session",
+            ),
+            Claim::Superseded => Refused::new(
+                ReasonCode::SERVER_BUSY,
+                EventKind::Kicked,
+                "a newer connection claims the session",
+            ),
+        };
+        connecting.go_to(ConnectState::Accepted);
+        Err(self.refuse(None, &refused))
     }
 
     /// Whether the node stood still after the connection claimed its session. The other nodes may then have given the
     /// session to a newer connection, which this one would rob of its will without closing it (guarantee C10).
-    fn is_claim_in_doubt(&mut self, seat: Seat) -> bool {
-        let claimed_ms = self.connecting(seat).map(|it| it.claimed_ms);
-        self.edge.services.others.is_some() && claimed_ms.is_some_and(|ms| self.has_stood_still(ms))
+    fn is_claim_in_doubt(&mut self) -> bool {
+        let state = self.connection.connecting().map(|it| &it.state);
+        self.cx.edge.services.others.is_some()
+            && matches!(state, Some(ConnectState::Claiming { since_ms, .. }) if self.cx.has_stood_still(*since_ms))
     }
 
     /// Opens the session. `reserved` is the room for it, if it is new and its tenant has a limit.
-    pub(super) fn attach(&mut self, seat: Seat, reserved: Option<Reservation>) {
-        if self.is_claim_in_doubt(seat) {
+    pub(super) fn attach(&mut self, reserved: Option<Reservation>) -> Result<(), Ending> {
+        if self.is_claim_in_doubt() {
             let detail = "this node stood still during the CONNECT, so the session may have a newer connection; \
                           connect again";
             let refused = Refused::new(ReasonCode::SERVER_BUSY, EventKind::ServerBusy, detail);
-            return self.refuse_and_end(seat, &refused);
+            return Err(self.refuse(None, &refused));
         }
-        let inbox = self.edge.services.inbox.clone();
-        let stamp = self.edge.services.clock.stamp();
-        let owner = self.reference(seat);
-        let Some(connecting) = self.connecting(seat) else {
-            return;
+        let inbox = self.cx.edge.services.inbox.clone();
+        let stamp = self.cx.edge.services.clock.stamp();
+        let owner = self.cx.reference(self.id);
+        let Some(connecting) = self.connection.connecting() else {
+            return Ok(());
         };
-        let Some(accepted) = &connecting.accepted else {
-            return;
+        let ConnectState::Claiming { accepted, .. } = &connecting.state else {
+            return Ok(());
         };
         let kept = connecting.connect.will.take();
         let kept = kept.filter(|will| judge::is_will_kept(will) && !planted(Fault::WillLost));
@@ -109,7 +103,7 @@ impl Shard {
                 message,
                 delay_seconds: will.delay,
                 client: accepted.client.clone(),
-                is_permitted: connecting.grant.is_some(),
+                is_permitted: accepted.grant.is_some(),
             })
         });
         let request = Open {
@@ -121,87 +115,75 @@ impl Shard {
             window: accepted.window,
             will,
         };
-        connecting.is_attaching = true;
-        let done = self.reply(seat, move |result| {
+        connecting.go_to(ConnectState::Attaching);
+        let done = self.cx.reply(self.id, move |result| {
             drop(reserved);
             Completion::Attached(Box::new(result))
         });
         inbox.attach(request, done);
+        Ok(())
     }
 
-    pub(crate) fn attached(&mut self, seat: Seat, result: Result<Opened, InboxError>) {
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        match &mut connection.phase {
-            Phase::Connecting(connecting) => {
-                connecting.is_attaching = false;
-                match result {
-                    Ok(opened) => self.open_session(seat, opened),
-                    Err(error) => self.refuse_and_end(seat, &judge::inbox_error(error)),
-                }
+    pub(crate) fn attached(&mut self, result: Result<Opened, InboxError>) -> Result<(), Ending> {
+        match (&mut self.connection.phase, result) {
+            (Phase::Connecting(_), Ok(opened)) => self.open_session(opened),
+            (Phase::Connecting(connecting), Err(error)) => {
+                connecting.go_to(ConnectState::Unopened);
+                Err(self.refuse(None, &judge::inbox_error(error)))
             }
-            Phase::Closing(closing) => {
-                // The connection ended before CONNACK was sent.
-                closing.is_attaching = false;
-                let Some((key, tenant)) = closing.attaching.take() else {
-                    return;
-                };
-                match result {
-                    Ok(opened) => {
-                        let session = SessionRef {
-                            tenant,
-                            client: key.client.clone(),
-                            epoch: opened.epoch,
-                        };
-                        let detach = Detach {
-                            cause: Cause::Normal,
-                            expiry_seconds: None,
-                            sent_before: opened.next_seq,
-                            routed: Vec::new(),
-                        };
-                        self.detach(seat, key, session, detach);
-                    }
-                    Err(_) => {
-                        self.release(seat, &key);
-                        self.free_if_done(seat);
-                    }
+            (Phase::Closing(closing), result) => {
+                if let Some((key, tenant)) = closing.attaching.take() {
+                    self.give_back(key, tenant, result.ok());
                 }
+                Ok(())
             }
-            Phase::Fresh(_) | Phase::Serving(_) => {}
+            (Phase::Fresh(_) | Phase::Serving(_), _) => Ok(()),
         }
+    }
+
+    /// Leaves the session of a connection that ended before CONNACK was sent.
+    fn give_back(&mut self, key: SessionKey, tenant: Arc<Tenant>, opened: Option<Opened>) {
+        let Some(opened) = opened else {
+            return self.client().release(&key);
+        };
+        let session = SessionRef {
+            tenant,
+            client: key.client.clone(),
+            epoch: opened.epoch,
+        };
+        let detach = Detach {
+            cause: Cause::Normal,
+            expiry_seconds: None,
+            sent_before: opened.next_seq,
+            routed: Vec::new(),
+        };
+        self.client().detach(key, session, detach);
     }
 
     /// A connection ends while its CONNECT is being answered.
-    pub(crate) fn abort_connect(&mut self, seat: Seat, connecting: Connecting, ending: &Ending) {
-        let client = connecting
-            .accepted
-            .as_ref()
-            .map(|accepted| &accepted.client);
-        match client {
+    pub(crate) fn abort_connect(&mut self, connecting: Connecting, ending: &Ending) {
+        match connecting.accepted() {
             _ if ending.is_told => {}
-            Some(client) => self.emit_client(client, ending.event, |event| {
-                event.detail(ending.detail.clone())
-            }),
-            None => self.emit_stranger(seat, ending),
+            Some(accepted) => self
+                .cx
+                .emit_client(&accepted.client, ending.event, |event| {
+                    event.detail(ending.detail.clone())
+                }),
+            None => self.client().emit_stranger(ending),
         }
-        let Some(accepted) = &connecting.accepted else {
-            return;
-        };
-        if !connecting.is_claiming {
-            return;
-        }
-        let key = accepted.key();
-        if !connecting.is_attaching {
+        match connecting.state {
+            ConnectState::Authenticating
+            | ConnectState::Authenticated(_)
+            | ConnectState::Accepted(_) => {}
             // Also withdraws a claim that waits.
-            self.release(seat, &key);
-            return;
-        }
-        if let Some(connection) = self.connection(seat)
-            && let Phase::Closing(closing) = &mut connection.phase
-        {
-            closing.is_attaching = true;
-            closing.attaching = Some((key, accepted.tenant.clone()));
+            ConnectState::Claiming { accepted, .. } | ConnectState::Unopened(accepted) => {
+                self.client().release(&accepted.key());
+            }
+            ConnectState::Attaching(accepted) => {
+                if let Some(closing) = self.connection.closing() {
+                    closing.attaching = Some((accepted.key(), accepted.tenant));
+                }
+            }
         }
     }
 }

@@ -2,24 +2,24 @@
 
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Auth, Frame, Packet, ReasonCode, decode};
-use bifrust_plugin_api::{Answer, AuthError, ExchangeAnswer, Exchanged, Granted, Refusal};
+use bifrust_plugin_api::{Answer, ExchangeAnswer, Exchanged, Granted, Refusal};
 use bytes::Bytes;
 
+use super::Handshake;
 use crate::chain::Grant;
 use crate::connection::ending::{Ending, malformed, protocol_error};
 use crate::connection::{Pause, Phase};
 use crate::context::timer::Timer;
-use crate::id::Seat;
+use crate::edge::late_answer;
 use crate::mailbox::Completion;
 use crate::session::exchange::{Exchange, Turn};
-use crate::shard::Shard;
 
 /// Maximum number of packets from the client in one authentication exchange.
 const STEPS_MAX: u8 = 16;
 
-impl Shard {
-    fn exchange(&mut self, seat: Seat) -> Option<&mut Exchange> {
-        match &mut self.connection(seat)?.phase {
+impl Handshake<'_> {
+    fn exchange(&mut self) -> Option<&mut Exchange> {
+        match &mut self.connection.phase {
             Phase::Connecting(connecting) => connecting.exchange.as_deref_mut(),
             Phase::Serving(session) => session.authenticated.as_mut()?.exchange.as_deref_mut(),
             Phase::Fresh(_) | Phase::Closing(_) => None,
@@ -27,46 +27,55 @@ impl Shard {
     }
 
     /// The first step, with the authentication data of CONNECT.
-    pub(super) fn begin_exchange(&mut self, seat: Seat, data: Option<Bytes>) {
-        let now_ms = self.now_ms;
-        if let Some(exchange) = self.exchange(seat) {
+    pub(super) fn begin_exchange(&mut self, data: Option<Bytes>) -> Result<(), Ending> {
+        let now_ms = self.cx.now_ms;
+        if let Some(exchange) = self.exchange() {
             exchange.begin(now_ms);
-            self.step_exchange(seat, data);
+            self.step_exchange(data)?;
         }
+        Ok(())
     }
 
-    fn step_exchange(&mut self, seat: Seat, data: Option<Bytes>) {
-        let edge = self.edge.clone();
-        let current = self.session(seat).map(|session| Granted {
+    fn step_exchange(&mut self, data: Option<Bytes>) -> Result<(), Ending> {
+        let edge = self.cx.edge.clone();
+        let current = self.connection.session().map(|session| Granted {
             tenant: session.client.tenant.clone(),
             user: session.client.user.clone(),
         });
-        let Some(exchange) = self.exchange(seat) else {
-            return;
+        let Some(exchange) = self.exchange() else {
+            return Ok(());
         };
         let request = exchange.request(data, current);
         if exchange.steps > STEPS_MAX {
-            return self.exchanged(seat, Ok(Err(Refusal::NotAuthorized)), None);
+            return self.exchanged(Ok(Err(Refusal::NotAuthorized)), None);
         }
-        if let Some(chain) = self.chain(seat) {
+        if let Some(chain) = self.chain() {
             let later = chain.exchange(request, &edge.services.registry);
-            return self.ask(seat, later, |answer| Completion::Chained(Box::new(answer)));
+            self.cx.ask(self.id, later, |answer| {
+                Completion::Chained(Box::new(answer))
+            });
+            return Ok(());
         }
         match edge.services.auth.exchange(request) {
-            Answer::Now(answer) => self.exchanged(seat, answer, None),
+            Answer::Now(answer) => self.exchanged(answer, None)?,
             Answer::Later(later) => {
-                self.ask(seat, later, |answer| {
+                self.cx.ask(self.id, later, |answer| {
                     Completion::Exchanged(Box::new(answer))
                 });
             }
         }
+        Ok(())
     }
 
-    /// Handles the provider's answer to a step. `renewed` is the new grant of a connected client.
-    pub(crate) fn exchanged(&mut self, seat: Seat, answer: ExchangeAnswer, renewed: Option<Grant>) {
-        let is_serving = self.session(seat).is_some();
-        let Some(exchange) = self.exchange(seat) else {
-            return;
+    /// Handles the provider's answer to a step. `grant` has the permissions that it gives the connection.
+    pub(crate) fn exchanged(
+        &mut self,
+        answer: ExchangeAnswer,
+        grant: Option<Grant>,
+    ) -> Result<(), Ending> {
+        let is_serving = self.connection.session().is_some();
+        let Some(exchange) = self.exchange() else {
+            return Ok(());
         };
         exchange.turn = Turn::None;
         match answer {
@@ -75,77 +84,80 @@ impl Shard {
                 exchange.state = Some(state);
                 // MQTT-4.12.0-2, -3.
                 let packet = exchange.packet(ReasonCode::CONTINUE_AUTHENTICATION, Some(data));
-                self.send_packet(seat, &packet);
+                self.client().send_packet(&packet);
                 if !is_serving {
-                    self.resume(seat, Pause::Connect);
+                    self.client().resume(Pause::Connect);
                 }
             }
             Ok(Ok(Exchanged::Granted { granted, data })) if is_serving => {
-                self.reauthenticated(seat, &granted, data, renewed);
+                self.reauthenticated(&granted, data, grant)?;
             }
             Ok(Ok(Exchanged::Granted { granted, data })) => {
                 exchange.data = data;
-                self.authenticated(seat, Ok(Ok(granted)));
+                self.authenticated(Ok(Ok(granted)), grant)?;
             }
-            Ok(Err(refusal)) if is_serving => self.reauth_failed(seat, &refusal.to_string()),
-            Ok(Err(refusal)) => self.authenticated(seat, Ok(Err(refusal))),
-            Err(error) if is_serving => self.reauth_failed(seat, &error.to_string()),
-            Err(error) => self.authenticated(seat, Err(error)),
+            Ok(Err(refusal)) if is_serving => self.reauth_failed(&refusal.to_string())?,
+            Ok(Err(refusal)) => self.authenticated(Ok(Err(refusal)), None)?,
+            Err(error) if is_serving => self.reauth_failed(&error.to_string())?,
+            Err(error) => self.authenticated(Err(error), None)?,
         }
+        Ok(())
     }
 
     fn reauthenticated(
         &mut self,
-        seat: Seat,
         granted: &Granted,
         data: Option<Bytes>,
         grant: Option<Grant>,
-    ) {
-        let Some(session) = self.session(seat) else {
-            return;
+    ) -> Result<(), Ending> {
+        let Some(session) = self.connection.session() else {
+            return Ok(());
         };
         // A session belongs to one user (guarantee C4).
         let client = &session.client;
         if client.tenant != granted.tenant || client.user != granted.user {
-            return self.reauth_failed(seat, "the client reauthenticated as another user");
+            return self.reauth_failed("the client reauthenticated as another user");
         }
         if session.grant().is_some() != grant.is_some() {
-            return self.reauth_failed(seat, "another method reauthenticated the client");
+            return self.reauth_failed("another method reauthenticated the client");
         }
         if (grant.as_ref()).is_some_and(|grant| !grant.accepts_client_id(granted, &client.client)) {
-            return self.reauth_failed(seat, "the credentials are for another client identifier");
+            return self.reauth_failed("the credentials are for another client identifier");
         }
-        if let Some(exchange) = self.exchange(seat) {
+        if let Some(exchange) = self.exchange() {
             let packet = exchange.packet(ReasonCode::SUCCESS, data);
-            self.send_packet(seat, &packet);
+            self.client().send_packet(&packet);
         }
         if let Some(grant) = grant {
-            self.renew(seat, grant);
+            self.renew(grant)?;
         }
+        Ok(())
     }
 
     /// Ends the connection of a client that a chain did not reauthenticate. Only the operator learns why.
-    pub(super) fn reauth_denied(&mut self, seat: Seat, why: &str) {
-        if self.session(seat).is_some() {
-            self.emit(seat, EventKind::AuthError, |event| event.detail(why));
-            self.reauth_failed(seat, "the new credentials were not accepted");
+    pub(super) fn reauth_denied(&mut self, why: &str) -> Result<(), Ending> {
+        if self.connection.session().is_some() {
+            self.client()
+                .emit(EventKind::AuthError, |event| event.detail(why));
+            self.reauth_failed("the new credentials were not accepted")?;
         }
+        Ok(())
     }
 
-    fn reauth_failed(&mut self, seat: Seat, why: &str) {
+    fn reauth_failed(&mut self, why: &str) -> Result<(), Ending> {
         let ending = Ending::of(
             EventKind::ReAuthFailed,
             ReasonCode::NOT_AUTHORIZED,
             why.to_owned(),
         );
-        self.end(seat, ending);
+        Err(ending)
     }
 
     /// AUTH from a connected client: reauthentication.
-    pub(crate) fn handle_auth(&mut self, seat: Seat, auth: Auth) -> Result<(), Ending> {
-        let now_ms = self.now_ms;
-        let timeout = self.edge.config.auth_timeout;
-        let Some(exchange) = self.exchange(seat) else {
+    pub(crate) fn handle_auth(&mut self, auth: Auth) -> Result<(), Ending> {
+        let now_ms = self.cx.now_ms;
+        let timeout = self.cx.edge.config.auth_timeout;
+        let Some(exchange) = self.exchange() else {
             return Err(protocol_error("AUTH without a method at CONNECT"));
         };
         let data = data_of(exchange, &auth)?;
@@ -154,31 +166,19 @@ impl Shard {
                 // MQTT-4.12.1-1.
                 exchange.begin(now_ms);
                 let due = now_ms + u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-                self.wheel.arm(due, seat, Timer::Exchange);
-                self.step_exchange(seat, data);
-                Ok(())
+                self.cx.wheel.arm(due, self.id, Timer::Exchange);
+                self.step_exchange(data)
             }
-            (ReasonCode::CONTINUE_AUTHENTICATION, Turn::Client) => {
-                self.step_exchange(seat, data);
-                Ok(())
-            }
+            (ReasonCode::CONTINUE_AUTHENTICATION, Turn::Client) => self.step_exchange(data),
             _ => Err(protocol_error("AUTH out of turn")),
         }
     }
 
     /// A packet between CONNECT and CONNACK. It must be the answer to a challenge.
-    pub(crate) fn handle_exchange(
-        &mut self,
-        seat: Seat,
-        frame: Frame,
-        body: &[u8],
-    ) -> Result<(), Ending> {
-        let now_ms = self.now_ms;
-        let Some(connection) = self.connection(seat) else {
-            return Ok(());
-        };
-        let version = connection.version;
-        let Some(exchange) = self.exchange(seat) else {
+    pub(crate) fn handle_exchange(&mut self, frame: Frame, body: &[u8]) -> Result<(), Ending> {
+        let now_ms = self.cx.now_ms;
+        let version = self.connection.version;
+        let Some(exchange) = self.exchange() else {
             return Err(protocol_error("a packet before CONNACK"));
         };
         let packet = decode(version, frame.first, body).map_err(|error| malformed(&error))?;
@@ -188,11 +188,8 @@ impl Shard {
                     && exchange.turn == Turn::Client =>
             {
                 let data = data_of(exchange, &auth)?;
-                if let Some(connection) = self.connection(seat) {
-                    connection.pause(Pause::Connect, now_ms);
-                }
-                self.step_exchange(seat, data);
-                Ok(())
+                self.connection.pause(Pause::Connect, now_ms);
+                self.step_exchange(data)
             }
             Packet::Disconnect(_) => Err(Ending::silent(
                 EventKind::EnhancedAuthAbortByClient,
@@ -204,20 +201,18 @@ impl Shard {
     }
 
     /// Ends the connection if its reauthentication has taken longer than `auth_timeout`.
-    pub(crate) fn check_exchange(&mut self, seat: Seat) {
-        let now_ms = self.now_ms;
-        let timeout = self.edge.config.auth_timeout.as_millis();
-        let is_late = self.session(seat).is_some()
-            && self.exchange(seat).is_some_and(|exchange| {
+    pub(crate) fn check_exchange(&mut self) -> Result<(), Ending> {
+        let now_ms = self.cx.now_ms;
+        let timeout = self.cx.edge.config.auth_timeout.as_millis();
+        let is_late = self.connection.session().is_some()
+            && self.exchange().is_some_and(|exchange| {
                 exchange.turn != Turn::None
                     && u128::from(now_ms.saturating_sub(exchange.since_ms)) >= timeout
             });
         if is_late {
-            self.reauth_failed(
-                seat,
-                &AuthError::Failed("no answer in time".to_owned()).to_string(),
-            );
+            self.reauth_failed(&late_answer().to_string())?;
         }
+        Ok(())
     }
 }
 

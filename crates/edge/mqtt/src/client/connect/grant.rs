@@ -7,27 +7,26 @@ use bifrust_model::EventKind;
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_registry::Standing;
 
+use super::Handshake;
 use crate::chain::{Chain, Grant};
 use crate::connection::ending::Ending;
 use crate::context::timer::Timer;
-use crate::id::Seat;
-use crate::shard::Shard;
 
 /// Maximum time between two checks of a grant's expiry. Timers cannot be cancelled, so longer ones would pile up, and
 /// they would miss a correction of the wall clock.
 const EXPIRY_CHECK_MAX: Duration = Duration::from_secs(60);
 
-impl Shard {
+impl Handshake<'_> {
     /// The chain of the connection's listener.
-    pub(crate) fn chain(&mut self, seat: Seat) -> Option<Arc<dyn Chain>> {
-        let listener = usize::from(self.connection(seat)?.listener);
-        self.edge.listeners.get(listener)?.chain.clone()
+    pub(crate) fn chain(&mut self) -> Option<Arc<dyn Chain>> {
+        let listener = usize::from(self.connection.listener);
+        self.cx.edge.listeners.get(listener)?.chain.clone()
     }
 
     /// Replaces the grant of a client that has reauthenticated.
-    pub(super) fn renew(&mut self, seat: Seat, grant: Grant) {
-        let Some(session) = self.session(seat) else {
-            return;
+    pub(super) fn renew(&mut self, grant: Grant) -> Result<(), Ending> {
+        let Some(session) = self.connection.session() else {
+            return Ok(());
         };
         if let Some(memo) = &mut session.memo {
             memo.access = (0, 0);
@@ -37,20 +36,23 @@ impl Shard {
             authenticated.is_renewed = true;
             authenticated.check_ms = 0;
         }
-        self.review(seat);
-        self.check_expiry(seat);
+        self.client().subscribing().review()?;
+        self.check_expiry()
     }
 
     /// Ends the connection if its grant has expired; otherwise sets the timer for the next check.
-    pub(crate) fn check_expiry(&mut self, seat: Seat) {
-        let (now_ms, edge) = (self.now_ms, self.edge.clone());
-        let Some(authenticated) = self.session(seat).and_then(|it| it.authenticated.as_mut())
+    pub(crate) fn check_expiry(&mut self) -> Result<(), Ending> {
+        let (now_ms, edge) = (self.cx.now_ms, self.cx.edge.clone());
+        let Some(authenticated) = self
+            .connection
+            .session()
+            .and_then(|it| it.authenticated.as_mut())
         else {
-            return;
+            return Ok(());
         };
         let expires = authenticated.grant.as_ref().and_then(|grant| grant.expires);
         let Some(expires) = expires.filter(|_| now_ms >= authenticated.check_ms) else {
-            return;
+            return Ok(());
         };
         let Ok(left) = expires.duration_since(edge.time.wall()) else {
             let ending = Ending::of(
@@ -58,22 +60,28 @@ impl Shard {
                 ReasonCode::NOT_AUTHORIZED,
                 "the credentials have expired",
             );
-            return self.end(seat, ending);
+            return Err(ending);
         };
         let due_ms = now_ms + left.min(EXPIRY_CHECK_MAX).as_millis() as u64 + 1;
         authenticated.check_ms = due_ms;
-        self.wheel.arm(due_ms, seat, Timer::Expiry);
+        self.cx.wheel.arm(due_ms, self.id, Timer::Expiry);
+        Ok(())
     }
 
     /// Disconnects a client if its tenant is suspended or deleted.
-    pub(crate) fn check_standing(&mut self, seat: Seat) {
-        let Some(tenant) = self.session(seat).map(|session| session.tenant.number) else {
-            return;
+    pub(crate) fn check_standing(&mut self) -> Result<(), Ending> {
+        let Some(tenant) = self
+            .connection
+            .session()
+            .map(|session| session.tenant.number)
+        else {
+            return Ok(());
         };
-        if let Some(why) = objection(self.edge.services.registry.standing(tenant)) {
+        if let Some(why) = objection(self.cx.edge.services.registry.standing(tenant)) {
             let reason = ReasonCode::ADMINISTRATIVE_ACTION;
-            self.end(seat, Ending::of(EventKind::ByServer, reason, why));
+            return Err(Ending::of(EventKind::ByServer, reason, why));
         }
+        Ok(())
     }
 }
 

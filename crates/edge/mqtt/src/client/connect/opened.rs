@@ -10,12 +10,13 @@ use bifrust_mqtt_codec::{
 };
 use bytes::BytesMut;
 
-use crate::connection::connecting::{Accepted, Connecting};
+use super::Handshake;
+use crate::connection::connecting::{Accepted, ConnectState, Connecting};
+use crate::connection::ending::Ending;
 use crate::connection::{Pause, Phase};
 use crate::context::timer::Timer;
 use crate::exports::Activity;
 use crate::fault::{Fault, planted};
-use crate::id::Seat;
 use crate::session::Session;
 use crate::session::charge::Room;
 use crate::session::durable::Durable;
@@ -26,31 +27,27 @@ use crate::session::known_topics::KnownTopics;
 use crate::session::rate::Rate;
 use crate::session::scans::Scans;
 use crate::session::window::{Window, packet_id};
-use crate::shard::Shard;
 
 /// The largest Maximum Packet Size in a CONNACK. A packet can be 5 bytes larger, but clients such
 /// as Paho Python take the largest remaining length for the limit and refuse a CONNACK with a
 /// higher value.
 const PACKET_SIZE_TOLD_MAX: u32 = REMAINING_LENGTH_MAX as u32;
 
-impl Shard {
-    pub(super) fn open_session(&mut self, seat: Seat, opened: Opened) {
-        let (now_ms, room) = (self.now_ms, self.room.clone());
+impl Handshake<'_> {
+    pub(super) fn open_session(&mut self, opened: Opened) -> Result<(), Ending> {
+        let (now_ms, room) = (self.cx.now_ms, self.cx.room.clone());
         // Messages published after CONNACK get a later stamp.
-        let begun = self.edge.services.clock.stamp();
-        let alias_seed = self.rng.u64(..);
-        let Some(connection) = self.connection(seat) else {
-            return;
+        let begun = self.cx.edge.services.clock.stamp();
+        let alias_seed = self.cx.rng.u64(..);
+        let Phase::Connecting(connecting) = &mut self.connection.phase else {
+            return Ok(());
         };
-        let Phase::Connecting(connecting) = &mut connection.phase else {
-            return;
+        let ConnectState::Attaching(mut accepted) = connecting.take_state() else {
+            return Ok(());
         };
-        let Some(accepted) = connecting.accepted.take() else {
-            return;
-        };
-        let is_kicked = connecting.is_kicked;
+
         let connack = connack(connecting, &accepted, opened.session_present);
-        let authenticated = Authenticated::new(connecting.exchange.take(), connecting.grant.take());
+        let authenticated = Authenticated::new(connecting.exchange.take(), accepted.grant.take());
         let asked = &connecting.connect;
         let wants_explanations = asked.properties.request_problem_information;
         let is_v3_bridge = asked.is_bridge && asked.version != Version::V5;
@@ -69,18 +66,20 @@ impl Shard {
         if let Some(known) = KnownTopics::new(aliases_taken, alias_seed) {
             session.topic_aliases.get_or_insert_default().to_client = Some(known);
         }
-        connection.phase = Phase::Serving(Box::new(session));
-        connection.packet_max = packet_max;
-        connection.keep_alive = accepted.keep_alive;
-        connection.heard_ms = now_ms;
-        connection.rate = Rate::of(&accepted.settings).map(Box::new);
-        let tally = connection.tally;
-        self.tallies.get(tally).traffic.connects += 1;
-        self.note_acl(seat.slot);
-        self.hold_for_wills(seat, opened.earlier_wills);
-        self.send_packet(seat, &Packet::Connack(connack));
+        self.connection.phase = Phase::Serving(Box::new(session));
+        self.connection.packet_max = packet_max;
+        self.connection.keep_alive = accepted.keep_alive;
+        self.connection.heard_ms = now_ms;
+        self.connection.rate = Rate::of(&accepted.settings).map(Box::new);
+        let tally = self.connection.tally;
+        self.cx.tallies.get(tally).traffic.connects += 1;
+        self.client().note_acl();
+        self.client()
+            .publishing()
+            .hold_for_wills(opened.earlier_wills);
+        self.client().send_packet(&Packet::Connack(connack));
         if (opened.subscriptions.iter()).any(|subscription| subscription.filter.is_shared()) {
-            self.attend_inbox(seat);
+            self.client().subscribing().attend_inbox();
         }
         let released = if planted(Fault::PubrelNotRepeated) {
             Vec::new()
@@ -89,39 +88,43 @@ impl Shard {
         };
         for seq in released {
             // 4.4: repeat PUBREL in the original order, before new messages.
-            self.send_pubrel(seat, packet_id(seq), ReasonCode::SUCCESS);
+            self.client()
+                .send_pubrel(packet_id(seq), ReasonCode::SUCCESS);
         }
         self.report_connected(&accepted, opened.epoch, opened.session_present);
-        if let Some(spans) = &mut self.spans {
-            spans.end_connect(seat, ReasonCode::SUCCESS, || Some(client.clone()));
+        if let Some(spans) = &mut self.cx.spans {
+            spans.end_connect(self.id, ReasonCode::SUCCESS, || Some(client.clone()));
         }
-        if self.is_tracing {
-            self.trace_connected(seat, opened.session_present);
+        if self.cx.is_tracing {
+            self.client().trace_connected(opened.session_present);
         }
         if !opened.session_present {
-            self.emit_client(&client, EventKind::MqttSessionStart, |event| event);
+            self.cx
+                .emit_client(&client, EventKind::MqttSessionStart, |event| event);
         }
         if accepted.keep_alive > 0 && !planted(Fault::KeepAliveIgnored) {
             let due = now_ms + u64::from(accepted.keep_alive) * 1500;
-            self.wheel.arm(due, seat, Timer::KeepAlive);
+            self.cx.wheel.arm(due, self.id, Timer::KeepAlive);
         }
         for owed in opened.owed {
-            self.scan(seat, owed.filter, owed.options, begun);
+            self.client()
+                .delivering()
+                .scan(owed.filter, owed.options, begun);
         }
         // The rules may have changed while the client was away, and the users while it connected.
-        self.judge_again(seat, opened.subscriptions);
-        self.review(seat);
-        self.check_standing(seat);
-        self.check_expiry(seat);
-        self.resume(seat, Pause::Connect);
-        self.mark_dirty(seat.slot);
-        if is_kicked {
-            self.kicked(seat);
-        }
+        self.client()
+            .subscribing()
+            .judge_again(opened.subscriptions)?;
+        self.client().subscribing().review()?;
+        self.check_standing()?;
+        self.check_expiry()?;
+        self.client().resume(Pause::Connect);
+        self.client().mark_dirty();
+        Ok(())
     }
 
     fn report_connected(&self, accepted: &Accepted, epoch: u64, is_resumed: bool) {
-        let (services, kind) = (&self.edge.services, EventKind::ClientConnected);
+        let (services, kind) = (&self.cx.edge.services, EventKind::ClientConnected);
         let event = || {
             let session = if is_resumed { "resumed" } else { "new" };
             let event = Event::new(kind, services.clock.event_stamp()).client(&accepted.client);

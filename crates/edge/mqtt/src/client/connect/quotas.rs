@@ -6,11 +6,11 @@ use bifrust_plugin_api::Resource;
 use bifrust_registry::Quota;
 use bifrust_usage::Level;
 
-use super::judge;
+use super::{Handshake, judge};
+use crate::connection::connecting::ConnectState;
+use crate::connection::ending::Ending;
 use crate::context::tallies::CONNECTION_BYTES;
-use crate::id::Seat;
 use crate::mailbox::Completion;
-use crate::shard::Shard;
 
 /// What a connection needs.
 const PER_CONNECTION: [(Quota, Level, u64); 2] = [
@@ -26,16 +26,16 @@ const SESSIONS: Quota = Quota::TotalPersistentSessions;
 
 const SPACE: Quota = Quota::TotalPersistentSessionSpaceBytes;
 
-impl Shard {
+impl Handshake<'_> {
     /// Counts the client as connected if its tenant has room, and goes on to open its session.
-    pub(super) fn admit_client(&mut self, seat: Seat, took_over: bool) {
-        let edge = self.edge.clone();
+    pub(super) fn admit_client(&mut self, took_over: bool) -> Result<(), Ending> {
+        let edge = self.cx.edge.clone();
         let usage = &edge.services.usage;
-        let Some(connecting) = self.connecting(seat) else {
-            return;
+        let Some(connecting) = self.connection.connecting() else {
+            return Ok(());
         };
-        let Some(accepted) = &connecting.accepted else {
-            return;
+        let ConnectState::Claiming { accepted, .. } = &connecting.state else {
+            return Ok(());
         };
         let (key, is_persistent) = (accepted.key(), accepted.expiry_seconds > 0);
         let connect_len = connecting.packet_len;
@@ -46,68 +46,69 @@ impl Shard {
             if let Some(limit) = limit(quota).filter(|_| !took_over) {
                 match usage.account(key.tenant).reserve(level, amount, limit) {
                     Ok(reservation) => reserved.push(reservation),
-                    Err(_) => return self.refuse_for(seat, quota),
+                    Err(_) => return self.refuse_for(quota),
                 }
             }
         }
-        let tally = self.tallies.connect(key.tenant, usage);
+        let tally = self.cx.tallies.connect(key.tenant, usage);
         drop(reserved);
-        if let Some(connection) = self.connection(seat) {
-            connection.tally = tally;
-            // These bytes were read before the tenant was known.
-            let read = connect_len + connection.tail.len();
-            self.tallies.get(tally).traffic.bytes_in += read as u64;
-            self.charge(seat, Quota::TotalInboundBytesPerSecond, read);
-        }
+        self.connection.tally = tally;
+        // These bytes were read before the tenant was known.
+        let read = connect_len + self.connection.tail.len();
+        self.cx.tallies.get(tally).traffic.bytes_in += read as u64;
+        self.client()
+            .charge(Quota::TotalInboundBytesPerSecond, read);
         if is_persistent
             && (limit(SESSIONS).or_else(|| limit(SPACE)).is_some()
-                || self.provider_refuses_session(seat))
+                || self.provider_refuses_session())
         {
-            let done = self.reply(seat, Completion::LookedUp);
-            return edge.services.inbox.look_up(&key, done);
+            let done = self.cx.reply(self.id, Completion::LookedUp);
+            edge.services.inbox.look_up(&key, done);
+            return Ok(());
         }
-        self.attach(seat, None);
+        self.attach(None)
     }
 
     /// It is known whether the client has a stored session. Only a new one needs room.
-    pub(crate) fn looked_up(&mut self, seat: Seat, result: Result<Lookup, InboxError>) {
-        if self.connecting(seat).is_none() {
-            return;
+    pub(crate) fn looked_up(&mut self, result: Result<Lookup, InboxError>) -> Result<(), Ending> {
+        if self.connection.connecting().is_none() {
+            return Ok(());
         }
         let limited = match result {
-            Ok(Lookup::Absent) if self.provider_refuses_session(seat) => {
-                return self.refuse_for(seat, SESSIONS);
+            Ok(Lookup::Absent) if self.provider_refuses_session() => {
+                return self.refuse_for(SESSIONS);
             }
-            Ok(Lookup::Absent) => self.limited(seat.slot),
+            Ok(Lookup::Absent) => self.client().limited(),
             Ok(Lookup::Present | Lookup::Unsettled) => None,
-            Err(error) => return self.refuse_and_end(seat, &judge::inbox_error(error)),
+            Err(error) => return Err(self.refuse(None, &judge::inbox_error(error))),
         };
         let Some(limited) = limited else {
-            return self.attach(seat, None);
+            return self.attach(None);
         };
         let (account, limits) = (&limited.account, &limited.limits);
         if (limits.get(SPACE)).is_some_and(|limit| !account.has_room(Level::QueuedBytes, 1, limit))
         {
-            return self.refuse_for(seat, SPACE);
+            return self.refuse_for(SPACE);
         }
         let limit = limits.get(SESSIONS);
         let reserved = limit.map(|limit| account.reserve(Level::PersistentSessions, 1, limit));
         match reserved.transpose() {
-            Ok(reserved) => self.attach(seat, reserved),
-            Err(_) => self.refuse_for(seat, SESSIONS),
+            Ok(reserved) => self.attach(reserved)?,
+            Err(_) => self.refuse_for(SESSIONS)?,
         }
+        Ok(())
     }
 
-    fn provider_refuses_session(&mut self, seat: Seat) -> bool {
-        let edge = self.edge.clone();
-        let accepted = self.connecting(seat).and_then(|it| it.accepted.as_ref());
+    fn provider_refuses_session(&mut self) -> bool {
+        let edge = self.cx.edge.clone();
+        let accepted = self.connection.connecting().and_then(|it| it.accepted());
         accepted.is_some_and(|it| {
             !(edge.services.quotas).has(&it.tenant, Resource::TotalPersistentSessions)
         })
     }
 
-    fn refuse_for(&mut self, seat: Seat, quota: Quota) {
-        let refused = judge::out_of(&self.edge.services, quota);
-        self.refuse_and_end(seat, &refused);
+    fn refuse_for(&mut self, quota: Quota) -> Result<(), Ending> {
+        let refused = judge::out_of(&self.cx.edge.services, quota);
+        Err(self.refuse(None, &refused))
     }
 }

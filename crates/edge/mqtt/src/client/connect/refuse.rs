@@ -7,16 +7,16 @@ use bifrust_model::{ClientId, ClientInfo, Event, EventKind, Protocol, TenantName
 use bifrust_mqtt_codec::{
     Connack, ConnackProperties, Connect, DecodeError, Packet, ReasonCode, Version,
 };
+use bifrust_plugin_api::Granted;
 use bytestring::ByteString;
 
+use super::Handshake;
 use crate::connection::Phase;
 use crate::connection::ending::Ending;
 use crate::convert::model_protocol;
 use crate::diagnosis::{Entry, Step};
 use crate::exports::Activity;
-use crate::id::Seat;
 use crate::refusals::Sender;
-use crate::shard::Shard;
 
 /// Why a CONNECT is refused.
 pub(super) struct Refused {
@@ -26,6 +26,8 @@ pub(super) struct Refused {
     /// The reason string for the client, if `detail` is only for the operator.
     pub(super) told: Option<String>,
     pub(super) reference: Option<String>,
+    /// Who the client is, if the method that denies it knows.
+    pub(super) identity: Option<Granted>,
 }
 
 impl Refused {
@@ -36,6 +38,7 @@ impl Refused {
             detail: detail.into(),
             told: None,
             reference: None,
+            identity: None,
         }
     }
 }
@@ -64,58 +67,44 @@ impl Applicant {
     }
 }
 
-impl Shard {
+impl Handshake<'_> {
     /// Refuses a CONNECT that cannot be decoded. The client gets a CONNACK only if there is one
     /// that its protocol version defines for this case.
-    pub(super) fn refuse_bytes(
-        &mut self,
-        seat: Seat,
-        version: Option<Version>,
-        error: &DecodeError,
-    ) -> Result<(), Ending> {
+    pub(super) fn refuse_bytes(&mut self, version: Option<Version>, error: &DecodeError) -> Ending {
         let version = match (version, error) {
             // MQTT-3.1.2-2: answer in a version that the client may know. Bridges set the highest
             // bit of the protocol level.
             (None, DecodeError::UnsupportedVersion { level }) if level & 0x7F > 5 => Version::V5,
             (None, DecodeError::UnsupportedVersion { .. }) => Version::V311,
             (Some(version), _) => version,
-            (None, _) => return Err(self.refuse_malformed(seat, error)),
+            (None, _) => return self.refuse_malformed(error),
         };
         let is_version = matches!(error, DecodeError::UnsupportedVersion { .. });
         if version != Version::V5 && !is_version {
             // 3.1.1, 3.1.4: closed without CONNACK.
-            return Err(self.refuse_malformed(seat, error));
+            return self.refuse_malformed(error);
         }
-        if let Some(connection) = self.connection(seat) {
-            connection.version = version;
-        }
+        self.connection.version = version;
         let event = if is_version {
             EventKind::UnacceptedProtocolVer
         } else {
             EventKind::ProtocolError
         };
         let refused = Refused::new(error.reason(), event, error.to_string());
-        self.refuse(seat, None, &refused)
+        self.refuse(None, &refused)
     }
 
-    fn refuse_malformed(&mut self, seat: Seat, error: &DecodeError) -> Ending {
+    fn refuse_malformed(&mut self, error: &DecodeError) -> Ending {
         let event = EventKind::ProtocolError;
         let refused = Refused::new(error.reason(), event, error.to_string());
-        self.refuse_silently(seat, None, &refused)
+        self.refuse_silently(None, &refused)
     }
 
-    /// Sends CONNACK with a reason and ends the connection. `connect` is needed only while the
+    /// Sends CONNACK with a reason, and returns how the connection ends. `connect` is needed only while the
     /// connection does not hold the packet.
-    pub(super) fn refuse(
-        &mut self,
-        seat: Seat,
-        connect: Option<&Connect>,
-        refused: &Refused,
-    ) -> Result<(), Ending> {
+    pub(super) fn refuse(&mut self, connect: Option<&Connect>, refused: &Refused) -> Ending {
         let mut connack = Connack::refusal(refused.reason);
-        let is_v5 = self
-            .connection(seat)
-            .is_some_and(|connection| connection.is_v5());
+        let is_v5 = self.connection.is_v5();
         if is_v5 {
             // Internal errors of an authentication provider are for the operator, not for the
             // client.
@@ -127,37 +116,26 @@ impl Shard {
                 ..ConnackProperties::default()
             }));
         }
-        self.send_packet(seat, &Packet::Connack(connack));
-        Err(self.refuse_silently(seat, connect, refused))
+        self.client().send_packet(&Packet::Connack(connack));
+        self.refuse_silently(connect, refused)
     }
 
-    /// Refuses a client whose CONNECT waits for an answer, because this node serves no clients any more. Returns false if
+    /// Refuses a client whose CONNECT waits for an answer, because this node serves no clients any more. Returns `None` if
     /// no CONNECT waits.
-    pub(crate) fn refuse_waiting(&mut self, seat: Seat, why: &'static str) -> bool {
-        let is_waiting = (self.connection(seat))
-            .is_some_and(|connection| matches!(connection.phase, Phase::Connecting(_)));
-        if is_waiting {
-            let reason = ReasonCode::SERVER_UNAVAILABLE;
-            self.refuse_and_end(seat, &Refused::new(reason, EventKind::ServerBusy, why));
-        }
-        is_waiting
-    }
-
-    pub(super) fn refuse_and_end(&mut self, seat: Seat, refused: &Refused) {
-        if let Err(ending) = self.refuse(seat, None, refused) {
-            self.end(seat, ending);
-        }
+    pub(crate) fn refuse_waiting(&mut self, why: &'static str) -> Option<Ending> {
+        self.connection.connecting()?;
+        let refused = Refused::new(ReasonCode::SERVER_UNAVAILABLE, EventKind::ServerBusy, why);
+        Some(self.refuse(None, &refused))
     }
 
     /// Refuses without a CONNACK: emits an event and writes a log line.
     pub(super) fn refuse_silently(
         &mut self,
-        seat: Seat,
         connect: Option<&Connect>,
         refused: &Refused,
     ) -> Ending {
-        let (edge, now_ms) = (self.edge.clone(), self.now_ms);
-        let applicant = self.applicant(seat, connect);
+        let (edge, now_ms) = (self.cx.edge.clone(), self.cx.now_ms);
+        let applicant = self.applicant(connect, refused.identity.clone());
         let event = || {
             let event = Event::new(refused.event, edge.services.clock.event_stamp());
             let mut event = event.reason(refused.reason.0).detail(&refused.detail);
@@ -171,8 +149,8 @@ impl Shard {
         let is_authenticated = applicant.is_granted && refused.told.is_none();
         edge.services
             .report(Activity::Refused { is_authenticated }, None, event);
-        if let Some(spans) = &mut self.spans {
-            spans.end_connect(seat, refused.reason, || applicant.info().map(Arc::new));
+        if let Some(spans) = &mut self.cx.spans {
+            spans.end_connect(self.id, refused.reason, || applicant.info().map(Arc::new));
         }
         if let Some(tenant) = &applicant.tenant {
             let entry = Entry {
@@ -197,18 +175,22 @@ impl Shard {
         Ending::refused(refused.event, refused.detail.clone())
     }
 
-    fn applicant(&mut self, seat: Seat, connect: Option<&Connect>) -> Applicant {
-        let edge = self.edge.clone();
+    fn applicant(&mut self, connect: Option<&Connect>, identity: Option<Granted>) -> Applicant {
+        let edge = self.cx.edge.clone();
         let mut applicant = Applicant::default();
-        let Some(connection) = self.connection(seat) else {
-            return applicant;
-        };
-        let tls = connection.transport.as_ref().and_then(|it| it.tls_facts());
-        applicant.peer = connection.transport.as_ref().map(|it| it.peer);
-        let (connect, granted) = match &connection.phase {
+        let tls = self
+            .connection
+            .transport
+            .as_ref()
+            .and_then(|it| it.tls_facts());
+        applicant.peer = self.connection.peer();
+        let (connect, granted) = match &self.connection.phase {
             Phase::Connecting(connecting) => {
                 applicant.client_id = connecting.client_id.as_str().into();
-                (Some(&connecting.connect), connecting.granted.clone())
+                (
+                    Some(&connecting.connect),
+                    identity.or_else(|| connecting.granted()),
+                )
             }
             _ => (connect, None),
         };
@@ -217,7 +199,7 @@ impl Shard {
             applicant.tenant = Some(granted.tenant);
             applicant.user = granted.user;
         } else if let Some(connect) = connect
-            && let Some(listener) = edge.listeners.get(usize::from(connection.listener))
+            && let Some(listener) = edge.listeners.get(usize::from(self.connection.listener))
         {
             let name = listener.user_of(tls.as_ref(), connect.user_name.as_deref());
             let tenant = listener.tenant_of(tls.as_ref()).ok().flatten();

@@ -5,30 +5,33 @@ use bifrust_inbox::{Delivery, Fetched, InboxError, PageLimit, Settle};
 use bifrust_model::{EventKind, Qos};
 use bifrust_mqtt_codec::{PacketId, ReasonCode};
 
-use crate::connection::Connection;
+use super::Delivering;
 use crate::connection::ending::Ending;
-use crate::connection::receiver::OUT_MAX;
 use crate::context::timer::Timer;
-use crate::id::Seat;
 use crate::mailbox::Completion;
 use crate::metrics::Drop;
 use crate::session::durable::Durable;
 use crate::session::queue::{Body, Outgoing};
 use crate::session::window::packet_id;
-use crate::shard::Shard;
 
 /// Milliseconds until a refused call to the inbox service is repeated.
 const RETRY_MS: u64 = 500;
 
-impl Shard {
+impl Delivering<'_> {
     /// Takes new entries of the session's queue that became durable while the client is connected.
-    pub(crate) fn pushed(&mut self, seat: Seat, epoch: u64, mut deliveries: Vec<Delivery>) {
-        let pace = self.connection(seat).map(Connection::pace);
-        let session = self.session(seat).filter(|session| session.epoch == epoch);
-        let (Some(pace), Some(session)) = (pace, session) else {
+    pub(crate) fn pushed(&mut self, epoch: u64, mut deliveries: Vec<Delivery>) {
+        let pace = self.connection.pace();
+        let session = self
+            .connection
+            .session()
+            .filter(|session| session.epoch == epoch);
+        let Some(session) = session else {
             // The next connection finds the others in the queue.
             let unqueued = deliveries.iter().filter(|it| it.seq == 0).count();
-            return self.metrics.dropped_several(Drop::Disconnected, unqueued);
+            return self
+                .cx
+                .metrics
+                .dropped_several(Drop::Disconnected, unqueued);
         };
         if let Some(scans) = &mut session.scans {
             scans.note_entries(&deliveries);
@@ -53,24 +56,21 @@ impl Shard {
                 retain: delivery.retain,
                 ids,
             };
-            if self.offer(seat.slot, item)
+            if self.offer(item)
                 && let Some(message) = noted
-                && let Some(scans) = self.session(seat).and_then(|s| s.scans.as_mut())
+                && let Some(scans) = self.connection.session().and_then(|s| s.scans.as_mut())
             {
                 scans.note_delivery(&message, delivery.source);
             }
         }
-        self.mark_dirty(seat.slot);
+        self.client().mark_dirty();
     }
 
     /// Writes entries while the window and the socket have room.
-    pub(super) fn fill_durable(&mut self, slot: u32) {
+    pub(super) fn fill_durable(&mut self) {
         loop {
-            let Some(connection) = self.connections.get_mut(slot as usize) else {
-                return;
-            };
-            let pending = connection.pending();
-            let Some(session) = connection.session() else {
+            let is_full = !self.connection.has_room();
+            let Some(session) = self.connection.session() else {
                 return;
             };
             let Some(durable) = &mut session.durable else {
@@ -80,18 +80,18 @@ impl Shard {
                 return;
             };
             let has_room = front.qos == Qos::AtMostOnce || session.window.has_room(front.seq);
-            if pending >= OUT_MAX || !has_room {
+            if is_full || !has_room {
                 return;
             }
             let Some(delivery) = durable.pop() else {
                 return;
             };
-            self.write_entry(slot, &delivery);
+            self.write_entry(&delivery);
         }
     }
 
-    fn write_entry(&mut self, slot: u32, delivery: &Delivery) {
-        if self.pass_over(slot, delivery) {
+    fn write_entry(&mut self, delivery: &Delivery) {
+        if self.pass_over(delivery) {
             return;
         }
         let id = match delivery.qos {
@@ -99,7 +99,6 @@ impl Shard {
             _ => PacketId::new(packet_id(delivery.seq)),
         };
         let written = self.write_stored(
-            slot,
             &delivery.message,
             delivery.qos,
             delivery.retain,
@@ -107,7 +106,7 @@ impl Shard {
             delivery.possibly_sent,
             id,
         );
-        let Some(session) = self.session_at(slot) else {
+        let Some(session) = self.connection.session() else {
             return;
         };
         if written.is_ok() && delivery.qos != Qos::AtMostOnce {
@@ -120,9 +119,9 @@ impl Shard {
     }
 
     /// Skips a retained message that a newer one has overtaken, and a message that the client may not receive.
-    fn pass_over(&mut self, slot: u32, delivery: &Delivery) -> bool {
-        let is_withheld = self.withholds(slot, &delivery.message);
-        let Some(session) = self.session_at(slot) else {
+    fn pass_over(&mut self, delivery: &Delivery) -> bool {
+        let is_withheld = self.client().withholds(&delivery.message);
+        let Some(session) = self.connection.session() else {
             return false;
         };
         let scans = session.scans.as_ref();
@@ -142,18 +141,18 @@ impl Shard {
 
     /// Requests more entries and stores the collected results, with one call of each kind at a
     /// time.
-    pub(crate) fn pump_durable(&mut self, slot: u32) {
-        let Some(seat) = self.seat(slot) else {
-            return;
-        };
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        if connection.is_retrying || connection.session().is_none_or(|it| it.durable.is_none()) {
+    pub(crate) fn pump_durable(&mut self) {
+        if self.connection.is_retrying
+            || self
+                .connection
+                .session()
+                .is_none_or(|it| it.durable.is_none())
+        {
             return;
         }
-        let pace = connection.pace();
-        let Some(durable) = connection
+        let pace = self.connection.pace();
+        let Some(durable) = self
+            .connection
             .session()
             .and_then(|session| session.durable.as_mut())
         else {
@@ -164,9 +163,9 @@ impl Shard {
             return;
         }
         let reference = durable.session.clone();
-        let inbox = &self.edge.services.inbox;
+        let inbox = &self.cx.edge.services.inbox;
         if let Some(settled) = settle {
-            let done = self.reply(seat, Completion::Settled);
+            let done = self.cx.reply(self.id, Completion::Settled);
             inbox.settle(&reference, settled, done);
         }
         if let Some(fetch) = fetch {
@@ -174,17 +173,17 @@ impl Shard {
                 messages: fetch.messages,
                 bytes: fetch.bytes,
             };
-            let done = self.reply(seat, Completion::Fetched);
+            let done = self.cx.reply(self.id, Completion::Fetched);
             inbox.fetch(&reference, fetch.from, limit, done);
         }
     }
 
-    pub(crate) fn fetched(&mut self, seat: Seat, result: Result<Fetched, InboxError>) {
-        let Some(session) = self.session(seat) else {
-            return;
+    pub(crate) fn fetched(&mut self, result: Result<Fetched, InboxError>) -> Result<(), Ending> {
+        let Some(session) = self.connection.session() else {
+            return Ok(());
         };
         let Some(durable) = &mut session.durable else {
-            return;
+            return Ok(());
         };
         match result {
             Ok(Fetched {
@@ -196,64 +195,64 @@ impl Shard {
                     scans.note_entries(&deliveries);
                 }
                 durable.take_fetched(deliveries, next, more);
-                self.mark_dirty(seat.slot);
+                self.client().mark_dirty();
             }
             Err(error) => {
                 durable.fetch_failed();
-                self.inbox_failed(seat, error);
+                self.inbox_failed(error)?;
             }
         }
+        Ok(())
     }
 
     /// Handles stored results: frees places in the window and sends PUBRELs.
-    pub(crate) fn settled(&mut self, seat: Seat, result: Result<(), InboxError>) {
-        let Some(durable) = self.durable(seat) else {
-            return;
+    pub(crate) fn settled(&mut self, result: Result<(), InboxError>) -> Result<(), Ending> {
+        let Some(durable) = self.durable() else {
+            return Ok(());
         };
         if let Err(error) = result {
             // Storing a result twice does no harm, so the call is also repeated if its outcome is
             // unknown.
             durable.settle_failed();
-            self.inbox_failed(seat, error);
-            return;
+            self.inbox_failed(error)?;
+            return Ok(());
         }
         for settle in durable.settled() {
-            let Some(session) = self.session(seat) else {
-                return;
+            let Some(session) = self.connection.session() else {
+                return Ok(());
             };
             match settle {
                 Settle::Done(seq) => session.window.done(seq),
                 Settle::Received(seq) => {
                     if session.window.received(seq) {
-                        self.send_pubrel(seat, packet_id(seq), ReasonCode::SUCCESS);
+                        self.client()
+                            .send_pubrel(packet_id(seq), ReasonCode::SUCCESS);
                     }
                 }
             }
         }
-        self.mark_dirty(seat.slot);
+        self.client().mark_dirty();
+        Ok(())
     }
 
     /// Handles a failed call to the inbox service. Repeats it later, or ends the connection if a
     /// newer one has the session.
-    pub(super) fn inbox_failed(&mut self, seat: Seat, error: InboxError) {
-        self.emit(seat, EventKind::InboxTransientError, |event| {
+    pub(super) fn inbox_failed(&mut self, error: InboxError) -> Result<(), Ending> {
+        self.client().emit(EventKind::InboxTransientError, |event| {
             event.detail(error.to_string())
         });
         if matches!(error, InboxError::Fenced | InboxError::OtherUser) {
-            let ending = Ending::taken_over();
-            self.end(seat, ending);
-            return;
+            return Err(Ending::taken_over());
         }
-        let due = self.now_ms + RETRY_MS;
-        if let Some(connection) = self.connection(seat)
-            && !connection.is_retrying
-        {
-            connection.is_retrying = true;
-            self.wheel.arm(due, seat, Timer::Retry);
+        let due = self.cx.now_ms + RETRY_MS;
+        if !self.connection.is_retrying {
+            self.connection.is_retrying = true;
+            self.cx.wheel.arm(due, self.id, Timer::Retry);
         }
+        Ok(())
     }
 
-    pub(crate) fn durable(&mut self, seat: Seat) -> Option<&mut Durable> {
-        self.session(seat)?.durable.as_deref_mut()
+    pub(crate) fn durable(&mut self) -> Option<&mut Durable> {
+        self.connection.session()?.durable.as_deref_mut()
     }
 }

@@ -6,23 +6,20 @@ use std::sync::Arc;
 
 use bifrust_inbox::{InboxError, Queued};
 use bifrust_model::{
-    EventKind, Hlc, Message, Qos, RetainHandling, SubscriptionOptions, Tenant, TenantNumber,
-    TopicFilter,
+    EventKind, Hlc, Message, Qos, RetainHandling, SubscriptionOptions, Tenant, TopicFilter,
 };
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_registry::Quota;
 use bifrust_retain::{Page, PageLimit, RetainError};
 
+use super::Delivering;
 use crate::connection::ending::Ending;
-use crate::connection::receiver::OUT_MAX;
 use crate::context::pace::PAGE_MESSAGES;
 use crate::context::timer::Timer;
 use crate::context::turns::DELIVERY_WORK;
-use crate::id::Seat;
 use crate::mailbox::Completion;
 use crate::session::queue::{Body, Outgoing, Queue};
 use crate::session::scans::{Found, Scan, Scans};
-use crate::shard::Shard;
 
 const PAGE_BYTES: usize = 256 << 10;
 
@@ -35,12 +32,11 @@ const RETAINED_WORK: u64 = 2 * DELIVERY_WORK;
 /// Milliseconds until a refused page is requested again.
 const RETRY_MS: u64 = 250;
 
-impl Shard {
+impl Delivering<'_> {
     /// Starts to send the retained messages of a granted filter, if its options ask for them. Every
     /// publish with a stamp later than `begun` matches the filter.
     pub(crate) fn start_scan(
         &mut self,
-        seat: Seat,
         filter: TopicFilter,
         options: SubscriptionOptions,
         is_new: bool,
@@ -52,20 +48,14 @@ impl Shard {
             RetainHandling::DoNotSend => false,
         };
         if wants && !filter.is_shared() {
-            self.scan(seat, filter, options, begun);
+            self.scan(filter, options, begun);
         }
     }
 
     /// Starts to send all retained messages of a subscription.
-    pub(crate) fn scan(
-        &mut self,
-        seat: Seat,
-        filter: TopicFilter,
-        options: SubscriptionOptions,
-        begun: Hlc,
-    ) {
-        let edge = self.edge.clone();
-        let Some(session) = self.session(seat) else {
+    pub(crate) fn scan(&mut self, filter: TopicFilter, options: SubscriptionOptions, begun: Hlc) {
+        let edge = self.cx.edge.clone();
+        let Some(session) = self.connection.session() else {
             return;
         };
         let (tenant, settings) = (session.tenant.number, session.tenant.settings.load());
@@ -95,38 +85,48 @@ impl Shard {
             is_ready: false,
             begun,
         });
-        let done = self.reply(seat, move |()| Completion::ScanReady(number));
-        if !self.edge.copies.wait(tenant, done) {
-            self.scan_ready(seat, number);
+        let done = self
+            .cx
+            .reply(self.id, move |()| Completion::ScanReady(number));
+        if !self.cx.edge.copies.wait(tenant, done) {
+            self.scan_ready(number);
         }
     }
 
     /// The retained copies that the scan has to find are stored.
-    pub(crate) fn scan_ready(&mut self, seat: Seat, number: u64) {
-        let Some(scans) = self.scans(seat) else {
+    pub(crate) fn scan_ready(&mut self, number: u64) {
+        let Some(scans) = self.scans() else {
             return;
         };
         if let Some(scan) = scans.get_mut(number) {
             scan.is_ready = true;
         }
-        self.pump_scans(seat.slot);
+        self.pump_scans();
     }
 
-    pub(crate) fn scans(&mut self, seat: Seat) -> Option<&mut Scans> {
-        self.session(seat)?.scans.as_deref_mut()
+    fn scans(&mut self) -> Option<&mut Scans> {
+        self.connection.session()?.scans.as_deref_mut()
+    }
+
+    /// Reads the page for which the connection has waited behind others of its tenant.
+    pub(crate) fn read_queued_page(&mut self) {
+        if let Some(scans) = self.scans() {
+            scans.is_queued = false;
+            self.read_page();
+        }
     }
 
     /// Records that a publish with RETAIN was sent to a session live, or waits in its queue.
-    pub(crate) fn note_live(&mut self, slot: u32, message: &Message) {
-        let session = self.session_at(slot);
+    pub(super) fn note_live(&mut self, message: &Message) {
+        let session = self.connection.session();
         if let Some(scans) = session.and_then(|session| session.scans.as_mut()) {
             scans.note_live(&message.topic, message.stamp);
         }
     }
 
     /// Continues with the retained messages of a session, if there are any left.
-    pub(crate) fn pump_scans(&mut self, slot: u32) {
-        let Some(session) = self.session_at(slot) else {
+    pub(crate) fn pump_scans(&mut self) {
+        let Some(session) = self.connection.session() else {
             return;
         };
         let Some(scans) = &mut session.scans else {
@@ -143,22 +143,16 @@ impl Shard {
         }
         if !queued.is_empty() && session.durable.is_some() {
             let reference = session.reference();
-            let inbox = &self.edge.services.inbox;
+            let inbox = &self.cx.edge.services.inbox;
             inbox.end_retained(&reference, queued);
         }
-        self.read_page(slot);
+        self.read_page();
     }
 
     /// Reads the next page if the client has room for it.
-    pub(crate) fn read_page(&mut self, slot: u32) {
-        let Some(seat) = self.seat(slot) else {
-            return;
-        };
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        let pending = connection.pending();
-        let Some(session) = connection.session() else {
+    fn read_page(&mut self) {
+        let is_full = !self.connection.has_room();
+        let Some(session) = self.connection.session() else {
             return;
         };
         let Some(scans) = &mut session.scans else {
@@ -173,9 +167,9 @@ impl Shard {
                 ReasonCode::QUOTA_EXCEEDED,
                 "too many live changes while retained messages are sent",
             );
-            return self.doom(seat, ending);
+            return self.client().doom(ending);
         }
-        let is_behind = session.durable.is_none() && pending >= OUT_MAX;
+        let is_behind = session.durable.is_none() && is_full;
         if is_behind || session.queue.len() >= QUEUE_LOW || !scans.may_read() {
             return;
         }
@@ -187,11 +181,14 @@ impl Shard {
             return;
         }
         let tenant = session.tenant.number;
-        if self.tallies.has_limits() && self.must_delay_page(seat) {
-            return self.wait_with_scans(seat);
+        if self.cx.tallies.has_limits() && self.must_delay_page() {
+            return self.wait_with_scans();
         }
-        let may_read = self.pace.begin(tenant, seat, self.page_window(tenant));
-        let Some(scans) = self.scans(seat) else {
+        let may_read = self
+            .cx
+            .pace
+            .begin(tenant, self.id, self.cx.page_window(tenant));
+        let Some(scans) = self.scans() else {
             return;
         };
         scans.is_queued = !may_read;
@@ -204,34 +201,24 @@ impl Shard {
         };
         let (filter, cursor) = (scan.filter.clone(), scan.cursor.take());
         scans.is_reading = true;
-        let now_ms = self.edge.services.clock.now_ms();
-        let done = self.reply(seat, move |result| {
+        let now_ms = self.cx.edge.services.clock.now_ms();
+        let done = self.cx.reply(self.id, move |result| {
             Completion::RetainedPage(tenant, number, Box::new(result))
         });
-        let retain = &self.edge.services.retain;
+        let retain = &self.cx.edge.services.retain;
         retain.scan(tenant, &filter, cursor, limit, now_ms, done);
     }
 
-    pub(crate) fn retained_page(
-        &mut self,
-        seat: Seat,
-        tenant: TenantNumber,
-        number: u64,
-        result: Result<Page, RetainError>,
-    ) {
-        self.page_ended(
-            tenant,
-            result.as_ref().map_or(0, |page| page.messages.len()),
-        );
+    pub(crate) fn retained_page(&mut self, number: u64, result: Result<Page, RetainError>) {
         // By then, the publisher of a message has got its acknowledgement, or its connection is closed. From another
         // node, the live copy may come later, if this one did not answer.
-        let waits_ms = match self.edge.services.others {
+        let waits_ms = match self.cx.edge.services.others {
             Some(_) => bifrust_channel::Terms::PUBLISHES.waits_ms,
             None => 0,
         };
-        let until_ms = self.now_ms + self.publish_timeout_ms() + waits_ms;
-        let node_ms = self.edge.services.clock.now_ms();
-        let Some(session) = self.session(seat) else {
+        let until_ms = self.cx.now_ms + self.cx.publish_timeout_ms() + waits_ms;
+        let node_ms = self.cx.edge.services.clock.now_ms();
+        let Some(session) = self.connection.session() else {
             return;
         };
         let client = session.client.clone();
@@ -247,28 +234,28 @@ impl Shard {
             Err(error) => {
                 // The messages must still be sent: read again, if necessary from the start of the
                 // subscription.
-                self.emit(seat, EventKind::MatchRetainError, |event| {
+                self.client().emit(EventKind::MatchRetainError, |event| {
                     event.detail(error.to_string())
                 });
-                return self.wait_with_scans(seat);
+                return self.wait_with_scans();
             }
         };
         scans.correct_stamps(&mut page, node_ms);
         let found = scans.found(page, &client.client, until_ms);
         if scans.is_awaiting() {
-            self.wheel.arm(until_ms, seat, Timer::Retry);
+            self.cx.wheel.arm(until_ms, self.id, Timer::Retry);
         }
-        if let Some(limited) = self.limited(seat.slot) {
+        if let Some(limited) = self.client().limited() {
             let bytes = found.iter().map(|(message, _)| message.weight()).sum();
             limited.spend(Quota::TotalRetainMatchBytesPerSecond, bytes);
         }
-        self.hand_over(seat, found);
+        self.hand_over(found);
     }
 
     /// Sends retained messages, or puts them into the queue of a persistent session. That queue
     /// keeps no QoS 0 messages for a connected client.
-    pub(crate) fn hand_over(&mut self, seat: Seat, found: Vec<Found>) {
-        let Some(session) = self.session(seat) else {
+    fn hand_over(&mut self, found: Vec<Found>) {
+        let Some(session) = self.connection.session() else {
             return;
         };
         let is_durable = session.durable.is_some();
@@ -283,22 +270,22 @@ impl Shard {
         scans.held.extend(kept);
         // A flush during this loop makes room for these messages, not for the next page.
         let was_reading = std::mem::replace(&mut scans.is_reading, true);
-        self.work += work;
+        self.cx.work += work;
         for (message, options) in sent {
-            self.send_or_offer(seat.slot, retained(message, options));
+            self.send_or_offer(retained(message, options));
         }
-        if let Some(scans) = self.scans(seat) {
+        if let Some(scans) = self.scans() {
             scans.is_reading = was_reading;
         }
-        self.insert_held(seat);
-        self.mark_dirty(seat.slot);
-        self.pump_scans(seat.slot);
+        self.insert_held();
+        self.client().mark_dirty();
+        self.pump_scans();
     }
 
     /// Adds the messages to the queue of a persistent session, as far as it has room.
-    fn insert_held(&mut self, seat: Seat) {
-        let inbox = self.edge.services.inbox.clone();
-        let Some(session) = self.session(seat) else {
+    fn insert_held(&mut self) {
+        let inbox = self.cx.edge.services.inbox.clone();
+        let Some(session) = self.connection.session() else {
             return;
         };
         let reference = session.reference();
@@ -310,42 +297,46 @@ impl Shard {
         }
         scans.is_inserting = true;
         let messages = scans.held.clone();
-        let done = self.reply(seat, Completion::RetainedInserted);
+        let done = self.cx.reply(self.id, Completion::RetainedInserted);
         inbox.insert_retained(&reference, messages, done);
     }
 
-    pub(crate) fn retained_inserted(&mut self, seat: Seat, result: Result<Queued, InboxError>) {
-        let Some(scans) = self.scans(seat) else {
-            return;
+    pub(crate) fn retained_inserted(
+        &mut self,
+        result: Result<Queued, InboxError>,
+    ) -> Result<(), Ending> {
+        let Some(scans) = self.scans() else {
+            return Ok(());
         };
         scans.is_inserting = false;
         match result {
             Ok(Queued { taken, end }) => {
                 scans.inserted(taken, end);
                 if scans.held.is_empty() {
-                    self.pump_scans(seat.slot);
+                    self.pump_scans();
                 } else {
-                    self.wait_with_scans(seat);
+                    self.wait_with_scans();
                 }
             }
-            Err(InboxError::Refused | InboxError::Unknown) => self.wait_with_scans(seat),
-            Err(error) => self.inbox_failed(seat, error),
+            Err(InboxError::Refused | InboxError::Unknown) => self.wait_with_scans(),
+            Err(error) => self.inbox_failed(error)?,
         }
+        Ok(())
     }
 
-    fn wait_with_scans(&mut self, seat: Seat) {
-        let due = self.now_ms + RETRY_MS;
-        if let Some(scans) = self.scans(seat)
+    fn wait_with_scans(&mut self) {
+        let due = self.cx.now_ms + RETRY_MS;
+        if let Some(scans) = self.scans()
             && !std::mem::replace(&mut scans.is_waiting, true)
         {
-            self.wheel.arm(due, seat, Timer::Retry);
+            self.cx.wheel.arm(due, self.id, Timer::Retry);
         }
     }
 
     /// Repeats refused requests, and sends messages whose live copy did not arrive in time.
-    pub(crate) fn retry_scans(&mut self, seat: Seat) {
-        let now_ms = self.now_ms;
-        let Some(session) = self.session(seat) else {
+    pub(crate) fn retry_scans(&mut self) {
+        let now_ms = self.cx.now_ms;
+        let Some(session) = self.connection.session() else {
             return;
         };
         let room = room(&session.queue, &session.tenant);
@@ -355,23 +346,23 @@ impl Shard {
         scans.is_waiting = false;
         let overdue = scans.take_overdue(now_ms, room);
         if scans.is_overdue(now_ms) {
-            self.wait_with_scans(seat);
+            self.wait_with_scans();
         }
-        self.hand_over(seat, overdue);
+        self.hand_over(overdue);
     }
 
     /// Whether the client's next page of retained messages has to wait for its tenant's rate.
     #[cold]
-    fn must_delay_page(&mut self, seat: Seat) -> bool {
+    fn must_delay_page(&mut self) -> bool {
         let quota = Quota::TotalRetainMatchBytesPerSecond;
-        let Some(limited) = self.limited(seat.slot) else {
+        let Some(limited) = self.client().limited() else {
             return false;
         };
         if limited.spend(quota, 0).is_none() {
             return false;
         }
-        let exceeded = self.edge.services.usage.exceeded(quota);
-        self.emit(seat, EventKind::OutOfTenantResource, |event| {
+        let exceeded = self.cx.edge.services.usage.exceeded(quota);
+        self.client().emit(EventKind::OutOfTenantResource, |event| {
             event.detail(format!("{exceeded}; retained messages are sent later"))
         });
         true

@@ -3,18 +3,16 @@
 use bifrust_model::{EventKind, Message, Qos};
 use bifrust_mqtt_codec::PacketId;
 
+use super::Delivering;
 use crate::connection::encode::{Unsent, head, write_publish};
 use crate::metrics::Drop;
 use crate::session::share::Shared;
 use crate::session::window::packet_id;
-use crate::shard::Shard;
 
-impl Shard {
+impl Delivering<'_> {
     /// Writes a message that has waited and may have expired meanwhile.
-    #[expect(clippy::too_many_arguments, reason = "what a PUBLISH is made of")]
     pub(super) fn write_stored(
         &mut self,
-        slot: u32,
         message: &Message,
         qos: Qos,
         retain: bool,
@@ -22,25 +20,24 @@ impl Shard {
         dup: bool,
         id: Option<PacketId>,
     ) -> Result<(), Unsent> {
-        let expiry = match self.left_of(message) {
+        let expiry = match self.cx.left_of(message) {
             Ok(expiry) => expiry,
             // MQTT-4.3.3-7: a message that may have been sent already must be completed, even if
             // expired.
             Err(_) if dup => Some(0),
             Err(unsent) => {
-                self.metrics.dropped(Drop::Expired);
-                self.record_expired(slot, message);
+                self.cx.metrics.dropped(Drop::Expired);
+                self.client().record_expired(message);
                 return Err(unsent);
             }
         };
-        self.write_now(slot, message, qos, retain, expiry, ids, dup, id)
+        self.write_now(message, qos, retain, expiry, ids, dup, id)
     }
 
     /// Writes a message that has not expired.
     #[expect(clippy::too_many_arguments, reason = "what a PUBLISH is made of")]
     pub(super) fn write_now(
         &mut self,
-        slot: u32,
         message: &Message,
         qos: Qos,
         retain: bool,
@@ -49,55 +46,52 @@ impl Shard {
         dup: bool,
         id: Option<PacketId>,
     ) -> Result<(), Unsent> {
-        if self.withholds(slot, message) {
+        if self.client().withholds(message) {
             return Err(Unsent::Withheld);
         }
-        self.lend_buffer(slot);
-        let Some(connection) = self.connections.get_mut(slot as usize) else {
-            return Err(Unsent::Expired);
-        };
-        let version = connection.version;
-        let max = connection
+        self.client().lend_buffer();
+        let version = self.connection.version;
+        let max = self
+            .connection
             .session()
             .map_or(usize::MAX, |session| session.client_packet_max as usize);
         let head = head(message, version, qos, retain, expiry, ids);
-        let written = write_publish(connection, head, message, dup, id, max);
+        let written = write_publish(self.connection, head, message, dup, id, max);
         match written {
             Ok(()) => {
-                connection.untallied = connection.untallied.wrapping_add(1);
-                if self.metrics.sent(qos) {
-                    self.time_delivery(message);
+                self.connection.untallied = self.connection.untallied.wrapping_add(1);
+                if self.cx.metrics.sent(qos) {
+                    self.cx.time_delivery(message);
                 }
-                self.mark_dirty(slot);
-                if self.is_tracing {
-                    self.trace_delivery(slot, message, (qos, retain, dup), id);
+                self.client().mark_dirty();
+                if self.cx.is_tracing {
+                    self.client()
+                        .trace_delivery(message, (qos, retain, dup), id);
                 }
             }
-            Err(_) => self.oversize(slot, message, qos),
+            Err(_) => self.oversize(message, qos),
         }
         written
     }
 
     /// MQTT-3.1.2-24, -25: a message that is too large is not sent, and counts as delivered.
-    pub(super) fn oversize(&mut self, slot: u32, message: &Message, qos: Qos) {
-        self.metrics.dropped(Drop::Oversize);
-        let Some(seat) = self.seat(slot) else {
-            return;
-        };
-        self.emit(seat, EventKind::OversizePacketDropped, |event| {
-            event.topic(&message.topic).detail(format!(
-                "a QoS {} message is larger than the client accepts",
-                qos.level()
-            ))
-        });
+    pub(super) fn oversize(&mut self, message: &Message, qos: Qos) {
+        self.cx.metrics.dropped(Drop::Oversize);
+        self.client()
+            .emit(EventKind::OversizePacketDropped, |event| {
+                event.topic(&message.topic).detail(format!(
+                    "a QoS {} message is larger than the client accepts",
+                    qos.level()
+                ))
+            });
     }
 
     /// Records that a QoS 1 or 2 message was written with this sequence number.
-    pub(super) fn note_sent(&mut self, slot: u32, seq: u64, qos: Qos, shared: Option<Shared>) {
+    pub(super) fn note_sent(&mut self, seq: u64, qos: Qos, shared: Option<Shared>) {
         if qos == Qos::AtMostOnce {
             return;
         }
-        let Some(session) = self.session_at(slot) else {
+        let Some(session) = self.connection.session() else {
             return;
         };
         session.next_seq += 1;

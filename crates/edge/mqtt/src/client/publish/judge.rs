@@ -6,14 +6,13 @@ use bifrust_mqtt_codec::{Publish, ReasonCode};
 use bifrust_plugin_api::{Action, Answer};
 use bytestring::ByteString;
 
+use super::Publishing;
 use super::refuse::Refusal;
 use crate::connection::ending::{Ending, protocol_error};
 use crate::convert::model_qos;
-use crate::id::Seat;
-use crate::mailbox::Completion;
+use crate::mailbox::{Completion, PublishStep};
 use crate::publication::{is_bridge_state, is_reserved};
 use crate::session::{Memo, Session};
-use crate::shard::Shard;
 
 /// The result of the checks.
 pub(super) enum Verdict {
@@ -25,16 +24,15 @@ pub(super) enum Verdict {
     BridgeState,
 }
 
-impl Shard {
+impl Publishing<'_> {
     /// Checks topic, permission and payload format.
     pub(super) fn judge(
         &mut self,
-        seat: Seat,
         publish: &Publish,
         qos: Qos,
         settings: &Settings,
     ) -> Result<Verdict, Ending> {
-        let Some(session) = self.session(seat) else {
+        let Some(session) = self.connection.session() else {
             return Err(Ending::lost("the session has ended"));
         };
         let topic = match topic_of(session, &publish.topic, settings) {
@@ -72,18 +70,11 @@ impl Shard {
             }));
         }
         let bypass = settings.by_pass_perm_check_error;
-        Ok(self.permit(seat, topic, qos, publish.retain, bypass))
+        Ok(self.permit(topic, qos, publish.retain, bypass))
     }
 
     /// Checks the permission. The session remembers the answer for the last topic.
-    fn permit(
-        &mut self,
-        seat: Seat,
-        topic: Topic,
-        qos: Qos,
-        retain: bool,
-        bypass: bool,
-    ) -> Verdict {
+    fn permit(&mut self, topic: Topic, qos: Qos, retain: bool, bypass: bool) -> Verdict {
         let refused = |topic| {
             Verdict::Refused(Refusal {
                 reason: ReasonCode::NOT_AUTHORIZED,
@@ -91,10 +82,8 @@ impl Shard {
                 topic: Some(topic),
             })
         };
-        let auth = &*self.edge.services.auth;
-        let connection = self.connections.get_mut(seat.slot as usize);
-        let connection = connection.filter(|it| it.generation == seat.generation);
-        let Some(session) = connection.and_then(|connection| connection.session()) else {
+        let auth = &*self.cx.edge.services.auth;
+        let Some(session) = self.connection.session() else {
             return refused(topic);
         };
         let version = auth.version();
@@ -114,7 +103,7 @@ impl Shard {
                 {
                     memo.permit(version, qos, retain);
                 }
-                if self.is_granted(seat, access, bypass) {
+                if self.client().is_granted(access, bypass) {
                     Verdict::Allowed(topic)
                 } else {
                     refused(topic)
@@ -123,8 +112,8 @@ impl Shard {
             Answer::Later(later) => {
                 // The number that the publish will get in the pipeline.
                 let number = session.inbound.next_number();
-                self.ask(seat, later, move |access| {
-                    Completion::PublishAccess(number, access)
+                self.cx.ask(self.id, later, move |access| {
+                    Completion::Step(number, PublishStep::Access(access))
                 });
                 Verdict::Asked(topic)
             }
@@ -167,7 +156,7 @@ pub(super) fn check_features(
         // MQTT-3.3.4-6.
         return Err(protocol_error("a subscription identifier from a client"));
     }
-    if u32::from(model_qos(publish.qos).level()) > settings.maximum_qos && !is_exempt() {
+    if !allows_qos(settings, model_qos(publish.qos)) && !is_exempt() {
         // MQTT-3.2.2-11.
         return Err(Ending::violation(
             ReasonCode::QOS_NOT_SUPPORTED,
@@ -188,4 +177,10 @@ pub(super) fn check_features(
         return Err(protocol_error("a wildcard in the response topic"));
     }
     Ok(())
+}
+
+/// Whether the tenant's clients may publish at this QoS.
+#[inline]
+pub(super) fn allows_qos(settings: &Settings, qos: Qos) -> bool {
+    u32::from(qos.level()) <= settings.maximum_qos
 }

@@ -9,25 +9,24 @@ use bifrust_dist::{KeyedPicks, Matched, Picks, Publication, StoredPick, Taken};
 use bifrust_inbox::PicksError;
 use bifrust_model::{EventKind, Hlc};
 
+use super::Publishing;
 use super::pipeline::is_refusal;
-use crate::id::Seat;
-use crate::mailbox::Completion;
+use crate::mailbox::{Completion, PublishStep};
 use crate::metrics::Drop;
 use crate::session::inbound::{Stage, Waiting};
 use crate::session::orphan::Orphan;
-use crate::shard::Shard;
 
-impl Shard {
+impl Publishing<'_> {
     /// Chooses group members for a publish with a routing key, and stores new choices.
-    pub(super) fn keep_picks(&mut self, seat: Seat, number: u64, matched: &Arc<Matched>) {
-        let edge = self.edge.clone();
+    pub(super) fn keep_picks(&mut self, number: u64, matched: &Arc<Matched>) {
+        let edge = self.cx.edge.clone();
         let services = &edge.services;
         let is_live = |node| {
             node == services.node || services.others.as_ref().is_none_or(|it| it.is_live(node))
         };
-        let seed = self.next_seed();
-        self.leave_out_groups_once(seat, number, matched);
-        let Some(session) = self.publisher(seat) else {
+        let seed = self.cx.next_seed();
+        self.leave_out_groups_once(number, matched);
+        let Some(session) = self.connection.publisher() else {
             return;
         };
         let max = session.tenant.settings.load().max_group_fanout as usize;
@@ -43,32 +42,32 @@ impl Shard {
         let (Some(key), Some(reference), true) = (waiting.publication.key, reference, is_new)
         else {
             waiting.stage = Stage::Ready;
-            return self.advance(seat);
+            return;
         };
         waiting.stage = Stage::Pick;
         let stored = picks.stored().to_vec();
         let orphan = (picks.targets()).and_then(|to| Orphan::of(&waiting.publication, to, before));
-        let done = self.reply(seat, move |result| {
-            Completion::Picked(number, orphan, result)
+        let done = self.cx.reply(self.id, move |result| {
+            Completion::Step(number, PublishStep::Picked(orphan, result))
         });
         services.inbox.store_picks(&reference, key, &stored, done);
     }
 
     fn recognises_repeats(&self) -> bool {
-        let others = self.edge.services.others.as_ref();
+        let others = self.cx.edge.services.others.as_ref();
         others.is_some_and(|others| others.recognise_repeats())
     }
 
     /// The choices that an earlier connection has stored for a publish that arrived first at `begun`.
     pub(super) fn resume_picks(&self, stored: Vec<StoredPick>, begun: Hlc) -> Box<KeyedPicks> {
         let picks = KeyedPicks::resume(stored, self.recognises_repeats());
-        Box::new(picks.remembered_by(|node| self.would_recognise(node, begun)))
+        Box::new(picks.remembered_by(|node| self.cx.would_recognise(node, begun)))
     }
 
     /// Counts the groups beyond `MaxGroupFanout`, unless members were chosen before: a publish is matched again when
     /// routes change, and when its client repeats it.
-    fn leave_out_groups_once(&mut self, seat: Seat, number: u64, matched: &Matched) {
-        let Some(session) = self.publisher(seat) else {
+    fn leave_out_groups_once(&mut self, number: u64, matched: &Matched) {
+        let Some(session) = self.connection.publisher() else {
             return;
         };
         let max = session.tenant.settings.load().max_group_fanout as usize;
@@ -76,14 +75,13 @@ impl Shard {
             && waiting.picks.is_none()
         {
             let topic = waiting.publication.message.topic.clone();
-            self.leave_out_groups(seat, &topic, matched, max);
+            self.leave_out_groups(&topic, matched, max);
         }
     }
 
     /// The chosen members have been stored, or that failed.
     pub(crate) fn picked(
         &mut self,
-        seat: Seat,
         number: u64,
         mut orphan: Option<Box<Orphan>>,
         result: Result<(), PicksError>,
@@ -97,13 +95,11 @@ impl Shard {
             orphan.picks.truncate(orphan.stored);
         }
         let waiting = self
-            .publisher(seat)
+            .connection
+            .publisher()
             .and_then(|session| session.inbound.get(number));
         match (waiting, result) {
-            (Some(waiting), Ok(())) => {
-                waiting.stage = Stage::Ready;
-                self.advance(seat);
-            }
+            (Some(waiting), Ok(())) => waiting.stage = Stage::Ready,
             (Some(waiting), Err(failed)) => {
                 let mut is_refused = is_refusal(&failed.error) && !is_in_doubt;
                 if let (Some(picks), Some(orphan)) = (&mut waiting.picks, orphan) {
@@ -111,25 +107,25 @@ impl Shard {
                     // A refusal could not remove the stored choices either.
                     is_refused &= !Taken::by(&orphan.matched, &orphan.picks).live;
                 }
-                self.publish_failed(seat, number, is_refused);
+                self.publish_failed(number, is_refused);
             }
             (None, _) => {
                 if let Some(orphan) = orphan {
-                    self.route_orphan(seat, &orphan);
+                    self.cx.orphans.push(*orphan);
                 }
             }
         }
     }
 
     /// A publish leaves the pipeline without being routed, and may have stored choices.
-    pub(crate) fn hand_over_orphan(&mut self, seat: Seat, waiting: &Waiting) {
+    pub(crate) fn hand_over_orphan(&mut self, waiting: &Waiting) {
         // While the choices are still being stored, `picked` does this.
         let picks = waiting
             .picks
             .as_ref()
             .filter(|_| waiting.stage != Stage::Pick);
         if let Some(targets) = picks.and_then(|picks| picks.targets()) {
-            self.hand_over_stored(seat, &waiting.publication, targets, None);
+            self.hand_over_stored(&waiting.publication, targets, None);
         }
     }
 
@@ -140,7 +136,6 @@ impl Shard {
     #[cold]
     pub(super) fn hand_over_stored(
         &mut self,
-        seat: Seat,
         publication: &Publication,
         targets: (&Arc<Matched>, &Picks),
         refused: Option<u64>,
@@ -148,64 +143,55 @@ impl Shard {
         let Some(orphan) = Orphan::of(publication, targets, targets.1.len()) else {
             return;
         };
-        match refused.filter(|_| self.hears_refusals(seat)) {
-            Some(token) => drop(self.refused_orphans.insert((seat, token), orphan)),
-            None => self.route_orphan(seat, &orphan),
+        match refused.filter(|_| self.hears_refusals()) {
+            Some(token) => drop(self.cx.refused_orphans.insert((self.id, token), orphan)),
+            None => self.cx.orphans.push(*orphan),
         }
     }
 
     /// The stored choices of a publish are removed, or that has failed. Then its client does not learn of a refusal,
     /// and repeats the publish.
-    pub(crate) fn finish_refusal(&mut self, seat: Seat, token: u64, is_removed: bool) {
-        if !self.refused_orphans.is_empty()
-            && let Some(orphan) = self.refused_orphans.remove(&(seat, token))
+    pub(crate) fn finish_refusal(&mut self, token: u64, is_removed: bool) {
+        if !self.cx.refused_orphans.is_empty()
+            && let Some(orphan) = self.cx.refused_orphans.remove(&(self.id, token))
             && !is_removed
         {
-            self.route_orphan(seat, &orphan);
+            self.cx.orphans.push(*orphan);
         }
     }
 
     /// Whether the client of a persistent session can be told of a refusal.
-    pub(super) fn hears_refusals(&mut self, seat: Seat) -> bool {
-        let session = (self.connection(seat))
-            .filter(|it| it.is_v5())
-            .and_then(|it| it.session());
-        session.is_some_and(|it| it.durable.is_some())
+    pub(super) fn hears_refusals(&mut self) -> bool {
+        self.connection.is_v5()
+            && self
+                .connection
+                .session()
+                .is_some_and(|it| it.durable.is_some())
     }
 
     /// Chooses the receiving member of each matching group.
-    pub(crate) fn pick_members(
-        &mut self,
-        seat: Seat,
-        publication: &Publication,
-        matched: &Matched,
-    ) -> Picks {
+    pub(crate) fn pick_members(&mut self, publication: &Publication, matched: &Matched) -> Picks {
         if matched.groups.is_empty() {
             return Picks::new();
         }
         let max = publication.tenant.settings.load().max_group_fanout as usize;
-        self.leave_out_groups(seat, &publication.message.topic, matched, max);
-        let seed = self.next_seed();
+        self.leave_out_groups(&publication.message.topic, matched, max);
+        let seed = self.cx.next_seed();
         matched.pick_members(&publication.message.publisher, seed, max)
     }
 
     /// Counts and reports the matching groups beyond the first `max`, which do not get a message.
-    fn leave_out_groups(
-        &mut self,
-        seat: Seat,
-        topic: &bifrust_model::Topic,
-        matched: &Matched,
-        max: usize,
-    ) {
+    fn leave_out_groups(&mut self, topic: &bifrust_model::Topic, matched: &Matched, max: usize) {
         let left_out = matched.groups.len().saturating_sub(max);
         if left_out == 0 {
             return;
         }
-        self.metrics.dropped_several(Drop::Fanout, left_out);
-        self.emit(seat, EventKind::GroupFanoutThrottled, |event| {
-            event.topic(topic).detail(format!(
+        self.cx.metrics.dropped_several(Drop::Fanout, left_out);
+        self.client()
+            .emit(EventKind::GroupFanoutThrottled, |event| {
+                event.topic(topic).detail(format!(
                 "{left_out} shared subscriptions did not get the message: MaxGroupFanout is {max}"
             ))
-        });
+            });
     }
 }

@@ -12,30 +12,45 @@ use bifrust_plugin_api::Access;
 use bifrust_retain::{Retain, RetainError};
 
 use super::refuse::Refusal;
-use super::{PIPELINE_MAX, is_unkeepable};
+use super::route::Route;
+use super::{PIPELINE_MAX, Publishing, is_unkeepable};
 use crate::connection::Pause;
-use crate::id::Seat;
-use crate::mailbox::Completion;
+use crate::connection::ending::Ending;
+use crate::mailbox::{Completion, PublishStep};
 use crate::publication::DURABLE_MAX;
 use crate::reports::retained_kind;
 use crate::session::inbound::{Stage, Waiting};
-use crate::shard::Shard;
 
-impl Shard {
+impl Publishing<'_> {
+    /// Continues with the publish at this place in the pipeline.
+    pub(crate) fn step_ended(&mut self, number: u64, step: PublishStep) -> Result<(), Ending> {
+        match step {
+            PublishStep::Access(access) => self.publish_access(number, access)?,
+            PublishStep::Begun(result) => self.publish_begun(number, result),
+            PublishStep::Retained(result) => self.publish_retained(number, result),
+            PublishStep::Matched(result) => {
+                self.cx.lookups = self.cx.lookups.saturating_sub(1);
+                self.publish_matched(number, result);
+            }
+            PublishStep::Picked(orphan, result) => self.picked(number, orphan, result),
+        }
+        Ok(())
+    }
+
     /// Requests what the publish needs before it can be routed.
-    pub(super) fn prepare(&mut self, seat: Seat, number: u64) {
-        let Some(session) = self.publisher(seat) else {
+    pub(super) fn prepare(&mut self, number: u64) {
+        let Some(session) = self.connection.publisher() else {
             return;
         };
         if session.inbound.has_holds {
-            return self.hold_or_prepare(seat, number);
+            return self.hold_or_prepare(number);
         }
-        self.prepare_unheld(seat, number);
+        self.prepare_unheld(number);
     }
 
     /// The same for a publish that waits for no will.
-    pub(super) fn prepare_unheld(&mut self, seat: Seat, number: u64) {
-        let Some(session) = self.publisher(seat) else {
+    pub(super) fn prepare_unheld(&mut self, number: u64) {
+        let Some(session) = self.connection.publisher() else {
             return;
         };
         let reference = session
@@ -49,39 +64,44 @@ impl Shard {
         match reference {
             Some(reference) if waiting.publication.message.qos == Qos::ExactlyOnce => {
                 waiting.stage = Stage::Begin;
-                let done = self.reply(seat, move |result| Completion::Begun(number, result));
-                (self.edge.services.inbox).begin_inbound(&reference, packet_id, done);
+                let done = self.cx.reply(self.id, move |result| {
+                    Completion::Step(number, PublishStep::Begun(result))
+                });
+                (self.cx.edge.services.inbox).begin_inbound(&reference, packet_id, done);
             }
-            _ => self.store_copy(seat, number),
+            _ => self.store_copy(number),
         }
     }
 
     /// Stores the retained copy before the message is routed, unless the message need not wait.
-    fn store_copy(&mut self, seat: Seat, number: u64) {
-        let edge = self.edge.clone();
-        let Some(session) = self.publisher(seat) else {
+    fn store_copy(&mut self, number: u64) {
+        let edge = self.cx.edge.clone();
+        let Some(session) = self.connection.publisher() else {
             return;
         };
         let Some(waiting) = session.inbound.get(number) else {
             return;
         };
         if !waiting.publication.message.retain || waiting.is_stored {
-            return self.match_waiting(seat, number);
+            return self.match_waiting(number);
         }
         let Publication {
             tenant, message, ..
         } = &waiting.publication;
         if !waits_for_copy(&edge.services.retain, message, waiting.token.is_some()) {
             let publication = waiting.publication.clone();
-            self.store_unasked(seat, &publication);
-            return self.match_waiting(seat, number);
+            self.store_unasked(&publication);
+            return self.match_waiting(number);
         }
         waiting.stage = Stage::Store;
         let (tenant, bytes) = (tenant.number, message.weight());
-        let done = self.store_reply(seat, tenant, bytes, move |result| {
-            Completion::Retained(number, result)
+        let done = self.cx.store_reply(self.id, tenant, bytes, move |result| {
+            Completion::Step(number, PublishStep::Retained(result))
         });
-        let waiting = (self.publisher(seat)).and_then(|session| session.inbound.get(number));
+        let waiting = self
+            .connection
+            .publisher()
+            .and_then(|session| session.inbound.get(number));
         let waiting = waiting.expect("it was found above");
         let Publication {
             tenant,
@@ -98,32 +118,33 @@ impl Shard {
         } else {
             edge.keeper.keep(tenant, message, done);
         }
-        self.wait_for_stores(seat);
+        self.wait_for_stores();
     }
 
     /// Stores the retained copy of a QoS 0 message; the message does not wait for it.
-    pub(super) fn store_unasked(&mut self, seat: Seat, publication: &Publication) {
-        let edge = self.edge.clone();
+    pub(super) fn store_unasked(&mut self, publication: &Publication) {
+        let edge = self.cx.edge.clone();
         let message = &publication.message;
         if message.weight() > DURABLE_MAX {
-            return self.publish_oversize(seat, message);
+            return self.publish_oversize(message);
         }
         let topic = message.topic.clone();
         let is_cleared = message.payload.is_empty();
         let tenant = publication.tenant.number;
         edge.copies.begin(tenant);
         let copies = edge.clone();
-        let done = self.store_reply(seat, tenant, message.weight(), move |result| {
-            copies.copies.end(tenant);
-            Completion::RetainedUnasked(topic, is_cleared, result)
-        });
+        let done = self
+            .cx
+            .store_reply(self.id, tenant, message.weight(), move |result| {
+                copies.copies.end(tenant);
+                Completion::RetainedUnasked(topic, is_cleared, result)
+            });
         (edge.keeper).keep(&publication.tenant, message, done);
-        self.wait_for_stores(seat);
+        self.wait_for_stores();
     }
 
     pub(crate) fn retained_unasked(
         &mut self,
-        seat: Seat,
         topic: &Topic,
         is_cleared: bool,
         result: Result<Hlc, RetainError>,
@@ -131,36 +152,39 @@ impl Shard {
         match result {
             Ok(_) => {
                 let kind = retained_kind(is_cleared);
-                self.emit(seat, kind, |event| event.topic(topic));
+                self.client().emit(kind, |event| event.topic(topic));
             }
-            Err(error) => self.report_unretained(seat, topic, error),
+            Err(error) => self.report_unretained(topic, error),
         }
     }
 
-    fn report_unretained(&mut self, seat: Seat, topic: &Topic, error: RetainError) {
+    fn report_unretained(&mut self, topic: &Topic, error: RetainError) {
         if let RetainError::Quota(exceeded) = error {
-            self.report_refusal(seat, exceeded, Some(topic));
+            self.client().report_refusal(exceeded, Some(topic));
         }
-        self.emit(seat, EventKind::MsgRetainedError, |event| {
+        self.client().emit(EventKind::MsgRetainedError, |event| {
             event.topic(topic).detail(error.to_string())
         });
     }
 
-    pub(crate) fn publish_access(&mut self, seat: Seat, number: u64, access: Access) {
-        let Some(session) = self.publisher(seat) else {
-            return;
+    fn publish_access(&mut self, number: u64, access: Access) -> Result<(), Ending> {
+        let Some(session) = self.connection.publisher() else {
+            return Ok(());
         };
         let bypass = session.tenant.settings.load().by_pass_perm_check_error;
-        let is_granted = self.is_granted(seat, access, bypass);
-        let waiting = (self.publisher(seat)).and_then(|session| session.inbound.get(number));
+        let is_granted = self.client().is_granted(access, bypass);
+        let waiting = self
+            .connection
+            .publisher()
+            .and_then(|session| session.inbound.get(number));
         let is_unkeepable = waiting
             .is_some_and(|waiting| is_unkeepable(&waiting.publication.message, waiting.token));
         if is_granted && !is_unkeepable {
-            self.prepare(seat, number);
-            return;
+            self.prepare(number);
+            return Ok(());
         }
-        let Some((token, packet_id, qos, topic)) = self.drop_waiting(seat, number) else {
-            return;
+        let Some((token, packet_id, qos, topic)) = self.drop_waiting(number) else {
+            return Ok(());
         };
         let refusal = if is_granted {
             Refusal::too_large(topic)
@@ -171,15 +195,12 @@ impl Shard {
                 topic: Some(topic),
             }
         };
-        if let Err(ending) = self.refuse_publish(seat, token, packet_id, qos, refusal) {
-            self.end(seat, ending);
-        }
-        self.advance(seat);
+        self.refuse_publish(token, packet_id, qos, refusal)
     }
 
     /// Marks a publish as dropped. It keeps its place in the pipeline until its turn.
-    fn drop_waiting(&mut self, seat: Seat, number: u64) -> Option<(Option<u64>, u16, Qos, Topic)> {
-        let waiting = self.publisher(seat)?.inbound.get(number)?;
+    fn drop_waiting(&mut self, number: u64) -> Option<(Option<u64>, u16, Qos, Topic)> {
+        let waiting = self.connection.publisher()?.inbound.get(number)?;
         waiting.is_dropped = true;
         waiting.stage = Stage::Ready;
         let message = &waiting.publication.message;
@@ -191,17 +212,13 @@ impl Shard {
         ))
     }
 
-    pub(crate) fn publish_begun(
-        &mut self,
-        seat: Seat,
-        number: u64,
-        result: Result<InboundId, InboxError>,
-    ) {
+    fn publish_begun(&mut self, number: u64, result: Result<InboundId, InboxError>) {
         match result {
             Ok(id) => {
                 let picks = (!id.picks.is_empty()).then(|| self.resume_picks(id.picks, id.begun));
                 let Some(waiting) = self
-                    .publisher(seat)
+                    .connection
+                    .publisher()
                     .and_then(|session| session.inbound.get(number))
                 else {
                     return;
@@ -213,7 +230,7 @@ impl Shard {
                     }
                     waiting.publication.key = Some(id.key);
                     waiting.picks = picks;
-                    self.store_copy(seat, number);
+                    self.store_copy(number);
                     return;
                 }
                 // An earlier connection has already routed the message; only its acknowledgement is
@@ -222,21 +239,16 @@ impl Shard {
                 let token = waiting.token.take();
                 waiting.is_dropped = true;
                 waiting.stage = Stage::Ready;
-                self.publish_done(seat, token, packet_id, ReasonCode::SUCCESS);
-                self.advance(seat);
+                self.publish_done(token, packet_id, ReasonCode::SUCCESS);
             }
-            Err(error) => self.publish_failed(seat, number, is_refusal(&error)),
+            Err(error) => self.publish_failed(number, is_refusal(&error)),
         }
     }
 
-    pub(crate) fn publish_retained(
-        &mut self,
-        seat: Seat,
-        number: u64,
-        result: Result<Hlc, RetainError>,
-    ) {
+    fn publish_retained(&mut self, number: u64, result: Result<Hlc, RetainError>) {
         let Some(waiting) = self
-            .publisher(seat)
+            .connection
+            .publisher()
             .and_then(|session| session.inbound.get(number))
         else {
             return;
@@ -249,60 +261,62 @@ impl Shard {
                 waiting.publication.message.stamp = stamp; // The live copies have the same.
                 waiting.is_stored = true;
                 let kind = retained_kind(is_cleared);
-                self.emit(seat, kind, |event| event.topic(&topic));
-                self.find_receivers(seat, number);
+                self.client().emit(kind, |event| event.topic(&topic));
+                self.find_receivers(number);
             }
             Err(error) => {
-                self.report_unretained(seat, &topic, error);
+                self.report_unretained(&topic, error);
                 if is_answered {
-                    self.publish_failed(seat, number, is_retain_refusal(&error));
+                    self.publish_failed(number, is_retain_refusal(&error));
                 } else {
-                    self.find_receivers(seat, number);
+                    self.find_receivers(number);
                 }
             }
         }
     }
 
     /// A step of a publish has failed. `is_refused` means that the failed step changed nothing.
-    pub(super) fn publish_failed(&mut self, seat: Seat, number: u64, is_refused: bool) {
-        let waiting = (self.publisher(seat)).and_then(|session| session.inbound.get(number));
+    pub(super) fn publish_failed(&mut self, number: u64, is_refused: bool) {
+        let waiting = self
+            .connection
+            .publisher()
+            .and_then(|session| session.inbound.get(number));
         let is_refused = is_refused && waiting.is_some_and(|waiting| waiting.is_undone());
         if is_refused
-            && self.hears_refusals(seat)
-            && let Some(waiting) = (self.publisher(seat)).and_then(|it| it.inbound.get(number))
+            && self.hears_refusals()
+            && let Some(waiting) = self
+                .connection
+                .publisher()
+                .and_then(|it| it.inbound.get(number))
             && let Some(picks) = waiting.picks.take()
             && let Some(targets) = picks.targets()
         {
             let (publication, token) = (waiting.publication.clone(), waiting.token);
-            self.hand_over_stored(seat, &publication, targets, token);
+            self.hand_over_stored(&publication, targets, token);
         }
-        let Some((token, packet_id, qos, topic)) = self.drop_waiting(seat, number) else {
+        let Some((token, packet_id, qos, topic)) = self.drop_waiting(number) else {
             return;
         };
-        self.publish_undone(seat, token, packet_id, qos, Some(&topic), is_refused);
-        self.advance(seat);
+        self.publish_undone(token, packet_id, qos, Some(&topic), is_refused);
     }
 
-    /// The publish needs nothing but its receivers any more. `advance` looks up those of the first publish, mostly
+    /// The publish needs nothing but its receivers any more. `next_route` looks up those of the first publish, mostly
     /// in memory. For others the lookup begins now, because it may have to read rows.
-    fn find_receivers(&mut self, seat: Seat, number: u64) {
-        let Some(session) = self.publisher(seat) else {
+    fn find_receivers(&mut self, number: u64) {
+        let Some(session) = self.connection.publisher() else {
             return;
         };
         match session.inbound.head() {
-            Some((first, head)) if first == number => {
-                head.stage = Stage::Ready;
-                self.advance(seat);
-            }
-            _ => self.match_waiting(seat, number),
+            Some((first, head)) if first == number => head.stage = Stage::Ready,
+            _ => self.match_waiting(number),
         }
     }
 
     /// Looks up the receivers, the last thing that the publish needs. This does not wait for
     /// earlier publishes, so that the lookups of a burst can be sent together.
-    fn match_waiting(&mut self, seat: Seat, number: u64) {
-        let edge = self.edge.clone();
-        let Some(session) = self.publisher(seat) else {
+    fn match_waiting(&mut self, number: u64) {
+        let edge = self.cx.edge.clone();
+        let Some(session) = self.connection.publisher() else {
             return;
         };
         let tenant = session.tenant.number;
@@ -311,54 +325,57 @@ impl Shard {
         };
         waiting.stage = Stage::Match;
         let topic = waiting.publication.message.topic.clone();
-        let done = self.reply(seat, move |result| Completion::Matched(number, result));
-        self.lookups += 1;
+        let done = self.cx.reply(self.id, move |result| {
+            Completion::Step(number, PublishStep::Matched(result))
+        });
+        self.cx.lookups += 1;
         edge.services.dist.match_topic(tenant, &topic, done);
-        self.wait_for_stores(seat);
+        self.wait_for_stores();
     }
 
-    pub(crate) fn publish_matched(
-        &mut self,
-        seat: Seat,
-        number: u64,
-        result: Result<Arc<Matched>, MatchError>,
-    ) {
+    fn publish_matched(&mut self, number: u64, result: Result<Arc<Matched>, MatchError>) {
         let Some(waiting) = self
-            .publisher(seat)
+            .connection
+            .publisher()
             .and_then(|session| session.inbound.get(number))
         else {
             return;
         };
         match result {
             Ok(matched) if waiting.needs_picks(&matched) => {
-                self.keep_picks(seat, number, &matched);
+                self.keep_picks(number, &matched);
             }
             Ok(matched) => {
                 waiting.matched = Some(matched);
                 waiting.stage = Stage::Ready;
-                self.advance(seat);
             }
             Err(error) => {
-                self.emit(seat, EventKind::DistError, |event| {
+                self.client().emit(EventKind::DistError, |event| {
                     event.detail(error.to_string())
                 });
                 // Without an answer, the client sends the message again when the routes can be read.
                 let is_refused = error != MatchError::NoLeader;
-                self.publish_failed(seat, number, is_refused);
+                self.publish_failed(number, is_refused);
             }
         }
     }
 
     /// Matches the first publish from memory. Returns false if that takes longer: the match arrives later.
-    fn match_head(&mut self, seat: Seat) -> bool {
-        let head = (self.publisher(seat)).and_then(|session| session.inbound.head());
+    fn match_head(&mut self) -> bool {
+        let head = self
+            .connection
+            .publisher()
+            .and_then(|session| session.inbound.head());
         let Some((number, head)) = head else {
             return false;
         };
         let message = &head.publication.message;
         let (topic, qos) = (message.topic.clone(), message.qos);
-        let found = self.lookup(seat, &topic, qos);
-        let head = (self.publisher(seat)).and_then(|session| session.inbound.get(number));
+        let found = self.lookup(&topic, qos);
+        let head = self
+            .connection
+            .publisher()
+            .and_then(|session| session.inbound.get(number));
         let Some(head) = head else {
             return false;
         };
@@ -369,15 +386,15 @@ impl Shard {
             }
             _ => {
                 head.is_rematched = head.matched.is_some();
-                self.match_waiting(seat, number);
+                self.match_waiting(number);
                 false
             }
         }
     }
 
-    /// Routes the publishes at the head of the pipeline that are ready.
-    pub(crate) fn advance(&mut self, seat: Seat) {
-        while let Some(session) = self.publisher(seat) {
+    /// Takes the next publish from the pipeline that is ready to go to its receivers.
+    pub(crate) fn next_route(&mut self) -> Option<Route> {
+        while let Some(session) = self.connection.publisher() {
             let Some((_, head)) = session.inbound.head() else {
                 break;
             };
@@ -386,25 +403,25 @@ impl Shard {
             }
             if head.is_dropped {
                 if let Some(waiting) = session.inbound.pop() {
-                    self.hand_over_orphan(seat, &waiting);
+                    self.hand_over_orphan(&waiting);
                 }
                 continue;
             }
             if head.is_withheld {
                 if let Some(waiting) = session.inbound.pop() {
-                    self.hand_over_orphan(seat, &waiting);
+                    self.hand_over_orphan(&waiting);
                     let Message { qos, topic, .. } = &waiting.publication.message;
                     let (token, id) = (waiting.token, waiting.packet_id);
-                    self.publish_undone(seat, token, id, *qos, Some(topic), false);
+                    self.publish_undone(token, id, *qos, Some(topic), false);
                 }
                 continue;
             }
             // Routes may have changed while the publish waited for earlier ones (guarantee C2).
             let is_stale = head.matched.as_ref().is_none_or(|found| found.is_stale());
-            if is_stale && !head.is_rematched && !self.match_head(seat) {
+            if is_stale && !head.is_rematched && !self.match_head() {
                 break;
             }
-            let Some(session) = self.publisher(seat) else {
+            let Some(session) = self.connection.publisher() else {
                 break;
             };
             let Some(Waiting {
@@ -424,20 +441,18 @@ impl Shard {
                 memo.matched = Some(matched.clone());
             }
             let picks = picks.and_then(|picks| Some(picks.targets()?.1.clone()));
-            self.route(seat, publication, &matched, picks, token, packet_id);
+            if let Some(route) = self.admit(publication, matched, picks, token, packet_id) {
+                return Some(route);
+            }
         }
-        if self.leave_if_done(seat) {
-            return;
-        }
-        let Some(session) = self.session(seat) else {
-            return;
-        };
+        let session = self.connection.session()?;
         // Reading stays paused while a permission answer is outstanding, since it belongs to one
         // place in the pipeline.
         let is_asked = session.inbound.is_asking();
         if !is_asked && session.inbound.len() < PIPELINE_MAX {
-            self.resume(seat, Pause::Publish);
+            self.client().resume(Pause::Publish);
         }
+        None
     }
 }
 

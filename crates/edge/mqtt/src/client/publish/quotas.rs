@@ -5,15 +5,16 @@ use bifrust_model::Message;
 use bifrust_registry::Quota;
 use bifrust_usage::Level;
 
-use crate::id::Seat;
-use crate::shard::Shard;
+use super::Publishing;
 
-impl Shard {
+impl Publishing<'_> {
     /// Charges a retained message that a client publishes.
     #[cold]
-    pub(super) fn charge_retained(&mut self, seat: Seat, message: &Message) {
-        self.charge(seat, Quota::TotalRetainedMessagesPerSeconds, 1);
-        self.charge(seat, Quota::TotalRetainedBytesPerSecond, message.weight());
+    pub(super) fn charge_retained(&mut self, message: &Message) {
+        self.client()
+            .charge(Quota::TotalRetainedMessagesPerSeconds, 1);
+        self.client()
+            .charge(Quota::TotalRetainedBytesPerSecond, message.weight());
     }
 
     /// Applies the quotas on copies to a publish. Returns false if it has to be refused, because persistent sessions
@@ -22,12 +23,11 @@ impl Shard {
     #[cold]
     pub(super) fn admit_copies(
         &mut self,
-        seat: Seat,
         message: &Message,
         (matched, picks): (&Matched, &[Pick]),
         is_kept: impl FnOnce() -> bool,
     ) -> bool {
-        let Some(limited) = self.limited(seat.slot) else {
+        let Some(limited) = self.client().limited() else {
             return true;
         };
         let members = picks.iter().filter_map(|pick| matched.picked(*pick));
@@ -39,19 +39,19 @@ impl Shard {
             && !message.retain
             && is_kept()
         {
-            let exceeded = self.edge.services.usage.exceeded(space);
-            self.report_refusal(seat, exceeded, Some(&message.topic));
+            let exceeded = self.cx.edge.services.usage.exceeded(space);
+            self.client().report_refusal(exceeded, Some(&message.topic));
             return false;
         }
         let copies = matched.inboxes.len() + durable_members;
         if copies > 0 {
             let bytes = copies.saturating_mul(message.weight());
             let quota = Quota::TotalPersistentFanOutBytesPerSeconds;
-            self.charge_to(&limited, seat, quota, bytes);
+            self.client().charge_to(&limited, quota, bytes);
         }
         if !matched.live.is_empty() || picks.len() > durable_members {
             let quota = Quota::TotalTransientFanOutBytesPerSeconds;
-            self.charge_to(&limited, seat, quota, 0);
+            self.client().charge_to(&limited, quota, 0);
         }
         true
     }

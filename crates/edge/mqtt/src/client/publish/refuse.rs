@@ -3,12 +3,11 @@
 use bifrust_model::{EventKind, ForbiddenPublish, Message, Qos, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 
+use super::Publishing;
 use crate::client::explain;
 use crate::connection::ending::Ending;
-use crate::id::Seat;
 use crate::metrics::Drop;
 use crate::refusals::Sender;
-use crate::shard::Shard;
 
 /// Why a publish is refused.
 pub(super) struct Refusal {
@@ -38,11 +37,10 @@ impl Refusal {
     }
 }
 
-impl Shard {
+impl Publishing<'_> {
     /// Answers a refused publish.
     pub(super) fn refuse_publish(
         &mut self,
-        seat: Seat,
         token: Option<u64>,
         packet_id: u16,
         qos: Qos,
@@ -53,21 +51,18 @@ impl Shard {
             event,
             topic,
         } = refusal;
-        self.metrics.dropped(Drop::Refused);
+        self.cx.metrics.dropped(Drop::Refused);
         let why = explain::publish(reason).unwrap_or_default();
-        self.emit(seat, event, |event| {
+        self.client().emit(event, |event| {
             let event = event.reason(reason.0).detail(why);
             match &topic {
                 Some(topic) => event.topic(topic),
                 None => event,
             }
         });
-        self.log_refused_publish(seat, topic.as_ref(), reason);
-        let Some(connection) = self.connection(seat) else {
-            return Ok(());
-        };
-        let is_v5 = connection.is_v5();
-        let Some(session) = connection.publisher() else {
+        self.log_refused_publish(topic.as_ref(), reason);
+        let is_v5 = self.connection.is_v5();
+        let Some(session) = self.connection.publisher() else {
             return Ok(());
         };
         if !is_v5 {
@@ -81,7 +76,7 @@ impl Shard {
                 } else {
                     EventKind::ProtocolViolation
                 };
-                self.give_up(seat, token);
+                self.give_up(token);
                 return Err(Ending::of(event, reason, "publish refused"));
             }
         } else if qos == Qos::AtMostOnce && reason == ReasonCode::PAYLOAD_FORMAT_INVALID {
@@ -91,37 +86,26 @@ impl Shard {
             return Ok(());
         };
         if is_v5 {
-            self.answer_failure(seat, token, packet_id, qos, reason);
+            self.answer_failure(token, packet_id, qos, reason);
             return Ok(());
         }
         if qos == Qos::ExactlyOnce {
             session.inbound.routed(packet_id);
         }
         session.acks.ready(token, ReasonCode::SUCCESS);
-        self.release_acks(seat);
+        self.client().release_acks();
         Ok(())
     }
 
     /// Writes a log line about a refused publish, with the reason that the client may be told.
-    pub(super) fn log_refused_publish(
-        &mut self,
-        seat: Seat,
-        topic: Option<&Topic>,
-        reason: ReasonCode,
-    ) {
+    pub(super) fn log_refused_publish(&mut self, topic: Option<&Topic>, reason: ReasonCode) {
         let why = explain::publish(reason).unwrap_or_default();
-        self.log_refused(seat, topic, reason, why);
+        self.log_refused(topic, reason, why);
     }
 
-    pub(super) fn log_refused(
-        &mut self,
-        seat: Seat,
-        topic: Option<&Topic>,
-        reason: ReasonCode,
-        why: &str,
-    ) {
-        let (edge, now_ms) = (self.edge.clone(), self.now_ms);
-        let Some(session) = self.publisher(seat) else {
+    pub(super) fn log_refused(&mut self, topic: Option<&Topic>, reason: ReasonCode, why: &str) {
+        let (edge, now_ms) = (self.cx.edge.clone(), self.cx.now_ms);
+        let Some(session) = self.connection.publisher() else {
             return;
         };
         let client = &session.client;
@@ -138,7 +122,6 @@ impl Shard {
     /// Reports a refused publish to a v5 client.
     pub(super) fn answer_failure(
         &mut self,
-        seat: Seat,
         token: u64,
         packet_id: u16,
         qos: Qos,
@@ -147,33 +130,27 @@ impl Shard {
         if qos == Qos::ExactlyOnce {
             // MQTT-4.3.3-9: a PUBREC with an error ends the exchange, which an earlier connection
             // may have started.
-            return self.end_exchange(seat, token, packet_id, reason);
+            return self.client().end_exchange(token, packet_id, reason);
         }
-        if let Some(session) = self.publisher(seat) {
+        if let Some(session) = self.connection.publisher() {
             session.acks.ready(token, reason);
         }
-        self.release_acks(seat);
+        self.client().release_acks();
     }
 
     /// Refuses a message that is too large for its durable receivers. No subscriber gets it.
-    pub(super) fn refuse_durable(
-        &mut self,
-        seat: Seat,
-        token: Option<u64>,
-        packet_id: u16,
-        message: &Message,
-    ) {
+    pub(super) fn refuse_durable(&mut self, token: Option<u64>, packet_id: u16, message: &Message) {
         let refusal = Refusal::too_large(message.topic.clone());
-        if let Err(ending) = self.refuse_publish(seat, token, packet_id, message.qos, refusal) {
-            self.doom(seat, ending);
+        if let Err(ending) = self.refuse_publish(token, packet_id, message.qos, refusal) {
+            self.client().doom(ending);
         }
     }
 
     /// Reports a QoS 0 message that is too large for durable stores. Its client gets no answer, and
     /// only the durable receivers miss it.
-    pub(super) fn publish_oversize(&mut self, seat: Seat, message: &Message) {
-        self.metrics.dropped(Drop::Oversize);
-        self.emit(seat, EventKind::ResourceThrottled, |event| {
+    pub(super) fn publish_oversize(&mut self, message: &Message) {
+        self.cx.metrics.dropped(Drop::Oversize);
+        self.client().emit(EventKind::ResourceThrottled, |event| {
             event
                 .topic(&message.topic)
                 .detail("the message is too large to be stored")
@@ -181,8 +158,8 @@ impl Shard {
     }
 
     /// Gives up the acknowledgement of a publish that ends its connection.
-    pub(crate) fn give_up(&mut self, seat: Seat, token: Option<u64>) {
-        if let (Some(token), Some(session)) = (token, self.publisher(seat)) {
+    pub(crate) fn give_up(&mut self, token: Option<u64>) {
+        if let (Some(token), Some(session)) = (token, self.connection.publisher()) {
             session.acks.give_up(token);
         }
     }

@@ -10,27 +10,19 @@ use bifrust_model::{
 use bifrust_mqtt_codec::{ReasonCode, Subscribe, Version};
 use bytestring::ByteString;
 
+use super::Subscribing;
 use crate::connection::ending::{Ending, protocol_error};
 use crate::convert::model_qos;
 use crate::fault::{Fault, planted};
-use crate::id::Seat;
 use crate::mailbox::Completion;
 use crate::session::filters::Added;
 use crate::session::request::{Item, Operation};
-use crate::shard::Shard;
 use crate::subscriptions::RouteStep;
 
-impl Shard {
-    pub(crate) fn handle_subscribe(
-        &mut self,
-        seat: Seat,
-        subscribe: Subscribe,
-    ) -> Result<(), Ending> {
-        let Some(connection) = self.connection(seat) else {
-            return Ok(());
-        };
-        let version = connection.version;
-        let Some(session) = connection.session() else {
+impl Subscribing<'_> {
+    pub(crate) fn handle_subscribe(&mut self, subscribe: Subscribe) -> Result<(), Ending> {
+        let version = self.connection.version;
+        let Some(session) = self.connection.session() else {
             return Ok(());
         };
         let is_v3_bridge = session.is_v3_bridge;
@@ -58,16 +50,15 @@ impl Shard {
         }
         drop(settings);
         let (packet_id, operation) = (subscribe.packet_id, Operation::Subscribe);
-        self.begin_filters(seat, packet_id, operation, items, max);
-        Ok(())
+        self.begin_filters(packet_id, operation, items, max)
     }
 
-    pub(super) fn subscribe_here(&mut self, seat: Seat) {
-        let Some(session) = self.session(seat) else {
-            return;
+    pub(super) fn subscribe_here(&mut self) -> Result<(), Ending> {
+        let Some(session) = self.connection.session() else {
+            return Ok(());
         };
         let Some(mut request) = session.filter_request.take() else {
-            return;
+            return Ok(());
         };
         let tenant = session.tenant.number;
         let max = session.tenant.settings.load().max_topic_filters_per_inbox as usize;
@@ -76,52 +67,53 @@ impl Shard {
             let Some(filter) = item.undecided() else {
                 continue;
             };
-            let filter = &self.subscriptions.own(tenant, filter);
-            let Some(session) = self.session(seat) else {
-                return;
+            let filter = &self.cx.subscriptions.own(tenant, filter);
+            let Some(session) = self.connection.session() else {
+                return Ok(());
             };
             let Some(added) = session.subscriptions.add(filter, item.options, max) else {
                 item.reason = Some(ReasonCode::QUOTA_EXCEEDED);
                 continue;
             };
             item.is_new = added == Added::New;
-            let (at, step) = self.add_filter(seat, tenant, filter, item.options);
+            let (at, step) = self.add_filter(tenant, filter, item.options);
             match step {
                 RouteStep::Nothing => item.reason = Some(granted(item.options.qos)),
                 step => {
                     item.route = Some(at);
                     request.waiting += 1;
-                    self.subscriptions.wait(at, seat);
+                    self.cx.subscriptions.wait(at, self.id);
                     steps.push((at, step));
                 }
             }
         }
         let new = request.items.iter().filter(|item| item.is_new);
-        self.count_filters(seat, new.filter_map(|item| item.filter.as_ref()), 1);
-        self.await_routes(seat, request, steps);
+        self.client()
+            .count_filters(new.filter_map(|item| item.filter.as_ref()), 1);
+        self.await_routes(request, steps)
     }
 
     /// Removes a subscription whose route could not be added.
-    pub(super) fn take_back(&mut self, seat: Seat, tenant: TenantNumber, filter: &TopicFilter) {
-        if let Some(session) = self.session(seat) {
+    pub(super) fn take_back(&mut self, tenant: TenantNumber, filter: &TopicFilter) {
+        if let Some(session) = self.connection.session() {
             session.subscriptions.remove(filter);
         }
         // The removal of its route is already under way.
-        self.remove_filter(seat, tenant, filter);
-        self.emit(seat, EventKind::MatchError, |event| {
+        self.remove_filter(tenant, filter);
+        self.client().emit(EventKind::MatchError, |event| {
             event.detail(filter.to_string())
         });
     }
 
-    pub(super) fn subscribe_inbox(&mut self, seat: Seat) {
-        let inbox = self.edge.services.inbox.clone();
-        let Some(session) = self.session(seat) else {
-            return;
+    pub(super) fn subscribe_inbox(&mut self) -> Result<(), Ending> {
+        let inbox = self.cx.edge.services.inbox.clone();
+        let Some(session) = self.connection.session() else {
+            return Ok(());
         };
         let max = session.tenant.settings.load().max_topic_filters_per_inbox;
         let reference = session.reference();
         let Some(request) = &session.filter_request else {
-            return;
+            return Ok(());
         };
         let undecided = request.items.iter().filter_map(|item| {
             Some(Subscription {
@@ -131,33 +123,39 @@ impl Shard {
         });
         let subscriptions: Vec<Subscription> = undecided.collect();
         if subscriptions.is_empty() {
-            return self.finish_filters(seat);
+            return self.finish_filters();
         }
         if subscriptions.iter().any(|new| new.filter.is_shared()) {
-            self.attend_inbox(seat);
+            self.attend_inbox();
         }
-        let done = self.reply(seat, Completion::Subscribed);
+        let done = self.cx.reply(self.id, Completion::Subscribed);
         inbox.subscribe(&reference, subscriptions, max, done);
-        self.watch_answers(seat);
+        self.client().watch_answers();
+        Ok(())
     }
 
-    pub(crate) fn subscribed(&mut self, seat: Seat, result: Result<Vec<Subscribed>, InboxError>) {
-        self.filters_changed(seat, result, |item, outcome| {
+    pub(crate) fn subscribed(
+        &mut self,
+        result: Result<Vec<Subscribed>, InboxError>,
+    ) -> Result<(), Ending> {
+        self.filters_changed(result, |item, outcome| {
             item.is_new = outcome == Subscribed::New;
             item.reason = Some(match outcome {
                 Subscribed::New | Subscribed::Replaced => granted(item.options.qos),
                 Subscribed::QuotaExceeded => ReasonCode::QUOTA_EXCEEDED,
                 Subscribed::Failed => ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR,
             });
-        });
+        })
     }
 
     /// Starts to send retained messages, after the SUBACK.
-    pub(super) fn scan_granted(&mut self, seat: Seat, items: Vec<Item>, begun: Hlc) {
+    pub(super) fn scan_granted(&mut self, items: Vec<Item>, begun: Hlc) {
         for item in items {
             let is_granted = item.reason.is_some_and(|reason| !reason.is_error());
             if let (Some(filter), true) = (item.filter, is_granted) {
-                self.start_scan(seat, filter, item.options, item.is_new, begun);
+                self.client()
+                    .delivering()
+                    .start_scan(filter, item.options, item.is_new, begun);
             }
         }
     }

@@ -3,45 +3,45 @@
 use bifrust_model::{EventKind, Hlc};
 use bifrust_mqtt_codec::ReasonCode;
 
+use super::Subscribing;
 use super::operator::outcome;
 use crate::connection::Pause;
+use crate::connection::ending::Ending;
 use crate::diagnosis::Step;
 use crate::exports::Activity;
 use crate::fault::{Fault, planted};
-use crate::id::Seat;
 use crate::mailbox::Completion;
 use crate::operator::BY_OPERATOR;
 use crate::session::acks::AckKind;
 use crate::session::request::{Asker, Item, Operation};
-use crate::shard::Shard;
 
-impl Shard {
+impl Subscribing<'_> {
     /// Prepares the acknowledgement, now that every filter has its reason code.
-    pub(super) fn finish_filters(&mut self, seat: Seat) {
+    pub(super) fn finish_filters(&mut self) -> Result<(), Ending> {
         // Taken before SUBACK is sent: messages published after it get a later stamp.
-        let begun = self.edge.services.clock.stamp();
-        let request = self.filter_request(seat);
+        let begun = self.cx.edge.services.clock.stamp();
+        let request = self.filter_request();
         let subscribes = request.is_some_and(|request| request.operation == Operation::Subscribe);
-        match self.edge.services.others.clone().filter(|_| subscribes) {
+        match self.cx.edge.services.others.clone().filter(|_| subscribes) {
             Some(others) => {
-                let done = self.reply(seat, move |()| Completion::ClocksAdvanced(begun));
+                let done = self
+                    .cx
+                    .reply(self.id, move |()| Completion::ClocksAdvanced(begun));
                 others.advance_clocks(begun, done);
             }
-            None => self.acknowledge_filters(seat, begun),
+            None => self.acknowledge_filters(begun)?,
         }
+        Ok(())
     }
 
     /// Sends the acknowledgement. Every message that is published from now on has a stamp later than `begun`.
-    pub(crate) fn acknowledge_filters(&mut self, seat: Seat, begun: Hlc) {
-        let Some(connection) = self.connection(seat) else {
-            return;
-        };
-        let is_v5 = connection.is_v5();
-        let Some(session) = connection.session() else {
-            return;
+    pub(crate) fn acknowledge_filters(&mut self, begun: Hlc) -> Result<(), Ending> {
+        let is_v5 = self.connection.is_v5();
+        let Some(session) = self.connection.session() else {
+            return Ok(());
         };
         let Some(request) = session.filter_request.take() else {
-            return;
+            return Ok(());
         };
         let reasons = answers(&request.items, is_v5);
         let (kind, event) = match request.operation {
@@ -51,52 +51,43 @@ impl Shard {
         let is_operator = request.operator_since_ms().is_some();
         match request.asker {
             Asker::Client { token } => session.acks.ready_with(token, kind),
-            Asker::Operator { tell, .. } => {
-                // The operator may no longer wait.
-                let _ = tell.send(outcome(request.operation, &request.items));
-            }
+            Asker::Operator { tell, .. } => tell(outcome(request.operation, &request.items)),
         }
         for item in &request.items {
-            if self.is_tracing {
+            if self.cx.is_tracing {
                 let step = match request.operation {
                     Operation::Subscribe => Step::Subscribed,
                     Operation::Unsubscribe => Step::Unsubscribed,
                 };
-                self.trace_filter(seat, step, item.filter.as_ref(), item.reason);
+                self.client()
+                    .trace_filter(step, item.filter.as_ref(), item.reason);
             }
             if item.reason == Some(ReasonCode::TOPIC_FILTER_INVALID) {
                 let reason = ReasonCode::TOPIC_FILTER_INVALID.0;
-                self.emit(seat, EventKind::InvalidTopicFilter, |event| {
-                    event.reason(reason)
-                });
+                self.client()
+                    .emit(EventKind::InvalidTopicFilter, |event| event.reason(reason));
             }
         }
-        self.report_filters(seat, &request.items, request.operation, is_operator);
+        self.report_filters(&request.items, request.operation, is_operator);
         let count = request.items.len();
-        self.emit(seat, event, |event| {
+        self.client().emit(event, |event| {
             if is_operator {
                 return event.detail(BY_OPERATOR);
             }
             event.detail(format!("answered a request with {count} topic filters"))
         });
-        self.release_acks(seat);
+        self.client().release_acks();
         if request.operation == Operation::Subscribe {
-            self.scan_granted(seat, request.items, begun);
+            self.scan_granted(request.items, begun);
         }
-        self.resume(seat, Pause::Filters);
-        self.review(seat);
+        self.client().resume(Pause::Filters);
+        self.review()?;
+        Ok(())
     }
 
     /// Reports each subscription that was granted or removed.
-    fn report_filters(
-        &mut self,
-        seat: Seat,
-        items: &[Item],
-        operation: Operation,
-        is_operator: bool,
-    ) {
-        let connection = self.connections.get_mut(seat.slot as usize);
-        let Some(session) = connection.and_then(|connection| connection.session()) else {
+    fn report_filters(&mut self, items: &[Item], operation: Operation, is_operator: bool) {
+        let Some(session) = self.connection.session() else {
             return;
         };
         let detail = if is_operator { BY_OPERATOR } else { "" };
@@ -110,7 +101,7 @@ impl Shard {
                 }
                 _ => continue,
             };
-            (self.edge.services).report_filter(
+            (self.cx.edge.services).report_filter(
                 activity,
                 &session.client,
                 Some(session.epoch),

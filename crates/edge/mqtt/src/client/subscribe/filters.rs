@@ -3,51 +3,57 @@
 use bifrust_dist::MemberId;
 use bifrust_model::{SubscriptionOptions, TenantNumber, TopicFilter};
 
-use crate::id::Seat;
+use super::Subscribing;
 use crate::session::share::Shares;
-use crate::shard::Shard;
 use crate::subscriptions::RouteStep;
 
-impl Shard {
+impl Subscribing<'_> {
     /// Adds a filter of a transient session. Returns the filter's index and the next step for its
     /// route.
     pub(super) fn add_filter(
         &mut self,
-        seat: Seat,
         tenant: TenantNumber,
         filter: &TopicFilter,
         options: SubscriptionOptions,
     ) -> (usize, RouteStep) {
         if !filter.is_shared() {
-            return self.subscriptions.add(seat.slot, tenant, filter, options);
+            return self
+                .cx
+                .subscriptions
+                .add(self.id.slot, tenant, filter, options);
         }
-        let id = MemberId::Live(self.member(seat));
-        self.attend(seat, &id);
-        self.subscriptions.join(seat, tenant, filter, options)
+        let id = MemberId::Live(self.cx.member(self.id));
+        self.attend(&id);
+        let settings = self
+            .connection
+            .session()
+            .map(|session| session.tenant.settings.load());
+        let members_max = settings.map_or(0, |settings| settings.max_shared_group_members);
+        self.cx
+            .subscriptions
+            .join(self.id, tenant, filter, options, members_max)
     }
 
     /// Removes a filter of a transient session.
     pub(crate) fn remove_filter(
         &mut self,
-        seat: Seat,
         tenant: TenantNumber,
         filter: &TopicFilter,
     ) -> Option<(usize, RouteStep)> {
-        self.copy_series();
         let removed = if filter.is_shared() {
-            self.subscriptions.leave(seat, filter)
+            self.cx.subscriptions.leave(self.id, filter)
         } else {
-            self.subscriptions.remove(seat.slot, tenant, filter)
+            self.cx.subscriptions.remove(self.id.slot, tenant, filter)
         };
         if removed.is_some() {
-            self.count_filters(seat, [filter], -1);
+            self.client().count_filters([filter], -1);
         }
         removed
     }
 
     /// Reports a persistent session as connected, so that publishers prefer it.
-    pub(crate) fn attend_inbox(&mut self, seat: Seat) {
-        let Some(session) = self.session(seat) else {
+    pub(crate) fn attend_inbox(&mut self) {
+        let Some(session) = self.connection.session() else {
             return;
         };
         let Some(durable) = &session.durable else {
@@ -57,12 +63,12 @@ impl Shard {
             client: session.client.client.clone(),
             incarnation: durable.incarnation,
         };
-        self.attend(seat, &id);
+        self.attend(&id);
     }
 
-    fn attend(&mut self, seat: Seat, id: &MemberId) {
-        let edge = self.edge.clone();
-        let Some(session) = self.session(seat) else {
+    fn attend(&mut self, id: &MemberId) {
+        let edge = self.cx.edge.clone();
+        let Some(session) = self.connection.session() else {
             return;
         };
         if session.shares.is_none() {

@@ -3,25 +3,24 @@
 
 use bifrust_model::{Subscription, SubscriptionOptions};
 use bifrust_mqtt_codec::ReasonCode;
-use tokio::sync::oneshot;
 
+use super::Subscribing;
 use super::add::refusal_of;
-use crate::id::Seat;
+use crate::connection::ending::Ending;
+use crate::mailbox::Then;
 use crate::operator::{SubscriptionChange, SubscriptionOutcome};
 use crate::session::request::{Asker, Item, Operation};
-use crate::shard::Shard;
 
-impl Shard {
+impl Subscribing<'_> {
     /// Begins the change. The session must not be handling another one.
     pub(crate) fn change_for_operator(
         &mut self,
-        seat: Seat,
         change: SubscriptionChange,
-        tell: oneshot::Sender<SubscriptionOutcome>,
-    ) {
-        let since_ms = self.now_ms;
-        let Some(session) = self.session(seat) else {
-            return;
+        tell: Then<SubscriptionOutcome>,
+    ) -> Result<(), Ending> {
+        let since_ms = self.cx.now_ms;
+        let Some(session) = self.connection.session() else {
+            return Ok(());
         };
         let (operation, item) = match change {
             SubscriptionChange::Add(Subscription { filter, options }) => {
@@ -42,7 +41,7 @@ impl Shard {
             }
         };
         let asker = Asker::Operator { since_ms, tell };
-        self.check_filters(seat, asker, operation, vec![item]);
+        self.check_filters(asker, operation, vec![item])
     }
 }
 

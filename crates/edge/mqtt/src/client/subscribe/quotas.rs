@@ -8,12 +8,12 @@ use bifrust_mqtt_codec::ReasonCode;
 use bifrust_registry::Quota;
 use bifrust_usage::{Level, Levels, NoRoom};
 
+use super::Subscribing;
+use crate::connection::ending::Ending;
 use crate::context::tallies::Limited;
 use crate::context::timer::{STEP_MS, Timer};
-use crate::id::Seat;
 use crate::mailbox::Completion;
 use crate::session::request::{Item, Operation};
-use crate::shard::Shard;
 
 /// What is known about the subscriptions that a session already has. Repeating one needs no room.
 enum Held {
@@ -24,16 +24,16 @@ enum Held {
     Read(HashSet<TopicFilter>),
 }
 
-impl Shard {
+impl Subscribing<'_> {
     /// Applies the tenant's quotas to the permitted filters of a request, then carries it out.
-    pub(super) fn limit_filters(&mut self, seat: Seat, limited: &Limited) {
-        let Some(session) = self.session(seat) else {
-            return;
+    pub(super) fn limit_filters(&mut self, limited: &Limited) -> Result<(), Ending> {
+        let Some(session) = self.connection.session() else {
+            return Ok(());
         };
         let is_durable = session.durable.is_some();
         let has_retained = session.tenant.settings.load().retain_enabled;
         let Some(request) = &mut session.filter_request else {
-            return;
+            return Ok(());
         };
         let rate = match (request.operation, is_durable) {
             (Operation::Subscribe, false) => Quota::TotalTransientSubscribePerSecond,
@@ -44,8 +44,8 @@ impl Shard {
         if request.operation == Operation::Unsubscribe {
             // Never refused: it frees resources, and an UNSUBACK of MQTT 3 could not report a refusal.
             let count = request.items.iter().filter_map(Item::undecided).count();
-            self.charge(seat, rate, count);
-            return self.change_filters(seat);
+            self.client().charge(rate, count);
+            return self.change_filters();
         }
         let mut refused = Vec::new();
         for item in &mut request.items {
@@ -62,43 +62,47 @@ impl Shard {
                 refused.push(quota);
             }
         }
-        self.report_refusals(seat, refused);
-        self.retry_room(seat);
+        self.report_refusals(refused);
+        self.retry_room()
     }
 
     /// Finds room for the new filters of a SUBSCRIBE, then carries it out.
-    pub(crate) fn retry_room(&mut self, seat: Seat) {
-        let is_durable = self.session(seat).is_some_and(|it| it.durable.is_some());
-        self.find_room(
-            seat,
-            if is_durable {
-                &Held::Unknown
-            } else {
-                &Held::InSession
-            },
-        );
+    pub(crate) fn retry_room(&mut self) -> Result<(), Ending> {
+        let is_durable = self
+            .connection
+            .session()
+            .is_some_and(|it| it.durable.is_some());
+        self.find_room(if is_durable {
+            &Held::Unknown
+        } else {
+            &Held::InSession
+        })
     }
 
     /// The subscriptions of a persistent session near a limit have been read.
-    pub(crate) fn held_read(&mut self, seat: Seat, result: Result<Vec<Subscription>, InboxError>) {
+    pub(crate) fn held_read(
+        &mut self,
+        result: Result<Vec<Subscription>, InboxError>,
+    ) -> Result<(), Ending> {
         match result {
             Ok(held) => {
                 let held = held.into_iter().map(|subscription| subscription.filter);
-                self.find_room(seat, &Held::Read(held.collect()));
+                self.find_room(&Held::Read(held.collect()))?;
             }
-            Err(error) => self.filters_failed(seat, error),
+            Err(error) => self.filters_failed(error)?,
         }
+        Ok(())
     }
 
-    fn find_room(&mut self, seat: Seat, held: &Held) {
-        let Some(limited) = self.limited(seat.slot) else {
-            return self.change_filters(seat);
+    fn find_room(&mut self, held: &Held) -> Result<(), Ending> {
+        let Some(limited) = self.client().limited() else {
+            return self.change_filters();
         };
-        let Some(session) = self.session(seat) else {
-            return;
+        let Some(session) = self.connection.session() else {
+            return Ok(());
         };
         let Some(request) = &mut session.filter_request else {
-            return;
+            return Ok(());
         };
         let (mut reserved, mut full, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
         let mut own = Levels::default();
@@ -133,9 +137,10 @@ impl Shard {
                 }
                 (Err(_), Held::Unknown) => {
                     let reference = session.reference();
-                    let done = self.reply(seat, Completion::HeldRead);
-                    self.edge.services.inbox.subscriptions(&reference, done);
-                    return self.watch_answers(seat);
+                    let done = self.cx.reply(self.id, Completion::HeldRead);
+                    self.cx.edge.services.inbox.subscriptions(&reference, done);
+                    self.client().watch_answers();
+                    return Ok(());
                 }
                 // The requests of other clients may end without using the room.
                 (Err(NoRoom::Reserved), _)
@@ -143,8 +148,11 @@ impl Shard {
                         .account
                         .has_room(level, own.amount(level) + 1, limit) =>
                 {
-                    self.wheel.arm(self.now_ms + STEP_MS, seat, Timer::Room);
-                    return self.watch_answers(seat);
+                    self.cx
+                        .wheel
+                        .arm(self.cx.now_ms + STEP_MS, self.id, Timer::Room);
+                    self.client().watch_answers();
+                    return Ok(());
                 }
                 (Err(_), _) => full.push((at, quota)),
             }
@@ -156,14 +164,14 @@ impl Shard {
         if !matches!(held, Held::InSession) {
             request.reserved = std::mem::take(&mut reserved);
         }
-        self.report_refusals(seat, full.into_iter().map(|(_, quota)| quota).collect());
-        self.change_filters(seat);
+        self.report_refusals(full.into_iter().map(|(_, quota)| quota).collect());
+        self.change_filters()
     }
 
-    fn report_refusals(&mut self, seat: Seat, quotas: Vec<Quota>) {
+    fn report_refusals(&mut self, quotas: Vec<Quota>) {
         for quota in quotas {
-            let exceeded = self.edge.services.usage.exceeded(quota);
-            self.report_refusal(seat, exceeded, None);
+            let exceeded = self.cx.edge.services.usage.exceeded(quota);
+            self.client().report_refusal(exceeded, None);
         }
     }
 }

@@ -4,25 +4,17 @@ use bifrust_inbox::InboxError;
 use bifrust_model::{EventKind, FilterError, SubscriptionOptions, TopicFilter};
 use bifrust_mqtt_codec::{ReasonCode, Unsubscribe, Version};
 
+use super::Subscribing;
 use crate::connection::ending::Ending;
 use crate::fault::{Fault, planted};
-use crate::id::Seat;
 use crate::mailbox::Completion;
 use crate::session::request::{Item, Operation};
-use crate::shard::Shard;
 use crate::subscriptions::RouteStep;
 
-impl Shard {
-    pub(crate) fn handle_unsubscribe(
-        &mut self,
-        seat: Seat,
-        unsubscribe: Unsubscribe,
-    ) -> Result<(), Ending> {
-        let Some(connection) = self.connection(seat) else {
-            return Ok(());
-        };
-        let (version, is_v5) = (connection.version, connection.is_v5());
-        let Some(session) = connection.session() else {
+impl Subscribing<'_> {
+    pub(crate) fn handle_unsubscribe(&mut self, unsubscribe: Unsubscribe) -> Result<(), Ending> {
+        let (version, is_v5) = (self.connection.version, self.connection.is_v5());
+        let Some(session) = self.connection.session() else {
             return Ok(());
         };
         let max = if is_v5 {
@@ -44,24 +36,24 @@ impl Shard {
         });
         let items = items.collect::<Result<_, _>>()?;
         let operation = Operation::Unsubscribe;
-        self.begin_filters(seat, unsubscribe.packet_id, operation, items, max);
-        Ok(())
+        self.begin_filters(unsubscribe.packet_id, operation, items, max)
     }
 
-    pub(super) fn unsubscribe_here(&mut self, seat: Seat) {
+    pub(super) fn unsubscribe_here(&mut self) -> Result<(), Ending> {
         let Some(mut request) = self
-            .session(seat)
+            .connection
+            .session()
             .and_then(|session| session.filter_request.take())
         else {
-            return;
+            return Ok(());
         };
         let mut steps = Vec::new();
         for item in &mut request.items {
             let Some(filter) = item.undecided() else {
                 continue;
             };
-            let Some(session) = self.session(seat) else {
-                return;
+            let Some(session) = self.connection.session() else {
+                return Ok(());
             };
             if planted(Fault::UnsubscribeIgnored) {
                 item.reason = Some(ReasonCode::SUCCESS);
@@ -73,29 +65,29 @@ impl Shard {
                 scans.cancel(filter);
             }
             let is_shared = filter.is_shared();
-            let left = self.remove_filter(seat, tenant, filter);
+            let left = self.remove_filter(tenant, filter);
             item.reason = Some(removed(existed));
             if let Some((at, step)) = left {
                 if is_shared && step == RouteStep::Remove {
                     // Wait for the removal: the group then has room for another member.
                     item.route = Some(at);
                     request.waiting += 1;
-                    self.subscriptions.wait(at, seat);
+                    self.cx.subscriptions.wait(at, self.id);
                 }
                 steps.push((at, step));
             }
         }
-        self.await_routes(seat, request, steps);
+        self.await_routes(request, steps)
     }
 
-    pub(super) fn unsubscribe_inbox(&mut self, seat: Seat) {
-        let inbox = self.edge.services.inbox.clone();
-        let Some(session) = self.session(seat) else {
-            return;
+    pub(super) fn unsubscribe_inbox(&mut self) -> Result<(), Ending> {
+        let inbox = self.cx.edge.services.inbox.clone();
+        let Some(session) = self.connection.session() else {
+            return Ok(());
         };
         let reference = session.reference();
         let Some(request) = &session.filter_request else {
-            return;
+            return Ok(());
         };
         let undecided = request.items.iter().filter_map(Item::undecided);
         let filters: Vec<TopicFilter> = undecided.cloned().collect();
@@ -105,17 +97,21 @@ impl Shard {
             }
         }
         if filters.is_empty() {
-            return self.finish_filters(seat);
+            return self.finish_filters();
         }
-        let done = self.reply(seat, Completion::Unsubscribed);
+        let done = self.cx.reply(self.id, Completion::Unsubscribed);
         inbox.unsubscribe(&reference, filters, done);
-        self.watch_answers(seat);
+        self.client().watch_answers();
+        Ok(())
     }
 
-    pub(crate) fn unsubscribed(&mut self, seat: Seat, result: Result<Vec<bool>, InboxError>) {
-        self.filters_changed(seat, result, |item, existed| {
+    pub(crate) fn unsubscribed(
+        &mut self,
+        result: Result<Vec<bool>, InboxError>,
+    ) -> Result<(), Ending> {
+        self.filters_changed(result, |item, existed| {
             item.reason = Some(removed(existed));
-        });
+        })
     }
 }
 

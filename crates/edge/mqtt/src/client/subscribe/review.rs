@@ -6,25 +6,24 @@ use bifrust_model::{EventKind, Subscription, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::{Access, Action, Answer, AuthError, Review};
 
+use super::Subscribing;
 use crate::connection::ending::Ending;
-use crate::id::Seat;
 use crate::mailbox::Completion;
 use crate::session::grant::JudgedBy;
-use crate::shard::Shard;
 
-impl Shard {
+impl Subscribing<'_> {
     /// Applies to a client what has changed since its last check. Returns the number of filters
     /// checked.
-    pub(crate) fn review(&mut self, seat: Seat) -> usize {
-        let auth = self.edge.services.auth.clone();
+    pub(crate) fn review(&mut self) -> Result<usize, Ending> {
+        let auth = self.cx.edge.services.auth.clone();
         let version = auth.version();
-        let Some(session) = self.session(seat) else {
-            return 0;
+        let Some(session) = self.connection.session() else {
+            return Ok(0);
         };
         // While a SUBSCRIBE is being processed, the list of filters is not final. The end of that
         // request calls this function again.
         if session.filter_request.is_some() {
-            return 0;
+            return Ok(0);
         }
         let before = session.judged_by.version(version);
         session.judged_by = JudgedBy::new(version);
@@ -34,48 +33,44 @@ impl Shard {
             None => auth.review(&session.client, before),
         };
         match review {
-            Review::Same => 0,
+            Review::Same => Ok(0),
             Review::NewRules if session.durable.is_some() => {
                 let reference = session.reference();
-                let done = self.reply(seat, Completion::Subscriptions);
-                self.edge.services.inbox.subscriptions(&reference, done);
-                1
+                let done = self.cx.reply(self.id, Completion::Subscriptions);
+                self.cx.edge.services.inbox.subscriptions(&reference, done);
+                Ok(1)
             }
             Review::NewRules => {
                 let subscriptions = session.subscriptions.all();
                 let count = subscriptions.len();
-                self.judge_again(seat, subscriptions);
-                count
+                self.judge_again(subscriptions)?;
+                Ok(count)
             }
-            Review::Revoked => {
-                let ending = Ending::of(
-                    EventKind::NotAuthorizedClient,
-                    ReasonCode::NOT_AUTHORIZED,
-                    "the user is gone or has another password",
-                );
-                self.end(seat, ending);
-                0
-            }
+            Review::Revoked => Err(Ending::of(
+                EventKind::NotAuthorizedClient,
+                ReasonCode::NOT_AUTHORIZED,
+                "the user is gone or has another password",
+            )),
         }
     }
 
     /// The subscriptions of a persistent session have been read.
     pub(crate) fn subscriptions_read(
         &mut self,
-        seat: Seat,
         result: Result<Vec<Subscription>, InboxError>,
-    ) {
+    ) -> Result<(), Ending> {
         match result {
-            Ok(subscriptions) => self.judge_again(seat, subscriptions),
-            Err(error) => self.review_failed(seat, error),
+            Ok(subscriptions) => self.judge_again(subscriptions)?,
+            Err(error) => self.review_failed(error)?,
         }
+        Ok(())
     }
 
     /// Removes the subscriptions that the client may no longer have.
-    pub(crate) fn judge_again(&mut self, seat: Seat, subscriptions: Vec<Subscription>) {
-        let auth = self.edge.services.auth.clone();
-        let Some(session) = self.session(seat) else {
-            return;
+    pub(crate) fn judge_again(&mut self, subscriptions: Vec<Subscription>) -> Result<(), Ending> {
+        let auth = self.cx.edge.services.auth.clone();
+        let Some(session) = self.connection.session() else {
+            return Ok(());
         };
         let (mut refused, mut later, mut failure) = (Vec::new(), Vec::new(), None);
         for Subscription { filter, options } in subscriptions {
@@ -91,48 +86,55 @@ impl Shard {
             }
         }
         for (filter, answer) in later {
-            self.ask(seat, answer, move |access| {
+            self.cx.ask(self.id, answer, move |access| {
                 Completion::FilterReviewed(filter, access)
             });
         }
-        self.take_away(seat, refused);
+        self.take_away(refused);
         if let Some(error) = failure {
-            self.filter_check_failed(seat, error);
+            self.filter_check_failed(error)?;
         }
+        Ok(())
     }
 
-    pub(crate) fn filter_reviewed(&mut self, seat: Seat, filter: TopicFilter, access: &Access) {
+    pub(crate) fn filter_reviewed(
+        &mut self,
+        filter: TopicFilter,
+        access: &Access,
+    ) -> Result<(), Ending> {
         match access {
             Ok(true) => {}
-            Ok(false) => self.take_away(seat, vec![filter]),
-            Err(error) => self.filter_check_failed(seat, error.clone()),
+            Ok(false) => self.take_away(vec![filter]),
+            Err(error) => self.filter_check_failed(error.clone())?,
         }
+        Ok(())
     }
 
     /// A failed check removes no subscription. But a grant may permit less than the one under which the subscription was
     /// made, so its connection ends, and the check is repeated when the client comes back.
-    fn filter_check_failed(&mut self, seat: Seat, error: AuthError) {
-        let Some(session) = self.session(seat).filter(|it| it.grant().is_some()) else {
-            return;
+    fn filter_check_failed(&mut self, error: AuthError) -> Result<(), Ending> {
+        let Some(session) = self.connection.session().filter(|it| it.grant().is_some()) else {
+            return Ok(());
         };
         let bypass = session.tenant.settings.load().by_pass_perm_check_error;
-        if !self.is_granted(seat, Err(error), bypass) {
+        if !self.client().is_granted(Err(error), bypass) {
             let ending = Ending::of(
                 EventKind::ServerBusy,
                 ReasonCode::SERVER_BUSY,
                 "the subscriptions of the session could not be checked",
             );
-            self.end(seat, ending);
+            return Err(ending);
         }
+        Ok(())
     }
 
-    fn take_away(&mut self, seat: Seat, filters: Vec<TopicFilter>) {
+    fn take_away(&mut self, filters: Vec<TopicFilter>) {
         for filter in &filters {
-            self.emit(seat, EventKind::SubActionDisallow, |event| {
+            self.client().emit(EventKind::SubActionDisallow, |event| {
                 event.detail(format!("{filter} is no longer allowed"))
             });
         }
-        let Some(session) = self.session(seat) else {
+        let Some(session) = self.connection.session() else {
             return;
         };
         if let Some(scans) = &mut session.scans {
@@ -141,8 +143,9 @@ impl Shard {
         if session.durable.is_some() {
             if !filters.is_empty() {
                 let reference = session.reference();
-                let done = self.reply(seat, Completion::TakenAway);
-                self.edge
+                let done = self.cx.reply(self.id, Completion::TakenAway);
+                self.cx
+                    .edge
                     .services
                     .inbox
                     .unsubscribe(&reference, filters, done);
@@ -151,23 +154,27 @@ impl Shard {
         }
         let tenant = session.tenant.number;
         for filter in filters {
-            if let Some(session) = self.session(seat) {
+            if let Some(session) = self.connection.session() {
                 session.subscriptions.remove(&filter);
             }
-            if let Some((at, step)) = self.remove_filter(seat, tenant, &filter) {
-                self.step_route(at, step);
+            if let Some((at, step)) = self.remove_filter(tenant, &filter) {
+                self.cx.step_route(at, step);
             }
         }
     }
 
-    pub(crate) fn taken_away(&mut self, seat: Seat, result: Result<Vec<bool>, InboxError>) {
+    pub(crate) fn taken_away(
+        &mut self,
+        result: Result<Vec<bool>, InboxError>,
+    ) -> Result<(), Ending> {
         if let Err(error) = result {
-            self.review_failed(seat, error);
+            self.review_failed(error)?;
         }
+        Ok(())
     }
 
     /// What cannot be judged or ended now is when the client comes back.
-    fn review_failed(&mut self, seat: Seat, error: InboxError) {
+    fn review_failed(&mut self, error: InboxError) -> Result<(), Ending> {
         let ending = match error {
             InboxError::Fenced | InboxError::OtherUser => Ending::taken_over(),
             InboxError::Refused | InboxError::Unknown => Ending::of(
@@ -176,6 +183,6 @@ impl Shard {
                 "changed rules could not be applied",
             ),
         };
-        self.end(seat, ending);
+        Err(ending)
     }
 }

@@ -1,0 +1,54 @@
+//! The publisher's side of the [shortcut](crate::fanout): a publish that needs no decision.
+
+use bifrust_model::Qos;
+use bifrust_mqtt_codec::{PlainPublish, ReasonCode};
+
+use super::Publishing;
+use super::judge::allows_qos;
+use crate::client::ack::short;
+use crate::convert::model_qos;
+use crate::session::Memo;
+use crate::session::acks::{AckKind, Answer};
+
+impl Publishing<'_> {
+    /// Whether [`Self::handle_publish`] would route a publish without RETAIN and properties to this topic at once, and
+    /// only count it.
+    #[inline]
+    pub(crate) fn accepts_at_once(&mut self, memo: &Memo, qos: Qos) -> bool {
+        let services = &self.cx.edge.services;
+        if self.connection.rate.is_some() || self.cx.tallies.is_limited(self.connection.tally) {
+            return false;
+        }
+        let Some(session) = self.connection.session() else {
+            return false;
+        };
+        // No will holds this topic back (guarantee C10): it has cached receivers only after a publish to it was routed.
+        memo.current_match(&services.dist, qos).is_some()
+            && memo.permits(services.auth.version(), qos, false)
+            && session.inbound.is_clear()
+            && (qos == Qos::AtMostOnce
+                || session.acks.is_empty()
+                    && session.may_publish_more()
+                    && allows_qos(&session.tenant.settings.load(), qos))
+    }
+
+    /// Counts such a publish after its delivery, and writes its PUBACK if it needs one.
+    #[inline]
+    pub(crate) fn acknowledge_plain(&mut self, publish: &PlainPublish<'_>) {
+        self.count_publish(model_qos(publish.qos));
+        let Some(packet_id) = publish.packet_id else {
+            return;
+        };
+        let answer = Answer {
+            packet_id: packet_id.get(),
+            kind: AckKind::Puback,
+            reason: ReasonCode::SUCCESS,
+        };
+        self.client().lend_buffer();
+        let max = self.connection.client_packet_max();
+        if let Some((bytes, len)) = short(&answer, self.connection.is_v5(), max) {
+            self.connection.out.tail.extend_from_slice(&bytes[..len]);
+        }
+        self.client().mark_dirty();
+    }
+}
