@@ -78,7 +78,7 @@ impl Brokers {
                         running.node
                     ));
                     if let Some(program) = self.program(running) {
-                        program.mailboxes().end_sessions(missed);
+                        bifrust_mqtt::Admin::of(program.mailboxes()).end_sessions(missed);
                     }
                 }
             }

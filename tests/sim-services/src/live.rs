@@ -280,7 +280,7 @@ impl Brokers {
             let malformed = |error: &dyn std::fmt::Display| ("the simulator", error.to_string());
             for (tenant, body) in head.parcels(payload).map_err(|error| malformed(&error))? {
                 if let Some(tenant) = program.registry.by_number(TenantNumber(tenant)) {
-                    program.mailboxes().take_parcel(to, &tenant, body);
+                    bifrust_mqtt::take_parcel(program.mailboxes(), to, &tenant, body);
                 }
             }
         }

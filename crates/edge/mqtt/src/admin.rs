@@ -6,13 +6,14 @@
 
 mod act;
 mod list;
-pub(crate) mod missed;
+mod missed;
 pub(crate) mod publisher;
-mod stored;
+pub(crate) mod stored;
 pub(crate) mod sys;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bifrust_model::{ClientInfo, SessionKey, TenantNumber};
 use bifrust_session_dict::ConnectionRef;
@@ -20,6 +21,7 @@ use bifrust_transport::ListenerKind;
 use tokio::sync::oneshot;
 
 use crate::connection::Phase;
+use crate::diagnosis::{Diagnosis, TooManyTraces, Watch};
 use crate::id::Seat;
 use crate::mailbox::Mailboxes;
 use crate::session::Session;
@@ -80,10 +82,37 @@ pub struct ConnectedClient {
     pub in_flight: u32,
 }
 
-impl Mailboxes {
+/// Looks at and changes the connections of this node.
+#[derive(Clone, Copy, Debug)]
+pub struct Admin<'a> {
+    mailboxes: &'a Mailboxes,
+}
+
+impl<'a> Admin<'a> {
+    /// For the shards with these mailboxes.
+    pub fn of(mailboxes: &'a Mailboxes) -> Self {
+        Self { mailboxes }
+    }
+
+    /// Starts a trace, which ends by itself after `duration`. Returns when all shards know of it.
+    pub async fn start_trace(
+        self,
+        diagnosis: &Diagnosis,
+        id: u64,
+        watch: Watch,
+        duration: Duration,
+    ) -> Result<(), TooManyTraces> {
+        diagnosis.start_trace(id, watch, duration)?;
+        for shard in 0..self.mailboxes.shards() {
+            // A shard that has stopped has nothing to trace.
+            let _ = self.visit(shard, |shard| shard.cx.follow_traces()).await;
+        }
+        Ok(())
+    }
+
     /// The client with this key. With `connection`, looks only there; without, searches all shards.
     pub async fn find_client(
-        &self,
+        self,
         key: SessionKey,
         connection: Option<ConnectionRef>,
     ) -> Result<Option<ConnectedClient>, Stopping> {
@@ -110,8 +139,8 @@ impl Mailboxes {
     }
 
     /// Runs a function on a shard's thread.
-    pub(crate) async fn visit<T: Send + 'static>(
-        &self,
+    async fn visit<T: Send + 'static>(
+        self,
         shard: usize,
         run: impl FnOnce(&mut Shard) -> T + Send + 'static,
     ) -> Result<T, Stopping> {
@@ -121,18 +150,18 @@ impl Mailboxes {
                 let _ = tell.send(run(shard)); // The caller may no longer wait.
             }
         };
-        self.post(shard, Shard::visit(visit));
+        self.mailboxes.post(shard, Shard::visit(visit));
         told.await.map_err(|_| Stopping)
     }
 
     /// Runs a function on the shard of a connection. `None` if this node has no such connection.
     async fn visit_client<T: Send + 'static>(
-        &self,
+        self,
         connection: ConnectionRef,
         run: impl FnOnce(&mut Shard, Seat) -> T + Send + 'static,
     ) -> Result<Option<T>, Stopping> {
         let shard = usize::from(connection.shard);
-        if shard >= self.shards() {
+        if shard >= self.mailboxes.shards() {
             return Ok(None);
         }
         let checked = move |shard: &mut Shard| {
@@ -144,11 +173,11 @@ impl Mailboxes {
 
     /// Calls `step` for the connections of all shards. It returns the work that it did beyond looking at the slot.
     async fn search<S: Send + 'static>(
-        &self,
+        self,
         mut state: S,
         step: fn(&mut S, &mut Shard, Seat) -> usize,
     ) -> Result<S, Stopping> {
-        for shard in 0..self.shards() {
+        for shard in 0..self.mailboxes.shards() {
             let mut next = Some(0);
             while let Some(mut slot) = next {
                 let piece = move |shard: &mut Shard| {
@@ -163,7 +192,7 @@ impl Mailboxes {
                     }
                     (state, None)
                 };
-                let _turn = self.searching.lock().await;
+                let _turn = self.mailboxes.searching.lock().await;
                 (state, next) = self.visit(shard, piece).await?;
             }
         }

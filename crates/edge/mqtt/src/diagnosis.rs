@@ -21,8 +21,6 @@ use bifrust_kv::Clock;
 use bifrust_model::{ClientId, EventKind, TenantName};
 use bifrust_registry::Registry;
 
-use crate::mailbox::Mailboxes;
-use crate::shard::Shard;
 use first_drops::FirstDrops;
 use history::{History, Sampler};
 use traces::Traces;
@@ -66,23 +64,15 @@ impl Diagnosis {
         }))
     }
 
-    /// Starts a trace, which ends by itself after `duration`. Returns when all shards know of it.
-    pub async fn start_trace(
+    /// Starts a trace, which ends by itself after `duration`. Shards notice it at their next tick.
+    pub(crate) fn start_trace(
         &self,
-        mailboxes: &Mailboxes,
         id: u64,
         watch: Watch,
         duration: Duration,
     ) -> Result<(), TooManyTraces> {
         self.discard_traces_of_deleted(&watch.tenant);
-        (self.0.traces).start(id, watch, duration, self.0.clock.boot_ms())?;
-        for shard in 0..mailboxes.shards() {
-            // A shard that has stopped has nothing to trace.
-            let _ = mailboxes
-                .visit(shard, |shard: &mut Shard| shard.cx.follow_traces())
-                .await;
-        }
-        Ok(())
+        (self.0.traces).start(id, watch, duration, self.0.clock.boot_ms())
     }
 
     /// The tenant's traces: the running ones, and those that ended a short time ago.

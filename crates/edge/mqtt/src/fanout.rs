@@ -8,7 +8,7 @@ mod broadcast;
 mod close;
 mod deliver;
 mod groups;
-pub(crate) mod repeats;
+mod repeats;
 mod routes;
 mod series;
 mod shortcut;

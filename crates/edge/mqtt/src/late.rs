@@ -5,14 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use bifrust_inbox::WillSender;
 use bifrust_plugin_api::Later;
 
 use crate::mailbox::Then;
-use crate::services::Services;
-use crate::will::sender;
 
-/// The answers of providers that a [`Server`](super::Server) waits for. They are polled without a tokio runtime, so they
+/// The answers of providers that a [`Server`](crate::memory::Server) waits for. They are polled without a tokio runtime, so they
 /// can wait for a channel, but not for a timer or a socket. Clones share them.
 #[derive(Clone, Default)]
 pub struct LateAnswers(Arc<Inner>);
@@ -45,11 +42,6 @@ impl Wake for Woken {
 }
 
 impl LateAnswers {
-    /// Like [`will_sender`](crate::will_sender), but waits for late permissions here.
-    pub fn will_sender(&self, services: Services, auth_timeout: Duration) -> Arc<dyn WillSender> {
-        sender(services, auth_timeout, Some(self.clone()))
-    }
-
     /// Calls `done` with the answer, or with `None` after `timeout`.
     pub(crate) fn wait<T: 'static>(
         &self,

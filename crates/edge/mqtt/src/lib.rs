@@ -1,17 +1,22 @@
 //! Listeners, connection shards and live sessions.
 //!
 //! ```text
-//! listener -> acceptor -> shard mailbox -> connection (bytes <-> packets) -> session (rules)
-//!                                                  |
-//!    other shards <- mailboxes <- publish -> local subscriptions -> outbound queues -> flush
-//!                                    |-> dist (match), inbox (persistent), retain
+//! runtime   threads, listeners, clocks          memory   the same without them, for tests
+//! admin     what operators and the broker itself ask for
+//! shard     the event loop: decides what runs next
+//! fanout    hands out clients; the only code that touches two connections
+//! client    the rules of MQTT; sees one connection
+//! context   time, timers, services, counters and lists of a shard
+//! state     connection, session, subscriptions, mailbox, ...
 //! ```
+//!
+//! Each module uses only those below it.
 //!
 //! A shard is one event loop, which one worker thread runs at a time. It owns its connections and their
 //! sessions; others reach them only through its mailbox. It never blocks and never accesses
 //! a disk: services send their answers to the mailbox, with the slot of the connection and the slot's
-//! generation. If another connection uses the slot by then, its generation differs and the answer is
-//! ignored.
+//! generation. If another connection uses the slot by then, its generation differs and the answer does
+//! not reach it.
 //!
 //! [`start`] serves TCP sockets with worker threads. [`memory`] runs the same shards without sockets, threads and clocks.
 
@@ -54,8 +59,9 @@ mod time;
 mod will;
 
 pub use admin::publisher::{Draft, Publisher, Unpublished};
+pub use admin::stored::change_stored_subscription;
 pub use admin::sys::{SysConfig, SysTopics};
-pub use admin::{ConnectedClient, Selection, Stopping};
+pub use admin::{Admin, ConnectedClient, Selection, Stopping};
 pub use bifrust_transport::{
     ListenerKind, Network, NetworkError, Proxies, Tls, TlsError, TlsMaterial, WebSocketRules,
 };
@@ -68,7 +74,7 @@ pub use exports::{Activity, ActivitySink, Exports, Request, Span, SpanSink, Trac
 pub use mailbox::Mailboxes;
 pub use metrics::Durations;
 pub use operator::{Kick, SubscriptionChange, SubscriptionOutcome};
-pub use others::{Figures, Handed, LiveSessions, OtherNodes};
+pub use others::{Figures, Handed, LiveSessions, OtherNodes, take_parcel};
 pub use runtime::{Bound, Server, start};
 pub use services::{Acls, Services};
 pub use will::will_sender;

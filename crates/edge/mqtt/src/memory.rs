@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
+use bifrust_inbox::WillSender;
 use bifrust_transport::Stream;
 use bifrust_transport::epoll::{Epoll, Source};
 use bifrust_transport::pipe::Reports;
@@ -112,6 +113,13 @@ impl Server {
         self.started + (due.max(time.now()) - time.started)
     }
 
+    /// Lets every message take the full path, without the shortcut and without series. Clients must see no difference.
+    pub fn turn_off_fast_paths(&mut self) {
+        for shard in &mut self.set.shards {
+            shard.cx.has_fast_paths = false;
+        }
+    }
+
     /// Number of open connections.
     pub fn connections(&self) -> usize {
         self.edge.mailboxes.connections()
@@ -136,4 +144,13 @@ impl Drop for Server {
         }
         self.late.clear();
     }
+}
+
+/// Like [`will_sender`](crate::will_sender), but waits for late permissions in `late`.
+pub fn will_sender(
+    services: Services,
+    auth_timeout: Duration,
+    late: &LateAnswers,
+) -> Arc<dyn WillSender> {
+    crate::will::sender(services, auth_timeout, Some(late.clone()))
 }

@@ -1,4 +1,4 @@
-//! Live sessions on other nodes. A shard collects what it publishes in a turn for each node, and sends it together.
+//! Transient sessions on other nodes: how messages travel to them, and arrive from there.
 
 mod deliverer;
 pub(crate) mod handover;
@@ -11,16 +11,23 @@ use bifrust_channel::publishes::Packed;
 use bifrust_dist::{LiveMember, LiveTarget, Matched, MemberId, Pick, Publication, PublishError};
 use bifrust_model::{Hlc, NodeRef, TenantNumber};
 
-use crate::fanout::repeats::KEPT_MS;
 use crate::mailbox::Then;
 use crate::session::share::Shared;
 
 pub use deliverer::LiveSessions;
 pub use handover::Handed;
+pub use parcels::take_parcel;
+
+/// Milliseconds for which a shard keeps the routing key of a delivered message at least, if it fits.
+/// Publishers give up after 30 s by default.
+const KEPT_MS: u64 = 120_000;
+
+/// Age in milliseconds up to which a message waits. Its node must still recognise it after its way there.
+const AGE_MAX_MS: u64 = KEPT_MS - 20_000;
 
 /// Reaches the nodes that share routes with this one.
 pub trait OtherNodes: Send + Sync {
-    /// Sends live publishes to a node, which passes them to [`Mailboxes::take_parcel`](crate::Mailboxes::take_parcel).
+    /// Sends live publishes to a node, which passes them to [`take_parcel`].
     /// `done` gets whether their publishers [may be acknowledged](bifrust_channel::debts).
     fn publish(&self, to: NodeRef, parcels: Vec<Packed>, done: Then<bool>);
 
@@ -92,9 +99,6 @@ pub(crate) fn outcome(may_be_acknowledged: bool) -> Result<(), PublishError> {
         .then_some(())
         .ok_or(PublishError::Unknown)
 }
-
-/// Age in milliseconds up to which a message waits. Its node must still recognise it after its way there.
-const AGE_MAX_MS: u64 = KEPT_MS - 20_000;
 
 pub(crate) fn is_recent(stamp: Hlc, now_ms: u64) -> bool {
     now_ms < stamp.millis() + AGE_MAX_MS

@@ -14,8 +14,9 @@ use bifrust_transport::ListenerKind;
 use crate::config::Config;
 use crate::edge::{Edge, Host};
 use crate::error::StartError;
-use crate::mailbox::{Mail, Mailboxes};
+use crate::mailbox::Mailboxes;
 use crate::services::Services;
+use crate::shard::Shard;
 use crate::time::Time;
 use listener::Acceptor;
 use waiter::Waiter;
@@ -87,7 +88,7 @@ impl Server {
     pub fn ping_shards<F: FnOnce() + Send + 'static>(&self, mut answer_of: impl FnMut(usize) -> F) {
         for shard in 0..self.mailboxes.shards() {
             let answer = answer_of(shard);
-            let visit = Mail::Visit(Box::new(move |_| answer()));
+            let visit = Shard::visit(move |_| answer());
             self.mailboxes.post(shard, visit);
         }
     }

@@ -2,76 +2,20 @@
 
 use std::sync::Arc;
 
-use bifrust_dist::Dist;
+use bifrust_dist::{Dist, Matched};
 use bifrust_inbox::Inbox;
-use bifrust_model::{ClientInfo, Event, EventKind, NodeRef};
+use bifrust_model::{ClientInfo, Event, EventKind, Message, NodeRef, TenantNumber};
 use bifrust_plugin_api::{Auth, Balancer, Events, Meters, Quotas, Redirect};
-use bifrust_registry::{NodeLease, Registry};
+use bifrust_registry::{NodeLease, Quota, Registry};
 use bifrust_retain::Retain;
 use bifrust_session_dict::Dict;
-use bifrust_usage::Usage;
+use bifrust_usage::{Exceeded, Level, Usage};
 
 use crate::diagnosis::Diagnosis;
 use crate::drain::Drain;
 use crate::exports::{Activity, Exports};
 use crate::others::OtherNodes;
-
-impl Services {
-    /// The server that a client of a listener should use. `turn` spreads clients over several.
-    pub(crate) fn redirect(
-        &self,
-        client: &ClientInfo,
-        listener: u16,
-        turn: u32,
-    ) -> Option<Redirect> {
-        self.balancer.redirect(client).or_else(|| {
-            self.drain.clients_per_second()?;
-            Some(self.other_server(listener, turn))
-        })
-    }
-
-    /// Another node for a client of a listener, as far as the nodes state addresses for clients.
-    pub(crate) fn other_server(&self, listener: u16, turn: u32) -> Redirect {
-        let others = self.others.as_ref();
-        Redirect {
-            is_permanent: false,
-            reference: others.and_then(|others| others.server(listener, turn)),
-        }
-    }
-}
-
-impl Services {
-    /// Reports an activity. Creates the event only if there is a receiver.
-    pub(crate) fn report(
-        &self,
-        activity: Activity<'_>,
-        epoch: Option<u64>,
-        event: impl FnOnce() -> Event,
-    ) {
-        if let Some(sink) = &self.exports.activities {
-            sink.accept(activity, epoch, &event());
-        }
-    }
-
-    /// Reports that one subscription of a client was added or removed.
-    pub(crate) fn report_filter(
-        &self,
-        activity: Activity<'_>,
-        client: &Arc<ClientInfo>,
-        epoch: Option<u64>,
-        detail: &str,
-    ) {
-        let kind = if matches!(activity, Activity::Subscribed(..)) {
-            EventKind::SubAcked
-        } else {
-            EventKind::UnsubAcked
-        };
-        self.report(activity, epoch, || {
-            let event = Event::new(kind, self.clock.event_stamp());
-            event.client(client).detail(detail)
-        });
-    }
-}
+use crate::publication::is_kept;
 
 /// Permissions that are checked for each message to a client, in addition to the check of its SUBSCRIBE. Neither method
 /// may block.
@@ -124,4 +68,79 @@ pub struct Services {
     pub lease: Arc<dyn NodeLease>,
     /// Whether it moves its clients to other nodes.
     pub drain: Drain,
+}
+
+impl Services {
+    /// The server that a client of a listener should use. `turn` spreads clients over several.
+    pub(crate) fn redirect(
+        &self,
+        client: &ClientInfo,
+        listener: u16,
+        turn: u32,
+    ) -> Option<Redirect> {
+        self.balancer.redirect(client).or_else(|| {
+            self.drain.clients_per_second()?;
+            Some(self.other_server(listener, turn))
+        })
+    }
+
+    /// Another node for a client of a listener, as far as the nodes state addresses for clients.
+    pub(crate) fn other_server(&self, listener: u16, turn: u32) -> Redirect {
+        let others = self.others.as_ref();
+        Redirect {
+            is_permanent: false,
+            reference: others.and_then(|others| others.server(listener, turn)),
+        }
+    }
+
+    /// Reports an activity. Creates the event only if there is a receiver.
+    pub(crate) fn report(
+        &self,
+        activity: Activity<'_>,
+        epoch: Option<u64>,
+        event: impl FnOnce() -> Event,
+    ) {
+        if let Some(sink) = &self.exports.activities {
+            sink.accept(activity, epoch, &event());
+        }
+    }
+
+    /// Reports that one subscription of a client was added or removed.
+    pub(crate) fn report_filter(
+        &self,
+        activity: Activity<'_>,
+        client: &Arc<ClientInfo>,
+        epoch: Option<u64>,
+        detail: &str,
+    ) {
+        let kind = if matches!(activity, Activity::Subscribed(..)) {
+            EventKind::SubAcked
+        } else {
+            EventKind::UnsubAcked
+        };
+        self.report(activity, epoch, || {
+            let event = Event::new(kind, self.clock.event_stamp());
+            event.client(client).detail(detail)
+        });
+    }
+
+    /// Refuses a message of QoS 1 or 2 from the broker itself, if a persistent session would store it and the queues of
+    /// the tenant have no room.
+    pub fn check_session_space(
+        &self,
+        tenant: TenantNumber,
+        message: &Message,
+        matched: &Matched,
+    ) -> Result<(), Exceeded> {
+        let space = Quota::TotalPersistentSessionSpaceBytes;
+        let Some(limit) = self.usage.limits(tenant).and_then(|it| it.get(space)) else {
+            return Ok(());
+        };
+        let picks = matched.pick_members(&message.publisher, message.stamp.0, usize::MAX);
+        let account = self.usage.account(tenant);
+        if is_kept(matched, &picks) && !account.has_room(Level::QueuedBytes, 1, limit) {
+            return Err(self.usage.exceeded(space));
+        }
+        Ok(())
+    }
 }

@@ -147,7 +147,8 @@ impl Target<'_> {
             return Ok(Outcome::Unknown);
         };
         let services = &self.broker.services;
-        let changed = services.change_stored_subscription(&self.tenant, stored, change);
+        let changed =
+            bifrust_mqtt::change_stored_subscription(services, &self.tenant, stored, change);
         let changed = tokio::time::timeout(INBOX_WITHIN, changed).await;
         Ok(changed.unwrap_or(Outcome::Unknown))
     }

@@ -11,7 +11,7 @@ use bifrust_model::{
     SubscriptionOptions, TenantNumber, TopicFilter,
 };
 use bifrust_mqtt::{
-    ConnectedClient, ListenerKind, Mailboxes, Selection, Services, SubscriptionChange,
+    Admin, ConnectedClient, ListenerKind, Mailboxes, Selection, Services, SubscriptionChange,
     SubscriptionOutcome,
 };
 use bifrust_plugin_api::{Answer, Redirect};
@@ -348,20 +348,21 @@ pub fn serve_client_requests(nodes: &Nodes, services: &Services, mailboxes: &Arc
     };
     serve_reads(nodes, &local);
     local.serve(nodes, |local, KickClient { place, kick }| async move {
-        Ok((local.mailboxes.kick_client(place.into(), kick.into())).await?)
+        Ok((Admin::of(&local.mailboxes).kick_client(place.into(), kick.into())).await?)
     });
     local.serve(nodes, |local, KickClients { filters, kick }| async move {
-        Ok((local.mailboxes.kick_clients(filters.into(), kick.into())).await?)
+        Ok((Admin::of(&local.mailboxes).kick_clients(filters.into(), kick.into())).await?)
     });
     local.serve(
         nodes,
         |local, MayPublish { place, topic, qos }| async move {
             let qos = Qos::from_level(qos).unwrap_or(Qos::AtMostOnce);
-            let access = match (local.mailboxes.may_publish(place.into(), topic, qos)).await? {
-                Some(Answer::Now(access)) => access,
-                Some(Answer::Later(access)) => access.await,
-                None => return Ok(None),
-            };
+            let access =
+                match (Admin::of(&local.mailboxes).may_publish(place.into(), topic, qos)).await? {
+                    Some(Answer::Now(access)) => access,
+                    Some(Answer::Later(access)) => access.await,
+                    None => return Ok(None),
+                };
             Ok(Some(access.map_err(|error| error.to_string())))
         },
     );
@@ -369,7 +370,7 @@ pub fn serve_client_requests(nodes: &Nodes, services: &Services, mailboxes: &Arc
         let Some(change) = request.change.decode() else {
             return Ok(Changed(Outcome::Unknown));
         };
-        let changed = (local.mailboxes).change_subscription(request.place.into(), change);
+        let changed = Admin::of(&local.mailboxes).change_subscription(request.place.into(), change);
         Ok(Changed(changed.await?))
     });
 }
@@ -380,24 +381,24 @@ fn serve_reads(nodes: &Nodes, local: &Local) {
         let Some(key) = key(request.tenant, &request.client) else {
             return Ok(None);
         };
-        let found = (local.mailboxes).find_client(key, request.place.map(Into::into));
+        let found = Admin::of(&local.mailboxes).find_client(key, request.place.map(Into::into));
         Ok((found.await?).map(|client| Connection::of(client, &local.clock)))
     });
     local.serve(nodes, |local, request: ListClients| async move {
         let (selection, limit) = (request.filters.into(), request.limit);
         let after = (request.after).and_then(|(tenant, client)| key(tenant, &client));
-        let clients = local.mailboxes.list_clients(selection, after, limit + 1);
+        let clients = Admin::of(&local.mailboxes).list_clients(selection, after, limit + 1);
         Ok(local.part(clients.await?, limit))
     });
     local.serve(nodes, |local, ListSlow { filters, limit }| async move {
-        let clients = local.mailboxes.slow_subscribers(filters.into(), limit);
+        let clients = Admin::of(&local.mailboxes).slow_subscribers(filters.into(), limit);
         Ok(local.part(clients.await?, limit))
     });
     local.serve(nodes, |local, request: ListSubscriptions| async move {
         let (selection, limit) = (request.filters.into(), request.limit);
         let after = (request.after)
             .and_then(|(client, last)| Some((ClientId::new(&client).ok()?, last.and_then(filter))));
-        let all = (local.mailboxes).list_subscriptions(selection, after, limit + 1);
+        let all = Admin::of(&local.mailboxes).list_subscriptions(selection, after, limit + 1);
         let all = all.await?.into_iter();
         let all = all.map(|(client, it)| (client.to_string(), Encoded::of(&it)));
         Ok(Part::of(all, limit, |(client, it)| {
@@ -406,7 +407,8 @@ fn serve_reads(nodes: &Nodes, local: &Local) {
     });
     local.serve(nodes, |local, request: SubscriptionsOf| async move {
         let (after, limit) = (request.after.and_then(filter), request.limit);
-        let all = (local.mailboxes).subscriptions_of(request.place.into(), after, limit + 1);
+        let all =
+            Admin::of(&local.mailboxes).subscriptions_of(request.place.into(), after, limit + 1);
         let all = all.await?;
         Ok(Part::of(all.iter().map(Encoded::of), limit, |it| {
             it.0.len()

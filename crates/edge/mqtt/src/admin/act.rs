@@ -7,10 +7,9 @@ use bifrust_plugin_api::{Access, Action, Answer};
 use bifrust_session_dict::ConnectionRef;
 use tokio::sync::oneshot;
 
-use super::{Selection, Stopping};
+use super::{Admin, Selection, Stopping};
 use crate::connection::ending::Ending;
 use crate::id::Seat;
-use crate::mailbox::Mailboxes;
 use crate::operator::{Kick, SubscriptionChange, SubscriptionOutcome};
 use crate::shard::Shard;
 
@@ -20,11 +19,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// The work to end a connection, counted in slots.
 const KICK_WORK: usize = 64;
 
-impl Mailboxes {
+impl Admin<'_> {
     /// Disconnects a client, and returns when the connection has left its session durably. Returns false if the
     /// connection had ended before.
     pub async fn kick_client(
-        &self,
+        self,
         connection: ConnectionRef,
         kick: Kick,
     ) -> Result<bool, Stopping> {
@@ -47,7 +46,7 @@ impl Mailboxes {
     /// Whether a client with permissions of its own may publish to a topic. `None` if it has those of its user, or its
     /// connection has ended.
     pub async fn may_publish(
-        &self,
+        self,
         connection: ConnectionRef,
         topic: String,
         qos: Qos,
@@ -62,7 +61,7 @@ impl Mailboxes {
     }
 
     /// Disconnects the selected clients, and returns their number.
-    pub async fn kick_clients(&self, selection: Selection, kick: Kick) -> Result<u64, Stopping> {
+    pub async fn kick_clients(self, selection: Selection, kick: Kick) -> Result<u64, Stopping> {
         let search = self.search(
             (selection, kick, 0),
             |(selection, kick, count), shard, seat| {
@@ -83,7 +82,7 @@ impl Mailboxes {
     /// Changes a subscription of a connected client, with the checks and guarantees of its own packets. Waits while the
     /// session handles another change.
     pub async fn change_subscription(
-        &self,
+        self,
         connection: ConnectionRef,
         change: SubscriptionChange,
     ) -> Result<SubscriptionOutcome, Stopping> {

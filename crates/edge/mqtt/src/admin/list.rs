@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use bifrust_model::{ClientId, SessionKey, Subscription, TopicFilter};
 use bifrust_session_dict::ConnectionRef;
 
-use super::{ConnectedClient, Selection, Stopping, describe};
-use crate::mailbox::Mailboxes;
+use super::{Admin, ConnectedClient, Selection, Stopping, describe};
 
 /// The work to describe a client and to sort it into a list, counted in slots.
 const ENTRY_WORK: usize = 8;
@@ -42,10 +41,10 @@ impl<K: Ord, V> Lowest<K, V> {
     }
 }
 
-impl Mailboxes {
+impl Admin<'_> {
     /// The first `limit` clients after a key, in the order of tenant numbers and client identifiers.
     pub async fn list_clients(
-        &self,
+        self,
         selection: Selection,
         after: Option<SessionKey>,
         limit: usize,
@@ -72,7 +71,7 @@ impl Mailboxes {
 
     /// The `limit` clients with the most messages that wait to be sent, in that order. Leaves out those without any.
     pub async fn slow_subscribers(
-        &self,
+        self,
         selection: Selection,
         limit: usize,
     ) -> Result<Vec<ConnectedClient>, Stopping> {
@@ -96,7 +95,7 @@ impl Mailboxes {
     /// The first `limit` subscriptions of transient sessions, in the order of client identifiers and filters. The list
     /// begins after the filter of a client, or after all its filters. The selection must name a tenant.
     pub async fn list_subscriptions(
-        &self,
+        self,
         selection: Selection,
         after: Option<(ClientId, Option<TopicFilter>)>,
         limit: usize,
@@ -134,7 +133,7 @@ impl Mailboxes {
 
     /// The first `limit` subscriptions of a transient session after a filter, in the order of the filters.
     pub async fn subscriptions_of(
-        &self,
+        self,
         connection: ConnectionRef,
         after: Option<TopicFilter>,
         limit: usize,

@@ -7,24 +7,25 @@ use bifrust_channel::debts::Missed;
 use bifrust_model::{EventKind, Hlc, Qos};
 use bifrust_mqtt_codec::ReasonCode;
 
+use super::Admin;
 use crate::connection::ending::Ending;
 use crate::fault::{ClusterFault, planted_in_cluster};
-use crate::mailbox::Mailboxes;
 use crate::session::Session;
 use crate::shard::Shard;
 
 const WHY: &str = "the session may have missed messages of QoS 1 or 2, which another node could not pass to this one";
 
-impl Mailboxes {
+impl Admin<'_> {
     /// Ends the sessions that a notice of another node concerns.
-    pub fn end_sessions(&self, missed: Missed) {
+    pub fn end_sessions(self, missed: Missed) {
         if planted_in_cluster(ClusterFault::NoticesIgnored) {
             return;
         }
         let missed = Arc::new(missed);
-        for shard in 0..self.shards() {
+        for shard in 0..self.mailboxes.shards() {
             let missed = missed.clone();
-            self.post(shard, Shard::visit(move |shard| end_missed(shard, &missed)));
+            self.mailboxes
+                .post(shard, Shard::visit(move |shard| end_missed(shard, &missed)));
         }
     }
 }

@@ -18,139 +18,166 @@ use crate::mailbox::Then;
 use crate::operator::{BY_OPERATOR, SubscriptionChange, SubscriptionOutcome};
 use crate::services::Services;
 
-impl Services {
-    /// Changes a subscription of a session without a connection. Checks the tenant's settings and the permission of the
-    /// session's user. The cluster must have version 3.
-    pub async fn change_stored_subscription(
-        &self,
-        tenant: &Tenant,
-        session: &StoredSession,
-        change: SubscriptionChange,
-    ) -> SubscriptionOutcome {
-        let changed = match change {
-            SubscriptionChange::Add(new) => self.subscribe_stored(tenant, session, new).await,
-            SubscriptionChange::Remove(old) => self.unsubscribe_stored(tenant, session, old).await,
-        };
-        changed.unwrap_or_else(|error| match error {
-            InboxError::Fenced | InboxError::OtherUser => SubscriptionOutcome::Moved,
-            InboxError::Unknown => SubscriptionOutcome::Unknown,
-            InboxError::Refused => {
-                SubscriptionOutcome::refused(ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR)
-            }
-        })
-    }
+/// Changes a subscription of a session without a connection. Checks the tenant's settings and the permission of the
+/// session's user. The cluster must have version 3.
+pub async fn change_stored_subscription(
+    services: &Services,
+    tenant: &Tenant,
+    session: &StoredSession,
+    change: SubscriptionChange,
+) -> SubscriptionOutcome {
+    let changed = match change {
+        SubscriptionChange::Add(new) => subscribe_stored(services, tenant, session, new).await,
+        SubscriptionChange::Remove(old) => unsubscribe_stored(services, tenant, session, old).await,
+    };
+    changed.unwrap_or_else(|error| match error {
+        InboxError::Fenced | InboxError::OtherUser => SubscriptionOutcome::Moved,
+        InboxError::Unknown => SubscriptionOutcome::Unknown,
+        InboxError::Refused => {
+            SubscriptionOutcome::refused(ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR)
+        }
+    })
+}
 
-    async fn subscribe_stored(
-        &self,
-        tenant: &Tenant,
-        session: &StoredSession,
-        Subscription { filter, options }: Subscription,
-    ) -> Result<SubscriptionOutcome, InboxError> {
-        let settings = tenant.settings.load_full();
-        let no_local = options.no_local && !filter.is_shared();
-        let options = SubscriptionOptions {
-            no_local,
-            ..options
-        };
-        if let Some(reason) = refusal_of(&filter, &options, &settings) {
-            return Ok(SubscriptionOutcome::refused(reason));
-        }
-        let client = client_of(tenant, session);
-        let action = Action::Subscribe {
-            filter: filter.plain(),
-            qos: options.qos,
-        };
-        if !self.permits(tenant, &client, action).await {
-            self.emit(EventKind::SubActionDisallow, &client, filter.to_string());
-            return Ok(SubscriptionOutcome::refused(ReasonCode::NOT_AUTHORIZED));
-        }
-        let quota = if filter.is_shared() {
-            Quota::TotalSharedSubscriptions
-        } else {
-            Quota::TotalPersistentSubscriptions
-        };
-        let limit = self
+async fn subscribe_stored(
+    services: &Services,
+    tenant: &Tenant,
+    session: &StoredSession,
+    Subscription { filter, options }: Subscription,
+) -> Result<SubscriptionOutcome, InboxError> {
+    let settings = tenant.settings.load_full();
+    let no_local = options.no_local && !filter.is_shared();
+    let options = SubscriptionOptions {
+        no_local,
+        ..options
+    };
+    if let Some(reason) = refusal_of(&filter, &options, &settings) {
+        return Ok(SubscriptionOutcome::refused(reason));
+    }
+    let client = client_of(tenant, session);
+    let action = Action::Subscribe {
+        filter: filter.plain(),
+        qos: options.qos,
+    };
+    if !permits(services, tenant, &client, action).await {
+        emit(
+            services,
+            EventKind::SubActionDisallow,
+            &client,
+            filter.to_string(),
+        );
+        return Ok(SubscriptionOutcome::refused(ReasonCode::NOT_AUTHORIZED));
+    }
+    let quota = if filter.is_shared() {
+        Quota::TotalSharedSubscriptions
+    } else {
+        Quota::TotalPersistentSubscriptions
+    };
+    let limit = services
+        .usage
+        .limits(tenant.number)
+        .and_then(|it| it.get(quota));
+    let reserved = (Level::of(quota).zip(limit)).map(|(level, limit)| {
+        services
             .usage
-            .limits(tenant.number)
-            .and_then(|it| it.get(quota));
-        let reserved = (Level::of(quota).zip(limit))
-            .map(|(level, limit)| self.usage.account(tenant.number).reserve(level, 1, limit));
-        let is_full = matches!(reserved, Some(Err(_)));
-        let new = vec![Subscription {
-            filter: filter.clone(),
-            options,
-        }];
-        // With a maximum of 0, the session can still replace a subscription.
-        let max = if is_full {
-            0
-        } else {
-            settings.max_topic_filters_per_inbox
-        };
-        let results = call(|done| self.inbox.subscribe_stored(session, new, max, done)).await?;
-        self.emit(EventKind::SubAcked, &client, BY_OPERATOR.to_owned());
-        if let Some(Subscribed::New | Subscribed::Replaced) = results.first() {
-            self.report_filter(
-                Activity::Subscribed(&filter, options.qos),
-                &client,
-                None,
-                BY_OPERATOR,
-            );
-        }
-        match results.first() {
-            Some(Subscribed::New) => Ok(SubscriptionOutcome::Added),
-            Some(Subscribed::Replaced) => Ok(SubscriptionOutcome::Replaced),
-            Some(Subscribed::QuotaExceeded) => {
-                if is_full {
-                    let why = self.usage.exceeded(quota).to_string();
-                    self.emit(EventKind::OutOfTenantResource, &client, why);
-                }
-                Ok(SubscriptionOutcome::refused(ReasonCode::QUOTA_EXCEEDED))
+            .account(tenant.number)
+            .reserve(level, 1, limit)
+    });
+    let is_full = matches!(reserved, Some(Err(_)));
+    let new = vec![Subscription {
+        filter: filter.clone(),
+        options,
+    }];
+    // With a maximum of 0, the session can still replace a subscription.
+    let max = if is_full {
+        0
+    } else {
+        settings.max_topic_filters_per_inbox
+    };
+    let results = call(|done| services.inbox.subscribe_stored(session, new, max, done)).await?;
+    emit(
+        services,
+        EventKind::SubAcked,
+        &client,
+        BY_OPERATOR.to_owned(),
+    );
+    if let Some(Subscribed::New | Subscribed::Replaced) = results.first() {
+        services.report_filter(
+            Activity::Subscribed(&filter, options.qos),
+            &client,
+            None,
+            BY_OPERATOR,
+        );
+    }
+    match results.first() {
+        Some(Subscribed::New) => Ok(SubscriptionOutcome::Added),
+        Some(Subscribed::Replaced) => Ok(SubscriptionOutcome::Replaced),
+        Some(Subscribed::QuotaExceeded) => {
+            if is_full {
+                let why = services.usage.exceeded(quota).to_string();
+                emit(services, EventKind::OutOfTenantResource, &client, why);
             }
-            Some(Subscribed::Failed) | None => Err(InboxError::Refused),
+            Ok(SubscriptionOutcome::refused(ReasonCode::QUOTA_EXCEEDED))
         }
+        Some(Subscribed::Failed) | None => Err(InboxError::Refused),
     }
+}
 
-    async fn unsubscribe_stored(
-        &self,
-        tenant: &Tenant,
-        session: &StoredSession,
-        filter: TopicFilter,
-    ) -> Result<SubscriptionOutcome, InboxError> {
-        let client = client_of(tenant, session);
-        let action = Action::Unsubscribe {
-            filter: filter.plain(),
-        };
-        if !self.permits(tenant, &client, action).await {
-            return Ok(SubscriptionOutcome::refused(ReasonCode::NOT_AUTHORIZED));
-        }
-        let old = vec![filter.clone()];
-        let existed = call(|done| self.inbox.unsubscribe_stored(session, old, done)).await?;
-        self.emit(EventKind::UnsubAcked, &client, BY_OPERATOR.to_owned());
-        Ok(if existed.contains(&true) {
-            self.report_filter(Activity::Unsubscribed(&filter), &client, None, BY_OPERATOR);
-            SubscriptionOutcome::Removed
-        } else {
-            SubscriptionOutcome::Absent
-        })
+async fn unsubscribe_stored(
+    services: &Services,
+    tenant: &Tenant,
+    session: &StoredSession,
+    filter: TopicFilter,
+) -> Result<SubscriptionOutcome, InboxError> {
+    let client = client_of(tenant, session);
+    let action = Action::Unsubscribe {
+        filter: filter.plain(),
+    };
+    if !permits(services, tenant, &client, action).await {
+        return Ok(SubscriptionOutcome::refused(ReasonCode::NOT_AUTHORIZED));
     }
+    let old = vec![filter.clone()];
+    let existed = call(|done| services.inbox.unsubscribe_stored(session, old, done)).await?;
+    emit(
+        services,
+        EventKind::UnsubAcked,
+        &client,
+        BY_OPERATOR.to_owned(),
+    );
+    Ok(if existed.contains(&true) {
+        services.report_filter(Activity::Unsubscribed(&filter), &client, None, BY_OPERATOR);
+        SubscriptionOutcome::Removed
+    } else {
+        SubscriptionOutcome::Absent
+    })
+}
 
-    async fn permits(&self, tenant: &Tenant, client: &Arc<ClientInfo>, action: Action<'_>) -> bool {
-        let access = match self.auth.access(client, action) {
-            Answer::Now(access) => access,
-            Answer::Later(access) => access.await,
-        };
-        access.unwrap_or_else(|error| {
-            self.emit(EventKind::AccessControlError, client, error.to_string());
-            tenant.settings.load().by_pass_perm_check_error
-        })
-    }
+async fn permits(
+    services: &Services,
+    tenant: &Tenant,
+    client: &Arc<ClientInfo>,
+    action: Action<'_>,
+) -> bool {
+    let access = match services.auth.access(client, action) {
+        Answer::Now(access) => access,
+        Answer::Later(access) => access.await,
+    };
+    access.unwrap_or_else(|error| {
+        emit(
+            services,
+            EventKind::AccessControlError,
+            client,
+            error.to_string(),
+        );
+        tenant.settings.load().by_pass_perm_check_error
+    })
+}
 
-    fn emit(&self, kind: EventKind, client: &Arc<ClientInfo>, detail: String) {
-        self.events.emit(kind, || {
-            let event = Event::new(kind, self.clock.event_stamp());
-            event.client(client).detail(detail)
-        });
-    }
+fn emit(services: &Services, kind: EventKind, client: &Arc<ClientInfo>, detail: String) {
+    services.events.emit(kind, || {
+        let event = Event::new(kind, services.clock.event_stamp());
+        event.client(client).detail(detail)
+    });
 }
 
 /// A session does not store its client's address and protocol version.

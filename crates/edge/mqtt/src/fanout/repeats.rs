@@ -10,8 +10,7 @@ use bifrust_dist::Publication;
 use bifrust_model::TenantNumber;
 use hashbrown::{HashMap, HashSet};
 
-/// Milliseconds for which a key is kept at least, if it fits. Publishers give up after 30 s by default.
-pub(crate) const KEPT_MS: u64 = 120_000;
+use crate::others::KEPT_MS;
 
 /// Maximum number of keys; each takes about 16 bytes. Beyond it, the tenant with the most forgets its older ones.
 const KEYS_MAX: usize = 1 << 17;

@@ -104,46 +104,44 @@ fn read_member(tenant: &Arc<Tenant>, mut body: Bytes) -> Option<(LiveMember, Sha
     Some((to, shared))
 }
 
-impl Mailboxes {
-    /// Passes live publishes of another node to the shards of this one.
-    pub fn take_parcel(&self, this: NodeRef, tenant: &Arc<Tenant>, body: Bytes) {
-        if body.first() != Some(&MEMBER) {
-            return self.take_publishes(tenant, &body);
-        }
-        let Some((to, shared)) = read_member(tenant, body) else {
-            return tracing::error!(
-                "could not decode a message of another node for a member of a shared subscription"
-            );
-        };
-        let shard = usize::from(to.shard) % self.shards();
-        let mail = if to.node == this {
-            Handoff::mail(to, shared)
-        } else {
-            Handoff::refused(to, shared) // An earlier start of this node had that connection.
-        };
-        self.post(shard, mail);
+/// Passes live publishes of another node to the shards of this one.
+pub fn take_parcel(mailboxes: &Mailboxes, this: NodeRef, tenant: &Arc<Tenant>, body: Bytes) {
+    if body.first() != Some(&MEMBER) {
+        return take_publishes(mailboxes, tenant, &body);
     }
+    let Some((to, shared)) = read_member(tenant, body) else {
+        return tracing::error!(
+            "could not decode a message of another node for a member of a shared subscription"
+        );
+    };
+    let shard = usize::from(to.shard) % mailboxes.shards();
+    let mail = if to.node == this {
+        Handoff::mail(to, shared)
+    } else {
+        Handoff::refused(to, shared) // An earlier start of this node had that connection.
+    };
+    mailboxes.post(shard, mail);
+}
 
-    fn take_publishes(&self, tenant: &Arc<Tenant>, body: &Bytes) {
-        let mut by_shard: Vec<Vec<Mail>> = (0..self.shards()).map(|_| Vec::new()).collect();
-        for publish in publishes::read(body) {
-            let publish = match publish {
-                Ok(publish) => publish,
-                Err(error) => {
-                    tracing::error!(%error, "could not decode a publish of another node");
-                    break;
-                }
-            };
-            let shards = publish.shards;
-            let publication = publication_of(tenant, publish);
-            for (shard, mails) in by_shard.iter_mut().enumerate() {
-                if shards >> shard & 1 == 1 {
-                    mails.push(Mail::Publish(publication.clone()));
-                }
+fn take_publishes(mailboxes: &Mailboxes, tenant: &Arc<Tenant>, body: &Bytes) {
+    let mut by_shard: Vec<Vec<Mail>> = (0..mailboxes.shards()).map(|_| Vec::new()).collect();
+    for publish in publishes::read(body) {
+        let publish = match publish {
+            Ok(publish) => publish,
+            Err(error) => {
+                tracing::error!(%error, "could not decode a publish of another node");
+                break;
+            }
+        };
+        let shards = publish.shards;
+        let publication = publication_of(tenant, publish);
+        for (shard, mails) in by_shard.iter_mut().enumerate() {
+            if shards >> shard & 1 == 1 {
+                mails.push(Mail::Publish(publication.clone()));
             }
         }
-        for (shard, mut mails) in by_shard.into_iter().enumerate() {
-            self.post_publishes(shard, &mut mails);
-        }
+    }
+    for (shard, mut mails) in by_shard.into_iter().enumerate() {
+        mailboxes.post_publishes(shard, &mut mails);
     }
 }

@@ -43,7 +43,7 @@ impl Shard {
     }
 
     /// Whether the shard needs a turn. If not, `waker` is woken by its next mail.
-    pub(super) fn has_work(&self, waker: &Waker) -> bool {
+    pub(crate) fn has_work(&self, waker: &Waker) -> bool {
         self.cx.must_flush
             || !self.cx.woken.is_empty()
             || self.cx.turns.has_waiting()

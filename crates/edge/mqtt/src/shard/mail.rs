@@ -150,7 +150,7 @@ impl Shard {
     }
 
     /// Passes the answer of a service to the connection that has asked.
-    fn complete(&mut self, to: Seat, what: Completion) {
+    pub(crate) fn complete(&mut self, to: Seat, what: Completion) {
         let mut is_kicked = false;
         match &what {
             Completion::RetainedPage(tenant, _, page) => {

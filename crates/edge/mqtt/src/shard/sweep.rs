@@ -208,7 +208,7 @@ impl Sweeper<'_> {
         mailboxes.set_clients_left(shard, left);
     }
 
-    fn other_server(&mut self, id: Seat) -> Redirect {
+    pub(crate) fn other_server(&mut self, id: Seat) -> Redirect {
         let listener = self.fanout.connections.get(id).map_or(0, |it| it.listener);
         self.services().other_server(listener, id.generation)
     }

@@ -142,7 +142,7 @@ impl Sharing {
                 (Effect::Answer(done, is_safe), _) => done(is_safe),
                 (Effect::Tell(telling, message), _) => self.tell_debts(telling, &message),
                 (Effect::EndSessions(missed), Some(services)) => {
-                    services.mailboxes.end_sessions(missed)
+                    bifrust_mqtt::Admin::of(&services.mailboxes).end_sessions(missed)
                 }
                 (Effect::EndSessions(_), None) => {}
             }

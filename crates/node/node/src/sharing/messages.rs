@@ -133,7 +133,7 @@ impl Arrivals for Sharing {
             let Some(tenant) = services.registry.by_number(tenant) else {
                 continue; // No client of this tenant is connected here.
             };
-            services.mailboxes.take_parcel(self.node, &tenant, body);
+            bifrust_mqtt::take_parcel(&services.mailboxes, self.node, &tenant, body);
         }
     }
 

@@ -115,7 +115,8 @@ async fn start(
 ) -> Result<(), String> {
     let watch = request.watch().ok_or("the request is invalid")?;
     let duration = Duration::from_secs(request.seconds.into());
-    let started = diagnosis.start_trace(&mailboxes, request.id, watch, duration);
+    let started =
+        bifrust_mqtt::Admin::of(&mailboxes).start_trace(&diagnosis, request.id, watch, duration);
     started.await.map_err(|error| error.to_string())
 }
 

@@ -1,35 +1,12 @@
 //! Applies a tenant's quotas to a message of the API or of the broker. Where a client would pause, the message is refused.
 
 use bifrust_dist::{Matched, MemberId};
-use bifrust_model::{EventKind, Message, Qos, TenantNumber};
+use bifrust_model::{EventKind, Message, Qos};
 use bifrust_registry::Quota;
-use bifrust_usage::{Exceeded, Level};
+use bifrust_usage::Level;
 
 use super::{Publisher, Unpublished, answer};
 use crate::publication::is_kept;
-use crate::services::Services;
-
-impl Services {
-    /// Refuses a message of QoS 1 or 2 from the broker itself, if a persistent session would store it and the queues of
-    /// the tenant have no room.
-    pub fn check_session_space(
-        &self,
-        tenant: TenantNumber,
-        message: &Message,
-        matched: &Matched,
-    ) -> Result<(), Exceeded> {
-        let space = Quota::TotalPersistentSessionSpaceBytes;
-        let Some(limit) = self.usage.limits(tenant).and_then(|it| it.get(space)) else {
-            return Ok(());
-        };
-        let picks = matched.pick_members(&message.publisher, message.stamp.0, usize::MAX);
-        let account = self.usage.account(tenant);
-        if is_kept(matched, &picks) && !account.has_room(Level::QueuedBytes, 1, limit) {
-            return Err(self.usage.exceeded(space));
-        }
-        Ok(())
-    }
-}
 
 impl Publisher<'_> {
     /// Charges the message to the rates, unless one of them is exceeded or the queues of persistent sessions have no

@@ -14,7 +14,7 @@ use bifrust_inbox::sim::Service;
 use bifrust_kv::testing::SetClocks;
 use bifrust_kv::{Clock, ExecuteError};
 use bifrust_model::{EventKind, Incarnation, NodeId, NodeRef, Settings, Tenant};
-use bifrust_mqtt::memory::{LateAnswers, Server, Socket};
+use bifrust_mqtt::memory::{LateAnswers, Server, Socket, will_sender};
 use bifrust_mqtt::{
     Config, Diagnosis, Drain, Exports, Listener, ListenerKind, Mailboxes, Services,
 };
@@ -126,7 +126,7 @@ impl Node {
             is_full: is_full.clone(),
         };
         dist.bind(mailboxes.clone(), Arc::new(durable));
-        let wills = late.will_sender(services.clone(), config.auth_timeout);
+        let wills = will_sender(services.clone(), config.auth_timeout, &late);
         services.inbox.bind(mailboxes.clone(), wills);
         ranges.serve();
         services.inbox.start();
