@@ -87,14 +87,14 @@ pub fn check_websocket(bytes: &[u8]) {
 
 fn unframed<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Unframed {
     let peer = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    let mut listener = TransportConfig::new(ListenerKind::Ws);
-    listener.proxies.has_forwarded_for = true;
-    listener.proxies.trusted = "127.0.0.0/8".parse().into_iter().collect();
+    let mut config = TransportConfig::new(ListenerKind::Ws);
+    config.proxies.has_forwarded_for = true;
+    config.proxies.trusted = "127.0.0.0/8".parse().into_iter().collect();
     let mut ws = Ws::new();
     let mut found = Unframed::default();
     for piece in pieces {
         let mut decoded = BytesMut::new();
-        found.is_over = !matches!(ws.feed(piece, &mut decoded, &listener, peer), Fed::More(_));
+        found.is_over = !matches!(ws.feed(piece, &mut decoded, &config, peer), Fed::More(_));
         found.mqtt.extend_from_slice(&decoded);
         while !ws.output().is_empty() {
             found.answers.extend_from_slice(&ws.output().split());

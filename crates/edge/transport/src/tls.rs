@@ -39,10 +39,10 @@ pub enum TlsError {
 /// The TLS side of a listener. Clones share the same settings.
 #[derive(Clone)]
 pub struct Tls {
-    shared: Arc<Shared>,
+    inner: Arc<Inner>,
 }
 
-struct Shared {
+struct Inner {
     alpn: Vec<Vec<u8>>,
     config: ArcSwap<ServerConfig>,
 }
@@ -64,20 +64,20 @@ impl Tls {
         let alpn = vec![protocol.to_vec()];
         let config = ArcSwap::from_pointee(build(material, &alpn)?);
         Ok(Self {
-            shared: Arc::new(Shared { alpn, config }),
+            inner: Arc::new(Inner { alpn, config }),
         })
     }
 
     /// Uses new settings for later handshakes. If they are invalid, the old ones stay.
     pub fn replace(&self, material: &TlsMaterial) -> Result<(), TlsError> {
-        let config = build(material, &self.shared.alpn)?;
-        self.shared.config.store(Arc::new(config));
+        let config = build(material, &self.inner.alpn)?;
+        self.inner.config.store(Arc::new(config));
         Ok(())
     }
 
     /// The settings for one handshake.
     pub fn config(&self) -> Arc<ServerConfig> {
-        self.shared.config.load_full()
+        self.inner.config.load_full()
     }
 }
 

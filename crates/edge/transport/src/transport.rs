@@ -18,7 +18,7 @@ use crate::proxy;
 use crate::readiness::Readiness;
 use crate::refusal::{Refusal, Refused};
 use crate::socket::Socket;
-use crate::tls::session::Tls;
+use crate::tls::session::TlsSession;
 use crate::wire::Wire;
 use crate::ws::{Fed, Ws};
 
@@ -55,7 +55,7 @@ pub enum Read {
 
 struct Layers {
     wire: Wire,
-    listener: Arc<TransportConfig>,
+    config: Arc<TransportConfig>,
     /// The address at the other end of the socket, which is the last proxy if there are any. It
     /// determines whether proxy headers are trusted, whatever client the PROXY header names.
     sender: IpAddr,
@@ -80,20 +80,20 @@ enum End {
 impl Transport {
     /// The transport of an accepted connection. Its reports name `source`.
     pub fn new(
-        listener: &Arc<TransportConfig>,
+        config: &Arc<TransportConfig>,
         stream: Stream,
         peer: SocketAddr,
         epoll: &Epoll,
         source: Source,
     ) -> io::Result<Self> {
-        let tls = match &listener.tls {
-            Some(tls) if listener.kind.has_tls() => {
-                Some(Box::new(Tls::new(tls.config()).map_err(io::Error::other)?))
-            }
+        let tls = match &config.tls {
+            Some(tls) if config.kind.has_tls() => Some(Box::new(
+                TlsSession::new(tls.config()).map_err(io::Error::other)?,
+            )),
             _ => None,
         };
-        let ws = (listener.kind.is_websocket()).then(Ws::new);
-        let header = listener.proxies.has_header.then(BytesMut::new);
+        let ws = (config.kind.is_websocket()).then(Ws::new);
+        let header = config.proxies.has_header.then(BytesMut::new);
         let is_plain = tls.is_none() && ws.is_none() && header.is_none();
         let kind = match stream {
             Stream::Tcp(stream) if is_plain => Kind::Tcp(Socket::register(stream, epoll, source)?),
@@ -101,7 +101,7 @@ impl Transport {
                 let stream = Socket::register(stream, epoll, source)?;
                 Kind::Layered(Box::new(Layers {
                     wire: Wire { stream, tls },
-                    listener: listener.clone(),
+                    config: config.clone(),
                     sender: peer.ip(),
                     header,
                     ws,
@@ -361,7 +361,7 @@ impl Layers {
             self.decoded.extend_from_slice(bytes);
             return End::Open;
         };
-        match ws.feed(bytes, &mut self.decoded, &self.listener, self.sender) {
+        match ws.feed(bytes, &mut self.decoded, &self.config, self.sender) {
             Fed::More(source) => {
                 // `X-Forwarded-For` rarely has a port, but the PROXY header of the same client has one.
                 if let Some(source) = source.map(canonical)

@@ -6,12 +6,12 @@ use bytes::{Buf, BytesMut};
 
 use crate::out::{Out, SLICES, Sink as _};
 use crate::socket::Socket;
-use crate::tls::session::Tls;
+use crate::tls::session::TlsSession;
 
 pub(crate) struct Wire {
     pub(crate) stream: Socket,
     /// Boxed, because it is large and most connections do not need it.
-    pub(crate) tls: Option<Box<Tls>>,
+    pub(crate) tls: Option<Box<TlsSession>>,
 }
 
 impl Wire {

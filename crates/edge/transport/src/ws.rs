@@ -108,13 +108,13 @@ impl Ws {
         &mut self,
         bytes: &[u8],
         decoded: &mut BytesMut,
-        listener: &TransportConfig,
+        config: &TransportConfig,
         peer: IpAddr,
     ) -> Fed {
         match &mut self.state {
             State::Request(request) => {
                 request.extend_from_slice(bytes);
-                match upgrade::judge(request, listener, peer) {
+                match upgrade::judge(request, config, peer) {
                     Upgrade::Partial => Fed::More(None),
                     Upgrade::Refused(status) => self.refuse(status),
                     Upgrade::Accepted {
@@ -255,8 +255,8 @@ mod tests {
 
     fn fed(ws: &mut Ws, bytes: &[u8]) -> Fed {
         let peer = IpAddr::from([127, 0, 0, 1]);
-        let listener = TransportConfig::new(ListenerKind::Ws);
-        ws.feed(bytes, &mut BytesMut::new(), &listener, peer)
+        let config = TransportConfig::new(ListenerKind::Ws);
+        ws.feed(bytes, &mut BytesMut::new(), &config, peer)
     }
 
     #[test]

@@ -14,11 +14,11 @@ use crate::socket::Socket;
 /// Maximum bytes that are encrypted before the socket accepts them.
 const AHEAD: usize = 64 << 10;
 
-pub(crate) struct Tls {
+pub(crate) struct TlsSession {
     connection: ServerConnection,
 }
 
-impl Tls {
+impl TlsSession {
     pub(crate) fn new(config: Arc<ServerConfig>) -> Result<Self, rustls::Error> {
         let mut connection = ServerConnection::new(config)?;
         connection.set_buffer_limit(Some(AHEAD));

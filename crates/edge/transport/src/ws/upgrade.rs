@@ -75,12 +75,12 @@ impl Status {
 }
 
 /// Checks the request at the start of `bytes`.
-pub(super) fn judge(bytes: &[u8], listener: &TransportConfig, peer: IpAddr) -> Upgrade {
+pub(super) fn judge(bytes: &[u8], config: &TransportConfig, peer: IpAddr) -> Upgrade {
     let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
     let mut request = httparse::Request::new(&mut fields);
     match request.parse(bytes) {
         Ok(httparse::Status::Complete(len)) if len <= REQUEST_MAX => {
-            match accept(&request, listener, peer) {
+            match accept(&request, config, peer) {
                 Ok((answer, source)) => Upgrade::Accepted {
                     len,
                     answer,
@@ -97,7 +97,7 @@ pub(super) fn judge(bytes: &[u8], listener: &TransportConfig, peer: IpAddr) -> U
 
 fn accept(
     request: &httparse::Request<'_, '_>,
-    listener: &TransportConfig,
+    config: &TransportConfig,
     peer: IpAddr,
 ) -> Result<(String, Option<SocketAddr>), Status> {
     let path = request.path.unwrap_or_default();
@@ -131,9 +131,9 @@ fn accept(
     let Some(key) = key.filter(|key| key.len() == KEY_LEN) else {
         return Err(Status::BadRequest("HTTP 400: no WebSocket key"));
     };
-    let source = source(request, listener, peer)?;
-    check_origin(request, &listener.websocket.allowed_origins)?;
-    let protocol = protocol(request, listener.websocket.needs_protocol)?;
+    let source = source(request, config, peer)?;
+    check_origin(request, &config.websocket.allowed_origins)?;
+    let protocol = protocol(request, config.websocket.needs_protocol)?;
     let accepted = derive_accept_key(key.as_bytes());
     let mut answer = format!(
         "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
@@ -183,10 +183,10 @@ fn check_origin(request: &httparse::Request<'_, '_>, allowed: &[String]) -> Resu
 /// The client's address from trusted proxies: the last address in the header that is not a proxy.
 fn source(
     request: &httparse::Request<'_, '_>,
-    listener: &TransportConfig,
+    config: &TransportConfig,
     peer: IpAddr,
 ) -> Result<Option<SocketAddr>, Status> {
-    let proxies = &listener.proxies;
+    let proxies = &config.proxies;
     if !proxies.has_forwarded_for {
         return Ok(None);
     }
@@ -262,7 +262,7 @@ mod tests {
                         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
                         Sec-WebSocket-Protocol: amqp, mqtt\r\n\r\n";
 
-    fn listener() -> TransportConfig {
+    fn config() -> TransportConfig {
         TransportConfig::new(ListenerKind::Ws)
     }
 
@@ -270,8 +270,8 @@ mod tests {
         [127, 0, 0, 1].into()
     }
 
-    fn status(request: &str, listener: &TransportConfig) -> String {
-        match judge(request.as_bytes(), listener, peer()) {
+    fn status(request: &str, config: &TransportConfig) -> String {
+        match judge(request.as_bytes(), config, peer()) {
             Upgrade::Refused(status) => status.answer()[9..12].to_owned(),
             Upgrade::Accepted { answer, .. } => answer[9..12].to_owned(),
             Upgrade::Partial => "...".to_owned(),
@@ -281,7 +281,7 @@ mod tests {
     #[test]
     fn a_good_request_is_answered_as_the_standard_says() {
         let bytes = [GOOD.as_bytes(), b"\x82"].concat();
-        let Upgrade::Accepted { len, answer, .. } = judge(&bytes, &listener(), peer()) else {
+        let Upgrade::Accepted { len, answer, .. } = judge(&bytes, &config(), peer()) else {
             panic!("refused");
         };
         assert_eq!(len, GOOD.len());
@@ -293,8 +293,8 @@ mod tests {
 
     #[test]
     fn each_fault_has_its_status() {
-        let listener = listener();
-        let with = |from: &str, to: &str| status(&GOOD.replace(from, to), &listener);
+        let config = config();
+        let with = |from: &str, to: &str| status(&GOOD.replace(from, to), &config);
         assert_eq!(with("/mqtt", "/other"), "404");
         assert_eq!(with("/mqtt", "/?x=/other"), "101");
         assert_eq!(with("GET", "POST"), "405");
@@ -308,55 +308,52 @@ mod tests {
         assert_eq!(with("HTTP/1.1", "HTTP/1.0"), "400");
         assert_eq!(with("Host: h\r\n", ""), "400");
         assert_eq!(with("Host: h", "Host: h\r\nHost: h"), "400");
-        assert_eq!(status("\x10\x0c\0\x04MQTT\r\n\r\n", &listener), "400");
-        assert_eq!(status("\x16\x03\x01\x02\0", &listener), "400");
+        assert_eq!(status("\x10\x0c\0\x04MQTT\r\n\r\n", &config), "400");
+        assert_eq!(status("\x16\x03\x01\x02\0", &config), "400");
         let long = format!("Host: {}", "h".repeat(REQUEST_MAX));
         assert_eq!(with("Host: h", &long), "431");
         let many = format!("{}Host: h", "X: y\r\n".repeat(FIELDS_MAX));
         assert_eq!(with("Host: h", &many), "431");
-        assert_eq!(status(&GOOD[..40], &listener), "...");
+        assert_eq!(status(&GOOD[..40], &config), "...");
     }
 
     #[test]
     fn what_is_allowed_can_be_said() {
-        let mut listener = listener();
-        listener.websocket.needs_protocol = false;
+        let mut config = config();
+        config.websocket.needs_protocol = false;
         let bare = GOOD.replace("Sec-WebSocket-Protocol: amqp, mqtt\r\n", "");
-        assert_eq!(status(&bare, &listener), "101");
-        assert_eq!(
-            status(&GOOD.replace("amqp, mqtt", "amqp"), &listener),
-            "400"
-        );
-        listener.websocket.allowed_origins = vec!["https://a.example".to_owned()];
-        assert_eq!(status(GOOD, &listener), "101", "no page, no origin");
+        assert_eq!(status(&bare, &config), "101");
+        assert_eq!(status(&GOOD.replace("amqp, mqtt", "amqp"), &config), "400");
+        config.websocket.allowed_origins = vec!["https://a.example".to_owned()];
+        assert_eq!(status(GOOD, &config), "101", "no page, no origin");
         let of = |origin: &str| GOOD.replace("Host: h", &format!("Host: h\r\nOrigin: {origin}"));
-        assert_eq!(status(&of("https://A.example"), &listener), "101");
-        assert_eq!(status(&of("https://b.example"), &listener), "403");
-        assert_eq!(status(&of("null"), &listener), "403");
+        assert_eq!(status(&of("https://A.example"), &config), "101");
+        assert_eq!(status(&of("https://b.example"), &config), "403");
+        assert_eq!(status(&of("null"), &config), "403");
     }
 
     #[test]
     fn only_proxies_name_other_clients() {
         let forwarded =
             |list: &str| GOOD.replace("Host: h", &format!("Host: h\r\nX-Forwarded-For: {list}"));
-        let source = |list: &str, listener: &TransportConfig| match judge(
+        let source = |list: &str, config: &TransportConfig| match judge(
             forwarded(list).as_bytes(),
-            listener,
+            config,
             peer(),
         ) {
             Upgrade::Accepted { source, .. } => source.map(|source| source.ip().to_string()),
             other => panic!("{other:?}"),
         };
-        let mut listener = listener();
-        assert_eq!(source("192.0.2.1", &listener), None, "not switched on");
-        listener.proxies.has_forwarded_for = true;
-        assert_eq!(status(&forwarded("192.0.2.1"), &listener), "403");
-        assert_eq!(status(GOOD, &listener), "101");
-        listener.proxies.trusted = vec![
+        let mut config = config();
+        assert_eq!(source("192.0.2.1", &config), None, "not switched on");
+        config.proxies.has_forwarded_for = true;
+        assert_eq!(status(&forwarded("192.0.2.1"), &config), "403");
+        assert_eq!(status(GOOD, &config), "101");
+        config.proxies.trusted = vec![
             "127.0.0.0/8".parse().unwrap(),
             "10.0.0.0/8".parse().unwrap(),
         ];
-        let found = |list| source(list, &listener);
+        let found = |list| source(list, &config);
         assert_eq!(found("192.0.2.1").as_deref(), Some("192.0.2.1"));
         assert_eq!(
             found("6.6.6.6, 192.0.2.1, 10.1.1.1").as_deref(),
@@ -364,13 +361,13 @@ mod tests {
         );
         assert_eq!(found("10.2.2.2, 10.1.1.1").as_deref(), Some("10.2.2.2"));
         assert_eq!(found("[2001:db8::1]:443").as_deref(), Some("2001:db8::1"));
-        assert_eq!(status(&forwarded("unknown"), &listener), "400");
+        assert_eq!(status(&forwarded("unknown"), &config), "400");
         // Clients can send the header too, so only the entry added by the proxy counts.
         let request = forwarded("?, 192.0.2.1").into_bytes();
         let request: Vec<u8> = (request.iter())
             .map(|byte| if *byte == b'?' { 0xFF } else { *byte })
             .collect();
-        let Upgrade::Accepted { source, .. } = judge(&request, &listener, peer()) else {
+        let Upgrade::Accepted { source, .. } = judge(&request, &config, peer()) else {
             panic!("refused");
         };
         assert_eq!(source.unwrap().ip().to_string(), "192.0.2.1");
@@ -379,10 +376,10 @@ mod tests {
     proptest! {
         #[test]
         fn nothing_panics(bytes: Vec<u8>, cut in 0..GOOD.len(), by in "\\PC{0,9}") {
-            judge(&bytes, &listener(), peer());
+            judge(&bytes, &config(), peer());
             let mut request = GOOD.to_owned();
             request.insert_str(cut, &by);
-            judge(request.as_bytes(), &listener(), peer());
+            judge(request.as_bytes(), &config(), peer());
         }
     }
 }
