@@ -12,7 +12,7 @@ pub(crate) const FOLDERS: [&str; 6] = ["benches", "crates", "examples", "fuzz", 
 /// Extensions of source files.
 const ENDINGS: [&str; 5] = ["c", "h", "js", "py", "rs"];
 /// The folder with product code.
-const PRODUCT: &str = "crates";
+pub(crate) const PRODUCT: &str = "crates";
 
 /// All violations in the source files.
 pub(crate) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
@@ -77,7 +77,8 @@ fn file_problems(name: &Path, text: &str) -> Vec<String> {
     problems
 }
 
-fn is_product(name: &Path) -> bool {
+/// Whether a file or folder, named from the workspace's root, has product code.
+pub(crate) fn is_product(name: &Path) -> bool {
     let is_test = name.components().any(|part| {
         let part = part.as_os_str().to_string_lossy();
         let stem = part.strip_suffix(".rs").unwrap_or(&part);

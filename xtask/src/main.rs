@@ -1,5 +1,5 @@
-//! Checks of the workspace: `cargo xtask layers`, `files`, `docs`, or `house` for all; `fuzz` for
-//! its parsers; `release` for the files that users install.
+//! Checks of the workspace: `cargo xtask layers`, `files`, `structure`, `docs`, or `house` for all;
+//! `fuzz` for its parsers; `release` for the files that users install.
 
 mod architecture;
 mod cargo;
@@ -14,6 +14,7 @@ mod pages;
 mod programs;
 mod release;
 mod site;
+mod structure;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -25,6 +26,9 @@ Checks of the workspace itself:
   cargo xtask layers   crates depend only on lower floors, or on the same floor as stated
   cargo xtask files    no file over 800 lines, no unwrap on a product path, no mod.rs,
                        one test program for each crate, and no file of tests outside of it
+  cargo xtask structure
+                       no type with over 100 methods or with methods outside its folder; in the
+                       MQTT layer, imports in order, and rules without clocks, threads and sockets
   cargo xtask docs     files and tests that ARCHITECTURE.md, the design pages and the guarantees
                        name exist, and so do the pages that messages, comments and alerts name
   cargo xtask house    all of these
@@ -77,11 +81,13 @@ fn run(asked: &str, arguments: &[String]) -> anyhow::Result<Vec<String>> {
     Ok(match asked {
         "layers" => layers::check(&metadata()?),
         "files" => [files::check(root)?, programs::check(&metadata()?)?].concat(),
+        "structure" => structure::check(root)?,
         "docs" => check_docs(root)?,
         "house" => [
             layers::check(&metadata()?),
             files::check(root)?,
             programs::check(&metadata()?)?,
+            structure::check(root)?,
             check_docs(root)?,
         ]
         .concat(),
