@@ -28,9 +28,9 @@ pub use message::{Expiry, Message};
 pub use node::{Incarnation, NodeId, NodeRef};
 pub use qos::Qos;
 pub use settings::{
-    Durability, ForbiddenPublish, KnownSetting, SettingError, SettingTakes, Settings, TopicLimits,
+    Durability, ForbiddenPublish, KnownSetting, SettingError, SettingTakes, Settings,
 };
 pub use subscription::{RetainHandling, Subscription, SubscriptionOptions};
 pub use tenant::{DEFAULT_TENANT, Tenant, TenantName, TenantNameError, TenantNumber};
 pub use tenant_of::{TenantAndUser, tenant_of};
-pub use topic::{Topic, TopicError};
+pub use topic::{Topic, TopicError, TopicLimits};

@@ -2,16 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-/// Limits for topic names and filters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TopicLimits {
-    /// `MaxTopicLength`, bytes.
-    pub length: usize,
-    /// `MaxTopicLevels`.
-    pub levels: usize,
-    /// `MaxTopicLevelLength`, bytes.
-    pub level_length: usize,
-}
+use crate::TopicLimits;
 
 /// `ForbiddenPublishV3`: what happens when a v3 client publishes without permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

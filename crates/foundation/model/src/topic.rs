@@ -4,8 +4,6 @@ use std::fmt;
 
 use bytestring::ByteString;
 
-use crate::TopicLimits;
-
 /// A valid topic name: not empty, without wildcards and U+0000.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Topic(ByteString);
@@ -91,6 +89,17 @@ fn check_name(name: &str) -> Result<(), TopicError> {
         }
     }
     Ok(())
+}
+
+/// Limits for topic names and filters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TopicLimits {
+    /// `MaxTopicLength`, bytes.
+    pub length: usize,
+    /// `MaxTopicLevels`.
+    pub levels: usize,
+    /// `MaxTopicLevelLength`, bytes.
+    pub level_length: usize,
 }
 
 impl TopicLimits {
