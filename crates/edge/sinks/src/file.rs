@@ -11,7 +11,7 @@ use bifrust_model::NodeRef;
 use crate::FileConfig;
 use crate::pump::{Failure, Target};
 use crate::queue::{Batching, Queued};
-use crate::record::Record;
+use crate::record::{Record, write_json};
 
 /// The batches of files and of standard output.
 pub(crate) const BATCHING: Batching = Batching {
@@ -120,7 +120,7 @@ pub(crate) fn check(path: &Path) -> io::Result<()> {
 fn lines(batch: &[Queued<Record>], node: NodeRef) -> Vec<u8> {
     let mut lines = Vec::new();
     for event in batch {
-        event.write_json(node, &mut lines);
+        write_json(event, node, &mut lines);
         lines.push(b'\n');
     }
     lines

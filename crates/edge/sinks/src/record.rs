@@ -203,40 +203,38 @@ struct Json<'a> {
     detail: &'a str,
 }
 
-impl Queued<Record> {
-    /// Appends the event as one JSON object, without a line break.
-    pub(crate) fn write_json(&self, node: NodeRef, out: &mut Vec<u8>) {
-        let (record, client) = (&self.item, self.item.client.as_deref());
-        let time = UNIX_EPOCH + Duration::from_millis(record.at_ms.min(TIME_MS_MAX));
-        let has_cause = matches!(
-            record.event_type,
-            EventType::Refused | EventType::Disconnected
-        );
-        let json = Json {
-            event_type: record.event_type.name(),
-            time: humantime::format_rfc3339_millis(time).to_string(),
-            node: node.id.to_string(),
-            stream: match self.lane {
-                Some(tenant) => format!("{}-{}-{}", node.id, node.incarnation.0, tenant.0),
-                None => format!("{}-{}", node.id, node.incarnation.0),
-            },
-            seq: self.seq,
-            tenant: record.tenant.as_ref().map(TenantName::as_str),
-            client: client.map(|client| client.client.as_str()),
-            user: client.and_then(|client| client.user.as_deref()),
-            // As text, because JavaScript rounds numbers of this size. With equal lengths, texts sort like numbers.
-            epoch: record.epoch.map(|epoch| format!("{epoch:020}")),
-            peer: client.and_then(|client| client.peer).or(record.peer),
-            // The version of a client without a connection is not known.
-            protocol: (client.filter(|client| client.peer.is_some()))
-                .map(|client| version(client.protocol)),
-            topic: record.topic.as_deref(),
-            qos: record.qos.map(Qos::level),
-            cause: has_cause.then(|| record.kind.name()),
-            reason_code: record.reason.map(|reason| reason.0),
-            reason: record.reason.map(ReasonCode::name),
-            detail: &record.detail,
-        };
-        let _ = serde_json::to_writer(out, &json); // Texts and numbers in a Vec cannot fail.
-    }
+/// Appends the event as one JSON object, without a line break.
+pub(crate) fn write_json(event: &Queued<Record>, node: NodeRef, out: &mut Vec<u8>) {
+    let (record, client) = (&event.item, event.item.client.as_deref());
+    let time = UNIX_EPOCH + Duration::from_millis(record.at_ms.min(TIME_MS_MAX));
+    let has_cause = matches!(
+        record.event_type,
+        EventType::Refused | EventType::Disconnected
+    );
+    let json = Json {
+        event_type: record.event_type.name(),
+        time: humantime::format_rfc3339_millis(time).to_string(),
+        node: node.id.to_string(),
+        stream: match event.lane {
+            Some(tenant) => format!("{}-{}-{}", node.id, node.incarnation.0, tenant.0),
+            None => format!("{}-{}", node.id, node.incarnation.0),
+        },
+        seq: event.seq,
+        tenant: record.tenant.as_ref().map(TenantName::as_str),
+        client: client.map(|client| client.client.as_str()),
+        user: client.and_then(|client| client.user.as_deref()),
+        // As text, because JavaScript rounds numbers of this size. With equal lengths, texts sort like numbers.
+        epoch: record.epoch.map(|epoch| format!("{epoch:020}")),
+        peer: client.and_then(|client| client.peer).or(record.peer),
+        // The version of a client without a connection is not known.
+        protocol: (client.filter(|client| client.peer.is_some()))
+            .map(|client| version(client.protocol)),
+        topic: record.topic.as_deref(),
+        qos: record.qos.map(Qos::level),
+        cause: has_cause.then(|| record.kind.name()),
+        reason_code: record.reason.map(|reason| reason.0),
+        reason: record.reason.map(ReasonCode::name),
+        detail: &record.detail,
+    };
+    let _ = serde_json::to_writer(out, &json); // Texts and numbers in a Vec cannot fail.
 }

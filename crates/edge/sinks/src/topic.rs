@@ -12,7 +12,7 @@ use bifrust_mqtt::{Mailboxes, Services};
 use crate::event_type::{DROPS, EventType};
 use crate::pump::{Failure, Target};
 use crate::queue::{Batching, Queued};
-use crate::record::{Record, Report};
+use crate::record::{Record, Report, write_json};
 
 const PREFIX: &str = "$events/";
 
@@ -78,7 +78,7 @@ impl Topics {
 
     fn message(&self, event: &Queued<Record>, topic: &Topic) -> Message {
         let mut payload = Vec::new();
-        event.write_json(self.services.node, &mut payload);
+        write_json(event, self.services.node, &mut payload);
         Message {
             topic: topic.clone(),
             payload: payload.into(),

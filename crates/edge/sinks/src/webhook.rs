@@ -9,7 +9,7 @@ use sha2::Sha256;
 
 use crate::pump::{Failure, Target};
 use crate::queue::Queued;
-use crate::record::Record;
+use crate::record::{Record, write_json};
 use crate::{Secret, http};
 
 /// Maximum size of the events of one request. Proxies often refuse bodies above 1 MiB.
@@ -26,7 +26,7 @@ impl Target<Record> for Webhook {
         let mut body = Vec::new();
         for event in batch {
             body.push(if body.is_empty() { b'[' } else { b',' });
-            event.write_json(self.node, &mut body);
+            write_json(event, self.node, &mut body);
         }
         body.push(b']');
         let signature = (self.secret.as_ref()).map(|secret| signature(secret, &body));
