@@ -4,11 +4,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context as _;
-use cargo_metadata::Metadata;
+use cargo_metadata::{Metadata, Package};
 
 use crate::cargo::{self, run};
 
 const FEATURE: &str = "planted-faults";
+
+/// Unit tests that plant a fault are inside this macro.
+const MACRO: &str = "with_faults!";
 
 /// A test of a planted fault has one of these in its path.
 const TESTS: [&str; 2] = ["planted", "_found"];
@@ -60,7 +63,7 @@ impl<'a> Build<'a> {
         self.folder.join("debug").join(name)
     }
 
-    /// A cargo command with the feature on in all packages, and with the test programs that have a module `planted`.
+    /// A cargo command with the feature on, and with the test programs that have a module `planted`.
     fn cargo(&self, subcommand: &str) -> Command {
         let metadata = self.metadata;
         let intermediate = metadata.build_directory.as_ref();
@@ -74,9 +77,7 @@ impl<'a> Build<'a> {
         // Their unit tests take minutes to build, and plant no fault.
         let product = metadata.workspace_root.join("crates");
         for package in &packages {
-            if package.manifest_path.starts_with(&product)
-                && !package.features.contains_key(FEATURE)
-            {
+            if package.manifest_path.starts_with(&product) && !is_needed(package) {
                 cargo.args(["--exclude", &package.name]);
             }
         }
@@ -88,4 +89,41 @@ impl<'a> Build<'a> {
         }
         cargo
     }
+}
+
+/// Whether a package of the product has the feature, a program, or unit tests that plant a fault.
+fn is_needed(package: &Package) -> bool {
+    let sources = package.manifest_path.with_file_name("src");
+    package.features.contains_key(FEATURE)
+        || package.targets.iter().any(|target| target.is_bin())
+        || plants_faults(sources.as_std_path())
+}
+
+/// Whether this file, or one in this folder, has such tests.
+fn plants_faults(path: &Path) -> bool {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|entry| plants_faults(&entry.path())),
+        Err(_) => std::fs::read_to_string(path).is_ok_and(|text| text.contains(MACRO)),
+    }
+}
+
+#[test]
+fn the_unit_tests_that_plant_faults_are_built() {
+    let metadata = cargo_metadata::MetadataCommand::new()
+        .no_deps()
+        .exec()
+        .unwrap();
+    let packages = metadata.workspace_packages();
+    let needs = |name: &str| packages.iter().any(|it| *it.name == name && is_needed(it));
+    assert!(
+        [
+            "bifrust",
+            "bifrust-planted",
+            "bifrust-lease",
+            "bifrust-dist"
+        ]
+        .map(needs)
+            == [true; 4]
+    );
+    assert!(!needs("bifrust-model"));
 }

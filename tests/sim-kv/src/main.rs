@@ -55,11 +55,10 @@ fn main() -> ExitCode {
         Command::Replay { seed } => replay(seed, publisher),
         #[cfg(feature = "planted-faults")]
         Command::Replay { seed, fault } => {
-            let all = bifrust_kv::fault::Fault::ALL.into_iter();
-            bifrust_kv::fault::plant(
-                all.into_iter()
-                    .find(|one| Some(format!("{one:?}")) == fault),
-            );
+            let mut all = bifrust_planted::ranges::Fault::ALL.into_iter();
+            if let Some(fault) = all.find(|one| Some(format!("{one:?}")) == fault) {
+                bifrust_planted::plant(fault);
+            }
             replay(seed, publisher)
         }
         #[cfg(feature = "planted-faults")]
@@ -105,8 +104,11 @@ fn replay(seed: u64, publisher: bool) -> ExitCode {
 /// The seeds that may find a fault, from `first` on, or from one that is known to find it. Any change of the times in a
 /// seed can outdate that one, which only makes the search longer.
 #[cfg(feature = "planted-faults")]
-fn seeds_for(fault: bifrust_kv::fault::Fault, first: Option<u64>) -> impl Iterator<Item = u64> {
-    use bifrust_kv::fault::Fault;
+fn seeds_for(
+    fault: bifrust_planted::ranges::Fault,
+    first: Option<u64>,
+) -> impl Iterator<Item = u64> {
+    use bifrust_planted::ranges::Fault;
     let known = match fault {
         Fault::CutPastApplied => 17,
         Fault::LearnersVote => 24,
@@ -127,7 +129,7 @@ fn seeds_for(fault: bifrust_kv::fault::Fault, first: Option<u64>) -> impl Iterat
 fn planted(seeds: usize, only: Option<&str>, from: Option<u64>) -> ExitCode {
     use std::time::Instant;
 
-    use bifrust_kv::fault::{Fault, plant};
+    use bifrust_planted::{plant, ranges::Fault};
     std::panic::set_hook(Box::new(|_| {})); // planted faults make replicas panic, which is how some are detected
     let mut missed = 0;
     for fault in Fault::ALL {
@@ -135,7 +137,7 @@ fn planted(seeds: usize, only: Option<&str>, from: Option<u64>) -> ExitCode {
         if only.is_some_and(|only| only != name) {
             continue;
         }
-        plant(Some(fault));
+        plant(fault);
         let start = Instant::now();
         let run = scenario(Fault::OF_STREAMS.contains(&fault));
         let found = seeds_for(fault, from)

@@ -55,8 +55,10 @@ fn main() -> ExitCode {
         Command::Replay { seed } => replay(seed),
         #[cfg(feature = "planted-faults")]
         Command::Replay { seed, fault } => {
-            let mut all = bifrust_kv::fault::Fault::OF_SERVICES.into_iter();
-            bifrust_kv::fault::plant(all.find(|one| Some(format!("{one:?}")) == fault));
+            let mut all = bifrust_planted::ranges::Fault::OF_SERVICES.into_iter();
+            if let Some(fault) = all.find(|one| Some(format!("{one:?}")) == fault) {
+                bifrust_planted::plant(fault);
+            }
             replay(seed)
         }
         #[cfg(feature = "planted-faults")]
@@ -70,7 +72,7 @@ fn main() -> ExitCode {
 
 #[cfg(feature = "planted-faults")]
 fn planted(seconds: u64, only: Option<&str>, from: Option<u64>) -> ExitCode {
-    use bifrust_kv::fault::Fault;
+    use bifrust_planted::ranges::Fault;
     use bifrust_sim_services::planted::{find, seeds_for};
     use rustix::time::{ClockId, clock_gettime};
     let used = || clock_gettime(ClockId::ProcessCPUTime).tv_sec.unsigned_abs();

@@ -1,6 +1,6 @@
 //! Searches for the seeds that find planted faults.
 
-use bifrust_kv::fault::{Fault, plant};
+use bifrust_planted::{plant, ranges::Fault};
 
 use crate::absences::{has_late_connects, has_lost_push, has_outages, has_standstills};
 use crate::client::stored::has_stored_changes;
@@ -51,8 +51,8 @@ pub fn seeds_for(fault: Fault, first: Option<u64>) -> impl Iterator<Item = u64> 
 
 /// Runs seeds with a fault planted, until one of them fails.
 pub fn find(fault: Fault, mut seeds: impl Iterator<Item = u64>) -> Option<Violation> {
-    plant(Some(fault));
+    plant(fault);
     let found = seeds.find_map(|seed| run(seed).err());
-    plant(None);
+    bifrust_planted::remove();
     found
 }

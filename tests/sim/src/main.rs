@@ -1,6 +1,6 @@
 //! The simulator as a command.
 
-use std::{fmt, process::ExitCode, time::Instant};
+use std::{fmt, process::ExitCode};
 
 use bifrust_sim::{
     Violation,
@@ -19,8 +19,8 @@ struct Arguments {
 enum Command {
     #[command(flatten)]
     Seeds(Seeds),
-    /// Runs seeds with each bug that is planted on purpose, until it is found. Needs a build with
-    /// the feature `planted-faults`.
+    /// Runs seeds with each fault that can be planted into the membership, until it is found.
+    #[cfg(feature = "planted-faults")]
     Planted {
         /// How long each may take to be found.
         #[arg(long, default_value_t = 600)]
@@ -36,49 +36,31 @@ enum Command {
 fn main() -> ExitCode {
     match Arguments::parse().command {
         Command::Seeds(seeds) => seeds.run(run),
+        #[cfg(feature = "planted-faults")]
         Command::Planted { seconds } => planted(seconds),
         Command::Replay { seed } => replay(seed),
     }
 }
 
-/// The faults in the code that `planted("...")` turns on.
-const PLANTED: [&str; 11] = [
-    "deaf and sure",
-    "departure forgotten",
-    "every node forms",
-    "floor not raised",
-    "full delta merged",
-    "gap ignored",
-    "hearsay believed",
-    "no anti-entropy",
-    "refutation ignored",
-    "rows of any start",
-    "tombstone forgotten",
-];
-
+#[cfg(feature = "planted-faults")]
 fn planted(seconds: u64) -> ExitCode {
-    if !cfg!(feature = "planted-faults") {
-        println!("this build has no faults: add `--features planted-faults`");
-        return ExitCode::FAILURE;
-    }
-    let program = std::env::current_exe().expect("it runs");
+    use std::{panic, time::Instant};
+
+    use bifrust_planted::{membership::Fault, plant};
+    panic::set_hook(Box::new(|_| {})); // a panic of a node detects a fault too
     let mut missed = 0;
-    for bug in PLANTED {
+    for fault in Fault::ALL {
+        plant(fault);
         let start = Instant::now();
-        let run = std::process::Command::new(&program)
-            .args(["seeds", "1000000", "--seconds", &seconds.to_string()])
-            .env("BIFRUST_PLANTED", bug)
-            .output()
-            .expect("it runs again");
-        let told = String::from_utf8_lossy(&run.stdout);
-        let elapsed = start.elapsed();
-        println!(
-            "{bug}: {elapsed:.1?}, {}",
-            told.lines().next().unwrap_or_default()
-        );
-        missed += usize::from(run.status.success());
+        let fails =
+            |seed: &u64| !matches!(panic::catch_unwind(|| bifrust_sim::run(*seed)), Ok(Ok(_)));
+        let mut seeds = (0..).take_while(|_| start.elapsed().as_secs() < seconds);
+        let found = seeds.find(fails);
+        let told = found.map_or_else(|| "not found".to_owned(), |seed| format!("seed {seed}"));
+        println!("{fault:?}: {:.1?}, {told}", start.elapsed());
+        missed += usize::from(found.is_none());
     }
-    println!("{missed} of {} missed", PLANTED.len());
+    println!("{missed} of {} missed", Fault::ALL.len());
     ExitCode::from(u8::from(missed > 0))
 }
 

@@ -1,6 +1,7 @@
 //! The sending side of a channel: one lane for control messages, one for publishes.
 
-use crate::fault::Fault;
+use bifrust_planted::{channel::Fault, planted};
+
 use crate::memory::Memory;
 use crate::parcel::{Done, Parcel};
 use crate::sender::{Sender, State, Transmission, TransmissionId};
@@ -81,7 +82,6 @@ impl ChannelMemory {
 /// The sending side of a channel. `W` identifies the caller that waits for a parcel.
 #[derive(Debug)]
 pub struct Channel<W> {
-    terms: ChannelTerms,
     lanes: [Sender<W>; 2],
 }
 
@@ -92,7 +92,6 @@ impl<W> Channel<W> {
         let control = Sender::new(terms.control, memory.control.clone(), number);
         let publishes = Sender::new(terms.publishes, memory.publishes.clone(), number);
         Self {
-            terms,
             lanes: [control, publishes],
         }
     }
@@ -123,7 +122,7 @@ impl<W> Channel<W> {
         waiter: W,
         done: &mut Vec<Done<W>>,
     ) {
-        let lane = if self.terms.control.is_planted(Fault::ControlBehindPublishes) {
+        let lane = if planted(Fault::ControlBehindPublishes) {
             Lane::Publishes
         } else {
             lane

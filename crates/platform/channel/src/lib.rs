@@ -20,7 +20,6 @@
 
 mod channel;
 pub mod debts;
-mod fault;
 #[doc(hidden)]
 pub mod fuzz;
 mod memory;

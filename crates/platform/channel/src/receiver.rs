@@ -1,6 +1,7 @@
 //! The receiving side of a lane.
 
-use crate::fault::Fault;
+use bifrust_planted::{channel::Fault, planted};
+
 use crate::terms::Terms;
 use crate::wire::{Answer, Head, NAMED_MAX};
 
@@ -64,21 +65,20 @@ impl Receiver {
             self.next = 0;
             self.crowded.clear();
         }
-        let is_current =
-            head.session == self.session || self.terms.is_planted(Fault::OldSessionHandled);
+        let is_current = head.session == self.session || planted(Fault::OldSessionHandled);
         if head.sequence == 0 || !is_current {
             return Verdict::Skip;
         }
-        if head.sequence < self.next && !self.terms.is_planted(Fault::DuplicateHandled) {
+        if head.sequence < self.next && !planted(Fault::DuplicateHandled) {
             return Verdict::Skip;
         }
         let age_ms = now_ms.checked_sub(head.token);
         let is_in_time = age_ms.is_some_and(|age| age < self.terms.accepted_for_ms());
-        if !is_in_time && !self.terms.is_planted(Fault::LateHandled) {
+        if !is_in_time && !planted(Fault::LateHandled) {
             return Verdict::Late;
         }
         let is_gap = head.sequence > self.next.max(head.base);
-        if is_gap && !self.terms.is_planted(Fault::GapIgnored) {
+        if is_gap && !planted(Fault::GapIgnored) {
             return Verdict::Skip;
         }
         self.next = self.next.max(head.sequence + 1);
@@ -102,7 +102,7 @@ impl Receiver {
                 self.crowded.push(*tenant);
             }
         }
-        let next = if self.terms.is_planted(Fault::RefusedAcknowledged) {
+        let next = if planted(Fault::RefusedAcknowledged) {
             self.next.max(head.sequence + 1)
         } else {
             self.next

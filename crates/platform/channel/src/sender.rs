@@ -21,9 +21,9 @@ mod queue;
 mod tests;
 
 use bifrust_fair_queue::Weights;
+use bifrust_planted::{channel::Fault, planted};
 use bytes::Bytes;
 
-use crate::fault::Fault;
 use crate::memory::Memory;
 use crate::parcel::{Done, Open, Outcome, Parcel};
 use crate::terms::Terms;
@@ -391,8 +391,8 @@ impl<W> Sender<W> {
     /// No token came after the last answer. So the receiver refuses all batches by now. Messages that may wait for it
     /// do so from now on.
     fn go_silent(&mut self, now_ms: u64, done: &mut Vec<Done<W>>) {
-        let has_time = self.terms.waits_ms > self.terms.down_after_ms
-            && !self.terms.is_planted(Fault::NothingWaits);
+        let has_time =
+            self.terms.waits_ms > self.terms.down_after_ms && !planted(Fault::NothingWaits);
         if !has_time || self.state == State::Closed {
             return self.go_down(now_ms, done);
         }

@@ -9,34 +9,9 @@ mod seeds;
 mod world;
 
 use crate::channel::ChannelTerms;
-use crate::fault::Fault;
-use crate::terms::Terms;
 
 use seeds::look_at_all;
 use world::World;
-
-const FAULTS: [Fault; 10] = [
-    Fault::DuplicateHandled,
-    Fault::LateHandled,
-    Fault::DriftIgnored,
-    Fault::RefusedAcknowledged,
-    Fault::OldSessionHandled,
-    Fault::GapIgnored,
-    Fault::DroppedTooSoon,
-    Fault::NothingWaits,
-    Fault::ControlBehindPublishes,
-    Fault::AcknowledgedFirst,
-];
-
-/// Worlds in which a planted fault must be found.
-const WORLDS: u64 = 400;
-
-fn planted(fault: Fault) -> ChannelTerms {
-    ChannelTerms {
-        control: Terms::CONTROL.with(fault),
-        publishes: Terms::PUBLISHES.with(fault),
-    }
-}
 
 #[test]
 fn messages_arrive_in_order_once_and_never_late() {
@@ -61,15 +36,20 @@ fn same_seed_is_the_same_world() {
     assert_eq!(run(), run());
 }
 
-/// What a simulation does not find, it does not guard.
-#[test]
-fn planted_faults_are_found() {
-    for fault in FAULTS {
-        let found = (0..WORLDS).find_map(|seed| {
-            let error = World::new(seed, planted(fault)).run().err()?;
-            Some((seed, error))
-        });
-        let (seed, error) = found.unwrap_or_else(|| panic!("{fault:?} was not found"));
-        println!("{fault:?}: seed {seed}: {error}");
+bifrust_planted::with_faults! {
+    /// What a simulation does not find, it does not guard.
+    #[test]
+    fn planted_faults_are_found() {
+        /// Worlds in which a planted fault must be found.
+        const WORLDS: u64 = 400;
+        for fault in bifrust_planted::channel::Fault::ALL {
+            bifrust_planted::plant(fault);
+            let found = (0..WORLDS).find_map(|seed| {
+                let error = World::new(seed, ChannelTerms::default()).run().err()?;
+                Some((seed, error))
+            });
+            let (seed, error) = found.unwrap_or_else(|| panic!("{fault:?} was not found"));
+            println!("{fault:?}: seed {seed}: {error}");
+        }
     }
 }

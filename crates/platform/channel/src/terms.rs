@@ -1,6 +1,6 @@
 //! Times and limits of a lane.
 
-use crate::fault::Fault;
+use bifrust_planted::{channel::Fault, planted};
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
@@ -32,8 +32,6 @@ pub struct Terms {
     pub batches_max: usize,
     /// Maximum size in bytes of a parcel. Links refuse larger messages.
     pub parcel_max: usize,
-    #[cfg(test)]
-    pub(crate) fault: Option<Fault>,
 }
 
 impl Terms {
@@ -51,8 +49,6 @@ impl Terms {
         window_bytes: 4 * MIB,
         batches_max: 64,
         parcel_max: 16 * MIB + 256 * KIB,
-        #[cfg(test)]
-        fault: None,
     };
 
     /// Terms for leases, notices and takeovers.
@@ -69,30 +65,10 @@ impl Terms {
     /// The slowest receiver (rate 1 - d) must refuse them before the fastest sender (rate 1 + d) reports
     /// them as dropped: `accepted / (1 - d) <= down_after / (1 + d)`.
     pub(crate) fn accepted_for_ms(&self) -> u64 {
-        if self.is_planted(Fault::DriftIgnored) {
+        if planted(Fault::DriftIgnored) {
             return self.down_after_ms;
         }
         let drift = u64::from(self.drift_percent.min(50));
         self.down_after_ms * (100 - drift) / (100 + drift)
-    }
-
-    /// The same with a fault planted, which the simulation has to find.
-    #[cfg(test)]
-    pub(crate) const fn with(self, fault: Fault) -> Self {
-        Self {
-            fault: Some(fault),
-            ..self
-        }
-    }
-
-    #[cfg(test)]
-    pub(crate) fn is_planted(&self, fault: Fault) -> bool {
-        self.fault == Some(fault)
-    }
-
-    #[cfg(not(test))]
-    #[expect(clippy::unused_self, reason = "as with faults")]
-    pub(crate) const fn is_planted(&self, _: Fault) -> bool {
-        false
     }
 }

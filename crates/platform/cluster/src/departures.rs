@@ -7,8 +7,7 @@
 use std::collections::BTreeMap;
 
 use bifrust_model::{NodeId, NodeRef};
-
-use crate::planted::planted;
+use bifrust_planted::{membership::Fault, planted};
 
 /// Maximum number of remembered departures.
 pub(crate) const DEPARTURES_MAX: usize = 512;
@@ -39,7 +38,7 @@ impl Departures {
     /// How this incarnation of a node ended; `None` if it has not.
     pub(crate) fn ended(&self, node: NodeRef) -> Option<Departure> {
         let departed = self.0.get(&node.id)?;
-        (node.incarnation <= departed.node.incarnation && !planted("departure forgotten"))
+        (node.incarnation <= departed.node.incarnation && !planted(Fault::DepartureForgotten))
             .then_some(departed.how)
     }
 

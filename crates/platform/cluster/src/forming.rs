@@ -11,11 +11,11 @@
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 use bifrust_model::{NodeId, NodeRef};
+use bifrust_planted::{membership::Fault, planted};
 use bytes::BufMut;
 
 use crate::{
     Host,
-    planted::planted,
     wire::{Reader, Write},
 };
 
@@ -216,7 +216,7 @@ impl Forming {
         }
         let waiting = match self.waiting() {
             None if now.saturating_sub(self.changed) < SETTLED => return Step::Wait,
-            None if self.list.first() == Some(&self.own.id) || planted("every node forms") => {
+            None if self.list.first() == Some(&self.own.id) || planted(Fault::EveryNodeForms) => {
                 return Step::Form(self.list.clone());
             }
             None => return Step::Wait,

@@ -24,7 +24,6 @@ mod link;
 mod message;
 mod packet;
 mod peers;
-mod planted;
 mod replica;
 mod row;
 mod shell;

@@ -14,9 +14,10 @@
 use std::collections::BTreeMap;
 
 use bifrust_model::{Incarnation, NodeId, NodeRef};
+use bifrust_planted::{membership::Fault, planted};
 use bytes::Bytes;
 
-use crate::{ROW_VALUE_BYTES_MAX, RowKey, planted::planted};
+use crate::{ROW_VALUE_BYTES_MAX, RowKey};
 
 /// Limits of a replica; all but `owners_max` apply to each owner.
 #[derive(Clone, Copy, Debug)]
@@ -211,7 +212,7 @@ impl Replica {
             None if self.owners.len() >= self.bounds.owners_max => return Applied::Refused,
             _ => 0,
         };
-        if delta.base > known_sequence && !planted("gap ignored") {
+        if delta.base > known_sequence && !planted(Fault::GapIgnored) {
             return Applied::Gap;
         }
         let owner = self
@@ -219,7 +220,7 @@ impl Replica {
             .entry(delta.owner.id)
             .or_insert_with(|| Owner::new(delta.owner.incarnation));
         let is_next_start = owner.incarnation != delta.owner.incarnation;
-        if is_next_start || (delta.base == 0 && !planted("full delta merged")) {
+        if is_next_start || (delta.base == 0 && !planted(Fault::FullDeltaMerged)) {
             *owner = Owner::new(delta.owner.incarnation);
         }
         for write in delta.writes {
@@ -311,7 +312,7 @@ impl Owner {
     fn write(&mut self, key: RowKey, value: Option<Bytes>, tombstones_max: usize) -> u64 {
         let before = self.sequence;
         self.sequence += 1;
-        if value.is_none() && planted("tombstone forgotten") {
+        if value.is_none() && planted(Fault::TombstoneForgotten) {
             self.rows.remove(&key);
             return before;
         }
@@ -326,7 +327,7 @@ impl Owner {
             tombstones.sort_unstable();
             // Forgets half of the tombstones at once, so that this is rarely needed.
             let floor = tombstones[tombstones.len() / 2];
-            if !planted("floor not raised") {
+            if !planted(Fault::FloorNotRaised) {
                 self.floor = floor;
             }
             self.rows

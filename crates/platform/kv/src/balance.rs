@@ -21,9 +21,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bifrust_model::NodeId;
+use bifrust_planted::{planted, ranges::Fault};
 
 pub use self::rules::Rules;
-use crate::fault::{Fault, planted};
 use crate::group::mix;
 use crate::{RangeId, Replica, Role};
 

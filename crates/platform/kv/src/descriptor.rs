@@ -2,10 +2,10 @@
 
 use bifrust_model::fuzz::check_record;
 use bifrust_model::{NodeId, record};
+use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
 use crate::Bounds;
-use crate::fault::{Fault, planted};
 
 mod era;
 mod split;

@@ -10,6 +10,7 @@
 //! [`Group::step`] refuses those on which the crate would panic. The random part of election
 //! timeouts derives from a seed, so that a simulation can be repeated.
 
+use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 use raft::eraftpb::{HardState, Message as RaftMessage, MessageType};
 use raft::{RawNode, StateRole};
@@ -17,7 +18,6 @@ use slog::{Discard, Logger, o};
 
 use crate::config::Replication;
 use crate::descriptor::Descriptor;
-use crate::fault::{Fault, planted};
 
 mod cut;
 mod entry;

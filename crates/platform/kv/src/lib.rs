@@ -70,7 +70,11 @@ mod counts;
 mod descriptor;
 mod error;
 #[doc(hidden)]
-pub mod fault;
+pub mod fault {
+    #[cfg(feature = "planted-faults")]
+    pub use bifrust_planted::is_found;
+    pub use bifrust_planted::{planted, ranges::Fault};
+}
 pub mod fitness;
 #[doc(hidden)]
 pub mod fuzz;

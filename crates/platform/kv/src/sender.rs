@@ -22,9 +22,9 @@ use std::time::{Duration, Instant};
 
 use bifrust_fair_queue::{Room, Usage, Weights};
 use bifrust_model::{NodeId, TenantNumber};
+use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
-use crate::fault::{Fault, planted};
 use crate::stream::{Mark, Span, StreamId};
 use crate::{Bounds, ExecuteError, RangeId};
 

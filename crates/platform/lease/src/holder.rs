@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::fault::Fault;
+use bifrust_planted::{lease::Fault, planted};
+
 use crate::{BootTime, Changes, Grant, Notice, Renewal, Span, Terms};
 
 #[cfg(test)]
@@ -170,7 +171,7 @@ impl<R: Copy + Ord, S: Span> Holder<R, S> {
         let Some(held) = self.ranges.get_mut(&range) else {
             return;
         };
-        let counted_from = if self.terms.has(Fault::CountedFromGrant) {
+        let counted_from = if planted(Fault::CountedFromGrant) {
             now
         } else {
             sent_at
@@ -215,7 +216,7 @@ impl<R: Copy + Ord, S: Span> Holder<R, S> {
             }
             None if is_new => {
                 known.position = notice.through;
-                if !self.terms.has(Fault::KeptTooFarBehind) {
+                if !planted(Fault::KeptTooFarBehind) {
                     self.holds += 1;
                     known.number = self.holds;
                     effects.push(HolderEffect::Drop(range));
@@ -237,7 +238,7 @@ impl<R: Copy + Ord, S: Span> Holder<R, S> {
         position: u64,
         effects: &mut Vec<HolderEffect<R>>,
     ) {
-        if !self.terms.has(Fault::KeptAfterSplit) {
+        if !planted(Fault::KeptAfterSplit) {
             for (other, held) in &mut self.ranges {
                 let overlaps = |known: &Known<S>| known.span.overlaps(&span);
                 if *other != range && held.known.as_ref().is_some_and(overlaps) {
@@ -252,7 +253,7 @@ impl<R: Copy + Ord, S: Span> Holder<R, S> {
         };
         match &mut held.known {
             Some(known) if known.span == span => {}
-            Some(known) if self.terms.has(Fault::KeptAfterSplit) => known.span = span,
+            Some(known) if planted(Fault::KeptAfterSplit) => known.span = span,
             known => {
                 if known.is_some() {
                     effects.push(HolderEffect::Drop(range));

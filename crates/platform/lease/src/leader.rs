@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bifrust_model::NodeRef;
+use bifrust_planted::{lease::Fault, planted};
 use bytes::Bytes;
 
-use crate::fault::Fault;
 use crate::{BootTime, Grant, Notice, Recent, Renewal, Roster, RosterCommand, Span, Terms};
 
 mod peer;
@@ -76,14 +76,14 @@ impl<S: Span> Leader<S> {
     /// Starts a leadership. The replica has applied everything that earlier leaders committed:
     /// `span`, `roster` and `recent` include it.
     pub fn new(now: BootTime, terms: Terms, span: S, roster: Roster, recent: Recent) -> Self {
-        let roster = if terms.has(Fault::RosterUnknown) {
+        let roster = if planted(Fault::RosterUnknown) {
             Roster::default()
         } else {
             roster
         };
         // Earlier leaders may have granted a lease to any node on the roster, just before this
         // leadership began.
-        let until = if terms.has(Fault::EarlierLeasesIgnored) {
+        let until = if planted(Fault::EarlierLeasesIgnored) {
             now
         } else {
             now + terms.length
@@ -117,7 +117,7 @@ impl<S: Span> Leader<S> {
         changed: Vec<Bytes>,
         effects: &mut Vec<LeaderEffect<S>>,
     ) {
-        if changed.is_empty() && self.terms.has(Fault::RepeatedCommandAnsweredAtOnce) {
+        if changed.is_empty() && planted(Fault::RepeatedCommandAnsweredAtOnce) {
             effects.push(LeaderEffect::Answer(position));
         }
         self.applied = self.applied.max(position);
@@ -198,7 +198,7 @@ impl<S: Span> Leader<S> {
                 continue;
             }
             peer.until = peer.until.max(at + self.terms.length);
-            let position = if self.terms.has(Fault::GrantedBehind) {
+            let position = if planted(Fault::GrantedBehind) {
                 0
             } else {
                 self.needed
@@ -261,7 +261,7 @@ impl<S: Span> Leader<S> {
             at: now,
             renewals: std::mem::take(&mut self.renewals),
         });
-        if self.terms.has(Fault::LeadershipUnconfirmed) {
+        if planted(Fault::LeadershipUnconfirmed) {
             return self.handle_confirmed(now, question, effects);
         }
         effects.push(LeaderEffect::Ask(question));
@@ -299,7 +299,7 @@ impl<S: Span> Leader<S> {
         let behind = holders.filter(|peer| peer.acknowledged < last);
         let slowest = behind.map(|peer| peer.acknowledged).min();
         match slowest {
-            Some(acknowledged) if !self.terms.has(Fault::AnsweredBeforeBarrier) => acknowledged,
+            Some(acknowledged) if !planted(Fault::AnsweredBeforeBarrier) => acknowledged,
             _ => Some(self.applied),
         }
     }

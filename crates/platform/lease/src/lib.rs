@@ -41,7 +41,6 @@
 //! - Messages may be lost, repeated, delayed and reordered.
 //! - Effects are carried out in their order.
 
-mod fault;
 mod holder;
 mod leader;
 mod message;

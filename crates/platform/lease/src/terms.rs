@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::fault::Fault;
+use bifrust_planted::{lease::Fault, planted};
 
 /// How long leases last, and how far clocks may be off. All nodes of a cluster use the same values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,8 +15,6 @@ pub struct Terms {
     pub(crate) drift_percent: u32,
     /// How long a node must be down before it is removed from a roster.
     pub(crate) grace: Duration,
-    #[cfg(test)]
-    pub(crate) fault: Option<Fault>,
 }
 
 impl Default for Terms {
@@ -28,8 +26,6 @@ impl Default for Terms {
             renew_every: Duration::from_millis(750),
             drift_percent: 10,
             grace: Duration::from_secs(15),
-            #[cfg(test)]
-            fault: None,
         }
     }
 }
@@ -46,7 +42,7 @@ impl Terms {
     /// The slowest clock (rate `1 - d`) of a holder has to reach this before the fastest clock
     /// (rate `1 + d`) of a leader reaches the length: `used / (1 - d) <= length / (1 + d)`.
     pub(crate) fn used_for(&self) -> Duration {
-        if self.has(Fault::DriftIgnored) {
+        if planted(Fault::DriftIgnored) {
             return self.length;
         }
         self.length * (100 - self.drift_percent) / (100 + self.drift_percent)
@@ -55,19 +51,6 @@ impl Terms {
     /// Time after which an unanswered message is sent again.
     pub(crate) fn retry_after(&self) -> Duration {
         self.renew_every / 4
-    }
-
-    /// Whether the fault is planted; only tests plant faults.
-    #[cfg(test)]
-    pub(crate) fn has(&self, fault: Fault) -> bool {
-        self.fault == Some(fault)
-    }
-
-    /// Whether the fault is planted; only tests plant faults.
-    #[cfg(not(test))]
-    #[expect(clippy::unused_self, reason = "tests use it")]
-    pub(crate) const fn has(&self, _: Fault) -> bool {
-        false
     }
 }
 

@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::{Ack, Bounds, Clock, ExecuteError, Node, Stamped, Subtotals, Tombstones};
 use bifrust_model::{Hlc, NodeRef, TenantNumber, TopicFilter};
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_plugin_api::{Counter, Meter, Meters};
 use bifrust_storage::KEY_BYTES_MAX;
 use bytes::Bytes;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::{Ack, Client, Node, Stamped, Subtotals, Tombstones};
 use bifrust_model::{Hlc, Message, Tenant, TenantNumber, TopicFilter};
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_plugin_api::{Meter, Meters, Quotas};
 use bifrust_storage::KEY_BYTES_MAX;
 use bifrust_usage::{Level, Stored, Usage};

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::stream::Span;
 use bifrust_kv::{Coprocessor, Rows, Stamped};
 use bifrust_model::record::RecordError;
 use bifrust_model::{Hlc, Message, TenantNumber, TopicFilter};
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::{Keyspace, Read, StorageError, Store};
 use bifrust_usage::RangeRows;
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! The simulation finds each fault that is planted into the shards and services.
 
-use bifrust_kv::fault::Fault;
+use bifrust_planted::ranges::Fault;
 use bifrust_sim_services::planted::{find, seeds_for};
 use bifrust_sim_services::{Violation, run};
 

@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
+use bifrust_planted::{channel::Fault, planted};
 use bytes::{Bytes, BytesMut};
 
 use super::queue::Load;
-use crate::fault::Fault;
 use crate::parcel::{Done, Open, Outcome};
 use crate::terms::Terms;
 use crate::wire::Head;
@@ -128,7 +128,7 @@ impl<W> Flight<W> {
         let bytes: usize = load.open.iter().map(|open| open.charge.bytes()).sum();
         self.bytes += bytes;
         self.next += 1;
-        let wait_ms = if terms.is_planted(Fault::DroppedTooSoon) {
+        let wait_ms = if planted(Fault::DroppedTooSoon) {
             terms.ask_after_ms
         } else {
             terms.down_after_ms

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bifrust_model::{NodeId, NodeRef};
+use bifrust_planted::{membership::Fault, planted};
 use bytes::Bytes;
 
 use crate::{
     Core, Effect, Host,
     message::{Digest, Hash, MEMBERS_MAX, MemberState, Message, Part, Reply},
-    planted::planted,
     replica::{Applied, Delta, Version},
     swim::Via,
 };
@@ -104,7 +104,7 @@ impl Core {
     /// Compares the cluster state with one random host.
     pub(super) fn exchange(&mut self, effects: &mut Vec<Effect>) {
         self.exchanges += 1;
-        if planted("no anti-entropy") {
+        if planted(Fault::NoAntiEntropy) {
             return;
         }
         for host in self.swim.some_active(1) {

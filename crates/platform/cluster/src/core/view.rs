@@ -3,12 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bifrust_model::NodeId;
+use bifrust_planted::{membership::Fault, planted};
 
 use crate::{
     Agent, AgentAddress, Core, Effect, Host, HostState, HostView, Row, RowKey, RowKind,
     ServiceName, Snapshot,
     message::{Part, Standing},
-    planted::planted,
 };
 
 impl Core {
@@ -104,7 +104,7 @@ impl Core {
             agents: BTreeMap::new(),
             rows: BTreeMap::new(),
         };
-        let owner = if planted("rows of any start") {
+        let owner = if planted(Fault::RowsOfAnyStart) {
             let version = replica.version(host.node.id);
             let incarnation = version.map_or(host.node.incarnation, |known| known.incarnation);
             bifrust_model::NodeRef {

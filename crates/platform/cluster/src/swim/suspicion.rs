@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use bifrust_model::NodeRef;
+use bifrust_planted::{membership::Fault, planted};
 use foca::Timer;
 
 use super::{
@@ -17,7 +18,6 @@ use super::{
 use crate::{
     Host,
     message::{MemberState, Standing},
-    planted::planted,
 };
 
 /// Failed probes in a row, of at least two members, after which this host suspects its own network;
@@ -74,7 +74,7 @@ impl Swim {
     pub(crate) fn is_deaf(&self) -> bool {
         let others = self.active_count();
         let is_deaf = self.failing.len() >= 2 && self.failures >= others.min(DEAF_AFTER);
-        is_deaf && others >= 2 && !planted("deaf and sure")
+        is_deaf && others >= 2 && !planted(Fault::DeafAndSure)
     }
 
     /// When [`Swim::handle_suspicions`] is due.
@@ -135,7 +135,7 @@ impl Swim {
         };
         let half = self.suspicion / 2;
         let since = self.note_suspect(now, suspect).since;
-        if update.standing == Standing::Suspect || planted("hearsay believed") {
+        if update.standing == Standing::Suspect || planted(Fault::HearsayBelieved) {
             return;
         }
         if known.standing == Standing::Suspect && now >= since + half {
@@ -192,7 +192,7 @@ impl Swim {
     fn is_open(&self, suspect: &MemberState) -> Option<u16> {
         let mut active = self.active();
         let known = active.find(|known| known.host == suspect.host)?;
-        let is_open = known == *suspect || planted("refutation ignored");
+        let is_open = known == *suspect || planted(Fault::RefutationIgnored);
         is_open.then_some(known.refutations)
     }
 

@@ -315,18 +315,18 @@ fn a_large_range_is_split() {
     assert_eq!(found, Some(Step::Split { boundary: 4 }));
 }
 
-#[cfg(feature = "planted-faults")]
-#[test]
-fn lost_replicas_that_are_removed_too_early_are_found() {
-    let test = a_dead_voter_is_removed_only_when_another_replaces_it;
-    assert!(crate::fault::is_found(Fault::LostVotersDropped, test));
-}
+bifrust_planted::with_faults! {
+    #[test]
+    fn lost_replicas_that_are_removed_too_early_are_found() {
+        let test = a_dead_voter_is_removed_only_when_another_replaces_it;
+        assert!(bifrust_planted::is_found(Fault::LostVotersDropped, test));
+    }
 
-#[cfg(feature = "planted-faults")]
-#[test]
-fn ranges_that_move_to_a_node_that_is_to_be_stopped_are_found() {
-    let test = a_node_that_is_to_be_stopped_hands_over_all_ranges_and_gets_none;
-    assert!(crate::fault::is_found(Fault::DrainedNodesFilled, test));
+    #[test]
+    fn ranges_that_move_to_a_node_that_is_to_be_stopped_are_found() {
+        let test = a_node_that_is_to_be_stopped_hands_over_all_ranges_and_gets_none;
+        assert!(bifrust_planted::is_found(Fault::DrainedNodesFilled, test));
+    }
 }
 
 /// A cluster that carries out what its leaders decide, one step at a time.

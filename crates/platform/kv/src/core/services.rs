@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bifrust_model::NodeId;
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::{Read, WriteBatch};
 
 use super::{Core, Event};
 use crate::descriptor::{Descriptor, RangeId};
-use crate::fault::{Fault, planted};
 use crate::group::{Body, Excluded, Join, Message, Refusal, mix};
 use crate::queue::outbox::Outbox;
 use crate::replica::{Driven, Replica, SplitOff};

@@ -445,10 +445,11 @@ fn a_command_that_only_newer_nodes_know_is_left_to_them() {
     assert_eq!(told.recv().unwrap(), [Err(ExecuteError::Stopping)]);
 }
 
-#[cfg(feature = "planted-faults")]
-#[test]
-fn refused_commands_of_newer_nodes_are_found() {
-    use crate::fault::{Fault, is_found};
-    let test = a_command_that_only_newer_nodes_know_is_left_to_them;
-    assert!(is_found(Fault::NewerCommandsRefused, test));
+bifrust_planted::with_faults! {
+    #[test]
+    fn refused_commands_of_newer_nodes_are_found() {
+        use bifrust_planted::{is_found, ranges::Fault};
+        let test = a_command_that_only_newer_nodes_know_is_left_to_them;
+        assert!(is_found(Fault::NewerCommandsRefused, test));
+    }
 }

@@ -1,11 +1,11 @@
 //! Splitting a range in two. No rows move: the keys from the split key on belong to a new range
 //! with replicas on the same nodes.
 
+use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
 use super::{Descriptor, RangeId};
 use crate::Bounds;
-use crate::fault::{Fault, planted};
 
 /// A split, as a log entry describes it.
 #[derive(Clone, PartialEq, Eq, prost::Message)]

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bifrust_model::{MAX_DRIFT_MS, NodeId, NodeRef};
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_rpc::Segments;
 
 use super::judge::{self, Finding, Judge, SAMPLES_PER_SECOND};
@@ -15,7 +16,6 @@ use super::report::{Report, TimeSource};
 use super::time::{self, Correction, Reading};
 use super::{Fitness, Symptom};
 use crate::Clock;
-use crate::fault::{Fault, planted};
 
 /// Samples for which a fault of links or time has to outweigh before it counts.
 const STEADY: u32 = 2 * SAMPLES_PER_SECOND;

@@ -5,9 +5,10 @@
 
 use std::ops::Range;
 
+use bifrust_planted::{planted, ranges::Fault};
+
 use super::Group;
 use crate::config::Replication;
-use crate::fault::{Fault, planted};
 
 /// Maximum number of entries that are cut in one turn, so that the end of a long hold delays no command.
 const CUT_MAX: u64 = 8_192;

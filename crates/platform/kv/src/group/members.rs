@@ -1,11 +1,11 @@
 //! Translates descriptors into the configuration types of the `raft` crate.
 
+use bifrust_planted::{planted, ranges::Fault};
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,
 };
 
 use crate::descriptor::{Descriptor, Role};
-use crate::fault::{Fault, planted};
 
 /// The voters and learners of a range.
 pub(super) fn members(descriptor: &Descriptor) -> ConfState {

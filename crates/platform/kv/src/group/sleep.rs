@@ -1,7 +1,8 @@
 //! When a group may sleep, and what changes when it wakes.
 
+use bifrust_planted::{planted, ranges::Fault};
+
 use super::{Group, Position};
-use crate::fault::{Fault, planted};
 
 impl Group {
     /// Position of the last log entry, if the whole log is durable, committed and applied here.

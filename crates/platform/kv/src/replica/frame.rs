@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
 use super::Handle;
-use crate::fault::{Fault, planted};
 use crate::sender::Answer;
 use crate::stream::{Mark, Span};
 use crate::{Coprocessor, ExecuteError, Then, Wire};

@@ -1,6 +1,7 @@
 //! Receives a snapshot. Its rows are staged until all pieces have arrived; then they replace the
 //! old ones (`install.rs`).
 
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::{KEY_BYTES_MAX, Read};
 use bytes::Bytes;
 use prost::Message as _;
@@ -10,7 +11,6 @@ use super::install::{self, Cleared, Step};
 use super::outgoing::{RowRecord, RowsRecord};
 use super::{Output, Replica, Stopped};
 use crate::descriptor::{Descriptor, RangeId};
-use crate::fault::{Fault, planted};
 use crate::group::{AppendAccepted, Body, Fetch, Heartbeat, Message, Piece, Position, mix};
 use crate::rows::streams;
 use crate::{Bounds, Coprocessor};

@@ -5,6 +5,7 @@
 use std::ops::Bound;
 
 use bifrust_model::record;
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::{Direction, Keyspace, Read, StorageError, WriteBatch};
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -14,7 +15,6 @@ use super::perform::Unsynced;
 use super::{Driven, Output, Replica, Stopped, Turn};
 use crate::config::Replication;
 use crate::descriptor::{Descriptor, RangeId};
-use crate::fault::{Fault, planted};
 use crate::group::{AppendAccepted, Body, Position};
 use crate::rows::log;
 use crate::rows::meta::{self, Progress};

@@ -8,12 +8,12 @@
 use std::collections::BTreeSet;
 
 use bifrust_model::NodeId;
+use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
 use super::{Output, Replica, Stopped};
 use crate::Coprocessor;
 use crate::descriptor::{self, ChangeError, Descriptor, Role};
-use crate::fault::{Fault, planted};
 use crate::group::{Body, Entry, Excluded, Join, Message};
 use crate::rows::{log, meta};
 

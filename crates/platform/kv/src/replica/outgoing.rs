@@ -2,6 +2,7 @@
 
 use std::ops::Bound;
 
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::{Direction, Keyspace, Read, StorageError};
 use bytes::Bytes;
 use prost::Message as _;
@@ -10,7 +11,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{Disk, Output, Replica};
 use crate::Coprocessor;
 use crate::descriptor::Descriptor;
-use crate::fault::{Fault, planted};
 use crate::group::{Body, Fetch, Piece, Position};
 use crate::rows::streams;
 

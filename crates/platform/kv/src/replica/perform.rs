@@ -3,11 +3,11 @@
 
 use std::ops::Range;
 
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::Read;
 
 use super::{Output, Replica, Stopped};
 use crate::core::Event;
-use crate::fault::{Fault, planted};
 use crate::group::{Body, Message, Ready, SendTime, State};
 use crate::rows::log;
 use crate::rows::meta::{self, Progress};

@@ -3,9 +3,10 @@
 
 use std::collections::VecDeque;
 
+use bifrust_planted::{planted, ranges::Fault};
+
 use super::handle::PendingRead;
 use super::{Output, Replica};
-use crate::fault::{Fault, planted};
 use crate::{Coprocessor, ExecuteError};
 
 /// Questions to the quorum that may be unanswered; later reads share the next one.

@@ -9,10 +9,10 @@
 use std::collections::BTreeSet;
 
 use bifrust_model::NodeId;
+use bifrust_planted::{planted, ranges::Fault};
 
 use super::{Output, Replica, Turn, Wake};
 use crate::Coprocessor;
-use crate::fault::{Fault, planted};
 use crate::group::{Body, Message, Position};
 
 #[derive(Default)]

@@ -1,13 +1,13 @@
 //! Splits the range. Each replica creates its part of the new range when it applies the log entry.
 //! The rows are already there, and the new log begins at the same position on all nodes.
 
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::Read;
 use bytes::Bytes;
 
 use super::{Output, Replica, SplitOff, Stopped};
 use crate::core::Event;
 use crate::descriptor::{RangeId, Split, SplitError};
-use crate::fault::{Fault, planted};
 use crate::rows::{log, meta};
 use crate::{Coprocessor, Rows};
 

@@ -6,11 +6,11 @@ use std::ops::Bound;
 
 use bifrust_model::fuzz::check_record;
 use bifrust_model::record;
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::{Direction, Read, StorageError, WriteBatch};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::descriptor::RangeId;
-use crate::fault::{Fault, planted};
 use crate::stream::{Mark, StreamId};
 use crate::{ExecuteError, KV_META, OpenError, prefix_end};
 

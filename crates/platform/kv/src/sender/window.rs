@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use bifrust_fair_queue::{FairQueue, Weights};
 use bifrust_model::NodeId;
+use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
 use super::{Command, Expiry, Found, Frame};
-use crate::fault::{Fault, planted};
 use crate::queue::QUANTUM_BYTES;
 use crate::search::{Next, Refused, Search};
 use crate::stream::{Mark, StreamId};

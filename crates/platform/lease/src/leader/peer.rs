@@ -1,6 +1,7 @@
 //! What the leader knows of one node on the roster.
 
-use crate::fault::Fault;
+use bifrust_planted::{lease::Fault, planted};
+
 use crate::{BootTime, Notice, Recent, Span, Terms};
 
 #[derive(Debug)]
@@ -87,7 +88,7 @@ impl Peer {
             false
         } else {
             let down_since = *self.down_since.get_or_insert(now);
-            let has_lease = self.until > now && !terms.has(Fault::RemovedWithLease);
+            let has_lease = self.until > now && !planted(Fault::RemovedWithLease);
             now >= down_since + terms.grace && !has_lease
         };
         if is_due {

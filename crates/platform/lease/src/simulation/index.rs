@@ -1,11 +1,11 @@
 //! Tenants' routes in the memory of a node, and the publishes that use them.
 
 use bifrust_model::NodeRef;
+use bifrust_planted::{lease::Fault, planted};
 
 use super::agenda::{True, ms};
 use super::replica::{ROUTES, Versions, decode};
 use super::world::{Act, Event, World, place};
-use crate::fault::Fault;
 use crate::{BootTime, Changes, Hold};
 
 /// Number of tenants. Each has as many consecutive routes, possibly in several ranges.
@@ -81,7 +81,7 @@ impl World {
     /// Uses the index if leases cover it, and checks that it is complete.
     pub(super) fn match_routes(&mut self, at: usize, published: &Published) {
         let tenant = published.tenant;
-        let now = if self.terms.has(Fault::ClockReadBeforeSocket) {
+        let now = if planted(Fault::ClockReadBeforeSocket) {
             published.clock_before
         } else {
             self.clock(at)

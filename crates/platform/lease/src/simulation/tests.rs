@@ -6,7 +6,6 @@ use super::agenda::ms;
 use super::seeds::{Counts, run_all};
 use super::world::{NODES, Plan, World};
 use crate::Terms;
-use crate::fault::Fault;
 
 const PLAN: Plan = Plan {
     faults_end: ms(25_000),
@@ -76,17 +75,16 @@ fn the_same_seed_gives_the_same_events() {
     assert_eq!(run(7, terms()), run(7, terms()));
 }
 
-/// A fault that the simulation does not find could be in the code unnoticed.
-#[test]
-fn planted_faults_are_found() {
-    for fault in Fault::ALL {
-        let terms = Terms {
-            fault: Some(fault),
-            ..terms()
-        };
-        let is_found = |seed: &u64| run(*seed, terms).is_err_and(|error| error.contains(" uses "));
-        let found = (0..3_000).find(is_found);
-        println!("{fault:?}: seed {found:?}");
-        assert!(found.is_some(), "{fault:?} was not found");
+bifrust_planted::with_faults! {
+    /// A fault that the simulation does not find could be in the code unnoticed.
+    #[test]
+    fn planted_faults_are_found() {
+        for fault in bifrust_planted::lease::Fault::ALL {
+            bifrust_planted::plant(fault);
+            let is_found = |seed: &u64| run(*seed, terms()).is_err_and(|error| error.contains(" uses "));
+            let found = (0..3_000).find(is_found);
+            println!("{fault:?}: seed {found:?}");
+            assert!(found.is_some(), "{fault:?} was not found");
+        }
     }
 }

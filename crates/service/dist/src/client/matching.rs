@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bifrust_kv::QueryError;
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_model::{Qos, TenantNumber, Topic};
+use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 use bytestring::ByteString;
 

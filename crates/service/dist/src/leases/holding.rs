@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::{Bounds, Clock, RangeId};
 use bifrust_lease::{BootTime, Changes, Holder, HolderEffect, Terms};
 use bifrust_model::Qos;
+use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
 use super::{Keys, now};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::{Bounds, Clock, RangeId};
 use bifrust_lease::{
     BootTime, Grant, Leader, LeaderEffect, Recent, Renewal, Roster, RosterCommand, Terms,
 };
 use bifrust_model::NodeRef;
+use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
 use super::wire::{Answered, Told};

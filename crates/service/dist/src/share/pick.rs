@@ -1,7 +1,7 @@
 //! Picks the member of a group that gets a message.
 
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_model::ClientId;
+use bifrust_planted::{planted, ranges::Fault};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Group, Member, MemberId, Pick, Picks};

@@ -10,9 +10,9 @@
 
 use std::ops::Bound;
 
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::prefix_end;
 use bifrust_model::TenantNumber;
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::{Direction, Read, Row, StorageError};
 
 use super::targets::{Gathered, Targets};

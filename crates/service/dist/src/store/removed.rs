@@ -1,9 +1,9 @@
 //! Remembers removed routes of persistent sessions and group members, so that a late copy of the
 //! command that added a route does not bring it back.
 
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::{Rows, Stamped};
 use bifrust_model::Hlc;
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::Keyspace;
 use bytes::Bytes;
 

@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use bifrust_kv::fault::{Fault, planted};
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::{Direction, Read, StorageError};
 use bytes::Bytes;
 

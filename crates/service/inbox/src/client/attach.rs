@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bifrust_dist::RoutingKey;
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::{ExecuteError, Then};
 use bifrust_model::{Hlc, SessionKey, Subscription, TopicFilter};
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_session_dict::ConnectionRef;
 
 use super::{CLIENT_BYTES_MAX, Inbox, refusal};

@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bifrust_dist::{Deliverer, Matched, MemberId, Pick, Publication, PublishError};
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::{ExecuteError, Then};
 use bifrust_model::{
     ClientId, Event, EventKind, Message, Qos, Settings, SubscriptionOptions, TopicFilter,
 };
+use bifrust_planted::{planted, ranges::Fault};
 use smallvec::SmallVec;
 
 use super::{Inbox, acknowledged, bounds};

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_model::{NodeRef, SessionKey, TenantNumber};
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_session_dict::ConnectionRef;
 use bytes::Bytes;
 

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 use bifrust_dist::RoutingKey;
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::{ExecuteError, Then};
 use bifrust_model::NodeRef;
+use bifrust_planted::{planted, ranges::Fault};
 
 use super::awaited::{Awaited, CLAIM_MS, Claimer, Step, WillId};
 use super::{Chore, Chores, Hub, Outcome};

@@ -1,8 +1,8 @@
 //! Gives a session to a new connection: resumes it, replaces it, or refuses another user.
 
 use bifrust_kv::Rows;
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_model::Hlc;
+use bifrust_planted::{planted, ranges::Fault};
 
 use super::command::{Attach, Attached};
 use super::end::end;

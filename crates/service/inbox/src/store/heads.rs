@@ -4,8 +4,8 @@ use std::hash::{Hash, Hasher};
 
 use ahash::RandomState;
 use bifrust_kv::Rows;
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_model::{ClientId, SessionKey, TenantNumber};
+use bifrust_planted::{planted, ranges::Fault};
 use hashbrown::{Equivalent, HashMap};
 
 use super::census::Change;

@@ -2,8 +2,8 @@
 //! released before PUBCOMP.
 
 use bifrust_kv::Rows;
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_model::Hlc;
+use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
 use super::Reply;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bifrust_kv::Rows;
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_model::{ClientId, Message, Qos, SessionKey, TenantNumber, Topic};
+use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
 use super::census::Queued;

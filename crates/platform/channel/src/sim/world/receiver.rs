@@ -1,10 +1,10 @@
 //! The receiving node.
 
+use bifrust_planted::{channel::Fault, planted};
 use bytes::Bytes;
 
 use super::{Arrival, Event, World};
 use crate::channel::{ChannelTerms, Lane};
-use crate::fault::Fault;
 use crate::receiver::{Receiver, Verdict};
 use crate::sim::agenda::{MS, Micros};
 use crate::sim::clock::Clock;
@@ -48,8 +48,7 @@ impl World {
         match verdict {
             Verdict::Handle => {
                 let numbers: Vec<Number> = parcels.iter().map(|(_, body)| number(body)).collect();
-                let terms = self.terms.of(lane);
-                if terms.is_planted(Fault::AcknowledgedFirst) {
+                if planted(Fault::AcknowledgedFirst) {
                     let handling = Event::Handle(self.b.incarnation, numbers);
                     self.agenda.at(self.now + 5 * MS, handling);
                 } else {

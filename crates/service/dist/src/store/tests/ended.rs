@@ -60,10 +60,11 @@ fn members_of_ended_incarnations_are_found() {
     assert_eq!(keys, ended);
 }
 
-#[cfg(feature = "planted-faults")]
-#[test]
-fn a_sweep_of_nodes_that_run_is_found() {
-    use bifrust_kv::fault::{Fault, is_found};
-    let test = ended_incarnations_are_found_page_by_page;
-    assert!(is_found(Fault::RunningNodesSwept, test));
+bifrust_planted::with_faults! {
+    #[test]
+    fn a_sweep_of_nodes_that_run_is_found() {
+        use bifrust_planted::{is_found, ranges::Fault};
+        let test = ended_incarnations_are_found_page_by_page;
+        assert!(is_found(Fault::RunningNodesSwept, test));
+    }
 }

@@ -2,7 +2,7 @@
 //! find each of them.
 
 /// One way to break a guarantee. Only tests plant faults.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// Votes and replies to log entries leave before the state that they promise is synced.
     AnswersBeforeSync,
@@ -208,7 +208,7 @@ impl Fault {
         Self::NoticesIgnored,
     ];
 
-    /// Those that only senders of [streams](crate::stream) notice.
+    /// Those that only senders of streams notice.
     pub const OF_STREAMS: [Self; 5] = [
         Self::RepeatsApplied,
         Self::GapsIgnored,
@@ -216,35 +216,4 @@ impl Fault {
         Self::SnapshotWithoutStreams,
         Self::DoubtForgotten,
     ];
-}
-
-#[cfg(feature = "planted-faults")]
-thread_local! {
-    static PLANTED: std::cell::Cell<Option<Fault>> = const { std::cell::Cell::new(None) };
-}
-
-/// Plants a fault for all replicas that the current thread drives; `None` removes it.
-#[cfg(feature = "planted-faults")]
-pub fn plant(fault: Option<Fault>) {
-    PLANTED.set(fault);
-}
-
-/// Whether a test fails if the fault is planted.
-#[cfg(feature = "planted-faults")]
-pub fn is_found(fault: Fault, test: fn()) -> bool {
-    plant(Some(fault));
-    let result = std::panic::catch_unwind(test);
-    plant(None);
-    result.is_err()
-}
-
-/// Whether the fault is planted. Always false without the feature `planted-faults`.
-pub fn planted(fault: Fault) -> bool {
-    #[cfg(feature = "planted-faults")]
-    return PLANTED.get() == Some(fault);
-    #[cfg(not(feature = "planted-faults"))]
-    {
-        let _ = fault;
-        false
-    }
 }

@@ -1,8 +1,8 @@
-//! Faults that the simulation has to find.
+//! Faults of the channel between two nodes; the simulation in `bifrust-channel` has to find each of them.
 
-/// One way to break what a channel promises; planted only in tests.
+/// One way to break what a channel promises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     /// The receiver handles a batch again that was sent again after a broken connection.
     DuplicateHandled,
     /// The receiver handles batches whatever their age.
@@ -22,6 +22,21 @@ pub(crate) enum Fault {
     /// Control messages wait in the queue of the publishes.
     ControlBehindPublishes,
     /// The shell answers a batch before it has handled it.
-    #[cfg(test)]
     AcknowledgedFirst,
+}
+
+impl Fault {
+    /// All faults.
+    pub const ALL: [Self; 10] = [
+        Self::DuplicateHandled,
+        Self::LateHandled,
+        Self::DriftIgnored,
+        Self::RefusedAcknowledged,
+        Self::OldSessionHandled,
+        Self::GapIgnored,
+        Self::DroppedTooSoon,
+        Self::NothingWaits,
+        Self::ControlBehindPublishes,
+        Self::AcknowledgedFirst,
+    ];
 }

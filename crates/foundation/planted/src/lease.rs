@@ -1,9 +1,8 @@
-//! Faults that tests plant; the simulation has to find each of them.
+//! Faults of leases; the simulation in `bifrust-lease` has to find each of them.
 
 /// One way to break what leases promise.
-#[cfg_attr(not(test), expect(dead_code, reason = "only tests plant faults"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     /// Holders and leaders count the same time, as if all clocks ran at the same rate.
     DriftIgnored,
     /// A holder counts its lease from the moment the grant arrived.
@@ -30,10 +29,9 @@ pub(crate) enum Fault {
     RemovedWithLease,
 }
 
-#[cfg(test)]
 impl Fault {
     /// All faults.
-    pub(crate) const ALL: [Self; 12] = [
+    pub const ALL: [Self; 12] = [
         Self::DriftIgnored,
         Self::CountedFromGrant,
         Self::LeadershipUnconfirmed,

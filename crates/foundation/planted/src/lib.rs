@@ -1,0 +1,100 @@
+//! Faults that tests plant into the product, to show that the other tests find them.
+//!
+//! The product asks [`planted`] where a fault would take effect. The answer is the constant `false`, unless this crate
+//! has the feature `planted-faults`, which `cargo xtask faults` turns on. With the feature,
+//!
+//! - a test or a simulation plants a fault for its own thread, with `plant` or `is_found`;
+//! - a whole program has the [`protocol`] fault whose number is in the environment variable `BIFRUST_TEST_FAULT`.
+//!
+//! ```text
+//! protocol     violations of the MQTT standard
+//! ranges       replication, and the services on top of it
+//! membership   who is in the cluster, and gossip
+//! lease        leases on what a node has read
+//! channel      ordered messages between two nodes
+//! switch       which fault is planted; only with the feature
+//! ```
+
+pub mod channel;
+pub mod lease;
+pub mod membership;
+pub mod protocol;
+pub mod ranges;
+#[cfg(feature = "planted-faults")]
+mod switch;
+
+#[cfg(feature = "planted-faults")]
+pub use switch::{is_found, plant, remove};
+
+/// A fault of any part of the product.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AnyFault {
+    /// Of the channel between two nodes.
+    Channel(channel::Fault),
+    /// Of leases.
+    Lease(lease::Fault),
+    /// Of membership and gossip.
+    Membership(membership::Fault),
+    /// Of the MQTT protocol.
+    Protocol(protocol::Fault),
+    /// Of ranges and the services on top of them.
+    Ranges(ranges::Fault),
+}
+
+impl From<channel::Fault> for AnyFault {
+    fn from(fault: channel::Fault) -> Self {
+        Self::Channel(fault)
+    }
+}
+
+impl From<lease::Fault> for AnyFault {
+    fn from(fault: lease::Fault) -> Self {
+        Self::Lease(fault)
+    }
+}
+
+impl From<membership::Fault> for AnyFault {
+    fn from(fault: membership::Fault) -> Self {
+        Self::Membership(fault)
+    }
+}
+
+impl From<protocol::Fault> for AnyFault {
+    fn from(fault: protocol::Fault) -> Self {
+        Self::Protocol(fault)
+    }
+}
+
+impl From<ranges::Fault> for AnyFault {
+    fn from(fault: ranges::Fault) -> Self {
+        Self::Ranges(fault)
+    }
+}
+
+/// Whether the fault is planted.
+#[cfg(feature = "planted-faults")]
+#[inline]
+pub fn planted(fault: impl Into<AnyFault> + Copy) -> bool {
+    switch::is_on(fault.into())
+}
+
+/// Whether the fault is planted: never, in this build.
+#[cfg(not(feature = "planted-faults"))]
+#[inline(always)]
+pub fn planted(_: impl Into<AnyFault> + Copy) -> bool {
+    false
+}
+
+/// Keeps the tests in it, because faults can be planted in this build.
+#[cfg(feature = "planted-faults")]
+#[macro_export]
+macro_rules! with_faults {
+    ($($test:item)*) => { $($test)* };
+}
+
+/// Leaves out the tests in it, because no fault can be planted in this build.
+#[cfg(not(feature = "planted-faults"))]
+#[macro_export]
+macro_rules! with_faults {
+    ($($test:item)*) => {};
+}
