@@ -20,6 +20,7 @@
 
 mod channel;
 pub mod debts;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzz;
 mod memory;

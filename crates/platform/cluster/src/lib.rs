@@ -16,6 +16,7 @@ mod core;
 mod departures;
 mod effect;
 mod forming;
+#[cfg(feature = "testing")]
 pub mod fuzz;
 mod host;
 mod key;

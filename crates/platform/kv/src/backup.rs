@@ -26,6 +26,7 @@ mod stopped;
 mod tests;
 
 pub use contents::{Contents, Rows};
+#[cfg(feature = "testing")]
 pub(crate) use format::check_parts;
 pub use format::{FORMAT_VERSION, Header, Next, Piece, RangeHeader, ReadError, Reader, Totals};
 pub(crate) use part::{LocalPart, Service};

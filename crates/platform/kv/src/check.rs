@@ -13,8 +13,10 @@ mod comparison;
 mod digest;
 mod schedule;
 
+pub(crate) use comparison::DigestReport;
+#[cfg(feature = "testing")]
+pub(crate) use comparison::check_records;
 pub use comparison::{Compared, Comparison, Comparisons};
-pub(crate) use comparison::{DigestReport, check_records};
 pub use digest::{Digest, Hashing};
 pub use schedule::Round;
 pub(crate) use schedule::{is_due_in_background, is_due_since};

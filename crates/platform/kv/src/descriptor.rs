@@ -1,5 +1,6 @@
 //! The descriptor of a range: its keys and its replicas.
 
+#[cfg(feature = "testing")]
 use bifrust_model::fuzz::check_record;
 use bifrust_model::{NodeId, record};
 use bifrust_planted::{planted, ranges::Fault};
@@ -296,6 +297,7 @@ impl TryFrom<DescriptorRecord> for Descriptor {
 }
 
 /// Fuzz check of descriptor records.
+#[cfg(feature = "testing")]
 pub(crate) fn check_descriptor(bytes: &Bytes) {
     check_record(bytes, Descriptor::decode, Descriptor::encode);
 }

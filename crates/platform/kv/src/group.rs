@@ -21,6 +21,7 @@ use crate::descriptor::Descriptor;
 
 mod cut;
 mod entry;
+#[cfg(feature = "testing")]
 mod fuzz;
 mod lag;
 mod log;
@@ -30,6 +31,7 @@ mod parts;
 mod range_state;
 mod sleep;
 
+#[cfg(feature = "testing")]
 pub(crate) use fuzz::check_messages;
 pub use message::Message;
 pub(crate) use message::{

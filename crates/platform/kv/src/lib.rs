@@ -76,6 +76,7 @@ pub mod fault {
     pub use bifrust_planted::{planted, ranges::Fault};
 }
 pub mod fitness;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzz;
 mod group;
@@ -89,6 +90,7 @@ mod shared;
 mod shell;
 pub mod stream;
 mod summary;
+#[cfg(feature = "testing")]
 pub mod testing;
 mod timekeeper;
 mod wakes;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::backup::Source;
 use crate::fitness::{Admission, Observed};
+#[cfg(feature = "testing")]
 use crate::testing::host::Host;
 use crate::{
     Ack, CallHandler, Chain, Clock, Config, Coprocessor, Counts, Driver, ExecuteError, Intent,
@@ -26,6 +27,7 @@ enum Ranges {
     Alone(alone::node::Node),
     Shared(shared::Node),
     /// A simulation runs the ranges and carries the requests of the services.
+    #[cfg(feature = "testing")]
     Simulated(Host),
 }
 
@@ -68,6 +70,7 @@ impl Node {
         Ok(Self(Ranges::Shared(node)))
     }
 
+    #[cfg(feature = "testing")]
     pub(crate) fn simulated(host: Host) -> Self {
         Self(Ranges::Simulated(host))
     }
@@ -96,6 +99,7 @@ impl Node {
                 Path::Alone(node.host(make(), move |some| effects(RangeId(0), some))?)
             }
             Ranges::Shared(node) => Path::Shared(node.host(make, effects)?),
+            #[cfg(feature = "testing")]
             Ranges::Simulated(host) => Path::Shared(host.open(make, effects)),
         }))
     }
@@ -106,6 +110,7 @@ impl Node {
         match &self.0 {
             Ranges::Alone(node) => node.back_up(program, users),
             Ranges::Shared(node) => node.back_up(program, users),
+            #[cfg(feature = "testing")]
             Ranges::Simulated(_) => Err(OpenError::NotHere),
         }
     }
@@ -115,7 +120,9 @@ impl Node {
     pub async fn recover(&self, lost: &[NodeId], intent: Intent) -> Vec<RecoveryReport> {
         match &self.0 {
             Ranges::Shared(node) => node.recover(lost, intent).await,
-            Ranges::Alone(_) | Ranges::Simulated(_) => Vec::new(),
+            Ranges::Alone(_) => Vec::new(),
+            #[cfg(feature = "testing")]
+            Ranges::Simulated(_) => Vec::new(),
         }
     }
 
@@ -124,6 +131,7 @@ impl Node {
         match &self.0 {
             Ranges::Alone(node) => node.config().weights.clone(),
             Ranges::Shared(node) => node.config().weights.clone(),
+            #[cfg(feature = "testing")]
             Ranges::Simulated(_) => Weights::default(),
         }
     }
@@ -133,6 +141,7 @@ impl Node {
         match &self.0 {
             Ranges::Alone(node) => node.clock(),
             Ranges::Shared(node) => node.clock(),
+            #[cfg(feature = "testing")]
             Ranges::Simulated(host) => host.clock(),
         }
     }
@@ -142,6 +151,7 @@ impl Node {
         match &self.0 {
             Ranges::Alone(node) => node.store(),
             Ranges::Shared(node) => node.store(),
+            #[cfg(feature = "testing")]
             Ranges::Simulated(host) => host.store(),
         }
     }
@@ -184,6 +194,7 @@ impl Node {
         match &self.0 {
             Ranges::Alone(node) => done(node.ranges()),
             Ranges::Shared(node) => node.ranges(done),
+            #[cfg(feature = "testing")]
             Ranges::Simulated(_) => done(Vec::new()),
         }
     }
@@ -192,7 +203,9 @@ impl Node {
     pub fn driver(&self) -> Option<Driver> {
         match &self.0 {
             Ranges::Shared(node) => Some(node.driver().clone()),
-            Ranges::Alone(_) | Ranges::Simulated(_) => None,
+            Ranges::Alone(_) => None,
+            #[cfg(feature = "testing")]
+            Ranges::Simulated(_) => None,
         }
     }
 
@@ -208,7 +221,9 @@ impl Node {
     pub fn observed(&self) -> Option<tokio::sync::watch::Receiver<Observed>> {
         match &self.0 {
             Ranges::Shared(node) => Some(node.observed()),
-            Ranges::Alone(_) | Ranges::Simulated(_) => None,
+            Ranges::Alone(_) => None,
+            #[cfg(feature = "testing")]
+            Ranges::Simulated(_) => None,
         }
     }
 
@@ -224,7 +239,9 @@ impl Node {
     pub fn rule_book(&self) -> Option<Arc<RuleBook>> {
         match &self.0 {
             Ranges::Shared(node) => Some(node.rule_book()),
-            Ranges::Alone(_) | Ranges::Simulated(_) => None,
+            Ranges::Alone(_) => None,
+            #[cfg(feature = "testing")]
+            Ranges::Simulated(_) => None,
         }
     }
 
@@ -232,7 +249,9 @@ impl Node {
     pub async fn are_all_ranges_led(&self) -> bool {
         match &self.0 {
             Ranges::Shared(node) => node.are_all_ranges_led().await,
-            Ranges::Alone(_) | Ranges::Simulated(_) => true,
+            Ranges::Alone(_) => true,
+            #[cfg(feature = "testing")]
+            Ranges::Simulated(_) => true,
         }
     }
 
@@ -241,6 +260,7 @@ impl Node {
         match &self.0 {
             Ranges::Alone(node) => node.counts(),
             Ranges::Shared(node) => node.counts(),
+            #[cfg(feature = "testing")]
             Ranges::Simulated(_) => Counts::default(),
         }
     }
@@ -251,6 +271,7 @@ impl Node {
         match &self.0 {
             Ranges::Alone(node) => node.stop(),
             Ranges::Shared(node) => node.stop(),
+            #[cfg(feature = "testing")]
             Ranges::Simulated(host) => host.close(),
         }
     }

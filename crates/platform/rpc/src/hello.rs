@@ -433,6 +433,7 @@ pub fn refuse(reason: Reason, text: &str, out: &mut BytesMut) {
 }
 
 /// Runs a handshake over arbitrary bytes, for the fuzz target.
+#[cfg(feature = "testing")]
 pub(crate) fn check(bytes: &[u8], mut handshake: Handshake) {
     let (mut input, mut out) = (BytesMut::from(bytes), BytesMut::new());
     let handled = handshake.handle(&mut input, &mut out);

@@ -19,6 +19,7 @@ mod config;
 mod error;
 mod event;
 pub mod frame;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzz;
 pub mod hello;

@@ -22,6 +22,7 @@ mod disk;
 mod engine;
 mod error;
 mod folder;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzz;
 mod manifest;
@@ -40,6 +41,8 @@ pub use disk::open_fjall;
 pub use engine::{Direction, Engine, KEY_BYTES_MAX, Read, Row, Rows, VALUE_BYTES_MAX, check_row};
 pub use error::{OpenError, StorageError};
 pub use manifest::{FORMAT_0_2, FORMAT_VERSION, FreshCluster, Id, Manifest};
-pub use memory::{Journaled, open_memory};
+#[cfg(feature = "testing")]
+pub use memory::Journaled;
+pub use memory::open_memory;
 pub use restoring::Restoring;
 pub use store::{Done, Store};

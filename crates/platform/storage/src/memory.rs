@@ -17,8 +17,10 @@ use crate::{
     engine::{check_limits, clamp_bounds},
 };
 
+#[cfg(feature = "testing")]
 mod journaled;
 
+#[cfg(feature = "testing")]
 pub use journaled::Journaled;
 
 /// Opens an engine in memory.

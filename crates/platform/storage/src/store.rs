@@ -150,7 +150,7 @@ impl Store {
         Self::over(open_memory(keyspaces))
     }
 
-    /// A store with a given engine, such as [`Journaled`](crate::Journaled).
+    /// A store with a given engine, such as the modelled disk of tests.
     pub fn over(engine: impl Engine + 'static) -> Self {
         let defaults = Config::new("");
         let engine = Box::new(engine);

@@ -35,6 +35,7 @@ mod client;
 mod config;
 mod done;
 mod error;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzz;
 mod indexes;
@@ -48,6 +49,7 @@ mod route_calls;
 mod route_index;
 mod schema;
 mod share;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod sim;
 mod store;

@@ -15,6 +15,7 @@ mod client;
 mod config;
 mod delivery;
 mod error;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzz;
 mod gather;
@@ -25,6 +26,7 @@ pub mod saved;
 mod schema;
 mod server;
 mod session;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod sim;
 mod store;

@@ -22,6 +22,7 @@ mod config;
 mod declared;
 mod error;
 mod follow;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzz;
 mod items;
@@ -31,6 +32,7 @@ mod metering;
 mod overrides;
 mod quota;
 mod schema;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod sim;
 mod store;

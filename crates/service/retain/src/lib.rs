@@ -19,11 +19,13 @@
 mod bits;
 mod client;
 mod error;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzz;
 mod page;
 mod prefixes;
 mod schema;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod sim;
 mod store;

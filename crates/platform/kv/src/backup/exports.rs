@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_model::NodeId;
+#[cfg(feature = "testing")]
 use bifrust_model::fuzz::check_record;
 use bifrust_model::record::{self, RecordError};
 use bytes::Bytes;
@@ -52,6 +53,7 @@ pub(crate) fn decode<M: prost::Message + Default>(bytes: Bytes) -> Result<M, Rec
 }
 
 /// Fuzz check of all messages.
+#[cfg(feature = "testing")]
 pub(crate) fn check(bytes: &Bytes) {
     check_record(bytes, decode::<Wanted>, encode);
     check_record(bytes, decode::<Exported>, encode);

@@ -381,6 +381,7 @@ fn damaged(piece: u64, what: &'static str) -> ReadError {
 /// Fuzz check: the input has parts of a backup, each after its length in two bytes. Checksums are
 /// added here, since a fuzzer cannot guess them. What can be read has to be the same after writing
 /// and reading it again.
+#[cfg(feature = "testing")]
 pub(crate) fn check_parts(mut bytes: &[u8]) {
     let _ = Reader::begin(&mut &bytes[..]); // no panic
     let mut writer = Writer::default();

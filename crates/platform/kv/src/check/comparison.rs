@@ -1,5 +1,6 @@
 //! What a replica knows of the digests of its range, and the row in which it keeps that.
 
+#[cfg(feature = "testing")]
 use bifrust_model::fuzz::check_record;
 use bifrust_model::{NodeId, record};
 use bifrust_storage::{Read, WriteBatch};
@@ -187,6 +188,7 @@ fn key(range: RangeId) -> Bytes {
 }
 
 /// Fuzz check of the stored row.
+#[cfg(feature = "testing")]
 pub(crate) fn check_records(bytes: &Bytes) {
     check_record(
         bytes,

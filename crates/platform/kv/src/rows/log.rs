@@ -2,6 +2,7 @@
 
 use std::ops::Bound;
 
+#[cfg(feature = "testing")]
 use bifrust_model::fuzz::check_record;
 use bifrust_model::record::{self, RecordError};
 use bifrust_storage::{Direction, Read, WriteBatch};
@@ -167,6 +168,7 @@ pub(crate) fn decode(range: RangeId, index: u64, bytes: Bytes) -> Result<Entry, 
 }
 
 /// Fuzz check of stored log entries.
+#[cfg(feature = "testing")]
 pub(crate) fn check_entry(bytes: &Bytes) {
     check_record(
         bytes,

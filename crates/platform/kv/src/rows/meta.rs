@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+#[cfg(feature = "testing")]
 use bifrust_model::fuzz::check_record;
 use bifrust_model::{NodeId, record};
 use bifrust_storage::{Direction, Read, StorageError, WriteBatch};
@@ -391,6 +392,7 @@ fn load<T: prost::Message + Default>(
 }
 
 /// Fuzz check of all records in this file.
+#[cfg(feature = "testing")]
 pub(crate) fn check_rows(bytes: &Bytes) {
     check_plain::<ServiceRecord>(bytes);
     check_plain::<NextRangeRecord>(bytes);
@@ -399,6 +401,7 @@ pub(crate) fn check_rows(bytes: &Bytes) {
     check_plain::<Progress>(bytes);
 }
 
+#[cfg(feature = "testing")]
 fn check_plain<T: prost::Message + std::fmt::Debug + Default + PartialEq>(bytes: &Bytes) {
     check_record(
         bytes,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+#[cfg(feature = "testing")]
 use bifrust_model::fuzz::check_record;
 use bifrust_model::record;
 use bifrust_planted::{planted, ranges::Fault};
@@ -143,6 +144,7 @@ pub(crate) fn is_key(range: RangeId, key: &[u8]) -> bool {
 }
 
 /// Fuzz check of the rows.
+#[cfg(feature = "testing")]
 pub(crate) fn check_row(bytes: &Bytes) {
     check_record(
         bytes,

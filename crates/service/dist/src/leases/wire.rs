@@ -2,6 +2,7 @@
 
 use bifrust_kv::{Bounds, RangeId};
 use bifrust_lease::{Changes, Grant, Notice, Renewal};
+#[cfg(feature = "testing")]
 use bifrust_model::fuzz::check_record;
 use bifrust_model::record::{self, RecordError};
 use bifrust_model::{Incarnation, NodeId, NodeRef};
@@ -266,6 +267,7 @@ pub(crate) fn decode_change(bytes: Bytes) -> Result<Change, RecordError> {
 }
 
 /// Fuzz check of all messages.
+#[cfg(feature = "testing")]
 pub(crate) fn check(bytes: &Bytes) {
     check_record(bytes, Question::decode, |question| question.encode());
     check_record(bytes, Told::decode, |told| told.clone().encode());

@@ -185,6 +185,7 @@ fn decode(bytes: Bytes) -> Result<(Vec<Key>, bool), RecordError> {
 }
 
 /// Fuzz check of messages about members.
+#[cfg(feature = "testing")]
 pub(crate) fn check(bytes: &Bytes) {
     bifrust_model::fuzz::check_record(bytes, decode, |(members, is_online)| {
         encode(members, *is_online)

@@ -1,5 +1,6 @@
 //! Frames of commands and their answers on the wire.
 
+#[cfg(feature = "testing")]
 use bifrust_model::fuzz::check_record;
 use bifrust_model::record::{self, RecordError};
 use bytes::Bytes;
@@ -147,6 +148,7 @@ pub(super) fn decode_outcomes<R: Wire>(
 }
 
 /// Fuzz check of frames and answers.
+#[cfg(feature = "testing")]
 pub(crate) fn check(bytes: &Bytes) {
     check_record(
         bytes,

@@ -1,5 +1,6 @@
 //! Headers of the requests that routers send to nodes with replicas, and of the answers.
 
+#[cfg(feature = "testing")]
 use bifrust_model::fuzz::check_record;
 use bifrust_model::record::{self, RecordError};
 use bifrust_model::{NodeId, TenantNumber};
@@ -207,6 +208,7 @@ impl From<QueryError> for Failure {
 }
 
 /// Fuzz check of both headers.
+#[cfg(feature = "testing")]
 pub(crate) fn check_headers(bytes: &Bytes) {
     check_record(bytes, RequestHeader::decode, RequestHeader::encode);
     check_record(bytes, AnswerHeader::decode, AnswerHeader::encode);
