@@ -126,11 +126,6 @@ impl Landscape {
     pub fn watch_topology(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.topology.clone()
     }
-
-    /// A watcher of the load rows, like [`Self::watch_topology`].
-    pub fn watch_load(&self) -> watch::Receiver<Arc<Snapshot>> {
-        self.load.clone()
-    }
 }
 
 /// The writing side of a landscape.

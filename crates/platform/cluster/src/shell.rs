@@ -64,7 +64,6 @@ enum Mail {
         oneshot::Sender<Result<(), RowError>>,
     ),
     LeaveAgent(ServiceName, u32, oneshot::Sender<()>),
-    Addresses(SocketAddr, SocketAddr),
     Leave(oneshot::Sender<()>),
     Evict(NodeId, oneshot::Sender<Result<(), EvictError>>),
     Status(oneshot::Sender<(Status, Counters)>),
@@ -153,12 +152,6 @@ impl Cluster {
     pub async fn leave_agent(&self, service: ServiceName, instance: u32) -> Result<(), Gone> {
         self.call(|done| Mail::LeaveAgent(service, instance, done))
             .await
-    }
-
-    /// Changes the addresses at which other nodes reach this one.
-    pub async fn set_addresses(&self, udp: SocketAddr, rpc: SocketAddr) -> Result<(), Gone> {
-        let sent = self.mailbox.send(Mail::Addresses(udp, rpc)).await;
-        sent.map_err(|_| Gone)
     }
 
     /// Sets the cluster version, which must be on disk. Older programs are refused from then on.
@@ -273,7 +266,6 @@ impl Shell {
                 core.leave_agent(now, &service, instance, effects);
                 let _ = done.send(());
             }
-            Mail::Addresses(udp, rpc) => core.handle_addresses(now, udp, rpc, effects),
             Mail::Leave(done) => {
                 core.leave(now, effects);
                 let _ = done.send(());

@@ -102,11 +102,6 @@ impl Unit {
             Self::BytesPerSecond => "bytes per second",
         }
     }
-
-    /// Whether the limit is a rate.
-    pub fn is_rate(self) -> bool {
-        matches!(self, Self::PerSecond | Self::BytesPerSecond)
-    }
 }
 
 impl fmt::Display for Quota {
