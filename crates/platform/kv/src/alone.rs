@@ -6,6 +6,6 @@ mod deferral;
 pub(crate) mod log;
 pub(crate) mod node;
 pub(crate) mod range;
-pub(crate) mod seat;
+pub(crate) mod range_task;
 pub(crate) mod worker;
 pub(crate) mod writer;

@@ -33,7 +33,7 @@
 //! # A command on a node without a cluster
 //!
 //! 1. `alone/client.rs` puts it into the queue of its range, `queue/intake.rs`.
-//! 2. `alone/worker.rs` wakes; `alone/seat.rs` takes a batch of commands, in which tenants have
+//! 2. `alone/worker.rs` wakes; `alone/range_task.rs` takes a batch of commands, in which tenants have
 //!    their turns (`queue.rs`).
 //! 3. `alone/range.rs` applies them over `rows.rs` and adds one log entry and the applied index.
 //!    All of it is one write. Short-lived rows may wait in memory instead (`alone/deferral.rs`).

@@ -8,7 +8,7 @@ use bifrust_storage::{Store, WriteBatch};
 
 use crate::alone::client::{Client, Shared, Target};
 use crate::alone::range::Range;
-use crate::alone::seat::Seat;
+use crate::alone::range_task::RangeTask;
 use crate::alone::worker::{Bell, Worker};
 use crate::alone::writer::{SharedWriter, Writer};
 use crate::backup::{LocalPart, Service, Source};
@@ -96,7 +96,7 @@ impl Node {
         hosting.services.push(Service::of::<C>());
         (hosting.ranges).push(RangeSummary::alone(C::NAME, &descriptor));
         hosting.writers.push(writer.clone());
-        let target = owner.seat(worker, descriptor, range, writer, outbox);
+        let target = owner.start_task(worker, descriptor, range, writer, outbox);
         Ok(Client::new(Shared {
             ranges: vec![target],
             store: owner.store.clone(),
@@ -200,7 +200,7 @@ impl Owner {
         Ok((range, writer))
     }
 
-    fn seat<C: Coprocessor>(
+    fn start_task<C: Coprocessor>(
         &self,
         worker: &Worker,
         descriptor: Descriptor,
@@ -217,7 +217,7 @@ impl Owner {
             bytes: self.config.batch_bytes_max / 4,
         };
         let intake = Arc::new(Intake::new(limit, gather));
-        let make = |bell: Bell| Seat {
+        let make = |bell: Bell| RangeTask {
             range,
             writer: writer.clone(),
             intake: intake.clone(),

@@ -140,7 +140,7 @@ impl Mailbox {
 
     /// Collects new ranges, and those whose bell was rung. Sleeps if there are none. Returns true if the thread
     /// must end.
-    fn look(&self, seats: &mut Vec<Box<dyn Hosted>>, due: &mut Vec<usize>) -> bool {
+    fn look(&self, tasks: &mut Vec<Box<dyn Hosted>>, due: &mut Vec<usize>) -> bool {
         let mut state = self.lock();
         while due.is_empty() && state.rung.is_empty() && state.new.is_empty() && !state.is_stopping
         {
@@ -151,7 +151,7 @@ impl Mailbox {
                 .unwrap_or_else(PoisonError::into_inner);
             state.is_asleep = false;
         }
-        seats.append(&mut state.new);
+        tasks.append(&mut state.new);
         for number in state.rung.drain(..) {
             if !due.contains(&number) {
                 due.push(number);
@@ -162,28 +162,28 @@ impl Mailbox {
 }
 
 fn run(mailbox: &Mailbox) {
-    let mut seats = Vec::new();
+    let mut tasks = Vec::new();
     let mut due = Vec::new();
     let mut again = Vec::new();
-    while !mailbox.look(&mut seats, &mut due) {
+    while !mailbox.look(&mut tasks, &mut due) {
         for number in due.drain(..) {
-            if turn(&mut *seats[number], Pace::Gather) == Turn::More {
+            if turn(&mut *tasks[number], Pace::Gather) == Turn::More {
                 again.push(number);
             }
         }
         std::mem::swap(&mut due, &mut again);
     }
-    for seat in &mut seats {
-        seat.close();
-        while turn(&mut **seat, Pace::Drain) == Turn::More {}
-        seat.finish();
+    for task in &mut tasks {
+        task.close();
+        while turn(&mut **task, Pace::Drain) == Turn::More {}
+        task.finish();
     }
 }
 
 /// Runs one turn. A panic stops only this range.
-fn turn(seat: &mut dyn Hosted, pace: Pace) -> Turn {
-    catch_unwind(AssertUnwindSafe(|| seat.turn(pace))).unwrap_or_else(|_| {
-        seat.fail("panic while applying a batch of commands");
+fn turn(task: &mut dyn Hosted, pace: Pace) -> Turn {
+    catch_unwind(AssertUnwindSafe(|| task.turn(pace))).unwrap_or_else(|_| {
+        task.fail("panic while applying a batch of commands");
         Turn::Idle
     })
 }

@@ -16,7 +16,7 @@ use crate::queue::outbox::{Outbox, Synced};
 use crate::queue::proposal::Replies;
 use crate::{Config, Coprocessor, ExecuteError, gather_wakes};
 
-pub(crate) struct Seat<C: Coprocessor> {
+pub(crate) struct RangeTask<C: Coprocessor> {
     pub(crate) range: Range<C>,
     pub(crate) writer: Arc<SharedWriter>,
     pub(crate) intake: Arc<Intake<C>>,
@@ -29,7 +29,7 @@ pub(crate) struct Seat<C: Coprocessor> {
     pub(crate) has_failed: bool,
 }
 
-impl<C: Coprocessor> Hosted for Seat<C> {
+impl<C: Coprocessor> Hosted for RangeTask<C> {
     fn turn(&mut self, pace: Pace) -> Turn {
         if pace == Pace::Gather && self.queue.lanes.is_empty() && self.outbox.gather() {
             match self.intake.pending() {
@@ -74,7 +74,7 @@ impl<C: Coprocessor> Hosted for Seat<C> {
     }
 }
 
-impl<C: Coprocessor> Seat<C> {
+impl<C: Coprocessor> RangeTask<C> {
     fn apply(&mut self) {
         let enough = Usage {
             items: self.config.batch_rows_max,
