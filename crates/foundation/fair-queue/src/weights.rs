@@ -43,10 +43,10 @@ impl Default for Weight {
 
 /// The weights of all tenants. Clones share them. Tenants with the default weight take no memory.
 #[derive(Clone, Default)]
-pub struct Weights(Arc<Shared>);
+pub struct Weights(Arc<Inner>);
 
 #[derive(Default)]
-struct Shared {
+struct Inner {
     /// Whether the table has an entry. If not, readers take no lock.
     is_used: AtomicBool,
     table: RwLock<Table>,

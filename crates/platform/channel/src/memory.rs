@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// free. So one queue alone can fill half of the memory, two can fill a third each, and some is always left
 /// for others, whether a tenant publishes too much or a node does not answer.
 #[derive(Clone, Debug)]
-pub struct Memory(Arc<Shared>);
+pub struct Memory(Arc<Inner>);
 
 #[derive(Debug)]
-struct Shared {
+struct Inner {
     limit: usize,
     used: AtomicUsize,
 }
@@ -28,7 +28,7 @@ pub(crate) struct Charge {
 impl Memory {
     /// Memory of `limit` bytes.
     pub fn new(limit: usize) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(Inner {
             limit,
             used: AtomicUsize::new(0),
         }))

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use crate::channel::{ChannelMemory, ChannelTerms};
 
 pub use arrivals::Arrivals;
-use arrivals::{Receivers, Shared};
+use arrivals::{ArrivalService, Receivers};
 use metrics::Metrics;
 pub use peer::{Peer, Waiter};
 
@@ -89,7 +89,7 @@ impl Channels {
         let metrics = Arc::new(Metrics::new(&*setup.meters));
         let receivers = Receivers::new(setup.terms, setup.arrivals.clone(), metrics.clone());
         let receivers = Arc::new(receivers);
-        let service = Arc::new(Shared(receivers.clone()));
+        let service = Arc::new(ArrivalService(receivers.clone()));
         setup.rpc.register(CHANNEL_SERVICE, 0, service);
         let inner = Arc::new(Inner {
             terms: setup.terms,

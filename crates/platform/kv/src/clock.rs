@@ -55,9 +55,9 @@ impl Clocks for SystemClocks {
 
 /// The node's time and its stamps; clones share both.
 #[derive(Clone)]
-pub struct Clock(Arc<Shared>);
+pub struct Clock(Arc<Inner>);
 
-struct Shared {
+struct Inner {
     clocks: Box<dyn Clocks>,
     /// What the node's time is ahead of `boot_ms`, modulo 2^64.
     ahead_ms: AtomicU64,
@@ -105,7 +105,7 @@ impl Clock {
     /// The same over other clocks.
     pub fn over(clocks: impl Clocks + 'static) -> Self {
         let ahead_ms = clocks.wall_ms().wrapping_sub(clocks.boot_ms());
-        Self(Arc::new(Shared {
+        Self(Arc::new(Inner {
             clocks: Box::new(clocks),
             ahead_ms: AtomicU64::new(ahead_ms),
             latest_ms: AtomicU64::new(0),

@@ -98,7 +98,7 @@ pub enum OpenError {
     #[error(
         "the data folder belongs to a node that shares its data with others; start it with the same [cluster] section as before"
     )]
-    Shared,
+    Replicated,
     /// This node has only a part of the cluster's data.
     #[error("this node stores only a part of the cluster's data")]
     NotHere,

@@ -23,7 +23,7 @@
 //! | `stream` | how the commands of a node keep their order on the way to a range, each applied at most once |
 //! | `sender` | the sending side of streams: the commands of a node to all ranges of a service |
 //! | `search` | which node to ask for the leader of a range, and when |
-//! | `shared` | opens ranges that several nodes share, and the services' client for them |
+//! | `replicated` | opens ranges that several nodes share, and the services' client for them |
 //! | `shell` | threads, links between nodes, and the router that reaches the leader of a key |
 //! | `balance` | what leaders do by themselves: replace lost replicas, spread leaders, split large ranges |
 //! | `backup` | all ranges of a node as a stream of bytes, and back |
@@ -82,11 +82,11 @@ pub mod fuzz;
 mod group;
 mod queue;
 mod replica;
+mod replicated;
 mod rows;
 mod search;
 pub mod sender;
 mod service;
-mod shared;
 mod shell;
 pub mod stream;
 mod summary;
@@ -111,13 +111,13 @@ pub use descriptor::{ChangeError, RangeId, Replica, Role, SplitError};
 pub use error::{ExecuteError, OpenError, QueryError};
 pub use group::{Message, Refusal};
 pub use replica::{Disk, Handle, Status};
+pub use replicated::{OtherNodes, adopt, found, has_ranges, has_restored_rows};
 pub use rows::bounds::Bounds;
 pub use rows::loss::mend_after_loss;
 pub use rows::tombstones::{Stamped, Tombstones};
 pub use rows::{Iter, Rows, next_key, prefix_end};
 pub use sender::Chain;
 pub use service::{Client, InRange, Node};
-pub use shared::{OtherNodes, adopt, found, has_ranges, has_restored_rows};
 pub use shell::driver::{Driver, Links};
 pub use shell::links::{LinkCounts, Peers, REPLICAS_SERVICE, RpcLinks};
 pub use shell::recovery::{Scope, recover};

@@ -15,7 +15,7 @@ use crate::testing::host::Host;
 use crate::{
     Ack, CallHandler, Chain, Clock, Config, Coprocessor, Counts, Driver, ExecuteError, Intent,
     OpenError, OtherNodes, Placement, QueryError, RangeId, RangeSummary, RecoveryReport, RuleBook,
-    Then, Wire, alone, shared,
+    Then, Wire, alone, replicated,
 };
 
 /// The ranges of a node, until [`Node::stop`] is called or the last clone is dropped. Cheap to clone.
@@ -25,7 +25,7 @@ pub struct Node(Ranges);
 #[derive(Clone)]
 enum Ranges {
     Alone(alone::node::Node),
-    Shared(shared::Node),
+    Replicated(replicated::Node),
     /// A simulation runs the ranges and carries the requests of the services.
     #[cfg(feature = "testing")]
     Simulated(Host),
@@ -36,7 +36,7 @@ pub struct Client<C: Coprocessor>(Path<C>);
 
 enum Path<C: Coprocessor> {
     Alone(alone::client::Client<C>),
-    Shared(shared::Client<C>),
+    Replicated(replicated::Client<C>),
 }
 
 /// The answer to a query, and the first key behind the range that gave it; `None`: the range has all further keys.
@@ -46,7 +46,7 @@ impl<C: Coprocessor> Clone for Client<C> {
     fn clone(&self) -> Self {
         Self(match &self.0 {
             Path::Alone(client) => Path::Alone(client.clone()),
-            Path::Shared(client) => Path::Shared(client.clone()),
+            Path::Replicated(client) => Path::Replicated(client.clone()),
         })
     }
 }
@@ -66,8 +66,8 @@ impl Node {
         clock: Clock,
         others: OtherNodes,
     ) -> Result<Self, OpenError> {
-        let node = shared::Node::open(store, config, clock, others)?;
-        Ok(Self(Ranges::Shared(node)))
+        let node = replicated::Node::open(store, config, clock, others)?;
+        Ok(Self(Ranges::Replicated(node)))
     }
 
     #[cfg(feature = "testing")]
@@ -98,9 +98,9 @@ impl Node {
             Ranges::Alone(node) => {
                 Path::Alone(node.host(make(), move |some| effects(RangeId(0), some))?)
             }
-            Ranges::Shared(node) => Path::Shared(node.host(make, effects)?),
+            Ranges::Replicated(node) => Path::Replicated(node.host(make, effects)?),
             #[cfg(feature = "testing")]
-            Ranges::Simulated(host) => Path::Shared(host.open(make, effects)),
+            Ranges::Simulated(host) => Path::Replicated(host.open(make, effects)),
         }))
     }
 
@@ -109,7 +109,7 @@ impl Node {
     pub fn back_up(&self, program: &str, users: Option<String>) -> Result<Source, OpenError> {
         match &self.0 {
             Ranges::Alone(node) => node.back_up(program, users),
-            Ranges::Shared(node) => node.back_up(program, users),
+            Ranges::Replicated(node) => node.back_up(program, users),
             #[cfg(feature = "testing")]
             Ranges::Simulated(_) => Err(OpenError::NotHere),
         }
@@ -119,7 +119,7 @@ impl Node {
     /// With [`Intent::Recover`], makes each of these replicas the only voter of its range if its report allows that.
     pub async fn recover(&self, lost: &[NodeId], intent: Intent) -> Vec<RecoveryReport> {
         match &self.0 {
-            Ranges::Shared(node) => node.recover(lost, intent).await,
+            Ranges::Replicated(node) => node.recover(lost, intent).await,
             Ranges::Alone(_) => Vec::new(),
             #[cfg(feature = "testing")]
             Ranges::Simulated(_) => Vec::new(),
@@ -130,7 +130,7 @@ impl Node {
     pub fn weights(&self) -> Weights {
         match &self.0 {
             Ranges::Alone(node) => node.config().weights.clone(),
-            Ranges::Shared(node) => node.config().weights.clone(),
+            Ranges::Replicated(node) => node.config().weights.clone(),
             #[cfg(feature = "testing")]
             Ranges::Simulated(_) => Weights::default(),
         }
@@ -140,7 +140,7 @@ impl Node {
     pub fn clock(&self) -> &Clock {
         match &self.0 {
             Ranges::Alone(node) => node.clock(),
-            Ranges::Shared(node) => node.clock(),
+            Ranges::Replicated(node) => node.clock(),
             #[cfg(feature = "testing")]
             Ranges::Simulated(host) => host.clock(),
         }
@@ -150,7 +150,7 @@ impl Node {
     pub fn store(&self) -> &Store {
         match &self.0 {
             Ranges::Alone(node) => node.store(),
-            Ranges::Shared(node) => node.store(),
+            Ranges::Replicated(node) => node.store(),
             #[cfg(feature = "testing")]
             Ranges::Simulated(host) => host.store(),
         }
@@ -159,7 +159,7 @@ impl Node {
     /// Whether the node shall hand over the ranges that it leads, because it is to be stopped. Has no effect on ranges
     /// that no other node has.
     pub fn set_draining(&self, is_draining: bool) {
-        if let Ranges::Shared(node) = &self.0 {
+        if let Ranges::Replicated(node) = &self.0 {
             node.set_draining(is_draining);
         }
     }
@@ -167,7 +167,7 @@ impl Node {
     /// Lets other nodes give this one replicas and leads. Call it once all services are open and the placement is set.
     /// Has no effect on ranges that no other node has.
     pub fn accept_replicas(&self) {
-        if let Ranges::Shared(node) = &self.0 {
+        if let Ranges::Replicated(node) = &self.0 {
             node.accept_replicas();
         }
     }
@@ -175,7 +175,7 @@ impl Node {
     /// Sets the nodes whose place this one takes: while they are down, their replicas are replaced without waiting for
     /// their return. Has no effect on ranges that no other node has.
     pub fn set_replaces(&self, nodes: BTreeSet<NodeId>) {
-        if let Ranges::Shared(node) = &self.0 {
+        if let Ranges::Replicated(node) = &self.0 {
             node.set_replaces(nodes);
         }
     }
@@ -183,7 +183,7 @@ impl Node {
     /// Changes which ranges the node should store. `None`: those of [`OtherNodes::placement`]. Has no effect on
     /// ranges that no other node has.
     pub fn set_placement(&self, placement: Option<Placement>) {
-        if let Ranges::Shared(node) = &self.0 {
+        if let Ranges::Replicated(node) = &self.0 {
             node.set_placement(placement);
         }
     }
@@ -193,7 +193,7 @@ impl Node {
     pub fn ranges(&self, done: Then<Vec<RangeSummary>>) {
         match &self.0 {
             Ranges::Alone(node) => done(node.ranges()),
-            Ranges::Shared(node) => node.ranges(done),
+            Ranges::Replicated(node) => node.ranges(done),
             #[cfg(feature = "testing")]
             Ranges::Simulated(_) => done(Vec::new()),
         }
@@ -202,7 +202,7 @@ impl Node {
     /// The thread that drives the replicas, if other nodes share the ranges. Checks and repairs are calls to it.
     pub fn driver(&self) -> Option<Driver> {
         match &self.0 {
-            Ranges::Shared(node) => Some(node.driver().clone()),
+            Ranges::Replicated(node) => Some(node.driver().clone()),
             Ranges::Alone(_) => None,
             #[cfg(feature = "testing")]
             Ranges::Simulated(_) => None,
@@ -220,7 +220,7 @@ impl Node {
     /// What this node concludes about itself and the others, if they share the ranges.
     pub fn observed(&self) -> Option<tokio::sync::watch::Receiver<Observed>> {
         match &self.0 {
-            Ranges::Shared(node) => Some(node.observed()),
+            Ranges::Replicated(node) => Some(node.observed()),
             Ranges::Alone(_) => None,
             #[cfg(feature = "testing")]
             Ranges::Simulated(_) => None,
@@ -230,7 +230,7 @@ impl Node {
     /// Blocks until the clock has the cluster's time, which takes a few seconds at most. To be called once all services
     /// have leaders: if no other node has that time yet, the nodes that are there then decide about it.
     pub fn settle_time(&self) {
-        if let Ranges::Shared(node) = &self.0 {
+        if let Ranges::Replicated(node) = &self.0 {
             node.settle_time();
         }
     }
@@ -238,7 +238,7 @@ impl Node {
     /// The operators' rules, if other nodes share the ranges.
     pub fn rule_book(&self) -> Option<Arc<RuleBook>> {
         match &self.0 {
-            Ranges::Shared(node) => Some(node.rule_book()),
+            Ranges::Replicated(node) => Some(node.rule_book()),
             Ranges::Alone(_) => None,
             #[cfg(feature = "testing")]
             Ranges::Simulated(_) => None,
@@ -248,7 +248,7 @@ impl Node {
     /// Whether the leaders of all ranges of the hosted services answer, on whichever nodes they are.
     pub async fn are_all_ranges_led(&self) -> bool {
         match &self.0 {
-            Ranges::Shared(node) => node.are_all_ranges_led().await,
+            Ranges::Replicated(node) => node.are_all_ranges_led().await,
             Ranges::Alone(_) => true,
             #[cfg(feature = "testing")]
             Ranges::Simulated(_) => true,
@@ -259,7 +259,7 @@ impl Node {
     pub fn counts(&self) -> Counts {
         match &self.0 {
             Ranges::Alone(node) => node.counts(),
-            Ranges::Shared(node) => node.counts(),
+            Ranges::Replicated(node) => node.counts(),
             #[cfg(feature = "testing")]
             Ranges::Simulated(_) => Counts::default(),
         }
@@ -270,7 +270,7 @@ impl Node {
     pub fn stop(&self) {
         match &self.0 {
             Ranges::Alone(node) => node.stop(),
-            Ranges::Shared(node) => node.stop(),
+            Ranges::Replicated(node) => node.stop(),
             #[cfg(feature = "testing")]
             Ranges::Simulated(host) => host.close(),
         }
@@ -311,7 +311,7 @@ where
     ) {
         match &self.0 {
             Path::Alone(client) => client.execute(lane, key, command, ack, done),
-            Path::Shared(client) => client.execute(lane, key, command, chain, done),
+            Path::Replicated(client) => client.execute(lane, key, command, chain, done),
         }
     }
 
@@ -323,7 +323,7 @@ where
     pub fn query(&self, key: &[u8], query: C::Query, done: Then<Result<C::Answer, QueryError>>) {
         match &self.0 {
             Path::Alone(client) => client.query(key, query, done),
-            Path::Shared(client) => {
+            Path::Replicated(client) => {
                 let answered =
                     move |answer: Result<(_, _), _>| done(answer.map(|(answer, _)| answer));
                 client.query_range(key, query, Box::new(answered));
@@ -344,13 +344,13 @@ where
                     move |answer: Result<_, _>| done(answer.map(|answer| (answer, None)));
                 client.query(key, query, Box::new(answered));
             }
-            Path::Shared(client) => client.query_range(key, query, done),
+            Path::Replicated(client) => client.query_range(key, query, done),
         }
     }
 
     /// Whether other nodes share the ranges.
     pub fn is_shared(&self) -> bool {
-        matches!(self.0, Path::Shared(_))
+        matches!(self.0, Path::Replicated(_))
     }
 
     /// Asks the service itself on the node that leads the range of `key`, which may be this one. Fails if this node
@@ -358,13 +358,13 @@ where
     pub fn call(&self, key: &[u8], question: Bytes, done: Then<Result<Bytes, QueryError>>) {
         match &self.0 {
             Path::Alone(_) => done(Err(QueryError::Failed)),
-            Path::Shared(client) => client.call(Bytes::copy_from_slice(key), question, done),
+            Path::Replicated(client) => client.call(Bytes::copy_from_slice(key), question, done),
         }
     }
 
     /// Sets what answers [`Client::call`] on this node, if it shares its ranges.
     pub fn answer_calls(&self, handler: CallHandler) {
-        if let Path::Shared(client) = &self.0 {
+        if let Path::Replicated(client) = &self.0 {
             client.answer_calls(handler);
         }
     }

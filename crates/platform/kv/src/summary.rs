@@ -43,7 +43,7 @@ impl RangeSummary {
         }
     }
 
-    pub(crate) fn shared(range: RangeInfo, seen: &Snapshot) -> Self {
+    pub(crate) fn replicated(range: RangeInfo, seen: &Snapshot) -> Self {
         let leader = (range.replicas.iter()).find(|one| Some(one.id) == range.status.leader);
         let behind = (range.replicas.iter())
             .filter(|one| range.behind.contains(&one.id) || gives_way(seen, one.node));

@@ -14,7 +14,7 @@ use crate::frame::{HEADER_MAX, Priority};
 use crate::link::{Body, CallId, Outgoing};
 use crate::rpc::{Inner, PeerLinks};
 use crate::service::{MessageCredit, Reply, Request, Service};
-use crate::shell::{Clock, SharedLink, Waiter};
+use crate::shell::{Clock, LinkHandle, Waiter};
 use crate::socket::{Segments, Socket};
 
 /// A node that can be called, in the same way whether it is this node or another one. Cheap to
@@ -39,7 +39,7 @@ impl std::fmt::Debug for Node {
 pub struct Pending(Call);
 
 enum Call {
-    Link(Arc<SharedLink>, CallId),
+    Link(Arc<LinkHandle>, CallId),
     Local(Arc<AtomicBool>),
     Ended,
 }
@@ -55,7 +55,7 @@ impl Pending {
     /// is not called any more.
     pub fn cancel(&self) {
         match &self.0 {
-            Call::Link(shared, call) => shared.update(|core| core.link.cancel(*call)),
+            Call::Link(handle, call) => handle.update(|core| core.link.cancel(*call)),
             Call::Local(flag) => flag.store(true, Ordering::Relaxed),
             Call::Ended => {}
         }
@@ -92,7 +92,7 @@ impl Node {
         Socket::find(from, to).ok()??.segments
     }
 
-    fn links(&self) -> &[Arc<SharedLink>] {
+    fn links(&self) -> &[Arc<LinkHandle>] {
         match &self.0 {
             Location::Local(_) => &[],
             Location::Remote { peer, .. } => &peer.links,
@@ -114,15 +114,15 @@ impl Node {
             Location::Local(inner) => return request_local(inner, outgoing, deadline, waiter),
             Location::Remote { peer, clock } => (peer, clock),
         };
-        let shared = link(peer, &outgoing);
+        let handle = link(peer, &outgoing);
         let now_ms = clock.now_ms();
         let deadline_ms = clock.ms_of(deadline);
-        let asked = shared.update(|core| match core.check(now_ms) {
+        let asked = handle.update(|core| match core.check(now_ms) {
             Ok(()) => core.link.request(now_ms, deadline_ms, outgoing, waiter),
             Err(error) => Err((error, waiter)),
         });
         match asked {
-            Ok(call) => Pending(Call::Link(shared.clone(), call)),
+            Ok(call) => Pending(Call::Link(handle.clone(), call)),
             Err((error, waiter)) => {
                 waiter(Err(error));
                 Pending(Call::Ended)
@@ -204,7 +204,7 @@ impl Node {
 
 /// Chooses the link for a message: one is reserved for consensus, and messages of one lane or flow
 /// always use the same link.
-fn link<'a>(peer: &'a PeerLinks, outgoing: &Outgoing) -> &'a Arc<SharedLink> {
+fn link<'a>(peer: &'a PeerLinks, outgoing: &Outgoing) -> &'a Arc<LinkHandle> {
     let links = &peer.links;
     let data = links.len() - 1;
     if outgoing.priority == Priority::Consensus || data == 0 {
@@ -257,7 +257,7 @@ fn one_way_local(inner: &Inner, outgoing: Outgoing) -> Result<(), CallError> {
         return Ok(()); // as for another node, where the sender is not told either
     };
     let mut credit = MessageCredit {
-        shared: None,
+        handle: None,
         priority: outgoing.priority,
         cost: 0,
         is_held: false,

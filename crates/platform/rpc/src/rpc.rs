@@ -24,7 +24,7 @@ use crate::hello::{Identity, Peer, Refusal, TooOld};
 use crate::metrics::Metrics;
 use crate::node::Node;
 use crate::service::{Service, SharedClock};
-use crate::shell::{self, Clock, Dispatcher, SharedLink};
+use crate::shell::{self, Clock, Dispatcher, LinkHandle};
 use crate::tls::{Tls, TlsError};
 
 /// What [`Rpc::new`] needs.
@@ -69,7 +69,7 @@ pub(crate) struct Inner {
     observer: Arc<dyn Observer>,
     runtime: Handle,
     peers: Mutex<HashMap<NodeRef, Arc<PeerLinks>>>,
-    accepted: Mutex<Slab<Arc<SharedLink>>>,
+    accepted: Mutex<Slab<Arc<LinkHandle>>>,
     tasks: Mutex<JoinSet<()>>,
     recent_refusals: Mutex<RecentRefusals>,
     is_stopping: AtomicBool,
@@ -92,7 +92,7 @@ const TOO_OLD_MAX: usize = 64;
 pub(crate) struct PeerLinks {
     pub(crate) node: NodeRef,
     address: Mutex<SocketAddr>,
-    pub(crate) links: Vec<Arc<SharedLink>>,
+    pub(crate) links: Vec<Arc<LinkHandle>>,
 }
 
 impl PeerLinks {
@@ -301,7 +301,7 @@ impl Inner {
             return Err(CallError::Full);
         }
         let count = 1 + usize::from(self.config.data_links.get()).min(8);
-        let link = |_| SharedLink::new(self.clock, &self.config);
+        let link = |_| LinkHandle::new(self.clock, &self.config);
         let peer = Arc::new(PeerLinks {
             node,
             address: Mutex::new(address),
@@ -341,11 +341,11 @@ impl Inner {
     }
 
     /// Registers a link made by another node; `None` if this node is stopping.
-    pub(crate) fn add_accepted(&self, shared: &Arc<SharedLink>) -> Option<usize> {
+    pub(crate) fn add_accepted(&self, handle: &Arc<LinkHandle>) -> Option<usize> {
         if self.is_stopping.load(Ordering::SeqCst) {
             return None;
         }
-        Some(lock(&self.accepted).insert(shared.clone()))
+        Some(lock(&self.accepted).insert(handle.clone()))
     }
 
     pub(crate) fn remove_accepted(&self, key: usize) {

@@ -9,7 +9,7 @@ use bifrust_cluster::NodeRef;
 use crate::error::{CallError, Status};
 use crate::frame::{Priority, Target};
 use crate::link::Body;
-use crate::shell::{SharedLink, Waiter};
+use crate::shell::{LinkHandle, Waiter};
 
 /// A clock whose stamps order what happens on several nodes: whatever a node does after it received a message gets a
 /// later stamp than what the sender had done before.
@@ -56,7 +56,7 @@ pub struct Reply(Option<ReplyTo>);
 
 enum ReplyTo {
     Link {
-        shared: Arc<SharedLink>,
+        handle: Arc<LinkHandle>,
         id: u64,
         priority: Priority,
         cost: u32,
@@ -76,14 +76,14 @@ impl std::fmt::Debug for Reply {
 
 impl Reply {
     pub(crate) fn link(
-        shared: Arc<SharedLink>,
+        handle: Arc<LinkHandle>,
         id: u64,
         priority: Priority,
         cost: u32,
         cancelled: Option<Arc<AtomicBool>>,
     ) -> Self {
         Self(Some(ReplyTo::Link {
-            shared,
+            handle,
             id,
             priority,
             cost,
@@ -134,12 +134,12 @@ impl ReplyTo {
     fn answer(self, status: Status, body: Body) {
         match self {
             Self::Link {
-                shared,
+                handle,
                 id,
                 priority,
                 cost,
                 ..
-            } => shared.update(|core| core.link.answer(id, priority, cost, status, body)),
+            } => handle.update(|core| core.link.answer(id, priority, cost, status, body)),
             Self::Local { waiter, .. } => waiter(match status {
                 Status::DONE => Ok(body),
                 status => Err(CallError::Refused {
@@ -155,7 +155,7 @@ impl ReplyTo {
 /// returns, unless the service holds it longer.
 #[derive(Debug)]
 pub struct MessageCredit<'a> {
-    pub(crate) shared: Option<&'a Arc<SharedLink>>,
+    pub(crate) handle: Option<&'a Arc<LinkHandle>>,
     pub(crate) priority: Priority,
     pub(crate) cost: u32,
     pub(crate) is_held: bool,
@@ -165,14 +165,14 @@ impl MessageCredit<'_> {
     /// Keeps the credit until the returned value is dropped. This slows down a peer that sends
     /// faster than the service can work.
     pub fn hold(&mut self) -> HeldCredit {
-        let shared = if self.is_held {
+        let handle = if self.is_held {
             None
         } else {
-            self.shared.cloned()
+            self.handle.cloned()
         };
         self.is_held = true;
         HeldCredit {
-            shared,
+            handle,
             priority: self.priority,
             cost: self.cost,
         }
@@ -182,17 +182,17 @@ impl MessageCredit<'_> {
 /// Credit that is returned to the sender when this is dropped.
 #[derive(Debug)]
 pub struct HeldCredit {
-    shared: Option<Arc<SharedLink>>,
+    handle: Option<Arc<LinkHandle>>,
     priority: Priority,
     cost: u32,
 }
 
 impl Drop for HeldCredit {
     fn drop(&mut self) {
-        if let Some(shared) = &self.shared {
+        if let Some(handle) = &self.handle {
             let mut costs = [0; 3];
             costs[self.priority.index()] = self.cost;
-            shared.update(|core| core.link.calls_done(costs));
+            handle.update(|core| core.link.calls_done(costs));
         }
     }
 }

@@ -51,12 +51,12 @@ impl Clock {
 }
 
 /// A link, shared by its task and its callers.
-pub(crate) struct SharedLink {
+pub(crate) struct LinkHandle {
     pub(crate) clock: Clock,
     core: Mutex<Core>,
 }
 
-impl std::fmt::Debug for SharedLink {
+impl std::fmt::Debug for LinkHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("SharedLink").finish_non_exhaustive()
     }
@@ -79,7 +79,7 @@ pub(crate) struct Core {
     is_closing: bool,
 }
 
-impl SharedLink {
+impl LinkHandle {
     pub(crate) fn new(clock: Clock, config: &Config) -> Arc<Self> {
         Arc::new(Self {
             clock,
@@ -167,7 +167,7 @@ impl Dispatcher {
     /// messages to `done`.
     fn perform(
         &self,
-        shared: &Arc<SharedLink>,
+        handle: &Arc<LinkHandle>,
         peer: NodeRef,
         effects: &mut Vec<Effect<Waiter>>,
         done: &mut [u32; 3],
@@ -178,11 +178,11 @@ impl Dispatcher {
             match effect {
                 Effect::OneWay(incoming) => {
                     let service = find(loaded.get_or_insert_with(load), &incoming);
-                    self.deliver_one_way(shared, peer, service, incoming, done);
+                    self.deliver_one_way(handle, peer, service, incoming, done);
                 }
                 Effect::Request(incoming) => {
                     let service = find(loaded.get_or_insert_with(load), &incoming);
-                    deliver_request(shared, peer, service, incoming);
+                    deliver_request(handle, peer, service, incoming);
                 }
                 Effect::Answered { waiter, result } => waiter(result),
                 Effect::Leaving => {}
@@ -197,7 +197,7 @@ impl Dispatcher {
 
     fn deliver_one_way(
         &self,
-        shared: &Arc<SharedLink>,
+        handle: &Arc<LinkHandle>,
         peer: NodeRef,
         service: Option<&Arc<dyn Service>>,
         incoming: Incoming,
@@ -205,13 +205,13 @@ impl Dispatcher {
     ) {
         let (priority, cost) = (incoming.priority, incoming.cost);
         let mut credit = MessageCredit {
-            shared: Some(shared),
+            handle: Some(handle),
             priority,
             cost,
             is_held: false,
         };
         match service {
-            Some(service) => service.one_way(request_of(shared.clock, peer, incoming), &mut credit),
+            Some(service) => service.one_way(request_of(handle.clock, peer, incoming), &mut credit),
             None => self.metrics.dropped.add(1),
         }
         if !credit.is_held {
@@ -238,16 +238,16 @@ fn request_of(clock: Clock, peer: NodeRef, incoming: Incoming) -> Request {
 }
 
 fn deliver_request(
-    shared: &Arc<SharedLink>,
+    handle: &Arc<LinkHandle>,
     peer: NodeRef,
     service: Option<&Arc<dyn Service>>,
     mut incoming: Incoming,
 ) {
     let cancelled = incoming.cancelled.take();
     let (id, priority, cost) = (incoming.id, incoming.priority, incoming.cost);
-    let reply = Reply::link(shared.clone(), id, priority, cost, cancelled);
+    let reply = Reply::link(handle.clone(), id, priority, cost, cancelled);
     match service {
-        Some(service) => service.request(request_of(shared.clock, peer, incoming), reply),
+        Some(service) => service.request(request_of(handle.clock, peer, incoming), reply),
         None => reply.fail(Status::NO_SERVICE, Body::default()),
     }
 }

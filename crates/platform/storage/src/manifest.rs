@@ -20,7 +20,7 @@ pub const FORMAT_VERSION: u64 = FORMAT_0_2;
 pub const FORMAT_0_2: u64 = 3;
 
 /// The lowest format of a node whose ranges have replicas on several nodes.
-pub(crate) const SHARED_FORMAT: u64 = 2;
+pub(crate) const REPLICATED_FORMAT: u64 = 2;
 
 /// The format of a node that shares its data with no other.
 const OWN_FORMAT: u64 = 1;

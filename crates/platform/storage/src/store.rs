@@ -44,7 +44,7 @@ pub struct Store {
 }
 
 struct Owner {
-    shared: Arc<Shared>,
+    inner: Arc<Inner>,
     /// The manifest when the store was opened.
     manifest: Manifest,
     /// The data folder; `None` for a store in memory.
@@ -58,7 +58,7 @@ struct Owner {
 const SYNC_BYTES: usize = 1024 * 1024;
 
 /// State that handles and the writer thread share.
-struct Shared {
+struct Inner {
     engine: Box<dyn Engine>,
     queue: Mutex<Queue>,
     /// Wakes the writer thread.
@@ -130,13 +130,13 @@ impl Store {
         let mut manifest = Manifest::advance(&data_dir, has_data, cluster)?;
         let (engine, has_accepted_loss) =
             damage::open_engine(&data_dir, &mut manifest, keyspaces, &engine, on_damage)?;
-        let shared = Shared {
+        let inner = Inner {
             has_accepted_loss,
             _lock: Some(lock),
-            ..Shared::new(engine, unsynced_bytes_max, on_fatal)
+            ..Inner::new(engine, unsynced_bytes_max, on_fatal)
         };
         Self::start(
-            shared,
+            inner,
             manifest,
             Some(data_dir.clone()),
             sync_gap,
@@ -154,20 +154,20 @@ impl Store {
     pub fn over(engine: impl Engine + 'static) -> Self {
         let defaults = Config::new("");
         let engine = Box::new(engine);
-        let shared = Shared::new(engine, defaults.unsynced_bytes_max, defaults.on_fatal);
-        Self::start(shared, Manifest::ephemeral(), None, Duration::ZERO, None)
+        let inner = Inner::new(engine, defaults.unsynced_bytes_max, defaults.on_fatal);
+        Self::start(inner, Manifest::ephemeral(), None, Duration::ZERO, None)
             .expect("the system can start another thread")
     }
 
     fn start(
-        shared: Shared,
+        inner: Inner,
         manifest: Manifest,
         folder: Option<PathBuf>,
         sync_gap: Duration,
         floor: Option<FloorWatch>,
     ) -> io::Result<Self> {
-        let shared = Arc::new(shared);
-        let mut writer = Writer::new(shared.clone(), sync_gap, floor);
+        let inner = Arc::new(inner);
+        let mut writer = Writer::new(inner.clone(), sync_gap, floor);
         writer.maintain();
         let thread = thread::Builder::new()
             .name("storage-writer".to_owned())
@@ -176,7 +176,7 @@ impl Store {
         let writer = Mutex::new(Some(thread));
         Ok(Self {
             owner: Arc::new(Owner {
-                shared,
+                inner,
                 manifest,
                 folder,
                 writer,
@@ -187,12 +187,12 @@ impl Store {
 
     /// Read access to the current rows.
     pub fn read(&self) -> &dyn Read {
-        &*self.owner.shared.engine
+        &*self.owner.inner.engine
     }
 
     /// The current rows, unaffected by later writes.
     pub fn snapshot(&self) -> Box<dyn Read> {
-        self.owner.shared.engine.snapshot()
+        self.owner.inner.engine.snapshot()
     }
 
     /// Writes a batch. Every read that starts after this returns sees it. `done` is called on the
@@ -208,15 +208,15 @@ impl Store {
     }
 
     fn write_batch(&self, batch: WriteBatch, done: Option<Done>) -> Result<(), StorageError> {
-        let shared = &*self.owner.shared;
+        let inner = &*self.owner.inner;
         let bytes = batch.bytes();
-        shared.reserve(bytes, self.owner.writer_id)?;
-        match shared.engine.write(batch) {
-            Ok(()) => shared.enqueue(bytes, done),
+        inner.reserve(bytes, self.owner.writer_id)?;
+        match inner.engine.write(batch) {
+            Ok(()) => inner.enqueue(bytes, done),
             Err(error) => {
-                shared.release(bytes);
+                inner.release(bytes);
                 if !error.is_refusal() {
-                    shared.fail(&format!("a write failed: {error}"));
+                    inner.fail(&format!("a write failed: {error}"));
                 }
                 Err(error)
             }
@@ -226,19 +226,19 @@ impl Store {
     /// Whether the store accepts new data: false while free space is too low, and after a failure.
     /// Writes that free space, such as acknowledgements and expiry, are still possible.
     pub fn admits_writes(&self) -> bool {
-        self.owner.shared.admits.load(Ordering::Relaxed)
+        self.owner.inner.admits.load(Ordering::Relaxed)
     }
 
     /// For how long the writer thread has been in its present sync or check of the disk. Never waits for the disk.
     pub fn busy_for(&self) -> Duration {
-        let began = self.owner.shared.lock().round_began;
+        let began = self.owner.inner.lock().round_began;
         began.map_or(Duration::ZERO, |began| began.elapsed())
     }
 
     /// Passes the duration of each later sync to `observer`, on the writer thread. Only the first
     /// call has an effect.
     pub fn time_syncs(&self, observer: impl Fn(Duration) + Send + Sync + 'static) {
-        let _ = self.owner.shared.on_sync.set(Box::new(observer));
+        let _ = self.owner.inner.on_sync.set(Box::new(observer));
     }
 
     /// The manifest when the store was opened; zeros for a store in memory.
@@ -264,7 +264,7 @@ impl Store {
     /// Marks the folder as one whose ranges have replicas on several nodes. Older programs, which do not know such
     /// ranges, refuse it from then on. Blocks until it is on disk.
     pub fn share(&self) -> io::Result<()> {
-        self.raise_format(crate::manifest::SHARED_FORMAT)
+        self.raise_format(crate::manifest::REPLICATED_FORMAT)
     }
 
     /// Takes back the count of this start, which no other node has accepted. Blocks until that is on disk. The store must
@@ -296,7 +296,7 @@ impl Store {
 
     /// Approximate disk usage in bytes, as the writer thread last measured it. Never waits for the disk.
     pub fn disk_bytes(&self) -> u64 {
-        self.owner.shared.disk_bytes.load(Ordering::Relaxed)
+        self.owner.inner.disk_bytes.load(Ordering::Relaxed)
     }
 
     /// Syncs all writes, calls their callbacks and ends the writer thread. Later writes are
@@ -309,11 +309,11 @@ impl Store {
 impl Owner {
     fn shutdown(&self) {
         {
-            let _queue = self.shared.lock();
-            self.shared.closed.store(true, Ordering::Release);
+            let _queue = self.inner.lock();
+            self.inner.closed.store(true, Ordering::Release);
         }
-        self.shared.work.notify_one();
-        self.shared.space_freed.notify_all();
+        self.inner.work.notify_one();
+        self.inner.space_freed.notify_all();
         // The last handle may be dropped by a callback, on the writer thread. That thread cannot
         // join itself; it ends after the callback.
         if thread::current().id() != self.writer_id {
@@ -335,7 +335,7 @@ impl Drop for Owner {
     }
 }
 
-impl Shared {
+impl Inner {
     fn new(engine: Box<dyn Engine>, unsynced_max: usize, on_fatal: FatalHandler) -> Self {
         Self {
             engine,

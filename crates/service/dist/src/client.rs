@@ -103,12 +103,12 @@ impl Dist {
             clock: node.clock().clone(),
             latest: latest.clone(),
         };
-        let is_shared = node.is_shared();
+        let is_replicated = node.is_shared();
         let leading = Arc::new(Leading::new(node.clock().clone(), config.give_up_after));
         let leader = leading.clone();
         let make = move || {
-            if is_shared {
-                Routes::shared()
+            if is_replicated {
+                Routes::replicated()
             } else {
                 Routes::default()
             }
@@ -135,7 +135,7 @@ impl Dist {
                     }
                     Effect::Removed(removal) => noted.add(removal),
                     // In a cluster, a stored stamp that is far ahead is from a wrong clock.
-                    Effect::Latest(_) if is_shared => {}
+                    Effect::Latest(_) if is_replicated => {}
                     Effect::Latest(stamp) => {
                         latest.fetch_max(stamp.0, Ordering::Relaxed);
                     }
@@ -187,7 +187,7 @@ impl Dist {
         config: &Config,
         meters: &dyn Meters,
     ) -> Self {
-        let holding = Holding::new(stamps.clock.clone(), range.is_shared());
+        let holding = Holding::new(stamps.clock.clone(), range.is_replicated());
         Self(Arc::new(Inner {
             range,
             indexes: Indexes::new(config.index_bytes_max, meters),
@@ -333,7 +333,7 @@ impl Dist {
         let added = adds.then(|| row.clone());
         let changed = row.clone();
         let done: Then<Result<Option<Bytes>, RouteError>> = Box::new(move |result| {
-            if result.is_ok() && inner.range.is_shared() && !planted(Fault::SubackUnannounced) {
+            if result.is_ok() && inner.range.is_replicated() && !planted(Fault::SubackUnannounced) {
                 // The leader's notice changes what this node holds, too.
                 let answered = move |answer: Result<_, _>| {
                     done(answer.map(|_: Bytes| ()).map_err(|_| RouteError::Unknown));

@@ -6,7 +6,7 @@ use crate::{PublishError, Then};
 
 type Done = Then<Result<(), PublishError>>;
 
-struct Shared {
+struct Progress {
     left: usize,
     worst: Result<(), PublishError>,
     done: Option<Done>,
@@ -23,21 +23,21 @@ pub fn share_done(done: Done, parts: usize) -> Vec<Done> {
         1 => return vec![done],
         _ => {}
     }
-    let shared = Arc::new(Mutex::new(Shared {
+    let progress = Arc::new(Mutex::new(Progress {
         left: parts,
         worst: Ok(()),
         done: Some(done),
     }));
     let part = |_| -> Done {
-        let shared = shared.clone();
+        let progress = progress.clone();
         Box::new(move |result| {
-            let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
-            shared.left -= 1;
-            shared.worst = worse(shared.worst, result);
-            let is_last = shared.left == 0;
-            let done = shared.done.take_if(|_| is_last);
-            let worst = shared.worst;
-            drop(shared);
+            let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
+            progress.left -= 1;
+            progress.worst = worse(progress.worst, result);
+            let is_last = progress.left == 0;
+            let done = progress.done.take_if(|_| is_last);
+            let worst = progress.worst;
+            drop(progress);
             if let Some(done) = done {
                 done(worst);
             }

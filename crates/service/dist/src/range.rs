@@ -37,7 +37,7 @@ pub(crate) trait RouteRange: Send + Sync {
     }
 
     /// Whether other nodes share the routes.
-    fn is_shared(&self) -> bool {
+    fn is_replicated(&self) -> bool {
         false
     }
 
@@ -64,7 +64,7 @@ impl RouteRange for Client<Routes> {
         self.query(key, query, done);
     }
 
-    fn is_shared(&self) -> bool {
+    fn is_replicated(&self) -> bool {
         Self::is_shared(self)
     }
 

@@ -59,7 +59,7 @@ struct LatestChanges {
 
 impl Routes {
     /// The routes of nodes that share them. Each change has the effect [`Effect::Changed`].
-    pub(crate) fn shared() -> Self {
+    pub(crate) fn replicated() -> Self {
         Self {
             changes: Some(LatestChanges::default()),
         }

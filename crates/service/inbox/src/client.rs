@@ -129,13 +129,17 @@ impl Inbox {
             leads: AtomicBool::new(false),
         });
         let handler = hub.clone();
-        let (is_shared, heads_bytes_max) = (node.is_shared(), config.heads_bytes_max);
+        let (is_replicated, heads_bytes_max) = (node.is_shared(), config.heads_bytes_max);
         let stored =
             (hub.reporting.usage.clone()).map(|usage| Stored::new(usage, crate::store::count));
         let counted = stored.as_ref().map(|_| node.store().clone());
         let make = move || {
             let store = Store::within(heads_bytes_max).counted(counted.clone());
-            if is_shared { store.shared() } else { store }
+            if is_replicated {
+                store.replicated()
+            } else {
+                store
+            }
         };
         let handle = move |range, effects: Vec<_>| {
             if let Some(stored) = &stored {
@@ -145,7 +149,7 @@ impl Inbox {
         };
         let client = node.host(make, handle)?;
         // The leader of shared sessions repairs their routes after its start.
-        let in_doubt = if is_shared {
+        let in_doubt = if is_replicated {
             Vec::new()
         } else {
             let counted = hub.presence.count(node.store().read());

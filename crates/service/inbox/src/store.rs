@@ -54,7 +54,7 @@ pub(crate) use heads::Named;
 pub(crate) struct Store {
     heads: Heads,
     /// Whether other nodes share the range, so that a new leader has to search for what is due.
-    is_shared: bool,
+    is_replicated: bool,
     /// The storage of the rows, if what tenants have stored is counted.
     counted: Option<bifrust_storage::Store>,
 }
@@ -185,7 +185,7 @@ impl Store {
     pub(crate) fn within(heads_bytes_max: usize) -> Self {
         Self {
             heads: Heads::within(heads_bytes_max),
-            is_shared: false,
+            is_replicated: false,
             counted: None,
         }
     }
@@ -199,9 +199,9 @@ impl Store {
     }
 
     /// The same for a range that several nodes share.
-    pub(crate) fn shared(self) -> Self {
+    pub(crate) fn replicated(self) -> Self {
         Self {
-            is_shared: true,
+            is_replicated: true,
             ..self
         }
     }
@@ -281,7 +281,7 @@ impl Coprocessor for Store {
     fn lead(&mut self, read: &dyn Read, effects: &mut Vec<Effect>) -> Result<(), StorageError> {
         let rows = (self.counted.as_ref()).map(|storage| RangeRows::new(storage, read));
         effects.extend(rows.map(Effect::Uncounted));
-        effects.extend(self.is_shared.then_some(Effect::Led));
+        effects.extend(self.is_replicated.then_some(Effect::Led));
         Ok(())
     }
 

@@ -45,9 +45,9 @@ pub(super) struct Receivers {
 }
 
 /// The same, as a service of the links.
-pub(super) struct Shared(pub(super) Arc<Receivers>);
+pub(super) struct ArrivalService(pub(super) Arc<Receivers>);
 
-impl Service for Shared {
+impl Service for ArrivalService {
     fn request(&self, request: Request, reply: Reply) {
         match self.0.receive(request) {
             Ok(answer) => {

@@ -7,7 +7,7 @@ use bifrust_model::TenantNumber;
 use bifrust_storage::{Read, StorageError, Store};
 use bytes::Bytes;
 
-use crate::alone::writer::SharedWriter;
+use crate::alone::writer::LockedWriter;
 use crate::counts::Counters;
 use crate::queue::intake::{Intake, Offered};
 use crate::queue::proposal::{Done, Proposal};
@@ -16,10 +16,10 @@ use crate::{Ack, Coprocessor, ExecuteError, QueryError, Then, Wire, lane_of, wak
 
 /// Proposes commands to the ranges of one service and queries them; cheap to clone.
 pub(crate) struct Client<C: Coprocessor> {
-    shared: Arc<Shared<C>>,
+    inner: Arc<Inner<C>>,
 }
 
-pub(crate) struct Shared<C: Coprocessor> {
+pub(crate) struct Inner<C: Coprocessor> {
     /// Ordered by first key. Together they cover all keys.
     pub(crate) ranges: Vec<Target<C>>,
     pub(crate) store: Store,
@@ -32,21 +32,21 @@ pub(crate) struct Target<C: Coprocessor> {
     pub(crate) start: Bytes,
     pub(crate) intake: Arc<Intake<C>>,
     pub(crate) worker: Waker,
-    pub(crate) writer: Arc<SharedWriter>,
+    pub(crate) writer: Arc<LockedWriter>,
 }
 
 impl<C: Coprocessor> Clone for Client<C> {
     fn clone(&self) -> Self {
         Self {
-            shared: self.shared.clone(),
+            inner: self.inner.clone(),
         }
     }
 }
 
 impl<C: Coprocessor> Client<C> {
-    pub(crate) fn new(shared: Shared<C>) -> Self {
+    pub(crate) fn new(inner: Inner<C>) -> Self {
         Self {
-            shared: Arc::new(shared),
+            inner: Arc::new(inner),
         }
     }
 
@@ -63,8 +63,8 @@ impl<C: Coprocessor> Client<C> {
         ack: Ack,
         done: Then<Result<C::Reply, ExecuteError>>,
     ) {
-        if !self.shared.store.admits_writes() && !C::frees_space(&command) {
-            self.shared.counters.refused();
+        if !self.inner.store.admits_writes() && !C::frees_space(&command) {
+            self.inner.counters.refused();
             return done(Err(ExecuteError::Full));
         }
         let target = self.target(key);
@@ -82,7 +82,7 @@ impl<C: Coprocessor> Client<C> {
             Ok(Offered::Queued) => {}
             Ok(Offered::Wake) => wake(target.worker.clone()),
             Err((proposal, error)) => {
-                self.shared.counters.refused();
+                self.inner.counters.refused();
                 proposal.done.call(Err(error));
             }
         }
@@ -102,11 +102,11 @@ impl<C: Coprocessor> Client<C> {
             writer: self.target(key).writer.clone(),
             job: QueryJob::<C> { query, done },
         };
-        self.shared.queries.submit(lane_of(key), Box::new(job));
+        self.inner.queries.submit(lane_of(key), Box::new(job));
     }
 
     fn target(&self, key: &[u8]) -> &Target<C> {
-        let ranges = &self.shared.ranges;
+        let ranges = &self.inner.ranges;
         let after = ranges.partition_point(|range| range.start[..] <= *key);
         &ranges[after.saturating_sub(1)]
     }
@@ -114,7 +114,7 @@ impl<C: Coprocessor> Client<C> {
 
 /// A query that also sees the rows that were deferred.
 struct CaughtUp<C: Coprocessor> {
-    writer: Arc<SharedWriter>,
+    writer: Arc<LockedWriter>,
     job: QueryJob<C>,
 }
 

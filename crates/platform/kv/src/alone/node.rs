@@ -6,11 +6,11 @@ use bifrust_fair_queue::Usage;
 use bifrust_model::NodeId;
 use bifrust_storage::{Store, WriteBatch};
 
-use crate::alone::client::{Client, Shared, Target};
+use crate::alone::client::{Client, Inner, Target};
 use crate::alone::range::Range;
 use crate::alone::range_task::RangeTask;
 use crate::alone::worker::{Bell, Worker};
-use crate::alone::writer::{SharedWriter, Writer};
+use crate::alone::writer::{LockedWriter, Writer};
 use crate::backup::{LocalPart, Service, Source};
 use crate::counts::{Counters, Counts};
 use crate::descriptor::Descriptor;
@@ -42,7 +42,7 @@ struct Owner {
 struct Hosting {
     services: Vec<Service>,
     ranges: Vec<RangeSummary>,
-    writers: Vec<Arc<SharedWriter>>,
+    writers: Vec<Arc<LockedWriter>>,
     is_stopped: bool,
 }
 
@@ -51,7 +51,7 @@ impl Node {
     /// keyspaces of all coprocessors.
     pub(crate) fn open(store: Store, config: Config, clock: Clock) -> Result<Self, OpenError> {
         if store.manifest().is_shared() {
-            return Err(OpenError::Shared);
+            return Err(OpenError::Replicated);
         }
         let readers = Readers::start(&config, &store)?;
         let mut owner = Owner {
@@ -89,7 +89,7 @@ impl Node {
         }
         let descriptor = owner.descriptor::<C>()?;
         let (mut range, writer) = owner.recovered(&descriptor, coprocessor)?;
-        let writer = Arc::new(SharedWriter::new(writer, owner.store.clone()));
+        let writer = Arc::new(LockedWriter::new(writer, owner.store.clone()));
         let outbox = Arc::new(Outbox::new(effects));
         outbox.at_once(range.lead(&*owner.store.snapshot())?);
         let worker = &owner.workers[hosting.services.len() % owner.workers.len()];
@@ -97,7 +97,7 @@ impl Node {
         (hosting.ranges).push(RangeSummary::alone(C::NAME, &descriptor));
         hosting.writers.push(writer.clone());
         let target = owner.start_task(worker, descriptor, range, writer, outbox);
-        Ok(Client::new(Shared {
+        Ok(Client::new(Inner {
             ranges: vec![target],
             store: owner.store.clone(),
             queries: owner.readers.queries.clone(),
@@ -205,7 +205,7 @@ impl Owner {
         worker: &Worker,
         descriptor: Descriptor,
         range: Range<C>,
-        writer: Arc<SharedWriter>,
+        writer: Arc<LockedWriter>,
         outbox: Arc<Outbox<C::Effect>>,
     ) -> Target<C> {
         let limit = Usage {

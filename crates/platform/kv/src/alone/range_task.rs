@@ -8,7 +8,7 @@ use bifrust_storage::{Store, WriteBatch};
 
 use crate::alone::range::Range;
 use crate::alone::worker::{Bell, Hosted, Pace, Turn};
-use crate::alone::writer::SharedWriter;
+use crate::alone::writer::LockedWriter;
 use crate::counts::Counters;
 use crate::queue::Queue;
 use crate::queue::intake::{Intake, Pending};
@@ -18,7 +18,7 @@ use crate::{Config, Coprocessor, ExecuteError, gather_wakes};
 
 pub(crate) struct RangeTask<C: Coprocessor> {
     pub(crate) range: Range<C>,
-    pub(crate) writer: Arc<SharedWriter>,
+    pub(crate) writer: Arc<LockedWriter>,
     pub(crate) intake: Arc<Intake<C>>,
     pub(crate) outbox: Arc<Outbox<C::Effect>>,
     pub(crate) store: Store,

@@ -98,14 +98,14 @@ impl Writer {
 }
 
 /// The writer of a range, for its worker, reader threads and backups.
-pub(crate) struct SharedWriter {
+pub(crate) struct LockedWriter {
     writer: Mutex<Writer>,
     /// Whether the store may lack rows of commands that were replied to. Without any, queries need not wait for the worker.
     has_deferred: AtomicBool,
     store: Store,
 }
 
-impl SharedWriter {
+impl LockedWriter {
     pub(crate) fn new(writer: Writer, store: Store) -> Self {
         Self {
             writer: Mutex::new(writer),

@@ -61,7 +61,7 @@ impl Contents {
         if from.read(&mut [0]).map_err(ReadError::Io)? > 0 {
             return Err(RestoreError::Trailing);
         }
-        let header = reader.shared_header();
+        let header = reader.header_handle();
         Ok(Self {
             file,
             header,

@@ -271,7 +271,7 @@ impl Reader {
         &self.header
     }
 
-    pub(super) fn shared_header(&self) -> Arc<Header> {
+    pub(super) fn header_handle(&self) -> Arc<Header> {
         self.header.clone()
     }
 

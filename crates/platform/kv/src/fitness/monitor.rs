@@ -56,27 +56,27 @@ pub(crate) struct Monitor {
     store: Store,
     driver: Driver,
     clock: Clock,
-    shared: Arc<Shared>,
+    inner: Arc<Inner>,
     observed: watch::Sender<Observed>,
     /// Set once the start has found leaders of all services.
     has_majority: Arc<AtomicBool>,
 }
 
 /// What the threads of the links and of the disk use too.
-struct Shared {
+struct Inner {
     state: Mutex<(Observer, Memory)>,
     /// The last mark that is synced.
     mark: AtomicU64,
     is_marking: AtomicBool,
 }
 
-impl Shared {
+impl Inner {
     fn lock(&self) -> MutexGuard<'_, (Observer, Memory)> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Service for Shared {
+impl Service for Inner {
     fn request(&self, request: Request, reply: Reply) {
         let state = self.lock();
         let (observer, memory) = &*state;
@@ -122,12 +122,12 @@ impl Monitor {
         has_majority: Arc<AtomicBool>,
     ) -> Result<Self, StorageError> {
         let observer = Observer::new(others.node.id, clock.clone(), others.has_stored_time);
-        let shared = Arc::new(Shared {
+        let inner = Arc::new(Inner {
             state: Mutex::new((observer, Memory::default())),
             mark: AtomicU64::new(identity::stored_mark(store.read())?),
             is_marking: AtomicBool::new(false),
         });
-        others.rpc.register(SERVICE, 0, shared.clone());
+        others.rpc.register(SERVICE, 0, inner.clone());
         Ok(Self {
             node: others.node.id,
             cluster: others.cluster.clone(),
@@ -135,7 +135,7 @@ impl Monitor {
             store: store.clone(),
             driver: driver.clone(),
             clock: clock.clone(),
-            shared,
+            inner,
             observed: watch::Sender::default(),
             has_majority,
         })
@@ -193,7 +193,7 @@ impl Monitor {
             is_upgrading: hosts.clone().any(|view| view.host.protocol < PROTOCOL_0_2),
             has_majority: self.has_majority.load(Ordering::Relaxed),
         };
-        let mut state = self.shared.lock();
+        let mut state = self.inner.lock();
         let observed = state.0.handle_sample(&sample).clone();
         let probes = state.0.take_probes();
         drop(state);
@@ -209,13 +209,13 @@ impl Monitor {
     }
 
     fn probe(&self, node: NodeRef, address: SocketAddr) {
-        let (shared, driver, asked_ms) = (
-            self.shared.clone(),
+        let (inner, driver, asked_ms) = (
+            self.inner.clone(),
             self.driver.clone(),
             self.clock.boot_ms(),
         );
         let Ok(remote) = self.rpc.node(node, address) else {
-            return shared
+            return inner
                 .lock()
                 .0
                 .handle_answer(node, asked_ms, Answer::Missing);
@@ -231,7 +231,7 @@ impl Monitor {
             if matches!(answer, Answer::PortClosed) {
                 driver.call(move |core| core.handle_ended(node.id));
             }
-            let mut state = shared.lock();
+            let mut state = inner.lock();
             if let Answer::Given(report, _) = &answer {
                 state
                     .1
@@ -245,18 +245,18 @@ impl Monitor {
     /// Writes and syncs a mark, unless the last one is not synced yet. It rises only among other nodes: an outdated folder
     /// must not catch up with what they remember while it waits for them.
     fn mark(&self, has_others: bool) {
-        if self.shared.is_marking.swap(true, Ordering::Acquire) {
+        if self.inner.is_marking.swap(true, Ordering::Acquire) {
             return;
         }
-        let (store, shared) = (self.store.clone(), self.shared.clone());
+        let (store, inner) = (self.store.clone(), self.inner.clone());
         // On the thread of the replicas, because a write can block.
         self.driver.call(move |_| {
-            let mark = shared.mark.load(Ordering::Relaxed) + u64::from(has_others);
+            let mark = inner.mark.load(Ordering::Relaxed) + u64::from(has_others);
             let mut batch = WriteBatch::new();
             identity::write_mark(&mut batch, mark);
             let synced = move || {
-                shared.mark.store(mark, Ordering::Relaxed);
-                shared.is_marking.store(false, Ordering::Release);
+                inner.mark.store(mark, Ordering::Relaxed);
+                inner.is_marking.store(false, Ordering::Release);
             };
             let _ = store.write(batch, Box::new(synced)); // The store reports its failures itself.
         });

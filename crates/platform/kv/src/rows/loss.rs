@@ -31,9 +31,9 @@ pub fn mend_after_loss(store: &Store, services: &[&str], now: Duration) -> Resul
             let found = meta::progress(store.read(), range)?;
             let terms = terms(store.read(), range)?;
             // A range that was never shared has no commit index.
-            let is_shared = found.commit > 0 || found.is_blank;
-            let (progress, last) = if is_shared {
-                mend_shared(found, &terms, now)
+            let is_replicated = found.commit > 0 || found.is_blank;
+            let (progress, last) = if is_replicated {
+                mend_replicated(found, &terms, now)
             } else {
                 if found.applied > 0 && !terms.contains_key(&found.applied) {
                     log::put(&mut batch, range, &empty_entry(found));
@@ -54,7 +54,7 @@ pub fn mend_after_loss(store: &Store, services: &[&str], now: Duration) -> Resul
 }
 
 /// The progress of a replica whose log has no gap, and the index of its last entry.
-fn mend_shared(found: Progress, terms: &Terms, now: Duration) -> (Progress, u64) {
+fn mend_replicated(found: Progress, terms: &Terms, now: Duration) -> (Progress, u64) {
     // The lost writes may include the skip after an earlier loss. Only the time is certain to be beyond that one.
     let term_min = now.as_secs().min(UNIX_SECONDS_MAX) * SKIPPED_TERMS;
     let mut progress = Progress {
@@ -159,7 +159,7 @@ mod tests {
     fn a_second_loss_skips_the_terms_that_followed_the_first() {
         let term_at = |seconds| {
             let now = Duration::from_secs(seconds);
-            mend_shared(Progress::FIRST, &Terms::new(), now).0.term
+            mend_replicated(Progress::FIRST, &Terms::new(), now).0.term
         };
         assert!(term_at(1_800_000_001) > term_at(1_800_000_000) + 1_000);
         assert!(term_at(u64::MAX) < 1 << 61);

@@ -15,8 +15,8 @@ use bifrust_storage::{Read, Store};
 use bytes::Bytes;
 
 use super::{Answered, within};
+use crate::replicated::{Client, Leaders};
 use crate::sender::{Answer, Command, Divide, divide_commands_of};
-use crate::shared::{Client, Leaders};
 use crate::shell::router::wire::Failure;
 use crate::stream::{Mark, Span};
 use crate::{
@@ -26,9 +26,9 @@ use crate::{
 
 /// The ranges of a simulated node, until it ends. Cheap to clone.
 #[derive(Clone)]
-pub struct Host(Arc<Shared>);
+pub struct Host(Arc<Inner>);
 
-struct Shared {
+struct Inner {
     node: NodeId,
     clock: Clock,
     store: Store,
@@ -143,7 +143,7 @@ impl Host {
         store: Store,
         now: impl Fn() -> Instant + Send + Sync + 'static,
     ) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(Inner {
             node,
             clock,
             store,
@@ -179,13 +179,13 @@ impl Host {
     where
         C: Coprocessor<Reply: Wire, Query: Wire, Answer: Wire>,
     {
-        let shared = self.0.clone();
+        let inner = self.0.clone();
         let opened = move |range, handle: Handle<C>| {
-            let notified = shared.clone();
+            let notified = inner.clone();
             let handle = handle.with_notifier(move || {
                 lock(&notified.arrivals).insert(range);
             });
-            lock(&shared.replicas).insert(range, Arc::new(handle));
+            lock(&inner.replicas).insert(range, Arc::new(handle));
         };
         let open: Opening = Box::new(move |core, read| core.serve(read, make, effects, opened));
         lock(&self.0.openings).push(open);
@@ -205,7 +205,7 @@ impl Host {
 
     /// Forgets everything that refers to the services.
     pub fn close(&self) {
-        let Shared {
+        let Inner {
             requests,
             openings,
             replicas,
@@ -285,13 +285,13 @@ impl Host {
         let Some((range, replica)) = self.replica_of(service, key) else {
             return done(Answered::unavailable());
         };
-        let (shared, reader) = (self.0.clone(), replica.clone());
+        let (inner, reader) = (self.0.clone(), replica.clone());
         let may_read = move |may: Result<(), ExecuteError>| {
             let bounds = reader.bounds();
             if let Err(error) = may {
                 return done(Answered::refusal(error.into(), range, bounds));
             }
-            let node = shared.node;
+            let node = inner.node;
             let answer: Query = Box::new(move |read| {
                 let answer = reader.answer(&within(read, &bounds), query);
                 done(match answer {
@@ -299,7 +299,7 @@ impl Host {
                     Err(why) => Answered::refusal(why, range, bounds),
                 });
             });
-            lock(&shared.queries).push(answer);
+            lock(&inner.queries).push(answer);
         };
         replica.read(key, Box::new(may_read));
     }
@@ -333,7 +333,7 @@ impl Host {
 
 /// The client of one service.
 struct Sending<C> {
-    host: Arc<Shared>,
+    host: Arc<Inner>,
     service: PhantomData<fn() -> C>,
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-use super::SharedLink;
+use super::LinkHandle;
 use super::connection::Connection;
 use crate::event::Event;
 use crate::hello::{Peer, Reason, Refusal, Role};
@@ -140,8 +140,8 @@ async fn serve_link(
     peer: Peer,
     address: SocketAddr,
 ) {
-    let shared = SharedLink::new(inner.clock, &inner.config);
-    let Some(key) = inner.add_accepted(&shared) else {
+    let handle = LinkHandle::new(inner.clock, &inner.config);
+    let Some(key) = inner.add_accepted(&handle) else {
         // This node is stopping.
         let _ = tokio::time::timeout(inner.config.hello_timeout, connection.leave()).await;
         return;
@@ -153,12 +153,12 @@ async fn serve_link(
         is_dialled: false,
     });
     let mut effects = Vec::new();
-    let now_ms = shared.clock.now_ms();
-    shared.update_from_task(|core| core.link.connect(now_ms, &peer.limits, &mut effects));
+    let now_ms = handle.clock.now_ms();
+    handle.update_from_task(|core| core.link.connect(now_ms, &peer.limits, &mut effects));
     let ended = connection
-        .serve(&shared, &inner.dispatcher, peer.node)
+        .serve(&handle, &inner.dispatcher, peer.node)
         .await;
-    shared.end(inner, peer.node);
+    handle.end(inner, peer.node);
     inner.dispatcher.metrics.accepted.add(-1);
     inner.remove_accepted(key);
     inner.ended(peer.node, address, &ended);

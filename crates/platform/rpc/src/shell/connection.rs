@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 
 use super::wire::{Read, Wire};
-use super::{Dispatcher, SharedLink, Waiter};
+use super::{Dispatcher, LinkHandle, Waiter};
 use crate::error::LinkError;
 use crate::frame::Frame;
 use crate::hello::{Handshake, Identity, NONCE_BYTES, Peer, Reason, Refusal, Role};
@@ -186,44 +186,44 @@ impl Connection {
     /// Runs the link until the connection ends.
     pub(super) async fn serve(
         &mut self,
-        shared: &Arc<SharedLink>,
+        handle: &Arc<LinkHandle>,
         dispatcher: &Dispatcher,
         peer: NodeRef,
     ) -> Ended {
         let mut effects = Vec::new();
-        poll_fn(|context| self.poll_serve(context, shared, dispatcher, peer, &mut effects)).await
+        poll_fn(|context| self.poll_serve(context, handle, dispatcher, peer, &mut effects)).await
     }
 
     fn poll_serve(
         &mut self,
         context: &mut Context<'_>,
-        shared: &Arc<SharedLink>,
+        handle: &Arc<LinkHandle>,
         dispatcher: &Dispatcher,
         peer: NodeRef,
         effects: &mut Vec<Effect<Waiter>>,
     ) -> Poll<Ended> {
         for _ in 0..ROUNDS_MAX {
-            let is_idle = match self.poll_input(context, shared) {
+            let is_idle = match self.poll_input(context, handle) {
                 Ok(is_idle) => is_idle,
                 Err(ended) => return Poll::Ready(ended),
             };
-            let now_ms = shared.clock.now_ms();
+            let now_ms = handle.clock.now_ms();
             let mut done = [0; 3];
             // The first round has input without a read if frames followed the handshake.
             if !self.input.is_empty() {
                 let input = &mut self.input;
-                let received = shared.update_from_task(|core| {
+                let received = handle.update_from_task(|core| {
                     // No wake-up is needed: this round also handles output.
                     core.is_asleep = false;
                     core.link.receive(now_ms, input, effects)
                 });
-                dispatcher.perform(shared, peer, effects, &mut done);
+                dispatcher.perform(handle, peer, effects, &mut done);
                 if let Err(error) = received {
                     return Poll::Ready(Ended::Fault(error));
                 }
             }
             let was_empty = self.out.is_empty();
-            let round = self.take(context, shared, now_ms, is_idle, done, effects);
+            let round = self.take(context, handle, now_ms, is_idle, done, effects);
             if was_empty
                 && !self.out.is_empty()
                 && let Some(clock) = dispatcher.clock.get()
@@ -235,13 +235,13 @@ impl Connection {
             }
             if !effects.is_empty() {
                 let mut done = [0; 3];
-                dispatcher.perform(shared, peer, effects, &mut done);
+                dispatcher.perform(handle, peer, effects, &mut done);
             }
             let round = match round {
                 Ok(round) => round,
                 Err(error) => return Poll::Ready(Ended::Fault(error)),
             };
-            self.set_timer(context, shared, round.due_ms);
+            self.set_timer(context, handle, round.due_ms);
             match self.wire.poll_write(context, &mut self.out) {
                 Poll::Ready(Err(error)) => return Poll::Ready(Ended::Lost(error)),
                 Poll::Ready(Ok(())) if round.wants_close => return Poll::Ready(Ended::Closed),
@@ -261,13 +261,13 @@ impl Connection {
     fn poll_input(
         &mut self,
         context: &mut Context<'_>,
-        shared: &SharedLink,
+        handle: &LinkHandle,
     ) -> Result<bool, Ended> {
         for has_read in [false, true] {
             match self.wire.poll_read(context, &mut self.input) {
                 // Received bytes are handled first. The next read reports the end again.
                 Poll::Ready(Ok(Read::End)) if has_read => return Ok(false),
-                Poll::Ready(Ok(Read::End)) => return Err(end_of_stream(shared)),
+                Poll::Ready(Ok(Read::End)) => return Err(end_of_stream(handle)),
                 Poll::Ready(Ok(Read::Bytes)) => return Ok(false),
                 // The second read makes no system call: the runtime knows that the socket is empty.
                 Poll::Ready(Ok(Read::Last)) => {}
@@ -282,13 +282,13 @@ impl Connection {
     fn take(
         &mut self,
         context: &Context<'_>,
-        shared: &SharedLink,
+        handle: &LinkHandle,
         now_ms: u64,
         is_idle: bool,
         done: [u32; 3],
         effects: &mut Vec<Effect<Waiter>>,
     ) -> Result<Round, LinkError> {
-        shared.update_from_task(|core| {
+        handle.update_from_task(|core| {
             core.link.calls_done(done);
             if now_ms >= core.link.next_due_ms() {
                 core.link.tick(now_ms, effects)?;
@@ -315,14 +315,14 @@ impl Connection {
         })
     }
 
-    fn set_timer(&mut self, context: &mut Context<'_>, shared: &SharedLink, due_ms: u64) {
+    fn set_timer(&mut self, context: &mut Context<'_>, handle: &LinkHandle, due_ms: u64) {
         let is_elapsed = self.timer.is_elapsed();
         if is_elapsed && self.input.is_empty() {
             self.input = BytesMut::new(); // an idle link needs no buffer
         }
         if due_ms < self.timer_ms || is_elapsed {
-            self.timer_ms = due_ms.min(shared.clock.now_ms() + 60_000);
-            let at = Instant::from_std(shared.clock.at_ms(self.timer_ms));
+            self.timer_ms = due_ms.min(handle.clock.now_ms() + 60_000);
+            let at = Instant::from_std(handle.clock.at_ms(self.timer_ms));
             self.timer.as_mut().reset(at);
             if self.timer.as_mut().poll(context).is_ready() {
                 context.waker().wake_by_ref();
@@ -333,9 +333,9 @@ impl Connection {
 
 /// The peer closed its side. The operating system also does that for a killed process, so only a
 /// `Leave` frame tells the two cases apart.
-fn end_of_stream(shared: &SharedLink) -> Ended {
+fn end_of_stream(handle: &LinkHandle) -> Ended {
     let is_expected =
-        shared.update_from_task(|core| core.is_closing || core.link.peer_is_leaving());
+        handle.update_from_task(|core| core.is_closing || core.link.peer_is_leaving());
     if is_expected {
         Ended::Closed
     } else {
@@ -348,7 +348,7 @@ fn end_of_stream(shared: &SharedLink) -> Ended {
 
 /// Runs `future` while the link has no connection, and meanwhile fails calls whose deadline passes.
 pub(super) async fn with_deadlines<T>(
-    shared: &Arc<SharedLink>,
+    handle: &Arc<LinkHandle>,
     dispatcher: &Dispatcher,
     peer: NodeRef,
     future: impl Future<Output = T>,
@@ -361,16 +361,16 @@ pub(super) async fn with_deadlines<T>(
             if let Poll::Ready(result) = future.as_mut().poll(context) {
                 return Poll::Ready(result);
             }
-            let now_ms = shared.clock.now_ms();
-            let due_ms = shared.update_from_task(|core| {
+            let now_ms = handle.clock.now_ms();
+            let due_ms = handle.update_from_task(|core| {
                 // `tick` only fails if there is a connection.
                 let _ = core.link.tick(now_ms, &mut effects);
                 core.sleep(context.waker());
                 core.link.next_due_ms()
             });
-            dispatcher.perform(shared, peer, &mut effects, &mut [0; 3]);
+            dispatcher.perform(handle, peer, &mut effects, &mut [0; 3]);
             let at_ms = due_ms.min(now_ms + 60_000);
-            let at = Instant::from_std(shared.clock.at_ms(at_ms));
+            let at = Instant::from_std(handle.clock.at_ms(at_ms));
             timer.as_mut().reset(at);
             ready!(timer.as_mut().poll(context));
         }

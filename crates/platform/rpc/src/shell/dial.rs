@@ -10,7 +10,7 @@ use std::time::Duration;
 use bifrust_cluster::NodeRef;
 use tokio::net::TcpStream;
 
-use super::SharedLink;
+use super::LinkHandle;
 use super::connection::{Connection, with_deadlines};
 use crate::error::CallError;
 use crate::event::Event;
@@ -18,40 +18,40 @@ use crate::hello::{Peer, Reason, Refusal, Role};
 use crate::rpc::{Inner, PeerLinks};
 
 /// Runs one link to a peer, over one connection after another, until it is closed.
-pub(crate) async fn dial(inner: Arc<Inner>, peer: Arc<PeerLinks>, shared: Arc<SharedLink>) {
+pub(crate) async fn dial(inner: Arc<Inner>, peer: Arc<PeerLinks>, handle: Arc<LinkHandle>) {
     let node = peer.node;
     let mut failures = 0;
     loop {
         let is_wanted =
-            with_deadlines(&shared, &inner.dispatcher, node, wait_for_calls(&shared)).await;
+            with_deadlines(&handle, &inner.dispatcher, node, wait_for_calls(&handle)).await;
         if !is_wanted {
             break;
         }
         let made = connect(&inner, peer.address(), Some(node), |stream| {
-            shared.note(stream)
+            handle.note(stream)
         });
-        let made = with_deadlines(&shared, &inner.dispatcher, node, made).await;
+        let made = with_deadlines(&handle, &inner.dispatcher, node, made).await;
         match made {
             Ok((connection, found)) => {
                 failures = 0;
-                serve(&inner, &peer, &shared, connection, &found).await;
+                serve(&inner, &peer, &handle, connection, &found).await;
             }
             Err(refusal) => {
                 inner.refused(peer.address(), &refusal);
                 let delay = retry_delay(&inner, failures);
                 failures += 1;
-                shared.fail(&inner, node, delay);
-                with_deadlines(&shared, &inner.dispatcher, node, tokio::time::sleep(delay)).await;
+                handle.fail(&inner, node, delay);
+                with_deadlines(&handle, &inner.dispatcher, node, tokio::time::sleep(delay)).await;
             }
         }
     }
-    shared.fail(&inner, node, Duration::ZERO);
+    handle.fail(&inner, node, Duration::ZERO);
 }
 
 /// Waits until a call needs a connection. Returns false once the link is closed.
-async fn wait_for_calls(shared: &SharedLink) -> bool {
+async fn wait_for_calls(handle: &LinkHandle) -> bool {
     poll_fn(|context| {
-        shared.update_from_task(|core| {
+        handle.update_from_task(|core| {
             if core.is_closing {
                 return Poll::Ready(false);
             }
@@ -117,7 +117,7 @@ async fn connect(
 async fn serve(
     inner: &Arc<Inner>,
     peer: &PeerLinks,
-    shared: &Arc<SharedLink>,
+    handle: &Arc<LinkHandle>,
     mut connection: Connection,
     found: &Peer,
 ) {
@@ -129,13 +129,13 @@ async fn serve(
         is_dialled: true,
     });
     let mut effects = Vec::new();
-    let now_ms = shared.clock.now_ms();
-    shared.update_from_task(|core| core.link.connect(now_ms, &found.limits, &mut effects));
+    let now_ms = handle.clock.now_ms();
+    handle.update_from_task(|core| core.link.connect(now_ms, &found.limits, &mut effects));
     inner
         .dispatcher
-        .perform(shared, node, &mut effects, &mut [0; 3]);
-    let ended = connection.serve(shared, &inner.dispatcher, node).await;
-    shared.end(inner, node);
+        .perform(handle, node, &mut effects, &mut [0; 3]);
+    let ended = connection.serve(handle, &inner.dispatcher, node).await;
+    handle.end(inner, node);
     inner.dispatcher.metrics.dialled.add(-1);
     inner.ended(node, address, &ended);
     connection.close().await;
@@ -150,7 +150,7 @@ fn retry_delay(inner: &Inner, failures: u32) -> Duration {
     longest.mul_f64(fastrand::f64().mul_add(0.5, 0.5))
 }
 
-impl SharedLink {
+impl LinkHandle {
     fn note(&self, stream: &io::Result<TcpStream>) {
         let ends = stream.as_ref().ok();
         let ends = ends.and_then(|stream| stream.local_addr().ok().zip(stream.peer_addr().ok()));

@@ -25,7 +25,7 @@ fn damage(folder: &TempDir, store: Store, first: u8) -> Manifest {
     manifest
 }
 
-fn damaged_shared_folder() -> (TempDir, Manifest) {
+fn damaged_replicated_folder() -> (TempDir, Manifest) {
     let folder = TempDir::new().unwrap();
     let store = open(&folder, OnDamage::Refuse).unwrap();
     store.share().unwrap();
@@ -53,7 +53,7 @@ fn a_folder_that_is_not_shared_opens_only_if_the_loss_is_accepted() {
 
 #[test]
 fn a_shared_folder_starts_empty_as_another_node_of_the_same_cluster() {
-    let (folder, old) = damaged_shared_folder();
+    let (folder, old) = damaged_replicated_folder();
     let store = open(&folder, OnDamage::SetAside).unwrap();
     let new = store.manifest().clone();
     assert_ne!(new.node_id, old.node_id);
@@ -77,7 +77,7 @@ fn a_shared_folder_starts_empty_as_another_node_of_the_same_cluster() {
 
 #[test]
 fn the_old_id_never_gets_an_empty_engine() {
-    let (folder, old) = damaged_shared_folder();
+    let (folder, old) = damaged_replicated_folder();
     // A crash after the first step.
     SetAside::at(folder.path()).take_engine(&old).unwrap();
     let store = open(&folder, OnDamage::SetAside).unwrap();
@@ -86,7 +86,7 @@ fn the_old_id_never_gets_an_empty_engine() {
 
 #[test]
 fn accepting_the_loss_puts_the_first_files_back_with_their_id() {
-    let (folder, old) = damaged_shared_folder();
+    let (folder, old) = damaged_replicated_folder();
     let second = damage(&folder, open(&folder, OnDamage::SetAside).unwrap(), 100);
     let third = open(&folder, OnDamage::SetAside)
         .unwrap()
@@ -103,7 +103,7 @@ fn accepting_the_loss_puts_the_first_files_back_with_their_id() {
 
 #[test]
 fn an_accepted_loss_is_reported_until_the_rows_are_mended() {
-    let (folder, _) = damaged_shared_folder();
+    let (folder, _) = damaged_replicated_folder();
     for on_damage in [
         OnDamage::AcceptLoss,
         OnDamage::AcceptLoss,
@@ -118,7 +118,7 @@ fn an_accepted_loss_is_reported_until_the_rows_are_mended() {
 
 #[test]
 fn accepting_the_loss_keeps_the_newer_engines_with_their_ids() {
-    let (folder, _) = damaged_shared_folder();
+    let (folder, _) = damaged_replicated_folder();
     let second = damage(&folder, open(&folder, OnDamage::SetAside).unwrap(), 100);
     let store = open(&folder, OnDamage::SetAside).unwrap();
     store.write_unsynced(row(200, 10)).unwrap();
@@ -154,7 +154,7 @@ fn damage_in_the_writes_of_a_program_without_marks_is_found_behind_an_old_mark()
 
 #[test]
 fn refused_and_interrupted_starts_keep_the_mark() {
-    let (folder, _) = damaged_shared_folder();
+    let (folder, _) = damaged_replicated_folder();
     // Only the mark reveals this.
     fs::write(folder.path().join("engine/0.jnl"), []).unwrap();
     for _ in 0..3 {

@@ -9,7 +9,7 @@ impl Store {
     /// Whether damaged rows were dropped, so that writes which were reported as durable may be
     /// missing. Each later open says so too, until [`Store::note_loss_mended`] is called.
     pub fn has_accepted_loss(&self) -> bool {
-        self.owner.shared.has_accepted_loss
+        self.owner.inner.has_accepted_loss
     }
 
     /// Notes that the remaining rows are consistent again and durable. Blocks until it is on disk.

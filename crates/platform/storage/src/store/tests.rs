@@ -85,9 +85,9 @@ fn reluctant(unsynced_max: usize, on_fatal: FatalHandler) -> (Store, Permit) {
         inner: Box::new(open_memory(&[ROWS])),
         sync: Mutex::new(sync),
     };
-    let shared = Shared::new(Box::new(engine), unsynced_max, on_fatal);
+    let inner = Inner::new(Box::new(engine), unsynced_max, on_fatal);
     (
-        Store::start(shared, Manifest::ephemeral(), None, Duration::ZERO, None).unwrap(),
+        Store::start(inner, Manifest::ephemeral(), None, Duration::ZERO, None).unwrap(),
         permit,
     )
 }
@@ -146,7 +146,7 @@ fn writes_wait_while_too_many_bytes_are_unsynced() {
         move || store.write_unsynced(row(4))
     });
     // The limit holds until a sync ends, however the threads are scheduled.
-    assert!(store.owner.shared.unsynced.load(Ordering::Acquire) <= batch_bytes * 4);
+    assert!(store.owner.inner.unsynced.load(Ordering::Acquire) <= batch_bytes * 4);
     permit.send(Ok(())).unwrap();
     waiting.join().unwrap().unwrap();
     assert!(
@@ -168,7 +168,7 @@ fn large_writes_are_synced_without_a_waiting_caller() {
     store.write_unsynced(batch).unwrap();
     permit.send(Ok(())).unwrap();
     let deadline = Instant::now() + Duration::from_secs(10);
-    while store.owner.shared.unsynced.load(Ordering::Acquire) > 0 {
+    while store.owner.inner.unsynced.load(Ordering::Acquire) > 0 {
         assert!(Instant::now() < deadline, "no sync was started");
         std::thread::yield_now();
     }
@@ -235,7 +235,7 @@ fn refused_batch_changes_nothing_and_is_not_fatal() {
     batch.put(ROWS, vec![0; crate::KEY_BYTES_MAX + 1], vec![]);
     let refused = store.write(batch, Box::new(|| panic!("not written")));
     assert!(matches!(refused, Err(StorageError::KeyTooLong { .. })));
-    assert_eq!(store.owner.shared.unsynced.load(Ordering::Acquire), 0);
+    assert_eq!(store.owner.inner.unsynced.load(Ordering::Acquire), 0);
     store.write_unsynced(row(0)).unwrap();
 }
 

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Done, FreeSpaceFloor, Shared, SpaceProbe};
+use super::{Done, FreeSpaceFloor, Inner, SpaceProbe};
 use crate::{Engine, StorageError};
 
 /// Time between checks of the free space under load, and while it is too low.
@@ -36,7 +36,7 @@ impl FloorWatch {
 }
 
 pub(super) struct Writer {
-    shared: Arc<Shared>,
+    inner: Arc<Inner>,
     sync_gap: Duration,
     synced_at: Option<Instant>,
     floor: Option<FloorWatch>,
@@ -57,9 +57,9 @@ struct Round {
 }
 
 impl Writer {
-    pub(super) fn new(shared: Arc<Shared>, sync_gap: Duration, floor: Option<FloorWatch>) -> Self {
+    pub(super) fn new(inner: Arc<Inner>, sync_gap: Duration, floor: Option<FloorWatch>) -> Self {
         Self {
-            shared,
+            inner,
             sync_gap,
             synced_at: None,
             floor,
@@ -71,7 +71,7 @@ impl Writer {
     }
 
     pub(super) fn run(mut self) {
-        let _guard = PanicGuard(self.shared.clone());
+        let _guard = PanicGuard(self.inner.clone());
         while self.round() {}
         // After this thread has ended, the folder may be opened again, so maintenance must have
         // ended, too.
@@ -83,21 +83,21 @@ impl Writer {
     /// Runs one round. Returns false after the last one.
     fn round(&mut self) -> bool {
         let round = self.wait();
-        if self.shared.failed.load(Ordering::Acquire) {
+        if self.inner.failed.load(Ordering::Acquire) {
             return false;
         }
         if round.needs_sync {
             let started = Instant::now();
             self.synced_at = Some(started);
-            if let Err(error) = self.shared.engine.sync() {
+            if let Err(error) = self.inner.engine.sync() {
                 drop(round.done);
-                self.shared.fail(&format!("a sync failed: {error}"));
+                self.inner.fail(&format!("a sync failed: {error}"));
                 return false;
             }
-            if let Some(on_sync) = self.shared.on_sync.get() {
+            if let Some(on_sync) = self.inner.on_sync.get() {
                 on_sync(started.elapsed());
             }
-            self.shared.release(round.bytes);
+            self.inner.release(round.bytes);
         }
         let mut done = round.done;
         for done in done.drain(..) {
@@ -110,25 +110,25 @@ impl Writer {
 
     /// Waits until there is work or a check is due.
     fn wait(&mut self) -> Round {
-        let mut queue = self.shared.lock();
+        let mut queue = self.inner.lock();
         queue.round_began = None;
-        let is_closed = || self.shared.closed.load(Ordering::Acquire);
+        let is_closed = || self.inner.closed.load(Ordering::Acquire);
         if queue.done.is_empty() && !queue.wants_sync && !is_closed() {
-            let admits = self.shared.admits.load(Ordering::Relaxed);
-            let limit = if admits && !self.shared.has_tombstones.load(Ordering::Relaxed) {
+            let admits = self.inner.admits.load(Ordering::Relaxed);
+            let limit = if admits && !self.inner.has_tombstones.load(Ordering::Relaxed) {
                 CHECK_IDLE
             } else {
                 CHECK_BUSY
             };
             queue.writer_sleeps = true;
-            let waited = self.shared.work.wait_timeout(queue, limit);
+            let waited = self.inner.work.wait_timeout(queue, limit);
             queue = waited.unwrap_or_else(PoisonError::into_inner).0;
             queue.writer_sleeps = false;
         }
         if let Some(left) = self.gap_left() {
             // Not marked as sleeping: writes that are queued meanwhile need no wake-up.
             let waited = self
-                .shared
+                .inner
                 .work
                 .wait_timeout_while(queue, left, |_| !is_closed());
             queue = waited.unwrap_or_else(PoisonError::into_inner).0;
@@ -167,25 +167,25 @@ impl Writer {
             return;
         }
         self.checked_at = Some(now);
-        if let Err(error) = self.shared.engine.check() {
-            self.shared
+        if let Err(error) = self.inner.engine.check() {
+            self.inner
                 .fail(&format!("the engine failed in the background: {error}"));
             return;
         }
         // This waits for a running write, so `busy_for` also shows a write that hangs.
-        let used = self.shared.engine.disk_bytes();
-        self.shared.disk_bytes.store(used, Ordering::Relaxed);
+        let used = self.inner.engine.disk_bytes();
+        self.inner.disk_bytes.store(used, Ordering::Relaxed);
         // If the free space cannot be measured, writes continue until the disk is full.
         let Ok(space) = (watch.probe)() else { return };
         let floor = watch.floor.bytes(space.total);
         let admits = space.free >= floor;
-        if self.shared.admits.swap(admits, Ordering::Relaxed) != admits {
+        if self.inner.admits.swap(admits, Ordering::Relaxed) != admits {
             report(admits, space.free);
         }
-        self.shared.has_tombstones.store(false, Ordering::Relaxed);
+        self.inner.has_tombstones.store(false, Ordering::Relaxed);
         if !admits {
             self.reclaim(now, space.free / RECLAIM_SHARE);
-        } else if !self.is_maintaining() && self.shared.engine.needs_clearing(now) {
+        } else if !self.is_maintaining() && self.inner.engine.needs_clearing(now) {
             let room = space.free - floor;
             self.start_maintenance("storage-tidy", move |engine| {
                 engine.clear_tombstones(room, now)
@@ -218,12 +218,12 @@ impl Writer {
         name: &'static str,
         maintenance: impl FnOnce(&dyn Engine) -> Result<(), StorageError> + Send + 'static,
     ) {
-        let shared = self.shared.clone();
+        let inner = self.inner.clone();
         // If the thread cannot start, a later check tries again.
         self.maintenance = thread::Builder::new()
             .name(name.to_owned())
             .spawn(move || {
-                if let Err(error) = maintenance(&*shared.engine) {
+                if let Err(error) = maintenance(&*inner.engine) {
                     tracing::warn!(%error, chore = name, "maintenance of the storage engine failed");
                 }
             })
@@ -247,7 +247,7 @@ fn report(admits: bool, free: u64) {
 
 /// Reports a panic of a callback as a failure of the store, because later writes would wait for
 /// ever.
-struct PanicGuard(Arc<Shared>);
+struct PanicGuard(Arc<Inner>);
 
 impl Drop for PanicGuard {
     fn drop(&mut self) {

@@ -19,7 +19,7 @@ impl Dist {
     pub fn can_add_together(&self, filter: &TopicFilter) -> bool {
         filter.as_str().len() <= FILTER_BYTES_MAX
             && !filter.is_shared()
-            && !self.0.range.is_shared()
+            && !self.0.range.is_replicated()
     }
 
     /// Like [`Self::add_route`] for a shard of this node and several filters, which [`Self::can_add_together`] must

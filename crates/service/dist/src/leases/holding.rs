@@ -44,10 +44,10 @@ struct State {
 
 impl Holding {
     /// A node that shares its routes begins without a lease. Others need none.
-    pub(crate) fn new(clock: Clock, is_shared: bool) -> Self {
+    pub(crate) fn new(clock: Clock, is_replicated: bool) -> Self {
         Self {
             clock,
-            until_ms: AtomicU64::new(if is_shared { 0 } else { FOREVER }),
+            until_ms: AtomicU64::new(if is_replicated { 0 } else { FOREVER }),
             state: Mutex::new(State {
                 holder: Holder::new(Terms::default()),
                 ranges: BTreeMap::new(),

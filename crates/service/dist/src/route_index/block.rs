@@ -45,11 +45,11 @@ pub(super) struct Writer {
 impl Writer {
     /// Adds a route, whose key is above all others in the block.
     pub(super) fn push(&mut self, route: Route<'_>) {
-        let shared = common(&self.levels, route.levels);
-        let (_, other) = route.levels.split_at(shared);
-        encode_varint(shared as u64, &mut self.bytes);
+        let reused = common(&self.levels, route.levels);
+        let (_, other) = route.levels.split_at(reused);
+        encode_varint(reused as u64, &mut self.bytes);
         push_bytes(&mut self.bytes, other);
-        self.levels.truncate(shared);
+        self.levels.truncate(reused);
         self.levels.extend_from_slice(other);
         if *self.end != *route.end {
             push_bytes(&mut self.bytes, route.end);
@@ -83,14 +83,14 @@ pub(super) fn changed(block: &[u8], levels: &[u8], end: &[u8], value: Option<u64
     let mut same = 0;
     let ((rest, lower_end, lower_value), mut has_higher) = loop {
         let before = (reader.rest.len(), reader.end, reader.value);
-        let Some((shared, other)) = reader.read() else {
+        let Some((reused, other)) = reader.read() else {
             break (before, false);
         };
-        if shared > same {
+        if reused > same {
             continue;
         }
-        let (start, wanted) = levels.split_at(shared);
-        if shared < same || (other, reader.end) >= (wanted, end) {
+        let (start, wanted) = levels.split_at(reused);
+        if reused < same || (other, reader.end) >= (wanted, end) {
             reader.levels.extend_from_slice(start);
             reader.levels.extend_from_slice(other);
             break (before, true);
@@ -168,10 +168,10 @@ impl<'b> Reader<'b> {
 
     /// Moves to the next route. Returns false at the end of the block.
     pub(super) fn advance(&mut self) -> bool {
-        let Some((shared, other)) = self.read() else {
+        let Some((reused, other)) = self.read() else {
             return false;
         };
-        self.levels.truncate(shared);
+        self.levels.truncate(reused);
         self.levels.extend_from_slice(other);
         true
     }
@@ -181,16 +181,16 @@ impl<'b> Reader<'b> {
     pub(super) fn advance_to(&mut self, levels: &[u8]) -> bool {
         // Bytes that the latest route and `levels` have in common.
         let mut same = common(&self.levels, levels);
-        while let Some((shared, other)) = self.read() {
+        while let Some((reused, other)) = self.read() {
             // With more shared bytes, the route differs from `levels` where the one before did, and is
             // below them too. With fewer, it is above the one before at a byte that this one had in
             // common with `levels`.
-            if shared > same {
+            if reused > same {
                 continue;
             }
-            let (before, wanted) = levels.split_at(shared);
+            let (before, wanted) = levels.split_at(reused);
             let more = common(other, wanted);
-            if shared < same || other.get(more) >= wanted.get(more) {
+            if reused < same || other.get(more) >= wanted.get(more) {
                 self.levels.clear();
                 self.levels.extend_from_slice(before);
                 self.levels.extend_from_slice(other);
@@ -205,16 +205,16 @@ impl<'b> Reader<'b> {
     /// others.
     #[inline(always)]
     fn read(&mut self) -> Option<(usize, &'b [u8])> {
-        let shared = self.number()? as usize;
+        let reused = self.number()? as usize;
         let length = self.number()? as usize;
         let other = self.bytes(length)?;
         match self.number()? {
-            SAME => return Some((shared, other)),
+            SAME => return Some((reused, other)),
             OTHER_VALUE => {}
             length => self.end = self.bytes(length as usize)?,
         }
         self.value = self.number()?;
-        Some((shared, other))
+        Some((reused, other))
     }
 
     /// The current route.

@@ -325,7 +325,7 @@ type Replied = Then<Result<Reply, ExecuteError>>;
 impl Parts {
     /// Creates one callback per command.
     fn share(parts: usize, done: Then<Result<(), PublishError>>) -> Vec<Replied> {
-        let shared = Arc::new(Mutex::new(Self {
+        let all = Arc::new(Mutex::new(Self {
             left: parts,
             applied: 0,
             refused: 0,
@@ -333,15 +333,15 @@ impl Parts {
             done: Some(done),
         }));
         let part = |_| -> Replied {
-            let shared = shared.clone();
-            Box::new(move |result| Self::take(&shared, published(result)))
+            let all = all.clone();
+            Box::new(move |result| Self::take(&all, published(result)))
         };
         (0..parts).map(part).collect()
     }
 
-    fn take(shared: &Mutex<Self>, result: Result<(), PublishError>) {
+    fn take(all: &Mutex<Self>, result: Result<(), PublishError>) {
         let finished = {
-            let mut parts = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut parts = all.lock().unwrap_or_else(PoisonError::into_inner);
             parts.left -= 1;
             match result {
                 Ok(()) => parts.applied += 1,

@@ -29,9 +29,9 @@ pub(crate) struct Presence {
 
 impl Presence {
     /// Counters of a node on its own, or of one that shares its sessions and cannot count them.
-    pub(crate) fn new(is_shared: bool) -> Self {
+    pub(crate) fn new(is_replicated: bool) -> Self {
         Self {
-            is_complete: !is_shared,
+            is_complete: !is_replicated,
             buckets: (0..BUCKETS).map(|_| AtomicU32::new(0)).collect(),
             wills: Mutex::default(),
             hasher: RandomState::new(),

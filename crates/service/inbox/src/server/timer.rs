@@ -15,11 +15,11 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// The agenda with its thread. Chores only start between [`Timer::start`] and [`Timer::stop`].
 pub(crate) struct Timer {
-    shared: Arc<Shared>,
+    inner: Arc<Inner>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-struct Shared {
+struct Inner {
     clock: Clock,
     state: Mutex<State>,
     wake: Condvar,
@@ -45,7 +45,7 @@ impl State {
 impl Timer {
     pub(crate) fn new(clock: Clock, config: &Config) -> Self {
         Self {
-            shared: Arc::new(Shared {
+            inner: Arc::new(Inner {
                 clock,
                 state: Mutex::new(State {
                     agenda: Agenda::new(config),
@@ -60,30 +60,30 @@ impl Timer {
 
     /// Starts the thread. `begin` starts a chore and must not wait for its end.
     pub(crate) fn spawn(&self, begin: impl Fn(Chore) + Send + 'static) -> std::io::Result<()> {
-        let shared = self.shared.clone();
+        let inner = self.inner.clone();
         let thread = std::thread::Builder::new()
             .name("inbox-timer".to_owned())
-            .spawn(move || shared.run(&begin))?;
+            .spawn(move || inner.run(&begin))?;
         *lock(&self.thread) = Some(thread);
         Ok(())
     }
 
     /// The next chore that is due, for simulations, which have no thread.
     pub(crate) fn next(&self) -> Option<Chore> {
-        let now_ms = self.shared.clock.now_ms();
-        self.shared.lock().next(now_ms)
+        let now_ms = self.inner.clock.now_ms();
+        self.inner.lock().next(now_ms)
     }
 
     /// Allows chores to start.
     pub(crate) fn start(&self) {
-        self.shared.lock().is_started = true;
-        self.shared.wake.notify_one();
+        self.inner.lock().is_started = true;
+        self.inner.wake.notify_one();
     }
 
     /// Ends the thread. The next start finds the remaining chores in the rows again.
     pub(crate) fn stop(&self) {
-        self.shared.lock().is_stopped = true;
-        self.shared.wake.notify_all();
+        self.inner.lock().is_stopped = true;
+        self.inner.wake.notify_all();
         let thread = lock(&self.thread).take();
         if let Some(thread) = thread {
             let _ = thread.join(); // The panic handler has reported a panic.
@@ -91,15 +91,15 @@ impl Timer {
     }
 
     pub(crate) fn add(&self, at_ms: u64, chore: Chore) {
-        let now_ms = self.shared.clock.now_ms();
-        self.shared.lock().agenda.add(at_ms, chore, now_ms);
-        self.shared.wake.notify_one();
+        let now_ms = self.inner.clock.now_ms();
+        self.inner.lock().agenda.add(at_ms, chore, now_ms);
+        self.inner.wake.notify_one();
     }
 
     /// Schedules a chore that a connection waits for.
     pub(crate) fn add_urgent(&self, at_ms: u64, chore: Chore) {
-        self.shared.lock().agenda.add_urgent(at_ms, chore);
-        self.shared.wake.notify_one();
+        self.inner.lock().agenda.add_urgent(at_ms, chore);
+        self.inner.wake.notify_one();
     }
 
     /// Schedules a chore for now.
@@ -108,18 +108,18 @@ impl Timer {
     }
 
     pub(crate) fn finish(&self, chore: Chore, outcome: Outcome) {
-        let now_ms = self.shared.clock.now_ms();
-        self.shared.lock().agenda.finish(chore, outcome, now_ms);
-        self.shared.wake.notify_one();
+        let now_ms = self.inner.clock.now_ms();
+        self.inner.lock().agenda.finish(chore, outcome, now_ms);
+        self.inner.wake.notify_one();
     }
 
     pub(crate) fn plan_scan(&self) {
-        let now_ms = self.shared.clock.now_ms();
-        self.shared.lock().agenda.plan_scan(now_ms);
+        let now_ms = self.inner.clock.now_ms();
+        self.inner.lock().agenda.plan_scan(now_ms);
     }
 }
 
-impl Shared {
+impl Inner {
     fn run(&self, begin: &dyn Fn(Chore)) {
         loop {
             let mut state = self.lock();

@@ -149,8 +149,8 @@ impl Chores {
     /// Ensures that only one of the nodes that share the sessions sends the will.
     fn claim_will(&self, id: WillId, will: Will, claimer: Option<NodeRef>, done: Then<Outcome>) {
         let hub = &self.hub;
-        let is_shared = hub.others.get().is_some() && !planted(Fault::WillsUnclaimed);
-        let Some(node) = hub.node.get().copied().filter(|_| is_shared) else {
+        let is_replicated = hub.others.get().is_some() && !planted(Fault::WillsUnclaimed);
+        let Some(node) = hub.node.get().copied().filter(|_| is_replicated) else {
             return self.send_will(id, will, WillClaim(None), done);
         };
         let other = claimer.filter(|claimer| *claimer != node);

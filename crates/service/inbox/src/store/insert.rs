@@ -27,7 +27,7 @@ pub(super) fn apply(
     command: Insert,
     effects: &mut Vec<Effect>,
 ) -> Reply {
-    let mut values = SharedValue::new(&command.message, command.targets.len());
+    let mut values = ReusedValue::new(&command.message, command.targets.len());
     effects.reserve(command.targets.len());
     // The session of the previous target, if it has just accepted the key. Further copies for this
     // session are then accepted too.
@@ -90,7 +90,7 @@ pub(super) fn retained(
     let before = Queued::of(place.head);
     let mut taken = 0;
     for (header, message) in command.messages {
-        let mut values = SharedValue::new(&message, 1);
+        let mut values = ReusedValue::new(&message, 1);
         if header.qos > Qos::AtMostOnce && !place.has_room(header.value_len(&message)) {
             break;
         }
@@ -103,18 +103,18 @@ pub(super) fn retained(
 }
 
 /// The row's value, encoded once for all sessions with the same header.
-struct SharedValue<'a> {
+struct ReusedValue<'a> {
     message: &'a Arc<Message>,
     /// Sharing a value costs an allocation, which a single session does not need.
-    is_shared: bool,
+    is_reused: bool,
     latest: Option<(EntryHeader, Bytes)>,
 }
 
-impl<'a> SharedValue<'a> {
+impl<'a> ReusedValue<'a> {
     fn new(message: &'a Arc<Message>, sessions: usize) -> Self {
         Self {
             message,
-            is_shared: sessions > 1,
+            is_reused: sessions > 1,
             latest: None,
         }
     }
@@ -124,7 +124,7 @@ impl<'a> SharedValue<'a> {
             return value.clone();
         }
         let value = header.value(self.message);
-        self.latest = self.is_shared.then(|| (header.clone(), value.clone()));
+        self.latest = self.is_reused.then(|| (header.clone(), value.clone()));
         value
     }
 }
@@ -166,7 +166,7 @@ impl Place<'_> {
         rows: &mut Rows<'_>,
         header: EntryHeader,
         key: Option<Keyed>,
-        values: &mut SharedValue<'_>,
+        values: &mut ReusedValue<'_>,
         effects: &mut Vec<Effect>,
     ) -> bool {
         let message = values.message;

@@ -18,12 +18,12 @@ pub(crate) fn encode(message: &Message) -> Bytes {
 pub fn decode(bytes: Bytes) -> Result<Message, RecordError> {
     let record: MessageRecord = record::decode(bytes, VERSION)?;
     let mut message = Message::try_from(record)?;
-    message.payload = unshared(message.payload);
-    message.properties = unshared(message.properties);
+    message.payload = detached(message.payload);
+    message.properties = detached(message.properties);
     Ok(message)
 }
 
-fn unshared(bytes: Bytes) -> Bytes {
+fn detached(bytes: Bytes) -> Bytes {
     match bytes.len() {
         0 => Bytes::new(),
         1..=COPIED_MAX => Bytes::copy_from_slice(&bytes),

@@ -9,7 +9,7 @@ use bifrust_storage::{
 use bytes::Bytes;
 
 use super::*;
-use crate::alone::writer::SharedWriter;
+use crate::alone::writer::LockedWriter;
 use crate::queue::proposal::Done;
 use crate::testing::toy::{TOY, Text, Toy, all_keyspaces};
 use crate::{ExecuteError, RAFT_LOG};
@@ -210,10 +210,10 @@ fn a_query_right_after_a_reply_sees_the_first_deferred_row() {
     let (engine, id) = engine();
     let store = Store::over(engine);
     let (mut range, writer, _) = Range::open(store.read(), id, Toy).unwrap();
-    let shared = SharedWriter::new(writer, store.clone());
+    let locked = LockedWriter::new(writer, store.clone());
     let mut write = |text: &str, after_reply: &mut dyn FnMut()| {
         let mut proposals = VecDeque::from([proposal(text, Ack::Durable).0]);
-        let written = shared.write(|writer| {
+        let written = locked.write(|writer| {
             let applied = range.apply(store.read(), writer, &mut proposals, MUCH, true);
             store.write_unsynced(applied.unwrap().batch)?;
             after_reply();
@@ -227,7 +227,7 @@ fn a_query_right_after_a_reply_sees_the_first_deferred_row() {
         write("*b", &mut || {
             assert_eq!(keys(store.read(), TOY), ["a"], "the row is deferred");
             scope.spawn(|| {
-                shared.catch_up().unwrap();
+                locked.catch_up().unwrap();
                 tell.send(keys(store.read(), TOY)).unwrap();
             });
             // A query that does not wait for the writer has ended by then.

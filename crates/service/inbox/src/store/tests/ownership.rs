@@ -7,7 +7,7 @@ fn heads_are_given_up_within_their_bound_and_read_again() {
     let heads = Heads::within(100_000);
     let mut bed = Bed::new(Store {
         heads,
-        is_shared: false,
+        is_replicated: false,
         counted: None,
     });
     let name = |n: u64| SessionKey {

@@ -129,9 +129,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pushes_read_back(mut pushes in vec(any_push(), 0..4), shared in any_delivery()) {
+        fn pushes_read_back(mut pushes in vec(any_push(), 0..4), common in any_delivery()) {
             for push in &mut pushes {
-                push.deliveries.push(shared.clone());
+                push.deliveries.push(common.clone());
             }
             prop_assert_eq!(decode_pushes(encode_pushes(&pushes)).unwrap(), pushes);
         }

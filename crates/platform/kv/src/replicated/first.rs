@@ -67,7 +67,7 @@ pub fn adopt(store: &Store, services: &[&str]) -> Result<(), OpenError> {
             // A replica that joins cannot start from the beginning of this log, which does not name the first
             // replicas. Without the applied entries, it gets a snapshot.
             log::delete(&mut batch, range, own.log_first..own.applied + 1);
-            let shared = if last == 0 {
+            let replicated = if last == 0 {
                 Progress::FIRST
             } else {
                 Progress {
@@ -77,7 +77,11 @@ pub fn adopt(store: &Store, services: &[&str]) -> Result<(), OpenError> {
                     ..own
                 }
             };
-            batch.put(crate::KV_META, meta::progress_key(range), shared.encode());
+            batch.put(
+                crate::KV_META,
+                meta::progress_key(range),
+                replicated.encode(),
+            );
         }
     }
     write(store, batch)

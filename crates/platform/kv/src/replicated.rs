@@ -269,7 +269,7 @@ impl Node {
         let summarise = move |core: &Core| {
             core.survey()
                 .into_iter()
-                .map(|range| RangeSummary::shared(range, &seen))
+                .map(|range| RangeSummary::replicated(range, &seen))
                 .collect()
         };
         self.owner.driver.call(move |core| done(summarise(core)));
