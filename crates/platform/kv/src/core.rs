@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::counts::Counters;
 use crate::descriptor::Descriptor;
 use crate::group::{Body, Message};
-use crate::replica::{Disk, Driven, Output, Stopped, Turn, Wake};
+use crate::replica::{AfterTurn, Disk, Driven, Output, Stopped, Wake};
 use crate::rows::meta;
 use crate::{Bounds, ChangeError, Config, Hashing, RangeId, Replica, Role, SplitError, Status};
 
@@ -61,8 +61,8 @@ pub struct Core {
     /// Ranges whose replicas have work to do.
     due: BTreeSet<RangeId>,
     sleepers: Sleepers,
-    /// Number of the last turn.
-    turn: u64,
+    /// Number of the last batch; each turn writes one.
+    batch_number: u64,
     /// Bytes of snapshot rows that replicas may still write or remove before the next tick.
     copy_bytes_left: usize,
     /// Number of replicas that were awake at the last tick.
@@ -92,7 +92,7 @@ pub struct Core {
 /// What a turn of all replicas produces. The driver sends the messages, writes the batch and then
 /// calls [`Work::finish`].
 pub struct Work {
-    /// Number of the turn, for [`Core::handle_synced`].
+    /// Number of the batch, for [`Core::handle_synced`].
     pub number: u64,
     /// To be written before the next turn.
     pub batch: WriteBatch,
@@ -131,7 +131,7 @@ impl Core {
             replicas: BTreeMap::new(),
             due: BTreeSet::new(),
             sleepers: Sleepers::default(),
-            turn: 0,
+            batch_number: 0,
             unsynced: VecDeque::new(),
             services: BTreeMap::new(),
             invitations: BTreeMap::new(),
@@ -201,21 +201,21 @@ impl Core {
         self.awake = awake.len();
         for range in awake {
             let was_due = self.due.contains(&range);
-            let turn = self.with(range, |replica| replica.tick());
-            if turn == Some(Turn::Idle) && !was_due {
+            let next = self.with(range, |replica| replica.tick());
+            if next == Some(AfterTurn::Idle) && !was_due {
                 self.due.remove(&range); // Most ticks change nothing for most replicas.
             }
         }
     }
 
-    /// The batches of all turns up to this one are durable.
-    pub fn handle_synced(&mut self, turn: u64) {
-        while let Some((_, ranges)) = self.unsynced.pop_front_if(|one| one.0 <= turn) {
+    /// All batches up to this one are durable.
+    pub fn handle_synced(&mut self, batch_number: u64) {
+        while let Some((_, ranges)) = self.unsynced.pop_front_if(|one| one.0 <= batch_number) {
             for range in ranges {
-                self.with(range, |replica| replica.synced(turn));
+                self.with(range, |replica| replica.synced(batch_number));
             }
         }
-        self.recovered(turn);
+        self.recovered(batch_number);
     }
 
     /// Makes another replica the leader of the range, if the one here leads and is not
@@ -283,8 +283,8 @@ impl Core {
 
     /// Gives a turn to each replica that has work to do.
     pub fn turn(&mut self, disk: &dyn Disk) -> Work {
-        self.turn += 1;
-        let number = self.turn;
+        self.batch_number += 1;
+        let number = self.batch_number;
         let mut work = Work {
             number,
             batch: WriteBatch::new(),
@@ -305,22 +305,22 @@ impl Core {
                 log_bytes_held: self.config.replication.log_bytes_held / self.awake.max(1),
                 ..Output::default()
             };
-            let turn = self.with(range, |replica| {
-                let turn = replica.turn(number, disk, &mut out)?;
+            let next = self.with(range, |replica| {
+                let next = replica.turn(number, disk, &mut out)?;
                 // Checked for each range: the engine would refuse the batch of all ranges together.
                 out.batch.check()?;
-                Ok::<_, Stopped>(turn)
+                Ok::<_, Stopped>(next)
             });
             self.copy_bytes_left = out.copy_bytes_left;
-            if let Some(Ok(turn)) = turn {
-                self.note_sleep(range, turn);
+            if let Some(Ok(next)) = next {
+                self.note_sleep(range, next);
             }
-            match turn {
-                Some(Ok(Turn::Idle | Turn::Asleep)) => {
+            match next {
+                Some(Ok(AfterTurn::Idle | AfterTurn::Asleep)) => {
                     self.due.remove(&range);
                 }
-                Some(Ok(Turn::More)) => {}
-                Some(Ok(Turn::Deleted)) => {
+                Some(Ok(AfterTurn::More)) => {}
+                Some(Ok(AfterTurn::Deleted)) => {
                     self.replicas.remove(&range);
                     self.sleepers.forget(range);
                     self.due.remove(&range);

@@ -18,7 +18,7 @@
 //! | `core` | all replicas of a node: one batch and one sync for all; splits by size, recovery without a majority |
 //! | `queue` | commands on their way in, where tenants take turns, and effects on their way out |
 //! | `rows` | the rows that a command sees, and the rows that ranges keep for themselves: log, descriptor, progress |
-//! | `census` | reads the rows of a range page by page when a node begins to lead it |
+//! | `initial_scan` | reads the rows of a range page by page when a node begins to lead it |
 //! | `check` | compares the rows of a range's replicas |
 //! | `stream` | how the commands of a node keep their order on the way to a range, each applied at most once |
 //! | `sender` | the sending side of streams: the commands of a node to all ranges of a service |
@@ -32,7 +32,7 @@
 //!
 //! # A command on a node without a cluster
 //!
-//! 1. `alone/client.rs` puts it into the queue of its range, `queue/intake.rs`.
+//! 1. `alone/client.rs` puts it into the queue of its range, `queue/submissions.rs`.
 //! 2. `alone/worker.rs` wakes; `alone/range_task.rs` takes a batch of commands, in which tenants have
 //!    their turns (`queue.rs`).
 //! 3. `alone/range.rs` applies them over `rows.rs` and adds one log entry and the applied index.
@@ -45,7 +45,7 @@
 //! 1. `sender.rs` gives it a place in the stream of commands to its range, and
 //!    `shell/router/commands.rs` sends it to the leader's node with those behind it.
 //! 2. There `shell/server.rs` receives them, and `replica/frame.rs` puts them into the queue,
-//!    `queue/intake.rs`.
+//!    `queue/submissions.rs`.
 //! 3. `shell/driver.rs` wakes, and `core.rs` gives the replica a turn: `replica/proposals.rs` makes
 //!    one log entry of many commands, and `replica/perform.rs` writes it and sends it to the
 //!    followers, over `shell/links.rs`.
@@ -60,7 +60,6 @@
 mod alone;
 pub mod backup;
 pub mod balance;
-mod census;
 mod check;
 mod clock;
 mod config;
@@ -69,6 +68,7 @@ mod core;
 mod counts;
 mod descriptor;
 mod error;
+mod initial_scan;
 #[doc(hidden)]
 pub mod fault {
     #[cfg(feature = "planted-faults")]
@@ -99,7 +99,6 @@ mod wire;
 pub use balance::balancer::Balancer;
 pub use balance::load::{Hosted, Placement, Shares, Stores, hosting_row};
 pub use balance::rulebook::RuleBook;
-pub use census::Subtotals;
 pub use check::{Compared, Comparison, Comparisons, Digest, Hashing, Round};
 pub use clock::{Clock, Clocks};
 pub use config::{Config, Replication};
@@ -110,6 +109,7 @@ pub use counts::Counts;
 pub use descriptor::{ChangeError, RangeId, Replica, Role, SplitError};
 pub use error::{ExecuteError, OpenError, QueryError};
 pub use group::{Message, Refusal};
+pub use initial_scan::Subtotals;
 pub use replica::{Disk, Handle, Status};
 pub use replicated::{OtherNodes, adopt, found, has_ranges, has_restored_rows};
 pub use rows::bounds::Bounds;

@@ -1,9 +1,9 @@
 //! The commands that the worker of a range has taken over but not applied yet. Tenants take turns
 //! here.
 
-pub(crate) mod intake;
 pub(crate) mod outbox;
 pub(crate) mod proposal;
+pub(crate) mod submissions;
 
 use std::collections::VecDeque;
 

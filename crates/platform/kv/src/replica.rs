@@ -67,13 +67,18 @@ pub(crate) trait Driven: Send {
     fn receive(&mut self, from: NodeId, message: Message) -> Result<(), Refusal>;
 
     /// Advances the clock by one tick. Returns whether there is work for a turn.
-    fn tick(&mut self) -> Turn;
+    fn tick(&mut self) -> AfterTurn;
 
     /// Does all pending work. The batches of earlier turns can be read by now.
-    fn turn(&mut self, number: u64, disk: &dyn Disk, out: &mut Output) -> Result<Turn, Stopped>;
+    fn turn(
+        &mut self,
+        number: u64,
+        disk: &dyn Disk,
+        out: &mut Output,
+    ) -> Result<AfterTurn, Stopped>;
 
-    /// The batches of all turns up to this one are durable.
-    fn synced(&mut self, turn: u64);
+    /// All batches up to this one are durable.
+    fn synced(&mut self, batch_number: u64);
 
     /// The nodes whose heartbeats this replica relies on while it sleeps.
     fn relies_on(&self) -> Vec<NodeId>;
@@ -122,7 +127,7 @@ pub(crate) trait Driven: Send {
 
 /// What the core does after a replica's turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum AfterTurn {
     /// Nothing until an event or a tick arrives.
     Idle,
     /// Nothing until an event arrives; the replica gets no ticks.
@@ -313,7 +318,7 @@ impl<C: Coprocessor> Replica<C> {
     }
 
     /// Whether there is work for another turn without any new event.
-    fn next_turn(&self) -> Turn {
+    fn next_turn(&self) -> AfterTurn {
         let leads_next = self.group.leads()
             && !self.is_leading()
             && self.applied.term == self.group.state().term;
@@ -325,7 +330,11 @@ impl<C: Coprocessor> Replica<C> {
             || self.has_gathered()
             || !self.messages.is_empty()
             || !self.node_messages.is_empty();
-        if has_more { Turn::More } else { Turn::Idle }
+        if has_more {
+            AfterTurn::More
+        } else {
+            AfterTurn::Idle
+        }
     }
 
     fn send(&self, messages: Vec<Message>, out: &mut Output) {
@@ -384,9 +393,9 @@ impl<C: Coprocessor> Driven for Replica<C> {
         Ok(())
     }
 
-    fn tick(&mut self) -> Turn {
+    fn tick(&mut self) -> AfterTurn {
         if self.is_installing || self.is_obsolete {
-            return Turn::More;
+            return AfterTurn::More;
         }
         let mut gives_up = false; // Set when waiting requests have to be refused.
         if !self.tick_sleep() {
@@ -401,13 +410,18 @@ impl<C: Coprocessor> Driven for Replica<C> {
         self.tick_outgoing();
         self.tick_incoming();
         if self.descriptor.is_joint || self.sleep.is_asleep() || gives_up || self.waits_for_tick() {
-            Turn::More
+            AfterTurn::More
         } else {
             self.next_turn()
         }
     }
 
-    fn turn(&mut self, number: u64, disk: &dyn Disk, out: &mut Output) -> Result<Turn, Stopped> {
+    fn turn(
+        &mut self,
+        number: u64,
+        disk: &dyn Disk,
+        out: &mut Output,
+    ) -> Result<AfterTurn, Stopped> {
         let read = disk.read();
         self.snapshot_for_check(disk, out);
         if !self.is_leading() || self.is_obsolete {
@@ -421,7 +435,7 @@ impl<C: Coprocessor> Driven for Replica<C> {
         }
         self.send_pieces(disk, out)?;
         if self.stage(read, out)? {
-            return Ok(Turn::More);
+            return Ok(AfterTurn::More);
         }
         self.lead(disk, out)?;
         self.propose();
@@ -440,8 +454,11 @@ impl<C: Coprocessor> Driven for Replica<C> {
         Ok(self.sleep_or(self.next_turn(), out))
     }
 
-    fn synced(&mut self, turn: u64) {
-        while let Some(synced) = self.unsynced.pop_front_if(|one| one.turn <= turn) {
+    fn synced(&mut self, batch_number: u64) {
+        while let Some(synced) = self
+            .unsynced
+            .pop_front_if(|one| one.batch_number <= batch_number)
+        {
             self.group.persisted(synced.ready);
             self.durable_configuration = self.durable_configuration.max(synced.configuration);
             self.messages.extend(synced.messages);

@@ -18,7 +18,7 @@ const AVOIDED_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Search {
     /// Index of the node to ask next while no leader is known.
-    turn: usize,
+    tries: usize,
     /// The node that is said to lead.
     leader: Option<NodeId>,
     hints: u32,
@@ -60,7 +60,7 @@ impl Search {
     /// Starts with the last known leader.
     pub(crate) fn new(leader: Option<NodeId>) -> Self {
         Self {
-            turn: 0,
+            tries: 0,
             leader,
             hints: 0,
             is_hint: false,
@@ -88,8 +88,8 @@ impl Search {
         let leader = self.leader.take();
         self.is_hint = leader.is_some();
         Next::Ask(leader.unwrap_or_else(|| {
-            self.turn += 1 + usize::from(Some(nodes[self.turn % nodes.len()]) == avoided);
-            nodes[(self.turn - 1) % nodes.len()]
+            self.tries += 1 + usize::from(Some(nodes[self.tries % nodes.len()]) == avoided);
+            nodes[(self.tries - 1) % nodes.len()]
         }))
     }
 

@@ -14,7 +14,7 @@ use std::sync::mpsc;
 use bifrust_storage::{Engine, Keyspace, Read, WriteBatch, open_memory};
 use bytes::Bytes;
 
-use crate::census::Census;
+use crate::initial_scan::InitialScan;
 use crate::rows::bounds::Within;
 use crate::{Bounds, Coprocessor, Rows, Then, Wire};
 
@@ -140,7 +140,7 @@ impl<C: Coprocessor> Bed<C> {
         self.coprocessor
             .lead(&*self.engine.snapshot(), &mut effects)
             .expect("memory can be read");
-        Census::of_all(&self.coprocessor, &*self.engine, &mut effects).expect("valid rows");
+        InitialScan::of_all(&self.coprocessor, &*self.engine, &mut effects).expect("valid rows");
         effects
     }
 }

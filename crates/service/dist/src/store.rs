@@ -18,7 +18,7 @@ use crate::schema::live_route::LiveRoute;
 use crate::schema::reply::Reply;
 use crate::schema::route_key::{self, ReceiverKey};
 
-mod census;
+mod initial_scan;
 mod matching;
 mod members;
 mod nodes;
@@ -315,9 +315,9 @@ impl Coprocessor for Routes {
         effects: &mut Vec<Effect>,
     ) -> Result<(), StorageError> {
         if ks == ROUTES {
-            census::routes(rows, effects)
+            initial_scan::routes(rows, effects)
         } else {
-            census::removals(rows, effects)
+            initial_scan::removals(rows, effects)
         }
     }
 

@@ -2,7 +2,6 @@
 //! queries. It uses no clock, threads or other services. Each operation has a file.
 
 mod attach;
-mod census;
 mod command;
 mod detach;
 mod end;
@@ -19,6 +18,7 @@ mod subscribe;
 mod sweep;
 mod take_over;
 mod tidy;
+mod usage_counters;
 mod will;
 mod wire;
 
@@ -46,9 +46,9 @@ pub(crate) use command::{
 pub(crate) use query::{Answer, Due, Page, Query, RouteChange, answer};
 pub(crate) use wire::{Pushed, decode_pushes, encode_pushes};
 
-pub(crate) use census::{Change, count};
 use heads::Heads;
 pub(crate) use heads::Named;
+pub(crate) use usage_counters::{Change, count};
 
 /// The sessions of a range.
 pub(crate) struct Store {

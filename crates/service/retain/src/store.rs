@@ -18,12 +18,12 @@ use crate::schema::command::Command;
 use crate::schema::meta::Meta;
 use crate::schema::reply::Reply;
 
-mod census;
 mod scan;
 mod sweep;
+mod usage_counters;
 
-pub(crate) use census::count;
 pub(crate) use scan::{page, prefix};
+pub(crate) use usage_counters::count;
 
 #[cfg(test)]
 mod tests;

@@ -95,7 +95,7 @@ impl World {
         let Some(life) = found.life.as_mut().filter(|_| is_current) else {
             return Ok(());
         };
-        let Some((turn, written)) = life.syncing.take() else {
+        let Some((batch_number, written)) = life.syncing.take() else {
             return Ok(());
         };
         if std::mem::take(&mut found.next_sync_fails) {
@@ -104,8 +104,8 @@ impl World {
         }
         let synced = found.disk.0.synced(written);
         synced.map_err(|error| ("the simulator", error.to_string()))?;
-        life.synced = turn;
-        life.core.handle_synced(turn);
+        life.synced = batch_number;
+        life.core.handle_synced(batch_number);
         let has_new_term = life.has_new_term();
         self.turns(node)?;
         let flaky = self.present.values().find_map(|fault| match fault {

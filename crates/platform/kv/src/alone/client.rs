@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use crate::alone::writer::LockedWriter;
 use crate::counts::Counters;
-use crate::queue::intake::{Intake, Offered};
 use crate::queue::proposal::{Done, Proposal};
+use crate::queue::submissions::{Offered, Submissions};
 use crate::shell::reader::{Job, Queries, QueryJob};
 use crate::{Ack, Coprocessor, ExecuteError, QueryError, Then, Wire, lane_of, wake};
 
@@ -30,7 +30,7 @@ pub(crate) struct Inner<C: Coprocessor> {
 /// The command queue of a range.
 pub(crate) struct Target<C: Coprocessor> {
     pub(crate) start: Bytes,
-    pub(crate) intake: Arc<Intake<C>>,
+    pub(crate) submissions: Arc<Submissions<C>>,
     pub(crate) worker: Waker,
     pub(crate) writer: Arc<LockedWriter>,
 }
@@ -78,7 +78,7 @@ impl<C: Coprocessor> Client<C> {
             mark: None,
             done: Done::new(done),
         };
-        match target.intake.offer(proposal) {
+        match target.submissions.offer(proposal) {
             Ok(Offered::Queued) => {}
             Ok(Offered::Wake) => wake(target.worker.clone()),
             Err((proposal, error)) => {

@@ -15,8 +15,8 @@ use crate::backup::{LocalPart, Service, Source};
 use crate::counts::{Counters, Counts};
 use crate::descriptor::Descriptor;
 use crate::queue::Queue;
-use crate::queue::intake::Intake;
 use crate::queue::outbox::Outbox;
+use crate::queue::submissions::Submissions;
 use crate::rows::meta;
 use crate::shell::reader::Readers;
 use crate::summary::RangeSummary;
@@ -216,11 +216,11 @@ impl Owner {
             items: self.config.gather_commands,
             bytes: self.config.batch_bytes_max / 4,
         };
-        let intake = Arc::new(Intake::new(limit, gather));
+        let submissions = Arc::new(Submissions::new(limit, gather));
         let make = |bell: Bell| RangeTask {
             range,
             writer: writer.clone(),
-            intake: intake.clone(),
+            submissions: submissions.clone(),
             outbox,
             store: self.store.clone(),
             bell,
@@ -232,7 +232,7 @@ impl Owner {
         let bell = worker.host(|bell| Box::new(make(bell)));
         Target {
             start: descriptor.bounds.start,
-            intake,
+            submissions,
             worker: Arc::new(bell).into(),
             writer,
         }

@@ -8,8 +8,8 @@ use bifrust_storage::{Read, StorageError, WriteBatch};
 
 use crate::alone::log::Log;
 use crate::alone::writer::Writer;
-use crate::census::Census;
 use crate::descriptor::RangeId;
+use crate::initial_scan::InitialScan;
 use crate::queue::proposal::{Proposal, Replies};
 use crate::rows::log::Entry;
 use crate::rows::meta;
@@ -73,7 +73,7 @@ impl<C: Coprocessor> Range<C> {
     pub(crate) fn lead(&mut self, read: &dyn Read) -> Result<Vec<C::Effect>, StorageError> {
         let mut effects = Vec::new();
         self.coprocessor.lead(read, &mut effects)?;
-        Census::of_all(&self.coprocessor, read, &mut effects)?;
+        InitialScan::of_all(&self.coprocessor, read, &mut effects)?;
         Ok(effects)
     }
 

@@ -7,19 +7,19 @@ use bifrust_fair_queue::Usage;
 use bifrust_storage::{Store, WriteBatch};
 
 use crate::alone::range::Range;
-use crate::alone::worker::{Bell, Hosted, Pace, Turn};
+use crate::alone::worker::{AfterTurn, Bell, Hosted, Pace};
 use crate::alone::writer::LockedWriter;
 use crate::counts::Counters;
 use crate::queue::Queue;
-use crate::queue::intake::{Intake, Pending};
 use crate::queue::outbox::{Outbox, Synced};
 use crate::queue::proposal::Replies;
+use crate::queue::submissions::{Pending, Submissions};
 use crate::{Config, Coprocessor, ExecuteError, gather_wakes};
 
 pub(crate) struct RangeTask<C: Coprocessor> {
     pub(crate) range: Range<C>,
     pub(crate) writer: Arc<LockedWriter>,
-    pub(crate) intake: Arc<Intake<C>>,
+    pub(crate) submissions: Arc<Submissions<C>>,
     pub(crate) outbox: Arc<Outbox<C::Effect>>,
     pub(crate) store: Store,
     pub(crate) bell: Bell,
@@ -30,20 +30,20 @@ pub(crate) struct RangeTask<C: Coprocessor> {
 }
 
 impl<C: Coprocessor> Hosted for RangeTask<C> {
-    fn turn(&mut self, pace: Pace) -> Turn {
+    fn turn(&mut self, pace: Pace) -> AfterTurn {
         if pace == Pace::Gather && self.queue.lanes.is_empty() && self.outbox.gather() {
-            match self.intake.pending() {
-                Pending::Nothing | Pending::TooFew => return Turn::Idle,
+            match self.submissions.pending() {
+                Pending::Nothing | Pending::TooFew => return AfterTurn::Idle,
                 Pending::Enough => {}
             }
         }
-        self.intake.take(&mut self.queue.arrivals);
+        self.submissions.take(&mut self.queue.arrivals);
         self.queue
             .build(self.config.batch_commands_max, self.config.batch_bytes_max);
         if self.queue.batch.is_empty() {
-            return Turn::Idle;
+            return AfterTurn::Idle;
         }
-        self.intake.release(self.queue.freed.drain(..));
+        self.submissions.release(self.queue.freed.drain(..));
         while !self.has_failed && !self.queue.batch.is_empty() {
             self.apply();
         }
@@ -51,14 +51,14 @@ impl<C: Coprocessor> Hosted for RangeTask<C> {
             proposal.done.call(Err(ExecuteError::Stopping));
         }
         if self.queue.lanes.is_empty() {
-            Turn::Idle
+            AfterTurn::Idle
         } else {
-            Turn::More
+            AfterTurn::More
         }
     }
 
     fn close(&mut self) {
-        self.intake.close();
+        self.submissions.close();
     }
 
     fn finish(&mut self) {
@@ -68,9 +68,9 @@ impl<C: Coprocessor> Hosted for RangeTask<C> {
 
     fn fail(&mut self, what: &str) {
         self.has_failed = true;
-        self.intake.close();
+        self.submissions.close();
         (self.config.on_fatal)(&format!("service {:?}: {what}", C::NAME));
-        while self.turn(Pace::Drain) == Turn::More {}
+        while self.turn(Pace::Drain) == AfterTurn::More {}
     }
 }
 

@@ -10,7 +10,7 @@ use crate::shell::join;
 /// What a worker needs of a range.
 pub(crate) trait Hosted: Send {
     /// Applies one batch, if commands wait.
-    fn turn(&mut self, pace: Pace) -> Turn;
+    fn turn(&mut self, pace: Pace) -> AfterTurn;
 
     /// Refuses new commands from now on.
     fn close(&mut self);
@@ -31,7 +31,7 @@ pub(crate) enum Pace {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum AfterTurn {
     /// No commands wait. The [`Bell`] reports new ones.
     Idle,
     /// More commands wait.
@@ -167,7 +167,7 @@ fn run(mailbox: &Mailbox) {
     let mut again = Vec::new();
     while !mailbox.look(&mut tasks, &mut due) {
         for number in due.drain(..) {
-            if turn(&mut *tasks[number], Pace::Gather) == Turn::More {
+            if turn(&mut *tasks[number], Pace::Gather) == AfterTurn::More {
                 again.push(number);
             }
         }
@@ -175,15 +175,15 @@ fn run(mailbox: &Mailbox) {
     }
     for task in &mut tasks {
         task.close();
-        while turn(&mut **task, Pace::Drain) == Turn::More {}
+        while turn(&mut **task, Pace::Drain) == AfterTurn::More {}
         task.finish();
     }
 }
 
 /// Runs one turn. A panic stops only this range.
-fn turn(task: &mut dyn Hosted, pace: Pace) -> Turn {
+fn turn(task: &mut dyn Hosted, pace: Pace) -> AfterTurn {
     catch_unwind(AssertUnwindSafe(|| task.turn(pace))).unwrap_or_else(|_| {
         task.fail("panic while applying a batch of commands");
-        Turn::Idle
+        AfterTurn::Idle
     })
 }

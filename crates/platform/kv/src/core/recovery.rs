@@ -274,11 +274,11 @@ impl Core {
         self.events.push(Event::Recovered { range, lost });
     }
 
-    /// The batches of all turns up to this one are durable: opens the replicas that were recovered
+    /// All batches up to this one are durable: opens the replicas that were recovered
     /// with them.
-    pub(super) fn recovered(&mut self, turn: u64) {
+    pub(super) fn recovered(&mut self, batch_number: u64) {
         let written = &mut self.recovery.written;
-        for (_, joining, answer) in written.extract_if(.., |one| one.0 <= turn) {
+        for (_, joining, answer) in written.extract_if(.., |one| one.0 <= batch_number) {
             self.joining.push(joining);
             self.recovery.answers.push(answer);
         }

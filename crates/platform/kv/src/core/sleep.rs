@@ -12,7 +12,7 @@ use bifrust_model::NodeId;
 use super::Core;
 use crate::RangeId;
 use crate::group::{Message, NodeHeartbeat, mix};
-use crate::replica::{Driven, Turn, Wake};
+use crate::replica::{AfterTurn, Driven, Wake};
 
 /// A disagreement is tolerated for this many times the election timeout, because ranges fall asleep
 /// and wake all the time.
@@ -67,9 +67,9 @@ impl Sleepers {
 
 impl Core {
     /// Notes whether a replica sleeps after its turn.
-    pub(super) fn note_sleep(&mut self, range: RangeId, turn: Turn) {
+    pub(super) fn note_sleep(&mut self, range: RangeId, next: AfterTurn) {
         let sleepers = &mut self.sleepers;
-        if turn != Turn::Asleep {
+        if next != AfterTurn::Asleep {
             if !sleepers.awake.contains(&range) {
                 sleepers.forget(range);
                 sleepers.awake.insert(range);

@@ -11,8 +11,8 @@ use crate::stream::{Mark, Span, StreamId};
 use crate::testing::toy::{TOY, Text, Toy, all_keyspaces};
 use crate::{ExecuteError, Handle, RAFT_LOG};
 
-mod census;
 mod check;
+mod initial_scan;
 mod recovery;
 mod size;
 mod sleep;

@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use super::traffic::Traffic;
 use crate::descriptor::Descriptor;
-use crate::queue::intake::{Intake, Offered};
 use crate::queue::proposal::{Done, Proposal};
+use crate::queue::submissions::{Offered, Submissions};
 use crate::stream::{Mark, Span};
 use crate::{Ack, Bounds, Config, Coprocessor, ExecuteError, Then, Wire};
 
@@ -23,7 +23,7 @@ const NOT_HERE: u64 = u64::MAX;
 /// Takes commands and reads for a replica, from any thread; cheap to clone. If it has a notifier,
 /// it calls that when there is work for the replica.
 pub struct Handle<C: Coprocessor> {
-    pub(super) intake: Arc<Intake<C>>,
+    pub(super) submissions: Arc<Submissions<C>>,
     reads: Arc<Mutex<PendingReads>>,
     reads_max: usize,
     /// Bounds of the range and their version. A command carries only the version from here on.
@@ -41,7 +41,7 @@ struct PendingReads {
 impl<C: Coprocessor> Clone for Handle<C> {
     fn clone(&self) -> Self {
         Self {
-            intake: self.intake.clone(),
+            submissions: self.submissions.clone(),
             reads: self.reads.clone(),
             reads_max: self.reads_max,
             keys: self.keys.clone(),
@@ -62,7 +62,7 @@ impl<C: Coprocessor> Handle<C> {
             bytes: config.batch_bytes_max / 4,
         };
         Self {
-            intake: Arc::new(Intake::new(limit, gather)),
+            submissions: Arc::new(Submissions::new(limit, gather)),
             reads: Arc::default(),
             reads_max: config.queries_max,
             keys: Arc::new(RwLock::new((range.bounds.clone(), range.boundary))),
@@ -174,7 +174,7 @@ impl<C: Coprocessor> Handle<C> {
         for proposal in proposals.extract_if(.., is_too_large) {
             proposal.done.call(Err(ExecuteError::TooLarge));
         }
-        let (offered, refused) = self.intake.offer_all(proposals);
+        let (offered, refused) = self.submissions.offer_all(proposals);
         if offered == Offered::Wake {
             self.notify();
         }
@@ -218,7 +218,7 @@ impl<C: Coprocessor> Handle<C> {
     }
 
     pub(super) fn close(&self) {
-        self.intake.close();
+        self.submissions.close();
         let mut pending = self.pending();
         pending.is_closed = true;
         let waiting = std::mem::take(&mut pending.waiting);

@@ -12,7 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::open::open_group;
 use super::outgoing::RowRecord;
 use super::perform::Unsynced;
-use super::{Driven, Output, Replica, Stopped, Turn};
+use super::{AfterTurn, Driven, Output, Replica, Stopped};
 use crate::config::Replication;
 use crate::descriptor::{Descriptor, RangeId};
 use crate::group::{AppendAccepted, Body, Position};
@@ -170,18 +170,18 @@ impl<C: Coprocessor> Replica<C> {
     /// Runs one step. After the last one the replica continues as if it had just been opened.
     pub(super) fn install(
         &mut self,
-        turn: u64,
+        batch_number: u64,
         read: &dyn Read,
         out: &mut Output,
-    ) -> Result<Turn, Stopped> {
+    ) -> Result<AfterTurn, Stopped> {
         let range = self.descriptor.id;
         self.refuse_arrivals(ExecuteError::NotLeader);
         let Some(mut state) = state(read, range)? else {
             self.reopen(read)?;
-            return Ok(Turn::More);
+            return Ok(AfterTurn::More);
         };
         let Some(mut step) = self.next_step(out) else {
-            return Ok(Turn::Idle);
+            return Ok(AfterTurn::Idle);
         };
         if !state.is_cleared {
             let bounds = &self.descriptor.bounds;
@@ -193,7 +193,7 @@ impl<C: Coprocessor> Replica<C> {
             }
             let row = record::encode(VERSION, &state);
             out.batch.put(KV_META, key(range), row);
-            return Ok(Turn::More);
+            return Ok(AfterTurn::More);
         }
         let (rows, cleared) = take_staged(read, range, &mut step)?;
         self.end_step(step, out);
@@ -207,9 +207,9 @@ impl<C: Coprocessor> Replica<C> {
             out.batch.delete(KV_STAGING, place);
         }
         if cleared == Cleared::All {
-            self.finish(state, turn, read, out)?;
+            self.finish(state, batch_number, read, out)?;
         }
-        Ok(Turn::More)
+        Ok(AfterTurn::More)
     }
 
     /// The limits for a step; `None` if the copy limit of this tick is used up.
@@ -227,7 +227,7 @@ impl<C: Coprocessor> Replica<C> {
     fn finish(
         &mut self,
         state: Installing,
-        turn: u64,
+        batch_number: u64,
         read: &dyn Read,
         out: &mut Output,
     ) -> Result<(), Stopped> {
@@ -274,7 +274,7 @@ impl<C: Coprocessor> Replica<C> {
         let told = leader.map(|leader| self.message_to(leader, Body::AppendAccepted(appended)));
         self.unsynced.push_back(Unsynced {
             ticks_left: None,
-            turn,
+            batch_number,
             ready: 0,
             configuration: descriptor.configuration,
             messages: told.into_iter().collect(),
@@ -284,11 +284,15 @@ impl<C: Coprocessor> Replica<C> {
 
     /// Runs one step of deleting a replica that the range no longer includes. Only the note about
     /// its removal stays.
-    pub(super) fn delete(&mut self, read: &dyn Read, out: &mut Output) -> Result<Turn, Stopped> {
+    pub(super) fn delete(
+        &mut self,
+        read: &dyn Read,
+        out: &mut Output,
+    ) -> Result<AfterTurn, Stopped> {
         let range = self.descriptor.id;
         self.refuse_arrivals(ExecuteError::NotLeader);
         let Some(mut step) = self.next_step(out) else {
-            return Ok(Turn::Idle);
+            return Ok(AfterTurn::Idle);
         };
         if let Some(rest) = self.range_without_self() {
             // Otherwise it was noted before a restart.
@@ -299,7 +303,7 @@ impl<C: Coprocessor> Replica<C> {
             || clear_staged(read, range, &mut step, &mut out.batch)? == Cleared::Some
         {
             self.end_step(step, out);
-            return Ok(Turn::More);
+            return Ok(AfterTurn::More);
         }
         let first = meta::progress(read, range)?.log_first;
         let entries = log::load(read, range, first.saturating_sub(1))?.len() as u64;
@@ -308,7 +312,7 @@ impl<C: Coprocessor> Replica<C> {
         streams::delete(read, range, &mut out.batch)?;
         meta::delete_replica(&mut out.batch, range);
         self.close();
-        Ok(Turn::Deleted)
+        Ok(AfterTurn::Deleted)
     }
 
     /// Continues with the new rows.

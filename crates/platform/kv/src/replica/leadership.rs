@@ -4,14 +4,14 @@ use bifrust_storage::{Read, StorageError};
 
 use super::{Disk, Output, Replica};
 use crate::Coprocessor;
-use crate::census::Census;
+use crate::initial_scan::InitialScan;
 use crate::rows::bounds::Within;
 
 /// The leadership that the service knows of.
 pub(super) enum Leadership {
     None,
     /// The coprocessor has not seen all of these rows yet.
-    Counting(Census, Box<dyn Read>),
+    Counting(InitialScan, Box<dyn Read>),
     Counted,
 }
 
@@ -27,11 +27,11 @@ impl<C: Coprocessor> Replica<C> {
             self.coprocessor.handle_position(self.applied.index, bounds);
             (self.coprocessor).lead(&Within { read, bounds }, &mut effects)?;
             self.led_term = term;
-            self.leadership = Leadership::Counting(Census::default(), disk.snapshot());
+            self.leadership = Leadership::Counting(InitialScan::default(), disk.snapshot());
         }
-        if let Leadership::Counting(census, rows) = &mut self.leadership {
+        if let Leadership::Counting(initial_scan, rows) = &mut self.leadership {
             let read = &**rows;
-            if !census.next_page(&self.coprocessor, &Within { read, bounds }, &mut effects)? {
+            if !initial_scan.next_page(&self.coprocessor, &Within { read, bounds }, &mut effects)? {
                 self.leadership = Leadership::Counted;
             }
         }

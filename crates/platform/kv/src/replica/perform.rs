@@ -21,7 +21,7 @@ const SLOW_SYNC_TICKS: u8 = 3;
 
 /// Promises that wait for the sync of a turn.
 pub(super) struct Unsynced {
-    pub(super) turn: u64,
+    pub(super) batch_number: u64,
     /// Ticks until the sync counts as slow. `None` for that of a snapshot, before which nothing may be sent.
     pub(super) ticks_left: Option<u8>,
     /// Number of the last `Ready` that the sync covers.
@@ -35,7 +35,7 @@ impl<C: Coprocessor> Replica<C> {
     /// Writes, sends and applies what the group wants.
     pub(super) fn perform(
         &mut self,
-        turn: u64,
+        batch_number: u64,
         mut ready: Ready,
         read: &dyn Read,
         out: &mut Output,
@@ -56,12 +56,16 @@ impl<C: Coprocessor> Replica<C> {
             out.events.push(Event::Withheld(self.descriptor.id));
         }
         let messages = std::mem::take(&mut ready.messages);
-        self.promise(turn, &ready, messages, out);
+        self.promise(batch_number, &ready, messages, out);
         for (number, index) in ready.reads {
             self.reads.confirm(number, index);
         }
         self.apply(ready.committed, read, out)?;
-        if let Some(last) = self.unsynced.back_mut().filter(|last| last.turn == turn) {
+        if let Some(last) = self
+            .unsynced
+            .back_mut()
+            .filter(|last| last.batch_number == batch_number)
+        {
             last.configuration = self.descriptor.configuration;
         }
         self.note_progress(ready.state, out);
@@ -69,7 +73,13 @@ impl<C: Coprocessor> Replica<C> {
     }
 
     /// Sends messages once a crash can no longer make them untrue.
-    fn promise(&mut self, turn: u64, ready: &Ready, messages: Vec<Message>, out: &mut Output) {
+    fn promise(
+        &mut self,
+        batch_number: u64,
+        ready: &Ready,
+        messages: Vec<Message>,
+        out: &mut Output,
+    ) {
         let held = match ready.send_time {
             SendTime::AtOnce => {
                 self.send(messages, out);
@@ -85,7 +95,7 @@ impl<C: Coprocessor> Replica<C> {
         };
         if ready.needs_sync && !is_early {
             self.unsynced.push_back(Unsynced {
-                turn,
+                batch_number,
                 ticks_left: Some(SLOW_SYNC_TICKS),
                 ready: ready.number,
                 configuration: 0,

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use super::Replica;
 use crate::group::{Entry, Position};
-use crate::queue::intake::Pending;
 use crate::queue::proposal::Proposal;
+use crate::queue::submissions::Pending;
 use crate::rows::log;
 use crate::{Coprocessor, ExecuteError, stream};
 
@@ -46,14 +46,14 @@ impl<C: Coprocessor> Replica<C> {
             return false;
         }
         let is_idle = self.proposed.is_empty() || !self.queue.lanes.is_empty();
-        if !is_idle && self.handle.intake.pending() != Pending::Enough {
+        if !is_idle && self.handle.submissions.pending() != Pending::Enough {
             // Gathers until the entries under way are applied: fewer, longer entries cost less.
             return false;
         }
-        self.handle.intake.take(&mut self.queue.arrivals);
+        self.handle.submissions.take(&mut self.queue.arrivals);
         self.queue
             .build(self.config.batch_commands_max, self.config.batch_bytes_max);
-        self.handle.intake.release(self.queue.freed.drain(..));
+        self.handle.submissions.release(self.queue.freed.drain(..));
         if self.queue.batch.is_empty() {
             return false;
         }
@@ -86,7 +86,8 @@ impl<C: Coprocessor> Replica<C> {
         let is_free =
             self.is_leading() && !self.group.is_handing_over() && self.proposed.is_empty();
         is_free
-            && (!self.queue.lanes.is_empty() || self.handle.intake.pending() != Pending::Nothing)
+            && (!self.queue.lanes.is_empty()
+                || self.handle.submissions.pending() != Pending::Nothing)
     }
 
     /// What this replica proposed with a committed entry, if it is the same entry.
@@ -113,10 +114,10 @@ impl<C: Coprocessor> Replica<C> {
     }
 
     pub(super) fn refuse_arrivals(&mut self, error: ExecuteError) {
-        self.handle.intake.take(&mut self.queue.arrivals);
+        self.handle.submissions.take(&mut self.queue.arrivals);
         while !self.queue.arrivals.is_empty() || !self.queue.lanes.is_empty() {
             self.queue.build(usize::MAX, usize::MAX);
-            self.handle.intake.release(self.queue.freed.drain(..));
+            self.handle.submissions.release(self.queue.freed.drain(..));
             refuse(std::mem::take(&mut self.queue.batch), error);
         }
     }

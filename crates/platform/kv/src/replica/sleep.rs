@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use bifrust_model::NodeId;
 use bifrust_planted::{planted, ranges::Fault};
 
-use super::{Output, Replica, Turn, Wake};
+use super::{AfterTurn, Output, Replica, Wake};
 use crate::Coprocessor;
 use crate::group::{Body, Message, Position};
 
@@ -126,14 +126,14 @@ impl<C: Coprocessor> Replica<C> {
 
     /// The result of a turn for a replica that may sleep. It wakes if there was more to do than to
     /// answer.
-    pub(super) fn sleep_or(&mut self, next: Turn, out: &mut Output) -> Turn {
+    pub(super) fn sleep_or(&mut self, next: AfterTurn, out: &mut Output) -> AfterTurn {
         if !self.sleep.is_asleep {
             return next;
         }
-        if next == Turn::Idle && self.idle_position().is_some() {
+        if next == AfterTurn::Idle && self.idle_position().is_some() {
             let cut = self.group.cut_log();
             self.note_cut(cut, self.group.state(), out);
-            return Turn::Asleep;
+            return AfterTurn::Asleep;
         }
         self.sleep.end();
         next

@@ -56,7 +56,7 @@ struct Mail {
     dropped: u64,
     arrivals: BTreeSet<RangeId>,
     calls: Vec<Call>,
-    /// The last turn whose batch is durable.
+    /// The number of the last durable batch.
     synced: Option<u64>,
     is_stopping: bool,
     /// Whether the thread waits to be woken.
@@ -229,8 +229,8 @@ fn run(
         for received in mail.messages {
             core.handle_message(received.from, received.message);
         }
-        if let Some(turn) = mail.synced {
-            core.handle_synced(turn);
+        if let Some(batch_number) = mail.synced {
+            core.handle_synced(batch_number);
         }
         for range in mail.arrivals {
             core.handle_arrivals(range);

@@ -36,7 +36,7 @@ struct Inner {
     requests: Mutex<Vec<Request>>,
     /// Opens the replicas of each service.
     openings: Mutex<Vec<Opening>>,
-    replicas: Mutex<BTreeMap<RangeId, Arc<dyn Replica>>>,
+    replicas: Mutex<BTreeMap<RangeId, Arc<dyn AnyReplica>>>,
     /// Ranges whose replicas have new commands or reads.
     arrivals: Mutex<BTreeSet<RangeId>>,
     /// Queries that may read the rows now.
@@ -84,7 +84,7 @@ pub enum Want {
 pub type Asked = Result<(Bytes, Option<Bounds>), QueryError>;
 
 /// A replica on the node, whatever its service.
-trait Replica: Send + Sync {
+trait AnyReplica: Send + Sync {
     fn service(&self) -> &'static str;
     fn bounds(&self) -> Bounds;
     fn is_closed(&self) -> bool;
@@ -94,7 +94,7 @@ trait Replica: Send + Sync {
     fn answer(&self, rows: &dyn Read, query: Bytes) -> Result<Bytes, Failure>;
 }
 
-impl<C> Replica for Handle<C>
+impl<C> AnyReplica for Handle<C>
 where
     C: Coprocessor<Reply: Wire, Query: Wire, Answer: Wire>,
 {
@@ -251,10 +251,10 @@ impl Host {
         Some((range, replica.bounds()))
     }
 
-    fn replica_of(&self, service: &str, key: &[u8]) -> Option<(RangeId, Arc<dyn Replica>)> {
+    fn replica_of(&self, service: &str, key: &[u8]) -> Option<(RangeId, Arc<dyn AnyReplica>)> {
         let mut replicas = lock(&self.0.replicas);
         replicas.retain(|_, replica| !replica.is_closed());
-        let has = |(_, replica): &(&RangeId, &Arc<dyn Replica>)| {
+        let has = |(_, replica): &(&RangeId, &Arc<dyn AnyReplica>)| {
             replica.service() == service && replica.bounds().contains(key)
         };
         let found = replicas.iter().find(has);

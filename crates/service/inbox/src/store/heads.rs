@@ -8,8 +8,8 @@ use bifrust_model::{ClientId, SessionKey, TenantNumber};
 use bifrust_planted::{planted, ranges::Fault};
 use hashbrown::{Equivalent, HashMap};
 
-use super::census::Change;
 use super::head::Head;
+use super::usage_counters::Change;
 
 /// Number of uses between checks of the memory bound. With more frequent checks, states in constant
 /// use could be evicted and read again for each command.

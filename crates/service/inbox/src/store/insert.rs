@@ -7,11 +7,11 @@ use bifrust_model::{ClientId, Message, Qos, SessionKey, TenantNumber, Topic};
 use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
-use super::census::Queued;
 use super::command::{Bounds, Insert, InsertRetained, Keyed};
 use super::head::{Head, readable};
 use super::heads::{Heads, Named};
 use super::tidy::keep_waiting;
+use super::usage_counters::Queued;
 use super::{Effect, Overflow, Reply};
 use crate::Delivery;
 use crate::schema::{BODY, Entry, EntryHeader, META, Seen, SeenWills};

@@ -4,10 +4,10 @@ use bifrust_kv::Rows;
 use bifrust_model::Qos;
 
 use super::Reply;
-use super::census::Queued;
 use super::command::Settle;
 use super::head::Head;
 use super::heads::Heads;
+use super::usage_counters::Queued;
 use crate::schema::{BODY, MARK, META};
 
 pub(super) fn apply(heads: &mut Heads, rows: &mut Rows<'_>, command: &Settle) -> Reply {

@@ -6,10 +6,10 @@ use bifrust_kv::Rows;
 use bifrust_model::{RetainHandling, TenantNumber, TopicFilter};
 
 use super::Reply;
-use super::census::Change;
 use super::command::{ConfirmRoutes, EndRetained, Subscribe, Unsubscribe};
 use super::head::{Head, readable};
 use super::heads::Heads;
+use super::usage_counters::Change;
 use crate::Subscribed;
 use crate::schema::{SUB, SubscriptionRow};
 

@@ -23,7 +23,7 @@ fn leading_refuses_a_row_of_a_newer_program() {
     bed.apply(set("a", node(1, 1), 0, 1));
     let key = live_key(TENANT, "a", node(1, 1));
     let value = Bytes::from_static(&[200, 0]);
-    let count = |key, value| census::routes(vec![(key, value)], &mut Vec::new());
+    let count = |key, value| initial_scan::routes(vec![(key, value)], &mut Vec::new());
     assert!(
         count(key, value)
             .unwrap_err()

@@ -11,7 +11,7 @@ use crate::queue::proposal::Proposal;
 use crate::{Ack, Coprocessor, ExecuteError};
 
 /// The queue between the callers and the worker of a range.
-pub(crate) struct Intake<C: Coprocessor> {
+pub(crate) struct Submissions<C: Coprocessor> {
     state: Mutex<State<C>>,
     gather_commands: usize,
     gather_bytes: usize,
@@ -56,7 +56,7 @@ pub(crate) enum Pending {
     Enough,
 }
 
-impl<C: Coprocessor> Intake<C> {
+impl<C: Coprocessor> Submissions<C> {
     pub(crate) fn new(limit: Usage, gather: Usage) -> Self {
         Self {
             state: Mutex::new(State {

@@ -14,20 +14,20 @@ pub(crate) const PAGE_ROWS: usize = 1_024;
 
 /// Position in the rows of [`Coprocessor::COUNTED`].
 #[derive(Default)]
-pub(crate) struct Census {
+pub(crate) struct InitialScan {
     keyspace: usize,
     after: Option<Bytes>,
 }
 
-impl Census {
+impl InitialScan {
     /// Passes all rows to the coprocessor.
     pub(crate) fn of_all<C: Coprocessor>(
         coprocessor: &C,
         read: &dyn Read,
         effects: &mut Vec<C::Effect>,
     ) -> Result<(), StorageError> {
-        let mut census = Self::default();
-        while census.next_page(coprocessor, read, effects)? {}
+        let mut initial_scan = Self::default();
+        while initial_scan.next_page(coprocessor, read, effects)? {}
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use bifrust_storage::{Keyspace, StorageError};
 
 use super::*;
 use crate::Coprocessor;
-use crate::census::PAGE_ROWS;
+use crate::initial_scan::PAGE_ROWS;
 
 /// A toy that reports the size of each page, and the end of its leadership.
 struct Counter;
