@@ -41,7 +41,7 @@ pub(crate) fn version(client: u8) -> Version {
     }
 }
 
-/// Time between two looks of a node at its leases, chores and neighbours.
+/// Time between two looks of a node at its leases, tasks and neighbours.
 const TICK: Duration = Duration::from_millis(50);
 
 /// A step of the simulation.

@@ -27,8 +27,8 @@ use crate::gather::{Start, gather};
 use crate::metrics::Metrics;
 use crate::schema::Prefix;
 use crate::server::{
-    Chore, Chores, Hub, Mender, Online, Paced, Presence, Reporting, RouteEnd, Routes, Tenants,
-    Timer, Turns, count_effects,
+    Hub, Online, Presence, Reporting, RouteEnd, RouteLimit, RouteLocks, RouteRepair, Routes, Task,
+    Tasks, Tenants, Timer, count_effects,
 };
 use crate::store::{Bounds, Command, Reply, Store};
 use crate::{Config, InboxError, OtherNodes, Owner, WillSender};
@@ -51,7 +51,7 @@ struct Inner {
     client: Client<Store>,
     admission: bifrust_kv::fitness::Admission,
     hub: Arc<Hub>,
-    mender: Mender,
+    route_repair: RouteRepair,
     /// Sessions whose routes may differ from their subscriptions. [`Inbox::start`] repairs them
     /// before clients are served.
     in_doubt: Mutex<Vec<RouteEnd>>,
@@ -99,13 +99,13 @@ impl Inbox {
         reporting: Reporting,
         config: Config,
     ) -> Result<Self, OpenError> {
-        let (inbox, chores) = Self::assemble(node, routes, tenants, clock, reporting, config)?;
+        let (inbox, tasks) = Self::assemble(node, routes, tenants, clock, reporting, config)?;
         let timer = &inbox.inner.hub.timer;
-        timer.spawn(move |chore| chores.begin(chore))?;
+        timer.spawn(move |task| tasks.begin(task))?;
         Ok(inbox)
     }
 
-    /// The service without the thread that begins its chores.
+    /// The service without the thread that begins its tasks.
     pub(crate) fn assemble(
         node: &Node,
         routes: Arc<dyn Routes>,
@@ -113,7 +113,7 @@ impl Inbox {
         clock: Clock,
         reporting: Reporting,
         config: Config,
-    ) -> Result<(Self, Chores), OpenError> {
+    ) -> Result<(Self, Tasks), OpenError> {
         let hub = Arc::new(Hub {
             losses: OnceLock::new(),
             online: Online::new(),
@@ -155,31 +155,31 @@ impl Inbox {
             let counted = hub.presence.count(node.store().read());
             counted.map_err(bifrust_kv::OpenError::from)?
         };
-        let mender = Mender {
+        let route_repair = RouteRepair {
             clock: hub.clock.clone(),
             client: client.clone(),
-            routes: Paced::new(routes, hub.clone(), node.weights()),
-            turns: Turns::default(),
+            routes: RouteLimit::new(routes, hub.clone(), node.weights()),
+            locks: RouteLocks::default(),
         };
         let inner = Inner {
             client,
             admission: node.admission(),
             hub,
-            mender,
+            route_repair,
             in_doubt: Mutex::new(in_doubt),
             wills: Arc::default(),
             config,
         };
-        let chores = Chores {
+        let tasks = Tasks {
             hub: inner.hub.clone(),
             client: inner.client.clone(),
-            mender: inner.mender.clone(),
+            route_repair: inner.route_repair.clone(),
             wills: inner.wills.clone(),
         };
         let inbox = Self {
             inner: Arc::new(inner),
         };
-        Ok((inbox, chores))
+        Ok((inbox, tasks))
     }
 
     /// Sets where messages for online sessions and wills are sent. Only the first call has an
@@ -242,7 +242,7 @@ impl Inbox {
         self.settle_routes();
         let hub = &self.inner.hub;
         if hub.others.get().is_none() {
-            hub.timer.add_now(Chore::Scan { from: None });
+            hub.timer.add_now(Task::Scan { from: None });
         }
         hub.timer.start();
     }
@@ -257,15 +257,15 @@ impl Inbox {
         while !in_doubt.is_empty() {
             let before = in_doubt.len();
             let (tell, told) = mpsc::channel();
-            let mender = self.inner.mender.clone();
-            let mend: Start<RouteEnd, Option<RouteEnd>> = Arc::new(move |end, done| {
+            let route_repair = self.inner.route_repair.clone();
+            let repair: Start<RouteEnd, Option<RouteEnd>> = Arc::new(move |end, done| {
                 let left = end.clone();
-                mender.mend(end, Box::new(move |agrees| done((!agrees).then_some(left))));
+                route_repair.repair(end, Box::new(move |agrees| done((!agrees).then_some(left))));
             });
             let ended = Box::new(move |left: Vec<Option<RouteEnd>>| {
                 let _ = tell.send(left); // Received below.
             });
-            gather(std::mem::take(&mut in_doubt), mend, ended);
+            gather(std::mem::take(&mut in_doubt), repair, ended);
             // If the store has stopped, `recv` fails. Later calls to the store will report this.
             in_doubt = told
                 .recv()
@@ -286,7 +286,7 @@ impl Inbox {
         }
         for end in in_doubt {
             let (session, incarnation) = (end.session(), end.incarnation);
-            self.hub().timer.add_now(Chore::Route {
+            self.hub().timer.add_now(Task::Route {
                 session,
                 incarnation,
             });

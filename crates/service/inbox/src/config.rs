@@ -17,7 +17,7 @@ pub struct Config {
     /// Maximum number of wills, expiries and cleanups that run at once, 16 to 4,096. More of them
     /// finish the work after a restart sooner, but slow down clients meanwhile. Wills that publishes
     /// wait for may raise the number to twice as many.
-    pub chores_max: NonZeroUsize,
+    pub tasks_max: NonZeroUsize,
     /// Pause between searches for sessions and wills that become due, 1 to 60 minutes. Shorter
     /// pauses need less memory, longer ones save reads.
     pub scan_every: Duration,
@@ -30,7 +30,7 @@ impl Default for Config {
             heads_bytes_max: 64 << 20,
             targets_max: positive(512),
             insert_bytes_max: 8 << 20,
-            chores_max: positive(256),
+            tasks_max: positive(256),
             scan_every: Duration::from_secs(3600),
         }
     }

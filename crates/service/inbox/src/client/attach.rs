@@ -228,11 +228,11 @@ impl Inbox {
         done: Then<Result<Vec<Subscription>, InboxError>>,
     ) {
         let key = session.key();
-        let Some(standing) = self.hub().online.standing(&key, session.epoch) else {
+        let Some(session_state) = self.hub().online.session_state(&key, session.epoch) else {
             return done(Err(InboxError::Fenced));
         };
         let read = Box::new(move |result: Result<Held, _>| done(result.map(|held| held.all)));
-        self.read_subscriptions(key, standing.incarnation, None, Held::default(), read);
+        self.read_subscriptions(key, session_state.incarnation, None, Held::default(), read);
     }
 
     /// Reads all subscriptions, page by page.

@@ -144,8 +144,11 @@ impl Inbox {
 
     /// The position after the last message in the queue of a session that is connected to this node. Reads no row.
     pub fn queue_end(&self, session: &SessionRef) -> Option<u64> {
-        let standing = self.hub().online.standing(&session.key(), session.epoch)?;
-        Some(standing.durable_next)
+        let session_state = self
+            .hub()
+            .online
+            .session_state(&session.key(), session.epoch)?;
+        Some(session_state.durable_next)
     }
 
     fn read<T: 'static>(

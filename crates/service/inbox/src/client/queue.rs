@@ -33,19 +33,19 @@ impl Inbox {
         done: Then<Result<Fetched, InboxError>>,
     ) {
         let key = session.key();
-        let Some(standing) = self.hub().online.standing(&key, session.epoch) else {
+        let Some(session_state) = self.hub().online.session_state(&key, session.epoch) else {
             return done(Err(InboxError::Fenced));
         };
-        if from >= standing.durable_next && standing.may_lack.is_none() {
+        if from >= session_state.durable_next && session_state.may_lack.is_none() {
             return self.fetched(session, Vec::new(), from, done);
         }
         let prefix = Prefix::new(&key);
         let query = Query::Entries(Page {
             session: key,
-            incarnation: standing.incarnation,
+            incarnation: session_state.incarnation,
             from,
-            before: (standing.may_lack).map_or(standing.durable_next, |_| u64::MAX),
-            sent_before: standing.sent_before,
+            before: (session_state.may_lack).map_or(session_state.durable_next, |_| u64::MAX),
+            sent_before: session_state.sent_before,
             limit,
             now_ms: self.hub().clock.now_ms(),
         });
@@ -56,7 +56,7 @@ impl Inbox {
                 expired,
                 next,
             }) => {
-                if let Some(change) = standing.may_lack {
+                if let Some(change) = session_state.may_lack {
                     let (online, key) = (&inbox.hub().online, session.key());
                     online.note_durable(&key, session.epoch, next);
                     if deliveries.is_empty() && expired.is_empty() {
@@ -107,12 +107,15 @@ impl Inbox {
     ) {
         // Read the end of the queue as late as possible: an entry that became durable meanwhile was
         // pushed, but the connection ignored the push.
-        let standing = self.hub().online.standing(&session.key(), session.epoch);
-        done(match standing {
-            Some(standing) => Ok(Fetched {
+        let session_state = self
+            .hub()
+            .online
+            .session_state(&session.key(), session.epoch);
+        done(match session_state {
+            Some(session_state) => Ok(Fetched {
                 deliveries,
                 next,
-                more: next < standing.durable_next || standing.may_lack.is_some(),
+                more: next < session_state.durable_next || session_state.may_lack.is_some(),
             }),
             None => Err(InboxError::Fenced),
         });

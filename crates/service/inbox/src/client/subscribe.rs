@@ -8,7 +8,7 @@ use bifrust_model::{Hlc, SessionKey, Subscription, TopicFilter};
 
 use super::{FILTER_BYTES_MAX, Inbox, refusal};
 use crate::gather::{Start, gather};
-use crate::server::{AsOf, Chore, RouteEnd};
+use crate::server::{AsOf, RouteEnd, Task};
 use crate::store::{self, Command, ConfirmRoutes, Reply};
 use crate::{InboxError, SessionRef, StoredSession, Subscribed};
 
@@ -89,9 +89,9 @@ impl Inbox {
     /// `None` if the connection does not own the session.
     fn change_of(&self, session: &SessionRef) -> Option<Change> {
         let key = session.key();
-        let standing = self.hub().online.standing(&key, session.epoch)?;
+        let session_state = self.hub().online.session_state(&key, session.epoch)?;
         Some(Change {
-            end: RouteEnd::of(&key, standing.incarnation),
+            end: RouteEnd::of(&key, session_state.incarnation),
             session: key,
             epoch: session.epoch,
             is_connected: true,
@@ -106,10 +106,10 @@ impl Inbox {
         run: impl FnOnce(Self, Change, Then<Result<T, InboxError>>) + Send + 'static,
     ) {
         let (inbox, end) = (self.clone(), change.end.clone());
-        self.inner.mender.turns.take(end, move |turn| {
+        self.inner.route_repair.locks.take(end, move |lock| {
             let done = Box::new(move |result| {
                 done(result);
-                drop(turn);
+                drop(lock);
             });
             run(inbox, change, done);
         });
@@ -162,7 +162,7 @@ impl Inbox {
         stored: Stored,
         done: Then<Result<Vec<Subscribed>, InboxError>>,
     ) {
-        let (routes, end) = (self.inner.mender.routes.clone(), change.end.clone());
+        let (routes, end) = (self.inner.route_repair.routes.clone(), change.end.clone());
         let tenant = self.hub().tenants.tenant(end.tenant);
         let as_of = AsOf::change(stored.stamp);
         let members_max = tenant.map_or(usize::MAX, |tenant| {
@@ -200,7 +200,7 @@ impl Inbox {
                 return done(Ok(results));
             }
             if has_failed {
-                self.mend(&change);
+                self.repair(&change);
             }
             let failed = refused_new(&filters, &stored.results, &results);
             // The client will be told that these subscriptions failed, so remove them before the
@@ -264,14 +264,14 @@ impl Inbox {
         if gone.is_empty() {
             return done(Ok(existed)); // No subscription has changed.
         }
-        let (routes, end) = (self.inner.mender.routes.clone(), change.end.clone());
+        let (routes, end) = (self.inner.route_repair.routes.clone(), change.end.clone());
         let as_of = AsOf::change(stored.stamp);
         let remove: Start<TopicFilter, Result<(), RouteError>> =
             Arc::new(move |filter, done| routes.remove(&end, filter, as_of, done));
         let ended = gone.clone();
         let removed = move |results: Vec<Result<(), RouteError>>| {
             if results.iter().any(Result::is_err) {
-                self.mend(&change);
+                self.repair(&change);
                 return done(Err(InboxError::Refused));
             }
             self.agree(&change, stored.stamp, stored.was_unrouted, ended);
@@ -284,7 +284,7 @@ impl Inbox {
     /// is lost, the next start checks the routes again.
     fn agree(&self, change: &Change, stamp: Hlc, was_unrouted: bool, gone: Vec<TopicFilter>) {
         if was_unrouted {
-            return self.mend(change); // An earlier change is not confirmed.
+            return self.repair(change); // An earlier change is not confirmed.
         }
         let command = Command::ConfirmRoutes(ConfirmRoutes {
             session: change.session.clone(),
@@ -295,7 +295,7 @@ impl Inbox {
         let (inbox, unconfirmed) = (self.clone(), change.clone());
         let replied = move |result: Result<Reply, ExecuteError>| {
             if result.is_err() {
-                inbox.mend(&unconfirmed);
+                inbox.repair(&unconfirmed);
             }
         };
         self.execute(&change.session, command, Box::new(replied));
@@ -306,14 +306,14 @@ impl Inbox {
     fn failed(&self, change: &Change, error: ExecuteError) -> InboxError {
         let error = InboxError::from(error);
         if error == InboxError::Unknown {
-            self.mend(change);
+            self.repair(change);
         }
         error
     }
 
     /// Schedules a repair of the session's routes, which may differ from the rows.
-    fn mend(&self, change: &Change) {
-        self.hub().timer.add_now(Chore::Route {
+    fn repair(&self, change: &Change) {
+        self.hub().timer.add_now(Task::Route {
             session: change.session.clone(),
             incarnation: change.end.incarnation,
         });

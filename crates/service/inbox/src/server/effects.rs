@@ -12,7 +12,7 @@ use bifrust_usage::Usage;
 use hashbrown::HashMap;
 
 use super::others::{Away, OtherNodes};
-use super::{Awaited, Chore, Online, Presence, Tenants, Timer};
+use super::{Awaited, Online, Presence, Task, Tenants, Timer};
 use crate::metrics::Metrics;
 use crate::store::Effect;
 use crate::{Delivery, LossObserver, Owner, Push};
@@ -70,7 +70,7 @@ impl Hub {
                     if let Some(others) = self.others.get() {
                         others.lead();
                     }
-                    self.timer.add_now(Chore::Scan { from: None });
+                    self.timer.add_now(Task::Scan { from: None });
                 }
                 Effect::Deliver {
                     session,
@@ -115,7 +115,7 @@ impl Hub {
                     session,
                     epoch,
                     at_ms,
-                } => self.timer.add(at_ms, Chore::Expire { session, epoch }),
+                } => self.timer.add(at_ms, Task::Expire { session, epoch }),
                 Effect::WillDue {
                     session,
                     epoch,
@@ -129,7 +129,7 @@ impl Hub {
                     incarnation,
                 } => {
                     self.presence.ended(&session);
-                    self.timer.add_now(Chore::Sweep {
+                    self.timer.add_now(Task::Sweep {
                         session,
                         incarnation,
                     });
@@ -137,7 +137,7 @@ impl Hub {
                 Effect::TidyDue {
                     session,
                     incarnation,
-                } => self.timer.add_now(Chore::Tidy {
+                } => self.timer.add_now(Task::Tidy {
                     session,
                     incarnation,
                 }),

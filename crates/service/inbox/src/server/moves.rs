@@ -6,14 +6,14 @@ use bifrust_dist::Publication;
 use bifrust_kv::Then;
 use bifrust_model::{Expiry, Message, Qos, SessionKey, Tenant, TopicFilter};
 
-use super::chores::{Chores, SWEEP_ROWS};
+use super::tasks::{SWEEP_ROWS, Tasks};
 use super::{Outcome, RouteEnd};
 use crate::InboxError;
 use crate::gather::{Start, gather};
 use crate::schema::{Entry, Prefix};
 use crate::store::{Answer, Query};
 
-impl Chores {
+impl Tasks {
     /// Passes on the messages that the next cleanup step deletes, then runs this step. After a
     /// crash in between, the messages are passed on again, which QoS 1 allows.
     pub(super) fn pass_entries_on(
@@ -23,7 +23,7 @@ impl Chores {
         filters: Vec<TopicFilter>,
         done: Then<Outcome>,
     ) {
-        let chores = self.clone();
+        let tasks = self.clone();
         let key = Prefix::new(&session);
         let query = Query::Shared {
             session: session.clone(),
@@ -35,18 +35,18 @@ impl Chores {
                 return done(Outcome::Failed);
             };
             if entries.is_empty() {
-                return chores.sweep_rows(session, incarnation, filters, done);
+                return tasks.sweep_rows(session, incarnation, filters, done);
             }
-            let Some(tenant) = chores.hub.tenants.tenant(session.tenant) else {
+            let Some(tenant) = tasks.hub.tenants.tenant(session.tenant) else {
                 return done(Outcome::Failed);
             };
             let end = RouteEnd::of(&session, incarnation);
-            let pass_on = chores.passing_on(&tenant, end);
+            let pass_on = tasks.passing_on(&tenant, end);
             let passed = move |results: Vec<Result<(), InboxError>>| {
                 if results.iter().any(Result::is_err) {
                     return done(Outcome::Failed);
                 }
-                chores.sweep_rows(session, incarnation, filters, done);
+                tasks.sweep_rows(session, incarnation, filters, done);
             };
             gather(entries, pass_on, Box::new(passed));
         };
@@ -58,7 +58,11 @@ impl Chores {
         tenant: &Arc<Tenant>,
         end: RouteEnd,
     ) -> Start<Entry, Result<(), InboxError>> {
-        let (hub, routes, tenant) = (self.hub.clone(), self.mender.routes.clone(), tenant.clone());
+        let (hub, routes, tenant) = (
+            self.hub.clone(),
+            self.route_repair.routes.clone(),
+            tenant.clone(),
+        );
         Arc::new(move |entry: Entry, done: Then<Result<(), InboxError>>| {
             let Some(group) = entry.header.group else {
                 return done(Ok(()));

@@ -54,7 +54,7 @@ struct Durable {
 
 /// The state of a session as its connection needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct SessionState {
     pub(crate) incarnation: u64,
     pub(crate) durable_next: u64,
     pub(crate) sent_before: u64,
@@ -197,11 +197,11 @@ impl Online {
     }
 
     /// The state of the session; `None` if this connection does not own it.
-    pub(crate) fn standing(&self, session: &SessionKey, epoch: u64) -> Option<Standing> {
+    pub(crate) fn session_state(&self, session: &SessionKey, epoch: u64) -> Option<SessionState> {
         let shard = self.shard(named(session));
         let entry = shard.get(session).filter(|entry| entry.epoch == epoch)?;
         let durable = entry.durable.as_ref()?;
-        Some(Standing {
+        Some(SessionState {
             incarnation: durable.incarnation,
             durable_next: durable.durable_next,
             sent_before: durable.sent_before,
@@ -280,8 +280,8 @@ mod tests {
         assert!(online.attach(&attached));
         online.note_durable(&attached.session, 3, 9);
         assert!(!online.attach(&attached), "the reply tells it again");
-        let standing = online.standing(&attached.session, 3).unwrap();
-        assert_eq!(standing.durable_next, 9);
+        let session_state = online.session_state(&attached.session, 3).unwrap();
+        assert_eq!(session_state.durable_next, 9);
     }
 
     #[test]
@@ -289,7 +289,7 @@ mod tests {
         let online = Online::new();
         let attached = ownership(3, 7);
         online.attach(&attached);
-        let lacks = || online.standing(&attached.session, 3).unwrap().may_lack;
+        let lacks = || online.session_state(&attached.session, 3).unwrap().may_lack;
         assert_eq!(lacks(), None);
         let node = attached.owner.node;
         assert_eq!(online.change_leader(&node), [(attached.owner, 3)]);
@@ -309,7 +309,7 @@ mod tests {
         assert!(!online.attach(&ownership(3, 1)));
         online.leave(&newer.session, 3);
         assert!(!online.remove(&newer.session, 3));
-        assert_eq!(online.standing(&newer.session, 3), None);
+        assert_eq!(online.session_state(&newer.session, 3), None);
         let client = &newer.session.client;
         let receiver = online.receiver(TenantNumber(1), client, 5);
         assert_eq!(receiver, Some((newer.owner, 4)));

@@ -7,7 +7,7 @@ use bifrust_planted::{planted, ranges::Fault};
 use bifrust_session_dict::ConnectionRef;
 use bytes::Bytes;
 
-use super::{Chore, Hub, Pushes};
+use super::{Hub, Pushes, Task};
 use crate::store::{Pushed, decode_pushes, encode_pushes};
 use crate::{Delivery, Push};
 
@@ -97,7 +97,7 @@ impl Hub {
 
     pub(crate) fn look_for_lost(&self) {
         if self.leads.load(Ordering::Relaxed) {
-            self.timer.add_now(Chore::Scan { from: None });
+            self.timer.add_now(Task::Scan { from: None });
         }
     }
 

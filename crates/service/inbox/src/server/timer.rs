@@ -1,4 +1,4 @@
-//! The thread that starts chores when they are due.
+//! The thread that starts tasks when they are due.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bifrust_kv::Clock;
 
-use super::{Agenda, Chore, Outcome};
+use super::{Outcome, Schedule, Task};
 use crate::Config;
 
 /// Longest wait between checks of the clock. While the system is suspended the clock advances, but
 /// a wait on a condition variable may not.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// The agenda with its thread. Chores only start between [`Timer::start`] and [`Timer::stop`].
+/// The schedule with its thread. Tasks only start between [`Timer::start`] and [`Timer::stop`].
 pub(crate) struct Timer {
     inner: Arc<Inner>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -26,16 +26,16 @@ struct Inner {
 }
 
 struct State {
-    agenda: Agenda,
+    schedule: Schedule,
     is_started: bool,
     is_stopped: bool,
 }
 
 impl State {
-    /// Starts the next chore that is due.
-    fn next(&mut self, now_ms: u64) -> Option<Chore> {
+    /// Starts the next task that is due.
+    fn next(&mut self, now_ms: u64) -> Option<Task> {
         if self.is_started {
-            self.agenda.next(now_ms)
+            self.schedule.next(now_ms)
         } else {
             None
         }
@@ -48,7 +48,7 @@ impl Timer {
             inner: Arc::new(Inner {
                 clock,
                 state: Mutex::new(State {
-                    agenda: Agenda::new(config),
+                    schedule: Schedule::new(config),
                     is_started: false,
                     is_stopped: false,
                 }),
@@ -58,8 +58,8 @@ impl Timer {
         }
     }
 
-    /// Starts the thread. `begin` starts a chore and must not wait for its end.
-    pub(crate) fn spawn(&self, begin: impl Fn(Chore) + Send + 'static) -> std::io::Result<()> {
+    /// Starts the thread. `begin` starts a task and must not wait for its end.
+    pub(crate) fn spawn(&self, begin: impl Fn(Task) + Send + 'static) -> std::io::Result<()> {
         let inner = self.inner.clone();
         let thread = std::thread::Builder::new()
             .name("inbox-timer".to_owned())
@@ -68,19 +68,19 @@ impl Timer {
         Ok(())
     }
 
-    /// The next chore that is due, for simulations, which have no thread.
-    pub(crate) fn next(&self) -> Option<Chore> {
+    /// The next task that is due, for simulations, which have no thread.
+    pub(crate) fn next(&self) -> Option<Task> {
         let now_ms = self.inner.clock.now_ms();
         self.inner.lock().next(now_ms)
     }
 
-    /// Allows chores to start.
+    /// Allows tasks to start.
     pub(crate) fn start(&self) {
         self.inner.lock().is_started = true;
         self.inner.wake.notify_one();
     }
 
-    /// Ends the thread. The next start finds the remaining chores in the rows again.
+    /// Ends the thread. The next start finds the remaining tasks in the rows again.
     pub(crate) fn stop(&self) {
         self.inner.lock().is_stopped = true;
         self.inner.wake.notify_all();
@@ -90,57 +90,57 @@ impl Timer {
         }
     }
 
-    pub(crate) fn add(&self, at_ms: u64, chore: Chore) {
+    pub(crate) fn add(&self, at_ms: u64, task: Task) {
         let now_ms = self.inner.clock.now_ms();
-        self.inner.lock().agenda.add(at_ms, chore, now_ms);
+        self.inner.lock().schedule.add(at_ms, task, now_ms);
         self.inner.wake.notify_one();
     }
 
-    /// Schedules a chore that a connection waits for.
-    pub(crate) fn add_urgent(&self, at_ms: u64, chore: Chore) {
-        self.inner.lock().agenda.add_urgent(at_ms, chore);
+    /// Schedules a task that a connection waits for.
+    pub(crate) fn add_urgent(&self, at_ms: u64, task: Task) {
+        self.inner.lock().schedule.add_urgent(at_ms, task);
         self.inner.wake.notify_one();
     }
 
-    /// Schedules a chore for now.
-    pub(crate) fn add_now(&self, chore: Chore) {
-        self.add(0, chore);
+    /// Schedules a task for now.
+    pub(crate) fn add_now(&self, task: Task) {
+        self.add(0, task);
     }
 
-    pub(crate) fn finish(&self, chore: Chore, outcome: Outcome) {
+    pub(crate) fn finish(&self, task: Task, outcome: Outcome) {
         let now_ms = self.inner.clock.now_ms();
-        self.inner.lock().agenda.finish(chore, outcome, now_ms);
+        self.inner.lock().schedule.finish(task, outcome, now_ms);
         self.inner.wake.notify_one();
     }
 
     pub(crate) fn plan_scan(&self) {
         let now_ms = self.inner.clock.now_ms();
-        self.inner.lock().agenda.plan_scan(now_ms);
+        self.inner.lock().schedule.plan_scan(now_ms);
     }
 }
 
 impl Inner {
-    fn run(&self, begin: &dyn Fn(Chore)) {
+    fn run(&self, begin: &dyn Fn(Task)) {
         loop {
             let mut state = self.lock();
-            let chore = loop {
+            let task = loop {
                 if state.is_stopped {
                     return;
                 }
                 let now_ms = self.clock.now_ms();
-                if let Some(chore) = state.next(now_ms) {
-                    break chore;
+                if let Some(task) = state.next(now_ms) {
+                    break task;
                 }
                 state = self.wait(state, now_ms);
             };
             drop(state);
-            begin(chore);
+            begin(task);
         }
     }
 
-    /// Waits until a chore may be due.
+    /// Waits until a task may be due.
     fn wait<'a>(&self, state: MutexGuard<'a, State>, now_ms: u64) -> MutexGuard<'a, State> {
-        let Some(at_ms) = state.agenda.next_at().filter(|_| state.is_started) else {
+        let Some(at_ms) = state.schedule.next_at().filter(|_| state.is_started) else {
             let woken = self.wake.wait(state);
             return woken.unwrap_or_else(PoisonError::into_inner);
         };

@@ -10,7 +10,7 @@ use bifrust_model::NodeRef;
 use bifrust_planted::{planted, ranges::Fault};
 
 use super::awaited::{Awaited, CLAIM_MS, Claimer, Step, WillId};
-use super::{Chore, Chores, Hub, Outcome};
+use super::{Hub, Outcome, Task, Tasks};
 use crate::Will;
 use crate::schema::Prefix;
 use crate::store::{Answer, ClaimWill, Command, Query, Reply, WillSent};
@@ -24,7 +24,7 @@ const RETRY_MS: u64 = 1_000;
 pub struct WillClaim(Option<Arc<Claim>>);
 
 struct Claim {
-    chores: Chores,
+    tasks: Tasks,
     will: WillId,
     node: NodeRef,
     /// When the claim runs out, in milliseconds since boot.
@@ -46,13 +46,13 @@ impl WillClaim {
 
 impl Claim {
     fn is_valid(&self) -> bool {
-        self.chores.hub.clock.boot_ms() < self.until_ms.load(Ordering::Relaxed)
+        self.tasks.hub.clock.boot_ms() < self.until_ms.load(Ordering::Relaxed)
     }
 
     /// `done` gets false if the will is gone or another node has claimed it.
     fn renew(self: &Arc<Self>, done: Then<Result<bool, ExecuteError>>) {
         // Counted from the request, because the reply may be read after a long pause.
-        let until_ms = self.chores.hub.clock.boot_ms() + CLAIM_MS;
+        let until_ms = self.tasks.hub.clock.boot_ms() + CLAIM_MS;
         let claim = self.clone();
         let replied = move |reply: Result<Reply, _>| {
             let is_granted = reply.map(|reply| reply == Reply::Done);
@@ -61,8 +61,8 @@ impl Claim {
             }
             done(is_granted);
         };
-        let command = self.chores.hub.claim_command(&self.will, self.node, None);
-        (self.chores).execute(&self.will.0, command, Box::new(replied));
+        let command = self.tasks.hub.claim_command(&self.will, self.node, None);
+        (self.tasks).execute(&self.will.0, command, Box::new(replied));
     }
 }
 
@@ -86,14 +86,14 @@ impl Hub {
         self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Schedules the chore that sends a will, or finds it gone.
+    /// Schedules the task that sends a will, or finds it gone.
     pub(crate) fn look_at_will(&self, (session, epoch): WillId, at_ms: u64) {
-        self.timer.add(at_ms, Chore::SendWill { session, epoch });
+        self.timer.add(at_ms, Task::SendWill { session, epoch });
     }
 
-    /// The same for a will that this node watches, ahead of other chores.
+    /// The same for a will that this node watches, ahead of other tasks.
     pub(crate) fn look_at_watched_will(&self, (session, epoch): WillId, at_ms: u64) {
-        (self.timer).add_urgent(at_ms, Chore::SendWill { session, epoch });
+        (self.timer).add_urgent(at_ms, Task::SendWill { session, epoch });
     }
 
     /// Lets the connections that wait for this will publish.
@@ -112,13 +112,13 @@ impl Hub {
     }
 }
 
-impl Chores {
-    /// Reports the outcome of a chore for a will, and schedules another look while the will is watched. That also covers
-    /// a connection that began to wait while the chore ran: the agenda has ignored its request.
-    pub(super) fn reporting_will(&self, chore: Chore, will: WillId) -> Then<Outcome> {
+impl Tasks {
+    /// Reports the outcome of a task for a will, and schedules another look while the will is watched. That also covers
+    /// a connection that began to wait while the task ran: the schedule has ignored its request.
+    pub(super) fn reporting_will(&self, task: Task, will: WillId) -> Then<Outcome> {
         let hub = self.hub.clone();
         Box::new(move |outcome| {
-            hub.timer.finish(chore, outcome);
+            hub.timer.finish(task, outcome);
             let pause_ms = hub.awaited().pause_ms(&will, hub.clock.boot_ms());
             if let Some(pause_ms) = pause_ms {
                 let has_failed = outcome == Outcome::Failed;
@@ -129,15 +129,15 @@ impl Chores {
     }
 
     pub(super) fn find_will(&self, id: WillId, done: Then<Outcome>) {
-        let chores = self.clone();
+        let tasks = self.clone();
         let key = Prefix::new(&id.0);
         let (session, epoch) = id.clone();
         let found = move |answer| match answer {
-            Ok(Answer::Will(Some((will, claimer)))) => chores.claim_will(id, will, claimer, done),
+            Ok(Answer::Will(Some((will, claimer)))) => tasks.claim_will(id, will, claimer, done),
             // It is cancelled or already sent.
             Ok(Answer::Will(None)) => {
-                chores.hub.presence.will_gone(&id.0, id.1);
-                chores.hub.release_waiters(&id);
+                tasks.hub.presence.will_gone(&id.0, id.1);
+                tasks.hub.release_waiters(&id);
                 done(Outcome::Done);
             }
             _ => done(Outcome::Failed),
@@ -161,14 +161,14 @@ impl Chores {
             Step::Take => self.settle(&id.0, hub.claim_command(&id, node, other), done),
             Step::Send => {
                 let claim = Arc::new(Claim {
-                    chores: self.clone(),
+                    tasks: self.clone(),
                     will: id.clone(),
                     node,
                     until_ms: AtomicU64::new(0),
                 });
-                let (chores, held) = (self.clone(), WillClaim(Some(claim.clone())));
+                let (tasks, held) = (self.clone(), WillClaim(Some(claim.clone())));
                 claim.renew(Box::new(move |is_granted| match is_granted {
-                    Ok(true) => chores.send_will(id, will, held, done),
+                    Ok(true) => tasks.send_will(id, will, held, done),
                     Ok(false) => done(Outcome::Done), // Another node sends it, or has done so.
                     Err(_) => done(Outcome::Failed),
                 }));
@@ -181,9 +181,9 @@ impl Chores {
         else {
             return done(Outcome::Failed);
         };
-        let (chores, key) = (self.clone(), RoutingKey::of_will(id.1));
+        let (tasks, key) = (self.clone(), RoutingKey::of_will(id.1));
         let sent = move |is_done: bool| {
-            let hub = chores.hub.clone();
+            let hub = tasks.hub.clone();
             if !is_done {
                 // The sender has already reported the reason.
                 hub.reporting.metrics.wills_failed.add(1);
@@ -191,15 +191,15 @@ impl Chores {
             }
             hub.reporting.metrics.wills_sent.add(1);
             hub.release_waiters(&id);
-            // Deletion is a chore of its own, so that a failure does not send the will again.
+            // Deletion is a task of its own, so that a failure does not send the will again.
             let (session, epoch) = id.clone();
             let forgotten = move |outcome| {
                 if outcome == Outcome::Failed {
-                    hub.timer.add_now(Chore::ForgetWill { session, epoch });
+                    hub.timer.add_now(Task::ForgetWill { session, epoch });
                 }
                 done(Outcome::Done);
             };
-            chores.forget_will(id, Box::new(forgotten));
+            tasks.forget_will(id, Box::new(forgotten));
         };
         sender.send(tenant, will, key, claim, Box::new(sent));
     }

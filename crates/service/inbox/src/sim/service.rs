@@ -8,14 +8,14 @@ use bifrust_plugin_api::{Events, NoMeters};
 use bifrust_registry::Registry;
 
 use crate::metrics::Metrics;
-use crate::server::{Chores, Reporting};
+use crate::server::{Reporting, Tasks};
 use crate::{Config, Inbox, OpenError};
 
 /// The service of a simulated node, without threads.
 pub struct Service {
     /// What connections use.
     pub inbox: Inbox,
-    chores: Chores,
+    tasks: Tasks,
 }
 
 impl Service {
@@ -33,15 +33,15 @@ impl Service {
             usage: None,
         };
         let (routes, tenants) = (Arc::new(dist), Arc::new(registry));
-        let (inbox, chores) =
+        let (inbox, tasks) =
             Inbox::assemble(node, routes, tenants, clock, reporting, Config::default())?;
-        Ok(Self { inbox, chores })
+        Ok(Self { inbox, tasks })
     }
 
-    /// Begins the chores that are due: wills, expiry, repairs of routes. To be called often.
+    /// Begins the tasks that are due: wills, expiry, repairs of routes. To be called often.
     pub fn begin_chores(&self) {
-        while let Some(chore) = self.chores.hub.timer.next() {
-            self.chores.begin(chore);
+        while let Some(task) = self.tasks.hub.timer.next() {
+            self.tasks.begin(task);
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::schema::{Meta, Prefix, SessionDeadline};
 const LATE_MS: u64 = 30_000;
 
 /// What a connect means for the existing session.
-enum Standing {
+enum Verdict {
     /// The same command was already applied.
     Repeated,
     /// A newer connect was already applied.
@@ -27,7 +27,7 @@ enum Standing {
     Resumes,
 }
 
-impl Standing {
+impl Verdict {
     fn of(meta: &Meta, command: &Attach) -> Self {
         let (node, latest) = (command.owner.node, meta.node);
         if node == latest && command.stamp == meta.attached_at {
@@ -73,28 +73,28 @@ pub(super) fn apply(
     effects: &mut Vec<Effect>,
 ) -> Reply {
     let prefix = Prefix::new(&command.session);
-    let standing = heads
+    let verdict = heads
         .get(rows, &command.session)
-        .map(|head| (Standing::of(&head.meta, &command), head));
-    match &standing {
-        Some((Standing::Repeated, head)) if head.meta.owner == Some(command.owner) => {
+        .map(|head| (Verdict::of(&head.meta, &command), head));
+    match &verdict {
+        Some((Verdict::Repeated, head)) if head.meta.owner == Some(command.owner) => {
             return Reply::Attached(attached(head));
         }
-        Some((Standing::Repeated | Standing::Stale, _)) => return Reply::Fenced,
-        Some((Standing::OtherUser, _)) => return Reply::OtherUser,
-        Some((Standing::Ends(_) | Standing::Resumes, _)) | None => {}
+        Some((Verdict::Repeated | Verdict::Stale, _)) => return Reply::Fenced,
+        Some((Verdict::OtherUser, _)) => return Reply::OtherUser,
+        Some((Verdict::Ends(_) | Verdict::Resumes, _)) | None => {}
     }
     let repeats_will = will::find(rows, &prefix, command.stamp.0).is_some();
     if command.will.is_some() && !repeats_will && !will::has_room(rows, &prefix) {
         return Reply::Refused;
     }
     let mut lowest_incarnation = 0;
-    match standing {
-        Some((Standing::Resumes, head)) => {
+    match verdict {
+        Some((Verdict::Resumes, head)) => {
             resume(head, rows, &command, effects);
             return finish(head, rows, command, effects);
         }
-        Some((Standing::Ends(cause), head)) => {
+        Some((Verdict::Ends(cause), head)) => {
             lowest_incarnation = head.meta.incarnation + 1;
             let (session, now) = (&command.session, command.stamp);
             end(heads, rows, session, now, Some(cause), effects);
@@ -116,9 +116,9 @@ pub(super) fn apply(
 /// Whether [`apply`] would store a persistent session or a will that this connect does not have at present.
 pub(super) fn stores_anew(heads: &mut Heads, rows: &Rows<'_>, command: &Attach) -> bool {
     let head = heads.get(rows, &command.session);
-    match head.map(|head| Standing::of(&head.meta, command)) {
-        Some(Standing::Repeated | Standing::Stale | Standing::OtherUser) => false,
-        Some(Standing::Ends(_) | Standing::Resumes) | None => {
+    match head.map(|head| Verdict::of(&head.meta, command)) {
+        Some(Verdict::Repeated | Verdict::Stale | Verdict::OtherUser) => false,
+        Some(Verdict::Ends(_) | Verdict::Resumes) | None => {
             let stored = will::find(rows, &Prefix::new(&command.session), command.stamp.0);
             let is_armed = stored.is_some_and(|will| will.due.is_none());
             command.expiry_seconds > 0 || (command.will.is_some() && !is_armed)

@@ -55,8 +55,8 @@ fn a_repair_has_the_time_of_the_change_that_it_repeats() {
     let (session, opened) = bed.attach(bed.open("a"));
     bed.subscribe(&session, "t");
     let end = RouteEnd::of(&session.key(), opened.incarnation);
-    let mender = &bed.inbox.inner.mender;
-    assert!(wait(|done| mender.mend(end, done)));
+    let route_repair = &bed.inbox.inner.route_repair;
+    assert!(wait(|done| route_repair.repair(end, done)));
     let calls = bed.routes.added_as_of.lock().unwrap();
     assert_eq!(calls.len(), 2);
     assert_eq!(calls[0], calls[1], "a change on another node is later");
@@ -71,7 +71,7 @@ fn a_change_of_routes_that_waited_too_long_is_not_sent() {
         filter: TopicFilter::new("t".into()).unwrap(),
         options: Default::default(),
     };
-    let routes = &bed.inbox.inner.mender.routes;
+    let routes = &bed.inbox.inner.route_repair.routes;
     let clock = &bed.inbox.hub().clock;
     for (age_ms, result) in [(45_000, Err(RouteError::Unknown)), (30_000, Ok(()))] {
         let as_of = AsOf {

@@ -9,7 +9,7 @@ use bifrust_fair_queue::Weights;
 use bifrust_kv::Then;
 use bifrust_model::{Hlc, Subscription, TenantNumber, TopicFilter};
 
-use super::{Chore, Hub, RouteEnd, Routes};
+use super::{Hub, RouteEnd, Routes, Task};
 use crate::InboxError;
 
 /// Persistent sessions may use one of this many equal shares of the route changes in flight. One
@@ -26,7 +26,7 @@ const RETRY_MS: u64 = 100;
 /// Access to the routes with a limited number of calls in flight. Each session has a bounded number
 /// of calls waiting here.
 #[derive(Clone)]
-pub(crate) struct Paced(Arc<Inner>);
+pub(crate) struct RouteLimit(Arc<Inner>);
 
 struct Inner {
     routes: Arc<dyn Routes>,
@@ -76,7 +76,7 @@ enum Change {
     Remove(TopicFilter),
 }
 
-impl Paced {
+impl RouteLimit {
     pub(crate) fn new(routes: Arc<dyn Routes>, hub: Arc<Hub>, weights: Weights) -> Self {
         let state = Mutex::new(State {
             calls: RouteCalls::new(CALLERS, weights),
@@ -177,21 +177,21 @@ impl Paced {
             return (call.done)(Err(RouteError::Unknown));
         }
         let (end, as_of, routes) = (call.end.clone(), call.as_of.changed_at, &self.0.routes);
-        let paced = self.clone();
+        let route_limit = self.clone();
         match &call.change {
             Change::Add(subscription) => {
                 let subscription = subscription.clone();
-                let done = Box::new(move |result| paced.answered(tenant, call, result));
+                let done = Box::new(move |result| route_limit.answered(tenant, call, result));
                 routes.add(&end, &subscription, as_of, done);
             }
             Change::Join(subscription, members_max) => {
                 let (subscription, max) = (subscription.clone(), *members_max);
-                let done = Box::new(move |result| paced.answered(tenant, call, result));
+                let done = Box::new(move |result| route_limit.answered(tenant, call, result));
                 routes.join(&end, &subscription, as_of, max, done);
             }
             Change::Remove(filter) => {
                 let filter = filter.clone();
-                let done = Box::new(move |result| paced.answered(tenant, call, result));
+                let done = Box::new(move |result| route_limit.answered(tenant, call, result));
                 routes.remove(&end, &filter, as_of, done);
             }
         }
@@ -202,7 +202,7 @@ impl Paced {
             if self.lock().calls.refused(tenant, call) {
                 let hub = &self.0.hub;
                 let at_ms = hub.clock.now_ms() + RETRY_MS;
-                hub.timer.add(at_ms, Chore::CallRoutes { tenant });
+                hub.timer.add(at_ms, Task::CallRoutes { tenant });
             }
             return;
         }

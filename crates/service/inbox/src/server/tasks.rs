@@ -1,4 +1,4 @@
-//! Scheduled tasks, called chores. Each one starts calls and returns; the last callback reports the
+//! Scheduled tasks. Each one starts calls and returns; the last callback reports the
 //! outcome.
 
 use std::sync::{Arc, OnceLock};
@@ -8,7 +8,7 @@ use bifrust_kv::{Ack, Client, ExecuteError, Then};
 use bifrust_model::{ClientId, NodeRef, SessionKey, TopicFilter};
 use bytes::Bytes;
 
-use super::{AsOf, Chore, Hub, Mender, Outcome, RouteEnd};
+use super::{AsOf, Hub, Outcome, RouteEnd, RouteRepair, Task};
 use crate::WillSender;
 use crate::gather::{Start, gather};
 use crate::schema::Prefix;
@@ -28,63 +28,63 @@ pub(super) const SWEEP_ROWS: u32 = 512;
 /// Publishers checked per command.
 const TIDY_PUBLISHERS: usize = 256;
 
-/// The parts of the service that chores use.
+/// The parts of the service that tasks use.
 #[derive(Clone)]
-pub(crate) struct Chores {
+pub(crate) struct Tasks {
     pub(crate) hub: Arc<Hub>,
     pub(crate) client: Client<Store>,
-    pub(crate) mender: Mender,
+    pub(crate) route_repair: RouteRepair,
     pub(crate) wills: Arc<OnceLock<Arc<dyn WillSender>>>,
 }
 
-impl Chores {
-    /// Starts a chore.
-    pub(crate) fn begin(&self, chore: Chore) {
-        match chore.clone() {
-            Chore::Scan { from } => self.scan(from, self.reporting(chore)),
-            Chore::Lose { session, epoch } => self.lose(session, epoch, self.reporting(chore)),
-            Chore::Expire { session, epoch } => self.expire(session, epoch, self.reporting(chore)),
-            Chore::SendWill { session, epoch } => {
+impl Tasks {
+    /// Starts a task.
+    pub(crate) fn begin(&self, task: Task) {
+        match task.clone() {
+            Task::Scan { from } => self.scan(from, self.reporting(task)),
+            Task::Lose { session, epoch } => self.lose(session, epoch, self.reporting(task)),
+            Task::Expire { session, epoch } => self.expire(session, epoch, self.reporting(task)),
+            Task::SendWill { session, epoch } => {
                 let will = (session, epoch);
-                self.find_will(will.clone(), self.reporting_will(chore, will));
+                self.find_will(will.clone(), self.reporting_will(task, will));
             }
-            Chore::ForgetWill { session, epoch } => {
+            Task::ForgetWill { session, epoch } => {
                 let will = (session, epoch);
-                self.forget_will(will.clone(), self.reporting_will(chore, will));
+                self.forget_will(will.clone(), self.reporting_will(task, will));
             }
-            Chore::Sweep {
+            Task::Sweep {
                 session,
                 incarnation,
             } => {
-                let chores = self.clone();
-                let done = self.reporting(chore);
+                let tasks = self.clone();
+                let done = self.reporting(task);
                 let end = RouteEnd::of(&session, incarnation);
-                self.mender.turns.take(end, move |turn| {
+                self.route_repair.locks.take(end, move |lock| {
                     let done = Box::new(move |outcome| {
                         done(outcome);
-                        drop(turn);
+                        drop(lock);
                     });
-                    chores.sweep(session, incarnation, done);
+                    tasks.sweep(session, incarnation, done);
                 });
             }
-            Chore::Tidy {
+            Task::Tidy {
                 session,
                 incarnation,
-            } => self.tidy(session, incarnation, None, self.reporting(chore)),
-            Chore::Route {
+            } => self.tidy(session, incarnation, None, self.reporting(task)),
+            Task::Route {
                 session,
                 incarnation,
-            } => self.route(&session, incarnation, self.reporting(chore)),
-            Chore::CallRoutes { tenant } => {
-                self.mender.routes.wake(tenant);
-                self.hub.timer.finish(chore, Outcome::Done);
+            } => self.route(&session, incarnation, self.reporting(task)),
+            Task::CallRoutes { tenant } => {
+                self.route_repair.routes.wake(tenant);
+                self.hub.timer.finish(task, Outcome::Done);
             }
         }
     }
 
-    fn reporting(&self, chore: Chore) -> Then<Outcome> {
+    fn reporting(&self, task: Task) -> Then<Outcome> {
         let hub = self.hub.clone();
-        Box::new(move |outcome| hub.timer.finish(chore, outcome))
+        Box::new(move |outcome| hub.timer.finish(task, outcome))
     }
 
     pub(super) fn execute(
@@ -110,9 +110,9 @@ impl Chores {
         self.execute(session, command, Box::new(replied));
     }
 
-    /// Reads a page of deadlines and schedules their chores.
+    /// Reads a page of deadlines and schedules their tasks.
     fn scan(&self, from: Option<Bytes>, done: Then<Outcome>) {
-        let chores = self.clone();
+        let tasks = self.clone();
         let key = from.clone().unwrap_or_default();
         let query = Query::Deadlines {
             from,
@@ -123,18 +123,18 @@ impl Chores {
                 return done(Outcome::Failed);
             };
             for (session, due) in found {
-                chores.note(session, due);
+                tasks.note(session, due);
             }
             match next.or(end) {
-                Some(next) => chores.hub.timer.add_now(Chore::Scan { from: Some(next) }),
-                None => chores.hub.timer.plan_scan(),
+                Some(next) => tasks.hub.timer.add_now(Task::Scan { from: Some(next) }),
+                None => tasks.hub.timer.plan_scan(),
             }
             done(Outcome::Done);
         };
         self.client.query_range(&key, query, Box::new(found));
     }
 
-    /// Schedules the chores that a deadline row asks for.
+    /// Schedules the tasks that a deadline row asks for.
     fn note(&self, session: SessionKey, due: Due) {
         let timer = &self.hub.timer;
         let is_served = |owner: &Option<NodeRef>| {
@@ -148,15 +148,15 @@ impl Chores {
                     return;
                 }
                 if deadline.is_unrouted {
-                    timer.add_now(Chore::Route {
+                    timer.add_now(Task::Route {
                         session: session.clone(),
                         incarnation: deadline.incarnation,
                     });
                 }
                 if deadline.owner.is_some() {
-                    timer.add_now(Chore::Lose { session, epoch });
+                    timer.add_now(Task::Lose { session, epoch });
                 } else if let Some(at_ms) = deadline.due_ms {
-                    timer.add(at_ms, Chore::Expire { session, epoch });
+                    timer.add(at_ms, Task::Expire { session, epoch });
                 }
             }
             Due::Will { epoch, deadline } => match deadline.due {
@@ -166,12 +166,12 @@ impl Chores {
                     // than its delay.
                     let delay_ms = u64::from(deadline.delay_seconds) * 1000 + 1;
                     let at_ms = at.millis().min(self.hub.clock.now_ms() + delay_ms);
-                    timer.add(at_ms, Chore::SendWill { session, epoch });
+                    timer.add(at_ms, Task::SendWill { session, epoch });
                 }
                 None if is_served(&deadline.owner) => {}
-                None => timer.add_now(Chore::Lose { session, epoch }),
+                None => timer.add_now(Task::Lose { session, epoch }),
             },
-            Due::Sweep { incarnation } => timer.add_now(Chore::Sweep {
+            Due::Sweep { incarnation } => timer.add_now(Task::Sweep {
                 session,
                 incarnation,
             }),
@@ -204,7 +204,7 @@ impl Chores {
     /// Removes the routes of an ended session, then the rows of its subscriptions, then all other
     /// rows.
     fn sweep(&self, session: SessionKey, incarnation: u64, done: Then<Outcome>) {
-        let chores = self.clone();
+        let tasks = self.clone();
         let key = Prefix::new(&session);
         let query = Query::Subscriptions {
             session: session.clone(),
@@ -224,7 +224,7 @@ impl Chores {
             let filters = subscriptions.into_iter();
             let filters = filters.map(|subscription| subscription.filter);
             let filters = filters.chain(leaving).collect();
-            chores.sweep_filters(session, incarnation, filters, done);
+            tasks.sweep_filters(session, incarnation, filters, done);
         };
         self.client.query(key.as_bytes(), query, Box::new(found));
     }
@@ -236,9 +236,9 @@ impl Chores {
         filters: Vec<TopicFilter>,
         done: Then<Outcome>,
     ) {
-        let chores = self.clone();
+        let tasks = self.clone();
         let end = RouteEnd::of(&session, incarnation);
-        let routes = self.mender.routes.clone();
+        let routes = self.route_repair.routes.clone();
         let as_of = AsOf::change(self.hub.clock.stamp());
         let remove: Start<TopicFilter, Result<(), RouteError>> =
             Arc::new(move |filter, done| routes.remove(&end, filter, as_of, done));
@@ -247,7 +247,7 @@ impl Chores {
             if results.iter().any(Result::is_err) {
                 return done(Outcome::Failed);
             }
-            chores.pass_entries_on(session, incarnation, swept, done);
+            tasks.pass_entries_on(session, incarnation, swept, done);
         };
         gather(filters, remove, Box::new(removed));
     }
@@ -265,12 +265,12 @@ impl Chores {
             filters,
             limit: SWEEP_ROWS,
         });
-        let chores = self.clone();
+        let tasks = self.clone();
         let lane = session.clone();
         let swept = move |result| match result {
-            Ok(Reply::Swept { more: true }) => chores.sweep(session, incarnation, done),
+            Ok(Reply::Swept { more: true }) => tasks.sweep(session, incarnation, done),
             Ok(_) => {
-                chores.hub.reporting.metrics.swept.add(1);
+                tasks.hub.reporting.metrics.swept.add(1);
                 done(Outcome::Done);
             }
             Err(_) => done(Outcome::Failed),
@@ -287,7 +287,7 @@ impl Chores {
         after: Option<ClientId>,
         done: Then<Outcome>,
     ) {
-        let chores = self.clone();
+        let tasks = self.clone();
         let key = Prefix::new(&session);
         let query = Query::Publishers {
             session: session.clone(),
@@ -309,12 +309,12 @@ impl Chores {
                 publishers,
             });
             let lane = session.clone();
-            let next = chores.clone();
+            let next = tasks.clone();
             let tidied = move |result| match result {
                 Ok(Reply::Done) => next.tidy(session, incarnation, last, done),
                 _ => done(Outcome::Done),
             };
-            chores.execute(&lane, command, Box::new(tidied));
+            tasks.execute(&lane, command, Box::new(tidied));
         };
         self.client.query(key.as_bytes(), query, Box::new(found));
     }
@@ -329,6 +329,6 @@ impl Chores {
             });
         };
         let end = RouteEnd::of(session, incarnation);
-        self.mender.mend(end, Box::new(agree));
+        self.route_repair.repair(end, Box::new(agree));
     }
 }

@@ -1,4 +1,4 @@
-//! The schedule of chores, without a clock or threads. All chores follow from rows, so those that
+//! The schedule of tasks, without a clock or threads. All tasks follow from rows, so those that
 //! do not fit can be left out: a later scan finds them again.
 
 use std::cmp::Reverse;
@@ -11,10 +11,10 @@ use hashbrown::{HashMap, HashSet};
 
 use crate::Config;
 
-/// Maximum number of scheduled chores.
+/// Maximum number of scheduled tasks.
 const WAITING_MAX: usize = 1_000_000;
 
-/// Delay before the next scan if a chore did not fit, in milliseconds.
+/// Delay before the next scan if a task did not fit, in milliseconds.
 const SCAN_SOON_MS: u64 = 30_000;
 
 const FIRST_RETRY_MS: u64 = 500;
@@ -22,7 +22,7 @@ const LAST_RETRY_MS: u64 = 60_000;
 
 /// A scheduled task.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) enum Chore {
+pub(crate) enum Task {
     /// Read deadline rows from a key on, and schedule what they ask for.
     Scan { from: Option<Bytes> },
     /// End a connection whose node has ended.
@@ -52,8 +52,8 @@ pub(crate) enum Chore {
     CallRoutes { tenant: TenantNumber },
 }
 
-impl Chore {
-    /// Whether a later scan finds the chore again.
+impl Task {
+    /// Whether a later scan finds the task again.
     fn is_found_again(&self) -> bool {
         !matches!(
             self,
@@ -62,7 +62,7 @@ impl Chore {
     }
 }
 
-/// How a chore ended.
+/// How a task ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Done,
@@ -70,31 +70,31 @@ pub(crate) enum Outcome {
     Failed,
 }
 
-/// Chores that wait, ordered by time.
+/// Tasks that wait, ordered by time.
 #[derive(Debug, Default)]
 struct Waiting {
-    heap: BinaryHeap<Reverse<(u64, Chore)>>,
-    /// The earliest time of each chore in `heap`.
-    due: HashMap<Chore, u64, RandomState>,
+    heap: BinaryHeap<Reverse<(u64, Task)>>,
+    /// The earliest time of each task in `heap`.
+    due: HashMap<Task, u64, RandomState>,
 }
 
 impl Waiting {
-    fn add(&mut self, at_ms: u64, chore: Chore) {
-        let earliest = self.due.get(&chore).copied();
+    fn add(&mut self, at_ms: u64, task: Task) {
+        let earliest = self.due.get(&task).copied();
         if earliest.is_none_or(|earliest| at_ms < earliest) {
-            self.due.insert(chore.clone(), at_ms);
-            self.heap.push(Reverse((at_ms, chore)));
+            self.due.insert(task.clone(), at_ms);
+            self.heap.push(Reverse((at_ms, task)));
         }
     }
 
-    /// Removes the next chore that is due.
-    fn pop(&mut self, now_ms: u64) -> Option<Chore> {
+    /// Removes the next task that is due.
+    fn pop(&mut self, now_ms: u64) -> Option<Task> {
         while self.next_at()? <= now_ms {
-            let Reverse((at_ms, chore)) = self.heap.pop()?;
+            let Reverse((at_ms, task)) = self.heap.pop()?;
             // Otherwise it was replaced by an earlier time.
-            if self.due.get(&chore) == Some(&at_ms) {
-                self.due.remove(&chore);
-                return Some(chore);
+            if self.due.get(&task) == Some(&at_ms) {
+                self.due.remove(&task);
+                return Some(task);
             }
         }
         None
@@ -107,23 +107,23 @@ impl Waiting {
 
 /// The schedule.
 #[derive(Debug)]
-pub(crate) struct Agenda {
+pub(crate) struct Schedule {
     running_max: usize,
     scan_every_ms: u64,
     ordinary: Waiting,
     /// Wills that connections wait for. They start first, and as many again as `running_max` may run for them, so
     /// that a flood of other wills does not hold a connection's publishes.
     urgent: Waiting,
-    running: HashSet<Chore, RandomState>,
-    failures: HashMap<Chore, u32, RandomState>,
+    running: HashSet<Task, RandomState>,
+    failures: HashMap<Task, u32, RandomState>,
     is_scan_due_soon: bool,
 }
 
-impl Agenda {
+impl Schedule {
     pub(crate) fn new(config: &Config) -> Self {
         let scan_every_ms = u64::try_from(config.scan_every.as_millis()).unwrap_or(u64::MAX);
         Self {
-            running_max: config.chores_max.get(),
+            running_max: config.tasks_max.get(),
             scan_every_ms: scan_every_ms.max(1_000),
             ordinary: Waiting::default(),
             urgent: Waiting::default(),
@@ -133,15 +133,15 @@ impl Agenda {
         }
     }
 
-    /// Chores further ahead than this are left out, because a scan before that time finds them.
+    /// Tasks further ahead than this are left out, because a scan before that time finds them.
     fn horizon_ms(&self) -> u64 {
         self.scan_every_ms.saturating_mul(2)
     }
 
-    /// Schedules a chore.
-    pub(crate) fn add(&mut self, at_ms: u64, chore: Chore, now_ms: u64) {
-        if chore.is_found_again() {
-            if self.is_sent(&chore) {
+    /// Schedules a task.
+    pub(crate) fn add(&mut self, at_ms: u64, task: Task, now_ms: u64) {
+        if task.is_found_again() {
+            if self.is_sent(&task) {
                 return;
             }
             if at_ms > now_ms.saturating_add(self.horizon_ms()) {
@@ -152,31 +152,31 @@ impl Agenda {
                 return;
             }
         }
-        self.ordinary.add(at_ms, chore);
+        self.ordinary.add(at_ms, task);
     }
 
-    /// Schedules a chore that a connection waits for.
-    pub(crate) fn add_urgent(&mut self, at_ms: u64, chore: Chore) {
-        self.urgent.add(at_ms, chore);
+    /// Schedules a task that a connection waits for.
+    pub(crate) fn add_urgent(&mut self, at_ms: u64, task: Task) {
+        self.urgent.add(at_ms, task);
     }
 
-    /// Starts the next due chore, unless the maximum number is running.
-    pub(crate) fn next(&mut self, now_ms: u64) -> Option<Chore> {
+    /// Starts the next due task, unless the maximum number is running.
+    pub(crate) fn next(&mut self, now_ms: u64) -> Option<Task> {
         loop {
             let urgent = self.has_urgent_room().then(|| self.urgent.pop(now_ms));
-            let chore = match urgent.flatten() {
-                Some(chore) => chore,
+            let task = match urgent.flatten() {
+                Some(task) => task,
                 None if self.has_room() => self.ordinary.pop(now_ms)?,
                 None => return None,
             };
             // The other list may still have had a will that is sent by now.
-            if !self.is_sent(&chore) && self.running.insert(chore.clone()) {
-                return Some(chore);
+            if !self.is_sent(&task) && self.running.insert(task.clone()) {
+                return Some(task);
             }
         }
     }
 
-    /// When the next chore is due that has room. The end of a running chore wakes the timer.
+    /// When the next task is due that has room. The end of a running task wakes the timer.
     pub(crate) fn next_at(&self) -> Option<u64> {
         let urgent = self.urgent.next_at().filter(|_| self.has_urgent_room());
         let ordinary = self.ordinary.next_at().filter(|_| self.has_room());
@@ -191,35 +191,35 @@ impl Agenda {
         self.running.len() < 2 * self.running_max
     }
 
-    /// Records the end of a chore, and schedules it again if it failed.
-    pub(crate) fn finish(&mut self, chore: Chore, outcome: Outcome, now_ms: u64) {
-        self.running.remove(&chore);
+    /// Records the end of a task, and schedules it again if it failed.
+    pub(crate) fn finish(&mut self, task: Task, outcome: Outcome, now_ms: u64) {
+        self.running.remove(&task);
         if outcome == Outcome::Done {
-            self.failures.remove(&chore);
+            self.failures.remove(&task);
             return;
         }
-        let failures = self.failures.entry(chore.clone()).or_insert(0);
+        let failures = self.failures.entry(task.clone()).or_insert(0);
         let delay_ms = FIRST_RETRY_MS
             .saturating_mul(1 << (*failures).min(20))
             .min(LAST_RETRY_MS);
         *failures += 1;
-        self.add(now_ms + delay_ms, chore, now_ms);
+        self.add(now_ms + delay_ms, task, now_ms);
     }
 
     /// Schedules the next scan after the current one has read all rows.
     pub(crate) fn plan_scan(&mut self, now_ms: u64) {
         self.is_scan_due_soon = false;
         let at_ms = now_ms.saturating_add(self.scan_every_ms);
-        self.add(at_ms, Chore::Scan { from: None }, now_ms);
+        self.add(at_ms, Task::Scan { from: None }, now_ms);
     }
 
-    /// Whether the chore would send a will that was already sent and is only waiting for its
+    /// Whether the task would send a will that was already sent and is only waiting for its
     /// deletion.
-    fn is_sent(&self, chore: &Chore) -> bool {
-        let Chore::SendWill { session, epoch } = chore else {
+    fn is_sent(&self, task: &Task) -> bool {
+        let Task::SendWill { session, epoch } = task else {
             return false;
         };
-        let forget = Chore::ForgetWill {
+        let forget = Task::ForgetWill {
             session: session.clone(),
             epoch: *epoch,
         };
@@ -229,7 +229,7 @@ impl Agenda {
     fn scan_soon(&mut self, now_ms: u64) {
         if !self.is_scan_due_soon {
             self.is_scan_due_soon = true;
-            self.add(now_ms + SCAN_SOON_MS, Chore::Scan { from: None }, now_ms);
+            self.add(now_ms + SCAN_SOON_MS, Task::Scan { from: None }, now_ms);
         }
     }
 }
@@ -240,50 +240,50 @@ mod tests {
 
     use super::*;
 
-    fn expire(epoch: u64) -> Chore {
+    fn expire(epoch: u64) -> Task {
         let session = SessionKey {
             tenant: TenantNumber(1),
             client: ClientId::new("c").unwrap(),
         };
-        Chore::Expire { session, epoch }
+        Task::Expire { session, epoch }
     }
 
     #[test]
-    fn chores_come_at_their_time_once() {
-        let mut agenda = Agenda::new(&Config::default());
-        agenda.add(20, expire(1), 0);
-        agenda.add(10, expire(2), 0);
-        agenda.add(30, expire(2), 0);
-        agenda.add(15, expire(1), 0);
-        assert_eq!(agenda.next(9), None);
-        assert_eq!(agenda.next_at(), Some(10));
-        assert_eq!(agenda.next(10), Some(expire(2)));
-        assert_eq!(agenda.next(16), Some(expire(1)));
-        assert_eq!(agenda.next(99), None);
+    fn tasks_come_at_their_time_once() {
+        let mut schedule = Schedule::new(&Config::default());
+        schedule.add(20, expire(1), 0);
+        schedule.add(10, expire(2), 0);
+        schedule.add(30, expire(2), 0);
+        schedule.add(15, expire(1), 0);
+        assert_eq!(schedule.next(9), None);
+        assert_eq!(schedule.next_at(), Some(10));
+        assert_eq!(schedule.next(10), Some(expire(2)));
+        assert_eq!(schedule.next(16), Some(expire(1)));
+        assert_eq!(schedule.next(99), None);
     }
 
     #[test]
-    fn a_chore_under_way_is_not_begun_again() {
-        let mut agenda = Agenda::new(&Config::default());
-        agenda.add(1, expire(1), 0);
-        assert_eq!(agenda.next(1), Some(expire(1)));
-        agenda.add(2, expire(1), 1);
-        assert_eq!(agenda.next(2), None);
-        agenda.finish(expire(1), Outcome::Done, 3);
-        agenda.add(4, expire(1), 3);
-        assert_eq!(agenda.next(4), Some(expire(1)));
+    fn a_task_under_way_is_not_begun_again() {
+        let mut schedule = Schedule::new(&Config::default());
+        schedule.add(1, expire(1), 0);
+        assert_eq!(schedule.next(1), Some(expire(1)));
+        schedule.add(2, expire(1), 1);
+        assert_eq!(schedule.next(2), None);
+        schedule.finish(expire(1), Outcome::Done, 3);
+        schedule.add(4, expire(1), 3);
+        assert_eq!(schedule.next(4), Some(expire(1)));
     }
 
     #[test]
-    fn a_failed_chore_comes_again_later_each_time() {
-        let mut agenda = Agenda::new(&Config::default());
-        agenda.add(0, expire(1), 0);
+    fn a_failed_task_comes_again_later_each_time() {
+        let mut schedule = Schedule::new(&Config::default());
+        schedule.add(0, expire(1), 0);
         let mut now_ms = 0;
         let mut last_delay = 0;
         for _ in 0..40 {
-            assert_eq!(agenda.next(now_ms), Some(expire(1)));
-            agenda.finish(expire(1), Outcome::Failed, now_ms);
-            let delay = agenda.next_at().unwrap() - now_ms;
+            assert_eq!(schedule.next(now_ms), Some(expire(1)));
+            schedule.finish(expire(1), Outcome::Failed, now_ms);
+            let delay = schedule.next_at().unwrap() - now_ms;
             assert!(delay >= last_delay && delay <= LAST_RETRY_MS);
             (last_delay, now_ms) = (delay, now_ms + delay);
         }
@@ -292,38 +292,38 @@ mod tests {
 
     #[test]
     fn no_more_run_than_may() {
-        let mut agenda = Agenda::new(&Config::default());
-        let running_max = agenda.running_max;
+        let mut schedule = Schedule::new(&Config::default());
+        let running_max = schedule.running_max;
         for epoch in 0..=running_max as u64 {
-            agenda.add(1, expire(epoch), 0);
+            schedule.add(1, expire(epoch), 0);
         }
-        let begun: Vec<_> = std::iter::from_fn(|| agenda.next(1)).collect();
+        let begun: Vec<_> = std::iter::from_fn(|| schedule.next(1)).collect();
         assert_eq!(begun.len(), running_max);
-        assert_eq!(agenda.next_at(), None);
-        agenda.finish(begun[0].clone(), Outcome::Done, 1);
-        assert!(agenda.next(1).is_some());
+        assert_eq!(schedule.next_at(), None);
+        schedule.finish(begun[0].clone(), Outcome::Done, 1);
+        assert!(schedule.next(1).is_some());
     }
 
     #[test]
-    fn urgent_chores_have_room_of_their_own_and_do_not_run_twice() {
-        let mut agenda = Agenda::new(&Config::default());
-        let running_max = agenda.running_max as u64;
-        (0..4 * running_max).for_each(|epoch| agenda.add(1, expire(epoch), 0));
-        while agenda.next(1).is_some() {}
-        (0..4 * running_max).for_each(|epoch| agenda.add_urgent(2, expire(epoch)));
-        assert_eq!(agenda.next_at(), Some(2));
-        let begun: Vec<_> = std::iter::from_fn(|| agenda.next(2)).collect();
+    fn urgent_tasks_have_room_of_their_own_and_do_not_run_twice() {
+        let mut schedule = Schedule::new(&Config::default());
+        let running_max = schedule.running_max as u64;
+        (0..4 * running_max).for_each(|epoch| schedule.add(1, expire(epoch), 0));
+        while schedule.next(1).is_some() {}
+        (0..4 * running_max).for_each(|epoch| schedule.add_urgent(2, expire(epoch)));
+        assert_eq!(schedule.next_at(), Some(2));
+        let begun: Vec<_> = std::iter::from_fn(|| schedule.next(2)).collect();
         let expected: Vec<_> = (running_max..2 * running_max).map(expire).collect();
         assert_eq!(begun, expected);
-        assert_eq!(agenda.next_at(), None);
+        assert_eq!(schedule.next_at(), None);
     }
 
     #[test]
     fn what_is_far_ahead_is_left_to_a_later_scan() {
-        let mut agenda = Agenda::new(&Config::default());
-        agenda.add(agenda.horizon_ms() + 1, expire(1), 0);
-        assert_eq!(agenda.next_at(), None);
-        agenda.plan_scan(0);
-        assert_eq!(agenda.next_at(), Some(agenda.scan_every_ms));
+        let mut schedule = Schedule::new(&Config::default());
+        schedule.add(schedule.horizon_ms() + 1, expire(1), 0);
+        assert_eq!(schedule.next_at(), None);
+        schedule.plan_scan(0);
+        assert_eq!(schedule.next_at(), Some(schedule.scan_every_ms));
     }
 }

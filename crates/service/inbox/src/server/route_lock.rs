@@ -10,26 +10,26 @@ use hashbrown::hash_map::Entry;
 
 use super::RouteEnd;
 
-type Job = Box<dyn FnOnce(Turn) + Send>;
+type Job = Box<dyn FnOnce(RouteLock) + Send>;
 
 /// Sessions whose routes are being changed, each with the changes that wait. Each connection has
 /// one change in progress, so the number of connections bounds the number of waiting changes.
 #[derive(Clone, Default)]
-pub(crate) struct Turns(Arc<Mutex<Waiting>>);
+pub(crate) struct RouteLocks(Arc<Mutex<Waiting>>);
 
 type Waiting = HashMap<RouteEnd, VecDeque<Job>, RandomState>;
 
 /// The right to change a session's routes. Dropping it starts the next change.
-pub(crate) struct Turn {
-    turns: Turns,
+pub(crate) struct RouteLock {
+    locks: RouteLocks,
     end: RouteEnd,
 }
 
-impl Turns {
+impl RouteLocks {
     /// Runs `job` after all earlier changes of this session have ended, or immediately if there are
     /// none.
-    pub(crate) fn take(&self, end: RouteEnd, job: impl FnOnce(Turn) + Send + 'static) {
-        let turn_end = end.clone();
+    pub(crate) fn take(&self, end: RouteEnd, job: impl FnOnce(RouteLock) + Send + 'static) {
+        let locked_end = end.clone();
         match self.lock().entry(end) {
             Entry::Occupied(mut waiting) => {
                 waiting.get_mut().push_back(Box::new(job));
@@ -39,9 +39,9 @@ impl Turns {
                 vacant.insert(VecDeque::new());
             }
         }
-        job(Turn {
-            turns: self.clone(),
-            end: turn_end,
+        job(RouteLock {
+            locks: self.clone(),
+            end: locked_end,
         });
     }
 
@@ -52,9 +52,9 @@ impl Turns {
     }
 }
 
-impl Drop for Turn {
+impl Drop for RouteLock {
     fn drop(&mut self) {
-        let mut waiting = self.turns.lock();
+        let mut waiting = self.locks.lock();
         let next = waiting.get_mut(&self.end).and_then(VecDeque::pop_front);
         if next.is_none() {
             waiting.remove(&self.end);
@@ -62,7 +62,7 @@ impl Drop for Turn {
         drop(waiting);
         if let Some(job) = next {
             job(Self {
-                turns: self.turns.clone(),
+                locks: self.locks.clone(),
                 end: self.end.clone(),
             });
         }
@@ -85,14 +85,14 @@ mod tests {
 
     #[test]
     fn changes_of_one_session_come_one_after_the_other() {
-        let turns = Turns::default();
+        let locks = RouteLocks::default();
         let log: Arc<Mutex<Vec<u32>>> = Arc::default();
-        let held: Arc<Mutex<Vec<Turn>>> = Arc::default();
+        let held: Arc<Mutex<Vec<RouteLock>>> = Arc::default();
         let take = |number, incarnation| {
             let (log, held) = (log.clone(), held.clone());
-            turns.take(end(incarnation), move |turn| {
+            locks.take(end(incarnation), move |lock| {
                 log.lock().unwrap().push(number);
-                held.lock().unwrap().push(turn);
+                held.lock().unwrap().push(lock);
             });
         };
         take(1, 7);
@@ -108,22 +108,22 @@ mod tests {
             let first = held
                 .lock()
                 .unwrap()
-                .extract_if(.., |turn| turn.end == end(7))
+                .extract_if(.., |lock| lock.end == end(7))
                 .next();
             drop(first);
             assert_eq!(*log.lock().unwrap(), so_far);
         }
         held.lock().unwrap().clear();
-        assert!(turns.lock().is_empty());
+        assert!(locks.lock().is_empty());
     }
 
     #[test]
-    fn a_job_that_is_dropped_gives_up_its_turn() {
-        let turns = Turns::default();
-        turns.take(end(7), drop);
+    fn a_job_that_is_dropped_gives_up_its_lock() {
+        let locks = RouteLocks::default();
+        locks.take(end(7), drop);
         let log: Arc<Mutex<Vec<u32>>> = Arc::default();
         let told = log.clone();
-        turns.take(end(7), move |_turn| told.lock().unwrap().push(1));
+        locks.take(end(7), move |_lock| told.lock().unwrap().push(1));
         assert_eq!(*log.lock().unwrap(), [1]);
     }
 }

@@ -7,7 +7,7 @@ use bifrust_dist::RouteError;
 use bifrust_kv::{Ack, Client, Clock, ExecuteError, Then};
 use bifrust_model::{Hlc, Subscription, TopicFilter};
 
-use super::{AsOf, Paced, RouteEnd, Turns};
+use super::{AsOf, RouteEnd, RouteLimit, RouteLocks};
 use crate::gather::{Start, gather};
 use crate::schema::Prefix;
 use crate::store::{Answer, Command, ConfirmRoutes, Query, Reply, RouteChange, Store};
@@ -17,16 +17,16 @@ const PAGE: usize = 256;
 
 /// Repairs routes, with at most one change of a session's routes at a time.
 #[derive(Clone)]
-pub(crate) struct Mender {
+pub(crate) struct RouteRepair {
     pub(crate) clock: Clock,
     pub(crate) client: Client<Store>,
-    pub(crate) routes: Paced,
-    pub(crate) turns: Turns,
+    pub(crate) routes: RouteLimit,
+    pub(crate) locks: RouteLocks,
 }
 
 /// A repair in progress.
-struct Mending {
-    mender: Mender,
+struct Repairing {
+    route_repair: RouteRepair,
     end: RouteEnd,
     changed_at: u64,
     /// Number of the latest connection, which is a stamp.
@@ -42,17 +42,17 @@ enum Wanted {
     Gone(TopicFilter),
 }
 
-impl Mender {
+impl RouteRepair {
     /// Adds all routes that must exist, and removes those of ended subscriptions. Repeating this is
     /// harmless. The result says whether all routes now agree with the rows.
-    pub(crate) fn mend(&self, end: RouteEnd, done: Then<bool>) {
-        let mender = self.clone();
-        self.turns.take(end.clone(), move |turn| {
+    pub(crate) fn repair(&self, end: RouteEnd, done: Then<bool>) {
+        let route_repair = self.clone();
+        self.locks.take(end.clone(), move |lock| {
             let done = Box::new(move |agrees| {
                 done(agrees);
-                drop(turn); // Allows the next change of this session.
+                drop(lock); // Allows the next change of this session.
             });
-            mender.find_change(end, done);
+            route_repair.find_change(end, done);
         });
     }
 
@@ -66,15 +66,15 @@ impl Mender {
                 changed_at,
                 epoch,
             }))) if incarnation == end.incarnation => {
-                let mending = Mending {
-                    mender: self,
+                let repairing = Repairing {
+                    route_repair: self,
                     end,
                     changed_at,
                     epoch,
                     gone: Vec::new(),
                     done,
                 };
-                mending.after(None);
+                repairing.after(None);
             }
             Ok(Answer::RouteChange(_)) => done(true), // Ended; its sweep removes the routes.
             _ => done(false),
@@ -83,7 +83,7 @@ impl Mender {
     }
 }
 
-impl Mending {
+impl Repairing {
     /// Continues with the subscriptions after the given filter.
     fn after(self, after: Option<TopicFilter>) {
         let session = self.end.session();
@@ -94,14 +94,14 @@ impl Mending {
             after,
             limit: PAGE,
         };
-        let client = self.mender.client.clone();
+        let client = self.route_repair.client.clone();
         let as_of = AsOf {
             changed_at: match self.changed_at {
                 // Not known: release 325b7c5 forgot it when the client connected again. The change was earlier.
                 0 => Hlc(self.epoch),
                 changed_at => Hlc(changed_at),
             },
-            known_ms: self.mender.clock.now_ms(),
+            known_ms: self.route_repair.clock.now_ms(),
         };
         let found = move |answer| match answer {
             Ok(Answer::Subscriptions {
@@ -125,7 +125,7 @@ impl Mending {
         let there = subscriptions.into_iter().map(Wanted::There);
         let gone = leaving.iter().cloned().map(Wanted::Gone);
         let wanted: Vec<Wanted> = there.chain(gone).collect();
-        let (routes, end) = (self.mender.routes.clone(), self.end.clone());
+        let (routes, end) = (self.route_repair.routes.clone(), self.end.clone());
         let settle: Start<Wanted, Result<(), RouteError>> =
             Arc::new(move |wanted, done| match wanted {
                 Wanted::There(subscription) => routes.add(&end, subscription, as_of, done),
@@ -156,7 +156,7 @@ impl Mending {
         });
         let done = self.done;
         let confirmed = move |result: Result<Reply, ExecuteError>| done(result.is_ok());
-        let client = self.mender.client;
+        let client = self.route_repair.client;
         client.execute(
             lane,
             key.as_bytes(),
