@@ -21,7 +21,7 @@ use crate::route_index::Change;
 use crate::schema::command::Command;
 use crate::schema::live_route::SHARDS_MAX;
 use crate::schema::route_key::{self, ReceiverKey};
-use crate::share::attendances::Attendances;
+use crate::share::online_members::OnlineMembers;
 use crate::share::{Loads, Taken};
 use crate::store::{Effect, Routes};
 use crate::{
@@ -57,7 +57,7 @@ struct Inner {
     stamps: Stamps,
     removals: Arc<Tombstones>,
     loads: Loads,
-    attendances: Arc<Attendances>,
+    online_members: Arc<OnlineMembers>,
     /// Seed for picking group members for messages that no connection shard publishes.
     seed: AtomicU64,
     /// Counts groups skipped because of the tenant's `MaxGroupFanout`, for the same messages.
@@ -74,7 +74,7 @@ struct Inner {
 
 struct Deliverers {
     live: Arc<dyn Deliverer>,
-    durable: Arc<dyn Deliverer>,
+    persistent: Arc<dyn Deliverer>,
 }
 
 impl Dist {
@@ -198,7 +198,7 @@ impl Dist {
             stamps,
             removals,
             loads: Loads::default(),
-            attendances: Arc::default(),
+            online_members: Arc::default(),
             seed: AtomicU64::new(0),
             groups_left_out: meters.counter(Meter::new(
                 "bifrust_dist_groups_left_out",
@@ -222,32 +222,37 @@ impl Dist {
     /// Sets how nodes that share their routes with this one are reached. Call this once, before any route changes.
     pub fn share(&self, others: Arc<dyn OtherNodes>) {
         self.0.loads.share(self.0.this);
-        self.0.attendances.share(others.clone());
+        self.0.online_members.share(others.clone());
         self.0.leading.share(others.clone());
         let _ = self.0.others.set(others);
     }
 
     /// Handles what another node tells about the members of groups that it serves.
     pub fn handle_attendances(&self, from: NodeRef, members: Bytes) {
-        self.0.attendances.told(from, members, &self.0.loads);
+        self.0.online_members.told(from, members, &self.0.loads);
     }
 
     /// Passes all persistent members of groups that this node serves to `tell`, for a node that has just started.
     pub fn tell_attendances(&self, tell: impl FnMut(Bytes)) {
-        self.0.attendances.tell_again(tell);
+        self.0.online_members.tell_again(tell);
     }
 
     /// Stops preferring members of groups on nodes that are lost. Call this again when a node is back: its live members
     /// are preferred again, and it has to tell its persistent ones.
     pub fn forget_members(&self, is_lost: impl Fn(&NodeRef) -> bool) {
         self.0.loads.forget(&is_lost);
-        self.0.attendances.forget(is_lost);
+        self.0.online_members.forget(is_lost);
     }
 
     /// Sets the deliverers for live and for persistent sessions. Call this once, before anything is
     /// published.
-    pub fn bind(&self, live: Arc<dyn Deliverer>, durable: Arc<dyn Deliverer>) {
-        if self.0.deliverers.set(Deliverers { live, durable }).is_err() {
+    pub fn bind(&self, live: Arc<dyn Deliverer>, persistent: Arc<dyn Deliverer>) {
+        if self
+            .0
+            .deliverers
+            .set(Deliverers { live, persistent })
+            .is_err()
+        {
             tracing::warn!(
                 "programming error: the handler of routed messages was set twice; the second one is ignored"
             );
@@ -404,12 +409,12 @@ impl Dist {
         let picks = self.picks(publication, matched);
         let of_groups = Taken::by(matched, &picks);
         let has_live = !matched.live.is_empty() || of_groups.live;
-        let has_durable = !matched.inboxes.is_empty() || of_groups.durable;
+        let has_persistent = !matched.inboxes.is_empty() || of_groups.durable;
         let live = self.live();
-        if has_durable && !self.durable().admits() {
+        if has_persistent && !self.durable().admits() {
             return done(Err(PublishError::Refused));
         }
-        match (has_live, has_durable) {
+        match (has_live, has_persistent) {
             (false, false) => done(Ok(())),
             (false, true) => self.durable().deliver(publication, matched, &picks, done),
             (true, false) => live.deliver(publication, matched, &picks, done),
@@ -426,7 +431,7 @@ impl Dist {
     /// themselves.
     pub fn durable(&self) -> &dyn Deliverer {
         match self.0.deliverers.get() {
-            Some(deliverers) => &*deliverers.durable,
+            Some(deliverers) => &*deliverers.persistent,
             None => &Unbound,
         }
     }

@@ -28,7 +28,7 @@ pub fn check_records(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
     check_command::<Command>(&bytes);
     crate::leases::check(&bytes);
-    crate::share::attendances::check(&bytes);
+    crate::share::online_members::check(&bytes);
     check_record(&bytes, Reply::decode, Reply::encode);
     check_record(&bytes, Query::decode, Query::encode);
     check_record(&bytes, Answer::decode, Answer::encode);

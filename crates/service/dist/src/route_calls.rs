@@ -19,7 +19,7 @@ const OUT_MAX: usize = 32_768;
 pub struct RouteCalls<C> {
     lanes: HashMap<TenantNumber, Lane<C>, RandomState>,
     /// Has one item for each tenant that may have a call to send.
-    turns: FairQueue<TenantNumber>,
+    ready: FairQueue<TenantNumber>,
     out: usize,
     out_max: usize,
 }
@@ -33,8 +33,8 @@ struct Lane<C> {
     waiting: VecDeque<C>,
     /// Set after a refusal with nothing in flight: no call is sent until [`RouteCalls::wake`].
     is_asleep: bool,
-    /// Whether the tenant is in [`RouteCalls::turns`].
-    has_turn: bool,
+    /// Whether the tenant is in [`RouteCalls::ready`].
+    is_ready: bool,
 }
 
 impl<C> RouteCalls<C> {
@@ -46,7 +46,7 @@ impl<C> RouteCalls<C> {
     fn within(out_max: usize, weights: Weights) -> Self {
         Self {
             lanes: HashMap::default(),
-            turns: FairQueue::new(1, weights),
+            ready: FairQueue::new(1, weights),
             out: 0,
             out_max,
         }
@@ -55,16 +55,16 @@ impl<C> RouteCalls<C> {
     /// Queues a call behind the tenant's other waiting calls.
     pub fn add(&mut self, tenant: TenantNumber, call: C) {
         self.lane(tenant).waiting.push_back(call);
-        self.take_turn(tenant);
+        self.mark_ready(tenant);
     }
 
     /// Returns the next call to send, if one may be sent now. It counts as in flight until
     /// [`Self::ended`] or [`Self::refused`].
     pub fn begin(&mut self) -> Option<(TenantNumber, C)> {
         while self.out < self.out_max {
-            let tenant = self.turns.pop()?;
+            let tenant = self.ready.pop()?;
             let lane = self.lane(tenant);
-            lane.has_turn = false;
+            lane.is_ready = false;
             if lane.is_asleep || lane.out >= lane.window {
                 continue;
             }
@@ -74,7 +74,7 @@ impl<C> RouteCalls<C> {
             };
             lane.out += 1;
             self.out += 1;
-            self.take_turn(tenant);
+            self.mark_ready(tenant);
             return Some((tenant, call));
         }
         None
@@ -85,7 +85,7 @@ impl<C> RouteCalls<C> {
         let window_max = self.window_max();
         let lane = self.come_back(tenant);
         lane.window = (lane.window + 1).min(window_max);
-        self.take_turn(tenant);
+        self.mark_ready(tenant);
     }
 
     /// Queues a call again that the range refused for lack of room, and lowers the tenant's limit.
@@ -102,7 +102,7 @@ impl<C> RouteCalls<C> {
     pub fn wake(&mut self, tenant: TenantNumber) {
         if let Some(lane) = self.lanes.get_mut(&tenant) {
             lane.is_asleep = false;
-            self.take_turn(tenant);
+            self.mark_ready(tenant);
         }
     }
 
@@ -119,7 +119,7 @@ impl<C> RouteCalls<C> {
             window,
             waiting: VecDeque::new(),
             is_asleep: false,
-            has_turn: false,
+            is_ready: false,
         })
     }
 
@@ -130,11 +130,11 @@ impl<C> RouteCalls<C> {
         lane
     }
 
-    fn take_turn(&mut self, tenant: TenantNumber) {
+    fn mark_ready(&mut self, tenant: TenantNumber) {
         let lane = self.lane(tenant);
-        if !lane.has_turn {
-            lane.has_turn = true;
-            self.turns.push(tenant, 1, tenant);
+        if !lane.is_ready {
+            lane.is_ready = true;
+            self.ready.push(tenant, 1, tenant);
         }
     }
 
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(take(&mut calls), [4]);
         calls.ended(ONE);
         assert!(take(&mut calls).is_empty());
-        assert!(calls.lanes.is_empty() && calls.turns.is_empty() && calls.out == 0);
+        assert!(calls.lanes.is_empty() && calls.ready.is_empty() && calls.out == 0);
     }
 
     #[test]

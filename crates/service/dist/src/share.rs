@@ -6,8 +6,8 @@
 //! publisher's node picks the member: the result of [`Group::pick`] depends only on the members, their [`Load`] and a
 //! random number.
 
-pub(crate) mod attendances;
 mod load;
+pub(crate) mod online_members;
 mod pick;
 mod stored;
 

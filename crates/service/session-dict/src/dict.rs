@@ -143,7 +143,7 @@ impl Claimant {
 }
 
 /// What to do after the lock is released.
-enum Turn {
+enum AfterUnlock {
     Answer(Then<Claim>, Claim),
     /// The owner has another user, if it still exists: its claim may have arrived after its release. It is not kicked, so
     /// only a check would end such an entry.
@@ -224,8 +224,8 @@ impl Dict {
 
     /// The same if this node decides about the session.
     pub fn claim_here(&self, key: SessionKey, user: Option<Arc<str>>, claimant: Claimant) {
-        let turn = enter(&mut self.owners(&key), &key, user, claimant);
-        self.end(&key, turn);
+        let after = enter(&mut self.owners(&key), &key, user, claimant);
+        self.end(&key, after);
     }
 
     /// Releases the session, or withdraws a waiting claim. Does nothing for a connection that has neither.
@@ -330,27 +330,27 @@ impl Dict {
 
     /// The same as [`Dict::release`] if this node decides about the session.
     pub fn release_here(&self, key: &SessionKey, me: ConnectionRef) {
-        let turn = leave(&mut self.owners(key), key, me);
-        self.end(key, turn);
+        let after = leave(&mut self.owners(key), key, me);
+        self.end(key, after);
     }
 
-    fn end(&self, key: &SessionKey, turn: Turn) {
-        match turn {
-            Turn::Answer(done, claim) => done(claim),
-            Turn::Refuse { owner, done } => {
+    fn end(&self, key: &SessionKey, after: AfterUnlock) {
+        match after {
+            AfterUnlock::Answer(done, claim) => done(claim),
+            AfterUnlock::Refuse { owner, done } => {
                 let connections = self.0.connections.get();
                 if connections.is_some_and(|connections| !connections.check(key, owner)) {
                     self.release_here(key, owner);
                 }
                 done(Claim::OtherUser);
             }
-            Turn::Kick { owner, replaced } => {
+            AfterUnlock::Kick { owner, replaced } => {
                 if let Some((done, claim)) = replaced {
                     done(claim);
                 }
                 self.kick(key, owner);
             }
-            Turn::Grant {
+            AfterUnlock::Grant {
                 claimant,
                 is_wanted,
             } => {
@@ -359,7 +359,7 @@ impl Dict {
                     self.kick(key, claimant.connection);
                 }
             }
-            Turn::Nothing => {}
+            AfterUnlock::Nothing => {}
         }
     }
 
@@ -423,7 +423,7 @@ fn enter(
     key: &SessionKey,
     user: Option<Arc<str>>,
     claimant: Claimant,
-) -> Turn {
+) -> AfterUnlock {
     let entry = match owners.entry(key.clone()) {
         Entry::Vacant(vacant) => {
             vacant.insert(Owner {
@@ -432,26 +432,26 @@ fn enter(
                 user,
                 next: None,
             });
-            return Turn::Answer(claimant.done, Claim::Granted { took_over: false });
+            return AfterUnlock::Answer(claimant.done, Claim::Granted { took_over: false });
         }
         Entry::Occupied(occupied) => occupied.into_mut(),
     };
     if entry.user != user {
         let (owner, done) = (entry.connection, claimant.done);
-        return Turn::Refuse { owner, done };
+        return AfterUnlock::Refuse { owner, done };
     }
     if entry.connection == claimant.connection {
-        return Turn::Answer(claimant.done, Claim::Granted { took_over: false });
+        return AfterUnlock::Answer(claimant.done, Claim::Granted { took_over: false });
     }
     let owner = entry.connection;
     // A node repeats a claim that has no answer in time. Behind itself, the claim would kick its own connection.
     if let Some(waiting) = entry.waiting(claimant.connection) {
         let earlier = std::mem::replace(&mut waiting.done, claimant.done);
         let replaced = Some((earlier, Claim::Undecided));
-        return Turn::Kick { owner, replaced };
+        return AfterUnlock::Kick { owner, replaced };
     }
     if claimant.only_if_free || entry.has_newer(claimant.stamp) {
-        return Turn::Answer(claimant.done, Claim::Superseded);
+        return AfterUnlock::Answer(claimant.done, Claim::Superseded);
     }
     let place = match &mut entry.next {
         Some(next) => &mut next.newest,
@@ -459,24 +459,24 @@ fn enter(
     };
     let superseded = place.replace(Box::new(claimant));
     let replaced = superseded.map(|older| (older.done, Claim::Superseded));
-    Turn::Kick { owner, replaced }
+    AfterUnlock::Kick { owner, replaced }
 }
 
-fn leave(owners: &mut Owners, key: &SessionKey, me: ConnectionRef) -> Turn {
+fn leave(owners: &mut Owners, key: &SessionKey, me: ConnectionRef) -> AfterUnlock {
     let Some(entry) = owners.get_mut(key) else {
-        return Turn::Nothing;
+        return AfterUnlock::Nothing;
     };
     let is_mine = |claimant: &mut Box<Claimant>| claimant.connection == me;
     if entry.connection == me {
         let Some(mut claimant) = entry.next.take() else {
             owners.remove(key);
-            return Turn::Nothing;
+            return AfterUnlock::Nothing;
         };
         entry.connection = claimant.connection;
         entry.stamp = claimant.stamp;
         entry.next = claimant.newest.take();
         let is_wanted = entry.next.is_some();
-        return Turn::Grant {
+        return AfterUnlock::Grant {
             claimant,
             is_wanted,
         };
@@ -488,7 +488,7 @@ fn leave(owners: &mut Owners, key: &SessionKey, me: ConnectionRef) -> Turn {
         }
         None => (entry.next.as_mut()).and_then(|next| next.newest.take_if(is_mine)),
     };
-    withdrawn.map_or(Turn::Nothing, |claimant| {
-        Turn::Answer(claimant.done, Claim::Superseded)
+    withdrawn.map_or(AfterUnlock::Nothing, |claimant| {
+        AfterUnlock::Answer(claimant.done, Claim::Superseded)
     })
 }

@@ -44,7 +44,7 @@ impl Dist {
     /// Marks a member as online until the returned value is dropped. Call this before its route is
     /// added.
     pub fn attend(&self, tenant: TenantNumber, id: &MemberId) -> Attendance {
-        self.0.loads.attend(tenant, id, &self.0.attendances)
+        self.0.loads.attend(tenant, id, &self.0.online_members)
     }
 
     /// Delivers a message to a member of the group other than `from`, which ended before it

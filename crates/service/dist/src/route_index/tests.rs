@@ -72,8 +72,8 @@ impl Followed {
         match step {
             Step::Add(filter, who) => self.change(&filter, who, true),
             Step::Remove(filter, who) => self.change(&filter, who, false),
-            Step::Arrive(is_durable) => {
-                if let Some(change) = self.coming[usize::from(is_durable)].pop_front() {
+            Step::Arrive(is_persistent) => {
+                if let Some(change) = self.coming[usize::from(is_persistent)].pop_front() {
                     self.index.apply(change).unwrap();
                 }
             }
@@ -127,7 +127,7 @@ impl Followed {
             no_local: self.stamp.is_multiple_of(2),
             ..SubscriptionOptions::default()
         };
-        let is_durable = matches!(receiver, ReceiverKey::Inbox { .. });
+        let is_persistent = matches!(receiver, ReceiverKey::Inbox { .. });
         let change = Change::new(key.clone(), None);
         let command = match (receiver, adds) {
             (ReceiverKey::Live(_), true) => Command::SetShard { key, shard, stamp },
@@ -140,7 +140,7 @@ impl Followed {
             (_, false) => Command::DropInbox { key, stamp },
         };
         let (Reply { row, .. }, _) = self.bed.apply(command);
-        self.coming[usize::from(is_durable)].push_back(Change { row, ..change });
+        self.coming[usize::from(is_persistent)].push_back(Change { row, ..change });
     }
 
     fn finish(&mut self) {

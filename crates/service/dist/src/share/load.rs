@@ -9,7 +9,7 @@ use bifrust_model::{NodeRef, TenantNumber};
 use hashbrown::HashMap;
 
 use super::MemberId;
-use super::attendances::{Attendances, Here};
+use super::online_members::{Here, OnlineMembers};
 
 /// Number of known members below which unused entries are not cleaned up.
 const TIDY_MIN: usize = 1024;
@@ -165,7 +165,7 @@ impl Loads {
         &self,
         tenant: TenantNumber,
         id: &MemberId,
-        all: &Arc<Attendances>,
+        all: &Arc<OnlineMembers>,
     ) -> Attendance {
         let load = self.of(tenant, id);
         load.attending.fetch_add(1, Ordering::Release);

@@ -78,12 +78,12 @@ fn publication(text: &str) -> Arc<Publication> {
 #[test]
 fn a_publication_goes_to_the_kinds_of_receivers_it_matches() {
     let bed = Bed::new();
-    let (live_ones, durable) = (Answering::new(Ok(())), Answering::new(Ok(())));
-    bed.dist.bind(live_ones.clone(), durable.clone());
+    let (live_ones, persistent) = (Answering::new(Ok(())), Answering::new(Ok(())));
+    bed.dist.bind(live_ones.clone(), persistent.clone());
     let publish = |text| wait(|done| bed.dist.publish(publication(text), done));
     bed.add("live/#", live(0));
     bed.add("+/inbox", inbox("c", 1));
-    for (text, to_live, to_durable) in [
+    for (text, to_live, to_persistent) in [
         ("unmatched", 0, 0),
         ("live/x", 1, 0),
         ("x/inbox", 0, 1),
@@ -92,8 +92,8 @@ fn a_publication_goes_to_the_kinds_of_receivers_it_matches() {
     ] {
         assert_eq!(publish(text), Ok(()));
         assert_eq!(
-            (live_ones.calls(), durable.calls()),
-            (to_live, to_durable),
+            (live_ones.calls(), persistent.calls()),
+            (to_live, to_persistent),
             "{text}"
         );
     }
@@ -166,11 +166,11 @@ fn joins(slot: u32) -> Receiver {
 #[test]
 fn one_member_of_each_group_gets_a_publication() {
     let bed = Bed::new();
-    let (live, durable) = (Answering::new(Ok(())), Answering::new(Ok(())));
-    bed.dist.bind(live.clone(), durable.clone());
+    let (live, persistent) = (Answering::new(Ok(())), Answering::new(Ok(())));
+    bed.dist.bind(live.clone(), persistent.clone());
     let publish = || {
         wait(|done| bed.dist.publish(publication("a"), done)).unwrap();
-        (live.calls(), durable.calls())
+        (live.calls(), persistent.calls())
     };
     let join = |receiver| {
         let group = filter("$share/g/a");
@@ -233,8 +233,8 @@ fn members_of_the_nodes_earlier_incarnations_are_none() {
 #[test]
 fn what_an_ended_member_did_not_get_goes_to_another_one() {
     let bed = Bed::new();
-    let (live, durable) = (Answering::new(Ok(())), Answering::new(Ok(())));
-    bed.dist.bind(live.clone(), durable.clone());
+    let (live, persistent) = (Answering::new(Ok(())), Answering::new(Ok(())));
+    bed.dist.bind(live.clone(), persistent.clone());
     let pass_on = |from: &str| {
         let from = MemberId::Inbox {
             client: ClientId::new(from).unwrap(),
@@ -242,7 +242,7 @@ fn what_an_ended_member_did_not_get_goes_to_another_one() {
         };
         let filter = filter("$share/g/a");
         let passed = wait(|done| bed.dist.pass_on(publication("a"), filter, from, done));
-        (passed, live.calls(), durable.calls())
+        (passed, live.calls(), persistent.calls())
     };
     assert_eq!(pass_on("c"), (Ok(false), 0, 0));
     bed.add("$share/g/a", inbox("c", 1));

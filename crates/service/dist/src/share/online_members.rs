@@ -24,7 +24,7 @@ type Map<K, V> = HashMap<K, V, RandomState>;
 
 /// The persistent members that are connected, here and on other nodes.
 #[derive(Default)]
-pub(crate) struct Attendances {
+pub(crate) struct OnlineMembers {
     others: OnceLock<Arc<dyn OtherNodes>>,
     state: Mutex<State>,
 }
@@ -38,7 +38,7 @@ struct State {
 
 /// A connection of a persistent member to this node, until dropped.
 pub(super) struct Here {
-    all: Arc<Attendances>,
+    all: Arc<OnlineMembers>,
     key: Key,
 }
 
@@ -63,7 +63,7 @@ impl Drop for Here {
     }
 }
 
-impl Attendances {
+impl OnlineMembers {
     pub(crate) fn share(&self, others: Arc<dyn OtherNodes>) {
         let _ = self.others.set(others);
     }
@@ -209,7 +209,7 @@ mod tests {
     #[derive(Default)]
     struct Node {
         loads: Loads,
-        attendances: Arc<Attendances>,
+        online_members: Arc<OnlineMembers>,
     }
 
     impl OtherNodes for Line {
@@ -220,7 +220,7 @@ mod tests {
         }
 
         fn tell_all(&self, members: Bytes) {
-            (self.to.attendances).told(self.from, members, &self.to.loads);
+            (self.to.online_members).told(self.from, members, &self.to.loads);
         }
     }
 
@@ -235,25 +235,25 @@ mod tests {
             from,
             to: there.clone(),
         };
-        here.attendances.share(Arc::new(line));
+        here.online_members.share(Arc::new(line));
         let id = MemberId::Inbox {
             client: ClientId::new("c").unwrap(),
             incarnation: 7,
         };
         let load = there.loads.of(TENANT, &id);
-        let first = here.attendances.attend(TENANT, &id);
+        let first = here.online_members.attend(TENANT, &id);
         assert!(load.is_online());
-        let second = here.attendances.attend(TENANT, &id);
+        let second = here.online_members.attend(TENANT, &id);
         drop(first);
         assert!(load.is_online());
         drop(second);
         assert!(!load.is_online());
 
-        let _third = here.attendances.attend(TENANT, &id);
-        there.attendances.forget(|node| *node == from);
+        let _third = here.online_members.attend(TENANT, &id);
+        there.online_members.forget(|node| *node == from);
         assert!(!load.is_online());
-        (here.attendances)
-            .tell_again(|members| there.attendances.told(from, members, &there.loads));
+        (here.online_members)
+            .tell_again(|members| there.online_members.told(from, members, &there.loads));
         assert!(load.is_online());
     }
 }
