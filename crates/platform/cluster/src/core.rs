@@ -22,13 +22,13 @@ use crate::{
     message::{MEMBERS_MAX, Message, Part},
     packet::Seal,
     peers::Peers,
-    replica::{Bounds, Replica},
+    row_table::{Bounds, RowTable},
     swim::{Change, Swim, Via},
 };
 
 mod departure;
 mod exchange;
-mod intake;
+mod packets;
 mod send;
 mod status;
 mod version;
@@ -80,8 +80,8 @@ pub struct Core {
     swim: Swim,
     forming: Forming,
     departures: Departures,
-    topology: Replica,
-    load: Replica,
+    topology: RowTable,
+    load: RowTable,
     rng: SmallRng,
     started: Duration,
     next_ask: Duration,
@@ -121,8 +121,8 @@ impl Core {
             swim: Swim::new(own, &config, rng.random()),
             forming: Forming::new(own.node, config.expect, now),
             departures: Departures::default(),
-            topology: Replica::new(own.node, TOPOLOGY),
-            load: Replica::new(own.node, LOAD),
+            topology: RowTable::new(own.node, TOPOLOGY),
+            load: RowTable::new(own.node, LOAD),
             rng,
             started: now,
             next_ask: now,
@@ -283,7 +283,7 @@ impl Core {
         effects: &mut Vec<Effect>,
     ) -> Result<(), RowError> {
         let part = part_of(key.kind);
-        if let Some(before) = self.replica(part).put(key, value)? {
+        if let Some(before) = self.table(part).put(key, value)? {
             self.wrote(now, part, before, effects);
         }
         Ok(())
@@ -292,7 +292,7 @@ impl Core {
     /// Removes a row of this host.
     pub fn remove_row(&mut self, now: Duration, key: RowKey, effects: &mut Vec<Effect>) {
         let part = part_of(key.kind);
-        if let Some(before) = self.replica(part).remove(key) {
+        if let Some(before) = self.table(part).remove(key) {
             self.wrote(now, part, before, effects);
         }
     }
@@ -312,7 +312,7 @@ impl Core {
         self.counters
     }
 
-    fn replica(&mut self, part: Part) -> &mut Replica {
+    fn table(&mut self, part: Part) -> &mut RowTable {
         match part {
             Part::Topology => &mut self.topology,
             Part::Load => &mut self.load,
@@ -397,7 +397,7 @@ impl Core {
     }
 
     fn sight(&mut self) -> Bytes {
-        let mut payload = vec![intake::SIGHT];
+        let mut payload = vec![packets::SIGHT];
         self.forming.sight().put(&mut payload);
         payload.into()
     }
@@ -421,7 +421,7 @@ impl Core {
             match send.via {
                 Via::Udp => {
                     let mut payload = Vec::with_capacity(1 + send.packet.len());
-                    payload.put_u8(intake::SWIM);
+                    payload.put_u8(packets::SWIM);
                     payload.put_slice(&send.packet);
                     self.send_bound(now, &send.to, payload.into(), effects);
                 }

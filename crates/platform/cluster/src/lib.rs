@@ -25,8 +25,8 @@ mod link;
 mod message;
 mod packet;
 mod peers;
-mod replica;
 mod row;
+mod row_table;
 mod shell;
 mod swim;
 mod wire;
@@ -46,8 +46,8 @@ pub use key::{ClusterKey, WeakKey};
 pub use landscape::{Agent, HostState, HostView, Landscape, LandscapeWriter, Snapshot};
 pub use link::{LINK_MESSAGE_BYTES_MAX, LinkSender};
 pub use packet::Refusal;
-pub use replica::RowError;
 pub use row::{
     InvalidRowName, ROW_NAME_BYTES_MAX, ROW_VALUE_BYTES_MAX, Row, RowKey, RowKind, RowName,
 };
+pub use row_table::RowError;
 pub use shell::{Cluster, Gone, Surroundings};

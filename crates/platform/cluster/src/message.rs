@@ -14,7 +14,7 @@ use bytes::{BufMut, Bytes};
 use crate::{
     Host, LINK_MESSAGE_BYTES_MAX, ROW_VALUE_BYTES_MAX, RowKey, RowKind, RowName,
     departures::{DEPARTURES_MAX, Departed, Departure},
-    replica::{Delta, Version, Write as RowWrite},
+    row_table::{Delta, Version, Write as RowWrite},
     wire::{Reader, Write},
 };
 
@@ -34,11 +34,11 @@ pub(crate) struct MemberState {
     pub(crate) host: Host,
     /// Number of suspicions that the member has refuted.
     pub(crate) refutations: u16,
-    pub(crate) standing: Standing,
+    pub(crate) liveness: Liveness,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum Liveness {
     Alive,
     Suspect,
     Down,
@@ -201,10 +201,10 @@ fn part(reader: &mut Reader<'_>) -> Option<Part> {
 pub(crate) fn put_member(out: &mut Vec<u8>, member: &MemberState) {
     out.put_host(&member.host);
     out.put_u16(member.refutations);
-    out.put_u8(match member.standing {
-        Standing::Alive => 0,
-        Standing::Suspect => 1,
-        Standing::Down => 2,
+    out.put_u8(match member.liveness {
+        Liveness::Alive => 0,
+        Liveness::Suspect => 1,
+        Liveness::Down => 2,
     });
 }
 
@@ -212,10 +212,10 @@ pub(crate) fn member(reader: &mut Reader<'_>) -> Option<MemberState> {
     Some(MemberState {
         host: reader.host()?,
         refutations: reader.u16()?,
-        standing: match reader.u8()? {
-            0 => Standing::Alive,
-            1 => Standing::Suspect,
-            2 => Standing::Down,
+        liveness: match reader.u8()? {
+            0 => Liveness::Alive,
+            1 => Liveness::Suspect,
+            2 => Liveness::Down,
             _ => return None,
         },
     })

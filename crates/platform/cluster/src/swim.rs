@@ -25,7 +25,7 @@ use rand::{SeedableRng, rngs::SmallRng, seq::IteratorRandom};
 
 use crate::{
     CoreConfig, Host,
-    message::{MEMBERS_MAX, MemberState, Standing},
+    message::{Liveness, MEMBERS_MAX, MemberState},
     packet::PAYLOAD_BYTES_MAX,
 };
 
@@ -180,7 +180,7 @@ impl Swim {
         MemberState {
             host: self.own(),
             refutations: self.refutations,
-            standing: Standing::Alive,
+            liveness: Liveness::Alive,
         }
     }
 
@@ -201,7 +201,7 @@ impl Swim {
     pub(crate) fn announce_to_down(&mut self, now: Duration, ended: impl Fn(NodeRef) -> bool) {
         let down = self.known();
         let down = down
-            .filter(|member| member.standing == Standing::Down && !ended(member.host.node))
+            .filter(|member| member.liveness == Liveness::Down && !ended(member.host.node))
             .map(|member| member.host);
         let down: Vec<Host> = down.collect();
         for host in down.into_iter().sample(&mut self.rng, FAN_OUT) {
@@ -237,7 +237,7 @@ impl Swim {
         let own = self.own().node;
         let mut updates = packet.updates.iter();
         let is_suspected =
-            updates.any(|update| update.host.node == own && update.standing == Standing::Suspect);
+            updates.any(|update| update.host.node == own && update.liveness == Liveness::Suspect);
         self.answering = (via == Via::Link).then_some(from);
         let encoded = packet.encode();
         let result = self.foca.handle_data(&encoded, &mut self.runtime);
@@ -284,7 +284,7 @@ impl Swim {
                 member.host.node.id == node.id && member.host.node.incarnation <= node.incarnation
             })
             .map(|member| MemberState {
-                standing: Standing::Down,
+                liveness: Liveness::Down,
                 ..member
             })
             .collect();
@@ -331,7 +331,7 @@ impl Swim {
         let excess = self.known().count().saturating_sub(MEMBERS_MAX / 2);
         let down = self
             .known()
-            .filter(|member| member.standing == Standing::Down);
+            .filter(|member| member.liveness == Liveness::Down);
         let excess: Vec<Host> = down.take(excess).map(|member| member.host).collect();
         for host in excess {
             let timer = Timer::RemoveDown(Peer(host));
@@ -355,7 +355,7 @@ impl Swim {
         let mut room = MEMBERS_MAX.saturating_sub(self.foca.iter_membership_state().len());
         updates.retain(|update| {
             let node = update.host.node;
-            if update.standing != Standing::Down && ended(node) {
+            if update.liveness != Liveness::Down && ended(node) {
                 return false;
             }
             let is_known = self.known().any(|known| known.host.node.id == node.id);
@@ -365,7 +365,7 @@ impl Swim {
         });
         let mut refuted = Vec::new();
         updates.retain_mut(|update| {
-            if update.standing == Standing::Alive || ended(update.host.node) {
+            if update.liveness == Liveness::Alive || ended(update.host.node) {
                 return true;
             }
             let known = self.active().find(|known| known.host == update.host);

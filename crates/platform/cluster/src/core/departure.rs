@@ -5,7 +5,7 @@ use std::time::Duration;
 use bifrust_model::NodeId;
 use bytes::Bytes;
 
-use super::{exchange, intake};
+use super::{exchange, packets};
 use crate::{
     Core, Departure, Effect, Host,
     departures::Departed,
@@ -92,7 +92,7 @@ impl Core {
         departed: Departed,
         effects: &mut Vec<Effect>,
     ) {
-        let mut payload = vec![intake::DEPARTURES];
+        let mut payload = vec![packets::DEPARTURES];
         payload.put_list(&[departed], put_departed);
         let payload = Bytes::from(payload);
         let message = Message::State {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::{
     Core, Effect, Host,
     message::{Digest, Hash, MEMBERS_MAX, MemberState, Message, Part, Reply},
-    replica::{Applied, Delta, Version},
+    row_table::{Applied, Delta, Version},
     swim::Via,
 };
 
@@ -152,13 +152,13 @@ impl Core {
 
     /// The known versions of the rows of visible hosts.
     fn versions(&self, part: Part) -> Vec<(NodeId, Version)> {
-        let replica = match part {
+        let table = match part {
             Part::Topology => &self.topology,
             Part::Load => &self.load,
         };
         let hosts = self.hosts().into_iter();
         let versions = hosts.filter_map(|host| {
-            let version = replica.version(host.node.id)?;
+            let version = table.version(host.node.id)?;
             (version.sequence > 0).then_some((host.node.id, version))
         });
         versions.take(MEMBERS_MAX).collect()
@@ -209,7 +209,7 @@ impl Core {
     ) {
         let own = self.versions(part);
         let theirs: std::collections::BTreeMap<NodeId, Version> = theirs.iter().copied().collect();
-        let replica = self.replica(part);
+        let table = self.table(part);
         let mut deltas = Vec::new();
         let mut bytes = 0;
         for (owner, version) in &own {
@@ -217,7 +217,7 @@ impl Core {
             if (known.is_none() && !is_complete) || known.is_some_and(|known| known >= *version) {
                 continue;
             }
-            if let Some(delta) = replica.delta(*owner, known) {
+            if let Some(delta) = table.delta(*owner, known) {
                 bytes += bytes_of(&delta);
                 deltas.push(delta);
                 if bytes > DELTAS_BYTES {
@@ -226,7 +226,7 @@ impl Core {
             }
         }
         let lacking = theirs.iter().filter_map(|(owner, version)| {
-            let own = replica.version(*owner);
+            let own = table.version(*owner);
             let zero = Version {
                 incarnation: version.incarnation,
                 sequence: 0,
@@ -268,12 +268,12 @@ impl Core {
             if !is_known && owner.id != self.swim.own().node.id {
                 continue;
             }
-            match self.replica(part).apply(delta) {
+            match self.table(part).apply(delta) {
                 Applied::From(before) => self.has_news(now, part, owner.id, before),
                 Applied::Stale => {}
                 Applied::Refused => self.counters.rows_refused += 1,
                 Applied::Gap => {
-                    let version = self.replica(part).version(owner.id);
+                    let version = self.table(part).version(owner.id);
                     let zero = Version {
                         incarnation: owner.incarnation,
                         sequence: 0,
@@ -318,17 +318,17 @@ impl Core {
             .rumours
             .extract_if(.., |(of, _), _| *of == part)
             .collect();
-        let replica = self.replica(part);
+        let table = self.table(part);
         let mut bytes = 0;
         let deltas: Vec<Delta> = rumours
             .into_iter()
             .filter_map(|((_, owner), sequence)| {
-                let incarnation = replica.version(owner)?.incarnation;
+                let incarnation = table.version(owner)?.incarnation;
                 let base = Version {
                     incarnation,
                     sequence,
                 };
-                replica.delta(owner, Some(base))
+                table.delta(owner, Some(base))
             })
             .take_while(|delta| {
                 // Deltas that do not fit are left to the periodic exchanges.
@@ -354,8 +354,8 @@ impl Core {
             .map(|member| member.host.node.id)
             .collect();
         let departures = &self.departures;
-        for replica in [&mut self.topology, &mut self.load] {
-            replica.retain(|owner| known.contains(&owner.id) && departures.ended(owner).is_none());
+        for table in [&mut self.topology, &mut self.load] {
+            table.retain(|owner| known.contains(&owner.id) && departures.ended(owner).is_none());
         }
     }
 }

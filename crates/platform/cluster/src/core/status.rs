@@ -1,6 +1,6 @@
 //! The state of the cluster as one node sees it, for operators.
 
-use crate::{ClusterId, Core, Departure, Host, PROTOCOL_0_2, Waiting, message::Standing};
+use crate::{ClusterId, Core, Departure, Host, PROTOCOL_0_2, Waiting, message::Liveness};
 
 /// Another node of the cluster, for operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,11 +67,11 @@ impl Core {
     pub fn status(&self) -> Status {
         let members = self.swim.known().map(|member| MemberStatus {
             host: member.host,
-            standing: match (self.departures.ended(member.host.node), member.standing) {
+            standing: match (self.departures.ended(member.host.node), member.liveness) {
                 (Some(how), _) => MemberStanding::Departed(how),
-                (None, Standing::Alive) => MemberStanding::Alive,
-                (None, Standing::Suspect) => MemberStanding::Suspect,
-                (None, Standing::Down) => MemberStanding::Down,
+                (None, Liveness::Alive) => MemberStanding::Alive,
+                (None, Liveness::Suspect) => MemberStanding::Suspect,
+                (None, Liveness::Down) => MemberStanding::Down,
             },
         });
         let mut members: Vec<MemberStatus> = members.collect();

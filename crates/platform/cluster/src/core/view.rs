@@ -8,7 +8,7 @@ use bifrust_planted::{membership::Fault, planted};
 use crate::{
     Agent, AgentAddress, Core, Effect, Host, HostState, HostView, Row, RowKey, RowKind,
     ServiceName, Snapshot,
-    message::{Part, Standing},
+    message::{Liveness, Part},
 };
 
 impl Core {
@@ -82,15 +82,15 @@ impl Core {
             // The node's next incarnation has already written rows, so this one has ended.
             return None;
         }
-        let state = match member.standing {
-            Standing::Suspect => HostState::Suspect,
-            Standing::Alive | Standing::Down => HostState::Alive,
+        let state = match member.liveness {
+            Liveness::Suspect => HostState::Suspect,
+            Liveness::Alive | Liveness::Down => HostState::Alive,
         };
         Some((member.host, state))
     }
 
     fn view(&self, part: Part, host: Host, state: HostState) -> HostView {
-        let replica = match part {
+        let table = match part {
             Part::Topology => &self.topology,
             Part::Load => &self.load,
         };
@@ -105,7 +105,7 @@ impl Core {
             rows: BTreeMap::new(),
         };
         let owner = if planted(Fault::RowsOfAnyStart) {
-            let version = replica.version(host.node.id);
+            let version = table.version(host.node.id);
             let incarnation = version.map_or(host.node.incarnation, |known| known.incarnation);
             bifrust_model::NodeRef {
                 incarnation,
@@ -114,7 +114,7 @@ impl Core {
         } else {
             host.node
         };
-        for (key, sequence, value) in replica.rows(owner) {
+        for (key, sequence, value) in table.rows(owner) {
             if key.kind == RowKind::Agent {
                 if let Some((service, instance)) = agent(key) {
                     let address = AgentAddress {

@@ -6,7 +6,7 @@ use foca::{Codec, Header, Identity, Message, State};
 
 use crate::{
     Host,
-    message::{MemberState, Standing, member, put_member},
+    message::{Liveness, MemberState, member, put_member},
     wire::{Reader, Write},
 };
 
@@ -93,21 +93,21 @@ pub(crate) fn from_foca(member: &foca::Member<Peer>) -> MemberState {
     MemberState {
         host: member.id().0,
         refutations: member.incarnation(),
-        standing: match member.state() {
-            State::Alive => Standing::Alive,
-            State::Suspect => Standing::Suspect,
-            State::Down => Standing::Down,
+        liveness: match member.state() {
+            State::Alive => Liveness::Alive,
+            State::Suspect => Liveness::Suspect,
+            State::Down => Liveness::Down,
         },
     }
 }
 
 pub(crate) fn into_foca(state: MemberState) -> foca::Member<Peer> {
-    let standing = match state.standing {
-        Standing::Alive => State::Alive,
-        Standing::Suspect => State::Suspect,
-        Standing::Down => State::Down,
+    let liveness = match state.liveness {
+        Liveness::Alive => State::Alive,
+        Liveness::Suspect => State::Suspect,
+        Liveness::Down => State::Down,
     };
-    foca::Member::new(Peer(state.host), state.refutations, standing)
+    foca::Member::new(Peer(state.host), state.refutations, liveness)
 }
 
 /// A complete packet in foca's layout, decoded before foca handles it.

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     Host,
-    message::{MemberState, Standing},
+    message::{Liveness, MemberState},
 };
 
 /// Failed probes in a row, of at least two members, after which this host suspects its own network;
@@ -57,11 +57,11 @@ impl Swim {
     /// Suspects a member because the link to it broke.
     pub(crate) fn suspect(&mut self, now: Duration, node: NodeRef) {
         let member = self.active().find(|member| member.host.node == node);
-        let Some(member) = member.filter(|member| member.standing == Standing::Alive) else {
+        let Some(member) = member.filter(|member| member.liveness == Liveness::Alive) else {
             return;
         };
         let suspect = MemberState {
-            standing: Standing::Suspect,
+            liveness: Liveness::Suspect,
             ..member
         };
         let update = std::iter::once(into_foca(suspect));
@@ -88,7 +88,7 @@ impl Swim {
         let suspect = MemberState {
             host,
             refutations,
-            standing: Standing::Suspect,
+            liveness: Liveness::Suspect,
         };
         if self.active().any(|member| member == suspect) {
             self.give_time(now, suspect, now + self.suspicion);
@@ -130,15 +130,15 @@ impl Swim {
     /// it had time to refute that: more likely, the reporting host was cut off.
     pub(super) fn weigh(&mut self, now: Duration, known: &MemberState, update: &mut MemberState) {
         let suspect = MemberState {
-            standing: Standing::Suspect,
+            liveness: Liveness::Suspect,
             ..*update
         };
         let half = self.suspicion / 2;
         let since = self.note_suspect(now, suspect).since;
-        if update.standing == Standing::Suspect || planted(Fault::HearsayBelieved) {
+        if update.liveness == Liveness::Suspect || planted(Fault::HearsayBelieved) {
             return;
         }
-        if known.standing == Standing::Suspect && now >= since + half {
+        if known.liveness == Liveness::Suspect && now >= since + half {
             return;
         }
         *update = suspect;

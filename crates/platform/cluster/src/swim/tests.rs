@@ -111,9 +111,9 @@ impl Bed {
 fn a_member_that_objects_stays_as_it_is() {
     let mut bed = Bed::new(3);
     bed.hosts[0].suspect(bed.now, host(1).node);
-    assert_eq!(bed.seen(0, 1).standing, Standing::Suspect);
+    assert_eq!(bed.seen(0, 1).liveness, Liveness::Suspect);
     bed.pass(Duration::from_secs(10));
-    assert_eq!(bed.seen(0, 1).standing, Standing::Alive);
+    assert_eq!(bed.seen(0, 1).liveness, Liveness::Alive);
     assert_eq!(bed.changes, [], "no node went down or came back");
 }
 
@@ -123,7 +123,7 @@ fn a_silent_member_is_declared_down_by_all_within_five_seconds() {
     bed.cut_off = Some(1);
     bed.pass(Duration::from_secs(5));
     for by in [0, 2, 3] {
-        assert_eq!(bed.seen(by, 1).standing, Standing::Down, "{by}");
+        assert_eq!(bed.seen(by, 1).liveness, Liveness::Down, "{by}");
     }
 }
 
@@ -135,8 +135,8 @@ fn what_a_member_has_refuted_is_not_believed_and_the_speaker_is_told() {
     bed.pass(Duration::from_secs(1));
     let refuted = bed.seen(2, 1);
     assert!(refuted.refutations > before.refutations);
-    for standing in [Standing::Suspect, Standing::Down] {
-        bed.say(0, 2, MemberState { standing, ..before });
+    for liveness in [Liveness::Suspect, Liveness::Down] {
+        bed.say(0, 2, MemberState { liveness, ..before });
         assert_eq!(bed.seen(2, 1), refuted);
         let answer = bed.hosts[2].outcome.sends.pop().unwrap();
         assert_eq!(answer.to, host(0));
@@ -152,17 +152,17 @@ fn repeated_down_reports_leave_a_member_time_to_object() {
     let mut bed = Bed::new(3);
     bed.cut_off = Some(1);
     let down = MemberState {
-        standing: Standing::Down,
+        liveness: Liveness::Down,
         ..bed.seen(2, 1)
     };
     for _ in 0..3 {
         bed.say(0, 2, down);
-        assert_eq!(bed.seen(2, 1).standing, Standing::Suspect);
+        assert_eq!(bed.seen(2, 1).liveness, Liveness::Suspect);
     }
     bed.pass(Duration::from_millis(900));
-    assert_eq!(bed.seen(2, 1).standing, Standing::Suspect);
+    assert_eq!(bed.seen(2, 1).liveness, Liveness::Suspect);
     bed.pass(Duration::from_millis(200));
-    assert_eq!(bed.seen(2, 1).standing, Standing::Down);
+    assert_eq!(bed.seen(2, 1).liveness, Liveness::Down);
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_node_that_was_cut_off_withdraws_its_suspicions() {
     bed.pass(Duration::from_secs(10));
     let suspects = bed.hosts[0]
         .active()
-        .filter(|member| member.standing != Standing::Alive);
+        .filter(|member| member.liveness != Liveness::Alive);
     assert_eq!(suspects.count(), 0);
     let by_it = bed.changes.iter().filter(|(by, _)| *by == 0);
     assert_eq!(by_it.count(), 0, "{:?}", bed.changes);

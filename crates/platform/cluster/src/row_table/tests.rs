@@ -25,25 +25,25 @@ fn key(name: &str) -> RowKey {
     }
 }
 
-fn replica(id: u128) -> Replica {
-    Replica::new(node(id, 1), BOUNDS)
+fn table(id: u128) -> RowTable {
+    RowTable::new(node(id, 1), BOUNDS)
 }
 
-fn live(replica: &Replica, owner: NodeRef) -> Vec<(String, Bytes)> {
-    let rows = replica.rows(owner);
+fn live(table: &RowTable, owner: NodeRef) -> Vec<(String, Bytes)> {
+    let rows = table.rows(owner);
     rows.map(|(key, _, value)| (key.name.as_str().to_owned(), value.clone()))
         .collect()
 }
 
 /// Applies the writes of `owner` that `to` lacks, taken from `from`.
-fn sync(from: &Replica, to: &mut Replica, owner: NodeId) -> Option<Applied> {
+fn sync(from: &RowTable, to: &mut RowTable, owner: NodeId) -> Option<Applied> {
     let delta = from.delta(owner, to.version(owner))?;
     Some(to.apply(delta))
 }
 
 #[test]
 fn rows_pass_from_hand_to_hand_and_stop_when_all_is_known() {
-    let (mut a, mut b, mut c) = (replica(1), replica(2), replica(3));
+    let (mut a, mut b, mut c) = (table(1), table(2), table(3));
     a.put(key("x"), Bytes::from("1")).unwrap();
     a.put(key("y"), Bytes::from("2")).unwrap();
     assert_eq!(sync(&a, &mut b, NodeId(1)), Some(Applied::From(0)));
@@ -56,7 +56,7 @@ fn rows_pass_from_hand_to_hand_and_stop_when_all_is_known() {
 
 #[test]
 fn a_write_of_the_same_value_is_none() {
-    let mut a = replica(1);
+    let mut a = table(1);
     assert_eq!(a.put(key("x"), Bytes::from("1")), Ok(Some(0)));
     assert_eq!(a.put(key("x"), Bytes::from("1")), Ok(None));
     assert_eq!(a.remove(key("z")), None);
@@ -64,7 +64,7 @@ fn a_write_of_the_same_value_is_none() {
 
 #[test]
 fn a_delta_beyond_what_is_known_is_a_gap() {
-    let (mut a, mut b) = (replica(1), replica(2));
+    let (mut a, mut b) = (table(1), table(2));
     a.put(key("x"), Bytes::from("1")).unwrap();
     let known = a.version(NodeId(1));
     a.put(key("y"), Bytes::from("1")).unwrap();
@@ -74,8 +74,8 @@ fn a_delta_beyond_what_is_known_is_a_gap() {
 }
 
 #[test]
-fn a_replica_below_the_floor_gets_all_rows_and_loses_what_was_removed() {
-    let (mut a, mut b) = (replica(1), replica(2));
+fn a_table_below_the_floor_gets_all_rows_and_loses_what_was_removed() {
+    let (mut a, mut b) = (table(1), table(2));
     a.put(key("old"), Bytes::from("1")).unwrap();
     sync(&a, &mut b, NodeId(1));
     a.remove(key("old"));
@@ -92,10 +92,10 @@ fn a_replica_below_the_floor_gets_all_rows_and_loses_what_was_removed() {
 
 #[test]
 fn the_next_start_replaces_the_rows_of_the_one_before() {
-    let (mut a, mut b) = (replica(1), replica(2));
+    let (mut a, mut b) = (table(1), table(2));
     a.put(key("x"), Bytes::from("1")).unwrap();
     sync(&a, &mut b, NodeId(1));
-    let mut again = Replica::new(node(1, 2), BOUNDS);
+    let mut again = RowTable::new(node(1, 2), BOUNDS);
     again.put(key("y"), Bytes::from("2")).unwrap();
     assert_eq!(sync(&again, &mut b, NodeId(1)), Some(Applied::From(0)));
     assert_eq!(live(&b, node(1, 1)), []);
@@ -107,7 +107,7 @@ fn the_next_start_replaces_the_rows_of_the_one_before() {
 
 #[test]
 fn every_bound_answers() {
-    let mut a = replica(1);
+    let mut a = table(1);
     assert_eq!(
         a.put(key("x"), vec![0; ROW_VALUE_BYTES_MAX + 1].into()),
         Err(RowError::TooLarge)
@@ -120,7 +120,7 @@ fn every_bound_answers() {
     assert_eq!(a.put(key("7"), Bytes::from("new")), Ok(Some(8)));
 
     // A peer that exceeds the limits.
-    let mut b = replica(2);
+    let mut b = table(2);
     let write = |sequence: u64| Write {
         key: key(&sequence.to_string()),
         sequence,
@@ -158,7 +158,7 @@ fn every_bound_answers() {
 
 #[test]
 fn rows_of_this_node_from_other_nodes_are_refused() {
-    let mut a = replica(1);
+    let mut a = table(1);
     let forged = Delta {
         owner: node(1, 7),
         base: 0,
@@ -190,51 +190,51 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Deltas may be exchanged, lost, delayed and repeated: a replica always equals the owner's
-    /// state at the same version, and in the end all replicas equal the owner.
+    /// Deltas may be exchanged, lost, delayed and repeated: a table always equals the owner's
+    /// state at the same version, and in the end all tables equal the owner.
     #[test]
     fn a_version_says_which_rows_there_are(steps in proptest::collection::vec(step(), 1..80)) {
         let owner = node(1, 1);
-        let mut replicas = [replica(1), replica(2), replica(3)];
+        let mut tables = [table(1), table(2), table(3)];
         let mut history = BTreeMap::from([(0, Vec::new())]);
         let mut kept = Vec::new();
         for step in steps {
             match step {
                 Step::Put(row, value) => {
                     let value = Bytes::from(vec![value]);
-                    replicas[0].put(key(&row.to_string()), value).unwrap();
+                    tables[0].put(key(&row.to_string()), value).unwrap();
                 }
                 Step::Remove(row) => {
-                    replicas[0].remove(key(&row.to_string()));
+                    tables[0].remove(key(&row.to_string()));
                 }
                 Step::Sync(from, to) => {
-                    let known = replicas[to].version(owner.id);
-                    if let Some(delta) = replicas[from].delta(owner.id, known) {
-                        replicas[to].apply(delta);
+                    let known = tables[to].version(owner.id);
+                    if let Some(delta) = tables[from].delta(owner.id, known) {
+                        tables[to].apply(delta);
                     }
                 }
                 Step::Keep(from, to) => {
-                    let known = replicas[to].version(owner.id);
-                    kept.extend(replicas[from].delta(owner.id, known));
+                    let known = tables[to].version(owner.id);
+                    kept.extend(tables[from].delta(owner.id, known));
                 }
                 Step::Late(which, to) if !kept.is_empty() => {
-                    replicas[to].apply(kept[which % kept.len()].clone());
+                    tables[to].apply(kept[which % kept.len()].clone());
                 }
                 Step::Late(..) => {}
             }
-            let version = replicas[0].version(owner.id).unwrap();
-            history.insert(version.sequence, live(&replicas[0], owner));
-            for other in &replicas[1..] {
+            let version = tables[0].version(owner.id).unwrap();
+            history.insert(version.sequence, live(&tables[0], owner));
+            for other in &tables[1..] {
                 let sequence = other.version(owner.id).map_or(0, |known| known.sequence);
                 prop_assert_eq!(&live(other, owner), &history[&sequence]);
             }
         }
         for to in 1..3 {
-            let known = replicas[to].version(owner.id);
-            if let Some(delta) = replicas[0].delta(owner.id, known) {
-                replicas[to].apply(delta);
+            let known = tables[to].version(owner.id);
+            if let Some(delta) = tables[0].delta(owner.id, known) {
+                tables[to].apply(delta);
             }
-            prop_assert_eq!(live(&replicas[to], owner), live(&replicas[0], owner));
+            prop_assert_eq!(live(&tables[to], owner), live(&tables[0], owner));
         }
     }
 }

@@ -1,14 +1,14 @@
-//! What nodes tell each other by gossip: rows, each written by one node, its owner. A replica is one node's copy of
-//! all rows; it has nothing to do with replicas of ranges.
+//! What nodes tell each other by gossip: rows, each written by one node, its owner. A table is one node's copy of
+//! all rows.
 //!
-//! An owner numbers its writes. For each owner, a replica holds a pair (incarnation, sequence) and
-//! every row that was live at that sequence, so two replicas with equal pairs hold the same rows.
-//! **Invariant:** a replica at sequence S has no row that the owner removed at or before S, and has
+//! An owner numbers its writes. For each owner, a table holds a pair (incarnation, sequence) and
+//! every row that was live at that sequence, so two tables with equal pairs hold the same rows.
+//! **Invariant:** a table at sequence S has no row that the owner removed at or before S, and has
 //! each row whose last write is at or before S.
 //!
-//! A delta brings a replica from any sequence between the delta's base and end to its end. Removed
+//! A delta brings a table from any sequence between the delta's base and end to its end. Removed
 //! rows leave tombstones, of which an owner keeps a limited number; those below the `floor` are
-//! forgotten. A replica that is older than the floor gets all rows (base 0), which replace its own.
+//! forgotten. A table that is older than the floor gets all rows (base 0), which replace its own.
 //! Nothing depends on time, so removed rows stay removed after a partition of any length.
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use crate::{ROW_VALUE_BYTES_MAX, RowKey};
 
-/// Limits of a replica; all but `owners_max` apply to each owner.
+/// Limits of a table; all but `owners_max` apply to each owner.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
     pub(crate) rows_max: usize,
@@ -89,13 +89,13 @@ struct Owner {
 }
 
 #[derive(Debug)]
-pub(crate) struct Replica {
+pub(crate) struct RowTable {
     own: NodeRef,
     bounds: Bounds,
     owners: BTreeMap<NodeId, Owner>,
 }
 
-impl Replica {
+impl RowTable {
     pub(crate) fn new(own: NodeRef, bounds: Bounds) -> Self {
         let mut owners = BTreeMap::new();
         owners.insert(own.id, Owner::new(own.incarnation));
@@ -158,7 +158,7 @@ impl Replica {
             .filter_map(|(key, (sequence, value))| Some((key, *sequence, value.as_ref()?)))
     }
 
-    /// The writes of an owner that a replica at version `known` lacks, if any.
+    /// The writes of an owner that a table at version `known` lacks, if any.
     pub(crate) fn delta(&self, id: NodeId, known: Option<Version>) -> Option<Delta> {
         let owner = self.owners.get(&id)?;
         let known = known.filter(|known| known.incarnation >= owner.incarnation);
@@ -191,7 +191,7 @@ impl Replica {
         })
     }
 
-    /// Applies rows of an owner that another replica sent.
+    /// Applies rows of an owner that another table sent.
     pub(crate) fn apply(&mut self, delta: Delta) -> Applied {
         if delta.owner.id == self.own.id || !self.is_sound(&delta) {
             return if delta.owner == self.own {
