@@ -17,7 +17,7 @@ use crate::links::Links;
 use crate::neighbours::DOWN_AFTER;
 use crate::program::Program;
 use crate::record::Record;
-use crate::tally::Tally;
+use crate::summary::Summary;
 use crate::tenants::Numbers;
 
 /// Number of clients.
@@ -99,11 +99,11 @@ pub(crate) struct Brokers {
     pub(crate) clients: Vec<Client>,
     pub(crate) record: Record,
     pub(crate) numbers: Numbers,
-    pub(crate) tally: Arc<Mutex<Tally>>,
+    pub(crate) summary: Arc<Mutex<Summary>>,
 }
 
 impl Brokers {
-    pub(crate) fn new(seed: u64, nodes: usize, tally: Arc<Mutex<Tally>>) -> Self {
+    pub(crate) fn new(seed: u64, nodes: usize, summary: Arc<Mutex<Summary>>) -> Self {
         Self {
             seed,
             next_cut_off: Duration::from_secs(3),
@@ -121,7 +121,7 @@ impl Brokers {
             clients: (0..CLIENTS).map(Client::new).collect(),
             record: Record::default(),
             numbers: Numbers::default(),
-            tally,
+            summary,
         }
     }
 
@@ -173,8 +173,8 @@ impl Brokers {
         world.schedule(delay, node, self.scheduled);
     }
 
-    pub(crate) fn count(&self, count: impl FnOnce(&mut Tally)) {
-        count(&mut self.tally.lock().unwrap_or_else(PoisonError::into_inner));
+    pub(crate) fn count(&self, count: impl FnOnce(&mut Summary)) {
+        count(&mut self.summary.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
     /// Looks at everything that a node does from time to time.
@@ -314,11 +314,11 @@ impl Guest for Brokers {
             plan.calm
         };
         let steady = self.record.check_ordered(since, plan.quiet - BUSY_END)?;
-        self.count(|tally| {
-            tally.steady = steady;
-            tally.ordered_wills = self.record.ordered_wills();
-            tally.tenants = self.numbers.count();
-            tally.messages = self.record.acknowledged();
+        self.count(|summary| {
+            summary.steady = steady;
+            summary.ordered_wills = self.record.ordered_wills();
+            summary.tenants = self.numbers.count();
+            summary.messages = self.record.acknowledged();
         });
         Ok(())
     }

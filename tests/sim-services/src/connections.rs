@@ -143,9 +143,9 @@ impl Brokers {
     /// Adds bytes with their time and their connection to the hash of all bytes.
     fn digest(&self, world: &World, number: u32, bytes: &[u8]) {
         let place = world.now().as_nanos() << 32 | u128::from(number);
-        self.count(|tally| {
-            let seed = xxh3_64_with_seed(&place.to_le_bytes(), tally.bytes);
-            tally.bytes = xxh3_64_with_seed(bytes, seed);
+        self.count(|summary| {
+            let seed = xxh3_64_with_seed(&place.to_le_bytes(), summary.bytes);
+            summary.bytes = xxh3_64_with_seed(bytes, seed);
         });
     }
 

@@ -55,7 +55,7 @@ impl Brokers {
             ToClient::NotConnected(reason) => {
                 self.record.check_reported(client, number, reason)?;
                 let is_for_user = user == User::Stranger && reason == ReasonCode::NOT_AUTHORIZED;
-                self.count(|tally| tally.strangers += u64::from(is_for_user));
+                self.count(|summary| summary.strangers += u64::from(is_for_user));
             }
             _ if user == User::Stranger => {
                 let what = format!("another user got the session of client {client}");

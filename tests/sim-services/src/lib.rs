@@ -28,7 +28,7 @@ pub mod planted;
 mod program;
 mod record;
 mod requests;
-mod tally;
+mod summary;
 mod tenants;
 
 use std::fmt;
@@ -37,7 +37,7 @@ use std::time::Duration;
 
 pub use bifrust_sim_kv::Plan;
 use bifrust_sim_kv::{Fault, Kind, Operator, Planned, World};
-pub use tally::{Histogram, Tally};
+pub use summary::{Histogram, Summary};
 
 /// A broken property, with the seed that reproduces it.
 #[derive(Clone, Debug)]
@@ -123,7 +123,7 @@ pub fn plan(seed: u64) -> Plan {
 }
 
 /// Runs one seed to its end. A panic is a violation too, so that its seed is known.
-pub fn run(seed: u64) -> Result<Tally, Violation> {
+pub fn run(seed: u64) -> Result<Summary, Violation> {
     std::panic::catch_unwind(|| run_plan(plan(seed), seed).0).unwrap_or_else(|_| {
         Err(Violation(bifrust_sim_kv::Violation {
             seed,
@@ -135,11 +135,11 @@ pub fn run(seed: u64) -> Result<Tally, Violation> {
 }
 
 /// Runs a plan to its end. Also returns the world, for inspection.
-pub fn run_plan(plan: Plan, seed: u64) -> (Result<Tally, Violation>, World) {
-    let tally = Arc::new(Mutex::new(Tally::default()));
-    let brokers = brokers::Brokers::new(seed, plan.nodes, tally.clone());
+pub fn run_plan(plan: Plan, seed: u64) -> (Result<Summary, Violation>, World) {
+    let summary = Arc::new(Mutex::new(Summary::default()));
+    let brokers = brokers::Brokers::new(seed, plan.nodes, summary.clone());
     let (result, world) = World::run_guest(plan, seed, Box::new(brokers));
-    let seen = *tally.lock().unwrap_or_else(PoisonError::into_inner);
+    let seen = *summary.lock().unwrap_or_else(PoisonError::into_inner);
     let result = result.map(|report| seen.with(&report));
     (result.map_err(Violation), world)
 }

@@ -104,8 +104,8 @@ fn replay(seed: u64) -> ExitCode {
         println!("{at:>12.3?} {what}");
     }
     match result {
-        Ok(tally) => {
-            println!("nothing found; {tally:?}");
+        Ok(summary) => {
+            println!("nothing found; {summary:?}");
             ExitCode::SUCCESS
         }
         Err(violation) => {

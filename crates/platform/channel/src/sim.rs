@@ -1,10 +1,10 @@
 //! A simulation of channels between two nodes, on virtual time: slow, broken and silent connections, pauses and
 //! restarts of either node, and clocks that run at different rates.
 
-mod agenda;
 mod clock;
 mod network;
 mod record;
+mod schedule;
 mod seeds;
 mod world;
 

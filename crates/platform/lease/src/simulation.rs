@@ -4,7 +4,6 @@
 //! Clients change routes and publish. No node may use an index for a publish if it lacks a change
 //! that was answered before the publish arrived.
 
-mod agenda;
 mod faults;
 mod index;
 mod log;
@@ -12,6 +11,7 @@ mod network;
 mod node;
 mod ranges;
 mod replica;
+mod schedule;
 mod seeds;
 mod tests;
 mod world;

@@ -186,23 +186,23 @@ async fn one_way(node: &Node, server: &Server, count: u64) -> f64 {
 }
 
 /// A sequence of requests, each sent when the previous one was answered.
-struct Chain {
+struct Sequence {
     node: Node,
     left: AtomicU64,
     done: std::sync::Mutex<Option<tokio::sync::oneshot::Sender<()>>>,
 }
 
-fn next(chain: Arc<Chain>) {
-    if chain.left.fetch_sub(1, Ordering::Relaxed) == 0 {
-        let done = chain.done.lock().unwrap().take();
+fn next(sequence: Arc<Sequence>) {
+    if sequence.left.fetch_sub(1, Ordering::Relaxed) == 0 {
+        let done = sequence.done.lock().unwrap().take();
         done.unwrap().send(()).unwrap();
         return;
     }
-    let node = chain.node.clone();
+    let node = sequence.node.clone();
     let deadline = Instant::now() + Duration::from_secs(5);
     node.request(outgoing(ECHO), deadline, move |answer| {
         assert_eq!(answer.unwrap().payload.len(), PAYLOAD);
-        next(chain);
+        next(sequence);
     });
 }
 
@@ -210,7 +210,7 @@ fn next(chain: Arc<Chain>) {
 async fn lone(node: &Node, count: u64) -> f64 {
     let (done, is_done) = tokio::sync::oneshot::channel();
     let before = cpu_ns().0;
-    next(Arc::new(Chain {
+    next(Arc::new(Sequence {
         node: node.clone(),
         left: AtomicU64::new(count),
         done: std::sync::Mutex::new(Some(done)),

@@ -63,7 +63,7 @@ impl Brokers {
             is_open: false,
             since: world.now(),
         });
-        self.count(|tally| tally.connects += 1);
+        self.count(|summary| summary.connects += 1);
         let has_time = world.now() + CUT_OFF_MAX < world.plan().calm;
         if crate::is_narrow(self.seed) && has_time && world.random().u8(0..30) == 0 {
             let soon = Duration::from_micros(world.random().u64(0..12_000));

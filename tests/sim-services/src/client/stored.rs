@@ -178,7 +178,7 @@ impl Brokers {
                     return Err(("operators change only sessions without a connection", what));
                 }
                 let is_fenced = result == Err(InboxError::Fenced);
-                brokers.count(|tally| tally.late_changes += u64::from(is_late && is_fenced));
+                brokers.count(|summary| summary.late_changes += u64::from(is_late && is_fenced));
                 let absence = &brokers.clients[usize::from(client)].absence;
                 if result == Ok(true) && absence.changed == Some(now) && !absence.is_overtaken {
                     brokers.finish_change(world, client, change);
@@ -247,17 +247,17 @@ impl Brokers {
         match change {
             Change::Subscribe { topic, .. } => {
                 (self.record).subscribed(client, Filter::Topic(topic), true, world.now());
-                self.count(|tally| tally.added_subscriptions += 1);
+                self.count(|summary| summary.added_subscriptions += 1);
                 self.probe(world, topic);
             }
             Change::Unsubscribe { topic } => {
                 (self.record).unsubscribed(client, Filter::Topic(topic), world.now());
-                self.count(|tally| tally.removed_subscriptions += 1);
+                self.count(|summary| summary.removed_subscriptions += 1);
                 self.probe(world, topic);
             }
             Change::End => {
                 self.record.ended_stored(client);
-                self.count(|tally| tally.ended_sessions += 1);
+                self.count(|summary| summary.ended_sessions += 1);
             }
         }
     }

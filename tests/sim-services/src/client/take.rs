@@ -40,7 +40,7 @@ impl Brokers {
             }
             ToClient::Refused(id, reason) => {
                 self.record.check_reported(client, number, reason)?;
-                self.count(|tally| tally.refusals += 1);
+                self.count(|summary| summary.refusals += 1);
                 self.take_answer(world, client, id, packet)?;
             }
             ToClient::Pubcomp(id) => found.open.retain(|open| open.publish.id != id),
@@ -120,20 +120,20 @@ impl Brokers {
             self.record.check_permitted(client, message)?;
             if delivery.is_retained {
                 self.record.deliver_retained(client, message, is_repeated)?;
-                self.count(|tally| tally.retained += 1);
+                self.count(|summary| summary.retained += 1);
             } else if let Some(group) = delivery.group {
                 (self.record).deliver_share(client, group, message, qos, is_repeated)?;
-                self.count(|tally| tally.shared += 1);
+                self.count(|summary| summary.shared += 1);
             } else {
                 (self.record).deliver(client, message, qos, is_repeated)?;
             }
         }
         match qos {
-            Qos::AtMostOnce => self.count(|tally| tally.unconfirmed += 1),
+            Qos::AtMostOnce => self.count(|summary| summary.unconfirmed += 1),
             Qos::AtLeastOnce => self.send_to_broker(world, client, ToBroker::Puback(id)),
             Qos::ExactlyOnce => self.send_to_broker(world, client, ToBroker::Pubrec(id)),
         }
-        self.count(|tally| tally.deliveries += 1);
+        self.count(|summary| summary.deliveries += 1);
         Ok(())
     }
 }

@@ -101,7 +101,7 @@ impl WillSender for Observer<dyn WillSender> {
         let (message, node) = (identify(&will.message), self.running.node);
         self.outbox.push(move |brokers, world| {
             world.report(format!("node {node} begins to send {message:?}"));
-            brokers.count(|tally| tally.wills += 1);
+            brokers.count(|summary| summary.wills += 1);
             brokers.record.begin_will(message, key, world.now())
         });
         let outbox = self.outbox.clone();

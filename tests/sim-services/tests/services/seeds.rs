@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::process::Command;
 
 use bifrust_sim::seeds::Seen as _;
-use bifrust_sim_services::{Histogram, Tally, run};
+use bifrust_sim_services::{Histogram, Summary, run};
 
-fn passed(seed: u64) -> Tally {
+fn passed(seed: u64) -> Summary {
     run(seed).unwrap_or_else(|violation| panic!("{violation}"))
 }
 

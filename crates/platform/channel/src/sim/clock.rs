@@ -1,6 +1,6 @@
 //! The clock of a node. Its rate is wrong by up to the bound, and changes.
 
-use super::agenda::Micros;
+use super::schedule::Micros;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {

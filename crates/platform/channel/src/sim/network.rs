@@ -1,7 +1,7 @@
 //! The connection of each lane. It keeps the order of messages; when it breaks, what the receiver's system
 //! has already got may still be read, as late as the receiver pleases.
 
-use super::agenda::{MS, Micros, SECOND};
+use super::schedule::{MS, Micros, SECOND};
 
 #[derive(Debug)]
 pub(super) struct Connection {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::agenda::{MS, Micros, SECOND};
+use super::schedule::{MS, Micros, SECOND};
 use super::seeds::Counts;
 use crate::channel::Lane;
 use crate::parcel::{Done, Outcome};

@@ -6,9 +6,9 @@ mod sender;
 
 use bytes::Bytes;
 
-use super::agenda::{Agenda, MS, Micros, SECOND};
 use super::network::{Connection, Way};
 use super::record::{Number, Record};
+use super::schedule::{MS, Micros, SECOND, Schedule};
 use super::seeds::Counts;
 use crate::channel::{ChannelTerms, Lane};
 use crate::sender::Transmission;
@@ -70,7 +70,7 @@ struct Arrival {
 pub(super) struct World {
     rng: fastrand::Rng,
     now: Micros,
-    agenda: Agenda<Event>,
+    schedule: Schedule<Event>,
     connections: [Connection; 2],
     a: SendingNode,
     b: ReceivingNode,
@@ -84,7 +84,7 @@ impl World {
         let connections = [Connection::new(&mut rng), Connection::new(&mut rng)];
         let mut world = Self {
             now: 0,
-            agenda: Agenda::new(),
+            schedule: Schedule::new(),
             connections,
             a: SendingNode::new(terms, &mut rng),
             b: ReceivingNode::new(terms, &mut rng),
@@ -93,13 +93,13 @@ impl World {
             rng,
         };
         world.record.is_slow = world.connections[Lane::Publishes as usize].is_slow();
-        world.agenda.at(MS, Event::Turn);
+        world.schedule.at(MS, Event::Turn);
         world.plan_disturbances();
         world
     }
 
     pub(super) fn run(mut self) -> Result<Counts, String> {
-        while let Some((at, event)) = self.agenda.next() {
+        while let Some((at, event)) = self.schedule.next() {
             if at > END {
                 break;
             }
@@ -111,7 +111,7 @@ impl World {
                 _ => self.a.paused_until,
             };
             if paused_until > at {
-                self.agenda.at(paused_until, event);
+                self.schedule.at(paused_until, event);
                 continue;
             }
             self.perform(event)?;
@@ -145,7 +145,7 @@ impl World {
         let connection = &mut self.connections[sent.lane as usize];
         let timeout = self.a.clock.ms(self.now) + transmission.timeout_ms;
         let fails = self.a.clock.when(self.now, timeout);
-        self.agenda.at(fails, Event::Failure(sent));
+        self.schedule.at(fails, Event::Failure(sent));
         let bytes = 100 + transmission.payload.len();
         let Some(arrives) = connection.send(self.now, Way::There, bytes, &mut self.rng) else {
             return;
@@ -158,7 +158,7 @@ impl World {
             payload: transmission.payload,
             is_straggler: false,
         };
-        self.agenda.at(arrives, Event::Arrival(Box::new(arrival)));
+        self.schedule.at(arrives, Event::Arrival(Box::new(arrival)));
     }
 
     fn arrive(&mut self, mut arrival: Arrival) -> Result<(), String> {
@@ -167,22 +167,22 @@ impl World {
         if is_broken && !arrival.is_straggler {
             arrival.is_straggler = true;
             if let Some(at) = Connection::straggle(self.now, &mut self.rng) {
-                self.agenda.at(at, Event::Arrival(Box::new(arrival)));
+                self.schedule.at(at, Event::Arrival(Box::new(arrival)));
             }
             return Ok(());
         }
         if arrival.to != self.b.incarnation {
             // The handshake of links refuses messages for an earlier incarnation.
-            self.agenda.at(self.now + MS, Event::Failure(sent));
+            self.schedule.at(self.now + MS, Event::Failure(sent));
             return Ok(());
         }
         let Some(answer) = self.receive(&arrival)? else {
-            self.agenda.at(self.now + MS, Event::Failure(sent));
+            self.schedule.at(self.now + MS, Event::Failure(sent));
             return Ok(());
         };
         let connection = &mut self.connections[sent.lane as usize];
         if !is_broken && let Some(at) = connection.send(self.now, Way::Back, 50, &mut self.rng) {
-            self.agenda.at(at, Event::Answer(sent, answer));
+            self.schedule.at(at, Event::Answer(sent, answer));
         }
         Ok(())
     }

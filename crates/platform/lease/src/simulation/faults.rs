@@ -1,7 +1,7 @@
 //! Nodes that stop, crash, lose each other and are taken for down.
 
-use super::agenda::ms;
 use super::replica::Replica;
+use super::schedule::ms;
 use super::world::{Act, Event, NODES, World};
 use crate::Holder;
 

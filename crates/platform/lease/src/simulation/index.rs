@@ -3,8 +3,8 @@
 use bifrust_model::NodeRef;
 use bifrust_planted::{lease::Fault, planted};
 
-use super::agenda::{True, ms};
 use super::replica::{ROUTES, Versions, decode};
+use super::schedule::{True, ms};
 use super::world::{Act, Event, World, place};
 use crate::{BootTime, Changes, Hold};
 

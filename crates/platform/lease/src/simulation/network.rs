@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::agenda::{True, ms};
+use super::schedule::{True, ms};
 use crate::BootTime;
 
 #[derive(Clone, Copy, Debug)]

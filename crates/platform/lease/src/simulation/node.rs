@@ -2,10 +2,10 @@
 
 use bifrust_model::NodeRef;
 
-use super::agenda::{True, ms};
 use super::index::TENANTS;
 use super::log::Term;
 use super::replica::{Applied, Command, Keys};
+use super::schedule::{True, ms};
 use super::world::{Act, Event, Led, TICK, World};
 use crate::{HolderEffect, Leader, LeaderEffect, Question};
 

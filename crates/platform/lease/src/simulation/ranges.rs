@@ -2,9 +2,9 @@
 
 use bifrust_model::NodeRef;
 
-use super::agenda::ms;
 use super::log::{Log, Term};
 use super::replica::{Applied, Command, ROUTES};
+use super::schedule::ms;
 use super::world::{Act, Event, REPLICAS, Range, World, Write, place};
 use crate::Question;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::agenda::ms;
+use super::schedule::ms;
 use super::seeds::{Counts, run_all};
 use super::world::{NODES, Plan, World};
 use crate::Terms;

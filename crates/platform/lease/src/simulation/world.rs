@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bifrust_model::{Incarnation, NodeId, NodeRef};
 
-use super::agenda::{Agenda, True, ms};
 use super::index::{Index, Loading, Published, TENANTS};
 use super::log::{Log, Term};
 use super::network::{Clock, Network};
 use super::replica::{Command, Keys, Replica, Versions};
+use super::schedule::{Schedule, True, ms};
 use super::seeds::Counts;
 use crate::{BootTime, Grant, Holder, Leader, Notice, Question, Renewal, Terms};
 
@@ -119,7 +119,7 @@ pub(super) struct World {
     pub(super) terms: Terms,
     pub(super) plan: Plan,
     pub(super) now: True,
-    pub(super) agenda: Agenda<Event>,
+    pub(super) schedule: Schedule<Event>,
     network: Network,
     pub(super) nodes: Vec<Node>,
     pub(super) ranges: BTreeMap<usize, Range>,
@@ -163,7 +163,7 @@ impl World {
             terms,
             plan,
             now: True::ZERO,
-            agenda: Agenda::new(),
+            schedule: Schedule::new(),
             network,
             nodes,
             ranges: BTreeMap::from([(0, range)]),
@@ -181,8 +181,8 @@ impl World {
         for node in 0..NODES {
             world.start(node);
         }
-        world.agenda.at(ms(20), Event::Elect(0));
-        world.agenda.at(ms(100), Event::Write);
+        world.schedule.at(ms(20), Event::Elect(0));
+        world.schedule.at(ms(100), Event::Write);
         for fault in [
             Event::Pause,
             Event::Crash,
@@ -192,16 +192,16 @@ impl World {
             Event::Bend,
         ] {
             let first = ms(world.rng.u64(500..6_000));
-            world.agenda.at(first, fault);
+            world.schedule.at(first, fault);
         }
         if let Some((at, node)) = plan.kill {
-            world.agenda.at(at, Event::Kill(node));
+            world.schedule.at(at, Event::Kill(node));
         }
         world
     }
 
     pub(super) fn run(mut self) -> Result<Self, String> {
-        while let Some((at, event)) = self.agenda.next()
+        while let Some((at, event)) = self.schedule.next()
             && at <= self.plan.end
         {
             self.now = at;
@@ -249,7 +249,7 @@ impl World {
     }
 
     pub(super) fn after(&mut self, delay: True, event: Event) {
-        self.agenda.at(self.now + delay, event);
+        self.schedule.at(self.now + delay, event);
     }
 
     /// Sends a message to a node, which may be the sender.
@@ -258,7 +258,7 @@ impl World {
             return;
         }
         for arrival in self.network().arrivals(self.now, &mut self.rng) {
-            self.agenda.at(arrival, Event::At(to, act()));
+            self.schedule.at(arrival, Event::At(to, act()));
         }
     }
 
@@ -268,7 +268,7 @@ impl World {
             Event::At(node, act) => {
                 let stopped_until = self.nodes[place(&node)].stopped_until;
                 if self.now < stopped_until {
-                    self.agenda.at(stopped_until, Event::At(node, act));
+                    self.schedule.at(stopped_until, Event::At(node, act));
                 } else {
                     self.act(place(&node), act);
                 }

@@ -1,7 +1,7 @@
 //! What goes wrong.
 
 use super::{Event, FAULTS_END, World};
-use crate::sim::agenda::{MS, Micros, SECOND};
+use crate::sim::schedule::{MS, Micros, SECOND};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Disturbance {
@@ -52,16 +52,16 @@ impl World {
                 kinds[self.rng.usize(0..kinds.len())]
             };
             let at = self.rng.u64(0..FAULTS_END);
-            self.agenda.at(at, Event::Disturb(kind));
+            self.schedule.at(at, Event::Disturb(kind));
         }
         for second in 0..20 {
             let at = second * SECOND + self.rng.u64(0..SECOND);
-            self.agenda.at(at, Event::Disturb(Disturbance::Bend));
-            self.agenda.at(at, Event::Disturb(Disturbance::Crowd));
+            self.schedule.at(at, Event::Disturb(Disturbance::Bend));
+            self.schedule.at(at, Event::Disturb(Disturbance::Crowd));
             let at = second * SECOND + self.rng.u64(0..SECOND);
-            self.agenda.at(at, Event::Disturb(Disturbance::Hear));
+            self.schedule.at(at, Event::Disturb(Disturbance::Hear));
         }
-        self.agenda
+        self.schedule
             .at(FAULTS_END, Event::Disturb(Disturbance::Relieve));
     }
 
@@ -108,7 +108,7 @@ impl World {
                 self.break_off(0);
                 self.break_off(1);
                 let learns = self.now + self.rng.u64(10 * MS..5 * SECOND);
-                self.agenda.at(learns, Event::Learn);
+                self.schedule.at(learns, Event::Learn);
                 self.disturbed_until(learns);
             }
             Disturbance::Forget => {

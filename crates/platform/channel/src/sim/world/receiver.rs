@@ -6,9 +6,9 @@ use bytes::Bytes;
 use super::{Arrival, Event, World};
 use crate::channel::{ChannelTerms, Lane};
 use crate::receiver::{Receiver, Verdict};
-use crate::sim::agenda::{MS, Micros};
 use crate::sim::clock::Clock;
 use crate::sim::record::Number;
+use crate::sim::schedule::{MS, Micros};
 use crate::wire::Answer;
 
 pub(super) struct ReceivingNode {
@@ -50,7 +50,7 @@ impl World {
                 let numbers: Vec<Number> = parcels.iter().map(|(_, body)| number(body)).collect();
                 if planted(Fault::AcknowledgedFirst) {
                     let handling = Event::Handle(self.b.incarnation, numbers);
-                    self.agenda.at(self.now + 5 * MS, handling);
+                    self.schedule.at(self.now + 5 * MS, handling);
                 } else {
                     self.handle_all(self.b.incarnation, &numbers)?
                 }

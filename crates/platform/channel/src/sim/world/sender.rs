@@ -8,9 +8,9 @@ use super::{Event, SENDING_ENDS, Sent, World};
 use crate::channel::{Channel, ChannelMemory, ChannelTerms, Lane};
 use crate::parcel::{Done, Parcel};
 use crate::sender::TransmissionId;
-use crate::sim::agenda::{MS, Micros};
 use crate::sim::clock::Clock;
 use crate::sim::record::{self, Number};
+use crate::sim::schedule::{MS, Micros};
 use crate::wire::Answer;
 
 const MEMORY: usize = 4 << 20;
@@ -129,7 +129,7 @@ impl World {
             0 => self.rng.u64(500..3_000),
             _ => self.rng.u64(1..20),
         };
-        self.agenda.at(self.now + pause * MS, Event::Turn);
+        self.schedule.at(self.now + pause * MS, Event::Turn);
         if self.rng.u8(0..4) == 0 {
             let bytes = self.rng.usize(8..500);
             self.push(Lane::Control, 0, bytes)?;
@@ -213,7 +213,7 @@ impl World {
         for (sent, ..) in self.a.requests.values() {
             if sent.lane as usize == lane {
                 let fails = self.now + self.rng.u64(0..50 * MS);
-                self.agenda.at(fails, Event::Failure(*sent));
+                self.schedule.at(fails, Event::Failure(*sent));
             }
         }
     }
@@ -261,7 +261,7 @@ impl World {
         let at = self.a.clock.when(self.now, due_ms);
         if at < self.a.tick_at {
             self.a.tick_at = at;
-            self.agenda.at(at, Event::Tick);
+            self.schedule.at(at, Event::Tick);
         }
         Ok(())
     }

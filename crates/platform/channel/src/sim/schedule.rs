@@ -10,13 +10,13 @@ pub(super) const MS: Micros = 1_000;
 pub(super) const SECOND: Micros = 1_000 * MS;
 
 #[derive(Debug)]
-pub(super) struct Agenda<E> {
+pub(super) struct Schedule<E> {
     order: BinaryHeap<Reverse<(Micros, u64)>>,
     events: BTreeMap<u64, E>,
     count: u64,
 }
 
-impl<E> Agenda<E> {
+impl<E> Schedule<E> {
     pub(super) fn new() -> Self {
         Self {
             order: BinaryHeap::new(),

@@ -12,13 +12,13 @@ pub(super) const fn ms(ms: u64) -> Duration {
 }
 
 #[derive(Debug)]
-pub(super) struct Agenda<E> {
+pub(super) struct Schedule<E> {
     heap: BinaryHeap<Reverse<(True, u64)>>,
     events: BTreeMap<u64, E>,
     count: u64,
 }
 
-impl<E> Agenda<E> {
+impl<E> Schedule<E> {
     pub(super) fn new() -> Self {
         Self {
             heap: BinaryHeap::new(),

@@ -7,7 +7,7 @@ use bifrust_sim_kv::Report;
 
 /// What happened in one seed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct Summary {
     /// Messages that were acknowledged.
     pub messages: u64,
     /// Messages that clients got.
@@ -52,7 +52,7 @@ pub struct Tally {
     pub bytes: u64,
 }
 
-impl Tally {
+impl Summary {
     /// Adds what happened to the ranges.
     pub(crate) fn with(self, report: &Report) -> Self {
         Self {
@@ -74,14 +74,14 @@ pub struct Histogram {
     seeds: u64,
     /// Number of seeds with too few messages.
     idle: u64,
-    all: Tally,
+    all: Summary,
     with_leader_change: u64,
     with_split: u64,
 }
 
 impl Histogram {
     /// Adds a seed.
-    pub fn add(&mut self, seen: &Tally) {
+    pub fn add(&mut self, seen: &Summary) {
         self.seeds += 1;
         self.idle += u64::from(seen.messages < MESSAGES_MIN);
         self.all.messages += seen.messages;
