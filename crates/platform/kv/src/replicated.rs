@@ -30,7 +30,9 @@ use crate::{
     RpcLinks, RuleBook, Server, Wire,
 };
 
-pub(crate) use client::{Client, Leaders};
+pub(crate) use client::Client;
+#[cfg(feature = "testing")]
+pub(crate) use client::Leaders;
 pub use first::{adopt, found, has_ranges, has_restored_rows};
 use routed::Routed;
 

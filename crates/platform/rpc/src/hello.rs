@@ -19,7 +19,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bifrust_cluster::{ClusterId, ClusterKey, NodeRef};
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 use crate::link::Limits;
 use message::{Hello, Message, Proof, Refuse};
@@ -439,5 +439,5 @@ pub(crate) fn check(bytes: &[u8], mut handshake: Handshake) {
     let handled = handshake.handle(&mut input, &mut out);
     // No input can prove a key that only this node knows.
     assert!(!matches!(handled, Ok(Some(_))));
-    assert!(input.remaining() <= bytes.len());
+    assert!(input.len() <= bytes.len());
 }

@@ -341,6 +341,7 @@ impl<W> Link<W> {
     }
 
     /// Received bytes whose credit was not returned.
+    #[cfg(feature = "testing")]
     pub(crate) fn held_bytes(&self) -> u64 {
         let counts = self.received.iter().flatten();
         counts.map(|bytes| u64::from(*bytes)).sum()

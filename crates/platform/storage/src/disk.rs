@@ -51,6 +51,7 @@ use mark::MarkFile;
 pub(crate) use mark::{drop_outdated_mark, note_start};
 use memtables::Memtables;
 pub(crate) use salvage::salvage;
+#[cfg(feature = "testing")]
 pub(crate) use tail::whole_batches;
 use tombstones::Tombstones;
 use trickle::Trickle;

@@ -1,4 +1,4 @@
-//! An ordered local key-value store, in memory or on disk.
+//! An ordered local key-value store on disk, and with the feature `testing` in memory.
 //!
 //! ```text
 //! callers --write(batch, done)--> engine (visible at once) --> queue of `done` callbacks
@@ -26,6 +26,7 @@ mod folder;
 #[doc(hidden)]
 pub mod fuzz;
 mod manifest;
+#[cfg(feature = "testing")]
 mod memory;
 mod restoring;
 mod space;
@@ -42,7 +43,6 @@ pub use engine::{Direction, Engine, KEY_BYTES_MAX, Read, Row, Rows, VALUE_BYTES_
 pub use error::{OpenError, StorageError};
 pub use manifest::{FORMAT_0_2, FORMAT_VERSION, FreshCluster, Id, Manifest};
 #[cfg(feature = "testing")]
-pub use memory::Journaled;
-pub use memory::open_memory;
+pub use memory::{Journaled, open_memory};
 pub use restoring::Restoring;
 pub use store::{Done, Store};

@@ -145,6 +145,7 @@ impl Manifest {
     }
 
     /// The manifest of a store in memory.
+    #[cfg(feature = "testing")]
     pub(crate) fn ephemeral() -> Self {
         Self {
             format_version: OWN_FORMAT,

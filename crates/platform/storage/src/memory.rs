@@ -17,10 +17,8 @@ use crate::{
     engine::{check_limits, clamp_bounds},
 };
 
-#[cfg(feature = "testing")]
 mod journaled;
 
-#[cfg(feature = "testing")]
 pub use journaled::Journaled;
 
 /// Opens an engine in memory.

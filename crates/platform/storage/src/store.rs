@@ -19,7 +19,7 @@ use crate::{
     Config, Engine, FatalHandler, FreeSpaceFloor, Id, Keyspace, Manifest, OpenError, Read,
     StorageError, WriteBatch, damage,
     folder::{self, FolderLock},
-    open_memory, restoring,
+    restoring,
     space::{self, SpaceProbe},
 };
 
@@ -146,11 +146,13 @@ impl Store {
     }
 
     /// A store in memory. All rows are lost with the process.
+    #[cfg(feature = "testing")]
     pub fn memory(keyspaces: &[Keyspace]) -> Self {
-        Self::over(open_memory(keyspaces))
+        Self::over(crate::open_memory(keyspaces))
     }
 
-    /// A store with a given engine, such as the modelled disk of tests.
+    /// A store with a given engine, such as [`Journaled`](crate::Journaled).
+    #[cfg(feature = "testing")]
     pub fn over(engine: impl Engine + 'static) -> Self {
         let defaults = Config::new("");
         let engine = Box::new(engine);

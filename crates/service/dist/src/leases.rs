@@ -28,7 +28,9 @@ use bytes::Bytes;
 
 pub(crate) use holding::{Holding, Step};
 pub(crate) use leading::Leading;
-pub(crate) use wire::{Answered, Question, Told, check, decode_change, encode_change};
+#[cfg(feature = "testing")]
+pub(crate) use wire::check;
+pub(crate) use wire::{Answered, Question, Told, decode_change, encode_change};
 
 /// Reaches the nodes that share the routes.
 pub trait OtherNodes: Send + Sync {

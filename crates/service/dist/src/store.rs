@@ -30,7 +30,9 @@ mod targets;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use matching::{Gap, targets};
+pub(crate) use matching::Gap;
+#[cfg(any(test, feature = "testing"))]
+pub(crate) use matching::targets;
 use nodes::NODES;
 pub(crate) use nodes::roster_key;
 use removed::REMOVED;

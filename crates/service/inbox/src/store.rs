@@ -43,7 +43,9 @@ pub(crate) use command::{
     EndRetained, Expire, Insert, InsertRetained, Keyed, ReleaseInbound, ReleaseWill, Reply, Settle,
     StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
 };
-pub(crate) use query::{Answer, Due, Page, Query, RouteChange, answer};
+#[cfg(feature = "testing")]
+pub(crate) use query::answer;
+pub(crate) use query::{Answer, Due, Page, Query, RouteChange};
 pub(crate) use wire::{Pushed, decode_pushes, encode_pushes};
 
 use heads::Heads;

@@ -22,7 +22,9 @@ mod scan;
 mod sweep;
 mod usage_counters;
 
-pub(crate) use scan::{page, prefix};
+#[cfg(feature = "testing")]
+pub(crate) use scan::page;
+pub(crate) use scan::prefix;
 pub(crate) use usage_counters::count;
 
 #[cfg(test)]

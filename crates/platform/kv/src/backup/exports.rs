@@ -10,7 +10,7 @@ use bifrust_model::fuzz::check_record;
 use bifrust_model::record::{self, RecordError};
 use bytes::Bytes;
 
-use super::part::{Page, Place};
+use super::part::Place;
 use super::{LocalPart, RangeHeader};
 
 const VERSION: u8 = 1;
@@ -57,7 +57,7 @@ pub(crate) fn decode<M: prost::Message + Default>(bytes: Bytes) -> Result<M, Rec
 pub(crate) fn check(bytes: &Bytes) {
     check_record(bytes, decode::<Wanted>, encode);
     check_record(bytes, decode::<Exported>, encode);
-    check_record(bytes, decode::<Page>, encode);
+    check_record(bytes, decode::<super::part::Page>, encode);
 }
 
 /// The exports of one service, for the latest backup of each node.

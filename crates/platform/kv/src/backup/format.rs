@@ -410,6 +410,7 @@ pub(crate) fn check_parts(mut bytes: &[u8]) {
 }
 
 /// The header, and all parts up to the end or the first invalid one.
+#[cfg(feature = "testing")]
 fn read_all(mut bytes: &[u8]) -> Option<(Header, Vec<Next>)> {
     let mut reader = Reader::begin(&mut bytes).ok()?;
     let mut parts = Vec::new();

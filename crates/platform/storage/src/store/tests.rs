@@ -82,7 +82,7 @@ type Permit = mpsc::Sender<Result<(), StorageError>>;
 fn reluctant(unsynced_max: usize, on_fatal: FatalHandler) -> (Store, Permit) {
     let (permit, sync) = mpsc::channel();
     let engine = Reluctant {
-        inner: Box::new(open_memory(&[ROWS])),
+        inner: Box::new(crate::open_memory(&[ROWS])),
         sync: Mutex::new(sync),
     };
     let inner = Inner::new(Box::new(engine), unsynced_max, on_fatal);

@@ -69,6 +69,7 @@ impl Timer {
     }
 
     /// The next task that is due, for simulations, which have no thread.
+    #[cfg(feature = "testing")]
     pub(crate) fn next(&self) -> Option<Task> {
         let now_ms = self.inner.clock.now_ms();
         self.inner.lock().next(now_ms)
