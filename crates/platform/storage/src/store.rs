@@ -291,11 +291,6 @@ impl Store {
         }
     }
 
-    /// Whether rows survive the end of the process.
-    pub fn is_disk(&self) -> bool {
-        self.owner.folder.is_some()
-    }
-
     /// Approximate disk usage in bytes, as the writer thread last measured it. Never waits for the disk.
     pub fn disk_bytes(&self) -> u64 {
         self.owner.inner.disk_bytes.load(Ordering::Relaxed)

@@ -266,7 +266,7 @@ fn shutdown_syncs_calls_back_and_refuses_later_writes() {
     drop(store);
 
     let store = Store::open(config(folder.path()), &[ROWS]).unwrap();
-    assert!(store.is_disk() && store.disk_bytes() > 0);
+    assert!(store.disk_bytes() > 0);
     assert!(
         store
             .snapshot()
