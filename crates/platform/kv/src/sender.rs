@@ -228,6 +228,7 @@ impl<R> Sender<R> {
     /// Has at most this many commands under way to a range, instead of [`WINDOW_COMMANDS`]. Simulations
     /// fill a small window with few commands.
     #[must_use]
+    #[cfg(feature = "testing")]
     pub fn with_window(self, window_commands: usize) -> Self {
         Self {
             window_commands,
