@@ -20,7 +20,7 @@ pub use parcels::take_parcel;
 
 /// Milliseconds for which a shard keeps the routing key of a delivered message at least, if it fits.
 /// Publishers give up after 30 s by default.
-const KEPT_MS: u64 = 120_000;
+pub(crate) const KEPT_MS: u64 = 120_000;
 
 /// Age in milliseconds up to which a message waits. Its node must still recognise it after its way there.
 const AGE_MAX_MS: u64 = KEPT_MS - 20_000;

@@ -12,7 +12,6 @@
 mod certificate;
 mod config;
 pub mod epoll;
-mod fault;
 #[doc(hidden)]
 pub mod fuzz;
 mod network;

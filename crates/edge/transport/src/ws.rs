@@ -7,6 +7,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use bifrust_model::EventKind;
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 use bytes::{Buf, BytesMut};
 use tungstenite::protocol::{CloseFrame, Message, Role, WebSocketConfig};
 use tungstenite::{Error, WebSocket};
@@ -14,7 +16,6 @@ use tungstenite::{Error, WebSocket};
 use self::cut::{Cutter, PIECE};
 use self::upgrade::{Status, Upgrade};
 use crate::config::TransportConfig;
-use crate::fault::{Fault, planted};
 use crate::out::Out;
 use crate::refusal::{Refusal, Refused};
 

@@ -20,7 +20,7 @@
 
 mod channel;
 pub mod debts;
-mod fault;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzz;
 mod memory;

@@ -22,9 +22,9 @@ use std::time::{Duration, Instant};
 
 use bifrust_fair_queue::{Room, Usage, Weights};
 use bifrust_model::{NodeId, TenantNumber};
+use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
-use crate::fault::{Fault, planted};
 use crate::stream::{Mark, Span, StreamId};
 use crate::{Bounds, ExecuteError, RangeId};
 
@@ -228,6 +228,7 @@ impl<R> Sender<R> {
     /// Has at most this many commands under way to a range, instead of [`WINDOW_COMMANDS`]. Simulations
     /// fill a small window with few commands.
     #[must_use]
+    #[cfg(feature = "testing")]
     pub fn with_window(self, window_commands: usize) -> Self {
         Self {
             window_commands,

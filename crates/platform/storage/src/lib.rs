@@ -1,4 +1,4 @@
-//! An ordered local key-value store, in memory or on disk.
+//! An ordered local key-value store on disk, and with the feature `testing` in memory.
 //!
 //! ```text
 //! callers --write(batch, done)--> engine (visible at once) --> queue of `done` callbacks
@@ -22,9 +22,11 @@ mod disk;
 mod engine;
 mod error;
 mod folder;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzz;
 mod manifest;
+#[cfg(feature = "testing")]
 mod memory;
 mod restoring;
 mod space;
@@ -40,6 +42,7 @@ pub use disk::open_fjall;
 pub use engine::{Direction, Engine, KEY_BYTES_MAX, Read, Row, Rows, VALUE_BYTES_MAX, check_row};
 pub use error::{OpenError, StorageError};
 pub use manifest::{FORMAT_0_2, FORMAT_VERSION, FreshCluster, Id, Manifest};
+#[cfg(feature = "testing")]
 pub use memory::{Journaled, open_memory};
 pub use restoring::Restoring;
 pub use store::{Done, Store};

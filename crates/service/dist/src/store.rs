@@ -18,7 +18,7 @@ use crate::schema::live_route::LiveRoute;
 use crate::schema::reply::Reply;
 use crate::schema::route_key::{self, ReceiverKey};
 
-mod census;
+mod initial_scan;
 mod matching;
 mod members;
 mod nodes;
@@ -30,7 +30,9 @@ mod targets;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use matching::{Gap, targets};
+pub(crate) use matching::Gap;
+#[cfg(any(test, feature = "testing"))]
+pub(crate) use matching::targets;
 use nodes::NODES;
 pub(crate) use nodes::roster_key;
 use removed::REMOVED;
@@ -59,7 +61,7 @@ struct LatestChanges {
 
 impl Routes {
     /// The routes of nodes that share them. Each change has the effect [`Effect::Changed`].
-    pub(crate) fn shared() -> Self {
+    pub(crate) fn replicated() -> Self {
         Self {
             changes: Some(LatestChanges::default()),
         }
@@ -315,9 +317,9 @@ impl Coprocessor for Routes {
         effects: &mut Vec<Effect>,
     ) -> Result<(), StorageError> {
         if ks == ROUTES {
-            census::routes(rows, effects)
+            initial_scan::routes(rows, effects)
         } else {
-            census::removals(rows, effects)
+            initial_scan::removals(rows, effects)
         }
     }
 

@@ -2,7 +2,6 @@
 //! queries. It uses no clock, threads or other services. Each operation has a file.
 
 mod attach;
-mod census;
 mod command;
 mod detach;
 mod end;
@@ -19,6 +18,7 @@ mod subscribe;
 mod sweep;
 mod take_over;
 mod tidy;
+mod usage_counters;
 mod will;
 mod wire;
 
@@ -27,10 +27,10 @@ mod tests;
 
 use std::sync::Arc;
 
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::stream::Span;
 use bifrust_kv::{Coprocessor, Rows};
 use bifrust_model::{Message, Qos, SessionKey, TenantNumber, Topic, TopicFilter};
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_session_dict::ConnectionRef;
 use bifrust_storage::{Keyspace, Read, StorageError};
 use bifrust_usage::RangeRows;
@@ -43,18 +43,20 @@ pub(crate) use command::{
     EndRetained, Expire, Insert, InsertRetained, Keyed, ReleaseInbound, ReleaseWill, Reply, Settle,
     StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
 };
-pub(crate) use query::{Answer, Due, Page, Query, RouteChange, answer};
+#[cfg(feature = "testing")]
+pub(crate) use query::answer;
+pub(crate) use query::{Answer, Due, Page, Query, RouteChange};
 pub(crate) use wire::{Pushed, decode_pushes, encode_pushes};
 
-pub(crate) use census::{Change, count};
 use heads::Heads;
 pub(crate) use heads::Named;
+pub(crate) use usage_counters::{Change, count};
 
 /// The sessions of a range.
 pub(crate) struct Store {
     heads: Heads,
     /// Whether other nodes share the range, so that a new leader has to search for what is due.
-    is_shared: bool,
+    is_replicated: bool,
     /// The storage of the rows, if what tenants have stored is counted.
     counted: Option<bifrust_storage::Store>,
 }
@@ -185,7 +187,7 @@ impl Store {
     pub(crate) fn within(heads_bytes_max: usize) -> Self {
         Self {
             heads: Heads::within(heads_bytes_max),
-            is_shared: false,
+            is_replicated: false,
             counted: None,
         }
     }
@@ -199,9 +201,9 @@ impl Store {
     }
 
     /// The same for a range that several nodes share.
-    pub(crate) fn shared(self) -> Self {
+    pub(crate) fn replicated(self) -> Self {
         Self {
-            is_shared: true,
+            is_replicated: true,
             ..self
         }
     }
@@ -281,7 +283,7 @@ impl Coprocessor for Store {
     fn lead(&mut self, read: &dyn Read, effects: &mut Vec<Effect>) -> Result<(), StorageError> {
         let rows = (self.counted.as_ref()).map(|storage| RangeRows::new(storage, read));
         effects.extend(rows.map(Effect::Uncounted));
-        effects.extend(self.is_shared.then_some(Effect::Led));
+        effects.extend(self.is_replicated.then_some(Effect::Led));
         Ok(())
     }
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::stream::Span;
 use bifrust_kv::{Coprocessor, Rows, Stamped};
 use bifrust_model::record::RecordError;
 use bifrust_model::{Hlc, Message, TenantNumber, TopicFilter};
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::{Keyspace, Read, StorageError, Store};
 use bifrust_usage::RangeRows;
 use bytes::Bytes;
@@ -18,12 +18,14 @@ use crate::schema::command::Command;
 use crate::schema::meta::Meta;
 use crate::schema::reply::Reply;
 
-mod census;
 mod scan;
 mod sweep;
+mod usage_counters;
 
-pub(crate) use census::count;
-pub(crate) use scan::{page, prefix};
+#[cfg(feature = "testing")]
+pub(crate) use scan::page;
+pub(crate) use scan::prefix;
+pub(crate) use usage_counters::count;
 
 #[cfg(test)]
 mod tests;

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use bifrust_model::NodeRef;
+use bifrust_planted::{membership::Fault, planted};
 use foca::Timer;
 
 use super::{
@@ -16,8 +17,7 @@ use super::{
 };
 use crate::{
     Host,
-    message::{MemberState, Standing},
-    planted::planted,
+    message::{Liveness, MemberState},
 };
 
 /// Failed probes in a row, of at least two members, after which this host suspects its own network;
@@ -57,11 +57,11 @@ impl Swim {
     /// Suspects a member because the link to it broke.
     pub(crate) fn suspect(&mut self, now: Duration, node: NodeRef) {
         let member = self.active().find(|member| member.host.node == node);
-        let Some(member) = member.filter(|member| member.standing == Standing::Alive) else {
+        let Some(member) = member.filter(|member| member.liveness == Liveness::Alive) else {
             return;
         };
         let suspect = MemberState {
-            standing: Standing::Suspect,
+            liveness: Liveness::Suspect,
             ..member
         };
         let update = std::iter::once(into_foca(suspect));
@@ -74,7 +74,7 @@ impl Swim {
     pub(crate) fn is_deaf(&self) -> bool {
         let others = self.active_count();
         let is_deaf = self.failing.len() >= 2 && self.failures >= others.min(DEAF_AFTER);
-        is_deaf && others >= 2 && !planted("deaf and sure")
+        is_deaf && others >= 2 && !planted(Fault::DeafAndSure)
     }
 
     /// When [`Swim::handle_suspicions`] is due.
@@ -88,7 +88,7 @@ impl Swim {
         let suspect = MemberState {
             host,
             refutations,
-            standing: Standing::Suspect,
+            liveness: Liveness::Suspect,
         };
         if self.active().any(|member| member == suspect) {
             self.give_time(now, suspect, now + self.suspicion);
@@ -130,15 +130,15 @@ impl Swim {
     /// it had time to refute that: more likely, the reporting host was cut off.
     pub(super) fn weigh(&mut self, now: Duration, known: &MemberState, update: &mut MemberState) {
         let suspect = MemberState {
-            standing: Standing::Suspect,
+            liveness: Liveness::Suspect,
             ..*update
         };
         let half = self.suspicion / 2;
         let since = self.note_suspect(now, suspect).since;
-        if update.standing == Standing::Suspect || planted("hearsay believed") {
+        if update.liveness == Liveness::Suspect || planted(Fault::HearsayBelieved) {
             return;
         }
-        if known.standing == Standing::Suspect && now >= since + half {
+        if known.liveness == Liveness::Suspect && now >= since + half {
             return;
         }
         *update = suspect;
@@ -192,7 +192,7 @@ impl Swim {
     fn is_open(&self, suspect: &MemberState) -> Option<u16> {
         let mut active = self.active();
         let known = active.find(|known| known.host == suspect.host)?;
-        let is_open = known == *suspect || planted("refutation ignored");
+        let is_open = known == *suspect || planted(Fault::RefutationIgnored);
         is_open.then_some(known.refutations)
     }
 

@@ -6,17 +6,17 @@ use bifrust_fair_queue::Usage;
 use bifrust_model::NodeId;
 use bifrust_storage::{Store, WriteBatch};
 
-use crate::alone::client::{Client, Shared, Target};
+use crate::alone::client::{Client, Inner, Target};
 use crate::alone::range::Range;
-use crate::alone::seat::Seat;
+use crate::alone::range_task::RangeTask;
 use crate::alone::worker::{Bell, Worker};
-use crate::alone::writer::{SharedWriter, Writer};
+use crate::alone::writer::{LockedWriter, Writer};
 use crate::backup::{LocalPart, Service, Source};
 use crate::counts::{Counters, Counts};
 use crate::descriptor::Descriptor;
 use crate::queue::Queue;
-use crate::queue::intake::Intake;
 use crate::queue::outbox::Outbox;
+use crate::queue::submissions::Submissions;
 use crate::rows::meta;
 use crate::shell::reader::Readers;
 use crate::summary::RangeSummary;
@@ -42,7 +42,7 @@ struct Owner {
 struct Hosting {
     services: Vec<Service>,
     ranges: Vec<RangeSummary>,
-    writers: Vec<Arc<SharedWriter>>,
+    writers: Vec<Arc<LockedWriter>>,
     is_stopped: bool,
 }
 
@@ -51,7 +51,7 @@ impl Node {
     /// keyspaces of all coprocessors.
     pub(crate) fn open(store: Store, config: Config, clock: Clock) -> Result<Self, OpenError> {
         if store.manifest().is_shared() {
-            return Err(OpenError::Shared);
+            return Err(OpenError::Replicated);
         }
         let readers = Readers::start(&config, &store)?;
         let mut owner = Owner {
@@ -89,15 +89,15 @@ impl Node {
         }
         let descriptor = owner.descriptor::<C>()?;
         let (mut range, writer) = owner.recovered(&descriptor, coprocessor)?;
-        let writer = Arc::new(SharedWriter::new(writer, owner.store.clone()));
+        let writer = Arc::new(LockedWriter::new(writer, owner.store.clone()));
         let outbox = Arc::new(Outbox::new(effects));
         outbox.at_once(range.lead(&*owner.store.snapshot())?);
         let worker = &owner.workers[hosting.services.len() % owner.workers.len()];
         hosting.services.push(Service::of::<C>());
         (hosting.ranges).push(RangeSummary::alone(C::NAME, &descriptor));
         hosting.writers.push(writer.clone());
-        let target = owner.seat(worker, descriptor, range, writer, outbox);
-        Ok(Client::new(Shared {
+        let target = owner.start_task(worker, descriptor, range, writer, outbox);
+        Ok(Client::new(Inner {
             ranges: vec![target],
             store: owner.store.clone(),
             queries: owner.readers.queries.clone(),
@@ -200,12 +200,12 @@ impl Owner {
         Ok((range, writer))
     }
 
-    fn seat<C: Coprocessor>(
+    fn start_task<C: Coprocessor>(
         &self,
         worker: &Worker,
         descriptor: Descriptor,
         range: Range<C>,
-        writer: Arc<SharedWriter>,
+        writer: Arc<LockedWriter>,
         outbox: Arc<Outbox<C::Effect>>,
     ) -> Target<C> {
         let limit = Usage {
@@ -216,11 +216,11 @@ impl Owner {
             items: self.config.gather_commands,
             bytes: self.config.batch_bytes_max / 4,
         };
-        let intake = Arc::new(Intake::new(limit, gather));
-        let make = |bell: Bell| Seat {
+        let submissions = Arc::new(Submissions::new(limit, gather));
+        let make = |bell: Bell| RangeTask {
             range,
             writer: writer.clone(),
-            intake: intake.clone(),
+            submissions: submissions.clone(),
             outbox,
             store: self.store.clone(),
             bell,
@@ -232,7 +232,7 @@ impl Owner {
         let bell = worker.host(|bell| Box::new(make(bell)));
         Target {
             start: descriptor.bounds.start,
-            intake,
+            submissions,
             worker: Arc::new(bell).into(),
             writer,
         }

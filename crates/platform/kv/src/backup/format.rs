@@ -271,7 +271,7 @@ impl Reader {
         &self.header
     }
 
-    pub(super) fn shared_header(&self) -> Arc<Header> {
+    pub(super) fn header_handle(&self) -> Arc<Header> {
         self.header.clone()
     }
 
@@ -381,6 +381,7 @@ fn damaged(piece: u64, what: &'static str) -> ReadError {
 /// Fuzz check: the input has parts of a backup, each after its length in two bytes. Checksums are
 /// added here, since a fuzzer cannot guess them. What can be read has to be the same after writing
 /// and reading it again.
+#[cfg(feature = "testing")]
 pub(crate) fn check_parts(mut bytes: &[u8]) {
     let _ = Reader::begin(&mut &bytes[..]); // no panic
     let mut writer = Writer::default();
@@ -409,6 +410,7 @@ pub(crate) fn check_parts(mut bytes: &[u8]) {
 }
 
 /// The header, and all parts up to the end or the first invalid one.
+#[cfg(feature = "testing")]
 fn read_all(mut bytes: &[u8]) -> Option<(Header, Vec<Next>)> {
     let mut reader = Reader::begin(&mut bytes).ok()?;
     let mut parts = Vec::new();

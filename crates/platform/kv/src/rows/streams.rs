@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+#[cfg(feature = "testing")]
 use bifrust_model::fuzz::check_record;
 use bifrust_model::record;
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::{Direction, Read, StorageError, WriteBatch};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::descriptor::RangeId;
-use crate::fault::{Fault, planted};
 use crate::stream::{Mark, StreamId};
 use crate::{ExecuteError, KV_META, OpenError, prefix_end};
 
@@ -143,6 +144,7 @@ pub(crate) fn is_key(range: RangeId, key: &[u8]) -> bool {
 }
 
 /// Fuzz check of the rows.
+#[cfg(feature = "testing")]
 pub(crate) fn check_row(bytes: &Bytes) {
     check_record(
         bytes,

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bifrust_dist::RoutingKey;
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::{ExecuteError, Then};
 use bifrust_model::{Hlc, SessionKey, Subscription, TopicFilter};
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_session_dict::ConnectionRef;
 
 use super::{CLIENT_BYTES_MAX, Inbox, refusal};
@@ -228,11 +228,11 @@ impl Inbox {
         done: Then<Result<Vec<Subscription>, InboxError>>,
     ) {
         let key = session.key();
-        let Some(standing) = self.hub().online.standing(&key, session.epoch) else {
+        let Some(session_state) = self.hub().online.session_state(&key, session.epoch) else {
             return done(Err(InboxError::Fenced));
         };
         let read = Box::new(move |result: Result<Held, _>| done(result.map(|held| held.all)));
-        self.read_subscriptions(key, standing.incarnation, None, Held::default(), read);
+        self.read_subscriptions(key, session_state.incarnation, None, Held::default(), read);
     }
 
     /// Reads all subscriptions, page by page.

@@ -2,12 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_model::{NodeRef, SessionKey, TenantNumber};
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_session_dict::ConnectionRef;
 use bytes::Bytes;
 
-use super::{Chore, Hub, Pushes};
+use super::{Hub, Pushes, Task};
 use crate::store::{Pushed, decode_pushes, encode_pushes};
 use crate::{Delivery, Push};
 
@@ -97,7 +97,7 @@ impl Hub {
 
     pub(crate) fn look_for_lost(&self) {
         if self.leads.load(Ordering::Relaxed) {
-            self.timer.add_now(Chore::Scan { from: None });
+            self.timer.add_now(Task::Scan { from: None });
         }
     }
 

@@ -30,7 +30,9 @@ use crate::{
     RpcLinks, RuleBook, Server, Wire,
 };
 
-pub(crate) use client::{Client, Leaders};
+pub(crate) use client::Client;
+#[cfg(feature = "testing")]
+pub(crate) use client::Leaders;
 pub use first::{adopt, found, has_ranges, has_restored_rows};
 use routed::Routed;
 
@@ -269,7 +271,7 @@ impl Node {
         let summarise = move |core: &Core| {
             core.survey()
                 .into_iter()
-                .map(|range| RangeSummary::shared(range, &seen))
+                .map(|range| RangeSummary::replicated(range, &seen))
                 .collect()
         };
         self.owner.driver.call(move |core| done(summarise(core)));
