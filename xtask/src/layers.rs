@@ -9,7 +9,7 @@ use cargo_metadata::{DependencyKind, Metadata, Package};
 const FLOORS: [&str; 5] = ["foundation", "platform", "service", "edge", "node"];
 
 /// All allowed dependencies within a floor. A new one needs a reason in `docs/internals/design/`.
-const ARROWS: [(&str, &[&str]); 12] = [
+const ARROWS: [(&str, &[&str]); 13] = [
     ("bifrust-fair-queue", &["bifrust-model"]),
     ("bifrust-plugin-api", &["bifrust-model"]),
     ("bifrust-rpc", &["bifrust-cluster"]),
@@ -33,6 +33,7 @@ const ARROWS: [(&str, &[&str]); 12] = [
     ("bifrust-usage", &["bifrust-registry"]),
     ("bifrust-api", &["bifrust-mqtt", "bifrust-providers"]),
     ("bifrust-sinks", &["bifrust-api", "bifrust-mqtt"]),
+    ("bifrust-node", &["bifrust-config"]),
     ("bifrust", &["bifrust-node"]),
 ];
 

@@ -6,6 +6,10 @@ mod method;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use bifrust_config::internal::{
+    ChainNames, all_chains, auth_method, check_listeners, listener_chain, named_methods,
+    tenant_chains,
+};
 use bifrust_fair_queue::Weights;
 use bifrust_mqtt::Chain;
 use bifrust_plugin_api::{Auth, Meters, NoMeters};
@@ -13,7 +17,7 @@ use bifrust_providers::{PasswordAuth, Surroundings};
 
 use self::chain::{Common, ListenerChain, Step};
 use self::method::Method;
-use crate::config::{ChainNames, Config, auth_method};
+use crate::config::Config;
 use crate::error::StartError;
 
 /// Providers of a program that embeds the broker, by the names under which chains use them.
@@ -35,8 +39,7 @@ pub(crate) struct Users {
 /// Checks the named methods of a config with their files, and the names in its chains. Contacts no server.
 pub fn check_auth(config: &Config) -> Result<(), StartError> {
     let methods = open_methods(config, &Named::new(), &Weights::default(), &NoMeters)?;
-    let mut chains = config.chains.all();
-    chains.try_for_each(|chain| steps(chain, &methods).map(drop))
+    all_chains(config).try_for_each(|chain| steps(chain, &methods).map(drop))
 }
 
 /// The chain of each listener; `None` for a listener that only needs `users`.
@@ -47,9 +50,9 @@ pub(crate) fn open_chains(
     weights: &Weights,
     meters: &dyn Meters,
 ) -> Result<Vec<Option<Arc<dyn Chain>>>, StartError> {
-    (config.chains.check_listeners(&config.listeners)).map_err(mistake)?;
+    check_listeners(config).map_err(mistake)?;
     let methods = open_methods(config, providers, weights, meters)?;
-    let tenants = (config.chains.tenants.iter())
+    let tenants = (tenant_chains(config).iter())
         .map(|(tenant, chain)| Ok((tenant.clone(), steps(chain, &methods)?)))
         .collect::<Result<_, StartError>>()?;
     let common = Arc::new(Common {
@@ -58,11 +61,11 @@ pub(crate) fn open_chains(
         providers: providers.values().cloned().collect(),
     });
     // Also reports an unknown name in a chain that no listener uses.
-    (config.chains.all()).try_for_each(|chain| steps(chain, &methods).map(drop))?;
+    all_chains(config).try_for_each(|chain| steps(chain, &methods).map(drop))?;
     let mut chains = Vec::new();
     for index in 0..config.listeners.len() {
-        let named = config.chains.listeners.get(&index);
-        let steps = named.map(|it| steps(&it.chain, &methods)).transpose()?;
+        let named = listener_chain(config, index);
+        let steps = named.map(|chain| steps(chain, &methods)).transpose()?;
         let is_needed = steps.is_some() || !common.tenants.is_empty();
         let common = common.clone();
         chains.push(is_needed.then(|| Arc::new(ListenerChain { steps, common }) as Arc<dyn Chain>));
@@ -85,7 +88,7 @@ fn open_methods(
         meters,
     };
     let mut methods = BTreeMap::new();
-    for (name, method) in &config.chains.methods {
+    for (name, method) in named_methods(config) {
         let opened = Method::open(method, around(name));
         let opened = opened.map_err(|why| mistake(format!("auth.{}.{name}: {why}", method.kind())));
         methods.insert(name.clone(), Arc::new(opened?));

@@ -7,6 +7,7 @@ use std::error::Error;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use bifrust_config::internal::credentials;
 use bifrust_providers::{PasswordAuth, hash_password};
 use bifrust_registry::{Change, ChangeError, Item, Registry, Target, TenantState, User};
 
@@ -27,12 +28,13 @@ pub(crate) fn add(
     if passwords.has_users() {
         return Ok(());
     }
-    let target = Target::user(&first.tenant, &first.name);
+    let (tenant, name, password) = credentials(first);
+    let target = Target::user(tenant, name);
     let user = Change {
         target: target.clone(),
         before: None,
         after: Some(Item::User(User {
-            password_hash: hash_password(first.password.as_bytes())?,
+            password_hash: hash_password(password.as_bytes())?,
             scram: None,
             publish: None,
             subscribe: None,
@@ -41,14 +43,14 @@ pub(crate) fn add(
     let deadline = Instant::now() + ADDED_WITHIN;
     while !passwords.has_users() {
         // Also with `tenants.must_exist`: the operator has named this tenant.
-        let tenant = registry.known(&first.tenant).is_none().then(|| Change {
-            target: Target::tenant(&first.tenant),
+        let new_tenant = registry.known(tenant).is_none().then(|| Change {
+            target: Target::tenant(tenant),
             before: None,
             after: Some(Item::Tenant(TenantState::default())),
         });
         let (tell, told) = mpsc::channel();
         registry.change(
-            tenant.into_iter().chain([user.clone()]).collect(),
+            new_tenant.into_iter().chain([user.clone()]).collect(),
             Box::new(move |result| tell.send(result).unwrap_or_default()),
         );
         match told.recv().unwrap_or(Err(ChangeError::Unknown)) {

@@ -27,7 +27,6 @@ mod error;
 mod first_user;
 mod guarded;
 mod management;
-pub mod memory;
 mod metering;
 mod probe;
 mod registry;
@@ -42,6 +41,8 @@ mod timing;
 
 pub use auth::check_auth;
 pub use backup::{FolderBackup, FolderBackupError, back_up_folder};
+#[doc(inline)]
+pub use bifrust_config::memory;
 pub use builder::Builder;
 pub use certificates::{CertificateError, certificate_warnings, check_certificates};
 pub use cluster::{ClusterError, Ended};

@@ -6,13 +6,12 @@ mod deletions;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use bifrust_config::internal::placement_of;
 use bifrust_model::NodeId;
 use bifrust_providers::{PasswordAuth, UserChange};
 use bifrust_registry::{Item, Kind, Registry, Target};
 
 pub(crate) use deletions::Deletions;
-
-use crate::config::placement_of;
 
 /// Interval between two attempts to read the registry.
 const INTERVAL: Duration = Duration::from_millis(250);

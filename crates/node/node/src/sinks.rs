@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_api::{BrokerSlot, MeterRegistry};
+use bifrust_config::internal;
 use bifrust_mqtt::{Exports, Mailboxes, Services};
 use bifrust_plugin_api::EventSink;
 use bifrust_sinks::Sinks;
@@ -26,7 +27,7 @@ impl RunningNode {
         config: &Config,
         meters: &MeterRegistry,
     ) -> Result<(Box<dyn EventSink>, Exports), StartError> {
-        let sinks = Sinks::open(&config.export.0, &self.weights, meters);
+        let sinks = Sinks::open(internal::sinks(config), &self.weights, meters);
         let sinks = self
             .sinks
             .insert(sinks.map_err(StartError::service("export"))?);

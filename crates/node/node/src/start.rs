@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_api::{Broker, BrokerSlot, Health, MeterRegistry, Readiness};
+use bifrust_config::internal;
 use bifrust_dist::Dist;
 use bifrust_fair_queue::Weights;
 use bifrust_inbox::Inbox;
@@ -467,7 +468,7 @@ fn open_shared(
         leads_for: sharing::leads_for(),
         placement: (config.cluster.as_ref())
             .map_or_else(Placement::default, |cluster| cluster.placement.clone()),
-        zone: config.chains.zone.clone(),
+        zone: internal::zone(config).map(str::to_owned),
         has_stored_replicas: has_ranges,
         has_stored_time: data == Data::Shared,
     };
@@ -493,7 +494,7 @@ fn open_api(
     let server = bifrust_api::Server::start(bifrust_api::Config {
         address,
         access: config.api_access.clone(),
-        has_legacy_routes: !config.chains.refuses_legacy_routes,
+        has_legacy_routes: internal::has_legacy_routes(config),
         tls: tls.transpose()?,
         broker: broker.clone(),
         meters: meters.clone(),

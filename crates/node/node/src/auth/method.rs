@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bifrust_config::internal::MethodConfig;
 use bifrust_model::{ClientId, ClientInfo};
 use bifrust_mqtt::{Grant, Permissions};
 use bifrust_plugin_api::{
@@ -12,7 +13,6 @@ use bifrust_providers::{
 };
 
 use super::chain::{Reply, ask};
-use crate::config::MethodConfig;
 
 pub(super) struct Method {
     pub(super) name: Arc<str>,

@@ -5,17 +5,17 @@ use std::path::Path;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
-use super::keys::{Key, MUST_EXIST};
-use super::problem::{Place, Problem};
-use super::suggest;
-use super::takes::{Takes, is_method_name};
-use super::values::{Value, Values};
+use crate::keys::{Key, MUST_EXIST};
+use crate::problem::{Place, Problem};
+use crate::suggest;
+use crate::takes::{Takes, is_method_name};
+use crate::values::{Value, Values};
 
 /// The tables whose keys are names of authentication methods.
 const METHODS: [&str; 3] = ["auth.http.", "auth.jwt.", "auth.ldap."];
 
 /// Adds valid values to `values` and reports the others.
-pub(super) fn read(
+pub(crate) fn read(
     path: &Path,
     text: &str,
     keys: &[Key],

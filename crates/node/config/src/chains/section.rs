@@ -11,9 +11,9 @@ use bifrust_providers::{
 };
 
 use super::keys::method_default;
-use crate::config::assemble::{Assembly, size};
-use crate::config::takes::{is_host, items};
-use crate::config::values::Value;
+use crate::assemble::{Assembly, size};
+use crate::takes::{is_host, items};
+use crate::values::Value;
 
 /// The functions that build a method return `None` after they have reported a mistake.
 pub(super) struct Section<'a, 'b> {

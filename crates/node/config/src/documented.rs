@@ -1,6 +1,6 @@
 //! The description of each key for `bifrust config keys`.
 
-use super::{Effective, Sources, keys};
+use crate::{Effective, Sources, keys};
 
 /// A config key with its description.
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ pub fn documented() -> Vec<Documented> {
 
 /// The default of a key: in words if it depends on the machine, else as in a config file.
 fn default(key: &str, effective: &[Effective]) -> Option<String> {
-    if let Some(default) = super::export::default(key) {
+    if let Some(default) = crate::export::default(key) {
         return Some(default);
     }
     let words = match key {
@@ -49,7 +49,7 @@ fn default(key: &str, effective: &[Effective]) -> Option<String> {
         "cluster.advertise" => "as cluster.bind",
         "cluster.tls" => "\"beyond-loopback\"",
         "cluster.tls_name" => "\"bifrust\"",
-        key => match listener_default(key).or_else(|| super::chains::method_default(key)) {
+        key => match listener_default(key).or_else(|| crate::chains::method_default(key)) {
             Some(words) => words,
             None => return effective.iter().find(|it| it.key == key)?.value.clone(),
         },

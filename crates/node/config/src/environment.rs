@@ -1,10 +1,10 @@
 //! Reads `BIFRUST__SECTION__KEY` variables, which override the config file.
 
-use super::keys::Key;
-use super::problem::{Place, Problem};
-use super::suggest;
-use super::takes::is_method_name;
-use super::values::{Value, Values};
+use crate::keys::Key;
+use crate::problem::{Place, Problem};
+use crate::suggest;
+use crate::takes::is_method_name;
+use crate::values::{Value, Values};
 
 /// Prefix of variables that set config keys; those with a single underscore have other purposes.
 const PREFIX: &str = "BIFRUST__";
@@ -12,7 +12,7 @@ const PREFIX: &str = "BIFRUST__";
 const FILE_SUFFIX: &str = "_FILE";
 
 /// The environment of this process; an error if a variable with our prefix is not valid text.
-pub(super) fn of_process() -> Result<Vec<(String, String)>, Problem> {
+pub(crate) fn of_process() -> Result<Vec<(String, String)>, Problem> {
     let all = std::env::vars_os().map(|(name, value)| {
         let name = name.to_string_lossy().into_owned();
         match value.into_string() {
@@ -30,7 +30,7 @@ pub(super) fn of_process() -> Result<Vec<(String, String)>, Problem> {
 
 /// Adds valid values to `values` and reports the others in `problems`. Returns a warning that names
 /// the empty variables, which count as not set.
-pub(super) fn read(
+pub(crate) fn read(
     environment: &[(String, String)],
     keys: &[Key],
     values: &mut Values,

@@ -8,12 +8,12 @@ use bifrust_cluster::ClusterKey;
 use bifrust_kv::Placement;
 use bifrust_rpc::Encryption;
 
-use super::assemble::Assembly;
-use super::values::Value;
-use super::{Cluster, ClusterFiles, ClusterTimes};
+use crate::assemble::Assembly;
+use crate::values::Value;
+use crate::{Cluster, ClusterFiles, ClusterTimes};
 
 /// Roles of nodes that store the data of one service only, and the names of these services.
-pub(super) const STORES: [(&str, &str); 3] = [
+pub(crate) const STORES: [(&str, &str); 3] = [
     ("sessions", "inbox"),
     ("retained", "retain"),
     ("routes", "dist"),
@@ -23,7 +23,7 @@ pub(super) const STORES: [(&str, &str); 3] = [
 const CERTIFICATE_NAME: &str = "bifrust";
 
 /// The data that a node with these roles should store.
-pub(crate) fn placement_of(has_role: impl Fn(&str) -> bool) -> Placement {
+pub fn placement_of(has_role: impl Fn(&str) -> bool) -> Placement {
     if has_role("store") {
         return Placement::All;
     }
@@ -37,7 +37,7 @@ pub(crate) fn placement_of(has_role: impl Fn(&str) -> bool) -> Placement {
 }
 
 impl Assembly<'_> {
-    pub(super) fn cluster(&mut self) -> Option<Cluster> {
+    pub(crate) fn cluster(&mut self) -> Option<Cluster> {
         let values = self.values;
         let times = self.cluster_times();
         let Some(bind) = values.address_if_given("cluster.bind") else {
@@ -94,7 +94,7 @@ impl Assembly<'_> {
     }
 
     /// Whether this node has a role: all roles, unless the config lists some.
-    pub(super) fn has_role(&self, role: &str) -> bool {
+    pub(crate) fn has_role(&self, role: &str) -> bool {
         let roles = self.values.text("cluster.roles");
         roles.is_none_or(|roles| roles.split(',').any(|one| one.trim() == role))
     }
@@ -295,8 +295,8 @@ fn unreadable_key(file: &str, name: &str, error: &std::io::Error) -> String {
 mod tests {
     use std::path::PathBuf;
 
-    use super::super::{Flags, Sources};
     use super::*;
+    use crate::{Flags, Sources};
 
     const KEY: &str = "key = \"a secret of some length\"\n";
 
@@ -471,7 +471,7 @@ mod tests {
         let same = format!("{KEY}bind = \"127.0.0.1:0\"\nexpect = 1\n");
         assert_eq!(found.key, cluster(&same).key);
         let effective = sources(&same).load().unwrap().effective;
-        let shown = super::super::Effective::to_toml(&effective);
+        let shown = crate::Effective::to_toml(&effective);
         assert!(
             shown.contains("key = \"(hidden)\"") && !shown.contains("some length"),
             "{shown}"
@@ -484,7 +484,7 @@ mod tests {
         let both = format!("{own}second_key = \"the secret of next year\"\n");
         let second = ClusterKey::new("the secret of next year").unwrap();
         assert_eq!(cluster(&both).key, cluster(&own).key.accepting(&second));
-        let shown = super::super::Effective::to_toml(&sources(&both).load().unwrap().effective);
+        let shown = crate::Effective::to_toml(&sources(&both).load().unwrap().effective);
         assert!(shown.contains("second_key = \"(hidden)\""), "{shown}");
         let told = problem(&format!("{own}second_key = \"short\"\n"));
         assert!(

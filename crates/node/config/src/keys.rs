@@ -2,21 +2,21 @@
 
 use bifrust_model::{SettingTakes, Settings};
 
-use super::takes::{GIB, Takes};
 use crate::memory;
+use crate::takes::{GIB, Takes};
 
 /// Maximum number of seconds that Linux accepts for TCP keep-alive times.
 const TCP_SECONDS_MAX: u64 = 32_767;
 
 /// The only key below `tenants` that is not the name of a tenant.
-pub(super) const MUST_EXIST: &str = "tenants.must_exist";
+pub(crate) const MUST_EXIST: &str = "tenants.must_exist";
 
 /// A key. In its path, `[]` stands for each entry of a list and `*` for the name of a tenant or a method.
 #[derive(Clone, Debug)]
-pub(super) struct Key {
-    pub(super) path: String,
-    pub(super) takes: Takes,
-    pub(super) help: &'static str,
+pub(crate) struct Key {
+    pub(crate) path: String,
+    pub(crate) takes: Takes,
+    pub(crate) help: &'static str,
 }
 
 /// Options of every listener; those in `[listen]` apply to all listeners.
@@ -95,7 +95,7 @@ const LISTENER_OPTIONS: [(&str, Takes, &str); 15] = [
 ];
 
 /// All keys.
-pub(super) fn known() -> Vec<Key> {
+pub(crate) fn known() -> Vec<Key> {
     use Takes::{
         Address, AddressOrOff, Bytes, Host, Nodes, Number, Path, Roles, Secret, Switch, Tenant,
         Word,
@@ -385,7 +385,7 @@ pub(super) fn known() -> Vec<Key> {
             help,
         })
         .collect();
-    keys.extend(super::chains::method_keys());
+    keys.extend(crate::chains::method_keys());
     for prefix in ["listen", "listeners.[]"] {
         let options = LISTENER_OPTIONS.iter();
         // For all listeners together, this is `limits.max_connections`.
@@ -396,7 +396,7 @@ pub(super) fn known() -> Vec<Key> {
             help,
         }));
     }
-    keys.extend(super::export::keys());
+    keys.extend(crate::export::keys());
     for prefix in ["settings", "tenants.*.settings"] {
         if prefix != "settings" {
             keys.push(Key { path: MUST_EXIST.to_owned(), takes: Switch, help: "whether clients of a tenant that does not exist are refused; otherwise the first one creates it" });

@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bifrust_model::{SettingError, Settings, TenantName};
+use bifrust_mqtt::TcpKeepAlive;
 
-use super::effective::Effective;
-use super::problem::{Place, Problem, Problems};
-use super::values::{Value, Values};
-use super::{Auth, Config, Limits, Loaded, Log, LogFormat, Sources, Storage, Sys, TcpKeepAlive};
+use crate::effective::Effective;
 use crate::memory::{Memory, default_limit};
+use crate::problem::{Place, Problem, Problems};
+use crate::values::{Value, Values};
+use crate::{Auth, Config, Limits, Loaded, Log, LogFormat, Sources, Storage, Sys};
 
 /// Turns syncing off, so that a durability test can prove that it detects lost syncs.
 const UNSYNCED: &str = "BIFRUST_TEST_NO_FSYNC";
@@ -24,7 +25,7 @@ const MEMTABLE_BYTES: u64 = 32 << 20;
 /// served, if slowly.
 const AUTH_QUEUE: u64 = 20_000;
 
-pub(super) fn assemble(
+pub(crate) fn assemble(
     sources: &Sources,
     values: &Values,
     problems: Vec<Problem>,
@@ -55,13 +56,13 @@ pub(super) fn assemble(
 }
 
 /// The address of the HTTP port; `None` means "off".
-pub(super) fn api_address(values: &Values) -> Option<SocketAddr> {
+pub(crate) fn api_address(values: &Values) -> Option<SocketAddr> {
     values.address("api.address", (Ipv4Addr::LOCALHOST, API_PORT).into())
 }
 
-pub(super) struct Assembly<'a> {
+pub(crate) struct Assembly<'a> {
     sources: &'a Sources,
-    pub(super) values: &'a Values,
+    pub(crate) values: &'a Values,
     problems: Vec<Problem>,
     warnings: Vec<Problem>,
 }
@@ -109,7 +110,7 @@ impl Assembly<'_> {
                 threads,
                 queue_max: size(values.number("auth.queue", AUTH_QUEUE)),
             },
-            first_user: super::first_user::read(&self.sources.environment)
+            first_user: crate::first_user::read(&self.sources.environment)
                 .map_err(|problem| self.problems.push(problem))
                 .unwrap_or_default(),
             chains,
@@ -361,20 +362,20 @@ impl Assembly<'_> {
         folder.unwrap_or(data).join("users.toml")
     }
 
-    pub(super) fn has_problem(&self, prefix: &str) -> bool {
+    pub(crate) fn has_problem(&self, prefix: &str) -> bool {
         self.problems
             .iter()
             .any(|problem| problem.key.starts_with(prefix))
     }
 
-    pub(super) fn tell(&mut self, key: &str, message: String) {
+    pub(crate) fn tell(&mut self, key: &str, message: String) {
         let problem = self.problem(key, message);
         if !self.problems.contains(&problem) {
             self.problems.push(problem);
         }
     }
 
-    pub(super) fn warn(&mut self, key: &str, message: String) {
+    pub(crate) fn warn(&mut self, key: &str, message: String) {
         let problem = self.problem(key, message);
         self.warnings.push(problem);
     }
@@ -413,7 +414,7 @@ fn tcp_keep_alive(values: &Values) -> Option<TcpKeepAlive> {
     (!keep_alive.idle.is_zero()).then_some(keep_alive)
 }
 
-pub(super) fn size(number: u64) -> usize {
+pub(crate) fn size(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 

@@ -2,7 +2,7 @@
 
 /// The candidate closest to `word`, if it is similar enough. Case, `_` and `-` are ignored:
 /// `max_topic_length` matches `MaxTopicLength`.
-pub(super) fn nearest<'a>(
+pub(crate) fn nearest<'a>(
     word: &str,
     candidates: impl IntoIterator<Item = &'a str>,
 ) -> Option<&'a str> {
@@ -17,7 +17,7 @@ pub(super) fn nearest<'a>(
 }
 
 /// The word without the differences that comparisons ignore.
-pub(super) fn plain(word: &str) -> String {
+pub(crate) fn plain(word: &str) -> String {
     word.chars()
         .filter(|char| !matches!(char, '_' | '-'))
         .flat_map(char::to_lowercase)

@@ -7,7 +7,7 @@ use std::io::Read as _;
 use bifrust_model::{TenantName, tenant_of};
 use bifrust_registry::NAME_BYTES_MAX;
 
-use super::problem::{Place, Problem};
+use crate::problem::{Place, Problem};
 
 const USER: &str = "BIFRUST_FIRST_USER";
 const PASSWORD: &str = "BIFRUST_FIRST_PASSWORD";
@@ -32,7 +32,7 @@ impl fmt::Debug for FirstUser {
 
 /// The first user that the environment names. Empty variables count as not set, because compose files pass unset
 /// variables as empty ones.
-pub(super) fn read(environment: &[(String, String)]) -> Result<Option<FirstUser>, Problem> {
+pub(crate) fn read(environment: &[(String, String)]) -> Result<Option<FirstUser>, Problem> {
     let [user, password, file] = [USER, PASSWORD, PASSWORD_FILE].map(|wanted| {
         let found = environment.iter().find(|(name, _)| name == wanted);
         found

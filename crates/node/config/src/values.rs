@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use super::problem::Place;
+use crate::problem::Place;
 
 /// A value that was checked against its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Value {
+pub(crate) enum Value {
     Switch(bool),
     Number(u64),
     Text(String),
@@ -19,35 +19,35 @@ pub(super) enum Value {
 /// The merged values of all sources; a later source overrides earlier ones, key by key. Keys are
 /// full paths: `listeners.0.address`, `tenants.acme.settings.MaxInflight`.
 #[derive(Debug, Default)]
-pub(super) struct Values {
+pub(crate) struct Values {
     given: BTreeMap<String, (Value, Place)>,
     /// The defaults of keys that were read but not set.
     defaults: RefCell<BTreeMap<String, Value>>,
 }
 
 impl Values {
-    pub(super) fn set(&mut self, key: &str, value: Value, place: Place) {
+    pub(crate) fn set(&mut self, key: &str, value: Value, place: Place) {
         self.given.insert(key.to_owned(), (value, place));
     }
 
-    pub(super) fn place(&self, key: &str) -> Place {
+    pub(crate) fn place(&self, key: &str) -> Place {
         self.given
             .get(key)
             .map_or(Place::Default, |(_, place)| place.clone())
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<&Value> {
+    pub(crate) fn get(&self, key: &str) -> Option<&Value> {
         self.given.get(key).map(|(value, _)| value)
     }
 
-    pub(super) fn text(&self, key: &str) -> Option<&str> {
+    pub(crate) fn text(&self, key: &str) -> Option<&str> {
         match self.get(key)? {
             Value::Text(text) => Some(text),
             _ => None,
         }
     }
 
-    pub(super) fn number(&self, key: &str, default: u64) -> u64 {
+    pub(crate) fn number(&self, key: &str, default: u64) -> u64 {
         match self.get(key) {
             Some(Value::Number(number)) => *number,
             _ => {
@@ -57,7 +57,7 @@ impl Values {
         }
     }
 
-    pub(super) fn text_or(&self, key: &str, default: impl FnOnce() -> String) -> String {
+    pub(crate) fn text_or(&self, key: &str, default: impl FnOnce() -> String) -> String {
         match self.text(key) {
             Some(text) => text.to_owned(),
             None => {
@@ -69,7 +69,7 @@ impl Values {
     }
 
     /// The switch; off unless set.
-    pub(super) fn switch(&self, key: &str) -> bool {
+    pub(crate) fn switch(&self, key: &str) -> bool {
         match self.get(key) {
             Some(value) => *value == Value::Switch(true),
             None => {
@@ -80,7 +80,7 @@ impl Values {
     }
 
     /// The address, or `default` if none was set; `None` means "off".
-    pub(super) fn address(&self, key: &str, default: SocketAddr) -> Option<SocketAddr> {
+    pub(crate) fn address(&self, key: &str, default: SocketAddr) -> Option<SocketAddr> {
         match self.get(key) {
             Some(Value::Address(address)) => *address,
             _ => {
@@ -91,7 +91,7 @@ impl Values {
     }
 
     /// The address; "off" unless set.
-    pub(super) fn address_if_given(&self, key: &str) -> Option<SocketAddr> {
+    pub(crate) fn address_if_given(&self, key: &str) -> Option<SocketAddr> {
         match self.get(key) {
             Some(Value::Address(address)) => *address,
             _ => {
@@ -102,12 +102,12 @@ impl Values {
     }
 
     /// Records the default of a key that was not set.
-    pub(super) fn fall_back(&self, key: &str, default: Value) {
+    pub(crate) fn fall_back(&self, key: &str, default: Value) {
         self.defaults.borrow_mut().insert(key.to_owned(), default);
     }
 
     /// All values that were set, and the defaults of keys that were read but not set.
-    pub(super) fn all(&self) -> Vec<(String, Value, Place)> {
+    pub(crate) fn all(&self) -> Vec<(String, Value, Place)> {
         let given = self.given.iter();
         let given = given.map(|(key, (value, place))| (key.clone(), value.clone(), place.clone()));
         let defaults = self.defaults.borrow();
@@ -119,7 +119,7 @@ impl Values {
     }
 
     /// The rest of each key that starts with `prefix`, with its value.
-    pub(super) fn under<'a>(
+    pub(crate) fn under<'a>(
         &'a self,
         prefix: &'a str,
     ) -> impl Iterator<Item = (&'a str, &'a Value)> {

@@ -9,11 +9,11 @@ use std::net::SocketAddr;
 use bifrust_model::TenantName;
 use bifrust_providers::{HttpConfig, JwtConfig, LdapConfig};
 
-pub(super) use self::keys::{method_default, method_keys};
+pub(crate) use self::keys::{method_default, method_keys};
 use self::section::Section;
-use super::assemble::Assembly;
-use super::takes::{auth_method, items};
-use super::{Listener, Transport};
+use crate::assemble::Assembly;
+use crate::takes::{auth_method, items};
+use crate::{Listener, Transport};
 
 /// Named authentication methods, and the chains that [`Listener::auth`] cannot express.
 #[derive(Clone, Debug, Default)]
@@ -41,38 +41,23 @@ impl Chains {
         let of_listeners = self.listeners.values().map(|listener| &listener.chain);
         (of_listeners.chain(self.tenants.values())).chain(&self.default)
     }
-
-    /// Fails if an embedding program has moved, removed or changed a listener with a chain, which would then guard
-    /// another port.
-    pub(crate) fn check_listeners(&self, listeners: &[Listener]) -> Result<(), String> {
-        for (index, recorded) in &self.listeners {
-            let found = listeners.get(*index).map(|it| (it.transport, it.address));
-            if found != Some((recorded.transport, recorded.address)) {
-                return Err(format!(
-                    "{}: this chain belongs to the listener at {}, which is no longer Config::listeners[{index}]; \
-                     change that listener in the config text, and add others at the end of the list",
-                    recorded.chain.origin, recorded.address
-                ));
-            }
-        }
-        Ok(())
-    }
 }
 
 /// The chain of a listener, and the port that it was configured for.
 #[derive(Clone, Debug)]
 pub(crate) struct ListenerChainNames {
     pub(crate) chain: ChainNames,
-    transport: Transport,
-    address: SocketAddr,
+    pub(crate) transport: Transport,
+    pub(crate) address: SocketAddr,
 }
 
 /// A chain as the config has it. Its names are checked at the start, when the providers of an embedding program are known.
 #[derive(Clone, Debug)]
-pub(crate) struct ChainNames {
-    pub(crate) names: Vec<String>,
+pub struct ChainNames {
+    /// The names of its methods, in order.
+    pub names: Vec<String>,
     /// The place and the key that set it.
-    pub(crate) origin: String,
+    pub origin: String,
 }
 
 impl ChainNames {
@@ -81,16 +66,20 @@ impl ChainNames {
     }
 }
 
+/// A named authentication method.
 #[derive(Clone, Debug)]
-pub(crate) enum MethodConfig {
+pub enum MethodConfig {
+    /// Asks an HTTP service.
     Http(HttpConfig),
+    /// Verifies tokens.
     Jwt(JwtConfig),
+    /// Binds to an LDAP server.
     Ldap(LdapConfig),
 }
 
 impl MethodConfig {
     /// The word for its kind in config keys.
-    pub(crate) fn kind(&self) -> &'static str {
+    pub fn kind(&self) -> &'static str {
         match self {
             Self::Http(_) => "http",
             Self::Jwt(_) => "jwt",
@@ -101,7 +90,7 @@ impl MethodConfig {
 
 impl Assembly<'_> {
     /// `listeners` are those of the config, each with the key of its address.
-    pub(super) fn chains(&mut self, listeners: &[(String, Listener)], threads: usize) -> Chains {
+    pub(crate) fn chains(&mut self, listeners: &[(String, Listener)], threads: usize) -> Chains {
         let of_listeners = listeners
             .iter()
             .enumerate()

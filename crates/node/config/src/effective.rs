@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use super::keys;
-use super::problem::Place;
-use super::values::{Value, Values};
+use crate::keys;
+use crate::problem::Place;
+use crate::values::{Value, Values};
 
 /// Shown in place of a secret.
 const HIDDEN: &str = "\"(hidden)\"";
@@ -36,7 +36,7 @@ struct Order {
 
 impl Effective {
     /// All values, in the order of a config file.
-    pub(super) fn all(values: &Values) -> Vec<Self> {
+    pub(crate) fn all(values: &Values) -> Vec<Self> {
         let known: Vec<String> = keys::known().into_iter().map(|key| key.path).collect();
         let said = values.all();
         let unsaid = known
@@ -188,8 +188,8 @@ fn header(section: &str, key: &str) -> String {
 mod tests {
     use std::path::PathBuf;
 
-    use super::super::{Flags, Sources};
     use super::*;
+    use crate::{Flags, Sources};
 
     const FILE: &str = "\
 data = \"/d\"

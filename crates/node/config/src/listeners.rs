@@ -7,13 +7,12 @@ use std::path::PathBuf;
 
 use bifrust_model::TenantName;
 use bifrust_mqtt::{CertificateTenant, Network, Proxies, WebSocketRules};
+use bifrust_plugin_api::AuthMethod;
 
-use super::assemble::{Assembly, size};
-use super::takes::{auth_method, items};
-use super::values::Value;
-use super::{
-    Advertised, AuthMethod, ClientFiles, HostFiles, IdentityFiles, Listener, TlsFiles, Transport,
-};
+use crate::assemble::{Assembly, size};
+use crate::takes::{auth_method, items};
+use crate::values::Value;
+use crate::{Advertised, ClientFiles, HostFiles, IdentityFiles, Listener, TlsFiles, Transport};
 
 const TCP_PORT: u16 = 1883;
 const WS_PORT: u16 = 8083;
@@ -22,7 +21,7 @@ const MAX_CONNECTIONS: u64 = 1_000_000;
 
 impl Assembly<'_> {
     /// All listeners, each with the config key of its address.
-    pub(super) fn listeners(&mut self, is_dev: bool) -> Vec<(String, Listener)> {
+    pub(crate) fn listeners(&mut self, is_dev: bool) -> Vec<(String, Listener)> {
         let values = self.values;
         let everywhere = if is_dev {
             IpAddr::from(Ipv4Addr::LOCALHOST)
@@ -78,7 +77,7 @@ impl Assembly<'_> {
     }
 
     /// The addresses at which clients of other nodes reach these listeners.
-    pub(super) fn advertised_listeners(
+    pub(crate) fn advertised_listeners(
         &mut self,
         listeners: &[(String, Listener)],
     ) -> HashMap<SocketAddr, Advertised> {
@@ -316,7 +315,7 @@ impl Assembly<'_> {
     }
 
     /// The key that sets a listener's option: its own, or the one for all listeners.
-    pub(super) fn option_key(&self, entry: &str, name: &str) -> String {
+    pub(crate) fn option_key(&self, entry: &str, name: &str) -> String {
         let own = format!("{entry}.{name}");
         match self.values.get(&own) {
             Some(_) => own,

@@ -8,11 +8,11 @@ use bifrust_model::TenantName;
 use bifrust_mqtt::Network;
 use bifrust_plugin_api::AuthMethod;
 
-use super::cluster::STORES;
-use super::values::Value;
-use super::{Advertised, suggest};
+use crate::cluster::STORES;
+use crate::values::Value;
+use crate::{Advertised, suggest};
 
-pub(super) const GIB: u64 = 1 << 30;
+pub(crate) const GIB: u64 = 1 << 30;
 
 /// Maximum number of methods in a chain.
 const CHAIN_MAX: usize = 32;
@@ -22,7 +22,7 @@ const UNITS: [(&str, u64); 4] = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", GIB
 
 /// The values that a key accepts.
 #[derive(Clone, Debug)]
-pub(super) enum Takes {
+pub(crate) enum Takes {
     Switch,
     Number(RangeInclusive<u64>),
     /// A number of bytes, with or without a unit.
@@ -137,7 +137,7 @@ impl fmt::Display for Takes {
 
 impl Takes {
     /// Parses a value from the environment or a flag, without TOML's quotes.
-    pub(super) fn parse(&self, text: &str) -> Result<Value, String> {
+    pub(crate) fn parse(&self, text: &str) -> Result<Value, String> {
         match self {
             Self::Switch => match text {
                 "true" => Ok(Value::Switch(true)),
@@ -163,7 +163,7 @@ impl Takes {
     }
 
     /// Whether the value may be a list of texts.
-    pub(super) fn is_list(&self) -> bool {
+    pub(crate) fn is_list(&self) -> bool {
         matches!(
             self,
             Self::Networks
@@ -179,7 +179,7 @@ impl Takes {
     }
 
     /// Checks a number.
-    pub(super) fn number(&self, number: i128) -> Result<Value, String> {
+    pub(crate) fn number(&self, number: i128) -> Result<Value, String> {
         if matches!(self, Self::Secret) {
             return Err(format!("is a number; expected {self}"));
         }
@@ -194,7 +194,7 @@ impl Takes {
     }
 
     /// Checks a text.
-    pub(super) fn text(&self, text: &str) -> Result<Value, String> {
+    pub(crate) fn text(&self, text: &str) -> Result<Value, String> {
         let taken = || Ok(Value::Text(text.to_owned()));
         match self {
             Self::Switch | Self::Number(_) => Err(format!(
@@ -287,7 +287,7 @@ fn is_zone(text: &str) -> bool {
 }
 
 /// The items of a list.
-pub(super) fn items(list: &str) -> Vec<String> {
+pub(crate) fn items(list: &str) -> Vec<String> {
     let items = list.split(',').map(str::trim);
     items
         .filter(|item| !item.is_empty())
@@ -295,13 +295,13 @@ pub(super) fn items(list: &str) -> Vec<String> {
         .collect()
 }
 
-pub(super) fn is_method_name(name: &str) -> bool {
+pub(crate) fn is_method_name(name: &str) -> bool {
     let is_plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
     (1..=64).contains(&name.len()) && name.bytes().all(is_plain)
 }
 
 /// The built-in authentication method with this name.
-pub(crate) fn auth_method(name: &str) -> Option<AuthMethod> {
+pub fn auth_method(name: &str) -> Option<AuthMethod> {
     match name.trim() {
         "certificate" => Some(AuthMethod::Certificate),
         "password" => Some(AuthMethod::Password),
@@ -310,7 +310,7 @@ pub(crate) fn auth_method(name: &str) -> Option<AuthMethod> {
     }
 }
 
-pub(super) fn is_host(text: &str) -> bool {
+pub(crate) fn is_host(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     !text.is_empty() && text.bytes().all(is_plain)
 }

@@ -1,4 +1,9 @@
+use std::path::{Path, PathBuf};
+
+use bifrust_model::{Settings, TenantName};
+
 use super::*;
+use crate::memory::Memory;
 
 mod file;
 mod listeners;

@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-use super::assemble::Assembly;
-use super::values::Value;
-use super::{Config, IdentityFiles, TlsFiles};
+use crate::assemble::Assembly;
+use crate::values::Value;
+use crate::{Config, IdentityFiles, TlsFiles};
 
 /// The default of `api.requests_per_second`.
 const REQUESTS_PER_SECOND: u64 = 1000;
 
 impl Assembly<'_> {
-    pub(super) fn api_access(&self, is_dev: bool) -> bifrust_api::Access {
+    pub(crate) fn api_access(&self, is_dev: bool) -> bifrust_api::Access {
         let hosts = self.values.text("api.hosts").unwrap_or_default().split(',');
         let hosts = hosts.map(str::trim).filter(|host| !host.is_empty());
         let rate = (self.values).number("api.requests_per_second", REQUESTS_PER_SECOND);
@@ -22,13 +22,13 @@ impl Assembly<'_> {
         }
     }
 
-    pub(super) fn has_legacy_routes(&self) -> bool {
+    pub(crate) fn has_legacy_routes(&self) -> bool {
         let key = "api.legacy_routes";
         self.values.fall_back(key, Value::Switch(true));
         self.values.get(key) != Some(&Value::Switch(false))
     }
 
-    pub(super) fn api_tls(&mut self) -> Option<TlsFiles> {
+    pub(crate) fn api_tls(&mut self) -> Option<TlsFiles> {
         let file = |key| self.values.text(key).map(PathBuf::from);
         let (given, missing) = match (file("api.cert"), file("api.key")) {
             (None, None) => return None,
@@ -52,7 +52,7 @@ impl Assembly<'_> {
         None
     }
 
-    pub(super) fn warn_of_open_api(&mut self, config: &Config) {
+    pub(crate) fn warn_of_open_api(&mut self, config: &Config) {
         let open = config.api.filter(|api| !api.ip().is_loopback());
         if let (Some(api), None) = (open, &config.api_tls) {
             self.warn(

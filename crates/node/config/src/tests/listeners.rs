@@ -1,5 +1,11 @@
 //! Listeners: addresses, TLS, authentication and proxies.
 
+use std::net::SocketAddr;
+
+use bifrust_kv::Placement;
+use bifrust_mqtt::CertificateTenant;
+use bifrust_plugin_api::AuthMethod;
+
 use super::*;
 
 #[test]

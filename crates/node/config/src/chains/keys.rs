@@ -1,7 +1,7 @@
 //! The config keys of named authentication methods.
 
-use crate::config::keys::Key;
-use crate::config::takes::Takes::{self, Claims, Number, Path, Rules, Secret, Switch};
+use crate::keys::Key;
+use crate::takes::Takes::{self, Claims, Number, Path, Rules, Secret, Switch};
 
 /// A key of a method: its name, its values, its default as in a config file, and its description.
 type Row = (&'static str, Takes, &'static str, &'static str);
@@ -91,7 +91,7 @@ fn rows() -> impl Iterator<Item = (&'static str, Row)> {
 }
 
 /// All keys of methods; `*` stands for a method's name.
-pub(in crate::config) fn method_keys() -> impl Iterator<Item = Key> {
+pub(crate) fn method_keys() -> impl Iterator<Item = Key> {
     rows().map(|(kind, (name, takes, _, help))| Key {
         path: format!("auth.{kind}.*.{name}"),
         takes,
@@ -100,7 +100,7 @@ pub(in crate::config) fn method_keys() -> impl Iterator<Item = Key> {
 }
 
 /// The default of a key of [`method_keys`], as in a config file.
-pub(in crate::config) fn method_default(path: &str) -> Option<&'static str> {
+pub(crate) fn method_default(path: &str) -> Option<&'static str> {
     let (own_kind, own_name) = path.strip_prefix("auth.")?.split_once(".*.")?;
     let (_, (_, _, default, _)) =
         rows().find(|(kind, row)| *kind == own_kind && row.0 == own_name)?;

@@ -10,10 +10,10 @@ use bifrust_sinks::{
     WebhookConfig,
 };
 
-use super::assemble::{Assembly, size};
-use super::keys::Key;
-use super::suggest;
-use super::takes::{GIB, Takes, is_host, items};
+use crate::assemble::{Assembly, size};
+use crate::keys::Key;
+use crate::suggest;
+use crate::takes::{GIB, Takes, is_host, items};
 
 /// The keys of an HTTP service, which webhooks and `[otlp]` share.
 const SERVICE_KEYS: [(&str, Takes, &str); 4] = [
@@ -77,7 +77,7 @@ const DEFAULTS: [(&str, u64); 10] = [
 pub struct Export(pub(crate) bifrust_sinks::Config);
 
 /// The keys of both sections.
-pub(super) fn keys() -> Vec<Key> {
+pub(crate) fn keys() -> Vec<Key> {
     use Takes::{Bytes, List, Number, Path, Text, Word};
     const URL: Takes = Text("an http:// or https:// URL in quotes");
     let sinks = [
@@ -193,7 +193,7 @@ pub(super) fn keys() -> Vec<Key> {
 }
 
 /// The default of a key of these sections, as `bifrust config keys` shows it.
-pub(super) fn default(key: &str) -> Option<String> {
+pub(crate) fn default(key: &str) -> Option<String> {
     let name = key
         .strip_prefix("sinks.[].")
         .or_else(|| key.strip_prefix("otlp."))?;
@@ -211,7 +211,7 @@ fn default_number(name: &str) -> Option<u64> {
 }
 
 impl Assembly<'_> {
-    pub(super) fn export(&mut self) -> Export {
+    pub(crate) fn export(&mut self) -> Export {
         let mut sinks = Vec::new();
         for entry in (0..).map(|index| format!("sinks.{index}")) {
             if self.values.get(&entry).is_none() {

@@ -1,0 +1,48 @@
+//! A node's configuration, merged from built-in defaults < config file < environment < flags.
+//!
+//! ```text
+//! file         -> document::read    \
+//! BIFRUST__*   -> environment::read  > Values by key, each with its origin -> assemble -> Config
+//! flags        -> Flags             /
+//! ```
+//!
+//! Every layer is checked against one list of known keys (`keys`). All mistakes are reported
+//! together, each with its place, its key and the correct form.
+//!
+//! Programs that embed the broker use these items through `bifrust_node::config` and `bifrust_node::memory`.
+
+mod api;
+mod assemble;
+mod chains;
+mod cluster;
+mod document;
+mod documented;
+mod effective;
+mod environment;
+mod export;
+mod first_user;
+pub mod internal;
+mod keys;
+mod listeners;
+pub mod memory;
+mod problem;
+mod sources;
+mod suggest;
+mod takes;
+mod types;
+mod values;
+
+#[cfg(test)]
+mod tests;
+
+pub use chains::Chains;
+pub use documented::{Documented, documented};
+pub use effective::Effective;
+pub use export::Export;
+pub use first_user::FirstUser;
+pub use problem::{Place, Problem, Problems};
+pub use sources::{DEFAULT_FILE, Flags, Loaded, Sources};
+pub use types::{
+    Advertised, Auth, ClientFiles, Cluster, ClusterFiles, ClusterTimes, Config, HostFiles,
+    IdentityFiles, Limits, Listener, Log, LogFormat, Storage, Sys, TlsFiles, Transport,
+};

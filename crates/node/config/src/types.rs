@@ -1,0 +1,296 @@
+//! The checked configuration, as the node reads it.
+
+use std::collections::HashMap;
+use std::net::{Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bifrust_cluster::ClusterKey;
+use bifrust_kv::Placement;
+use bifrust_model::{Settings, TenantName};
+use bifrust_mqtt::{CertificateTenant, Proxies, TcpKeepAlive, WebSocketRules};
+use bifrust_plugin_api::AuthMethod;
+use bifrust_rpc::Encryption;
+
+use crate::memory::Memory;
+use crate::{Chains, Export, FirstUser, takes};
+
+/// The checked configuration of a node.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The data folder.
+    pub data: PathBuf,
+    /// Ports for MQTT clients.
+    pub listeners: Vec<Listener>,
+    /// The addresses at which clients of other nodes reach the listeners, by the address that a listener is bound to.
+    pub advertised: HashMap<SocketAddr, Advertised>,
+    /// TCP keep-alive probes on all listeners; `None` turns them off.
+    pub tcp_keep_alive: Option<TcpKeepAlive>,
+    /// Address of the HTTP port; `None` for no HTTP port.
+    pub api: Option<SocketAddr>,
+    /// Who may use the management API on the HTTP port.
+    pub api_access: bifrust_api::Access,
+    /// The certificate of the HTTP port; `None` for plain HTTP.
+    pub api_tls: Option<TlsFiles>,
+    /// Cluster settings; `None` for a node that runs alone.
+    pub cluster: Option<Cluster>,
+    /// Logging.
+    pub log: Log,
+    /// `$SYS` topics; `None` turns them off.
+    pub sys: Option<Sys>,
+    /// Event sinks, and the export of metrics and traces.
+    pub export: Export,
+    /// Authentication of clients.
+    pub auth: Auth,
+    /// The user that `BIFRUST_FIRST_USER` names.
+    pub first_user: Option<FirstUser>,
+    /// Named authentication methods and their chains. They refer to `listeners` by position, so the start fails if a
+    /// listener with a named method has another position, transport or address than in the config text.
+    pub chains: Chains,
+    /// Limits of the node.
+    pub limits: Limits,
+    /// Memory for caches, memtables and queues.
+    pub memory: Memory,
+    /// The storage engine.
+    pub storage: Storage,
+    /// Settings of tenants without an entry in `tenants`.
+    pub settings: Settings,
+    /// Settings of individual tenants.
+    pub tenants: HashMap<TenantName, Settings>,
+    /// Whether clients of a tenant that does not exist are refused. Otherwise the first one creates it.
+    pub tenants_must_exist: bool,
+    /// Development mode: anonymous clients, loopback only.
+    pub is_dev: bool,
+    /// `BIFRUST_TEST_NO_FSYNC=1`: nothing is synced, so a power failure loses acknowledged
+    /// messages.
+    pub is_unsynced_for_tests: bool,
+}
+
+/// The transport of a listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    /// MQTT over TCP.
+    Tcp,
+    /// MQTT over TLS.
+    Tls,
+    /// MQTT over WebSocket.
+    Ws,
+    /// MQTT over WebSocket over TLS.
+    Wss,
+}
+
+/// A port for MQTT clients.
+#[derive(Clone, Debug)]
+pub struct Listener {
+    /// The transport protocol.
+    pub transport: Transport,
+    /// The address to listen on; port 0 picks a free port.
+    pub address: SocketAddr,
+    /// The tenant of all clients of this listener.
+    pub tenant: Option<TenantName>,
+    /// The field of the client certificate that names the tenant.
+    pub certificate_tenant: Option<CertificateTenant>,
+    /// Accepted built-in authentication methods; the first that a client attempts decides. A chain that also has named
+    /// methods is in [`Config::chains`].
+    pub auth: Vec<AuthMethod>,
+    /// Maximum number of simultaneous connections.
+    pub max_connections: usize,
+    /// Certificate files; always set for TLS and WSS.
+    pub tls: Option<TlsFiles>,
+    /// Proxies that may connect on behalf of clients.
+    pub proxies: Proxies,
+    /// Rules for accepted WebSocket requests.
+    pub websocket: WebSocketRules,
+}
+
+/// An address that clients are sent to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Advertised {
+    host: String,
+    pub(crate) port: Option<u16>,
+}
+
+impl Advertised {
+    /// Parses `HOST` or `HOST:PORT`; an IPv6 address is in brackets.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (host, port) = match text.rsplit_once(':') {
+            Some((host, port)) if !text.ends_with(']') => {
+                let port = port.parse().ok().filter(|port| *port > 0);
+                (host, Some(port?))
+            }
+            _ => (text, None),
+        };
+        let in_brackets = (host.strip_prefix('[')).and_then(|host| host.strip_suffix(']'));
+        let is_valid = in_brackets.map_or_else(
+            || takes::is_host(host),
+            |host| host.parse::<Ipv6Addr>().is_ok(),
+        );
+        let host = host.to_owned();
+        is_valid.then_some(Self { host, port })
+    }
+
+    /// The address, with this port if it has none.
+    pub fn with_port(&self, port: u16) -> String {
+        format!("{}:{}", self.host, self.port.unwrap_or(port))
+    }
+}
+
+/// A certificate and its key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IdentityFiles {
+    /// PEM file with the certificate and its intermediate certificates.
+    pub cert: PathBuf,
+    /// PEM file with the private key.
+    pub key: PathBuf,
+}
+
+/// A host name that clients ask for (SNI).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostFiles {
+    /// The host name in lower case.
+    pub name: String,
+    /// The host's own certificate; `None` uses the listener's.
+    pub identity: Option<IdentityFiles>,
+    /// The tenant of clients that connect to this host name.
+    pub tenant: Option<TenantName>,
+}
+
+/// How clients' certificates are checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientFiles {
+    /// PEM file with the certificate authorities.
+    pub authorities: PathBuf,
+    /// PEM file with the revocation lists.
+    pub revoked: Option<PathBuf>,
+    /// Whether a client without a certificate is refused.
+    pub is_required: bool,
+}
+
+/// The TLS side of a listener.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TlsFiles {
+    /// The certificate for hosts without their own.
+    pub default: IdentityFiles,
+    /// Host names with their own certificate or tenant.
+    pub hosts: Vec<HostFiles>,
+    /// How client certificates are checked; `None` requests none.
+    pub clients: Option<ClientFiles>,
+    /// Whether TLS 1.2 is refused.
+    pub is_tls13_only: bool,
+}
+
+/// Settings of a node that belongs to a cluster.
+#[derive(Clone, Debug)]
+pub struct Cluster {
+    /// The secret that all nodes share.
+    pub key: ClusterKey,
+    /// The address to listen on, for UDP and TCP; port 0 picks a free port.
+    pub bind: SocketAddr,
+    /// The address that other nodes use; port 0 stands for the bound port.
+    pub advertise: SocketAddr,
+    /// Addresses or host names of other nodes, with ports.
+    pub seeds: Vec<String>,
+    /// Number of empty nodes that form a new cluster; `None`: this node only joins an existing one.
+    pub expect: Option<u16>,
+    /// Timing of failure detection.
+    pub times: ClusterTimes,
+    /// Which links are encrypted.
+    pub encryption: Encryption,
+    /// Certificates for the links; without them, the cluster key alone authenticates nodes.
+    pub certificates: Option<ClusterFiles>,
+    /// The data that this node should store.
+    pub placement: Placement,
+}
+
+/// Timing of failure detection; must be the same on all nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClusterTimes {
+    /// Time between two probes of other nodes.
+    pub probe: Duration,
+    /// Time that a suspected node has to refute the suspicion; at least three times `probe`.
+    pub suspicion: Duration,
+    /// Time between two attempts to reach failed nodes.
+    pub announce: Duration,
+}
+
+/// The certificates of a node's links, all PEM.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterFiles {
+    /// The node's certificate and its intermediate certificates.
+    pub cert: PathBuf,
+    /// Its private key.
+    pub key: PathBuf,
+    /// The authorities that sign the nodes of this cluster, and nothing else.
+    pub authorities: PathBuf,
+    /// The host name that the certificates of all nodes are issued for.
+    pub name: String,
+}
+
+/// The form of log lines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    /// Readable text.
+    Text,
+    /// A JSON object per line.
+    Json,
+}
+
+/// How the node logs to stderr.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Log {
+    /// The form of lines.
+    pub format: LogFormat,
+    /// The lowest level that is written: error, warn, info, debug or trace.
+    pub level: String,
+    /// Whether each event of a connection is logged.
+    pub has_connections: bool,
+}
+
+/// `$SYS/broker/`: the metrics of the whole node, published in one tenant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sys {
+    /// The tenant whose clients may subscribe to them.
+    pub tenant: TenantName,
+    /// Seconds between two publications.
+    pub interval_seconds: u64,
+}
+
+/// Authentication of clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Auth {
+    /// The users file.
+    pub file: PathBuf,
+    /// Threads that hash passwords.
+    pub threads: usize,
+    /// Maximum number of queued password checks.
+    pub queue_max: usize,
+}
+
+/// Limits of the node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Number of connection shards; by default one per core.
+    pub shards: usize,
+    /// Maximum number of tenants.
+    pub max_tenants: u64,
+    /// Maximum seconds from connection to complete CONNECT.
+    pub connect_timeout_seconds: u64,
+    /// Seconds after which an unanswered publish closes its connection.
+    pub publish_timeout_seconds: u64,
+    /// Maximum seconds for a graceful stop.
+    pub stop_seconds: u64,
+}
+
+/// The storage engine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Storage {
+    /// Bytes of the cache of cold rows.
+    pub cache_bytes: u64,
+    /// Bytes of recent rows in memory, per keyspace.
+    pub memtable_bytes: u64,
+    /// Bytes of maximum size of journals on disk before they are flushed.
+    pub journal_bytes: u64,
+    /// Free disk space in bytes below which writes stop; `None` is 5 % of the disk, but at least
+    /// 128 and at most 512 MiB.
+    pub free_bytes_min: Option<u64>,
+}
