@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use crate::assemble::Assembly;
+use crate::keys;
 use crate::values::Value;
 use crate::{Config, IdentityFiles, TlsFiles};
 
@@ -11,29 +12,33 @@ const REQUESTS_PER_SECOND: u64 = 1000;
 
 impl Assembly<'_> {
     pub(crate) fn api_access(&self, is_dev: bool) -> bifrust_api::Access {
-        let hosts = self.values.text("api.hosts").unwrap_or_default().split(',');
+        let hosts = self
+            .values
+            .text(keys::API_HOSTS)
+            .unwrap_or_default()
+            .split(',');
         let hosts = hosts.map(str::trim).filter(|host| !host.is_empty());
-        let rate = (self.values).number("api.requests_per_second", REQUESTS_PER_SECOND);
+        let rate = (self.values).number(keys::API_REQUESTS_PER_SECOND, REQUESTS_PER_SECOND);
         bifrust_api::Access {
             hosts: hosts.map(str::to_owned).collect(),
             requests_per_second: u32::try_from(rate).unwrap_or(u32::MAX),
-            audit_file: self.values.text("api.audit_file").map(PathBuf::from),
+            audit_file: self.values.text(keys::API_AUDIT_FILE).map(PathBuf::from),
             is_dev,
         }
     }
 
     pub(crate) fn has_legacy_routes(&self) -> bool {
-        let key = "api.legacy_routes";
+        let key = keys::API_LEGACY_ROUTES;
         self.values.fall_back(key, Value::Switch(true));
         self.values.get(key) != Some(&Value::Switch(false))
     }
 
     pub(crate) fn api_tls(&mut self) -> Option<TlsFiles> {
         let file = |key| self.values.text(key).map(PathBuf::from);
-        let (given, missing) = match (file("api.cert"), file("api.key")) {
+        let (given, missing) = match (file(keys::API_CERT), file(keys::API_KEY)) {
             (None, None) => return None,
-            (Some(_), None) => ("api.cert", "api.key"),
-            (None, Some(_)) => ("api.key", "api.cert"),
+            (Some(_), None) => (keys::API_CERT, keys::API_KEY),
+            (None, Some(_)) => (keys::API_KEY, keys::API_CERT),
             (Some(cert), Some(key)) => {
                 return Some(TlsFiles {
                     default: IdentityFiles { cert, key },
@@ -56,7 +61,7 @@ impl Assembly<'_> {
         let open = config.api.filter(|api| !api.ip().is_loopback());
         if let (Some(api), None) = (open, &config.api_tls) {
             self.warn(
-                "api.address",
+                keys::API_ADDRESS,
                 format!(
                     "{api} is open to the network without TLS, so others can read API keys on their way; set \
                      api.cert and api.key"

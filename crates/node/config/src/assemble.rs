@@ -9,6 +9,7 @@ use bifrust_model::{SettingError, Settings, TenantName};
 use bifrust_mqtt::TcpKeepAlive;
 
 use crate::effective::Effective;
+use crate::keys;
 use crate::memory::{Memory, default_limit};
 use crate::problem::{Place, Problem, Problems};
 use crate::values::{Value, Values};
@@ -57,7 +58,7 @@ pub(crate) fn assemble(
 
 /// The address of the HTTP port; `None` means "off".
 pub(crate) fn api_address(values: &Values) -> Option<SocketAddr> {
-    values.address("api.address", (Ipv4Addr::LOCALHOST, API_PORT).into())
+    values.address(keys::API_ADDRESS, (Ipv4Addr::LOCALHOST, API_PORT).into())
 }
 
 pub(crate) struct Assembly<'a> {
@@ -71,7 +72,7 @@ impl Assembly<'_> {
     fn config(&mut self) -> Config {
         let values = self.values;
         let is_dev = self.sources.flags.is_dev || self.sources.flags.is_dev_insecure;
-        let data = PathBuf::from(values.text_or("data", || shown(&self.default_data())));
+        let data = PathBuf::from(values.text_or(keys::DATA, || shown(&self.default_data())));
         let settings = self.settings("settings.", &Settings::default(), "");
         self.note_settings(&settings);
         let tenants = self.tenants(&settings);
@@ -80,10 +81,10 @@ impl Assembly<'_> {
             listeners.clear();
         }
         let advertised = self.advertised_listeners(&listeners);
-        let threads = size(values.number("auth.threads", half_of_cores()));
+        let threads = size(values.number(keys::AUTH_THREADS, half_of_cores()));
         let chains = self.chains(&listeners, threads);
         let (keys, listeners) = listeners.into_iter().unzip();
-        let shards = size(values.number("limits.shards", cores())).min(64);
+        let shards = size(values.number(keys::LIMITS_SHARDS, cores())).min(64);
         let memory = self.memory(shards);
         let config = Config {
             listeners,
@@ -94,21 +95,21 @@ impl Assembly<'_> {
             api_tls: self.api_tls(),
             cluster: self.cluster(),
             log: Log {
-                format: match &*values.text_or("log.format", || "text".to_owned()) {
+                format: match &*values.text_or(keys::LOG_FORMAT, || "text".to_owned()) {
                     "json" => LogFormat::Json,
                     _ => LogFormat::Text,
                 },
-                level: values.text_or("log.level", || "info".to_owned()),
-                has_connections: values.switch("log.connections"),
+                level: values.text_or(keys::LOG_LEVEL, || "info".to_owned()),
+                has_connections: values.switch(keys::LOG_CONNECTIONS),
             },
             sys: self.sys(),
             export: self.export(),
             auth: Auth {
                 file: values
-                    .text_or("auth.file", || shown(&self.default_users(&data)))
+                    .text_or(keys::AUTH_FILE, || shown(&self.default_users(&data)))
                     .into(),
                 threads,
-                queue_max: size(values.number("auth.queue", AUTH_QUEUE)),
+                queue_max: size(values.number(keys::AUTH_QUEUE, AUTH_QUEUE)),
             },
             first_user: crate::first_user::read(&self.sources.environment)
                 .map_err(|problem| self.problems.push(problem))
@@ -116,21 +117,21 @@ impl Assembly<'_> {
             chains,
             limits: Limits {
                 shards,
-                max_tenants: values.number("limits.max_tenants", 100_000),
-                connect_timeout_seconds: values.number("limits.connect_timeout_seconds", 10),
-                publish_timeout_seconds: values.number("limits.publish_timeout_seconds", 10),
-                stop_seconds: values.number("limits.stop_seconds", 10),
+                max_tenants: values.number(keys::LIMITS_MAX_TENANTS, 100_000),
+                connect_timeout_seconds: values.number(keys::LIMITS_CONNECT_TIMEOUT_SECONDS, 10),
+                publish_timeout_seconds: values.number(keys::LIMITS_PUBLISH_TIMEOUT_SECONDS, 10),
+                stop_seconds: values.number(keys::LIMITS_STOP_SECONDS, 10),
             },
             storage: Storage {
                 cache_bytes: memory.blocks,
                 memtable_bytes: values
                     .number(
-                        "storage.memtable_bytes",
+                        keys::STORAGE_MEMTABLE_BYTES,
                         MEMTABLE_BYTES.min(memory.memtables / 2),
                     )
                     .min(memory.memtables / 2),
-                journal_bytes: values.number("storage.journal_bytes", 64 << 20),
-                free_bytes_min: match values.get("storage.free_bytes_min") {
+                journal_bytes: values.number(keys::STORAGE_JOURNAL_BYTES, 64 << 20),
+                free_bytes_min: match values.get(keys::STORAGE_FREE_BYTES_MIN) {
                     Some(Value::Number(bytes)) => Some(*bytes),
                     _ => None,
                 },
@@ -139,7 +140,7 @@ impl Assembly<'_> {
             data,
             settings,
             tenants,
-            tenants_must_exist: values.switch("tenants.must_exist"),
+            tenants_must_exist: values.switch(keys::TENANTS_MUST_EXIST),
             is_dev,
             is_unsynced_for_tests: self
                 .sources
@@ -152,13 +153,13 @@ impl Assembly<'_> {
     }
 
     fn sys(&mut self) -> Option<Sys> {
-        let tenant = self.values.text("sys.tenant");
+        let tenant = self.values.text(keys::SYS_TENANT);
         let tenant = tenant.and_then(|name| TenantName::new(name).ok());
-        if tenant.is_none() && self.values.get("sys.interval_seconds").is_some() {
+        if tenant.is_none() && self.values.get(keys::SYS_INTERVAL_SECONDS).is_some() {
             let message = "has no effect without sys.tenant".to_owned();
-            self.warn("sys.interval_seconds", message);
+            self.warn(keys::SYS_INTERVAL_SECONDS, message);
         }
-        let interval_seconds = self.values.number("sys.interval_seconds", SYS_INTERVAL);
+        let interval_seconds = self.values.number(keys::SYS_INTERVAL_SECONDS, SYS_INTERVAL);
         Some(Sys {
             tenant: tenant?,
             interval_seconds,
@@ -166,16 +167,18 @@ impl Assembly<'_> {
     }
 
     fn memory(&mut self, shards: usize) -> Memory {
-        let limit = self.values.number("limits.memory_limit", default_limit());
+        let limit = self
+            .values
+            .number(keys::LIMITS_MEMORY_LIMIT, default_limit());
         let mut memory = Memory::divide(limit, shards);
-        let blocks = self.values.number("storage.cache_bytes", memory.blocks);
+        let blocks = self.values.number(keys::STORAGE_CACHE_BYTES, memory.blocks);
         if blocks > memory.blocks {
             let told = format!(
                 "{blocks} is more than the share of limits.memory_limit for this cache, {}: the node \
                  may exceed memory_limit by the difference",
                 memory.blocks
             );
-            self.warn("storage.cache_bytes", told);
+            self.warn(keys::STORAGE_CACHE_BYTES, told);
         }
         memory.blocks = blocks;
         memory
@@ -185,12 +188,12 @@ impl Assembly<'_> {
         let all: Vec<(String, SocketAddr)> = keys
             .into_iter()
             .zip(config.listeners.iter().map(|listener| listener.address))
-            .chain(config.api.map(|api| ("api.address".to_owned(), api)))
+            .chain(config.api.map(|api| (keys::API_ADDRESS.to_owned(), api)))
             .chain(
                 config
                     .cluster
                     .iter()
-                    .map(|cluster| ("cluster.bind".to_owned(), cluster.bind)),
+                    .map(|cluster| (keys::CLUSTER_BIND.to_owned(), cluster.bind)),
             )
             .collect();
         for (index, (key, address)) in all.iter().enumerate() {
@@ -402,13 +405,15 @@ impl Assembly<'_> {
 
 fn tcp_keep_alive(values: &Values) -> Option<TcpKeepAlive> {
     let default = TcpKeepAlive::default();
-    let seconds = |name: &str, default: Duration| {
-        Duration::from_secs(values.number(&format!("limits.{name}"), default.as_secs()))
-    };
-    let probes = values.number("limits.tcp_keep_alive_probes", default.probes.into());
+    let seconds =
+        |key: &str, default: Duration| Duration::from_secs(values.number(key, default.as_secs()));
+    let probes = values.number(keys::LIMITS_TCP_KEEP_ALIVE_PROBES, default.probes.into());
     let keep_alive = TcpKeepAlive {
-        idle: seconds("tcp_keep_alive_seconds", default.idle),
-        interval: seconds("tcp_keep_alive_interval_seconds", default.interval),
+        idle: seconds(keys::LIMITS_TCP_KEEP_ALIVE_SECONDS, default.idle),
+        interval: seconds(
+            keys::LIMITS_TCP_KEEP_ALIVE_INTERVAL_SECONDS,
+            default.interval,
+        ),
         probes: u32::try_from(probes).unwrap_or(u32::MAX),
     };
     (!keep_alive.idle.is_zero()).then_some(keep_alive)

@@ -1,6 +1,5 @@
 //! Named authentication methods, `[auth.KIND.NAME]`, and the chains of listeners and tenants that use them.
 
-mod keys;
 mod section;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -9,9 +8,10 @@ use std::net::SocketAddr;
 use bifrust_model::TenantName;
 use bifrust_providers::{HttpConfig, JwtConfig, LdapConfig};
 
-pub(crate) use self::keys::{method_default, method_keys};
 use self::section::Section;
 use crate::assemble::Assembly;
+use crate::keys::{self, listener, method};
+use crate::listeners::entry_of;
 use crate::takes::{auth_method, items};
 use crate::{Listener, Transport};
 
@@ -95,8 +95,7 @@ impl Assembly<'_> {
             .iter()
             .enumerate()
             .filter_map(|(index, (key, listener))| {
-                let entry = key.strip_suffix(".address").unwrap_or("listen");
-                let chain = self.chain(&self.option_key(entry, "auth"))?;
+                let chain = self.chain(&self.option_key(entry_of(key), listener::AUTH))?;
                 let recorded = ListenerChainNames {
                     chain,
                     transport: listener.transport,
@@ -105,20 +104,21 @@ impl Assembly<'_> {
                 (recorded.chain.has_named_method()).then_some((index, recorded))
             });
         let of_tenants = self.values.under("tenants.").filter_map(|(rest, _)| {
-            let tenant = TenantName::new(rest.strip_suffix(".auth")?).ok()?;
+            let name = rest.strip_suffix(listener::AUTH)?.strip_suffix('.')?;
+            let tenant = TenantName::new(name).ok()?;
             Some((tenant, self.chain(&format!("tenants.{rest}"))?))
         });
         let mut chains = Chains {
             methods: BTreeMap::new(),
             listeners: of_listeners.collect(),
             tenants: of_tenants.collect(),
-            default: self.chain("listen.auth"),
+            default: self.chain(&listener::for_all(listener::AUTH)),
             refuses_legacy_routes: !self.has_legacy_routes(),
-            zone: (self.values.text("cluster.zone"))
+            zone: (self.values.text(keys::CLUSTER_ZONE))
                 .filter(|zone| !zone.is_empty())
                 .map(str::to_ascii_lowercase),
         };
-        for kind in ["http", "jwt", "ldap"] {
+        for (kind, _) in method::KINDS {
             let prefix = format!("auth.{kind}.");
             let keys = self.values.under(&prefix);
             let names = keys.filter_map(|(rest, _)| Some(rest.rsplit_once('.')?.0.to_owned()));

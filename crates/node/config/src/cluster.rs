@@ -9,6 +9,7 @@ use bifrust_kv::Placement;
 use bifrust_rpc::Encryption;
 
 use crate::assemble::Assembly;
+use crate::keys;
 use crate::values::Value;
 use crate::{Cluster, ClusterFiles, ClusterTimes};
 
@@ -40,12 +41,12 @@ impl Assembly<'_> {
     pub(crate) fn cluster(&mut self) -> Option<Cluster> {
         let values = self.values;
         let times = self.cluster_times();
-        let Some(bind) = values.address_if_given("cluster.bind") else {
+        let Some(bind) = values.address_if_given(keys::CLUSTER_BIND) else {
             self.check_nothing_is_idle();
             return None;
         };
         let advertise = self.advertised(bind);
-        let encryption = match values.text("cluster.tls") {
+        let encryption = match values.text(keys::CLUSTER_TLS) {
             Some("always") => Encryption::Always,
             Some("off") => Encryption::Never,
             _ => Encryption::BeyondLoopback,
@@ -60,13 +61,13 @@ impl Assembly<'_> {
                 "other nodes reach this node at {address}, a public address; without TLS, attackers \
                  on the way can read and change the traffic between nodes; use \"always\" or \"beyond-loopback\""
             );
-            self.tell("cluster.tls", message);
+            self.tell(keys::CLUSTER_TLS, message);
         }
-        let expect = match values.get("cluster.expect") {
+        let expect = match values.get(keys::CLUSTER_EXPECT) {
             Some(Value::Number(expect)) => u16::try_from(*expect).ok(),
             _ => None,
         };
-        let seeds = values.text("cluster.seeds").unwrap_or_default();
+        let seeds = values.text(keys::CLUSTER_SEEDS).unwrap_or_default();
         let seeds: Vec<String> = seeds
             .split(',')
             .map(str::trim)
@@ -77,7 +78,7 @@ impl Assembly<'_> {
             let message = "this node neither knows other nodes nor forms a cluster; add seeds = \
                            [\"HOST:PORT\"], or expect = 1 for the first node"
                 .to_owned();
-            self.warn("cluster.bind", message);
+            self.warn(keys::CLUSTER_BIND, message);
         }
         let certificates = self.cluster_files();
         Some(Cluster {
@@ -95,14 +96,15 @@ impl Assembly<'_> {
 
     /// Whether this node has a role: all roles, unless the config lists some.
     pub(crate) fn has_role(&self, role: &str) -> bool {
-        let roles = self.values.text("cluster.roles");
+        let roles = self.values.text(keys::CLUSTER_ROLES);
         roles.is_none_or(|roles| roles.split(',').any(|one| one.trim() == role))
     }
 
     /// Reports keys of `[cluster]` without `cluster.bind`: they would have no effect, and the node
     /// would silently run alone.
     fn check_nothing_is_idle(&mut self) {
-        let is_off = self.values.get("cluster.bind").is_some() || self.has_problem("cluster.bind");
+        let is_off =
+            self.values.get(keys::CLUSTER_BIND).is_some() || self.has_problem(keys::CLUSTER_BIND);
         let idle = self.values.under("cluster.").next();
         if let (false, Some((name, _))) = (is_off, idle) {
             let key = format!("cluster.{name}");
@@ -114,14 +116,14 @@ impl Assembly<'_> {
 
     /// Also called without a cluster, so that the defaults are shown.
     fn cluster_times(&mut self) -> ClusterTimes {
-        let probe = self.values.number("cluster.probe_ms", 500);
-        let suspicion = self.values.number("cluster.suspicion_ms", 2_000);
+        let probe = self.values.number(keys::CLUSTER_PROBE_MS, 500);
+        let suspicion = self.values.number(keys::CLUSTER_SUSPICION_MS, 2_000);
         let is_known = |key: &str| !self.has_problem(key);
-        let are_known = is_known("cluster.probe_ms") && is_known("cluster.suspicion_ms");
+        let are_known = is_known(keys::CLUSTER_PROBE_MS) && is_known(keys::CLUSTER_SUSPICION_MS);
         if are_known && suspicion < 3 * probe {
-            let key = match self.values.get("cluster.suspicion_ms") {
-                Some(_) => "cluster.suspicion_ms",
-                None => "cluster.probe_ms",
+            let key = match self.values.get(keys::CLUSTER_SUSPICION_MS) {
+                Some(_) => keys::CLUSTER_SUSPICION_MS,
+                None => keys::CLUSTER_PROBE_MS,
             };
             let message = format!(
                 "suspicion_ms is {suspicion} and must not be below three times probe_ms, which is \
@@ -133,27 +135,30 @@ impl Assembly<'_> {
         ClusterTimes {
             probe: Duration::from_millis(probe),
             suspicion: Duration::from_millis(suspicion),
-            announce: Duration::from_secs(self.values.number("cluster.announce_seconds", 10)),
+            announce: Duration::from_secs(self.values.number(keys::CLUSTER_ANNOUNCE_SECONDS, 10)),
         }
     }
 
     /// The address that other nodes use for this one. Port 0 stands for the bound port.
     fn advertised(&mut self, bind: SocketAddr) -> Option<SocketAddr> {
-        if self.has_problem("cluster.advertise") {
+        if self.has_problem(keys::CLUSTER_ADVERTISE) {
             return None;
         }
-        let given = match self.values.text("cluster.advertise") {
+        let given = match self.values.text(keys::CLUSTER_ADVERTISE) {
             Some(name) => {
                 let resolved = resolve(name, bind);
-                Some((resolved.map_err(|message| self.tell("cluster.advertise", message))).ok()?)
+                Some(
+                    (resolved.map_err(|message| self.tell(keys::CLUSTER_ADVERTISE, message)))
+                        .ok()?,
+                )
             }
-            None => self.values.address_if_given("cluster.advertise"),
+            None => self.values.address_if_given(keys::CLUSTER_ADVERTISE),
         };
         let address = given.unwrap_or(bind);
         if address.ip().is_unspecified() {
             let (key, port) = match given {
-                Some(_) => ("cluster.advertise", address.port()),
-                None => ("cluster.bind", bind.port()),
+                Some(_) => (keys::CLUSTER_ADVERTISE, address.port()),
+                None => (keys::CLUSTER_BIND, bind.port()),
             };
             let message = format!(
                 "{address} stands for all addresses of this machine, so other nodes cannot use it; \
@@ -166,16 +171,16 @@ impl Assembly<'_> {
     }
 
     fn cluster_key(&mut self) -> Option<ClusterKey> {
-        let key = self.key_of("cluster.key", "cluster.key_file");
-        let second = self.key_of("cluster.second_key", "cluster.second_key_file");
+        let key = self.key_of(keys::CLUSTER_KEY, keys::CLUSTER_KEY_FILE);
+        let second = self.key_of(keys::CLUSTER_SECOND_KEY, keys::CLUSTER_SECOND_KEY_FILE);
         if key.is_none()
-            && !self.has_problem("cluster.key")
-            && !self.has_problem("cluster.key_file")
+            && !self.has_problem(keys::CLUSTER_KEY)
+            && !self.has_problem(keys::CLUSTER_KEY_FILE)
         {
             let message = "the nodes of a cluster need a shared secret; add key_file = \
                            \"FILE\" with the same secret on all nodes (`openssl rand -hex 32` \
                            makes one)";
-            self.tell("cluster.bind", message.to_owned());
+            self.tell(keys::CLUSTER_BIND, message.to_owned());
         }
         match second {
             Some(second) => Some(key?.accepting(&second)),
@@ -216,11 +221,15 @@ impl Assembly<'_> {
 
     /// The operator's own certificates for links: either all files are given or none.
     fn cluster_files(&mut self) -> Option<ClusterFiles> {
-        let names = ["cluster.tls_cert", "cluster.tls_key", "cluster.tls_ca"];
+        let names = [
+            keys::CLUSTER_TLS_CERT,
+            keys::CLUSTER_TLS_KEY,
+            keys::CLUSTER_TLS_CA,
+        ];
         let files = names.map(|name| self.values.text(name).map(PathBuf::from));
         let name = self
             .values
-            .text_or("cluster.tls_name", || CERTIFICATE_NAME.to_owned());
+            .text_or(keys::CLUSTER_TLS_NAME, || CERTIFICATE_NAME.to_owned());
         match files {
             [Some(cert), Some(key), Some(authorities)] => Some(ClusterFiles {
                 cert,

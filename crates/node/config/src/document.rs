@@ -5,7 +5,7 @@ use std::path::Path;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
-use crate::keys::{Key, MUST_EXIST};
+use crate::keys::{Key, TENANTS_MUST_EXIST};
 use crate::problem::{Place, Problem};
 use crate::suggest;
 use crate::takes::{Takes, is_method_name};
@@ -72,7 +72,7 @@ impl Walk<'_> {
 
     /// The name as it appears in patterns: the name of a tenant or a method becomes `*`. A table is a tenant, whatever its name.
     fn step<'n>(&self, pattern: &str, name: &'n str, value: &DeValue<'_>) -> &'n str {
-        let is_key = MUST_EXIST.strip_prefix(pattern) == Some(name) && !value.is_table();
+        let is_key = TENANTS_MUST_EXIST.strip_prefix(pattern) == Some(name) && !value.is_table();
         if METHODS.contains(&pattern) || pattern == "tenants." && !is_key {
             "*"
         } else {

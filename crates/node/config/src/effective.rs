@@ -99,7 +99,7 @@ fn text(key: &str, value: &Value) -> Option<String> {
         Value::Number(number) => number.to_string(),
         Value::Text(text) => toml::Value::String(text.clone()).to_string(),
         Value::Address(Some(address)) => format!("\"{address}\""),
-        Value::Address(None) if key == "cluster.advertise" => return None, // the same as cluster.bind
+        Value::Address(None) if key == keys::CLUSTER_ADVERTISE => return None, // the same as cluster.bind
         Value::Address(None) => "\"off\"".to_owned(),
     })
 }
@@ -114,7 +114,7 @@ fn has_path(url: &str) -> bool {
 /// Whether a key holds a secret itself, not the name of a file with one.
 fn is_secret(key: &str) -> bool {
     let name = key.rsplit('.').next().unwrap_or(key);
-    matches!(key, "cluster.key" | "cluster.second_key")
+    matches!(key, keys::CLUSTER_KEY | keys::CLUSTER_SECOND_KEY)
         || ["password", "secret", "token"]
             .iter()
             .any(|word| name.contains(word) && !name.ends_with("_file"))
@@ -158,7 +158,10 @@ fn named_section(key: &str) -> Option<(&str, &str, &str)> {
     sections.into_iter().find_map(|before| {
         let rest = key.strip_prefix(before)?.strip_prefix('.')?;
         let (name, last) = rest.rsplit_once('.')?;
-        let name = (name.strip_suffix(".settings").filter(|_| last != "auth")).unwrap_or(name);
+        let name = (name
+            .strip_suffix(".settings")
+            .filter(|_| last != keys::listener::AUTH))
+        .unwrap_or(name);
         Some((before, name, &rest[name.len() + 1..]))
     })
 }

@@ -60,8 +60,9 @@ pub(crate) fn read(
 }
 
 /// The key and value of a variable. `None` if the variable is empty and its key accepts no empty
-/// value: compose files pass unset variables as empty ones. An error holds the key, if it is known,
-/// and the problem.
+/// value: compose files pass unset variables as empty ones. For a key that restricts clients this is
+/// an error, because the operator wanted a restriction that would be missing. An error holds the
+/// key, if it is known, and the problem.
 fn value(
     path: &str,
     text: &str,
@@ -70,7 +71,7 @@ fn value(
     if let Some((key, full)) = find(path, keys) {
         return match key.takes.parse(text) {
             Ok(value) => Ok(Some((full, value))),
-            Err(_) if text.is_empty() && !restricts(key) => Ok(None),
+            Err(_) if text.is_empty() && !key.restricts => Ok(None),
             Err(message) => Err((full, message)),
         };
     }
@@ -78,7 +79,7 @@ fn value(
     let Some((key, full)) = of_file.and_then(|path| find(path, keys)) else {
         return Err((String::new(), unknown(path, keys)));
     };
-    if text.is_empty() && !restricts(key) {
+    if text.is_empty() && !key.restricts {
         return Ok(None);
     }
     let content = std::fs::read_to_string(text);
@@ -90,36 +91,6 @@ fn value(
         Ok(value) => Ok(Some((full, value))),
         Err(message) => Err((full, message)),
     }
-}
-
-/// Whether a node without this key admits more clients than one with it. If its variable is empty, the
-/// node must not start: the operator wanted a restriction that would be missing.
-fn restricts(key: &Key) -> bool {
-    const RESTRICTIONS: [&str; 21] = [
-        "allowed_origins",
-        "audience",
-        "auth",
-        "certificate_tenant",
-        "client_auth",
-        "client_ca",
-        "client_crl",
-        "client_id_claim",
-        "issuer",
-        "must_exist",
-        "publish",
-        "publish_claim",
-        "required_claims",
-        "search_filter",
-        "starttls",
-        "subscribe",
-        "subscribe_claim",
-        "tenant",
-        "tenant_claim",
-        "tls_ca",
-        "user_claim",
-    ];
-    let name = key.path.rsplit('.').next();
-    name.is_some_and(|name| RESTRICTIONS.contains(&name))
 }
 
 /// The key that a variable sets, and its full path.

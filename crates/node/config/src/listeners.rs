@@ -10,6 +10,7 @@ use bifrust_mqtt::{CertificateTenant, Network, Proxies, WebSocketRules};
 use bifrust_plugin_api::AuthMethod;
 
 use crate::assemble::{Assembly, size};
+use crate::keys::{self, join, listener};
 use crate::takes::{auth_method, items};
 use crate::values::Value;
 use crate::{Advertised, ClientFiles, HostFiles, IdentityFiles, Listener, TlsFiles, Transport};
@@ -18,6 +19,14 @@ const TCP_PORT: u16 = 1883;
 const WS_PORT: u16 = 8083;
 /// Default limit of connections per listener; the limit of open files is usually reached earlier.
 const MAX_CONNECTIONS: u64 = 1_000_000;
+
+/// The section of the listener whose address has this key.
+pub(crate) fn entry_of(key: &str) -> &str {
+    match key.rsplit_once('.') {
+        Some((entry, listener::ADDRESS)) => entry,
+        _ => "listen",
+    }
+}
 
 impl Assembly<'_> {
     /// All listeners, each with the config key of its address.
@@ -29,11 +38,11 @@ impl Assembly<'_> {
             IpAddr::from(Ipv4Addr::UNSPECIFIED)
         };
         let standard = [
-            (Transport::Tcp, "listen.tcp", Some(TCP_PORT)),
-            (Transport::Ws, "listen.ws", Some(WS_PORT)),
+            (Transport::Tcp, keys::LISTEN_TCP, Some(TCP_PORT)),
+            (Transport::Ws, keys::LISTEN_WS, Some(WS_PORT)),
             // Off by default, because TLS needs a certificate.
-            (Transport::Tls, "listen.tls", None),
-            (Transport::Wss, "listen.wss", None),
+            (Transport::Tls, keys::LISTEN_TLS, None),
+            (Transport::Wss, keys::LISTEN_WSS, None),
         ];
         let mut listeners = Vec::new();
         for (transport, key, port) in standard {
@@ -51,7 +60,7 @@ impl Assembly<'_> {
             if values.get(&entry).is_none() {
                 break;
             }
-            let key = format!("{entry}.address");
+            let key = join(&entry, listener::ADDRESS);
             match values.get(&key) {
                 Some(Value::Address(Some(address))) => {
                     let transport = self.kind(&entry);
@@ -68,7 +77,7 @@ impl Assembly<'_> {
         }
         if listeners.is_empty() && self.has_role("mqtt") && !self.has_problem("listen.") {
             self.tell(
-                "listen.tcp",
+                keys::LISTEN_TCP,
                 "no listener is enabled, so clients could not connect; set one to \"ADDRESS:PORT\""
                     .to_owned(),
             );
@@ -81,25 +90,23 @@ impl Assembly<'_> {
         &mut self,
         listeners: &[(String, Listener)],
     ) -> HashMap<SocketAddr, Advertised> {
-        let for_all = self
-            .values
-            .text("listen.advertise")
-            .and_then(Advertised::parse);
+        let key_for_all = listener::for_all(listener::ADVERTISE);
+        let for_all = self.values.text(&key_for_all).and_then(Advertised::parse);
         if for_all.is_some_and(|server| server.port.is_some()) {
             let message = "is for all listeners, which have different ports; leave the port out, or set \
                            advertise in an entry of [[listeners]]";
-            self.tell("listen.advertise", message.to_owned());
+            self.tell(&key_for_all, message.to_owned());
         }
         let advertised = listeners.iter().filter_map(|(key, listener)| {
-            let entry = key.strip_suffix(".address").unwrap_or("listen");
-            let server = self.option(entry, "advertise")?;
+            let entry = entry_of(key);
+            let server = self.option(entry, listener::ADVERTISE)?;
             Some((listener.address, Advertised::parse(server)?))
         });
         advertised.collect()
     }
 
     fn kind(&self, entry: &str) -> Transport {
-        match self.values.text(&format!("{entry}.kind")) {
+        match self.values.text(&join(entry, listener::KIND)) {
             Some("tls") => Transport::Tls,
             Some("ws") => Transport::Ws,
             Some("wss") => Transport::Wss,
@@ -109,8 +116,8 @@ impl Assembly<'_> {
 
     fn listener(&mut self, transport: Transport, address: SocketAddr, entry: &str) -> Listener {
         let values = self.values;
-        let most = values.number("limits.max_connections", MAX_CONNECTIONS);
-        let own = |name: &str| format!("{entry}.{name}");
+        let most = values.number(keys::LIMITS_MAX_CONNECTIONS, MAX_CONNECTIONS);
+        let own = |name: &str| join(entry, name);
         let tls = match transport {
             Transport::Tls | Transport::Wss => self.tls(entry),
             Transport::Tcp | Transport::Ws => {
@@ -124,8 +131,8 @@ impl Assembly<'_> {
             }
         };
         // With a `client_ca`, client certificates may be switched off for a while.
-        let has_authority = self.option(entry, "client_ca").is_some();
-        let tenant_key = own("certificate_tenant");
+        let has_authority = self.option(entry, listener::CLIENT_CA).is_some();
+        let tenant_key = own(listener::CERTIFICATE_TENANT);
         if entry != "listen" && !has_authority && values.get(&tenant_key).is_some() {
             let message = "this listener requests no client certificates; add client_ca = \
                            \"FILE.pem\", or remove this key";
@@ -136,32 +143,32 @@ impl Assembly<'_> {
             address,
             auth: self.auth(entry, tls.as_ref()),
             tenant: values
-                .text(&own("tenant"))
+                .text(&own(listener::TENANT))
                 .and_then(|name| TenantName::new(name).ok()),
-            certificate_tenant: match self.option(entry, "certificate_tenant") {
+            certificate_tenant: match self.option(entry, listener::CERTIFICATE_TENANT) {
                 Some("common-name") => Some(CertificateTenant::CommonName),
                 Some("organization") => Some(CertificateTenant::Organization),
                 Some("organizational-unit") => Some(CertificateTenant::OrganizationalUnit),
                 _ => None,
             },
-            max_connections: size(values.number(&own("max_connections"), most)),
+            max_connections: size(values.number(&own(listener::MAX_CONNECTIONS), most)),
             tls,
             proxies: self.proxies(entry),
             websocket: WebSocketRules {
-                allowed_origins: self.list(entry, "allowed_origins"),
-                needs_protocol: self.option(entry, "subprotocol") != Some("optional"),
+                allowed_origins: self.list(entry, listener::ALLOWED_ORIGINS),
+                needs_protocol: self.option(entry, listener::SUBPROTOCOL) != Some("optional"),
             },
         }
     }
 
     fn auth(&mut self, entry: &str, tls: Option<&TlsFiles>) -> Vec<AuthMethod> {
-        let named = self.list(entry, "auth");
+        let named = self.list(entry, listener::AUTH);
         let methods: Vec<_> = named.iter().filter_map(|name| auth_method(name)).collect();
         if named.is_empty() {
             return vec![AuthMethod::Password];
         }
         // Methods that are set for all listeners may not apply to each of them.
-        let own = format!("{entry}.auth");
+        let own = join(entry, listener::AUTH);
         let has_certificates = tls.is_some_and(|tls| tls.clients.is_some());
         if methods.contains(&AuthMethod::Certificate)
             && !has_certificates
@@ -183,7 +190,7 @@ impl Assembly<'_> {
             default: default?,
             hosts,
             clients,
-            is_tls13_only: self.option(entry, "min_version") == Some("1.3"),
+            is_tls13_only: self.option(entry, listener::MIN_VERSION) == Some("1.3"),
         })
     }
 
@@ -193,23 +200,20 @@ impl Assembly<'_> {
             if is_needed {
                 assembly.option(entry, name).map(PathBuf::from)
             } else {
-                assembly
-                    .values
-                    .text(&format!("{place}.{name}"))
-                    .map(PathBuf::from)
+                assembly.values.text(&join(place, name)).map(PathBuf::from)
             }
         };
-        let place = match (place, self.values.get("listen.tls")) {
-            ("listen", Some(Value::Address(Some(_)))) => "listen.tls",
-            ("listen", _) => "listen.wss",
+        let place = match (place, self.values.get(keys::LISTEN_TLS)) {
+            ("listen", Some(Value::Address(Some(_)))) => keys::LISTEN_TLS,
+            ("listen", _) => keys::LISTEN_WSS,
             (place, _) => place,
         };
-        match (file(self, "cert"), file(self, "key")) {
+        match (file(self, listener::CERT), file(self, listener::KEY)) {
             (Some(cert), Some(key)) => Some(IdentityFiles { cert, key }),
             (None, None) if !is_needed => None,
             // Invalid values were already reported.
-            _ if self.has_problem(&format!("{entry}.cert")) => None,
-            _ if self.has_problem(&format!("{entry}.key")) => None,
+            _ if self.has_problem(&join(entry, listener::CERT)) => None,
+            _ if self.has_problem(&join(entry, listener::KEY)) => None,
             (None, None) => {
                 let flags = match entry {
                     "listen" => ", or --cert and --key to the command",
@@ -236,12 +240,16 @@ impl Assembly<'_> {
     }
 
     fn clients(&mut self, entry: &str) -> Option<ClientFiles> {
-        let ca = self.option(entry, "client_ca").map(PathBuf::from);
-        let crl = self.option(entry, "client_crl").map(PathBuf::from);
-        let asked = self.option(entry, "client_auth");
+        let ca = self.option(entry, listener::CLIENT_CA).map(PathBuf::from);
+        let crl = self.option(entry, listener::CLIENT_CRL).map(PathBuf::from);
+        let asked = self.option(entry, listener::CLIENT_AUTH);
         let is_on = matches!(asked, Some("optional" | "required"));
         let Some(authorities) = ca else {
-            let name = if is_on { "client_auth" } else { "client_crl" };
+            let name = if is_on {
+                listener::CLIENT_AUTH
+            } else {
+                listener::CLIENT_CRL
+            };
             if is_on || crl.is_some() {
                 let key = self.option_key(entry, name);
                 let message = "needs the authority that signs clients' certificates; add \
@@ -268,7 +276,7 @@ impl Assembly<'_> {
             if values.get(&place).is_none() {
                 break;
             }
-            let Some(name) = values.text(&format!("{place}.name")) else {
+            let Some(name) = values.text(&join(&place, listener::NAME)) else {
                 self.tell(
                     &place,
                     "has no name; add for example name = \"mqtt.example.com\"".to_owned(),
@@ -279,7 +287,7 @@ impl Assembly<'_> {
                 name: name.to_ascii_lowercase(),
                 identity: self.identity(&place, &place, false),
                 tenant: values
-                    .text(&format!("{place}.tenant"))
+                    .text(&join(&place, listener::TENANT))
                     .and_then(|name| TenantName::new(name).ok()),
             });
         }
@@ -288,7 +296,7 @@ impl Assembly<'_> {
 
     fn proxies(&mut self, entry: &str) -> Proxies {
         let trusted: Vec<Network> = self
-            .list(entry, "trusted_proxies")
+            .list(entry, listener::TRUSTED_PROXIES)
             .iter()
             .filter_map(|network| network.parse().ok())
             .collect();
@@ -296,7 +304,10 @@ impl Assembly<'_> {
             let key = self.option_key(entry, name);
             self.values.switch(&key).then_some(key)
         };
-        let (header, forwarded_for) = (is_on("proxy_protocol"), is_on("forwarded_for"));
+        let (header, forwarded_for) = (
+            is_on(listener::PROXY_PROTOCOL),
+            is_on(listener::FORWARDED_FOR),
+        );
         let proxies = Proxies {
             has_header: header.is_some(),
             has_forwarded_for: forwarded_for.is_some(),
@@ -304,8 +315,8 @@ impl Assembly<'_> {
         };
         if let Some(key) = header.or(forwarded_for)
             && proxies.trusted.is_empty()
-            && !self.has_problem(&format!("{entry}.trusted_proxies"))
-            && !self.has_problem("listen.trusted_proxies")
+            && !self.has_problem(&join(entry, listener::TRUSTED_PROXIES))
+            && !self.has_problem(&listener::for_all(listener::TRUSTED_PROXIES))
         {
             let message = "needs the addresses of the proxies that may state the client's address; add for \
                            example trusted_proxies = [\"10.0.0.0/8\"]";
@@ -316,10 +327,10 @@ impl Assembly<'_> {
 
     /// The key that sets a listener's option: its own, or the one for all listeners.
     pub(crate) fn option_key(&self, entry: &str, name: &str) -> String {
-        let own = format!("{entry}.{name}");
+        let own = join(entry, name);
         match self.values.get(&own) {
             Some(_) => own,
-            None => format!("listen.{name}"),
+            None => listener::for_all(name),
         }
     }
 

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use crate::keys::listener;
 use crate::problem::{Place, Problem, Problems};
 use crate::values::Values;
 use crate::{Config, Effective, assemble, document, environment, keys};
@@ -102,12 +103,12 @@ impl Sources {
     /// affect the address: a running node does not notice them either.
     pub fn api_address(&self) -> Result<Option<SocketAddr>, Problems> {
         let (values, mut problems, _) = self.read();
-        let is_given = values.get("api.address").is_some();
+        let is_given = values.get(keys::API_ADDRESS).is_some();
         problems.retain(|problem| {
             // A syntax error or a misspelt key may hide the address, and another node may have the default one.
             let is_syntax = problem.key.is_empty() && matches!(problem.place, Place::Line(..));
             let may_hide = is_syntax || problem.key.starts_with("api");
-            problem.key == "api.address" || (may_hide && !is_given)
+            problem.key == keys::API_ADDRESS || (may_hide && !is_given)
         });
         if problems.is_empty() {
             Ok(assemble::api_address(&values))
@@ -139,14 +140,14 @@ impl Flags {
         let text = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         let (data, cert, key) = (text(&self.data), text(&self.cert), text(&self.key));
         let texts = [
-            ("--data", "data", &data),
-            ("--tcp", "listen.tcp", &self.tcp),
-            ("--ws", "listen.ws", &self.ws),
-            ("--tls", "listen.tls", &self.tls),
-            ("--wss", "listen.wss", &self.wss),
-            ("--cert", "listen.cert", &cert),
-            ("--key", "listen.key", &key),
-            ("--api", "api.address", &self.api),
+            ("--data", keys::DATA, &data),
+            ("--tcp", keys::LISTEN_TCP, &self.tcp),
+            ("--ws", keys::LISTEN_WS, &self.ws),
+            ("--tls", keys::LISTEN_TLS, &self.tls),
+            ("--wss", keys::LISTEN_WSS, &self.wss),
+            ("--cert", &listener::for_all(listener::CERT), &cert),
+            ("--key", &listener::for_all(listener::KEY), &key),
+            ("--api", keys::API_ADDRESS, &self.api),
         ];
         for (flag, key, text) in texts {
             if let (Some(text), Some(known)) = (text, keys.iter().find(|k| k.path == key)) {

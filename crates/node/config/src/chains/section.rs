@@ -10,8 +10,8 @@ use bifrust_providers::{
     ServerLimits,
 };
 
-use super::keys::method_default;
 use crate::assemble::{Assembly, size};
+use crate::keys::method;
 use crate::takes::{is_host, items};
 use crate::values::Value;
 
@@ -25,63 +25,71 @@ pub(super) struct Section<'a, 'b> {
 
 impl Section<'_, '_> {
     pub(super) fn http(&mut self) -> Option<HttpConfig> {
-        let token = self.secret("token");
+        let token = self.secret(method::TOKEN);
         Some(HttpConfig {
-            url: self.url("url", "http", "https://auth.example.com/mqtt")?,
-            ca_file: self.text("ca_file").map(PathBuf::from),
+            url: self.url(method::URL, "http", "https://auth.example.com/mqtt")?,
+            ca_file: self.text(method::CA_FILE).map(PathBuf::from),
             token,
-            batch_max: size(self.number("batch")),
-            checks_topics: self.switch("check_topics"),
+            batch_max: size(self.number(method::BATCH)),
+            checks_topics: self.switch(method::CHECK_TOPICS),
             limits: self.limits(),
         })
     }
 
     pub(super) fn jwt(&mut self, threads: usize) -> Option<JwtConfig> {
-        let keys = match self.one_of(&["key_file", "jwks_url", "secret", "secret_file"])? {
-            "key_file" => KeySource::File(self.text("key_file")?.into()),
-            "jwks_url" => KeySource::Url {
-                url: self.url("jwks_url", "http", "https://id.example.com/jwks.json")?,
-                ca_file: self.text("ca_file").map(PathBuf::from),
-                timeout: Duration::from_millis(self.number("timeout_ms")),
-                interval: Duration::from_secs(self.number("refresh_seconds")),
+        let keys = match self.one_of(&[
+            method::KEY_FILE,
+            method::JWKS_URL,
+            method::SECRET,
+            method::SECRET_FILE,
+        ])? {
+            method::KEY_FILE => KeySource::File(self.text(method::KEY_FILE)?.into()),
+            method::JWKS_URL => KeySource::Url {
+                url: self.url(method::JWKS_URL, "http", "https://id.example.com/jwks.json")?,
+                ca_file: self.text(method::CA_FILE).map(PathBuf::from),
+                timeout: Duration::from_millis(self.number(method::TIMEOUT_MS)),
+                interval: Duration::from_secs(self.number(method::REFRESH_SECONDS)),
             },
-            _ => KeySource::Secret(self.secret("secret")?),
+            _ => KeySource::Secret(self.secret(method::SECRET)?),
         };
         let required = self
             .assembly
             .values
-            .text_or(&self.key("required_claims"), || "exp".to_owned());
+            .text_or(&self.key(method::REQUIRED_CLAIMS), || "exp".to_owned());
         Some(JwtConfig {
             keys,
-            issuer: self.text("issuer"),
-            audience: self.text("audience"),
-            leeway: Duration::from_secs(self.number("leeway_seconds")),
+            issuer: self.text(method::ISSUER),
+            audience: self.text(method::AUDIENCE),
+            leeway: Duration::from_secs(self.number(method::LEEWAY_SECONDS)),
             required: items(&required),
             claims: ClaimNames {
-                tenant: self.text_or_default("tenant_claim"),
-                user: self.text_or_default("user_claim"),
-                client_id: self.text_or_default("client_id_claim"),
-                publish: self.text("publish_claim"),
-                subscribe: self.text("subscribe_claim"),
+                tenant: self.text_or_default(method::TENANT_CLAIM),
+                user: self.text_or_default(method::USER_CLAIM),
+                client_id: self.text_or_default(method::CLIENT_ID_CLAIM),
+                publish: self.text(method::PUBLISH_CLAIM),
+                subscribe: self.text(method::SUBSCRIBE_CLAIM),
             },
             threads,
-            queue_max: size(self.number("queue")),
+            queue_max: size(self.number(method::QUEUE)),
         })
     }
 
     pub(super) fn ldap(&mut self) -> Option<LdapConfig> {
-        let url = self.url("url", "ldap", "ldaps://ldap.example.com:636");
+        let url = self.url(method::URL, "ldap", "ldaps://ldap.example.com:636");
         let (entry, url) = (self.ldap_entry()?, url?);
-        let uses_starttls = self.switch("starttls");
-        if self.text("ca_file").is_some() && !uses_starttls && url.starts_with("ldap:") {
-            return self.mistake("ca_file", "needs TLS; use ldaps://, or add starttls = true");
+        let uses_starttls = self.switch(method::STARTTLS);
+        if self.text(method::CA_FILE).is_some() && !uses_starttls && url.starts_with("ldap:") {
+            return self.mistake(
+                method::CA_FILE,
+                "needs TLS; use ldaps://, or add starttls = true",
+            );
         }
         let [publish, subscribe] =
-            ["publish", "subscribe"].map(|name| Some(items(&self.text(name)?)));
+            [method::PUBLISH, method::SUBSCRIBE].map(|name| Some(items(&self.text(name)?)));
         Some(LdapConfig {
             url,
             uses_starttls,
-            ca_file: self.text("ca_file").map(PathBuf::from),
+            ca_file: self.text(method::CA_FILE).map(PathBuf::from),
             entry,
             // The keys accept only valid rules.
             rules: Arc::new(Rules::new(publish.as_deref(), subscribe.as_deref()).ok()?),
@@ -90,12 +98,12 @@ impl Section<'_, '_> {
     }
 
     fn ldap_entry(&mut self) -> Option<LdapEntry> {
-        if self.one_of(&["user_dn", "search_base"])? == "user_dn" {
+        if self.one_of(&[method::USER_DN, method::SEARCH_BASE])? == method::USER_DN {
             let of_search = [
-                "search_filter",
-                "bind_dn",
-                "bind_password",
-                "bind_password_file",
+                method::SEARCH_FILTER,
+                method::BIND_DN,
+                method::BIND_PASSWORD,
+                method::BIND_PASSWORD_FILE,
             ];
             if let Some(name) = of_search.into_iter().find(|name| self.text(name).is_some()) {
                 return self.mistake(
@@ -103,21 +111,24 @@ impl Section<'_, '_> {
                     "has no effect with user_dn; remove it, or use search_base",
                 );
             }
-            return self.template("user_dn").map(LdapEntry::Named);
+            return self.template(method::USER_DN).map(LdapEntry::Named);
         }
-        let account = match (self.text("bind_dn"), self.secret("bind_password")) {
+        let account = match (
+            self.text(method::BIND_DN),
+            self.secret(method::BIND_PASSWORD),
+        ) {
             (Some(dn), Some(password)) => Some((dn, password)),
             (None, None) => None,
             _ => {
                 return self.mistake(
-                    "bind_dn",
+                    method::BIND_DN,
                     "set both bind_dn and bind_password (or bind_password_file), or neither",
                 );
             }
         };
         Some(LdapEntry::Searched {
-            base: self.text("search_base")?,
-            filter: self.template("search_filter")?,
+            base: self.text(method::SEARCH_BASE)?,
+            filter: self.template(method::SEARCH_FILTER)?,
             account,
         })
     }
@@ -133,13 +144,14 @@ impl Section<'_, '_> {
 
     fn limits(&self) -> ServerLimits {
         ServerLimits {
-            timeout: Duration::from_millis(self.number("timeout_ms")),
-            concurrency: size(self.number("concurrency")),
-            queue_max: size(self.number("queue")),
-            cache_for: Duration::from_secs(self.number("cache_seconds")),
-            cache_max: size(self.number("cache_size")),
-            breaker_failures: u32::try_from(self.number("breaker_failures")).unwrap_or(u32::MAX),
-            breaker_pause: Duration::from_secs(self.number("breaker_seconds")),
+            timeout: Duration::from_millis(self.number(method::TIMEOUT_MS)),
+            concurrency: size(self.number(method::CONCURRENCY)),
+            queue_max: size(self.number(method::QUEUE)),
+            cache_for: Duration::from_secs(self.number(method::CACHE_SECONDS)),
+            cache_max: size(self.number(method::CACHE_SIZE)),
+            breaker_failures: u32::try_from(self.number(method::BREAKER_FAILURES))
+                .unwrap_or(u32::MAX),
+            breaker_pause: Duration::from_secs(self.number(method::BREAKER_SECONDS)),
         }
     }
 
@@ -157,7 +169,7 @@ impl Section<'_, '_> {
         let is_local =
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
         let has_starttls =
-            self.assembly.values.get(&self.key("starttls")) == Some(&Value::Switch(true));
+            self.assembly.values.get(&self.key(method::STARTTLS)) == Some(&Value::Switch(true));
         if scheme == plain && !is_local && !has_starttls {
             let message = format!(
                 "has no TLS, so others on the network can read and forge answers; use {plain}s://"
@@ -210,7 +222,7 @@ impl Section<'_, '_> {
     }
 
     fn default(&self, name: &str) -> &'static str {
-        method_default(&format!("auth.{}.*.{name}", self.kind)).unwrap_or_default()
+        method::default(self.kind, name).unwrap_or_default()
     }
 
     fn text(&self, name: &str) -> Option<String> {

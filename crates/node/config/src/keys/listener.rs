@@ -1,0 +1,69 @@
+//! The keys of listeners, by their names within their section.
+
+use super::row::{Row, keys};
+use crate::takes::Takes::{
+    Address, AuthMethods, Host, Networks, Number, Origins, Path, Server, Switch, Tenant, Word,
+};
+
+keys! {
+    /// Options of every listener; those in `[listen]` apply to all listeners.
+    OPTIONS:
+    CERT = "cert", Path, "PEM file with the certificate and its chain, for tls and wss";
+    KEY = "key", Path, "PEM of its private key";
+    CLIENT_CA = "client_ca", Path, "PEM file with the authorities that sign client certificates", restricting();
+    CLIENT_CRL = "client_crl", Path, "PEM file with revocation lists for client certificates", restricting();
+    CLIENT_AUTH = "client_auth", Word(&["off", "optional", "required"]),
+        "whether clients need a certificate; required if client_ca is set",
+        default("\"required\" with a client_ca, else \"off\""), restricting();
+    MIN_VERSION = "min_version", Word(&["1.2", "1.3"]), "the oldest accepted version of TLS", default("\"1.2\"");
+    AUTH = "auth", AuthMethods,
+        "the chain of authentication methods; the first that applies to a client decides",
+        default("[\"password\"]"), restricting();
+    CERTIFICATE_TENANT = "certificate_tenant", Word(&["common-name", "organization", "organizational-unit"]),
+        "the field of a client's certificate that names its tenant",
+        restricting();
+    PROXY_PROTOCOL = "proxy_protocol", Switch, "whether connections begin with a PROXY header", default("false");
+    FORWARDED_FOR = "forwarded_for", Switch,
+        "whether X-Forwarded-For states the address of a WebSocket client",
+        default("false");
+    TRUSTED_PROXIES = "trusted_proxies", Networks, "networks of the proxies that may state a client's address";
+    ALLOWED_ORIGINS = "allowed_origins", Origins,
+        "origins of web pages that may connect; all if left out",
+        restricting();
+    SUBPROTOCOL = "subprotocol", Word(&["required", "optional"]),
+        "whether a WebSocket request must name its sub-protocol",
+        default("\"required\"");
+    ADVERTISE = "advertise", Server,
+        "the address that clients of other nodes are sent to; without a port, that of the listener";
+    MAX_CONNECTIONS = "max_connections", Number(1..=10_000_000), "maximum number of simultaneous connections";
+}
+
+keys! {
+    /// What an entry of `[[listeners]]` has besides its options.
+    ENTRY:
+    KIND = "kind", Word(&["tcp", "tls", "ws", "wss"]), "the protocol of an additional listener", default("\"tcp\"");
+    ADDRESS = "address", Address, "the address that it listens on";
+    TENANT = "tenant", Tenant, "the tenant of all its clients", restricting();
+}
+
+keys! {
+    /// An entry of `[[listeners.hosts]]`.
+    HOST:
+    NAME = "name", Host, "a host name that clients request (SNI)";
+    CERT, Path, "PEM file with the certificate for this host name";
+    KEY, Path, "the private key of that certificate";
+    TENANT, Tenant, "the tenant of its clients", restricting();
+}
+
+keys! {
+    /// The option that `[tenants.NAME]` may override.
+    OF_TENANT:
+    AUTH, AuthMethods,
+        "the chain of authentication methods for the tenant NAME, in place of those of all listeners",
+        restricting();
+}
+
+/// The key in `[listen]` that sets an option for all listeners.
+pub(crate) fn for_all(option: &str) -> String {
+    format!("listen.{option}")
+}

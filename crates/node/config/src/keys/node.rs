@@ -1,0 +1,122 @@
+//! The keys that a config has once, by their full paths.
+
+use super::row::{Row, keys};
+use crate::memory;
+use crate::takes::GIB;
+use crate::takes::Takes::{
+    AddressOrOff, Bytes, Host, Hosts, Node, Nodes, Number, Path, Roles, Secret, Switch, Tenant,
+    Word, Zone,
+};
+
+/// Maximum number of seconds that Linux accepts for TCP keep-alive times.
+const TCP_SECONDS_MAX: u64 = 32_767;
+
+keys! {
+    /// The data folder and the standard ports.
+    DATA_AND_PORTS:
+    DATA = "data", Path, "the data folder", default("/var/lib/bifrust for root, else ~/.local/share/bifrust");
+    LISTEN_TCP = "listen.tcp", AddressOrOff, "MQTT over TCP";
+    LISTEN_WS = "listen.ws", AddressOrOff, "MQTT over WebSocket";
+    LISTEN_TLS = "listen.tls", AddressOrOff, "MQTT over TLS; off if left out", default("\"off\"");
+    LISTEN_WSS = "listen.wss", AddressOrOff, "MQTT over WebSocket over TLS; off if left out", default("\"off\"");
+}
+
+keys! {
+    /// The sections from `[api]` to `[storage]`.
+    SECTIONS:
+    API_ADDRESS = "api.address", AddressOrOff, "the HTTP port: management API, health and metrics";
+    API_CERT = "api.cert", Path, "PEM file with a certificate and its chain; the port then speaks only HTTPS";
+    API_KEY = "api.key", Path, "PEM file with the private key of that certificate";
+    API_HOSTS = "api.hosts", Hosts,
+        "host names under which the management API answers, besides addresses and localhost";
+    API_REQUESTS_PER_SECOND = "api.requests_per_second", Number(1..=1_000_000),
+        "maximum rate of one API key on this node; the keys of a tenant share it";
+    API_AUDIT_FILE = "api.audit_file", Path, "file that gets a JSON line for each change and each denied request";
+    API_LEGACY_ROUTES = "api.legacy_routes", Switch,
+        "whether /cluster, /backup and /restore answer programs on this machine without a key, as in 0.1.0; turn it off if anything forwards connections to this port";
+    CLUSTER_BIND = "cluster.bind", AddressOrOff,
+        "the address for other nodes of the cluster, on UDP and TCP; off if left out";
+    CLUSTER_ADVERTISE = "cluster.advertise", Node,
+        "the address that other nodes use for this one, if it differs; a host name is resolved at the start",
+        default("as cluster.bind");
+    CLUSTER_KEY = "cluster.key", Secret, "the secret that all nodes of the cluster share";
+    CLUSTER_KEY_FILE = "cluster.key_file", Path, "a file that holds the cluster key";
+    CLUSTER_SECOND_KEY = "cluster.second_key", Secret,
+        "another secret that this node accepts from other nodes, while the cluster key is being changed";
+    CLUSTER_SECOND_KEY_FILE = "cluster.second_key_file", Path, "a file that holds the second key";
+    CLUSTER_SEEDS = "cluster.seeds", Nodes, "addresses of other nodes; a name may stand for many nodes";
+    CLUSTER_EXPECT = "cluster.expect", Number(1..=bifrust_cluster::EXPECT_MAX as u64),
+        "number of new nodes that form a cluster together; if left out, this node only joins existing clusters";
+    CLUSTER_ROLES = "cluster.roles", Roles,
+        "what this node does: \"mqtt\" serves clients, \"store\" stores data; both if left out. Instead of \"store\", \"sessions\", \"retained\" and \"routes\" store only this data";
+    CLUSTER_ZONE = "cluster.zone", Zone,
+        "the data centre or rack with which this node may fail; the copies of the data are spread over the zones";
+    CLUSTER_PROBE_MS = "cluster.probe_ms", Number(100..=10_000),
+        "milliseconds between two probes of other nodes; must be the same on all nodes";
+    CLUSTER_SUSPICION_MS = "cluster.suspicion_ms", Number(300..=60_000),
+        "milliseconds until a silent node counts as failed; must be the same on all nodes";
+    CLUSTER_ANNOUNCE_SECONDS = "cluster.announce_seconds", Number(3..=600),
+        "seconds between two attempts to reach failed nodes; must be the same on all nodes";
+    CLUSTER_TLS = "cluster.tls", Word(&["beyond-loopback", "always", "off"]),
+        "which links between nodes are encrypted, the same on all nodes",
+        default("\"beyond-loopback\"");
+    CLUSTER_TLS_CERT = "cluster.tls_cert", Path,
+        "PEM file with this node's certificate for links between nodes; if left out, one is made at each start";
+    CLUSTER_TLS_KEY = "cluster.tls_key", Path, "PEM of its private key";
+    CLUSTER_TLS_CA = "cluster.tls_ca", Path,
+        "PEM file with the authorities that sign certificates of this cluster's nodes only",
+        restricting();
+    CLUSTER_TLS_NAME = "cluster.tls_name", Host,
+        "the name that the certificates of all nodes are issued for",
+        default("\"bifrust\"");
+    LOG_FORMAT = "log.format", Word(&["text", "json"]), "the format of log lines";
+    LOG_LEVEL = "log.level", Word(&["error", "warn", "info", "debug", "trace"]),
+        "the least severe level that is logged";
+    LOG_CONNECTIONS = "log.connections", Switch, "whether each event of a connection is logged";
+    SYS_TENANT = "sys.tenant", Tenant,
+        "the only tenant that sees $SYS/broker/, the metrics of the whole node; none if left out",
+        restricting();
+    SYS_INTERVAL_SECONDS = "sys.interval_seconds", Number(1..=3600), "seconds between two publications of $SYS/broker/";
+    AUTH_FILE = "auth.file", Path,
+        "the users file",
+        default("users.toml beside the config file, else in the data folder");
+    AUTH_THREADS = "auth.threads", Number(1..=256), "threads that hash passwords", default("half of the cores");
+    AUTH_QUEUE = "auth.queue", Number(1..=1_000_000), "maximum number of queued password checks";
+    LIMITS_SHARDS = "limits.shards", Number(1..=64),
+        "connection shards, and the most threads that serve them; one per core if left out",
+        default("one per core");
+    LIMITS_MAX_CONNECTIONS = "limits.max_connections", Number(1..=10_000_000),
+        "maximum number of connections of one listener";
+    LIMITS_MAX_TENANTS = "limits.max_tenants", Number(1..=10_000_000), "maximum number of tenants";
+    LIMITS_CONNECT_TIMEOUT_SECONDS = "limits.connect_timeout_seconds", Number(1..=300),
+        "seconds from connection to complete CONNECT";
+    LIMITS_PUBLISH_TIMEOUT_SECONDS = "limits.publish_timeout_seconds", Number(1..=300),
+        "seconds until an unanswered publish closes its connection";
+    LIMITS_TCP_KEEP_ALIVE_SECONDS = "limits.tcp_keep_alive_seconds", Number(0..=TCP_SECONDS_MAX),
+        "seconds of silence before TCP probes a client; 0 turns probes off";
+    LIMITS_TCP_KEEP_ALIVE_INTERVAL_SECONDS = "limits.tcp_keep_alive_interval_seconds", Number(1..=TCP_SECONDS_MAX),
+        "seconds between two such probes";
+    LIMITS_TCP_KEEP_ALIVE_PROBES = "limits.tcp_keep_alive_probes", Number(1..=127),
+        "number of unanswered probes after which the connection is closed";
+    LIMITS_STOP_SECONDS = "limits.stop_seconds", Number(1..=600), "maximum seconds for a graceful stop";
+    LIMITS_MEMORY_LIMIT = "limits.memory_limit", Bytes(memory::LIMIT_MIN..=1024 * GIB),
+        "memory for caches, memtables and queues together, without connections",
+        default("a quarter of the machine's or cgroup's memory, 256 MiB to 1 GiB");
+    STORAGE_CACHE_BYTES = "storage.cache_bytes", Bytes(1 << 20..=256 * GIB),
+        "cache of cold rows; its share of limits.memory_limit if left out",
+        default("an eighth of limits.memory_limit");
+    STORAGE_MEMTABLE_BYTES = "storage.memtable_bytes", Bytes(1 << 20..=GIB),
+        "recent rows in memory, per keyspace, within the share of limits.memory_limit";
+    STORAGE_JOURNAL_BYTES = "storage.journal_bytes", Bytes(64 << 20..=64 * GIB),
+        "maximum size of journals on disk before they are flushed; a start after a crash reads them again";
+    STORAGE_FREE_BYTES_MIN = "storage.free_bytes_min", Bytes(0..=1 << 50),
+        "free disk space below which writes stop; if left out, 5 % of the disk, at least 128 and at most 512 MiB";
+}
+
+keys! {
+    /// The only key below `tenants` that is not the name of a tenant.
+    TENANTS:
+    TENANTS_MUST_EXIST = "tenants.must_exist", Switch,
+        "whether clients of a tenant that does not exist are refused; otherwise the first one creates it",
+        restricting();
+}
