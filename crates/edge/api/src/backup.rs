@@ -63,6 +63,54 @@ impl BackupSlot {
         drop(ended); // Waits for the thread, so this must not hold the lock.
     }
 
+    /// Starts a backup, and returns its header.
+    pub(crate) async fn begin(&self) -> Result<Bytes, Problem> {
+        let take = self.0.take.get().cloned().ok_or(Problem::fixed(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the node is starting",
+        ))?;
+        let (tell, told) = oneshot::channel();
+        {
+            let mut under_way = self.under_way();
+            if under_way.as_ref().is_some_and(|one| !one.is_over()) {
+                return Err(Problem::fixed(
+                    StatusCode::CONFLICT,
+                    "another backup is running, and only one can run at a time; an interrupted one \
+                 ends after a minute",
+                ));
+            }
+            let (ask, asked) = sync_channel(QUEUE);
+            let was_ended = Arc::new(AtomicBool::new(false));
+            let asked = Asked {
+                asked,
+                was_ended: was_ended.clone(),
+                patience: PATIENCE,
+            };
+            let serve = move || serve(&*take, tell, &asked);
+            let thread = thread::Builder::new().name("backup".to_owned());
+            let thread = thread.spawn(serve).map_err(|error| {
+                tracing::error!(%error, "cannot start the thread for a backup");
+                FAILED
+            })?;
+            *under_way = Some(UnderWay {
+                ask: Some(ask),
+                thread: Some(thread),
+                was_ended,
+            });
+        }
+        told.await.unwrap_or(Err(FAILED))
+    }
+
+    /// Passes a wish to the backup with this id.
+    pub(crate) async fn ask(&self, id: String, wish: Wish) -> Result<Bytes, Problem> {
+        let (answer, answered) = oneshot::channel();
+        let ask = Ask { id, wish, answer };
+        let asking = self.under_way().as_ref().and_then(|one| one.ask.clone());
+        // If the queue is full, this drops the request and its answer.
+        let _ = asking.ok_or(GONE)?.try_send(ask);
+        answered.await.unwrap_or(Err(GONE))
+    }
+
     fn under_way(&self) -> MutexGuard<'_, Option<UnderWay>> {
         let under_way = self.0.under_way.lock();
         under_way.unwrap_or_else(PoisonError::into_inner)
@@ -101,7 +149,7 @@ struct Ask {
     answer: oneshot::Sender<Result<Bytes, Problem>>,
 }
 
-enum Wish {
+pub(crate) enum Wish {
     Piece(u64),
     End,
 }
@@ -130,40 +178,7 @@ pub(crate) fn routes() -> Routes {
 #[utoipa::path(post, path = "/v1/backup", tag = "backup", security(("key" = ["admin"])),
     responses((status = 200, description = "The header", content(("application/octet-stream")))))]
 pub(crate) async fn begin_backup(State(slot): State<BackupSlot>) -> Result<Response, Problem> {
-    let take = slot.0.take.get().cloned().ok_or(Problem::fixed(
-        StatusCode::SERVICE_UNAVAILABLE,
-        "the node is starting",
-    ))?;
-    let (tell, told) = oneshot::channel();
-    {
-        let mut under_way = slot.under_way();
-        if under_way.as_ref().is_some_and(|one| !one.is_over()) {
-            return Err(Problem::fixed(
-                StatusCode::CONFLICT,
-                "another backup is running, and only one can run at a time; an interrupted one \
-                 ends after a minute",
-            ));
-        }
-        let (ask, asked) = sync_channel(QUEUE);
-        let was_ended = Arc::new(AtomicBool::new(false));
-        let asked = Asked {
-            asked,
-            was_ended: was_ended.clone(),
-            patience: PATIENCE,
-        };
-        let serve = move || serve(&*take, tell, &asked);
-        let thread = thread::Builder::new().name("backup".to_owned());
-        let thread = thread.spawn(serve).map_err(|error| {
-            tracing::error!(%error, "cannot start the thread for a backup");
-            FAILED
-        })?;
-        *under_way = Some(UnderWay {
-            ask: Some(ask),
-            thread: Some(thread),
-            was_ended,
-        });
-    }
-    told.await.unwrap_or(Err(FAILED)).map(octets)
+    slot.begin().await.map(octets)
 }
 
 /// Read a piece of a backup
@@ -177,7 +192,7 @@ pub(crate) async fn get_backup_piece(
     State(slot): State<BackupSlot>,
     Path((id, number)): Path<(String, u64)>,
 ) -> Result<Response, Problem> {
-    ask(&slot, id, Wish::Piece(number)).await.map(octets)
+    slot.ask(id, Wish::Piece(number)).await.map(octets)
 }
 
 /// End a backup
@@ -188,17 +203,8 @@ pub(crate) async fn end_backup(
     State(slot): State<BackupSlot>,
     Path(id): Path<String>,
 ) -> Result<StatusCode, Problem> {
-    ask(&slot, id, Wish::End).await?;
+    slot.ask(id, Wish::End).await?;
     Ok(StatusCode::NO_CONTENT)
-}
-
-async fn ask(slot: &BackupSlot, id: String, wish: Wish) -> Result<Bytes, Problem> {
-    let (answer, answered) = oneshot::channel();
-    let ask = Ask { id, wish, answer };
-    let asking = slot.under_way().as_ref().and_then(|one| one.ask.clone());
-    // If the queue is full, this drops the request and its answer.
-    let _ = asking.ok_or(GONE)?.try_send(ask);
-    answered.await.unwrap_or(Err(GONE))
 }
 
 fn octets(bytes: Bytes) -> Response {

@@ -10,13 +10,14 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use bifrust_cluster::{Cluster, Departure, EvictError, Host, MemberStanding, NodeId, Status};
 use bifrust_kv::Hosted;
-use bifrust_registry::MAINTENANCE_PROTOCOL;
+use bifrust_registry::{MAINTENANCE_PROTOCOL, Registry};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 use crate::extract::{Json, Path, Query};
 use crate::maintenance::{Gatekeeper, OR_FORCE};
+use crate::nodes::Nodes;
 use crate::problem::Problem;
 use crate::v1::Routes;
 
@@ -58,9 +59,9 @@ struct Inner {
     gatekeeper: OnceLock<Weak<Gatekeeper>>,
 }
 
-struct RefusedLink {
-    address: SocketAddr,
-    reason: String,
+pub(crate) struct RefusedLink {
+    pub(crate) address: SocketAddr,
+    pub(crate) reason: String,
     at: Instant,
 }
 
@@ -103,7 +104,7 @@ impl ClusterSlot {
         let _ = self.0.drains.set(Box::new(drains)); // as said above
     }
 
-    fn drains(&self) -> Result<&dyn Drains, Problem> {
+    pub(crate) fn drains(&self) -> Result<&dyn Drains, Problem> {
         self.cluster()?;
         let drains = self.0.drains.get().map(|drains| &**drains);
         drains.ok_or(Problem::fixed(
@@ -112,26 +113,52 @@ impl ClusterSlot {
         ))
     }
 
-    pub(crate) fn set_gatekeeper(&self, gatekeeper: Weak<Gatekeeper>) {
-        let _ = self.0.gatekeeper.set(gatekeeper); // There is one call.
+    /// Checks drains, leaves and evictions, until the returned task is dropped.
+    pub fn start_gatekeeper(
+        &self,
+        cluster: Cluster,
+        nodes: Nodes,
+        registry: Registry,
+    ) -> impl Future<Output = ()> + use<> {
+        let gatekeeper = Arc::new(Gatekeeper::new(cluster, nodes, registry));
+        let _ = self.0.gatekeeper.set(Arc::downgrade(&gatekeeper)); // There is one call.
+        gatekeeper.run()
+    }
+
+    /// Number of connected clients; `None` while the node starts.
+    pub(crate) fn clients(&self) -> Option<usize> {
+        self.0.drains.get().map(|drains| drains.clients())
+    }
+
+    pub(crate) fn replicas_differ(&self) -> bool {
+        self.0.replicas_differ.load(Ordering::Relaxed)
+    }
+
+    /// Makes the node share its data from its next start on.
+    pub(crate) fn share(&self) -> Result<(), Problem> {
+        self.cluster()?;
+        let share = self.0.share.get().ok_or(Problem::fixed(
+            StatusCode::CONFLICT,
+            "this node shares its data already",
+        ))?;
+        share().map_err(|why| Problem::new(StatusCode::CONFLICT, why))
     }
 
     /// `None` until the node has opened shared ranges.
-    fn gatekeeper(&self) -> Result<Option<Arc<Gatekeeper>>, Problem> {
+    pub(crate) fn gatekeeper(&self) -> Result<Option<Arc<Gatekeeper>>, Problem> {
         let gatekeeper = self.0.gatekeeper.get();
         gatekeeper.map(|it| it.upgrade().ok_or(GONE)).transpose()
     }
 
     /// Runs `stop` unless a range needs `node`, which is this one if it is `None`.
-    async fn let_stop(
+    pub(crate) async fn let_stop(
         &self,
         node: Option<NodeId>,
-        Forced { force }: Forced,
+        is_forced: bool,
         stop: impl Future<Output = Result<(), Problem>>,
     ) -> Result<StatusCode, Problem> {
         let (status, _) = self.cluster()?.status().await.map_err(|_| GONE)?;
         let node = node.unwrap_or(status.own.node.id);
-        let is_forced = force.unwrap_or_default();
         let may_vote = status.members.iter().any(|member| {
             let is_alive = member.standing == MemberStanding::Alive;
             member.host.node.id == node && member.host.shares_data() && is_alive
@@ -149,7 +176,7 @@ impl ClusterSlot {
         Ok(StatusCode::NO_CONTENT)
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Option<String>> {
+    pub(crate) fn waiting(&self) -> MutexGuard<'_, Option<String>> {
         (self.0.waiting.lock()).unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -168,7 +195,7 @@ impl ClusterSlot {
         });
     }
 
-    fn recently_refused(&self) -> MutexGuard<'_, Vec<RefusedLink>> {
+    pub(crate) fn recently_refused(&self) -> MutexGuard<'_, Vec<RefusedLink>> {
         let mut refused = self
             .0
             .refused
@@ -359,8 +386,8 @@ pub(crate) async fn get_cluster(State(slot): State<ClusterSlot>) -> Result<Json<
     });
     let differing = slot.differing();
     let shown = Shown::new(&status, waiting, &differing, refused.collect(), &hosted);
-    let clients = slot.0.drains.get().map(|drains| drains.clients());
-    let replicas_differ = slot.0.replicas_differ.load(Ordering::Relaxed);
+    let clients = slot.clients();
+    let replicas_differ = slot.replicas_differ();
     Ok(Json(Shown {
         clients,
         replicas_differ,
@@ -373,6 +400,12 @@ pub(crate) async fn get_cluster(State(slot): State<ClusterSlot>) -> Result<Json<
 pub(crate) struct Forced {
     /// Act even if a range would lose its majority.
     force: Option<bool>,
+}
+
+impl Forced {
+    fn is_set(self) -> bool {
+        self.force.unwrap_or_default()
+    }
 }
 
 /// Move the clients and leaderships of this node to other nodes
@@ -389,7 +422,7 @@ pub(crate) async fn drain_node(
 ) -> Result<StatusCode, Problem> {
     let drains = slot.drains()?;
     let begin = async { drains.begin(clients_per_second).map_err(Problem::conflict) };
-    slot.let_stop(None, forced, begin).await
+    slot.let_stop(None, forced.is_set(), begin).await
 }
 
 /// Let this node accept clients again
@@ -408,12 +441,7 @@ pub(crate) async fn resume_node(State(slot): State<ClusterSlot>) -> Result<Statu
 #[utoipa::path(post, path = "/v1/cluster/share", tag = "cluster", security(("key" = ["admin"])),
     responses((status = 204, description = "The node must be restarted")))]
 pub(crate) async fn share_data(State(slot): State<ClusterSlot>) -> Result<StatusCode, Problem> {
-    slot.cluster()?;
-    let share = slot.0.share.get().ok_or(Problem::fixed(
-        StatusCode::CONFLICT,
-        "this node shares its data already",
-    ))?;
-    share().map_err(|why| Problem::new(StatusCode::CONFLICT, why))?;
+    slot.share()?;
     // Gossip takes 100 ms a hop. The other nodes must know of the choice before the caller can ask one of them.
     tokio::time::sleep(Duration::from_secs(1)).await;
     Ok(StatusCode::NO_CONTENT)
@@ -430,7 +458,7 @@ pub(crate) async fn leave_cluster(
 ) -> Result<StatusCode, Problem> {
     let cluster = slot.cluster()?;
     let leave = async { cluster.leave().await.map_err(|_| GONE) };
-    slot.let_stop(None, forced, leave).await
+    slot.let_stop(None, forced.is_set(), leave).await
 }
 
 /// Evict another node
@@ -461,7 +489,8 @@ pub(crate) async fn evict_node(
         return Err(refusal(EvictError::Own));
     }
     let evict = async { (cluster.evict(NodeId(id)).await.map_err(|_| GONE)?).map_err(refusal) };
-    slot.let_stop(Some(NodeId(id)), forced, evict).await
+    slot.let_stop(Some(NodeId(id)), forced.is_set(), evict)
+        .await
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use axum::body;
+use axum::body::{self, Body};
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use bifrust_model::TenantName;
@@ -172,6 +172,33 @@ impl IntakeSlot {
         }
     }
 
+    /// Begins to restore a tenant, and returns the id of the restore.
+    pub(crate) async fn begin(self, tenant: String) -> Result<String, Problem> {
+        let begun = task::spawn_blocking(move || begin_for(&self, &tenant)).await;
+        let (under_way, slot) = begun.unwrap_or(Err(FAILED))?;
+        let id = under_way.id.clone();
+        task::spawn(give_up_on(under_way, slot));
+        Ok(id)
+    }
+
+    /// Stores a piece of the restore with this id.
+    pub(crate) async fn store(
+        &self,
+        id: &str,
+        number: u64,
+        body: Body,
+    ) -> Result<Restored, Problem> {
+        // The body is only read for a client that knows the id.
+        let under_way = self.find(id)?;
+        let piece = body::to_bytes(body, PIECE_BYTES_MAX).await;
+        let piece = piece.map_err(|error| {
+            let why = format!("a piece of the backup has not come whole: {error}");
+            Problem::new(StatusCode::BAD_REQUEST, why)
+        })?;
+        let stored = task::spawn_blocking(move || under_way.store(number, piece)).await;
+        stored.unwrap_or(Err(FAILED))
+    }
+
     /// Fails if another restore is running.
     fn check_free(&self) -> Result<MutexGuard<'_, Option<Arc<UnderWay>>>, Problem> {
         let under_way = lock(&self.0.under_way);
@@ -271,10 +298,7 @@ pub(crate) async fn begin_restore(
     State(slot): State<IntakeSlot>,
     Path(tenant): Path<String>,
 ) -> Result<Json<Began>, Problem> {
-    let begun = task::spawn_blocking(move || begin_for(&slot, &tenant)).await;
-    let (under_way, slot) = begun.unwrap_or(Err(FAILED))?;
-    let id = under_way.id.clone();
-    task::spawn(give_up_on(under_way, slot));
+    let id = slot.begin(tenant).await?;
     Ok(Json(Began { id }))
 }
 
@@ -320,15 +344,7 @@ pub(crate) async fn put_restore_piece(
     Path((id, number)): Path<(String, u64)>,
     request: Request,
 ) -> Result<Json<Restored>, Problem> {
-    // The body is only read for a client that knows the id.
-    let under_way = slot.find(&id)?;
-    let piece = body::to_bytes(request.into_body(), PIECE_BYTES_MAX).await;
-    let piece = piece.map_err(|error| {
-        let why = format!("a piece of the backup has not come whole: {error}");
-        Problem::new(StatusCode::BAD_REQUEST, why)
-    })?;
-    let stored = task::spawn_blocking(move || under_way.store(number, piece)).await;
-    stored.unwrap_or(Err(FAILED)).map(Json)
+    slot.store(&id, number, request.into_body()).await.map(Json)
 }
 
 /// Ends the restore when its client has been silent for too long.

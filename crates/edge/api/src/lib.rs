@@ -47,7 +47,6 @@ pub use clients::serve_client_requests;
 pub use cluster::{ClusterSlot, Drains};
 pub use health::{Health, Readiness};
 pub use intake::{IntakeError, IntakeSlot, Restored, TenantIntake};
-pub use maintenance::Gatekeeper;
 pub use nodes::{Answers, NODE_MESSAGE_BYTES_MAX, NoAnswer, NodeLinks, NodeRequest, Nodes};
 pub use recovery::serve_recovery;
 pub use registry::{Labels, MeterRegistry};

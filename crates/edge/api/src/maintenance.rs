@@ -19,7 +19,7 @@ use bifrust_registry::{
 };
 use tokio::sync::{Mutex, oneshot};
 
-use crate::cluster::{ClusterSlot, GONE};
+use crate::cluster::GONE;
 use crate::nodes::Nodes;
 use crate::problem::Problem;
 use crate::replicas::{Replicas, Shortfall};
@@ -38,7 +38,7 @@ const UPDATE_EVERY: Duration = Duration::from_secs(1);
 pub(crate) const OR_FORCE: &str = "or use --force (force=true in the API)";
 
 /// Checks drains, leaves and evictions, and keeps the entries that this node makes in the record of maintenance.
-pub struct Gatekeeper {
+pub(crate) struct Gatekeeper {
     cluster: Cluster,
     nodes: Nodes,
     registry: Registry,
@@ -73,25 +73,20 @@ impl From<Failure> for Problem {
 }
 
 impl Gatekeeper {
-    /// Checks the commands that reach `slot`, until the returned task is dropped.
-    pub fn start(
-        slot: &ClusterSlot,
-        cluster: Cluster,
-        nodes: Nodes,
-        registry: Registry,
-    ) -> impl Future<Output = ()> + use<> {
-        let keeper = Arc::new(Self {
+    pub(crate) fn new(cluster: Cluster, nodes: Nodes, registry: Registry) -> Self {
+        Self {
             cluster,
             nodes,
             registry,
             own: Mutex::default(),
-        });
-        slot.set_gatekeeper(Arc::downgrade(&keeper));
-        async move {
-            loop {
-                tokio::time::sleep(UPDATE_EVERY).await;
-                keeper.update(&mut *keeper.own.lock().await).await;
-            }
+        }
+    }
+
+    /// Keeps this node's entries up to date. Never ends.
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(UPDATE_EVERY).await;
+            self.update(&mut *self.own.lock().await).await;
         }
     }
 

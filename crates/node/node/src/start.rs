@@ -330,8 +330,7 @@ fn open(
         background.handle.spawn(leaders);
         let version = Version::new(part.cluster(), &store, &ranges, &services.registry);
         background.handle.spawn(version.run());
-        background.handle.spawn(bifrust_api::Gatekeeper::start(
-            &node.cluster_slot,
+        background.handle.spawn(node.cluster_slot.start_gatekeeper(
             part.cluster().clone(),
             nodes.clone(),
             services.registry.clone(),
