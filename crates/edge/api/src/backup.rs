@@ -16,17 +16,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use axum::extract::State;
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::StatusCode;
 use bifrust_kv::backup::Source;
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use utoipa_axum::routes;
 
-use crate::extract::Path;
 use crate::problem::Problem;
-use crate::v1::Routes;
 
 /// Time without requests after which a backup is given up. Until then, its snapshot keeps the disk
 /// space of deleted data in use.
@@ -164,52 +159,6 @@ const FAILED: Problem = Problem::fixed(
     StatusCode::INTERNAL_SERVER_ERROR,
     "the node cannot read its data; its log says more",
 );
-
-pub(crate) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(begin_backup))
-        .routes(routes!(get_backup_piece))
-        .routes(routes!(end_backup))
-}
-
-/// Begin a backup
-///
-/// Answers with the header of the backup, which contains its id. `bifrust backup` uses these operations.
-#[utoipa::path(post, path = "/v1/backup", tag = "backup", security(("key" = ["admin"])),
-    responses((status = 200, description = "The header", content(("application/octet-stream")))))]
-pub(crate) async fn begin_backup(State(slot): State<BackupSlot>) -> Result<Response, Problem> {
-    slot.begin().await.map(octets)
-}
-
-/// Read a piece of a backup
-///
-/// Pieces are read in order. The last one is the end mark of the backup.
-#[utoipa::path(get, path = "/v1/backup/{id}/{number}", tag = "backup", security(("key" = ["admin"])),
-    params(("id" = String, Path, description = "The id of the backup."),
-        ("number" = u64, Path, description = "The number of the piece.")),
-    responses((status = 200, description = "The piece", content(("application/octet-stream")))))]
-pub(crate) async fn get_backup_piece(
-    State(slot): State<BackupSlot>,
-    Path((id, number)): Path<(String, u64)>,
-) -> Result<Response, Problem> {
-    slot.ask(id, Wish::Piece(number)).await.map(octets)
-}
-
-/// End a backup
-#[utoipa::path(delete, path = "/v1/backup/{id}", tag = "backup", security(("key" = ["admin"])),
-    params(("id" = String, Path, description = "The id of the backup.")),
-    responses((status = 204, description = "The backup has ended")))]
-pub(crate) async fn end_backup(
-    State(slot): State<BackupSlot>,
-    Path(id): Path<String>,
-) -> Result<StatusCode, Problem> {
-    slot.ask(id, Wish::End).await?;
-    Ok(StatusCode::NO_CONTENT)
-}
-
-fn octets(bytes: Bytes) -> Response {
-    ([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response()
-}
 
 /// The thread's side of the requests.
 struct Asked {

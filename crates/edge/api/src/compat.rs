@@ -4,17 +4,18 @@
 //! [`as_in_bifromq`] turns a [`Problem`] into BifroMQ's form of errors, so handlers return problems like those of `/v1`.
 
 mod cluster;
+mod headers;
 mod messages;
 mod sessions;
 mod unsupported;
 
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
+use axum::http::{HeaderName, HeaderValue, header};
 use axum::middleware::Next;
 use axum::response::Response;
 
+use crate::handler::Routes;
 use crate::problem::Problem;
-use crate::v1::Routes;
 
 /// The beginning of all paths.
 pub(crate) const PREFIX: &str = "/bifromq/";
@@ -28,19 +29,6 @@ pub(crate) fn routes() -> Routes {
         .merge(messages::routes())
         .merge(sessions::routes())
         .merge(unsupported::routes())
-}
-
-/// The text of a header, if the request has it.
-fn optional<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
-    let text = headers
-        .get(name)
-        .map(|value| str::from_utf8(value.as_bytes()));
-    (text.transpose()).map_err(|_| Problem::invalid(format!("the header {name} is not UTF-8")))
-}
-
-fn required<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a str, Problem> {
-    optional(headers, name)?
-        .ok_or_else(|| Problem::invalid(format!("the header {name} is missing")))
 }
 
 /// Returns `req_id` in the response, and sends errors as plain text.

@@ -8,8 +8,8 @@ use bifrust_model::TenantName;
 use bifrust_registry::{Change, ChangeError, Item, Kind, Registry, Target, TenantState};
 
 use crate::broker::answer;
+use crate::page::{Page, Paging};
 use crate::problem::Problem;
-use crate::v1::page::{Page, Paging};
 
 /// Maximum time for an answer of the registry.
 const ANSWER_WITHIN: Duration = Duration::from_secs(25);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::openapi;
+use crate::operations::operations;
 
 const HEAD: &str = r#"<!doctype html>
 <html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width, initial-scale=1">
@@ -27,7 +27,7 @@ h3 { margin: .4rem 0 }
 
 pub(crate) fn page(document: &Value) -> String {
     let mut by_tag = BTreeMap::<_, String>::new();
-    for (path, method, operation) in openapi::operations(document) {
+    for (path, method, operation) in operations(document) {
         let tag = operation["tags"][0].as_str().unwrap_or_default();
         // BifroMQ's operations come last.
         let section = by_tag.entry((tag == "bifromq", tag)).or_default();

@@ -11,10 +11,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::broker::Broker;
-use crate::guard::Caller;
+use crate::caller::Caller;
+use crate::handler::Shared;
 use crate::health::Readiness;
 use crate::problem::Problem;
-use crate::server::Shared;
+
+/// Maximum size of a request's body, unless its route has its own `DefaultBodyLimit`.
+pub(crate) const BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The services of the node; 503 while it starts or stops.
 pub(crate) struct Running(pub(crate) Arc<Broker>);
@@ -97,7 +100,7 @@ impl<T: DeserializeOwned> FromRequestParts<Shared> for Query<T> {
     }
 }
 
-/// The bytes of a request's body, at most [`crate::v1::BODY_BYTES_MAX`] unless the route sets another limit.
+/// The bytes of a request's body, at most [`BODY_BYTES_MAX`] unless the route sets another limit.
 pub(crate) struct Body(pub(crate) Bytes);
 
 impl FromRequest<Shared> for Body {

@@ -24,90 +24,22 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bifrust_model::TenantName;
 use bifrust_plugin_api::{Counter, Meter, Meters};
-use bifrust_registry::{Registry, Standing};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use bifrust_registry::Standing;
 
 pub(crate) use self::audit::Audit;
-use self::audit::Record;
+use self::audit::{Record, is_denial};
 use self::rate::Rates;
 pub(crate) use self::rule::{Rule, Rules};
 use self::under_way::UnderWay;
+use crate::caller::{self, Caller, UNKNOWN_KEY};
 use crate::extract::{OfTenant, Running};
+use crate::handler::Shared;
 use crate::health::Readiness;
 use crate::listener::Peer;
 use crate::problem::Problem;
-use crate::server::Shared;
-use crate::v1::keys;
 
 /// Requests without valid credentials that one address may send per second. Each is a line in the audit log.
 const FAILURES_PER_SECOND: u32 = 10;
-
-/// What a caller may do. Each role includes the ones before it: a `viewer` reads everything except payloads and
-/// secrets; an `operator` also acts on clients, sessions and messages; an `admin` also changes tenants, users and keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Role {
-    Viewer,
-    Operator,
-    Admin,
-}
-
-impl Role {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Viewer => "viewer",
-            Self::Operator => "operator",
-            Self::Admin => "admin",
-        }
-    }
-}
-
-/// An authenticated caller. Handlers can take it as an extractor.
-#[derive(Clone, Debug)]
-pub(crate) struct Caller {
-    /// The name of the API key, or `uid:N`.
-    pub(crate) name: String,
-    pub(crate) role: Role,
-    /// The only tenant that the caller may manage.
-    pub(crate) tenant: Option<TenantName>,
-    /// The hash of the key's secret; `None` for a local administrator.
-    pub(crate) key: Option<[u8; 32]>,
-}
-
-impl Caller {
-    /// Root, or the user that the node runs as.
-    pub(crate) fn local(user: u32) -> Self {
-        Self {
-            name: format!("uid:{user}"),
-            role: Role::Admin,
-            tenant: None,
-            key: None,
-        }
-    }
-
-    /// Fails if the caller's key was deleted since the guard saw it, also with its tenant. For requests that have waited.
-    pub(crate) fn confirm(&self, registry: &Registry) -> Result<(), Problem> {
-        match &self.key {
-            Some(hash) if registry.key(hash).is_none() => Err(UNKNOWN_KEY),
-            _ => Ok(()),
-        }
-    }
-
-    /// `None` for local administrators, who have no limits.
-    fn account(&self) -> Option<Account> {
-        self.key?;
-        Some(match &self.tenant {
-            Some(tenant) => Account::Tenant(tenant.clone()),
-            None => Account::Key(self.name.clone()),
-        })
-    }
-}
-
-const UNKNOWN_KEY: Problem = Problem::fixed(
-    StatusCode::UNAUTHORIZED,
-    "this API key is unknown, deleted or expired",
-);
 
 const TOO_MANY_FAILURES: Problem = Problem::fixed(
     StatusCode::TOO_MANY_REQUESTS,
@@ -120,6 +52,17 @@ enum Account {
     /// All keys of a tenant, because its admin can make more of them.
     Tenant(TenantName),
     Key(String),
+}
+
+impl Account {
+    /// `None` for local administrators, who have no limits.
+    fn of(caller: &Caller) -> Option<Self> {
+        caller.key?;
+        Some(match &caller.tenant {
+            Some(tenant) => Self::Tenant(tenant.clone()),
+            None => Self::Key(caller.name.clone()),
+        })
+    }
 }
 
 /// The rules and the state of the guard.
@@ -159,7 +102,7 @@ impl Guard {
                 TOO_MANY_FAILURES
             }
         })?;
-        let Some(account) = caller.account() else {
+        let Some(account) = Account::of(&caller) else {
             return Ok(caller);
         };
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
@@ -209,7 +152,7 @@ impl Guard {
                     "this node is cut off from the others, so it cannot tell which keys were deleted; ask another one",
                 ));
             }
-            let caller = keys::find(&broker, secret.trim());
+            let caller = caller::find(&broker, secret.trim());
             return caller.ok_or(UNKNOWN_KEY);
         }
         // A proxy on this machine may run as the node's user, so its TCP connections prove nothing.
@@ -272,7 +215,7 @@ impl Guard {
             self.authorise(&caller, &mut parts).await?;
             match &place {
                 Err(problem) if !parts.method.is_safe() => Err(problem.clone()),
-                _ => (caller.account().map(|it| self.running.enter(it))).transpose(),
+                _ => (Account::of(&caller).map(|it| self.running.enter(it))).transpose(),
             }
         };
         let allowed = allowed.await;
@@ -362,13 +305,6 @@ async fn to_its_end(
 pub(crate) fn is_from_web_page(headers: &HeaderMap) -> bool {
     let site = headers.get("sec-fetch-site");
     headers.contains_key(header::ORIGIN) || site.is_some_and(|site| site != "none")
-}
-
-fn is_denial(status: StatusCode) -> bool {
-    matches!(
-        status,
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::MISDIRECTED_REQUEST
-    )
 }
 
 async fn named_tenant(rule: &Rule, parts: &mut Parts) -> Result<Option<TenantName>, Problem> {

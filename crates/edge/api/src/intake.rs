@@ -13,7 +13,6 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::body::{self, Body};
-use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use bifrust_model::TenantName;
 use bifrust_storage::Id;
@@ -21,11 +20,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::task;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
-use crate::extract::{Json, Path};
 use crate::problem::Problem;
-use crate::v1::Routes;
 
 /// Time without requests after which a restore is given up.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -277,31 +273,6 @@ const FAILED: Problem = Problem::fixed(
     "the node has failed to restore the tenant; its log says more",
 );
 
-pub(crate) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(begin_restore))
-        .routes(routes!(put_restore_piece))
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = BegunRestore)]
-pub(crate) struct Began {
-    id: String,
-}
-
-/// Begin to restore a tenant
-///
-/// `bifrust restore --tenant` uses these operations.
-#[utoipa::path(post, path = "/v1/restore/{tenant}", tag = "backup", security(("key" = ["admin", "unscoped"])),
-    responses((status = 200, description = "The restore has begun", body = Began)))]
-pub(crate) async fn begin_restore(
-    State(slot): State<IntakeSlot>,
-    Path(tenant): Path<String>,
-) -> Result<Json<Began>, Problem> {
-    let id = slot.begin(tenant).await?;
-    Ok(Json(Began { id }))
-}
-
 fn begin_for(slot: &IntakeSlot, tenant: &str) -> Result<(Arc<UnderWay>, IntakeSlot), Problem> {
     let tenant = TenantName::new(tenant);
     let tenant = tenant.map_err(|error| IntakeError::Invalid(error.to_string()))?;
@@ -329,22 +300,6 @@ fn begin_for(slot: &IntakeSlot, tenant: &str) -> Result<(Arc<UnderWay>, IntakeSl
     *under_way = Some(begun.clone());
     drop(under_way);
     Ok((begun, slot.clone()))
-}
-
-/// Store a piece of a tenant's backup
-///
-/// An empty piece completes the restore.
-#[utoipa::path(put, path = "/v1/restore/{id}/{number}", tag = "backup", security(("key" = ["admin"])),
-    params(("id" = String, Path, description = "The id of the restore."),
-        ("number" = u64, Path, description = "The number of the piece.")),
-    request_body(content(("application/octet-stream"))),
-    responses((status = 200, description = "What was restored so far", body = Restored)))]
-pub(crate) async fn put_restore_piece(
-    State(slot): State<IntakeSlot>,
-    Path((id, number)): Path<(String, u64)>,
-    request: Request,
-) -> Result<Json<Restored>, Problem> {
-    slot.store(&id, number, request.into_body()).await.map(Json)
 }
 
 /// Ends the restore when its client has been silent for too long.

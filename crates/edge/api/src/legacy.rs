@@ -12,12 +12,13 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
 use serde_json::json;
 
+use crate::caller::Caller;
 use crate::guard::proxy::{forwarding_header, trace_of_proxy};
-use crate::guard::{self, Caller, Guard, is_from_web_page};
+use crate::guard::{self, Guard, is_from_web_page};
+use crate::handler::Shared;
 use crate::listener::Peer;
 use crate::problem::Problem;
-use crate::server::Shared;
-use crate::{backup, cluster, intake};
+use crate::v1::{backup, cluster, restore};
 
 pub(crate) fn routes(shared: &Shared, guard: Arc<Guard>) -> Router<Shared> {
     Router::new()
@@ -27,7 +28,7 @@ pub(crate) fn routes(shared: &Shared, guard: Arc<Guard>) -> Router<Shared> {
         .route("/cluster/share", post(cluster::share_data))
         .route("/cluster/nodes/{node}", delete(cluster::evict_node))
         .route("/backup", post(backup::begin_backup))
-        .route("/restore/{tenant}", post(intake::begin_restore))
+        .route("/restore/{tenant}", post(restore::begin_restore))
         .route_layer(middleware::from_fn_with_state(
             shared.clone(),
             only_our_user,
@@ -36,7 +37,7 @@ pub(crate) fn routes(shared: &Shared, guard: Arc<Guard>) -> Router<Shared> {
         // These need the id that only the caller of the first request knows.
         .route("/backup/{id}/{number}", get(backup::get_backup_piece))
         .route("/backup/{id}", delete(backup::end_backup))
-        .route("/restore/{id}/{number}", put(intake::put_restore_piece))
+        .route("/restore/{id}/{number}", put(restore::put_restore_piece))
         .route_layer(middleware::from_fn_with_state(
             shared.clone(),
             only_from_here,

@@ -8,26 +8,36 @@
 //!
 //! It runs on its own thread, so that requests do not delay clients. The number of connections, their duration and the
 //! size of bodies are limited. It holds no rule of MQTT and no data: handlers turn requests into calls of services.
+//!
+//! Imports run one way: `server` -> `legacy`, `openapi` -> `v1`, `guard` -> `compat`, `recovery` -> `extract` -> `handler`
+//! -> `config` -> the slots, which the node fills as it starts (`broker`, `cluster`, `backup`, `intake`).
 
 mod backup;
 mod broker;
+mod caller;
 mod clients;
 mod cluster;
 mod compat;
+mod config;
 mod declared;
 mod docs;
 mod extract;
 #[doc(hidden)]
 pub mod fuzz;
 mod guard;
+mod handler;
 mod health;
 mod intake;
 mod legacy;
 mod listener;
 mod maintenance;
+mod metric;
 mod nodes;
 mod openapi;
+mod operations;
 mod owner;
+mod page;
+mod parse;
 mod problem;
 mod process;
 mod recovery;
@@ -45,14 +55,16 @@ pub use backup::BackupSlot;
 pub use broker::{Broker, BrokerSlot};
 pub use clients::serve_client_requests;
 pub use cluster::{ClusterSlot, Drains};
+pub use config::{Access, Config};
 pub use health::{Health, Readiness};
 pub use intake::{IntakeError, IntakeSlot, Restored, TenantIntake};
+pub use metric::{Distribution, Metric, Samples};
 pub use nodes::{Answers, NODE_MESSAGE_BYTES_MAX, NoAnswer, NodeLinks, NodeRequest, Nodes};
 pub use recovery::serve_recovery;
 pub use registry::{Labels, MeterRegistry};
 pub use replicas::{Lacking, Replicas};
-pub use scrape::{Distribution, Metric, Samples, scrape};
-pub use server::{Access, Config, Server, StartError};
+pub use scrape::scrape;
+pub use server::{Server, StartError};
 pub use socket::connect_locally;
 pub use survey::serve_survey;
 pub use usage::UsageChanges;

@@ -19,9 +19,8 @@ use bifrust_registry::{
 };
 use tokio::sync::{Mutex, oneshot};
 
-use crate::cluster::GONE;
 use crate::nodes::Nodes;
-use crate::problem::Problem;
+use crate::problem::{LEFT_CLUSTER, Problem};
 use crate::replicas::{Replicas, Shortfall};
 use crate::survey::AskRanges;
 
@@ -187,7 +186,7 @@ impl Gatekeeper {
     }
 
     async fn status(&self) -> Result<Status, Problem> {
-        Ok(self.cluster.status().await.map_err(|_| GONE)?.0)
+        Ok(self.cluster.status().await.map_err(|_| LEFT_CLUSTER)?.0)
     }
 }
 

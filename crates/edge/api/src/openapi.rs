@@ -4,10 +4,8 @@ use serde_json::{Value, json};
 use utoipa::PartialSchema as _;
 
 use crate::guard::Rule;
+use crate::operations::METHODS;
 use crate::{compat, problem};
-
-/// The methods that operations have, in the order in which they are listed.
-const METHODS: [&str; 5] = ["get", "post", "put", "patch", "delete"];
 
 const DESCRIPTION: &str = "\
 Manages a BifRust node and its cluster. Any node answers for the whole cluster, unless an operation says \"this node\".
@@ -15,15 +13,6 @@ Manages a BifRust node and its cluster. Any node answers for the whole cluster, 
 Send an API key as `Authorization: Bearer KEY`. `bifrust key create` makes one. Each operation names the lowest role \
 that may call it: viewer, operator or admin. Errors are problem documents (RFC 9457); under `/bifromq` they are plain \
 text.";
-
-/// Path, method and description of each operation.
-pub(crate) fn operations(document: &Value) -> impl Iterator<Item = (&str, &str, &Value)> {
-    let paths = document["paths"].as_object().into_iter().flatten();
-    paths.flat_map(|(path, item)| {
-        let present = move |method| Some((path.as_str(), method, item.get(method)?));
-        METHODS.into_iter().filter_map(present)
-    })
-}
 
 pub(crate) fn complete(declared: &utoipa::openapi::OpenApi) -> Value {
     let mut document = json!(declared);
@@ -87,6 +76,7 @@ mod tests {
     use std::collections::HashSet;
 
     use super::*;
+    use crate::operations::operations;
 
     #[test]
     fn every_operation_has_a_role_a_summary_a_tag_and_its_own_id() {

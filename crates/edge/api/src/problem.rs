@@ -19,6 +19,12 @@ pub(crate) struct Problem {
     pub(crate) detail: Cow<'static, str>,
 }
 
+/// The answer of a node whose membership has ended.
+pub(crate) const LEFT_CLUSTER: Problem = Problem::fixed(
+    StatusCode::GONE,
+    "this node takes no part in its cluster any more, and stops",
+);
+
 impl Problem {
     pub(crate) fn new(status: StatusCode, detail: impl Into<Cow<'static, str>>) -> Self {
         let detail = detail.into();

@@ -4,7 +4,7 @@ use std::fs;
 
 use rustix::process::{Resource, getrlimit};
 
-use crate::scrape::{Metric, Samples};
+use crate::metric::{Metric, Samples};
 
 /// Clock ticks per second in `/proc`. The Linux ABI fixes this value for all machines.
 const TICKS_PER_SECOND: f64 = 100.0;

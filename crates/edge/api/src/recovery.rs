@@ -28,11 +28,10 @@ use utoipa_axum::routes;
 use self::report::{Finding, Recovery, node_id};
 use crate::declared::fields::NodeName;
 use crate::extract::Json;
+use crate::handler::{Routes, Shared};
 use crate::nodes::{NodeRequest, Nodes};
 use crate::problem::Problem;
-use crate::server::Shared;
 use crate::survey::AskRanges;
-use crate::v1::Routes;
 
 pub(crate) fn routes() -> Routes {
     Routes::new().routes(routes!(get_recovery, recover_cluster))

@@ -8,26 +8,24 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use axum::extract::{DefaultBodyLimit, FromRef, State};
+use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse};
 use axum::routing::get;
 use axum::{Router, middleware};
 use bifrust_kv::fitness::{Fitness, Symptom};
 use bifrust_mqtt::Tls;
-use bifrust_plugin_api::Events;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::backup::BackupSlot;
-use crate::broker::BrokerSlot;
-use crate::cluster::ClusterSlot;
+use crate::config::Config;
+use crate::extract::BODY_BYTES_MAX;
 use crate::guard::{self, Audit, Guard, Rules};
-use crate::health::{Health, Readiness};
-use crate::intake::IntakeSlot;
+use crate::handler::Shared;
+use crate::health::Readiness;
 use crate::listener::{self, Bounded, Peer, Source};
 use crate::problem::Problem;
-use crate::registry::MeterRegistry;
+use crate::scrape::scrape;
 use crate::{compat, docs, legacy, openapi, socket, text, v1};
 
 /// Maximum time for running requests when the server stops.
@@ -45,77 +43,6 @@ BifRust
 /backup    all stored data, for `bifrust backup`; answers only this machine
 /restore   takes a tenant's data, for `bifrust restore --tenant`; answers only this machine
 ";
-
-/// The address and contents of the HTTP port.
-pub struct Config {
-    /// The address to listen on; port 0 takes any free port.
-    pub address: SocketAddr,
-    /// Who may use the management API.
-    pub access: Access,
-    /// Whether `/cluster`, `/backup` and `/restore` answer.
-    pub has_legacy_routes: bool,
-    /// Makes the port speak HTTPS only.
-    pub tls: Option<Tls>,
-    /// The services, once they run.
-    pub broker: BrokerSlot,
-    /// The metrics to show.
-    pub meters: Arc<MeterRegistry>,
-    /// The source of the event counts.
-    pub events: Events,
-    /// The state of the node.
-    pub health: Health,
-    /// The node's cluster membership.
-    pub cluster: ClusterSlot,
-    /// The function that starts backups.
-    pub backup: BackupSlot,
-    /// The function that begins to restore a tenant.
-    pub intake: IntakeSlot,
-    /// Called before each scrape, to update gauges.
-    pub before_scrape: Box<dyn Fn() + Send + Sync>,
-}
-
-/// Limits and records of the management API.
-#[derive(Clone, Debug)]
-pub struct Access {
-    /// Host names that requests may use, besides addresses and `localhost`.
-    pub hosts: Vec<String>,
-    /// Maximum number of requests per second of one key, or of all keys of one tenant.
-    pub requests_per_second: u32,
-    /// The file that gets the audit log as JSON lines.
-    pub audit_file: Option<PathBuf>,
-    /// Whether the node's own user needs no key on the loopback interface, as on the Unix socket.
-    pub is_dev: bool,
-}
-
-/// The state of all handlers.
-#[derive(Clone)]
-pub(crate) struct Shared(Arc<Config>);
-
-impl std::ops::Deref for Shared {
-    type Target = Config;
-
-    fn deref(&self) -> &Config {
-        &self.0
-    }
-}
-
-impl FromRef<Shared> for ClusterSlot {
-    fn from_ref(shared: &Shared) -> Self {
-        shared.cluster.clone()
-    }
-}
-
-impl FromRef<Shared> for BackupSlot {
-    fn from_ref(shared: &Shared) -> Self {
-        shared.backup.clone()
-    }
-}
-
-impl FromRef<Shared> for IntakeSlot {
-    fn from_ref(shared: &Shared) -> Self {
-        shared.intake.clone()
-    }
-}
 
 /// Why the server could not start.
 #[derive(Debug, thiserror::Error)]
@@ -242,7 +169,7 @@ fn router(shared: Shared, audit: Audit) -> Router {
     let document = openapi::complete(&declared);
     let guard = Guard::new(&shared, Rules::from_document(&document), audit);
     let operations = operations
-        .route_layer(DefaultBodyLimit::max(v1::BODY_BYTES_MAX))
+        .route_layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .route_layer(middleware::from_fn_with_state(guard.clone(), guard::check));
     let json = [(header::CONTENT_TYPE, "application/json")];
     Router::new()
@@ -289,7 +216,7 @@ fn symptom(config: &Shared) -> Option<Symptom> {
 
 async fn metrics(State(config): State<Shared>) -> impl IntoResponse {
     (config.before_scrape)();
-    let metrics = crate::scrape(&config.meters, &config.events, &config.broker);
+    let metrics = scrape(&config.meters, &config.events, &config.broker);
     let format = "text/plain; version=0.0.4; charset=utf-8";
     ([(header::CONTENT_TYPE, format)], text::render(&metrics))
 }
@@ -299,10 +226,11 @@ mod tests {
     use std::io::{Read as _, Write as _};
     use std::net::TcpStream;
 
-    use bifrust_plugin_api::{Meter, Meters as _};
+    use bifrust_plugin_api::{Events, Meter, Meters as _};
 
     use super::*;
     use crate::listener::CONNECTIONS_MAX;
+    use crate::{Access, BackupSlot, BrokerSlot, ClusterSlot, Health, IntakeSlot, MeterRegistry};
 
     fn config() -> Config {
         Config {

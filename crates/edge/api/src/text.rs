@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
+use crate::metric::{Distribution, Metric, Samples};
 use crate::registry::Labels;
-use crate::scrape::{Distribution, Metric, Samples};
 
 /// Writes metrics. The name of a counter gets the suffix `_total`.
 pub(crate) fn render(metrics: &[Metric]) -> String {

@@ -6,9 +6,9 @@ use bifrust_registry::Metered;
 use bifrust_usage::{Changes, ChangesWanted, Ledger, Level, Levels, OTHER_TENANTS, Shown};
 use serde::{Deserialize, Serialize};
 
+use crate::metric::{Metric, Samples};
 use crate::nodes::NodeRequest;
 use crate::registry::Labels;
-use crate::scrape::{Metric, Samples};
 
 /// Asks a node what has changed of its tenants' levels.
 #[derive(Serialize, Deserialize)]

@@ -14,17 +14,20 @@
 //! `openapi.rs` adds the parameter `{tenant}` and the error responses to all operations. The first line of a handler's
 //! comment is the operation's summary, and the rest its description.
 
+pub(crate) mod backup;
 mod caller;
 mod checks;
 mod clients;
+pub(crate) mod cluster;
 mod copies;
 mod entry;
 mod explain;
-pub(crate) mod keys;
-pub(crate) mod messages;
-pub(crate) mod page;
+mod keys;
+mod messages;
 mod placement;
+pub(crate) mod restore;
 mod retained;
+mod selection;
 pub(crate) mod state;
 mod subscriptions;
 mod tenants;
@@ -36,18 +39,11 @@ mod users;
 use std::sync::Arc;
 
 use bifrust_mqtt::{Diagnosis, Mailboxes};
-use utoipa_axum::router::OpenApiRouter;
 
 pub use self::checks::serve_checks;
+use crate::handler::Routes;
 use crate::nodes::Nodes;
-use crate::server::Shared;
-use crate::{backup, cluster, compat, intake};
-
-/// Maximum size of a request's body, unless its route has its own `DefaultBodyLimit`.
-pub(crate) const BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
-
-/// Handlers with their part of the OpenAPI document.
-pub(crate) type Routes = OpenApiRouter<Shared>;
+use crate::{compat, recovery};
 
 /// All operations that need authentication.
 pub(crate) fn routes() -> Routes {
@@ -60,11 +56,11 @@ pub(crate) fn routes() -> Routes {
         compat::routes(),
         copies::routes(),
         explain::routes(),
-        intake::routes(),
+        restore::routes(),
         keys::routes(),
         messages::routes(),
         placement::routes(),
-        crate::recovery::routes(),
+        recovery::routes(),
         retained::routes(),
         state::routes(),
         subscriptions::routes(),

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use bifrust_inbox::{InboxError, PendingWills, StoredSession};
 use bifrust_model::TenantName;
 
-use super::requests::{ChangeSubscription, KickClient, KickClients};
-use super::{
-    Change, Connection, Filters, INBOX_WITHIN, Kick, Outcome, Target, ask, ask_all, call, no_answer,
+use super::ask::{INBOX_WITHIN, ask, ask_all, call, no_answer};
+use super::find::Target;
+use super::requests::{
+    Change, ChangeSubscription, Connection, Filters, Kick, KickClient, KickClients, Outcome,
 };
 use crate::broker::Broker;
 use crate::nodes::NoAnswer;

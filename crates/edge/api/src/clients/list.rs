@@ -8,8 +8,9 @@ use bifrust_inbox::{Sessions, StoredSession};
 use bifrust_model::{ClientId, NodeId, SessionKey, Subscription, TenantNumber, TopicFilter};
 use futures_util::future::join_all;
 
-use super::requests::{ListClients, ListSlow, ListSubscriptions};
-use super::{Filters, Found, ask, ask_all, read};
+use super::ask::{ask, ask_all, read};
+use super::find::Found;
+use super::requests::{Filters, ListClients, ListSlow, ListSubscriptions};
 use crate::broker::Broker;
 use crate::nodes::{Answers, NoAnswer};
 use crate::problem::Problem;

@@ -18,7 +18,7 @@ use bifrust_plugin_api::{Answer, Redirect};
 use bifrust_session_dict::ConnectionRef;
 use serde::{Deserialize, Serialize};
 
-use super::wall_ms_of;
+use super::time::wall_ms_of;
 use crate::nodes::{NODE_MESSAGE_BYTES_MAX, NodeRequest, Nodes};
 
 /// Maximum bytes of text in a part of a list. JSON needs up to six bytes for each, and the last item may exceed this.

@@ -14,14 +14,13 @@ use bifrust_model::NodeId;
 use serde_json::{Value, json};
 use utoipa_axum::routes;
 
-use super::required;
+use super::headers::required;
 use crate::broker::Broker;
 use crate::extract::{Json, Running};
+use crate::handler::{Routes, Shared};
 use crate::nodes::NoAnswer;
 use crate::problem::Problem;
-use crate::server::Shared;
 use crate::survey::{AskRanges, AskState, Range};
-use crate::v1::Routes;
 
 const SERVICES: [&str; 5] = [
     "BrokerService",

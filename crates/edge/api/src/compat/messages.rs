@@ -9,11 +9,11 @@ use bytes::Bytes;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use super::{optional, required};
+use super::headers::{optional, required};
 use crate::extract::{Body, OfTenant, Running};
+use crate::handler::Routes;
+use crate::parse::qos_of;
 use crate::problem::Problem;
-use crate::v1::Routes;
-use crate::v1::messages::qos_of;
 
 pub(super) fn routes() -> Routes {
     Routes::new()

@@ -8,14 +8,13 @@ use serde_json::{Map, Value, json};
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use super::{optional, required};
+use super::headers::{optional, required};
 use crate::broker::Broker;
-use crate::clients::{
-    self, Change, Filters, Found, Kick, Outcome, Target, topic_filter, wall_ms, wall_ms_of,
-};
+use crate::clients::{self, Change, Filters, Found, Kick, Outcome, Target, wall_ms, wall_ms_of};
 use crate::extract::{Json, OfTenant, Running};
+use crate::handler::Routes;
+use crate::parse::topic_filter;
 use crate::problem::Problem;
-use crate::v1::Routes;
 
 /// Subscriptions read at once, and at most for one answer.
 const PAGE: usize = 1000;

@@ -3,8 +3,8 @@
 use axum::http::StatusCode;
 use utoipa_axum::routes;
 
+use crate::handler::Routes;
 use crate::problem::Problem;
-use crate::v1::Routes;
 
 const TRAFFIC: &str = "BifRust has no traffic rules or server groups: requests go to the leader of their range. \
     /v1/placement chooses the nodes that store the ranges of a service";

@@ -6,12 +6,13 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use super::{Caller, Role};
+use crate::caller::{Caller, Role};
 use crate::listener::Peer;
 use crate::problem::Problem;
 
@@ -78,7 +79,7 @@ impl Record {
     pub(super) fn set_response(&mut self, response: &Response) {
         self.status = response.status().as_u16();
         let problem = response.extensions().get::<Problem>();
-        let denial = problem.filter(|problem| super::is_denial(problem.status));
+        let denial = problem.filter(|problem| is_denial(problem.status));
         self.error = denial.map(|problem| shortened(&problem.detail));
     }
 }
@@ -164,4 +165,11 @@ fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
         file.sync_data()?;
     }
     Ok(())
+}
+
+pub(super) fn is_denial(status: StatusCode) -> bool {
+    matches!(
+        status,
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::MISDIRECTED_REQUEST
+    )
 }

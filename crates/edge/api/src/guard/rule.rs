@@ -7,8 +7,8 @@ use axum::http::{Method, StatusCode, Uri};
 use bifrust_model::TenantName;
 use serde_json::Value;
 
-use super::{Caller, Role};
-use crate::openapi;
+use crate::caller::{Caller, Role};
+use crate::operations::operations;
 use crate::problem::Problem;
 
 /// Whether keys of one tenant may call an operation.
@@ -122,7 +122,7 @@ pub(crate) struct Rules(HashMap<String, Vec<(String, Option<Rule>)>>);
 impl Rules {
     pub(crate) fn from_document(document: &Value) -> Self {
         let mut rules = HashMap::<_, Vec<_>>::new();
-        for (path, method, operation) in openapi::operations(document) {
+        for (path, method, operation) in operations(document) {
             let of_path = rules.entry(path.to_owned()).or_default();
             of_path.push((method.to_ascii_uppercase(), Rule::of(path, operation)));
         }

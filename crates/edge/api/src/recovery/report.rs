@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::nodes::{Answers, NoAnswer};
+use crate::page::MissingNode;
 use crate::replicas::SERVICES;
 use crate::survey::Range;
-use crate::v1::page::MissingNode;
 
 /// Ticks of a replica in one second.
 const TICKS_PER_SECOND: u64 = 10;

@@ -5,10 +5,9 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
-use super::Routes;
+use crate::caller::{Caller, Role};
 use crate::extract::Json;
-use crate::guard::{Caller, Role};
-use crate::server::Shared;
+use crate::handler::{Routes, Shared};
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(get_caller))

@@ -13,11 +13,11 @@ use utoipa_axum::routes;
 
 pub use self::node::serve_checks;
 use self::node::{AskChecks, BeginCheck, BeginRepair, CheckedRange, Outcome};
-use super::Routes;
-use super::page::MissingNode;
 use crate::broker::Broker;
 use crate::extract::{Json, Running};
+use crate::handler::Routes;
 use crate::nodes::NoAnswer;
+use crate::page::MissingNode;
 use crate::problem::Problem;
 use crate::replicas::{Replicas, SERVICES};
 

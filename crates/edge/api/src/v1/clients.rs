@@ -8,12 +8,14 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use super::Routes;
-use super::page::{ClusterPage, Paging};
+use super::selection::{Named, Whose};
 use super::subscriptions::Shown as Subscription;
 use crate::broker::Broker;
-use crate::clients::{self, Filters, Found, Kick, Listed, Target, client_id, wall_ms, wall_ms_of};
+use crate::clients::{self, Found, Kick, Listed, Target, wall_ms, wall_ms_of};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
+use crate::handler::Routes;
+use crate::page::{ClusterPage, Paging};
+use crate::parse::client_id;
 use crate::problem::Problem;
 
 /// Maximum number of subscriptions in the details of a client.
@@ -144,26 +146,6 @@ struct ClientWill {
     payload_bytes: usize,
 }
 
-/// Selects clients by their user and id.
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-pub(super) struct Whose {
-    /// Only clients of this user.
-    user: Option<String>,
-    /// Only clients whose id starts with this text.
-    prefix: Option<String>,
-}
-
-impl Whose {
-    pub(super) fn of(self, tenant: Option<TenantNumber>) -> Filters {
-        Filters {
-            tenant: tenant.map(|tenant| tenant.0),
-            user: self.user,
-            prefix: self.prefix.unwrap_or_default(),
-        }
-    }
-}
-
 /// Selects clients by their connection.
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -190,15 +172,6 @@ impl Where {
             _ => Err(Problem::invalid("node needs more digits of the node's id")),
         }
     }
-}
-
-/// The client id in a path.
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Path)]
-pub(super) struct Named {
-    /// The client id, percent-encoded: `a/b` is `a%2Fb`.
-    #[param(min_length = 1)]
-    pub(super) client_id: String,
 }
 
 /// The length of a list that has only one page.

@@ -12,9 +12,10 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
-use super::Routes;
+use crate::broker::Broker;
 use crate::cluster::ClusterSlot;
 use crate::extract::{Json, Running};
+use crate::handler::Routes;
 use crate::problem::Problem;
 use crate::replicas::SERVICES;
 
@@ -97,7 +98,7 @@ fn check_stores(seen: &Snapshot, copies: u16) -> Result<(), Problem> {
 }
 
 /// Whether this node and most of the others have published that the number is on their disks.
-fn is_stored(cluster: &Cluster, broker: &crate::Broker, copies: u16) -> bool {
+fn is_stored(cluster: &Cluster, broker: &Broker, copies: u16) -> bool {
     let wanted = Hosted::of(&cluster.landscape().load()).voters_wanted;
     let copies = u32::from(copies);
     let agreeing = wanted.values().filter(|voters| **voters == copies).count();

@@ -10,13 +10,12 @@ use sha2::{Digest as _, Sha256};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use super::Routes;
-use super::page::{Page, Paging};
-use crate::broker::Broker;
+use crate::caller::{Caller, Role};
 use crate::declared::fields::{KeyName, Tenant, Time};
 use crate::declared::{self, update};
 use crate::extract::{Json, Path, Query, Running};
-use crate::guard::{Caller, Role};
+use crate::handler::Routes;
+use crate::page::{Page, Paging};
 use crate::problem::Problem;
 
 /// Begins each secret, so that scanners can find leaked ones.
@@ -26,39 +25,6 @@ pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(list_keys, create_key))
         .routes(routes!(delete_key))
-}
-
-/// The caller that has this secret; `None` if no valid key has it.
-pub(crate) fn find(broker: &Broker, secret: &str) -> Option<Caller> {
-    let hash = Sha256::digest(secret).into();
-    let (target, key) = broker.services.registry.key(&hash)?;
-    let is_valid = key.expires_at.is_none_or(|at| Time::now().0 < at);
-    is_valid.then(|| Caller {
-        name: target.name,
-        role: key.role.into(),
-        tenant: target.tenant,
-        key: Some(hash),
-    })
-}
-
-impl From<bifrust_registry::Role> for Role {
-    fn from(role: bifrust_registry::Role) -> Self {
-        match role {
-            bifrust_registry::Role::Viewer => Self::Viewer,
-            bifrust_registry::Role::Operator => Self::Operator,
-            bifrust_registry::Role::Admin => Self::Admin,
-        }
-    }
-}
-
-impl From<Role> for bifrust_registry::Role {
-    fn from(role: Role) -> Self {
-        match role {
-            Role::Viewer => Self::Viewer,
-            Role::Operator => Self::Operator,
-            Role::Admin => Self::Admin,
-        }
-    }
 }
 
 /// An API key, without its secret.

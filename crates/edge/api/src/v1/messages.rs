@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bifrust_model::{Qos, Tenant, TenantName};
+use bifrust_model::{Tenant, TenantName};
 use bifrust_mqtt::{Draft, Publisher, Unpublished};
 use bifrust_mqtt_codec::{ForwardBuilder, ForwardProperties, ForwardProperty};
 use bifrust_registry::{RegistryError, Standing};
@@ -15,9 +15,10 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
-use super::Routes;
 use crate::broker::{Broker, answer};
 use crate::extract::{Json, OfTenant, Running};
+use crate::handler::Routes;
+use crate::parse::qos_of;
 use crate::problem::Problem;
 
 /// Maximum time to wait for the stores and the other nodes.
@@ -121,10 +122,6 @@ impl MessageProperties {
 fn from_base64(member: &str, text: &str) -> Result<Vec<u8>, Problem> {
     let invalid = |error| Problem::invalid(format!("{member} is not base64 with padding: {error}"));
     BASE64_STANDARD.decode(text).map_err(invalid)
-}
-
-pub(crate) fn qos_of(level: u8) -> Result<Qos, Problem> {
-    Qos::from_level(level).ok_or_else(|| Problem::invalid(format!("qos is {level}; use 0, 1 or 2")))
 }
 
 /// A message to publish or to retain.

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use super::Routes;
 use crate::declared::fields::{NodeName, NodeRole};
 use crate::declared::{self, update};
 use crate::extract::{Json, Path, Running};
+use crate::handler::Routes;
 use crate::problem::Problem;
 
 pub(super) fn routes() -> Routes {

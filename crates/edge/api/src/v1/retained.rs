@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use super::Routes;
 use super::entry::time;
 use super::messages::{MessageProperties, NewMessage, PayloadEncoding};
-use super::page::{Page, Paging};
 use crate::broker::{Broker, answer};
 use crate::clients::wall_ms;
 use crate::extract::{Json, OfTenant, Query, Running};
+use crate::handler::Routes;
+use crate::page::{Page, Paging};
 use crate::problem::Problem;
 
 /// Maximum size of the messages that one page reads, in bytes.

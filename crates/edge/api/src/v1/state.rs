@@ -17,12 +17,11 @@ use utoipa_axum::routes;
 
 use self::difference::Difference;
 use self::document::{DeclaredState, Source};
-use super::Routes;
+use crate::caller::Caller;
 use crate::declared;
 use crate::extract::{Body, Query, Running};
-use crate::guard::Caller;
+use crate::handler::{Routes, Shared};
 use crate::problem::Problem;
-use crate::server::Shared;
 
 /// Maximum size of a document. That is enough for about 100,000 users.
 const DOCUMENT_BYTES_MAX: usize = 32 << 20;

@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use super::Routes;
-use super::clients::{Named, Whose};
-use super::page::{ClusterPage, Page, Paging};
-use crate::clients::{self, Change, Outcome, Position, Target, client_id, topic_filter};
+use super::selection::{Named, Whose};
+use crate::clients::{self, Change, Outcome, Position, Target};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
+use crate::handler::Routes;
+use crate::page::{ClusterPage, Page, Paging};
+use crate::parse::{client_id, topic_filter};
 use crate::problem::Problem;
 
 /// The highest subscription identifier (MQTT 5.0, 3.8.2.1.2).

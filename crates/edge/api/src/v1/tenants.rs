@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
-use super::Routes;
-use super::page::{Page, Paging};
+use crate::caller::Caller;
 use crate::declared::fields::{self, Quotas, Settings, Weight};
 use crate::declared::{self, update};
 use crate::extract::{Json, OfTenant, Query, Running};
-use crate::guard::Caller;
+use crate::handler::Routes;
+use crate::page::{Page, Paging};
 use crate::problem::Problem;
 
 pub(super) fn routes() -> Routes {

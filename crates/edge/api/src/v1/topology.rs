@@ -4,9 +4,9 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
-use super::Routes;
-use super::page::MissingNode;
 use crate::extract::{Json, Running};
+use crate::handler::Routes;
+use crate::page::MissingNode;
 use crate::replicas::Replicas;
 use crate::survey::{AskRanges, AskState, NodeState, Range};
 

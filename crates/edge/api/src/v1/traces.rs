@@ -15,13 +15,13 @@ use utoipa::ToSchema;
 use utoipa_axum::routes;
 
 pub(super) use self::node::serve;
-use self::node::{Delete, List, Part, Read, Start};
-use super::Routes;
+use self::node::{Delete, List, Part, Read, Start, TraceInfo, text_of};
 use super::entry::Happening;
-use super::page::{MissingNode, Paging};
 use super::retained::filter_of;
-use crate::clients::client_id;
 use crate::extract::{Json, OfTenant, Path, Query, Running};
+use crate::handler::Routes;
+use crate::page::{MissingNode, Paging};
+use crate::parse::client_id;
 use crate::problem::Problem;
 
 /// Duration of a trace in seconds, if the request does not say.
@@ -35,10 +35,6 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(start_trace, list_traces))
         .routes(routes!(delete_trace))
         .routes(routes!(read_trace))
-}
-
-fn text_of(id: u64) -> String {
-    format!("{id:016x}")
 }
 
 #[derive(Deserialize)]
@@ -72,17 +68,6 @@ struct NewTrace {
     /// The trace ends by itself after this time.
     #[schema(minimum = 1, maximum = 3600, default = 60)]
     duration_seconds: Option<u32>,
-}
-
-/// A trace.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(as = Trace)]
-struct TraceInfo {
-    id: String,
-    client_id: Option<String>,
-    filter: Option<String>,
-    /// 0 if the trace has ended.
-    remaining_seconds: u32,
 }
 
 /// A new trace.

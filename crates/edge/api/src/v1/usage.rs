@@ -14,10 +14,10 @@ use tokio::sync::oneshot;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use super::Routes;
-use super::page::{Page, Paging};
+use crate::caller::Caller;
 use crate::extract::{Json, OfTenant, Query, Running};
-use crate::guard::Caller;
+use crate::handler::Routes;
+use crate::page::{Page, Paging};
 use crate::problem::Problem;
 
 const HOUR_SECONDS: u64 = 3600;

@@ -11,12 +11,12 @@ use tokio::sync::Semaphore;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use super::Routes;
-use super::page::{Page, Paging};
+use crate::caller::Caller;
 use crate::declared::fields::{Rule, UserName, texts};
 use crate::declared::{self, update};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
-use crate::guard::Caller;
+use crate::handler::Routes;
+use crate::page::{Page, Paging};
 use crate::problem::Problem;
 
 /// One password is hashed at a time: a hash takes 19 MiB and a core, which the connections need.

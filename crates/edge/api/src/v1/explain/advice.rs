@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::ReasonCode;
 
-use super::Trouble;
+use super::history::Trouble;
 use crate::v1::entry::Happening;
 
 pub(super) const NO_HISTORY: &str = "It may have disconnected normally, or use another tenant or client id. Failures before \

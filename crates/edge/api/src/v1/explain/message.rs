@@ -10,13 +10,15 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use super::{Explanation, Level, Whose, advice, find, near};
+use super::findings::{Explanation, Level, find};
+use super::history::Whose;
+use super::{advice, near};
 use crate::broker::Broker;
-use crate::clients::{Found, Target, client_id};
+use crate::clients::{Found, Target};
 use crate::extract::{Json, OfTenant, Query, Running};
+use crate::handler::Routes;
+use crate::parse::{client_id, qos_of};
 use crate::problem::Problem;
-use crate::v1::Routes;
-use crate::v1::messages::qos_of;
 
 /// Number of subscriptions that are read at once, and at most.
 const PAGE: usize = 1_000;

@@ -7,8 +7,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
+use crate::caller::Role;
 use crate::declared::fields::{Time, Weight};
-use crate::guard::Role;
 
 /// The fields whose values are not shown.
 const HIDDEN: [&str; 3] = ["password_hash", "scram", "secret_sha256"];

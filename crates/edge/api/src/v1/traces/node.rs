@@ -7,13 +7,28 @@ use std::time::Duration;
 use bifrust_model::{ClientId, NodeId, TenantName, TopicFilter};
 use bifrust_mqtt::{Diagnosis, Mailboxes, Trace, Watch};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
-use super::TraceInfo;
 use crate::nodes::{NodeRequest, Nodes};
 use crate::v1::entry::Happening;
 
 /// Maximum number of entries in a node's answer. With the longest texts, they fit into one message between nodes.
 const ENTRIES_MAX: usize = 500;
+
+/// A trace.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(as = Trace)]
+pub(super) struct TraceInfo {
+    pub(super) id: String,
+    pub(super) client_id: Option<String>,
+    pub(super) filter: Option<String>,
+    /// 0 if the trace has ended.
+    pub(super) remaining_seconds: u32,
+}
+
+pub(super) fn text_of(id: u64) -> String {
+    format!("{id:016x}")
+}
 
 /// Starts a trace. The answer says why not.
 #[derive(Serialize, Deserialize)]
@@ -128,7 +143,7 @@ fn list(diagnosis: &Diagnosis, request: &List) -> Vec<TraceInfo> {
     let info = |trace: Arc<Trace>| {
         let remaining = diagnosis.remaining(&trace);
         TraceInfo {
-            id: super::text_of(trace.id),
+            id: text_of(trace.id),
             client_id: trace.watch.client.as_ref().map(ToString::to_string),
             filter: trace.watch.filter.as_ref().map(ToString::to_string),
             remaining_seconds: remaining.as_millis().div_ceil(1000) as u32,

@@ -1,0 +1,56 @@
+//! What the node gives to the HTTP port.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bifrust_mqtt::Tls;
+use bifrust_plugin_api::Events;
+
+use crate::backup::BackupSlot;
+use crate::broker::BrokerSlot;
+use crate::cluster::ClusterSlot;
+use crate::health::Health;
+use crate::intake::IntakeSlot;
+use crate::registry::MeterRegistry;
+
+/// The address and contents of the HTTP port.
+pub struct Config {
+    /// The address to listen on; port 0 takes any free port.
+    pub address: SocketAddr,
+    /// Who may use the management API.
+    pub access: Access,
+    /// Whether `/cluster`, `/backup` and `/restore` answer.
+    pub has_legacy_routes: bool,
+    /// Makes the port speak HTTPS only.
+    pub tls: Option<Tls>,
+    /// The services, once they run.
+    pub broker: BrokerSlot,
+    /// The metrics to show.
+    pub meters: Arc<MeterRegistry>,
+    /// The source of the event counts.
+    pub events: Events,
+    /// The state of the node.
+    pub health: Health,
+    /// The node's cluster membership.
+    pub cluster: ClusterSlot,
+    /// The function that starts backups.
+    pub backup: BackupSlot,
+    /// The function that begins to restore a tenant.
+    pub intake: IntakeSlot,
+    /// Called before each scrape, to update gauges.
+    pub before_scrape: Box<dyn Fn() + Send + Sync>,
+}
+
+/// Limits and records of the management API.
+#[derive(Clone, Debug)]
+pub struct Access {
+    /// Host names that requests may use, besides addresses and `localhost`.
+    pub hosts: Vec<String>,
+    /// Maximum number of requests per second of one key, or of all keys of one tenant.
+    pub requests_per_second: u32,
+    /// The file that gets the audit log as JSON lines.
+    pub audit_file: Option<PathBuf>,
+    /// Whether the node's own user needs no key on the loopback interface, as on the Unix socket.
+    pub is_dev: bool,
+}

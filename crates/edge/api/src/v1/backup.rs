@@ -1,0 +1,58 @@
+//! The operations of `bifrust backup`.
+
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use utoipa_axum::routes;
+
+use crate::backup::{BackupSlot, Wish};
+use crate::extract::Path;
+use crate::handler::Routes;
+use crate::problem::Problem;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(begin_backup))
+        .routes(routes!(get_backup_piece))
+        .routes(routes!(end_backup))
+}
+
+/// Begin a backup
+///
+/// Answers with the header of the backup, which contains its id. `bifrust backup` uses these operations.
+#[utoipa::path(post, path = "/v1/backup", tag = "backup", security(("key" = ["admin"])),
+    responses((status = 200, description = "The header", content(("application/octet-stream")))))]
+pub(crate) async fn begin_backup(State(slot): State<BackupSlot>) -> Result<Response, Problem> {
+    slot.begin().await.map(octets)
+}
+
+/// Read a piece of a backup
+///
+/// Pieces are read in order. The last one is the end mark of the backup.
+#[utoipa::path(get, path = "/v1/backup/{id}/{number}", tag = "backup", security(("key" = ["admin"])),
+    params(("id" = String, Path, description = "The id of the backup."),
+        ("number" = u64, Path, description = "The number of the piece.")),
+    responses((status = 200, description = "The piece", content(("application/octet-stream")))))]
+pub(crate) async fn get_backup_piece(
+    State(slot): State<BackupSlot>,
+    Path((id, number)): Path<(String, u64)>,
+) -> Result<Response, Problem> {
+    slot.ask(id, Wish::Piece(number)).await.map(octets)
+}
+
+/// End a backup
+#[utoipa::path(delete, path = "/v1/backup/{id}", tag = "backup", security(("key" = ["admin"])),
+    params(("id" = String, Path, description = "The id of the backup.")),
+    responses((status = 204, description = "The backup has ended")))]
+pub(crate) async fn end_backup(
+    State(slot): State<BackupSlot>,
+    Path(id): Path<String>,
+) -> Result<StatusCode, Problem> {
+    slot.ask(id, Wish::End).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn octets(bytes: Bytes) -> Response {
+    ([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response()
+}

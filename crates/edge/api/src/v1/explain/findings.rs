@@ -1,0 +1,137 @@
+//! The answer of an explanation, and the checks that both kinds of explanation make.
+
+use std::sync::Arc;
+
+use bifrust_model::{Tenant, TenantName};
+use bifrust_registry::Standing;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::advice;
+use super::history::{HISTORY_MAX, History, Trouble, Whose};
+use crate::broker::Broker;
+use crate::clients::{Found, Target};
+use crate::page::MissingNode;
+use crate::problem::Problem;
+
+/// `problem`: this keeps the client out or the message away. `warning`: this can, or once did. `ok`: checked, and no cause.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[schema(as = FindingLevel)]
+pub(super) enum Level {
+    Problem,
+    Warning,
+    Ok,
+}
+
+/// The result of one check.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Finding {
+    level: Level,
+    /// Names the kind of finding for programs, for example `no_subscription`.
+    code: String,
+    /// What was found.
+    text: String,
+    /// What to do about it.
+    advice: Option<String>,
+    /// The entry of the history on which the finding rests.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    trouble: Option<Trouble>,
+}
+
+/// What the checks have found.
+#[derive(Default, Serialize, ToSchema)]
+pub(super) struct Explanation {
+    /// In the order of the checks.
+    findings: Vec<Finding>,
+    /// Nodes whose history is missing.
+    missing_nodes: Vec<MissingNode>,
+}
+
+impl Explanation {
+    pub(super) fn add(&mut self, level: Level, code: &str, text: String, advice: &str) {
+        self.findings.push(Finding {
+            level,
+            code: code.to_owned(),
+            text,
+            advice: Some(advice.to_owned()).filter(|advice| !advice.is_empty()),
+            trouble: None,
+        });
+    }
+
+    pub(super) fn ok(&mut self, code: &str, text: String) {
+        self.add(Level::Ok, code, text, "");
+    }
+
+    pub(super) fn add_trouble(&mut self, level: Level, whose: &str, trouble: Trouble) {
+        self.findings.push(Finding {
+            level,
+            code: trouble.last.step.clone(),
+            text: advice::sentence(whose, &trouble),
+            advice: advice::of(&trouble.last).map(str::to_owned),
+            trouble: Some(trouble),
+        });
+    }
+
+    /// The newest trouble on all nodes, newest first.
+    pub(super) async fn history(
+        &mut self,
+        broker: &Broker,
+        tenant: &TenantName,
+        of: Whose,
+    ) -> Vec<Trouble> {
+        let tenant = tenant.to_string();
+        let answers = broker.nodes.ask_all(&History { tenant, of }).await;
+        if !answers.missing.is_empty() {
+            self.missing_nodes = MissingNode::all(&answers.missing);
+        }
+        let mut all: Vec<_> = (answers.answered.into_iter()).flat_map(|it| it.1).collect();
+        all.sort_by(|one, other| other.last.at.cmp(&one.last.at));
+        all.truncate(HISTORY_MAX);
+        all
+    }
+
+    /// The tenant, if it exists; adds a finding if it does not, or is suspended.
+    pub(super) async fn tenant(
+        &mut self,
+        broker: &Broker,
+        name: &TenantName,
+    ) -> Result<Option<Arc<Tenant>>, Problem> {
+        let tenant = broker.find_tenant(name).await?;
+        if tenant.is_none() {
+            let text =
+                format!("The tenant {name} does not exist: none of its clients was accepted yet.");
+            let advice = "Check its name with `bifrust tenant list`. A client names its tenant in its user name, as \
+                          TENANT/USER, unless the listener or the certificate does.";
+            self.add(Level::Problem, "no_tenant", text, advice);
+        }
+        let standing = |tenant: &Arc<Tenant>| broker.services.registry.standing(tenant.number);
+        if tenant.as_ref().map(standing) == Some(Standing::Suspended) {
+            let text = format!("The tenant {name} is suspended, so all its clients are refused.");
+            self.add(
+                Level::Problem,
+                "tenant_suspended",
+                text,
+                "An admin can end the suspension with `bifrust tenant resume`.",
+            );
+        }
+        Ok(tenant)
+    }
+}
+
+/// A client with what the cluster has of it; `None` if it has neither a connection nor a session.
+pub(super) async fn find<'a>(
+    broker: &'a Broker,
+    tenant: &TenantName,
+    client: &str,
+) -> Result<Option<(Target<'a>, Found)>, Problem> {
+    let found = async {
+        let target = Target::new(broker, tenant, client).await?;
+        let found = target.find().await?;
+        Ok::<_, Problem>((target, found))
+    };
+    match found.await {
+        Err(problem) if problem.status == axum::http::StatusCode::NOT_FOUND => Ok(None),
+        found => found.map(Some),
+    }
+}

@@ -1,0 +1,61 @@
+//! The history of trouble that each node keeps, and the request for it.
+
+use std::future::ready;
+
+use bifrust_model::TenantName;
+use bifrust_mqtt::Diagnosis;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::nodes::{NodeRequest, Nodes};
+use crate::v1::entry::{Happening, time};
+
+/// Maximum number of entries of the history for one client or topic.
+pub(super) const HISTORY_MAX: usize = 10;
+
+/// One kind of trouble of a client on one node, with its latest occurrence.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(super) struct Trouble {
+    #[serde(flatten)]
+    pub(super) last: Happening,
+    /// When it was first recorded.
+    #[schema(format = DateTime)]
+    pub(super) first_at: String,
+    /// How often it was recorded. Trouble with messages is recorded once per second at most.
+    pub(super) count: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Whose {
+    Client(String),
+    /// Messages of this topic that were dropped before they had one receiver.
+    Topic(String),
+}
+
+/// Asks a node for its history of trouble.
+#[derive(Serialize, Deserialize)]
+pub(super) struct History {
+    pub(super) tenant: String,
+    pub(super) of: Whose,
+}
+
+impl NodeRequest for History {
+    const NAME: &'static str = "history.read";
+    type Answer = Vec<Trouble>;
+}
+
+pub(crate) fn serve(nodes: &Nodes, diagnosis: &Diagnosis) {
+    let (diagnosis, node) = (diagnosis.clone(), nodes.own());
+    nodes.serve(move |History { tenant, of }| {
+        let found = TenantName::new(&tenant).map(|tenant| match &of {
+            Whose::Client(client) => diagnosis.trouble_of_client(&tenant, client, HISTORY_MAX),
+            Whose::Topic(topic) => diagnosis.trouble_of_topic(&tenant, topic, HISTORY_MAX),
+        });
+        let shown = found.into_iter().flatten().map(|trouble| Trouble {
+            last: Happening::of(trouble.last, node),
+            first_at: time(trouble.first_ms),
+            count: trouble.count,
+        });
+        ready(shown.collect())
+    });
+}

@@ -1,0 +1,52 @@
+//! The operations of `bifrust restore --tenant`.
+
+use axum::extract::{Request, State};
+use serde::Serialize;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+use crate::extract::{Json, Path};
+use crate::handler::Routes;
+use crate::intake::{IntakeSlot, Restored};
+use crate::problem::Problem;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(begin_restore))
+        .routes(routes!(put_restore_piece))
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = BegunRestore)]
+pub(crate) struct Began {
+    id: String,
+}
+
+/// Begin to restore a tenant
+///
+/// `bifrust restore --tenant` uses these operations.
+#[utoipa::path(post, path = "/v1/restore/{tenant}", tag = "backup", security(("key" = ["admin", "unscoped"])),
+    responses((status = 200, description = "The restore has begun", body = Began)))]
+pub(crate) async fn begin_restore(
+    State(slot): State<IntakeSlot>,
+    Path(tenant): Path<String>,
+) -> Result<Json<Began>, Problem> {
+    let id = slot.begin(tenant).await?;
+    Ok(Json(Began { id }))
+}
+
+/// Store a piece of a tenant's backup
+///
+/// An empty piece completes the restore.
+#[utoipa::path(put, path = "/v1/restore/{id}/{number}", tag = "backup", security(("key" = ["admin"])),
+    params(("id" = String, Path, description = "The id of the restore."),
+        ("number" = u64, Path, description = "The number of the piece.")),
+    request_body(content(("application/octet-stream"))),
+    responses((status = 200, description = "What was restored so far", body = Restored)))]
+pub(crate) async fn put_restore_piece(
+    State(slot): State<IntakeSlot>,
+    Path((id, number)): Path<(String, u64)>,
+    request: Request,
+) -> Result<Json<Restored>, Problem> {
+    slot.store(&id, number, request.into_body()).await.map(Json)
+}
