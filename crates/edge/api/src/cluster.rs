@@ -137,7 +137,7 @@ impl ClusterSlot {
         share().map_err(|why| Problem::new(StatusCode::CONFLICT, why))
     }
 
-    /// `None` until the node has opened shared ranges.
+    /// `None` until the node has opened replicated ranges.
     pub(crate) fn gatekeeper(&self) -> Result<Option<Arc<Gatekeeper>>, Problem> {
         let gatekeeper = self.0.gatekeeper.get();
         gatekeeper

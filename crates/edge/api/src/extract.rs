@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::broker::Broker;
 use crate::caller::Caller;
-use crate::handler::Shared;
+use crate::handler::ApiState;
 use crate::health::Readiness;
 use crate::problem::Problem;
 
@@ -23,22 +23,22 @@ pub(crate) const BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub(crate) struct Running(pub(crate) Arc<Broker>);
 
 impl Running {
-    pub(crate) fn of(shared: &Shared) -> Result<Self, Problem> {
-        if shared.health.readiness() == Readiness::Stopping {
+    pub(crate) fn of(api: &ApiState) -> Result<Self, Problem> {
+        if api.health.readiness() == Readiness::Stopping {
             return Err(Problem::unavailable(
                 "this node is stopping; ask another one",
             ));
         }
-        let broker = shared.broker.get().map(Self);
+        let broker = api.broker.get().map(Self);
         broker.ok_or_else(|| Problem::unavailable("the node is starting"))
     }
 }
 
-impl FromRequestParts<Shared> for Running {
+impl FromRequestParts<ApiState> for Running {
     type Rejection = Problem;
 
-    async fn from_request_parts(_: &mut Parts, shared: &Shared) -> Result<Self, Problem> {
-        Self::of(shared)
+    async fn from_request_parts(_: &mut Parts, api: &ApiState) -> Result<Self, Problem> {
+        Self::of(api)
     }
 }
 
@@ -47,19 +47,19 @@ impl FromRequestParts<Shared> for Running {
 #[derive(Clone)]
 pub(crate) struct OfTenant(pub(crate) TenantName);
 
-impl FromRequestParts<Shared> for OfTenant {
+impl FromRequestParts<ApiState> for OfTenant {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Shared) -> Result<Self, Problem> {
+    async fn from_request_parts(parts: &mut Parts, _: &ApiState) -> Result<Self, Problem> {
         let tenant = parts.extensions.get().cloned();
         tenant.ok_or_else(|| Problem::invalid("the request names no tenant"))
     }
 }
 
-impl FromRequestParts<Shared> for Caller {
+impl FromRequestParts<ApiState> for Caller {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Shared) -> Result<Self, Problem> {
+    async fn from_request_parts(parts: &mut Parts, _: &ApiState) -> Result<Self, Problem> {
         let caller = parts.extensions.get().cloned();
         caller.ok_or_else(|| Problem::forbidden("the request is not authenticated"))
     }
@@ -74,11 +74,11 @@ fn invalid(part: &str, text: &str) -> Problem {
 /// Parameters in the path.
 pub(crate) struct Path<T>(pub(crate) T);
 
-impl<T: DeserializeOwned + Send> FromRequestParts<Shared> for Path<T> {
+impl<T: DeserializeOwned + Send> FromRequestParts<ApiState> for Path<T> {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Problem> {
-        match axum::extract::Path::from_request_parts(parts, shared).await {
+    async fn from_request_parts(parts: &mut Parts, api: &ApiState) -> Result<Self, Problem> {
+        match axum::extract::Path::from_request_parts(parts, api).await {
             Ok(path) => Ok(Self(path.0)),
             Err(error) => Err(Problem::invalid(error.body_text())),
         }
@@ -89,10 +89,10 @@ impl<T: DeserializeOwned + Send> FromRequestParts<Shared> for Path<T> {
 /// does not list.
 pub(crate) struct Query<T>(pub(crate) T);
 
-impl<T: DeserializeOwned> FromRequestParts<Shared> for Query<T> {
+impl<T: DeserializeOwned> FromRequestParts<ApiState> for Query<T> {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Shared) -> Result<Self, Problem> {
+    async fn from_request_parts(parts: &mut Parts, _: &ApiState) -> Result<Self, Problem> {
         match axum::extract::Query::try_from_uri(&parts.uri) {
             Ok(query) => Ok(Self(query.0)),
             Err(error) => Err(invalid("query", &error.body_text())),
@@ -103,15 +103,15 @@ impl<T: DeserializeOwned> FromRequestParts<Shared> for Query<T> {
 /// The bytes of a request's body, at most [`BODY_BYTES_MAX`] unless the route sets another limit.
 pub(crate) struct Body(pub(crate) Bytes);
 
-impl FromRequest<Shared> for Body {
+impl FromRequest<ApiState> for Body {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, shared: &Shared) -> Result<Self, Problem> {
+    async fn from_request(request: Request, api: &ApiState) -> Result<Self, Problem> {
         let caller = request.extensions().get::<Caller>().cloned();
-        let bytes = Bytes::from_request(request, shared).await;
+        let bytes = Bytes::from_request(request, api).await;
         let bytes = bytes.map_err(|error| Problem::new(error.status(), error.body_text()))?;
         // The caller decides how long the body takes.
-        if let Some((caller, broker)) = caller.zip(shared.broker.get()) {
+        if let Some((caller, broker)) = caller.zip(api.broker.get()) {
             caller.confirm(&broker.services.registry)?;
         }
         Ok(Self(bytes))
@@ -122,11 +122,11 @@ impl FromRequest<Shared> for Body {
 /// empty body counts as `{}`.
 pub(crate) struct Json<T>(pub(crate) T);
 
-impl<T: DeserializeOwned> FromRequest<Shared> for Json<T> {
+impl<T: DeserializeOwned> FromRequest<ApiState> for Json<T> {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, shared: &Shared) -> Result<Self, Problem> {
-        let Body(bytes) = Body::from_request(request, shared).await?;
+    async fn from_request(request: Request, api: &ApiState) -> Result<Self, Problem> {
+        let Body(bytes) = Body::from_request(request, api).await?;
         let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
         match axum::Json::from_bytes(if text.is_empty() { b"{}" } else { text }) {
             Ok(json) => Ok(Self(json.0)),

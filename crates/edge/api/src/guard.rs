@@ -33,7 +33,7 @@ pub(crate) use self::rule::{Rule, Rules};
 use self::under_way::UnderWay;
 use crate::caller::{self, Caller, UNKNOWN_KEY};
 use crate::extract::{OfTenant, Running};
-use crate::handler::Shared;
+use crate::handler::ApiState;
 use crate::health::Readiness;
 use crate::listener::Peer;
 use crate::problem::Problem;
@@ -67,7 +67,7 @@ impl Account {
 
 /// The rules and the state of the guard.
 pub(crate) struct Guard {
-    shared: Shared,
+    api: ApiState,
     rules: Rules,
     audit: Audit,
     requests: Mutex<Rates<Account>>,
@@ -77,15 +77,15 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    pub(crate) fn new(shared: &Shared, rules: Rules, audit: Audit) -> Arc<Self> {
+    pub(crate) fn new(api: &ApiState, rules: Rules, audit: Audit) -> Arc<Self> {
         Arc::new(Self {
             rules,
             audit,
-            requests: Mutex::new(Rates::new(shared.access.requests_per_second)),
+            requests: Mutex::new(Rates::new(api.access.requests_per_second)),
             failures: Mutex::new(Rates::new(FAILURES_PER_SECOND)),
             running: UnderWay::default(),
-            outcomes: Outcomes::new(&*shared.meters),
-            shared: shared.clone(),
+            outcomes: Outcomes::new(&*api.meters),
+            api: api.clone(),
         })
     }
 
@@ -109,7 +109,7 @@ impl Guard {
         if requests.take(account, Instant::now()) {
             return Ok(caller);
         }
-        let limit = self.shared.access.requests_per_second;
+        let limit = self.api.access.requests_per_second;
         let why = format!(
             "more than {limit} requests per second; send fewer, or raise api.requests_per_second"
         );
@@ -129,7 +129,7 @@ impl Guard {
         let host = host.and_then(|host| Authority::try_from(host).ok());
         let host = host.as_ref().map_or("", Authority::host);
         let is_address = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        let named = self.shared.access.hosts.iter().map(String::as_str);
+        let named = self.api.access.hosts.iter().map(String::as_str);
         let is_named = |name: &str| name.eq_ignore_ascii_case(host.trim_end_matches('.'));
         if peer.ip().is_none() || is_address || named.chain(["localhost"]).any(is_named) {
             return Ok(());
@@ -146,8 +146,8 @@ impl Guard {
             let bearer = bearer.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
             let (_, secret) =
                 bearer.ok_or_else(|| unknown("the Authorization header must be `Bearer KEY`"))?;
-            let Running(broker) = Running::of(&self.shared)?;
-            if self.shared.health.readiness() == Readiness::CutOff {
+            let Running(broker) = Running::of(&self.api)?;
+            if self.api.health.readiness() == Readiness::CutOff {
                 return Err(Problem::unavailable(
                     "this node is cut off from the others, so it cannot tell which keys were deleted; ask another one",
                 ));
@@ -158,7 +158,7 @@ impl Guard {
         // A proxy on this machine may run as the node's user, so its TCP connections prove nothing.
         let is_direct = !is_from_web_page(headers) && proxy::forwarding_header(headers).is_none();
         let is_local =
-            peer.ip().is_none() || (self.shared.access.is_dev && peer.is_local() && is_direct);
+            peer.ip().is_none() || (self.api.access.is_dev && peer.is_local() && is_direct);
         let user = if is_local {
             peer.our_user().await
         } else {
@@ -193,7 +193,7 @@ impl Guard {
     }
 
     fn check_active(&self, name: &TenantName) -> Result<(), Problem> {
-        let Running(broker) = Running::of(&self.shared)?;
+        let Running(broker) = Running::of(&self.api)?;
         let registry = &broker.services.registry;
         match registry.known(name).map(|it| registry.standing(it.number)) {
             Some(Standing::Active) => Ok(()),

@@ -11,13 +11,13 @@ use crate::config::Config;
 use crate::intake::IntakeSlot;
 
 /// Handlers with their part of the OpenAPI document.
-pub(crate) type Routes = OpenApiRouter<Shared>;
+pub(crate) type Routes = OpenApiRouter<ApiState>;
 
 /// The state of all handlers.
 #[derive(Clone)]
-pub(crate) struct Shared(pub(crate) Arc<Config>);
+pub(crate) struct ApiState(pub(crate) Arc<Config>);
 
-impl std::ops::Deref for Shared {
+impl std::ops::Deref for ApiState {
     type Target = Config;
 
     fn deref(&self) -> &Config {
@@ -25,20 +25,20 @@ impl std::ops::Deref for Shared {
     }
 }
 
-impl FromRef<Shared> for ClusterSlot {
-    fn from_ref(shared: &Shared) -> Self {
-        shared.cluster.clone()
+impl FromRef<ApiState> for ClusterSlot {
+    fn from_ref(api: &ApiState) -> Self {
+        api.cluster.clone()
     }
 }
 
-impl FromRef<Shared> for BackupSlot {
-    fn from_ref(shared: &Shared) -> Self {
-        shared.backup.clone()
+impl FromRef<ApiState> for BackupSlot {
+    fn from_ref(api: &ApiState) -> Self {
+        api.backup.clone()
     }
 }
 
-impl FromRef<Shared> for IntakeSlot {
-    fn from_ref(shared: &Shared) -> Self {
-        shared.intake.clone()
+impl FromRef<ApiState> for IntakeSlot {
+    fn from_ref(api: &ApiState) -> Self {
+        api.intake.clone()
     }
 }

@@ -15,12 +15,12 @@ use serde_json::json;
 use crate::caller::Caller;
 use crate::guard::proxy::{forwarding_header, trace_of_proxy};
 use crate::guard::{self, Guard, is_from_web_page};
-use crate::handler::Shared;
+use crate::handler::ApiState;
 use crate::listener::Peer;
 use crate::problem::Problem;
 use crate::v1::{backup, cluster, restore};
 
-pub(crate) fn routes(shared: &Shared, guard: Arc<Guard>) -> Router<Shared> {
+pub(crate) fn routes(api: &ApiState, guard: Arc<Guard>) -> Router<ApiState> {
     Router::new()
         .route("/cluster/drain/{rate}", post(cluster::drain_node))
         .route("/cluster/resume", post(cluster::resume_node))
@@ -29,19 +29,13 @@ pub(crate) fn routes(shared: &Shared, guard: Arc<Guard>) -> Router<Shared> {
         .route("/cluster/nodes/{node}", delete(cluster::evict_node))
         .route("/backup", post(backup::begin_backup))
         .route("/restore/{tenant}", post(restore::begin_restore))
-        .route_layer(middleware::from_fn_with_state(
-            shared.clone(),
-            only_our_user,
-        ))
+        .route_layer(middleware::from_fn_with_state(api.clone(), only_our_user))
         .route("/cluster", get(cluster::get_cluster))
         // These need the id that only the caller of the first request knows.
         .route("/backup/{id}/{number}", get(backup::get_backup_piece))
         .route("/backup/{id}", delete(backup::end_backup))
         .route("/restore/{id}/{number}", put(restore::put_restore_piece))
-        .route_layer(middleware::from_fn_with_state(
-            shared.clone(),
-            only_from_here,
-        ))
+        .route_layer(middleware::from_fn_with_state(api.clone(), only_from_here))
         .route_layer(middleware::from_fn_with_state(guard, guard::record))
         .route_layer(middleware::map_response(with_error_member))
 }
@@ -58,12 +52,12 @@ async fn with_error_member(mut response: Response) -> Response {
 
 /// Protects requests that stop nodes or reach stored data: other users of this machine could send them too.
 async fn only_our_user(
-    State(shared): State<Shared>,
+    State(api): State<ApiState>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
     next: Next,
 ) -> Response {
-    let port = shared.address.port();
+    let port = api.address.port();
     if peer.ip().is_some()
         && let Some(trace) = trace_of_proxy(request.version(), request.headers(), port)
     {
@@ -79,12 +73,12 @@ async fn only_our_user(
 }
 
 async fn only_from_here(
-    State(shared): State<Shared>,
+    State(api): State<ApiState>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
     next: Next,
 ) -> Response {
-    let why = if !shared.has_legacy_routes {
+    let why = if !api.has_legacy_routes {
         "api.legacy_routes is false, so this route is off; use the same path under /v1 with an API key, or run a \
          current `bifrust` on the node's machine as root or as the node's user"
     } else if !peer.is_local() {

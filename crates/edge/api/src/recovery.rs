@@ -28,7 +28,7 @@ use utoipa_axum::routes;
 use self::report::{Finding, Recovery, node_id};
 use crate::declared::fields::NodeName;
 use crate::extract::Json;
-use crate::handler::{Routes, Shared};
+use crate::handler::{ApiState, Routes};
 use crate::nodes::{NodeRequest, Nodes};
 use crate::problem::Problem;
 use crate::survey::AskRanges;
@@ -96,9 +96,9 @@ pub fn serve_recovery(
     });
 }
 
-fn nodes_of(shared: &Shared) -> Result<Nodes, Problem> {
-    shared.cluster.cluster()?;
-    shared.broker.sharing_nodes().ok_or(Problem::fixed(
+fn nodes_of(api: &ApiState) -> Result<Nodes, Problem> {
+    api.cluster.cluster()?;
+    api.broker.sharing_nodes().ok_or(Problem::fixed(
         StatusCode::CONFLICT,
         "this node has not joined a cluster yet, or shares its data with no other; use a node that has the cluster's data",
     ))
@@ -110,8 +110,8 @@ fn nodes_of(shared: &Shared) -> Result<Nodes, Problem> {
 /// if the node has no cluster.
 #[utoipa::path(get, path = "/v1/cluster/recovery", tag = "cluster", security(("key" = ["admin"])),
     responses((status = 200, description = "The lost nodes, and the ranges without a majority", body = Recovery)))]
-async fn get_recovery(State(shared): State<Shared>) -> Result<Json<Recovery>, Problem> {
-    let nodes = nodes_of(&shared)?;
+async fn get_recovery(State(api): State<ApiState>) -> Result<Json<Recovery>, Problem> {
+    let nodes = nodes_of(&api)?;
     let survey = nodes.ask_all(&AskRanges).await;
     let lost = report::silent_nodes(&survey);
     let examine = Examine {
@@ -139,12 +139,12 @@ struct LostNodes {
     request_body = LostNodes,
     responses((status = 200, description = "The ranges that were recovered, and those that were not", body = Recovery)))]
 async fn recover_cluster(
-    State(shared): State<Shared>,
+    State(api): State<ApiState>,
     Json(LostNodes { lost }): Json<LostNodes>,
 ) -> Result<Json<Recovery>, Problem> {
     let lost = lost.iter().filter_map(|node| node_id(&node.0)).collect();
     // In a task of its own: the nodes must restart even if the caller's connection breaks.
-    let recovered = tokio::spawn(recover(nodes_of(&shared)?, lost)).await;
+    let recovered = tokio::spawn(recover(nodes_of(&api)?, lost)).await;
     recovered.map_err(|_| Problem::unavailable("the node is stopping"))?
 }
 

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use crate::config::Config;
 use crate::extract::BODY_BYTES_MAX;
 use crate::guard::{self, Audit, Guard, Rules};
-use crate::handler::Shared;
+use crate::handler::ApiState;
 use crate::health::Readiness;
 use crate::listener::{self, Bounded, Peer, Source};
 use crate::problem::Problem;
@@ -108,7 +108,7 @@ impl Server {
             .name("api".to_owned())
             .spawn(move || {
                 let tls = config.tls.clone();
-                let router = router(Shared(Arc::new(config)), audit);
+                let router = router(ApiState(Arc::new(config)), audit);
                 let served = runtime.block_on(serve(listener, tls, socket.ok(), router, stopped));
                 if let Err(error) = served {
                     tracing::error!(%error, "the API port cannot be set up, so it does not answer");
@@ -164,10 +164,10 @@ async fn serve(
     Ok(())
 }
 
-fn router(shared: Shared, audit: Audit) -> Router {
+fn router(api: ApiState, audit: Audit) -> Router {
     let (operations, declared) = v1::routes().split_for_parts();
     let document = openapi::complete(&declared);
-    let guard = Guard::new(&shared, Rules::from_document(&document), audit);
+    let guard = Guard::new(&api, Rules::from_document(&document), audit);
     let operations = operations
         .route_layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .route_layer(middleware::from_fn_with_state(guard.clone(), guard::check));
@@ -182,12 +182,12 @@ fn router(shared: Shared, audit: Audit) -> Router {
             get((json, Bytes::from(document.to_string()))),
         )
         .route("/docs", get(Html(Bytes::from(docs::page(&document)))))
-        .merge(legacy::routes(&shared, guard))
+        .merge(legacy::routes(&api, guard))
         .merge(operations)
         .fallback(unknown)
         .layer(middleware::from_fn(compat::as_in_bifromq))
         .layer(middleware::from_fn(listener::close_when_old))
-        .with_state(shared)
+        .with_state(api)
 }
 
 async fn unknown(uri: Uri) -> Problem {
@@ -195,7 +195,7 @@ async fn unknown(uri: Uri) -> Problem {
     Problem::not_found(format!("{path} is no operation; /docs lists them"))
 }
 
-async fn ready(State(config): State<Shared>) -> impl IntoResponse {
+async fn ready(State(config): State<ApiState>) -> impl IntoResponse {
     let readiness = config.health.readiness();
     let status = if readiness == Readiness::Ready {
         StatusCode::OK
@@ -209,12 +209,12 @@ async fn ready(State(config): State<Shared>) -> impl IntoResponse {
     )
 }
 
-fn symptom(config: &Shared) -> Option<Symptom> {
+fn symptom(config: &ApiState) -> Option<Symptom> {
     let seen = config.cluster.cluster().ok()?.landscape().load();
     Fitness::of(&seen, config.broker.get()?.nodes.own())?.symptom
 }
 
-async fn metrics(State(config): State<Shared>) -> impl IntoResponse {
+async fn metrics(State(config): State<ApiState>) -> impl IntoResponse {
     (config.before_scrape)();
     let metrics = scrape(&config.meters, &config.events, &config.broker);
     let format = "text/plain; version=0.0.4; charset=utf-8";

@@ -56,13 +56,13 @@ pub struct PasswordConfig {
 /// Implements [`Auth`] with a users file, and with the users that [`PasswordAuth::change_users`] gets.
 #[derive(Debug)]
 pub struct PasswordAuth {
-    shared: Arc<Shared>,
+    inner: Arc<Inner>,
     pool: Pool,
     watch: Watch,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct Inner {
     file: UserFile,
     accounts: Accounts,
     fingerprint: AtomicU64,
@@ -83,7 +83,7 @@ impl PasswordAuth {
         let stamp = watch::stamp(file.path());
         let content = file.load()?.unwrap_or_default();
         watch::warn(&content);
-        let shared = Arc::new(Shared {
+        let inner = Arc::new(Inner {
             fingerprint: file.fingerprint(&content.users).into(),
             file,
             accounts: Accounts::new(&content.users),
@@ -99,37 +99,33 @@ impl PasswordAuth {
             config.weights.clone(),
         )
         .map_err(io)?;
-        let watch = Watch::start(shared.clone(), stamp).map_err(io)?;
-        Ok(Self {
-            shared,
-            pool,
-            watch,
-        })
+        let watch = Watch::start(inner.clone(), stamp).map_err(io)?;
+        Ok(Self { inner, pool, watch })
     }
 
     /// Current number of users in the file.
     pub fn user_count(&self) -> usize {
-        self.shared.accounts.file.load().len()
+        self.inner.accounts.file.load().len()
     }
 
     /// Whether the file or the registry has a user.
     pub fn has_users(&self) -> bool {
-        !self.shared.accounts.is_empty()
+        !self.inner.accounts.is_empty()
     }
 
     /// Whether the file or the registry has a password for this user.
     pub fn has_user(&self, tenant: &bifrust_model::TenantName, user: &str) -> bool {
-        (self.shared.accounts).with(tenant, user, |account| account.hash.is_some()) == Some(true)
+        (self.inner.accounts).with(tenant, user, |account| account.hash.is_some()) == Some(true)
     }
 
     /// Applies changes of the registry's users. Each hides the user of the same name in the file.
     pub fn change_users(&self, changes: Vec<UserChange>) {
-        self.shared.accounts.change_registry(changes);
+        self.inner.accounts.change_registry(changes);
     }
 
     /// Equal on nodes with the same users, rules and password hashes.
     pub fn fingerprint(&self) -> u64 {
-        self.shared.fingerprint.load(Ordering::Relaxed)
+        self.inner.fingerprint.load(Ordering::Relaxed)
     }
 
     /// Number of checks that wait for a thread.
@@ -150,7 +146,7 @@ impl PasswordAuth {
     /// Asks the client's account; false if it has none.
     #[inline]
     fn with_account(&self, client: &ClientInfo, ask: impl FnOnce(&Account) -> bool) -> bool {
-        let accounts = &self.shared.accounts;
+        let accounts = &self.inner.accounts;
         (client.user.as_deref()).is_some_and(|user| {
             accounts.with(&client.tenant, user, |account| ask(account)) == Some(true)
         })
@@ -190,7 +186,7 @@ impl PasswordAuth {
     /// Whether the name belongs to a user with `password = "any"`.
     fn accepts_any_password(&self, name: &str, request: &AuthRequest) -> bool {
         tenant_of(name, request.listener_tenant.as_ref()).is_some_and(|named| {
-            let accounts = &self.shared.accounts;
+            let accounts = &self.inner.accounts;
             accounts.with(&named.tenant, named.user, |account| {
                 account.accepts_any_password()
             }) == Some(true)
@@ -202,7 +198,7 @@ impl PasswordAuth {
     fn known(&self, name: &str, request: &AuthRequest) -> Result<Granted, Refusal> {
         let named = tenant_of(name, request.listener_tenant.as_ref());
         let named = named.ok_or(Refusal::NotAuthorized)?;
-        match self.shared.accounts.with(&named.tenant, named.user, |_| ()) {
+        match self.inner.accounts.with(&named.tenant, named.user, |_| ()) {
             Some(()) => Ok(Granted {
                 tenant: named.tenant,
                 user: Some(named.user.into()),
@@ -217,7 +213,7 @@ impl PasswordAuth {
         else {
             return Answer::Now(REFUSED);
         };
-        let accounts = &self.shared.accounts;
+        let accounts = &self.inner.accounts;
         let named = tenant_of(user_name, request.listener_tenant.as_ref());
         let found = named
             .as_ref()
@@ -233,7 +229,7 @@ impl PasswordAuth {
             tenant: named.tenant.clone(),
             user: Some(named.user.into()),
         };
-        let fingerprint = blake3::keyed_hash(&self.shared.cache_key, password);
+        let fingerprint = blake3::keyed_hash(&self.inner.cache_key, password);
         if account.is_verified(&fingerprint) {
             return Answer::Now(Ok(Ok(granted)));
         }
@@ -263,7 +259,7 @@ impl Auth for PasswordAuth {
         if !request.connect.methods.contains(&AuthMethod::Password) {
             return Answer::Now(Ok(Err(Refusal::BadMethod)));
         }
-        Answer::Now(self.shared.exchange(&request))
+        Answer::Now(self.inner.exchange(&request))
     }
 
     fn access(&self, client: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access> {
@@ -276,11 +272,11 @@ impl Auth for PasswordAuth {
     }
 
     fn version(&self) -> u64 {
-        self.shared.accounts.version()
+        self.inner.accounts.version()
     }
 
     fn review(&self, client: &Arc<ClientInfo>, version: u64) -> Review {
-        self.shared.accounts.review(client, version)
+        self.inner.accounts.review(client, version)
     }
 }
 

@@ -10,6 +10,7 @@
 //! This crate never makes a client wait, and keeps nothing across a restart.
 
 mod config;
+mod counters;
 mod event_type;
 mod events;
 mod file;
@@ -19,7 +20,6 @@ mod pump;
 mod queue;
 mod record;
 mod sinks;
-mod tally;
 mod topic;
 mod webhook;
 

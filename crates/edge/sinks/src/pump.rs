@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use bifrust_registry::Registry;
 
+use crate::counters::Counters;
 use crate::queue::{Queue, Queued};
-use crate::tally::Tally;
 
 /// The pause after the first failure. It doubles with each further one.
 const BACKOFF_FIRST: Duration = Duration::from_millis(100);
@@ -32,7 +32,7 @@ pub(crate) trait Target<T>: Send + 'static {
 
 /// A thread that sends something, and can be told to finish.
 pub(crate) struct Pump {
-    pub(crate) tally: Arc<Tally>,
+    pub(crate) counters: Arc<Counters>,
     close: Box<dyn Fn(Instant) + Send + Sync>,
     /// Drops the handles of the node's services, which a blocked thread would otherwise keep.
     release: Box<dyn Fn() + Send + Sync>,
@@ -51,34 +51,34 @@ impl Pump {
         queue.set_registry(Some(registry.clone()));
         let (closed, released) = (queue.clone(), queue.clone());
         Self::spawn(
-            queue.tally.clone(),
+            queue.counters.clone(),
             move |deadline| closed.close(deadline),
             move || released.set_registry(None),
             move || {
                 let batches = std::iter::repeat_with(|| queue.next_batch());
                 for batch in batches.take_while(|batch| !batch.is_empty()) {
                     let sent = send(&queue, &mut target, &batch, retry_for);
-                    queue.tally.count(batch.len(), sent);
-                    queue.tally.queued.add(-(batch.len() as i64));
+                    queue.counters.count(batch.len(), sent);
+                    queue.counters.queued.add(-(batch.len() as i64));
                 }
             },
         )
     }
 
     pub(crate) fn spawn(
-        tally: Arc<Tally>,
+        counters: Arc<Counters>,
         close: impl Fn(Instant) + Send + Sync + 'static,
         release: impl Fn() + Send + Sync + 'static,
         run: impl FnOnce() + Send + 'static,
     ) -> io::Result<Self> {
         let (running, ended) = channel();
-        let thread = std::thread::Builder::new().name(format!("sink-{}", tally.name));
+        let thread = std::thread::Builder::new().name(format!("sink-{}", counters.name));
         thread.spawn(move || {
             run();
             drop(running);
         })?;
         Ok(Self {
-            tally,
+            counters,
             close: Box::new(close),
             release: Box::new(release),
             ended: ended.into(),
@@ -93,9 +93,9 @@ pub(crate) fn finish(pumps: &[Pump], within: Duration) {
     pumps.iter().for_each(|pump| (pump.close)(deadline));
     for pump in pumps {
         let left = deadline.saturating_duration_since(Instant::now());
-        let _ = crate::lock(&pump.ended).recv_timeout(left); // The tally says what is unsent.
+        let _ = crate::lock(&pump.ended).recv_timeout(left); // The counters say what is unsent.
         (pump.release)();
-        pump.tally.log_at_stop();
+        pump.counters.log_at_stop();
     }
 }
 
@@ -116,7 +116,7 @@ fn send<T>(
         if began.elapsed() + pause > retry_for {
             return Err(Failure::Passing(why));
         }
-        queue.tally.count_retry(&why);
+        queue.counters.count_retry(&why);
         if !queue.pause(pause) {
             return Err(Failure::Passing(why));
         }

@@ -8,8 +8,8 @@ use bifrust_fair_queue::{FairQueue, Room, Usage, Weights};
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_registry::Registry;
 
+use crate::counters::Counters;
 use crate::lock;
-use crate::tally::Tally;
 
 /// Bytes that a tenant of weight 1 may send per turn.
 const QUANTUM: u32 = 16 << 10;
@@ -44,7 +44,7 @@ pub(crate) struct Queue<T> {
     batching: Batching,
     /// Set while the node runs.
     registry: RwLock<Option<Registry>>,
-    pub(crate) tally: Arc<Tally>,
+    pub(crate) counters: Arc<Counters>,
 }
 
 struct State<T> {
@@ -63,7 +63,7 @@ impl<T> Queue<T> {
         bytes: usize,
         batching: Batching,
         weights: &Weights,
-        tally: Arc<Tally>,
+        counters: Arc<Counters>,
     ) -> Arc<Self> {
         let items = usize::MAX;
         Arc::new(Self {
@@ -81,7 +81,7 @@ impl<T> Queue<T> {
                 ..batching
             },
             registry: RwLock::default(),
-            tally,
+            counters,
         })
     }
 
@@ -106,7 +106,7 @@ impl<T> Queue<T> {
         let mut state = lock(&self.state);
         let seq = self.next_seq(&mut state, lane);
         if !state.room.take(lane, bytes) {
-            return self.tally.full.add(1);
+            return self.counters.full.add(1);
         }
         let was_full = self.has_full_batch(&state);
         let item = make();
@@ -120,7 +120,7 @@ impl<T> Queue<T> {
                 item,
             },
         );
-        self.tally.queued.add(1);
+        self.counters.queued.add(1);
         // Waking costs a system call, so it is done only twice per batch.
         let must_wake = state.waiting.len() == 1 || (!was_full && self.has_full_batch(&state));
         drop(state);

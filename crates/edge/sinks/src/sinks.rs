@@ -11,13 +11,13 @@ use bifrust_http_client::Client;
 use bifrust_mqtt::{ActivitySink, Exports, Mailboxes, Services, SpanSink};
 use bifrust_plugin_api::{EventSink, Meters};
 
+use crate::counters::{self, Counters};
 use crate::events::{Inlet, Inlets};
 use crate::file::{self, Appender, Stdout};
 use crate::otlp::metrics::{self, MetricExport};
 use crate::otlp::spans::{self, SpanExport, SpanInlet};
 use crate::pump::{self, Pump};
 use crate::queue::{Batching, Queue};
-use crate::tally::{self, Tally};
 use crate::topic::{self, Topics};
 use crate::webhook::{self, Webhook};
 use crate::{Config, Destination, FileConfig, SinkConfig, SinkError, WebhookConfig, http, otlp};
@@ -54,12 +54,12 @@ impl Sinks {
         let (mut inlets, mut opened) = (Vec::new(), Vec::new());
         for sink in &config.sinks {
             let (destination, batching) = open(sink)?;
-            let tally = Tally::new(&sink.name, meters);
+            let counters = Counters::new(&sink.name, meters);
             inlets.push(Inlet {
                 types: sink.types.clone(),
                 tenants: sink.tenants.clone(),
                 is_topic: matches!(destination, Opened::Topic),
-                queue: Queue::new(sink.queue_bytes, batching, weights, tally),
+                queue: Queue::new(sink.queue_bytes, batching, weights, counters),
             });
             opened.push(destination);
         }
@@ -81,7 +81,7 @@ impl Sinks {
             sinks.metrics = Some(MetricExport {
                 client: http::client(metrics::NAME, &otlp.service, "/v1/metrics")?,
                 interval,
-                tally: Tally::new(metrics::NAME, meters),
+                counters: Counters::new(metrics::NAME, meters),
                 since: SystemTime::now(),
             });
         }
@@ -178,9 +178,9 @@ impl Sinks {
             )?);
         }
         let all = self.publishers.iter().chain(&self.pumps);
-        let tallies: Vec<_> = all.map(|pump| pump.tally.clone()).collect();
-        if !tallies.is_empty() {
-            self.watch = Some(tally::watch(tallies)?);
+        let watched: Vec<_> = all.map(|pump| pump.counters.clone()).collect();
+        if !watched.is_empty() {
+            self.watch = Some(counters::watch(watched)?);
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! `bifrust bench`: puts load on any MQTT broker and measures the result.
 //!
 //! ```text
-//! arguments -> scenario -> clients (one task each, one thread) -> tally -> report
+//! arguments -> scenario -> clients (one task each, one thread) -> arrivals -> report
 //!                               meter of the broker's process --^
 //! ```
 //!
@@ -9,6 +9,7 @@
 //! process, so that latency is measured by one clock.
 
 mod arguments;
+mod arrivals;
 mod broker;
 mod connections;
 mod filters;
@@ -18,7 +19,6 @@ mod payload;
 mod progress;
 mod report;
 mod stock;
-mod tally;
 
 use std::process::ExitCode;
 

@@ -23,9 +23,9 @@ use anyhow::{Context as _, anyhow, bail};
 use bifrust_mqtt_codec::{Ack, Connack, Connect, Disconnect, Packet, PacketId, encode};
 use bytes::BytesMut;
 
-use crate::carrier::Carrier;
 use crate::endpoint::Route;
 use crate::exit;
+use crate::transport::Transport;
 
 pub(crate) use self::again::Again;
 use self::again::Pauses;
@@ -89,7 +89,7 @@ pub(crate) struct Client {
 struct Link {
     stream: TcpStream,
     /// `None` for plain TCP. Only the main thread writes, so that TLS records are sent in order.
-    carrier: Option<Arc<Mutex<Carrier>>>,
+    transport: Option<Arc<Mutex<Transport>>>,
     keep_alive: Option<Duration>,
     since: Instant,
     last_sent: Instant,
@@ -103,7 +103,7 @@ impl Link {
     fn start(accepted: Accepted, keep_alive: u16, packets: SyncSender<Input>) -> io::Result<Self> {
         let Accepted {
             stream,
-            carrier,
+            transport,
             reader,
             connack,
         } = accepted;
@@ -116,7 +116,7 @@ impl Link {
         let now = Instant::now();
         Ok(Self {
             stream,
-            carrier,
+            transport,
             keep_alive: keep_alive.map(|seconds| Duration::from_secs(seconds.into())),
             since: now,
             last_sent: now,
@@ -201,7 +201,7 @@ impl Client {
 
     fn write(&mut self) -> anyhow::Result<()> {
         let link = &mut self.link;
-        write(&mut link.stream, link.carrier.as_deref(), &self.out)?;
+        write(&mut link.stream, link.transport.as_deref(), &self.out)?;
         link.last_sent = Instant::now();
         Ok(())
     }
@@ -264,11 +264,11 @@ impl Client {
     /// Disconnects; the broker does not send the will.
     pub(crate) fn disconnect(mut self) -> anyhow::Result<()> {
         self.send(&Packet::Disconnect(Disconnect::default()))?;
-        if let Some(carrier) = &self.link.carrier {
+        if let Some(transport) = &self.link.transport {
             let mut wire = BytesMut::new();
-            let mut carrier = lock(carrier);
-            carrier.close();
-            carrier.output(&mut wire)?;
+            let mut transport = lock(transport);
+            transport.close();
+            transport.output(&mut wire)?;
             sent(self.link.stream.write_all(&wire))?;
         }
         // Fails if the broker has already closed the connection, which is fine.
@@ -331,21 +331,21 @@ pub(crate) fn reason(code: u8, name: &str, text: Option<&str>) -> String {
     }
 }
 
-/// Writes all bytes. The carrier is not locked meanwhile: a broker that reads only after we have
+/// Writes all bytes. The transport is not locked meanwhile: a broker that reads only after we have
 /// read would block both sides for ever.
 fn write(
     stream: &mut TcpStream,
-    carrier: Option<&Mutex<Carrier>>,
+    transport: Option<&Mutex<Transport>>,
     plain: &[u8],
 ) -> anyhow::Result<()> {
-    let Some(carrier) = carrier else {
+    let Some(transport) = transport else {
         return sent(stream.write_all(plain));
     };
     let mut wire = BytesMut::new();
     {
-        let mut carrier = lock(carrier);
-        carrier.send(plain)?;
-        carrier.output(&mut wire)?;
+        let mut transport = lock(transport);
+        transport.send(plain)?;
+        transport.output(&mut wire)?;
     }
     sent(stream.write_all(&wire))
 }
@@ -356,6 +356,6 @@ pub(crate) fn sent(written: std::io::Result<()>) -> anyhow::Result<()> {
     written.map_err(|error| anyhow!("the connection failed: {error}"))
 }
 
-fn lock(carrier: &Mutex<Carrier>) -> MutexGuard<'_, Carrier> {
-    carrier.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(transport: &Mutex<Transport>) -> MutexGuard<'_, Transport> {
+    transport.lock().unwrap_or_else(PoisonError::into_inner)
 }

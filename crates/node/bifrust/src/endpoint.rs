@@ -8,7 +8,7 @@ use std::sync::Once;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 
-use crate::carrier::Carrier;
+use crate::transport::Transport;
 
 /// The port for MQTT over TLS. It turns TLS on even without other TLS options, as in mosquitto's
 /// clients.
@@ -128,10 +128,10 @@ impl Endpoint {
 
 impl Route {
     /// Creates the TLS and WebSocket layers for one connection.
-    pub(crate) fn carrier(&self) -> anyhow::Result<Carrier> {
+    pub(crate) fn transport(&self) -> anyhow::Result<Transport> {
         let tls = self.tls.as_ref().map(tls::Config::connection).transpose()?;
         let host = format!("{}:{}", self.host, self.port);
-        Carrier::new(tls, self.path.as_deref().map(|path| (host.as_str(), path)))
+        Transport::new(tls, self.path.as_deref().map(|path| (host.as_str(), path)))
     }
 }
 

@@ -19,7 +19,6 @@
 mod arguments;
 mod backup;
 mod bench;
-mod carrier;
 mod client;
 mod cluster;
 mod config;
@@ -41,6 +40,7 @@ mod service_manager;
 mod signals;
 mod start;
 mod subscribe;
+mod transport;
 mod user;
 
 use std::process::ExitCode;

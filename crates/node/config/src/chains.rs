@@ -12,7 +12,7 @@ use self::section::Section;
 use crate::assemble::Assembly;
 use crate::keys::{self, listener, method};
 use crate::listeners::entry_of;
-use crate::takes::{auth_method, items};
+use crate::value_kind::{auth_method, items};
 use crate::{Listener, Transport};
 
 /// Named authentication methods, and the chains that [`Listener::auth`] cannot express.

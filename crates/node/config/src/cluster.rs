@@ -276,8 +276,8 @@ fn is_public(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(ip) => {
             let [a, b, ..] = ip.octets();
-            let is_shared = a == 100 && (64..128).contains(&b); // RFC 6598
-            !(ip.is_loopback() || ip.is_private() || ip.is_link_local() || is_shared)
+            let is_provider_nat = a == 100 && (64..128).contains(&b); // RFC 6598
+            !(ip.is_loopback() || ip.is_private() || ip.is_link_local() || is_provider_nat)
         }
         IpAddr::V6(ip) => !(ip.is_loopback() || ip.is_unique_local() || ip.is_unicast_link_local()),
     }

@@ -8,7 +8,7 @@ use toml::de::{DeArray, DeTable, DeValue};
 use crate::keys::{Key, TENANTS_MUST_EXIST};
 use crate::problem::{Place, Problem};
 use crate::suggest;
-use crate::takes::{Takes, is_method_name};
+use crate::value_kind::{ValueKind, is_method_name};
 use crate::values::{Value, Values};
 
 /// The tables whose keys are names of authentication methods.
@@ -152,27 +152,37 @@ impl Walk<'_> {
     fn leaf(&mut self, key: &Key, value: &Spanned<DeValue<'_>>, full: &str) {
         let at = value.span().start;
         let taken = match value.get_ref() {
-            DeValue::String(text) => key.takes.text(text),
+            DeValue::String(text) => key.value_kind.text(text),
             DeValue::Integer(number) => {
                 match i128::from_str_radix(number.as_str(), number.radix()) {
-                    Ok(number) => key.takes.number(number),
-                    Err(_) => Err(format!("is out of range; expected {}", key.takes)),
+                    Ok(number) => key.value_kind.number(number),
+                    Err(_) => Err(format!("is out of range; expected {}", key.value_kind)),
                 }
             }
-            DeValue::Boolean(switch) if matches!(key.takes, Takes::Switch) => {
+            DeValue::Boolean(switch) if matches!(key.value_kind, ValueKind::Switch) => {
                 Ok(Value::Switch(*switch))
             }
             // It would be split into two rules, which permit other topics.
             DeValue::Array(list)
-                if matches!(key.takes, Takes::Rules) && list.iter().any(has_comma) =>
+                if matches!(key.value_kind, ValueKind::Rules) && list.iter().any(has_comma) =>
             {
-                Err(format!("has a rule with a comma; expected {}", key.takes))
+                Err(format!(
+                    "has a rule with a comma; expected {}",
+                    key.value_kind
+                ))
             }
-            DeValue::Array(list) if key.takes.is_list() => match texts(list) {
-                Some(text) => key.takes.text(&text),
-                None => Err(format!("has an unsupported type; expected {}", key.takes)),
+            DeValue::Array(list) if key.value_kind.is_list() => match texts(list) {
+                Some(text) => key.value_kind.text(&text),
+                None => Err(format!(
+                    "has an unsupported type; expected {}",
+                    key.value_kind
+                )),
             },
-            other => Err(format!("is {}; expected {}", article(other), key.takes)),
+            other => Err(format!(
+                "is {}; expected {}",
+                article(other),
+                key.value_kind
+            )),
         };
         match taken {
             Ok(value) => {
@@ -186,8 +196,8 @@ impl Walk<'_> {
 
     /// Relative paths start at the config file's folder, not at the working directory.
     fn anchored(&self, key: &Key, value: Value) -> Value {
-        match (&key.takes, self.path.parent(), value) {
-            (Takes::Path, Some(folder), Value::Text(text)) => {
+        match (&key.value_kind, self.path.parent(), value) {
+            (ValueKind::Path, Some(folder), Value::Text(text)) => {
                 Value::Text(folder.join(text).display().to_string())
             }
             (_, _, value) => value,

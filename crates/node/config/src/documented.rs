@@ -26,7 +26,7 @@ pub fn documented() -> Vec<Documented> {
     keys::known()
         .into_iter()
         .map(|key| Documented {
-            takes: key.takes.to_string(),
+            takes: key.value_kind.to_string(),
             default: (key.default.map(str::to_owned)).or_else(|| in_force(&key.path)),
             key: key.path,
             help: key.help.to_owned(),

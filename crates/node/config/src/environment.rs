@@ -3,7 +3,7 @@
 use crate::keys::Key;
 use crate::problem::{Place, Problem};
 use crate::suggest;
-use crate::takes::is_method_name;
+use crate::value_kind::is_method_name;
 use crate::values::{Value, Values};
 
 /// Prefix of variables that set config keys; those with a single underscore have other purposes.
@@ -69,7 +69,7 @@ fn value(
     keys: &[Key],
 ) -> Result<Option<(String, Value)>, (String, String)> {
     if let Some((key, full)) = find(path, keys) {
-        return match key.takes.parse(text) {
+        return match key.value_kind.parse(text) {
             Ok(value) => Ok(Some((full, value))),
             Err(_) if text.is_empty() && !key.restricts => Ok(None),
             Err(message) => Err((full, message)),
@@ -86,7 +86,7 @@ fn value(
     let value = content
         .map_err(|error| format!("{text} cannot be read: {error}"))
         // Editors end a file with a line break, which is not part of the secret.
-        .and_then(|content| key.takes.parse(content.trim_end_matches(['\n', '\r'])));
+        .and_then(|content| key.value_kind.parse(content.trim_end_matches(['\n', '\r'])));
     match value {
         Ok(value) => Ok(Some((full, value))),
         Err(message) => Err((full, message)),

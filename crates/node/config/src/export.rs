@@ -13,7 +13,7 @@ use bifrust_sinks::{
 use crate::assemble::{Assembly, size};
 use crate::keys::{export, join};
 use crate::suggest;
-use crate::takes::{is_host, items};
+use crate::value_kind::{is_host, items};
 
 /// The event sinks and the OTLP export of a node. By default there are none.
 #[derive(Clone, Debug, Default)]

@@ -9,7 +9,7 @@ use bifrust_model::TenantName;
 
 pub use crate::chains::{ChainNames, MethodConfig};
 pub use crate::cluster::placement_of;
-pub use crate::takes::auth_method;
+pub use crate::value_kind::auth_method;
 use crate::{Config, FirstUser};
 
 /// The named authentication methods, by name.

@@ -12,13 +12,13 @@ use bifrust_model::{SettingTakes, Settings};
 
 pub(crate) use self::node::*;
 use self::row::Row;
-use crate::takes::Takes;
+use crate::value_kind::ValueKind;
 
 /// A key. In its path, `[]` stands for each entry of a list and `*` for the name of a tenant or a method.
 #[derive(Clone, Debug)]
 pub(crate) struct Key {
     pub(crate) path: String,
-    pub(crate) takes: Takes,
+    pub(crate) value_kind: ValueKind,
     pub(crate) help: &'static str,
     /// The default, unless it is the value that an empty config gets.
     pub(crate) default: Option<&'static str>,
@@ -61,7 +61,7 @@ pub(crate) fn known() -> Vec<Key> {
 fn below(prefix: &str, tables: &[&[Row]]) -> Vec<Key> {
     let key = |row: &Row| Key {
         path: format!("{prefix}{}", row.name),
-        takes: row.takes.clone(),
+        value_kind: row.value_kind.clone(),
         help: row.help,
         default: row.default,
         restricts: row.restricts,
@@ -73,11 +73,11 @@ fn below(prefix: &str, tables: &[&[Row]]) -> Vec<Key> {
 fn settings(section: &'static str) -> impl Iterator<Item = Key> {
     Settings::known().into_iter().map(move |setting| Key {
         path: join(section, setting.name),
-        takes: match setting.takes {
-            SettingTakes::Switch => Takes::Switch,
-            SettingTakes::Number(range) => Takes::Number(range),
-            SettingTakes::Limit(range) => Takes::Limit(range),
-            SettingTakes::Word(words) => Takes::Word(words),
+        value_kind: match setting.takes {
+            SettingTakes::Switch => ValueKind::Switch,
+            SettingTakes::Number(range) => ValueKind::Number(range),
+            SettingTakes::Limit(range) => ValueKind::Limit(range),
+            SettingTakes::Word(words) => ValueKind::Word(words),
         },
         help: setting.help.trim().trim_end_matches('.'),
         default: None,

@@ -28,8 +28,8 @@ pub mod memory;
 mod problem;
 mod sources;
 mod suggest;
-mod takes;
 mod types;
+mod value_kind;
 mod values;
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use bifrust_plugin_api::AuthMethod;
 
 use crate::assemble::{Assembly, size};
 use crate::keys::{self, join, listener};
-use crate::takes::{auth_method, items};
+use crate::value_kind::{auth_method, items};
 use crate::values::Value;
 use crate::{Advertised, ClientFiles, HostFiles, IdentityFiles, Listener, TlsFiles, Transport};
 

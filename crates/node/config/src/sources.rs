@@ -152,7 +152,7 @@ impl Flags {
         for (flag, key, text) in texts {
             if let (Some(text), Some(known)) = (text, keys.iter().find(|k| k.path == key)) {
                 let place = Place::Flag(flag);
-                match known.takes.parse(text) {
+                match known.value_kind.parse(text) {
                     Ok(value) => values.set(key, value, place),
                     Err(message) => problems.push(Problem {
                         place,

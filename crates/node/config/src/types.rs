@@ -13,7 +13,7 @@ use bifrust_plugin_api::AuthMethod;
 use bifrust_rpc::Encryption;
 
 use crate::memory::Memory;
-use crate::{Chains, Export, FirstUser, takes};
+use crate::{Chains, Export, FirstUser, value_kind};
 
 /// The checked configuration of a node.
 #[derive(Clone, Debug)]
@@ -122,7 +122,7 @@ impl Advertised {
         };
         let in_brackets = (host.strip_prefix('[')).and_then(|host| host.strip_suffix(']'));
         let is_valid = in_brackets.map_or_else(
-            || takes::is_host(host),
+            || value_kind::is_host(host),
             |host| host.parse::<Ipv6Addr>().is_ok(),
         );
         let host = host.to_owned();

@@ -297,7 +297,7 @@ async fn open(
         rpc: rpc.clone(),
         api: around.api,
         when_ended: around.when_ended.clone(),
-        shared_by: around.shares_data.then_some(around.node.id),
+        replicating_node: around.shares_data.then_some(around.node.id),
     };
     let (cluster, task) = Cluster::start(
         core,

@@ -14,10 +14,12 @@ pub(crate) struct Management {
 }
 
 impl Management {
-    /// `shared` is the node's part in a cluster, if it shares its data.
-    pub(crate) fn start(own: NodeId, shared: Option<&Part>) -> std::io::Result<Self> {
-        let runtime = shared.map(|_| Runtime::start("management")).transpose()?;
-        let links = shared.zip(runtime.as_ref());
+    /// `replicated` is the node's part in a cluster, if it shares its data.
+    pub(crate) fn start(own: NodeId, replicated: Option<&Part>) -> std::io::Result<Self> {
+        let runtime = replicated
+            .map(|_| Runtime::start("management"))
+            .transpose()?;
+        let links = replicated.zip(runtime.as_ref());
         let links = links.map(|(part, runtime)| NodeLinks {
             cluster: part.cluster().clone(),
             rpc: part.rpc().clone(),

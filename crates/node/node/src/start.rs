@@ -164,7 +164,7 @@ fn open(
     let timekeeper = Timekeeper::start(&store, &clock, bifrust_inbox::last_attached);
     node.timekeeper = Some(timekeeper.map_err(StartError::service("clock"))?);
     let (ranges, is_creator) = if shares {
-        open_shared(node, &store, &config, &clock, &events, this, data)?
+        open_replicated(node, &store, &config, &clock, &events, this, data)?
     } else {
         let ranges = bifrust_kv::Node::open(
             store.clone(),
@@ -439,7 +439,7 @@ fn open(
 
 /// Opens the ranges that this node shares with the others of its cluster, once it has one. Also returns whether this
 /// node has just created them.
-fn open_shared(
+fn open_replicated(
     node: &mut RunningNode,
     store: &Store,
     config: &Config,
@@ -469,7 +469,7 @@ fn open_shared(
             .map_or_else(Placement::default, |cluster| cluster.placement.clone()),
         zone: internal::zone(config).map(str::to_owned),
         has_stored_replicas: has_ranges,
-        has_stored_time: data == Data::Shared,
+        has_stored_time: data == Data::Replicated,
     };
     let (store, kv) = (store.clone(), kv_config(config, &node.weights));
     let ranges = bifrust_kv::Node::open_shared(store, kv, clock.clone(), others);

@@ -17,7 +17,7 @@ use utoipa_axum::routes;
 use super::headers::required;
 use crate::broker::Broker;
 use crate::extract::{Json, Running};
-use crate::handler::{Routes, Shared};
+use crate::handler::{ApiState, Routes};
 use crate::nodes::NoAnswer;
 use crate::problem::Problem;
 use crate::survey::{AskRanges, AskState, Range};
@@ -70,11 +70,11 @@ impl Member {
 }
 
 /// The id of the cluster, and its live nodes with this one first.
-async fn members(shared: &Shared, broker: &Broker) -> Result<(String, Vec<Member>), Problem> {
-    let Ok(cluster) = shared.cluster.cluster() else {
+async fn members(api: &ApiState, broker: &Broker) -> Result<(String, Vec<Member>), Problem> {
+    let Ok(cluster) = api.cluster.cluster() else {
         let own = Member {
             id: broker.nodes.own(),
-            address: shared.address,
+            address: api.address,
             stores_data: true,
         };
         return Ok((String::new(), vec![own]));
@@ -121,10 +121,10 @@ fn service_of_store(headers: &HeaderMap) -> Result<&'static str, Problem> {
 #[utoipa::path(get, path = "/bifromq/cluster", tag = "bifromq", security(("key" = ["viewer"])),
     responses((status = 200, description = "`env`, `local` and `nodes`", body = Object)))]
 async fn bifromq_get_cluster(
-    State(shared): State<Shared>,
+    State(api): State<ApiState>,
     Running(broker): Running,
 ) -> Result<Json<Value>, Problem> {
-    let (cluster, members) = members(&shared, &broker).await?;
+    let (cluster, members) = members(&api, &broker).await?;
     let states = broker.nodes.ask_all(&AskState).await.answered;
     let node = |member: &Member| {
         let state = states.iter().find(|(id, _)| *id == member.id);
@@ -152,12 +152,12 @@ async fn bifromq_list_services() -> Json<[&'static str; 5]> {
     params(("service_name" = String, Header, example = "DistService", description = "The name of the service.")),
     responses((status = 200, description = "One server per live node", body = Vec<Object>)))]
 async fn bifromq_get_service_landscape(
-    State(shared): State<Shared>,
+    State(api): State<ApiState>,
     Running(broker): Running,
     headers: HeaderMap,
 ) -> Result<Json<Vec<Value>>, Problem> {
     check_service(&headers)?;
-    let (_, members) = members(&shared, &broker).await?;
+    let (_, members) = members(&api, &broker).await?;
     let mut servers: Vec<_> = members.iter().map(Member::as_server).collect();
     for server in &mut servers {
         server["groups"] = json!([]);
@@ -188,12 +188,12 @@ async fn bifromq_list_stores() -> Json<[&'static str; 3]> {
     params(("store_name" = String, Header, example = "inbox.store", description = "The name of the store.")),
     responses((status = 200, description = "One entry per live node that may store data", body = Vec<Object>)))]
 async fn bifromq_get_store_landscape(
-    State(shared): State<Shared>,
+    State(api): State<ApiState>,
     Running(broker): Running,
     headers: HeaderMap,
 ) -> Result<Json<Vec<Value>>, Problem> {
     service_of_store(&headers)?;
-    let (_, members) = members(&shared, &broker).await?;
+    let (_, members) = members(&api, &broker).await?;
     let stores = members.iter().filter(|member| member.stores_data);
     Ok(Json(stores.map(Member::as_server).collect()))
 }

@@ -7,7 +7,7 @@ use utoipa_axum::routes;
 
 use crate::caller::{Caller, Role};
 use crate::extract::Json;
-use crate::handler::{Routes, Shared};
+use crate::handler::{ApiState, Routes};
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(get_caller))
@@ -29,10 +29,10 @@ struct Shown {
 /// Show the identity and rights of the caller
 #[utoipa::path(get, path = "/v1/caller", tag = "keys", security(("key" = ["viewer", "filtered"])),
     responses((status = 200, description = "The caller", body = Shown)))]
-async fn get_caller(State(shared): State<Shared>, caller: Caller) -> Json<Shown> {
+async fn get_caller(State(api): State<ApiState>, caller: Caller) -> Json<Shown> {
     let default_tenant = match &caller.tenant {
         Some(tenant) => tenant.as_str(),
-        None if shared.access.is_dev => bifrust_providers::DEV_TENANT,
+        None if api.access.is_dev => bifrust_providers::DEV_TENANT,
         None => bifrust_model::DEFAULT_TENANT,
     };
     Json(Shown {

@@ -20,7 +20,7 @@ use self::document::{DeclaredState, Source};
 use crate::caller::Caller;
 use crate::declared;
 use crate::extract::{Body, Query, Running};
-use crate::handler::{Routes, Shared};
+use crate::handler::{ApiState, Routes};
 use crate::problem::Problem;
 
 /// Maximum size of a document. That is enough for about 100,000 users.
@@ -30,7 +30,7 @@ const DOCUMENT_BYTES_MAX: usize = 32 << 20;
 static HANDLING: Semaphore = Semaphore::const_new(1);
 
 /// Maximum time that a request waits for those with other documents.
-const TURN_WITHIN: std::time::Duration = std::time::Duration::from_secs(20);
+const PERMIT_WITHIN: std::time::Duration = std::time::Duration::from_secs(20);
 
 pub(super) fn routes() -> Routes {
     let limit = DefaultBodyLimit::max(DOCUMENT_BYTES_MAX);
@@ -60,7 +60,7 @@ struct DifferenceList {
 #[utoipa::path(get, path = "/v1/state", tag = "state", security(("key" = ["admin"])),
     responses((status = 200, description = "The declared state", body = DeclaredState)))]
 async fn get_state(Running(broker): Running) -> Result<impl IntoResponse, Problem> {
-    let (_turn, registry) = (turn().await?, broker.services.registry.clone());
+    let (_permit, registry) = (permit().await?, broker.services.registry.clone());
     declared::catch_up(&registry).await?;
     json(move || DeclaredState::of(&registry)).await
 }
@@ -71,13 +71,13 @@ async fn get_state(Running(broker): Running) -> Result<impl IntoResponse, Proble
 #[utoipa::path(post, path = "/v1/state/diff", tag = "state", security(("key" = ["admin"])), params(Options),
     request_body = DeclaredState, responses((status = 200, description = "The differences", body = DifferenceList)))]
 async fn diff_state(
-    State(shared): State<Shared>,
+    State(api): State<ApiState>,
     Running(broker): Running,
     Query(options): Query<Options>,
     request: Request,
 ) -> Result<impl IntoResponse, Problem> {
-    let _turn = turn().await?;
-    let Body(body) = Body::from_request(request, &shared).await?;
+    let _permit = permit().await?;
+    let Body(body) = Body::from_request(request, &api).await?;
     differences(changes(&broker.services.registry, body, options).await?).await
 }
 
@@ -88,14 +88,14 @@ async fn diff_state(
 #[utoipa::path(post, path = "/v1/state/apply", tag = "state", security(("key" = ["admin"])), params(Options),
     request_body = DeclaredState, responses((status = 200, description = "What was changed", body = DifferenceList)))]
 async fn apply_state(
-    State(shared): State<Shared>,
+    State(api): State<ApiState>,
     Running(broker): Running,
     caller: Caller,
     Query(options): Query<Options>,
     request: Request,
 ) -> Result<impl IntoResponse, Problem> {
-    let (_turn, registry) = (turn().await?, &broker.services.registry);
-    let Body(body) = Body::from_request(request, &shared).await?;
+    let (_permit, registry) = (permit().await?, &broker.services.registry);
+    let Body(body) = Body::from_request(request, &api).await?;
     let changes = changes(registry, body, options).await?;
     let mut removed = changes.iter().filter(|change| change.after.is_none());
     let is_own = |it: &Change| {
@@ -141,9 +141,9 @@ async fn differences(changes: Vec<Change>) -> Result<impl IntoResponse, Problem>
     .await
 }
 
-async fn turn() -> Result<SemaphorePermit<'static>, Problem> {
-    let turn = tokio::time::timeout(TURN_WITHIN, HANDLING.acquire()).await;
-    (turn.ok().and_then(Result::ok))
+async fn permit() -> Result<SemaphorePermit<'static>, Problem> {
+    let permit = tokio::time::timeout(PERMIT_WITHIN, HANDLING.acquire()).await;
+    (permit.ok().and_then(Result::ok))
         .ok_or_else(|| Problem::unavailable("the node is busy with another document"))
 }
 

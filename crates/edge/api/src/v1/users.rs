@@ -23,7 +23,7 @@ use crate::problem::Problem;
 static HASHING: Semaphore = Semaphore::const_new(1);
 
 /// Maximum time that a password waits for those of other requests.
-const TURN_WITHIN: Duration = Duration::from_secs(20);
+const PERMIT_WITHIN: Duration = Duration::from_secs(20);
 
 /// Maximum length of a password in CONNECT.
 const PASSWORD_BYTES_MAX: usize = u16::MAX as usize;
@@ -156,8 +156,9 @@ async fn hash(
     old: Option<bifrust_registry::User>,
     wants_scram: bool,
 ) -> Result<Hashes, Problem> {
-    let turn = tokio::time::timeout(TURN_WITHIN, HASHING.acquire()).await;
-    let _turn = turn.map_err(|_| Problem::unavailable("too many passwords wait to be hashed"))?;
+    let permit = tokio::time::timeout(PERMIT_WITHIN, HASHING.acquire()).await;
+    let _permit =
+        permit.map_err(|_| Problem::unavailable("too many passwords wait to be hashed"))?;
     let hashed = tokio::task::spawn_blocking(move || {
         let same = old.filter(|old| is_password(&password, &old.password_hash));
         let (hash, scram) = match same {

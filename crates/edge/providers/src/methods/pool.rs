@@ -64,9 +64,9 @@ pub(super) struct Size {
 }
 
 /// Dropping it refuses the waiting checks and ends the threads after their current batch.
-pub(super) struct Pool<C, A>(Arc<Shared<C, A>>);
+pub(super) struct Pool<C, A>(Arc<Inner<C, A>>);
 
-struct Shared<C, A> {
+struct Inner<C, A> {
     name: String,
     size: Size,
     new_worker: Box<dyn Fn() -> Worker<C, A> + Send + Sync>,
@@ -107,7 +107,7 @@ impl<C: Send + 'static, A: Send + 'static> Pool<C, A> {
         new_worker: impl Fn() -> Worker<C, A> + Send + Sync + 'static,
     ) -> Self {
         let (items, bytes) = (size.queue, QUEUE_BYTES_MAX);
-        Self(Arc::new(Shared {
+        Self(Arc::new(Inner {
             name: around.name.to_owned(),
             size,
             new_worker: Box::new(new_worker),
@@ -180,14 +180,14 @@ impl<C: Send + 'static, A: Send + 'static> Pool<C, A> {
     }
 
     fn push(&self, job: Job<C, A>) -> Result<(), AuthError> {
-        let shared = &self.0;
-        let mut state = shared.state();
+        let inner = &self.0;
+        let mut state = inner.state();
         if let Some(server) = &state.server {
             (server.breaker.check(Instant::now())).map_err(AuthError::Failed)?;
         }
-        if state.jobs.len() >= state.idle_threads && state.threads < shared.size.threads {
-            let thread = std::thread::Builder::new().name(format!("auth-{}", shared.name));
-            let own = shared.clone();
+        if state.jobs.len() >= state.idle_threads && state.threads < inner.size.threads {
+            let thread = std::thread::Builder::new().name(format!("auth-{}", inner.name));
+            let own = inner.clone();
             match thread.spawn(move || own.work()) {
                 Ok(_) => state.threads += 1,
                 Err(_) if state.threads > 0 => {}
@@ -198,9 +198,9 @@ impl<C: Send + 'static, A: Send + 'static> Pool<C, A> {
             return Err(AuthError::Busy);
         }
         state.jobs.push(job.lane.clone(), 1, job);
-        shared.waiting.add(1);
+        inner.waiting.add(1);
         drop(state);
-        shared.ready.notify_one();
+        inner.ready.notify_one();
         Ok(())
     }
 }
@@ -216,7 +216,7 @@ impl<C, A> Drop for Pool<C, A> {
     }
 }
 
-impl<C, A> Shared<C, A> {
+impl<C, A> Inner<C, A> {
     fn state(&self) -> MutexGuard<'_, State<C, A>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -6,13 +6,13 @@ use bifrust_model::TenantName;
 use bifrust_plugin_api::{AuthError, ExchangeAnswer, ExchangeRequest, Exchanged, Granted, Refusal};
 use bytes::Bytes;
 
-use super::Shared;
+use super::Inner;
 use crate::scram::{self, METHOD, Pending, ScramError, ScramVerifier};
 
 /// Number of random bytes in the server's part of the nonce.
 const NONCE_BYTES: usize = 18;
 
-impl Shared {
+impl Inner {
     /// Handles one of the two steps. They are fast and need no hashing thread.
     pub(super) fn exchange(&self, request: &ExchangeRequest) -> ExchangeAnswer {
         if request.method != METHOD {

@@ -112,12 +112,12 @@ impl Queue {
     }
 }
 
-struct Shared {
+struct Inner {
     queue: Mutex<Queue>,
     ready: Condvar,
 }
 
-impl Shared {
+impl Inner {
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -125,7 +125,7 @@ impl Shared {
 
 /// The hashing threads.
 pub(super) struct Pool {
-    shared: Arc<Shared>,
+    inner: Arc<Inner>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -140,17 +140,17 @@ impl std::fmt::Debug for Pool {
 impl Pool {
     pub(super) fn start(threads: usize, queue_max: usize, weights: Weights) -> io::Result<Self> {
         let pool = Self {
-            shared: Arc::new(Shared {
+            inner: Arc::new(Inner {
                 queue: Mutex::new(Queue::new(queue_max, weights)),
                 ready: Condvar::new(),
             }),
             threads: Mutex::default(),
         };
         for index in 0..threads {
-            let shared = pool.shared.clone();
+            let inner = pool.inner.clone();
             let thread = std::thread::Builder::new()
                 .name(format!("password-{index}"))
-                .spawn(move || work(&shared))?;
+                .spawn(move || work(&inner))?;
             pool.threads
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
@@ -161,28 +161,28 @@ impl Pool {
 
     /// Adds a check to the queue; `None` if there is no room.
     pub(super) fn submit(&self, job: Job) -> Option<Waiting<AuthAnswer>> {
-        let mut queue = self.shared.queue();
+        let mut queue = self.inner.queue();
         if queue.is_stopped || !queue.room.take(job.lane(), 0) {
             return None;
         }
         let (answering, waiting) = later();
         queue.jobs.push(job.lane(), 1, (job, answering));
         drop(queue);
-        self.shared.ready.notify_one();
+        self.inner.ready.notify_one();
         Some(waiting)
     }
 
     pub(super) fn waiting(&self) -> usize {
-        self.shared.queue().jobs.len()
+        self.inner.queue().jobs.len()
     }
 
     pub(super) fn stop(&self) {
         let left = {
-            let mut queue = self.shared.queue();
+            let mut queue = self.inner.queue();
             queue.is_stopped = true;
             queue.jobs.extract(|_| true)
         };
-        self.shared.ready.notify_all();
+        self.inner.ready.notify_all();
         for (_, answering) in left {
             answering.answer(Err(AuthError::Busy));
         }
@@ -194,12 +194,12 @@ impl Pool {
     }
 }
 
-fn work(shared: &Shared) {
+fn work(inner: &Inner) {
     // Linux has a niceness per thread. If this fails, hashing competes with connections.
     let _ = rustix::process::setpriority_process(None, NICENESS);
     loop {
         let (job, answering) = {
-            let mut queue = shared.queue();
+            let mut queue = inner.queue();
             loop {
                 if queue.is_stopped {
                     return;
@@ -207,7 +207,7 @@ fn work(shared: &Shared) {
                 if let Some(next) = queue.next() {
                     break next;
                 }
-                queue = shared
+                queue = inner
                     .ready
                     .wait(queue)
                     .unwrap_or_else(PoisonError::into_inner);
@@ -246,7 +246,7 @@ mod tests {
             (0..40).filter_map(|_| pool.submit(job())).count()
         };
         assert_eq!(["light", "heavy", "late"].map(accepted), [20, 10, 5]);
-        let next = || Some(pool.shared.queue().next()?.0.lane()?.to_string());
+        let next = || Some(pool.inner.queue().next()?.0.lane()?.to_string());
         let order: Vec<_> = std::iter::from_fn(next).take(6).collect();
         assert_eq!(order, ["light", "heavy", "heavy", "heavy", "late", "light"]);
     }

@@ -27,7 +27,7 @@ impl Bed {
     /// content.
     fn reload(&self) {
         self.auth.watch.stop();
-        self.auth.shared.reload();
+        self.auth.inner.reload();
     }
 }
 
@@ -102,7 +102,7 @@ fn ask(auth: &PasswordAuth, user: &str, password: &str) -> AuthAnswer {
 #[test]
 fn other_names_get_the_account_for_all_others_and_removed_users_are_revoked() {
     let bed = bed(&[("default", "bob", "secret")]);
-    let file = &bed.auth.shared.file;
+    let file = &bed.auth.inner.file;
     let others = |password: &str| User {
         password: password.to_owned(),
         ..user("default", crate::OTHER_USERS, "")
@@ -212,11 +212,7 @@ fn a_changed_password_ends_the_old_one_and_an_edit_keeps_the_cache() {
     assert!(ask(&bed.auth, "acme/bob", "old").unwrap().is_ok());
     assert!(ask(&bed.auth, "acme/eve", "same").unwrap().is_ok());
     let version = bed.auth.version();
-    bed.auth
-        .shared
-        .file
-        .put(user("acme", "bob", "new"))
-        .unwrap();
+    bed.auth.inner.file.put(user("acme", "bob", "new")).unwrap();
     bed.reload();
     assert_ne!(bed.auth.version(), version);
     assert_eq!(ask(&bed.auth, "acme/bob", "old"), REFUSED);
@@ -230,10 +226,10 @@ fn a_changed_password_ends_the_old_one_and_an_edit_keeps_the_cache() {
 #[test]
 fn a_broken_edit_keeps_the_last_good_users() {
     let bed = bed(&[("acme", "bob", "secret")]);
-    std::fs::write(bed.auth.shared.file.path(), "[[user]\n").unwrap();
+    std::fs::write(bed.auth.inner.file.path(), "[[user]\n").unwrap();
     bed.reload();
     assert_eq!(bed.auth.user_count(), 1);
-    std::fs::remove_file(bed.auth.shared.file.path()).unwrap();
+    std::fs::remove_file(bed.auth.inner.file.path()).unwrap();
     bed.reload();
     assert!(ask(&bed.auth, "acme/bob", "secret").unwrap().is_ok());
 }
@@ -244,7 +240,7 @@ fn an_edit_is_noticed_without_being_told() {
     assert_eq!(bed.auth.user_count(), 0);
     let version = bed.auth.version();
     bed.auth
-        .shared
+        .inner
         .file
         .put(user("acme", "bob", "secret"))
         .unwrap();
@@ -264,7 +260,7 @@ fn rules_decide_what_a_user_may_do() {
         subscribe: Some(vec!["down/%u/#".to_owned()]),
         ..user("acme", "bob", "x")
     };
-    bed.auth.shared.file.put(ruled).unwrap();
+    bed.auth.inner.file.put(ruled).unwrap();
     bed.reload();
     let client = |user: &str| {
         Arc::new(ClientInfo {
@@ -343,7 +339,7 @@ fn the_first_way_that_is_tried_decides() {
 fn connected_clients_are_told_apart_by_what_changed_for_them() {
     let users = ["same", "rules", "publisher", "password", "gone"];
     let bed = bed(&users.map(|user| ("t", user, "secret")));
-    let (auth, file) = (&bed.auth, &bed.auth.shared.file);
+    let (auth, file) = (&bed.auth, &bed.auth.inner.file);
     let before = auth.version();
     let mut changed = file.read().unwrap();
     changed[1].subscribe = Some(vec!["a".to_owned()]);

@@ -8,7 +8,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::Shared;
+use super::Inner;
 use crate::user_file::UserFileContent;
 
 /// Interval between checks of the file, each of which is one `stat` call.
@@ -79,7 +79,7 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    pub(super) fn start(shared: Arc<Shared>, read: Option<Stamp>) -> io::Result<Self> {
+    pub(super) fn start(inner: Arc<Inner>, read: Option<Stamp>) -> io::Result<Self> {
         let stop = Arc::new((Mutex::new(false), Condvar::new()));
         let stopping = stop.clone();
         let thread = std::thread::Builder::new()
@@ -87,8 +87,8 @@ impl Watch {
             .spawn(move || {
                 let mut changes = Changes::since(read);
                 while !pause(&stopping) {
-                    if changes.is_due(stamp(shared.file.path())) {
-                        shared.reload();
+                    if changes.is_due(stamp(inner.file.path())) {
+                        inner.reload();
                     }
                 }
             })?;
@@ -129,7 +129,7 @@ pub(super) fn warn(content: &UserFileContent) {
     }
 }
 
-impl Shared {
+impl Inner {
     /// Reads the file again. Keeps the current users if the file is invalid.
     pub(super) fn reload(&self) {
         let path = self.file.path().display();

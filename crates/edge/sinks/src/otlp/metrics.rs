@@ -18,9 +18,9 @@ use opentelemetry_proto::tonic::metrics::v1::{
 use opentelemetry_proto::tonic::resource::v1::Resource;
 
 use super::{export, scope, text, unix_nanos};
+use crate::counters::Counters;
 use crate::lock;
 use crate::pump::Pump;
-use crate::tally::Tally;
 
 /// The name of this export in metrics and log lines.
 pub(crate) const NAME: &str = "otlp.metrics";
@@ -31,7 +31,7 @@ pub(crate) type Scrape = Box<dyn Fn() -> Vec<bifrust_api::Metric> + Send>;
 pub(crate) struct MetricExport {
     pub(crate) client: Client,
     pub(crate) interval: Duration,
-    pub(crate) tally: Arc<Tally>,
+    pub(crate) counters: Arc<Counters>,
     /// When the counters were 0.
     pub(crate) since: SystemTime,
 }
@@ -44,7 +44,7 @@ impl MetricExport {
         let scrape = Arc::new(Mutex::new(Some(scrape)));
         let released = scrape.clone();
         Pump::spawn(
-            self.tally.clone(),
+            self.counters.clone(),
             move |_| stop.send(()).unwrap_or_default(),
             move || *lock(&released) = None,
             move || {
@@ -87,7 +87,7 @@ impl MetricExport {
                 (response.partial_success).map(|it| (it.rejected_data_points, it.error_message))
             },
         );
-        self.tally.count(points, result);
+        self.counters.count(points, result);
     }
 }
 

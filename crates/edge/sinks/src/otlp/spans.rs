@@ -20,10 +20,10 @@ use opentelemetry_proto::tonic::trace::v1::{
 };
 
 use super::{export, number, scope, text, unix_nanos};
+use crate::counters::{self, Counters};
 use crate::pump::{Failure, Target};
 use crate::queue::{Batching, Lane, Queue, Queued};
 use crate::record::{client_bytes, version};
-use crate::tally::{self, Tally};
 use crate::{SpanConfig, lock};
 
 /// The name of this export in metrics and log lines.
@@ -67,9 +67,9 @@ impl SpanInlet {
     pub(crate) fn new(config: SpanConfig, weights: &Weights, meters: &dyn Meters) -> Self {
         Self {
             config,
-            queue: Queue::new(QUEUE_BYTES, BATCHING, weights, Tally::new(NAME, meters)),
+            queue: Queue::new(QUEUE_BYTES, BATCHING, weights, Counters::new(NAME, meters)),
             second: Mutex::new((Instant::now(), HashMap::new())),
-            limited: tally::dropped(NAME, "limit", meters),
+            limited: counters::dropped(NAME, "limit", meters),
         }
     }
 

@@ -10,13 +10,13 @@ use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use super::arguments::Arguments;
+use super::arrivals::Arrivals;
 use super::broker::Meter;
 use super::connections::open_all;
 use super::link::{Hello, Link};
 use super::payload::{Stamp, nanos_since};
 use super::progress::Progress;
 use super::report::{Phase, Report, Running};
-use super::tally::Tally;
 
 /// Number of filters in one SUBSCRIBE.
 const FILTERS_PER_PACKET: usize = 500;
@@ -150,16 +150,17 @@ impl Run<'_> {
         let is_warm = name == "warm";
         if is_warm {
             for n in 0..WARM_TOPICS {
-                self.publish_one(n, held, true, &mut Tally::new()).await?;
+                self.publish_one(n, held, true, &mut Arrivals::new())
+                    .await?;
             }
         }
-        let mut tally = Tally::new();
+        let mut arrivals = Arrivals::new();
         let running = Running::begin(name, &self.meter)?;
         for n in 0..count {
             let n = if is_warm { n % WARM_TOPICS } else { n };
-            self.publish_one(n, held, is_warm, &mut tally).await?;
+            self.publish_one(n, held, is_warm, &mut arrivals).await?;
         }
-        let mut phase = running.end(count, count, &tally)?;
+        let mut phase = running.end(count, count, &arrivals)?;
         phase.filters = Some(held as u64);
         Ok(phase)
     }
@@ -169,7 +170,7 @@ impl Run<'_> {
         n: u64,
         held: usize,
         is_warm: bool,
-        tally: &mut Tally,
+        arrivals: &mut Arrivals,
     ) -> anyhow::Result<()> {
         let arguments = self.arguments;
         // Spreads the publishes over all filters.
@@ -198,7 +199,7 @@ impl Run<'_> {
             .with_context(|| format!("no message arrived after a publish to {topic}"))??;
         subscriber.replace(Some(link));
         // Renumbered, because some publishes are not counted.
-        tally.count(0, 0, tally.received, got.age(self.start));
+        arrivals.count(0, 0, arrivals.received, got.age(self.start));
         self.settle().await
     }
 

@@ -10,13 +10,13 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::arguments::{Arguments, Scenario};
+use super::arrivals::Arrivals;
 use super::broker::Meter;
 use super::connections::open_all;
 use super::link::{Hello, Link};
 use super::payload::{Stamp, nanos_since};
 use super::progress::Progress;
 use super::report::{Report, Running};
-use super::tally::Tally;
 
 /// Time without a message after which missing ones count as lost.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -34,10 +34,10 @@ struct Shape {
 }
 
 /// State that all tasks of a run share.
-struct Shared {
+struct Flow {
     arguments: Arguments,
     start: Instant,
-    tally: RefCell<Tally>,
+    arrivals: RefCell<Arrivals>,
     publishers: Vec<Publisher>,
     fan: u64,
     progress: Progress,
@@ -86,13 +86,13 @@ pub(super) async fn run(arguments: &Arguments) -> anyhow::Result<Report> {
         Hello::transient(arguments, "pub", index)
     })
     .await?;
-    let shared = Rc::new(Shared {
+    let flow = Rc::new(Flow {
         arguments: arguments.clone(),
         start: Instant::now(),
-        tally: RefCell::new(match arguments.scenario {
+        arrivals: RefCell::new(match arguments.scenario {
             // The broker chooses the member that receives a message, so the order is not defined.
-            Scenario::Shared if !arguments.ordered => Tally::unordered(),
-            _ => Tally::new(),
+            Scenario::Shared if !arguments.ordered => Arrivals::unordered(),
+            _ => Arrivals::new(),
         }),
         publishers: (0..shape.publishers)
             .map(|_| Publisher::default())
@@ -102,13 +102,13 @@ pub(super) async fn run(arguments: &Arguments) -> anyhow::Result<Report> {
         arrived: Notify::new(),
         failure: RefCell::new(None),
     });
-    let tasks = start(&shape, &shared, subscribers, publishers).await?;
-    let phase = measure(&shared, &meter, &tasks).await;
+    let tasks = start(&shape, &flow, subscribers, publishers).await?;
+    let phase = measure(&flow, &meter, &tasks).await;
     for task in tasks.subscribers.into_iter().chain(tasks.publishers) {
         task.abort();
     }
     drop(stuck);
-    if let Some(error) = shared.failure.take() {
+    if let Some(error) = flow.failure.take() {
         return Err(error);
     }
     let name = format!("{:?}", arguments.scenario).to_lowercase();
@@ -164,11 +164,11 @@ struct Tasks {
 
 async fn start(
     shape: &Shape,
-    shared: &Rc<Shared>,
+    flow: &Rc<Flow>,
     subscribers: Vec<Link>,
     publishers: Vec<Link>,
 ) -> anyhow::Result<Tasks> {
-    let arguments = &shared.arguments;
+    let arguments = &flow.arguments;
     let (stop, stopped) = watch::channel(false);
     let mut tasks = Tasks {
         subscribers: Vec::new(),
@@ -178,29 +178,29 @@ async fn start(
     for (index, mut link) in subscribers.into_iter().enumerate() {
         link.subscribe((shape.filter)(&arguments.prefix, index), arguments.qos)
             .await?;
-        let shared = shared.clone();
+        let flow = flow.clone();
         // The members of a group together receive each message once.
         let index = match arguments.scenario {
             Scenario::Shared => 0,
             _ => index,
         };
         tasks.subscribers.push(tokio::task::spawn_local(async move {
-            let result = subscriber(&shared, link, index as u32).await;
-            shared.note(result);
+            let result = subscriber(&flow, link, index as u32).await;
+            flow.note(result);
         }));
     }
     for (index, link) in publishers.into_iter().enumerate() {
         let topic = (shape.topic)(&arguments.prefix, index);
-        let (shared, stopped) = (shared.clone(), stopped.clone());
+        let (flow, stopped) = (flow.clone(), stopped.clone());
         tasks.publishers.push(tokio::task::spawn_local(async move {
-            let result = publisher(&shared, link, index, topic, stopped).await;
-            shared.note(result);
+            let result = publisher(&flow, link, index, topic, stopped).await;
+            flow.note(result);
         }));
     }
     Ok(tasks)
 }
 
-impl Shared {
+impl Flow {
     fn note(&self, result: anyhow::Result<()>) {
         if let Err(error) = result {
             self.failure.borrow_mut().get_or_insert(error);
@@ -230,33 +230,33 @@ impl Shared {
 }
 
 async fn measure(
-    shared: &Rc<Shared>,
+    flow: &Rc<Flow>,
     meter: &Meter,
     tasks: &Tasks,
 ) -> anyhow::Result<super::report::Phase> {
-    let arguments = &shared.arguments;
+    let arguments = &flow.arguments;
     if arguments.warm_up > 0.0 {
         sleep(Duration::from_secs_f64(arguments.warm_up)).await;
-        shared.tally.borrow_mut().forget_latencies();
+        flow.arrivals.borrow_mut().forget_latencies();
     }
-    let (sent_before, received_before) = (shared.sent(), shared.tally.borrow().received);
+    let (sent_before, received_before) = (flow.sent(), flow.arrivals.borrow().received);
     let running = Running::begin("deliver", meter)?;
     if arguments.messages.is_some() {
-        while !tasks.publishers.iter().all(JoinHandle::is_finished) && !shared.has_failed() {
-            let _ = timeout(Duration::from_millis(20), shared.arrived.notified()).await; // after 20 ms, check again
+        while !tasks.publishers.iter().all(JoinHandle::is_finished) && !flow.has_failed() {
+            let _ = timeout(Duration::from_millis(20), flow.arrived.notified()).await; // after 20 ms, check again
         }
     } else {
         sleep(arguments.duration()).await;
     }
     tasks.stop.send_replace(true);
-    let quiet = drain(shared).await;
-    let sent = shared.sent();
-    let tally = shared.tally.borrow();
-    let mut phase = running.end(sent - sent_before, sent * shared.fan, &tally)?;
+    let quiet = drain(flow).await;
+    let sent = flow.sent();
+    let arrivals = flow.arrivals.borrow();
+    let mut phase = running.end(sent - sent_before, sent * flow.fan, &arrivals)?;
     // The silence at the end is not part of the measured time.
     phase.seconds -= quiet.as_secs_f64();
     phase.received -= received_before;
-    phase.expected -= sent_before * shared.fan;
+    phase.expected -= sent_before * flow.fan;
     phase.sent_per_second = phase.sent as f64 / phase.seconds;
     phase.received_per_second = phase.received as f64 / phase.seconds;
     phase.per_cpu_second = phase
@@ -268,15 +268,15 @@ async fn measure(
 
 /// Waits until all messages have arrived, or none has for a while; returns the length of the
 /// silence.
-async fn drain(shared: &Shared) -> Duration {
+async fn drain(flow: &Flow) -> Duration {
     let mut last = Instant::now();
-    let mut before = shared.tally.borrow().received;
+    let mut before = flow.arrivals.borrow().received;
     loop {
-        let tally = shared.tally.borrow().distinct();
-        if tally >= shared.sent() * shared.fan || shared.has_failed() {
+        let arrivals = flow.arrivals.borrow().distinct();
+        if arrivals >= flow.sent() * flow.fan || flow.has_failed() {
             return Duration::ZERO;
         }
-        let now = shared.tally.borrow().received;
+        let now = flow.arrivals.borrow().received;
         if now != before {
             (last, before) = (Instant::now(), now);
         }
@@ -287,11 +287,11 @@ async fn drain(shared: &Shared) -> Duration {
     }
 }
 
-async fn subscriber(shared: &Shared, mut link: Link, index: u32) -> anyhow::Result<()> {
+async fn subscriber(flow: &Flow, mut link: Link, index: u32) -> anyhow::Result<()> {
     loop {
         while let Some(packet) = link.next()? {
             if let Packet::Publish(publish) = &packet {
-                shared.take(index, &publish.payload);
+                flow.take(index, &publish.payload);
             }
             link.answer(&packet)?;
         }
@@ -300,7 +300,7 @@ async fn subscriber(shared: &Shared, mut link: Link, index: u32) -> anyhow::Resu
     }
 }
 
-impl Shared {
+impl Flow {
     fn take(&self, subscriber: u32, payload: &[u8]) {
         let Some(stamp) = Stamp::of(payload) else {
             return;
@@ -308,7 +308,7 @@ impl Shared {
         let Some(publisher) = self.publishers.get(stamp.publisher as usize) else {
             return;
         };
-        self.tally.borrow_mut().count(
+        self.arrivals.borrow_mut().count(
             subscriber,
             stamp.publisher,
             stamp.sequence,
@@ -321,16 +321,16 @@ impl Shared {
 }
 
 async fn publisher(
-    shared: &Shared,
+    flow: &Flow,
     mut link: Link,
     index: usize,
     topic: String,
     mut stopped: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
-    let arguments = &shared.arguments;
-    let me = &shared.publishers[index];
-    let count = shared.publishers.len();
-    let quota = shared.quota(index);
+    let arguments = &flow.arguments;
+    let me = &flow.publishers[index];
+    let count = flow.publishers.len();
+    let quota = flow.quota(index);
     let window = (arguments.window / count + usize::from(index < arguments.window % count)).max(1);
     let pace = arguments
         .rate
@@ -352,11 +352,11 @@ async fn publisher(
                 && unacknowledged < link.receive_maximum
                 && match pace {
                     Some(_) => due <= tokio::time::Instant::now(),
-                    None => me.outstanding(shared.fan) < window as u64,
+                    None => me.outstanding(flow.fan) < window as u64,
                 };
             if has_room {
                 let sequence = me.sent.get();
-                let sent_ns = nanos_since(shared.start);
+                let sent_ns = nanos_since(flow.start);
                 let stamp = Stamp {
                     publisher: index as u32,
                     sequence,

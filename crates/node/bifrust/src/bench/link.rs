@@ -13,9 +13,9 @@ use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use super::arguments::Arguments;
-use crate::carrier::Carrier;
 use crate::client::sent;
 use crate::endpoint::Route;
+use crate::transport::Transport;
 
 const HANDSHAKE_SECONDS: u64 = 30;
 /// Receive buffer of a client that does not read; the default would hold megabytes.
@@ -27,7 +27,7 @@ const PACKET_BYTES_MAX: usize = 300 << 20;
 /// A connected client that sends and receives packets.
 pub(super) struct Link {
     stream: TcpStream,
-    carrier: Carrier,
+    transport: Transport,
     /// Bytes for the socket, if there is TLS or a WebSocket.
     wire: BytesMut,
     input: BytesMut,
@@ -97,7 +97,7 @@ impl Link {
         stream.set_nodelay(true)?;
         let mut link = Self {
             stream,
-            carrier: route(arguments)?.carrier()?,
+            transport: route(arguments)?.transport()?,
             wire: BytesMut::new(),
             input: BytesMut::new(),
             output: BytesMut::new(),
@@ -107,9 +107,9 @@ impl Link {
             receive_maximum: usize::from(u16::MAX),
             session_present: false,
         };
-        while !link.carrier.is_open() {
+        while !link.transport.is_open() {
             link.flush().await?;
-            if !link.carrier.is_open() {
+            if !link.transport.is_open() {
                 link.readable().await?;
             }
         }
@@ -257,14 +257,14 @@ impl Link {
     /// Waits until the socket is readable, and reads what is there.
     pub(super) async fn readable(&mut self) -> anyhow::Result<()> {
         self.stream.readable().await?;
-        let read = if self.carrier.is_plain() {
+        let read = if self.transport.is_plain() {
             self.input.reserve(READ_BYTES);
             self.stream.try_read_buf(&mut self.input)
         } else {
             let mut wire = BytesMut::with_capacity(READ_BYTES);
             let read = self.stream.try_read_buf(&mut wire);
-            self.carrier.feed(&wire, &mut self.input)?;
-            if self.carrier.is_closed() && self.input.is_empty() {
+            self.transport.feed(&wire, &mut self.input)?;
+            if self.transport.is_closed() && self.input.is_empty() {
                 Ok(0)
             } else {
                 read
@@ -282,14 +282,14 @@ impl Link {
 
     /// Sends the whole output.
     pub(super) async fn flush(&mut self) -> anyhow::Result<()> {
-        if !self.carrier.is_plain() {
+        if !self.transport.is_plain() {
             if !self.output.is_empty() {
-                self.carrier.send(&self.output)?;
+                self.transport.send(&self.output)?;
                 self.output.clear();
             }
-            self.carrier.output(&mut self.wire)?;
+            self.transport.output(&mut self.wire)?;
         }
-        let out = if self.carrier.is_plain() {
+        let out = if self.transport.is_plain() {
             &mut self.output
         } else {
             &mut self.wire

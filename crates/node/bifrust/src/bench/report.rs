@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use bifrust_mqtt_codec::Qos;
 
+use super::arrivals::{Arrivals, Latency};
 use super::broker::{Meter, Reading};
-use super::tally::{Latency, Tally};
 
 /// All phases of one run.
 #[derive(Debug, Default, serde::Serialize)]
@@ -67,14 +67,19 @@ impl Running {
     }
 
     /// Ends it: `sent` messages, each for `fan` subscribers.
-    pub(super) fn end(self, sent: u64, expected: u64, tally: &Tally) -> anyhow::Result<Phase> {
+    pub(super) fn end(
+        self,
+        sent: u64,
+        expected: u64,
+        arrivals: &Arrivals,
+    ) -> anyhow::Result<Phase> {
         let mut phase = self.end_counting(sent)?;
         phase.expected = expected;
-        phase.received = tally.received;
-        phase.lost = expected.saturating_sub(tally.distinct());
-        phase.duplicates = tally.duplicates;
-        phase.reordered = tally.reordered;
-        phase.latency = Some(tally.latency());
+        phase.received = arrivals.received;
+        phase.lost = expected.saturating_sub(arrivals.distinct());
+        phase.duplicates = arrivals.duplicates;
+        phase.reordered = arrivals.reordered;
+        phase.latency = Some(arrivals.latency());
         phase.received_per_second = phase.received as f64 / phase.seconds;
         phase.per_cpu_second = per_cpu(phase.received, phase.broker_cpu_seconds);
         Ok(phase)

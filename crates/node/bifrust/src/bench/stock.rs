@@ -9,13 +9,13 @@ use bifrust_mqtt_codec::{Packet, Qos};
 use tokio::time::timeout;
 
 use super::arguments::Arguments;
+use super::arrivals::Arrivals;
 use super::broker::Meter;
 use super::connections::open_all;
 use super::link::{Hello, Link};
 use super::payload::{Stamp, nanos_since};
 use super::progress::Progress;
 use super::report::{Report, Running};
-use super::tally::Tally;
 
 /// Time without a message after which missing ones count as lost.
 const SILENCE: Duration = Duration::from_secs(10);
@@ -41,24 +41,24 @@ pub(super) async fn offline(arguments: &Arguments) -> anyhow::Result<Report> {
     let stored = running.end_counting(total)?;
 
     let running = Running::begin("drain", &meter)?;
-    let tally = Rc::new(RefCell::new(Tally::new()));
+    let arrivals = Rc::new(RefCell::new(Arrivals::new()));
     let progress = Rc::new(Progress::show("drained", total, arguments.quiet));
     let mut tasks = Vec::new();
     for index in 0..sessions {
-        let (arguments, tally) = (arguments.clone(), tally.clone());
+        let (arguments, arrivals) = (arguments.clone(), arrivals.clone());
         let progress = progress.clone();
         tasks.push(tokio::task::spawn_local(async move {
             let mut hello = Hello::persistent(&arguments, "away", index);
             hello.clean_start = false;
             let mut link = Link::connect(&arguments, hello).await?;
-            take(&mut link, index as u32, each, start, &tally, &progress).await?;
+            take(&mut link, index as u32, each, start, &arrivals, &progress).await?;
             link.disconnect().await
         }));
     }
     for task in tasks {
         task.await??;
     }
-    let drained = running.end(total, total, &tally.borrow())?;
+    let drained = running.end(total, total, &arrivals.borrow())?;
     Ok(Report {
         scenario: "offline".to_owned(),
         phases: vec![stored, drained],
@@ -77,14 +77,14 @@ pub(super) async fn retain(arguments: &Arguments) -> anyhow::Result<Report> {
     store(arguments, start, topics.zip(stamps), total, Retain::Yes).await?;
     let stored = running.end_counting(total)?;
 
-    let tally = RefCell::new(Tally::new());
+    let arrivals = RefCell::new(Arrivals::new());
     let progress = Progress::show("delivered", total, arguments.quiet);
     let mut link = Link::connect(arguments, Hello::transient(arguments, "sub", 0)).await?;
     let running = Running::begin("deliver", &meter)?;
     link.subscribe(format!("{}/retain/#", arguments.prefix), arguments.qos)
         .await?;
-    take(&mut link, 0, total, start, &tally, &progress).await?;
-    let delivered = running.end(total, total, &tally.borrow())?;
+    take(&mut link, 0, total, start, &arrivals, &progress).await?;
+    let delivered = running.end(total, total, &arrivals.borrow())?;
     Ok(Report {
         scenario: "retain".to_owned(),
         phases: vec![stored, delivered],
@@ -155,7 +155,7 @@ async fn take(
     subscriber: u32,
     count: u64,
     start: Instant,
-    tally: &RefCell<Tally>,
+    arrivals: &RefCell<Arrivals>,
     progress: &Progress,
 ) -> anyhow::Result<()> {
     let mut taken = 0;
@@ -171,9 +171,12 @@ async fn take(
                 Packet::Publish(publish) => {
                     if let Some(stamp) = Stamp::of(&publish.payload) {
                         let age = stamp.age(start);
-                        tally
-                            .borrow_mut()
-                            .count(subscriber, stamp.publisher, stamp.sequence, age);
+                        arrivals.borrow_mut().count(
+                            subscriber,
+                            stamp.publisher,
+                            stamp.sequence,
+                            age,
+                        );
                     }
                     taken += 1;
                     open += u64::from(publish.qos == Qos::ExactlyOnce);

@@ -12,13 +12,13 @@ use bytes::BytesMut;
 
 use super::reader::Reader;
 use super::{reason, sent, write};
-use crate::carrier::Carrier;
 use crate::endpoint::Route;
+use crate::transport::Transport;
 
 /// A connection whose CONNECT the broker accepted.
 pub(super) struct Accepted {
     pub(super) stream: TcpStream,
-    pub(super) carrier: Option<Arc<Mutex<Carrier>>>,
+    pub(super) transport: Option<Arc<Mutex<Transport>>>,
     pub(super) reader: Reader,
     pub(super) connack: Connack,
 }
@@ -41,20 +41,20 @@ pub(super) fn dial(route: &Route, connect: &Connect, within: Duration) -> anyhow
     let version = connect.version;
     let mut stream = open(route, within)?;
     stream.set_read_timeout(Some(within))?;
-    let mut carrier = route.carrier()?;
+    let mut transport = route.transport()?;
     let mut early = BytesMut::new();
-    establish(&mut stream, &mut carrier, &mut early)?;
-    let carrier = (!carrier.is_plain()).then(|| Arc::new(Mutex::new(carrier)));
+    establish(&mut stream, &mut transport, &mut early)?;
+    let transport = (!transport.is_plain()).then(|| Arc::new(Mutex::new(transport)));
     let mut out = BytesMut::new();
     encode(
         &Packet::Connect(Box::new(connect.clone())),
         version,
         &mut out,
     )?;
-    write(&mut stream, carrier.as_deref(), &out)?;
+    write(&mut stream, transport.as_deref(), &out)?;
     let mut reader = Reader {
         stream: stream.try_clone()?,
-        carrier: carrier.clone(),
+        transport: transport.clone(),
         version,
         buffer: early,
     };
@@ -86,7 +86,7 @@ pub(super) fn dial(route: &Route, connect: &Connect, within: Duration) -> anyhow
     stream.set_read_timeout(None)?;
     Ok(Accepted {
         stream,
-        carrier,
+        transport,
         reader,
         connack,
     })
@@ -126,15 +126,15 @@ fn open(route: &Route, within: Duration) -> anyhow::Result<TcpStream> {
 /// Completes the TLS and WebSocket handshakes.
 fn establish(
     stream: &mut TcpStream,
-    carrier: &mut Carrier,
+    transport: &mut Transport,
     early: &mut BytesMut,
 ) -> anyhow::Result<()> {
     let mut wire = BytesMut::new();
     loop {
-        carrier.output(&mut wire)?;
+        transport.output(&mut wire)?;
         sent(stream.write_all(&wire))?;
         wire.clear();
-        if carrier.is_open() {
+        if transport.is_open() {
             return Ok(());
         }
         let mut chunk = [0; 4 << 10];
@@ -143,6 +143,6 @@ fn establish(
             read > 0,
             "the broker closed the connection instead of answering; check the port"
         );
-        carrier.feed(chunk.get(..read).unwrap_or_default(), early)?;
+        transport.feed(chunk.get(..read).unwrap_or_default(), early)?;
     }
 }

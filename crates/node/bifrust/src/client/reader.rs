@@ -10,7 +10,7 @@ use bifrust_mqtt_codec::{Packet, Version, decode_owned, peek};
 use bytes::BytesMut;
 
 use super::{Input, lock};
-use crate::carrier::Carrier;
+use crate::transport::Transport;
 
 /// Maximum size of a packet: the largest that MQTT allows.
 const PACKET_BYTES_MAX: usize = 256 << 20;
@@ -18,7 +18,7 @@ const PACKET_BYTES_MAX: usize = 256 << 20;
 /// Reads the broker's bytes and decodes its packets.
 pub(super) struct Reader {
     pub(super) stream: TcpStream,
-    pub(super) carrier: Option<Arc<Mutex<Carrier>>>,
+    pub(super) transport: Option<Arc<Mutex<Transport>>>,
     pub(super) version: Version,
     pub(super) buffer: BytesMut,
 }
@@ -68,15 +68,15 @@ impl Reader {
         let mut chunk = [0; 16 << 10];
         let read = self.stream.read(&mut chunk)?;
         let chunk = chunk.get(..read).unwrap_or_default();
-        let Some(carrier) = &self.carrier else {
+        let Some(transport) = &self.transport else {
             self.buffer.extend_from_slice(chunk);
             return Ok(read > 0);
         };
         if read == 0 {
             return Ok(false);
         }
-        let mut carrier = lock(carrier);
-        carrier.feed(chunk, &mut self.buffer)?;
-        Ok(!carrier.is_closed())
+        let mut transport = lock(transport);
+        transport.feed(chunk, &mut self.buffer)?;
+        Ok(!transport.is_closed())
     }
 }

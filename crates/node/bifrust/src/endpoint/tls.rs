@@ -26,7 +26,7 @@ const SYSTEM_AUTHORITIES: [&str; 3] = [
 /// TLS settings that all connections to one host share.
 #[derive(Clone)]
 pub(crate) struct Config {
-    shared: Arc<ClientConfig>,
+    client: Arc<ClientConfig>,
     host: ServerName<'static>,
 }
 
@@ -54,22 +54,22 @@ impl Config {
         let builder = builder
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(check));
-        let mut shared = match shown {
+        let mut client = match shown {
             None => builder.with_no_client_auth(),
             Some((cert, key)) => {
                 let identity = identity(cert, key)?;
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
             }
         };
-        shared.alpn_protocols = vec![alpn.as_bytes().to_vec()];
+        client.alpn_protocols = vec![alpn.as_bytes().to_vec()];
         Ok(Self {
-            shared: Arc::new(shared),
+            client: Arc::new(client),
             host: ServerName::try_from(host.to_owned())?,
         })
     }
 
     pub(crate) fn connection(&self) -> anyhow::Result<ClientConnection> {
-        let mut connection = ClientConnection::new(self.shared.clone(), self.host.clone())?;
+        let mut connection = ClientConnection::new(self.client.clone(), self.host.clone())?;
         connection.set_buffer_limit(None);
         Ok(connection)
     }

@@ -254,14 +254,14 @@ pub(super) fn common(a: Rights, b: Rights) -> Rights {
         .chain(&b)
         .filter(|rule| rule.access == Access::Deny);
     let mut seen = HashSet::new();
-    let shared = grants(&a)
+    let of_both = grants(&a)
         .chain(grants(&b))
         .filter(|it| includes(&of_a, *it) && includes(&of_b, *it) && seen.insert(*it));
-    let shared = shared.map(|(access, filter)| Rule {
+    let of_both = of_both.map(|(access, filter)| Rule {
         access,
         filter: filter.to_owned(),
     });
-    Some(denials.cloned().chain(shared).collect())
+    Some(denials.cloned().chain(of_both).collect())
 }
 
 #[cfg(test)]

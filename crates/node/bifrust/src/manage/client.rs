@@ -72,7 +72,7 @@ impl Client {
         let answer = client.attempt(&Method::GET, path, ("", &[]));
         let (status, bytes) = answer.map_err(|error| client.unreachable(error))?;
         if status != StatusCode::OK && status != StatusCode::SERVICE_UNAVAILABLE {
-            bail!("{}: {status}", client.stranger());
+            bail!("{}: {status}", client.unlike_a_node());
         }
         let text = String::from_utf8_lossy(&bytes);
         let lines: Vec<_> = text.trim_end().lines().map(super::printable).collect();
@@ -193,7 +193,9 @@ impl Client {
             let size = wanted.min(PAGE).to_string();
             let paging = [("limit", Some(&size[..])), ("after", after.as_deref())];
             let page = self.get(path, &[query, &paging].concat())?;
-            let items = page["items"].as_array().with_context(|| self.stranger())?;
+            let items = page["items"]
+                .as_array()
+                .with_context(|| self.unlike_a_node())?;
             wanted = wanted.saturating_sub(items.len());
             take(&page);
             after = page["next"].as_str().map(str::to_owned);
@@ -215,7 +217,7 @@ impl Client {
         if bytes.is_empty() {
             Ok(Value::Null)
         } else {
-            serde_json::from_slice(bytes).with_context(|| self.stranger())
+            serde_json::from_slice(bytes).with_context(|| self.unlike_a_node())
         }
     }
 
@@ -290,7 +292,7 @@ impl Client {
         bail!(Refusal { status, detail })
     }
 
-    fn stranger(&self) -> String {
+    fn unlike_a_node(&self) -> String {
         let node = self.target.authority();
         format!("{node} answers, but not like a node of this version")
     }

@@ -12,7 +12,7 @@ use bifrust_providers::{
 
 use crate::assemble::{Assembly, size};
 use crate::keys::method;
-use crate::takes::{is_host, items};
+use crate::value_kind::{is_host, items};
 use crate::values::Value;
 
 /// The functions that build a method return `None` after they have reported a mistake.

@@ -1,10 +1,10 @@
 //! The keys of `[[sinks]]` and `[otlp]`, by their names within their section.
 
 use super::row::{Row, keys};
-use crate::takes::GIB;
-use crate::takes::Takes::{self, Bytes, List, Number, Path, Text, Word};
+use crate::value_kind::GIB;
+use crate::value_kind::ValueKind::{self, Bytes, List, Number, Path, Text, Word};
 
-const A_URL: Takes = Text("an http:// or https:// URL in quotes");
+const A_URL: ValueKind = Text("an http:// or https:// URL in quotes");
 
 /// The kinds of sinks that have keys of their own, each with these keys.
 pub(crate) const KINDS: [(&str, &[&[Row]]); 2] =

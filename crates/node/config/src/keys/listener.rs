@@ -1,7 +1,7 @@
 //! The keys of listeners, by their names within their section.
 
 use super::row::{Row, keys};
-use crate::takes::Takes::{
+use crate::value_kind::ValueKind::{
     Address, AuthMethods, Host, Networks, Number, Origins, Path, Server, Switch, Tenant, Word,
 };
 

@@ -1,10 +1,10 @@
 //! The keys of named authentication methods, by their names within `[auth.KIND.NAME]`.
 
 use super::row::{Row, keys};
-use crate::takes::Takes::{self, Claims, Number, Path, Rules, Secret, Switch, Text};
+use crate::value_kind::ValueKind::{self, Claims, Number, Path, Rules, Secret, Switch, Text};
 
-const A_TEXT: Takes = Text("a text in quotes");
-const A_URL: Takes = Text("a URL in quotes");
+const A_TEXT: ValueKind = Text("a text in quotes");
+const A_URL: ValueKind = Text("a URL in quotes");
 
 /// The kinds of methods, each with its keys.
 pub(crate) const KINDS: [(&str, &[&[Row]]); 3] = [

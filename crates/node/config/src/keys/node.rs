@@ -2,8 +2,8 @@
 
 use super::row::{Row, keys};
 use crate::memory;
-use crate::takes::GIB;
-use crate::takes::Takes::{
+use crate::value_kind::GIB;
+use crate::value_kind::ValueKind::{
     AddressOrOff, Bytes, Host, Hosts, Node, Nodes, Number, Path, Roles, Secret, Switch, Tenant,
     Word, Zone,
 };

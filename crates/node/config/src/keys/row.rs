@@ -1,22 +1,22 @@
 //! The form in which keys are defined.
 
-use crate::takes::Takes;
+use crate::value_kind::ValueKind;
 
 /// The definition of a key, which several sections may have.
 pub(crate) struct Row {
     /// The path below the section.
     pub(crate) name: &'static str,
-    pub(super) takes: Takes,
+    pub(super) value_kind: ValueKind,
     pub(super) help: &'static str,
     pub(super) default: Option<&'static str>,
     pub(super) restricts: bool,
 }
 
 impl Row {
-    pub(super) const fn new(name: &'static str, takes: Takes, help: &'static str) -> Self {
+    pub(super) const fn new(name: &'static str, value_kind: ValueKind, help: &'static str) -> Self {
         Self {
             name,
-            takes,
+            value_kind,
             help,
             default: None,
             restricts: false,
@@ -55,12 +55,12 @@ impl Row {
 macro_rules! keys {
     (
         $(#[$doc:meta])* $table:ident:
-        $($constant:ident $(= $name:literal)?, $takes:expr, $help:literal $(, $method:ident($($argument:literal)?))*;)+
+        $($constant:ident $(= $name:literal)?, $value_kind:expr, $help:literal $(, $method:ident($($argument:literal)?))*;)+
     ) => {
         $($(pub(crate) const $constant: &str = $name;)?)+
 
         $(#[$doc])*
-        pub(super) const $table: &[Row] = &[$(Row::new($constant, $takes, $help)$(.$method($($argument)?))*),+];
+        pub(super) const $table: &[Row] = &[$(Row::new($constant, $value_kind, $help)$(.$method($($argument)?))*),+];
     };
 }
 

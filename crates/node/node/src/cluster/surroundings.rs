@@ -89,12 +89,12 @@ pub(super) struct Surroundings {
     pub(super) api: ClusterSlot,
     pub(super) when_ended: std::sync::Arc<WhenEnded>,
     /// This node, if it shares its data.
-    pub(super) shared_by: Option<NodeId>,
+    pub(super) replicating_node: Option<NodeId>,
 }
 
 impl bifrust_cluster::Surroundings for Surroundings {
     fn persist(&self, cluster: ClusterId, founders: &[NodeId]) -> io::Result<()> {
-        if let Some(node) = self.shared_by {
+        if let Some(node) = self.replicating_node {
             // Before the cluster's id: a folder with an id and without this mark has a cluster of its own.
             self.store.share()?;
             if sharing::creates_ranges(node, founders) {

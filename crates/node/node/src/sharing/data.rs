@@ -32,7 +32,7 @@ pub(crate) enum Data {
     /// Nothing: the node gets what the others share, or creates the first ranges.
     None,
     /// Data that the node shares with others, or shall share from this start on.
-    Shared,
+    Replicated,
     /// Data of its own, beside other nodes with data of theirs. Release 325b7c5 made such clusters. An operator has to
     /// choose the node whose data all of them shall have.
     Own,
@@ -53,12 +53,12 @@ impl Data {
                 return Ok(Self::None);
             }
             bifrust_kv::found(store, NodeId(manifest.node_id.0), &SERVICES)?;
-            return Ok(Self::Shared);
+            return Ok(Self::Replicated);
         }
         Ok(if !manifest.is_shared() && has_others {
             Self::Own
         } else {
-            Self::Shared
+            Self::Replicated
         })
     }
 }

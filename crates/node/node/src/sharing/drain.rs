@@ -93,7 +93,7 @@ impl Own {
 fn server_like<'a>(
     own: &Server,
     nodes: impl Iterator<Item = &'a HostView>,
-    turn: u32,
+    rotation: u32,
 ) -> Option<String> {
     let key = row_key()?;
     let rows = nodes.filter_map(|node| node.rows.get(&key));
@@ -106,8 +106,8 @@ fn server_like<'a>(
     if fitting.is_empty() {
         return None;
     }
-    let turn = turn as usize % fitting.len();
-    Some(fitting.swap_remove(turn).address)
+    let rotation = rotation as usize % fitting.len();
+    Some(fitting.swap_remove(rotation).address)
 }
 
 impl Sharing {
@@ -123,11 +123,11 @@ impl Sharing {
         }
     }
 
-    pub(super) fn other_server(&self, listener: u16, turn: u32) -> Option<String> {
+    pub(super) fn other_server(&self, listener: u16, rotation: u32) -> Option<String> {
         let own = self.servers.0.get()?.get(usize::from(listener))?;
         let seen = self.cluster.landscape().topology();
         let nodes = seen.hosts.iter().filter(|(id, _)| **id != self.node.id);
-        server_like(own, nodes.map(|(_, host)| &**host), turn)
+        server_like(own, nodes.map(|(_, host)| &**host), rotation)
     }
 }
 
@@ -233,9 +233,10 @@ mod tests {
                 &[offer(Tcp, Some("acme"), "c:3"), offer(Tcp, None, "c:1")],
             ),
         ];
-        let to =
-            |kind, tenant, turn| server_like(&offer(kind, tenant, "").server(), nodes.iter(), turn);
-        let [first, second] = [0, 1].map(|turn| to(Tcp, None, turn).unwrap());
+        let to = |kind, tenant, rotation| {
+            server_like(&offer(kind, tenant, "").server(), nodes.iter(), rotation)
+        };
+        let [first, second] = [0, 1].map(|rotation| to(Tcp, None, rotation).unwrap());
         assert_eq!([&first[..], &second[..]], ["b:1", "c:1"]);
         assert_eq!(to(Tcp, None, 2), Some(first));
         assert_eq!(to(Ws, None, 7).as_deref(), Some("b:2"));

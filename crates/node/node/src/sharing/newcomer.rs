@@ -143,9 +143,9 @@ mod tests {
     fn a_folder_that_was_empty_stays_marked_until_the_copies_are_complete() {
         let folder = tempfile::tempdir().unwrap();
         let mark = |data| FetchingMark::of(folder.path(), data).unwrap();
-        assert!(mark(Data::Shared).is_none());
+        assert!(mark(Data::Replicated).is_none());
         assert!(mark(Data::None).is_some());
-        mark(Data::Shared).expect("after a restart").remove();
-        assert!(mark(Data::Shared).is_none());
+        mark(Data::Replicated).expect("after a restart").remove();
+        assert!(mark(Data::Replicated).is_none());
     }
 }

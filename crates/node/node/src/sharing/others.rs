@@ -65,8 +65,8 @@ impl bifrust_mqtt::OtherNodes for Sharing {
         nodes.any(|node| bifrust_mqtt::OtherNodes::must_wait(self, node, tenant))
     }
 
-    fn server(&self, listener: u16, turn: u32) -> Option<String> {
-        self.other_server(listener, turn)
+    fn server(&self, listener: u16, rotation: u32) -> Option<String> {
+        self.other_server(listener, rotation)
     }
 }
 

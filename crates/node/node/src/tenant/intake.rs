@@ -29,7 +29,7 @@ const TRY_FOR: Duration = Duration::from_secs(20);
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// Size from which a cluster does not store a message, in bytes. The rest of a command is for its other fields.
-const SHARED_BYTES_MAX: usize = COMMAND_BYTES_MAX - 256 * 1024;
+const REPLICATED_BYTES_MAX: usize = COMMAND_BYTES_MAX - 256 * 1024;
 
 /// The services that store a tenant's data.
 pub(crate) struct Services {
@@ -119,7 +119,7 @@ impl Intake {
     }
 
     fn is_too_large(&self, bytes: usize) -> bool {
-        bytes > SHARED_BYTES_MAX && self.services.retain.is_shared()
+        bytes > REPLICATED_BYTES_MAX && self.services.retain.is_shared()
     }
 
     /// Restores sessions, several at the same time. The last one stays open.

@@ -11,7 +11,7 @@ const MISSING_MAX: usize = 100_000;
 
 /// Counts the messages that the subscribers of one phase received.
 #[derive(Debug)]
-pub(super) struct Tally {
+pub(super) struct Arrivals {
     streams: HashMap<(u32, u32), Stream>,
     is_unordered: bool,
     latency_us: Histogram<u64>,
@@ -40,8 +40,8 @@ pub(super) struct Latency {
     pub(super) max_ms: f64,
 }
 
-impl Tally {
-    /// An empty tally.
+impl Arrivals {
+    /// No arrivals yet.
     pub(super) fn new() -> Self {
         let latency_us = Histogram::new_with_bounds(1, 3_600_000_000, 3)
             .expect("the bounds are constants that the histogram accepts");
@@ -55,7 +55,7 @@ impl Tally {
         }
     }
 
-    /// An empty tally for messages without a defined order.
+    /// The same for messages without a defined order.
     pub(super) fn unordered() -> Self {
         Self {
             is_unordered: true,
@@ -108,38 +108,38 @@ impl Tally {
 mod tests {
     use super::*;
 
-    fn tally(sequences: &[u64]) -> Tally {
-        let mut tally = Tally::new();
+    fn arrivals(sequences: &[u64]) -> Arrivals {
+        let mut arrivals = Arrivals::new();
         for sequence in sequences {
-            tally.count(0, 0, *sequence, Duration::ZERO);
+            arrivals.count(0, 0, *sequence, Duration::ZERO);
         }
-        tally
+        arrivals
     }
 
     #[test]
     fn a_message_twice_is_a_duplicate() {
-        let tally = tally(&[0, 1, 1, 0, 2]);
+        let arrivals = arrivals(&[0, 1, 1, 0, 2]);
         assert_eq!(
-            (tally.distinct(), tally.duplicates, tally.reordered),
+            (arrivals.distinct(), arrivals.duplicates, arrivals.reordered),
             (3, 2, 0)
         );
     }
 
     #[test]
     fn a_late_message_is_reordered_once() {
-        let tally = tally(&[0, 2, 1, 1, 3]);
+        let arrivals = arrivals(&[0, 2, 1, 1, 3]);
         assert_eq!(
-            (tally.distinct(), tally.duplicates, tally.reordered),
+            (arrivals.distinct(), arrivals.duplicates, arrivals.reordered),
             (4, 1, 1)
         );
     }
 
     #[test]
     fn streams_are_apart() {
-        let mut tally = Tally::new();
-        tally.count(0, 0, 0, Duration::ZERO);
-        tally.count(1, 0, 0, Duration::ZERO);
-        tally.count(0, 1, 0, Duration::ZERO);
-        assert_eq!(tally.duplicates, 0);
+        let mut arrivals = Arrivals::new();
+        arrivals.count(0, 0, 0, Duration::ZERO);
+        arrivals.count(1, 0, 0, Duration::ZERO);
+        arrivals.count(0, 1, 0, Duration::ZERO);
+        assert_eq!(arrivals.duplicates, 0);
     }
 }

@@ -10,6 +10,9 @@ use bifrust_plugin_api::{Counter, Gauge, Meter, Meters};
 use crate::lock;
 use crate::pump::Failure;
 
+/// The target of the log lines, by which operators may filter them.
+const LOG_TARGET: &str = "bifrust_sinks::tally";
+
 /// Time between two checks of the counters.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -17,7 +20,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
 /// The metrics of one sink.
-pub(crate) struct Tally {
+pub(crate) struct Counters {
     pub(crate) name: String,
     pub(crate) queued: Gauge,
     pub(crate) full: Counter,
@@ -40,7 +43,7 @@ struct Log {
     written_at: Option<Instant>,
 }
 
-impl Tally {
+impl Counters {
     pub(crate) fn new(name: &str, meters: &dyn Meters) -> Arc<Self> {
         let meter = |metric, help| Meter::new(metric, help).label("sink", name);
         Arc::new(Self {
@@ -102,9 +105,9 @@ impl Tally {
         let sink = self.name.as_str();
         match self.take_trouble(interval) {
             Some((dropped, Some(error))) => {
-                tracing::warn!(sink, dropped, error, "a sink cannot send")
+                tracing::warn!(target: LOG_TARGET, sink, dropped, error, "a sink cannot send")
             }
-            Some((dropped, None)) => tracing::warn!(
+            Some((dropped, None)) => tracing::warn!(target: LOG_TARGET,
                 sink,
                 dropped,
                 "a sink is too slow, so its queue is full; check its destination"
@@ -117,7 +120,7 @@ impl Tally {
         self.log_trouble(Duration::ZERO);
         let (sink, dropped) = (self.name.as_str(), self.queued.value());
         if dropped > 0 {
-            tracing::warn!(
+            tracing::warn!(target: LOG_TARGET,
                 sink,
                 dropped,
                 "a sink could not send everything before the node stopped"
@@ -137,14 +140,14 @@ pub(crate) fn dropped(sink: &str, reason: &str, meters: &dyn Meters) -> Counter 
 
 /// Starts the thread that logs trouble; it ends when the result is dropped. A sink's own thread cannot do this, because
 /// it may be blocked, and the thread that reports an event must not wait for the log.
-pub(crate) fn watch(tallies: Vec<Arc<Tally>>) -> io::Result<Sender<()>> {
+pub(crate) fn watch(sinks: Vec<Arc<Counters>>) -> io::Result<Sender<()>> {
     let (running, stopped) = channel();
     let thread = std::thread::Builder::new().name("sinks-watch".to_owned());
     thread.spawn(move || {
         while stopped.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
-            tallies
+            sinks
                 .iter()
-                .for_each(|tally| tally.log_trouble(LOG_EVERY));
+                .for_each(|counters| counters.log_trouble(LOG_EVERY));
         }
     })?;
     Ok(running)

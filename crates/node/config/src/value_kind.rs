@@ -22,7 +22,7 @@ const UNITS: [(&str, u64); 4] = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", GIB
 
 /// The values that a key accepts.
 #[derive(Clone, Debug)]
-pub(crate) enum Takes {
+pub(crate) enum ValueKind {
     Switch,
     Number(RangeInclusive<u64>),
     /// A number of bytes, with or without a unit.
@@ -68,7 +68,7 @@ pub(crate) enum Takes {
     Secret,
 }
 
-impl fmt::Display for Takes {
+impl fmt::Display for ValueKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Switch => f.write_str("true or false"),
@@ -135,7 +135,7 @@ impl fmt::Display for Takes {
     }
 }
 
-impl Takes {
+impl ValueKind {
     /// Parses a value from the environment or a flag, without TOML's quotes.
     pub(crate) fn parse(&self, text: &str) -> Result<Value, String> {
         match self {
@@ -339,7 +339,7 @@ fn bytes(text: &str) -> Option<u64> {
 }
 
 /// Suggests the address that was probably meant.
-fn address_hint(text: &str, takes: &Takes) -> String {
+fn address_hint(text: &str, value_kind: &ValueKind) -> String {
     let host_and_port = text
         .strip_prefix("localhost:")
         .map(|port| format!("127.0.0.1:{port}"))
@@ -355,6 +355,6 @@ fn address_hint(text: &str, takes: &Takes) -> String {
             address.port()
         ),
         Ok(address) => format!("did you mean \"{address}\"?"),
-        Err(_) => format!("expected {takes}, for example \"0.0.0.0:1883\""),
+        Err(_) => format!("expected {value_kind}, for example \"0.0.0.0:1883\""),
     }
 }

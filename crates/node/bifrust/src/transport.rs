@@ -16,7 +16,7 @@ use tungstenite::{Error, WebSocket};
 const MESSAGE_MAX: usize = 256 << 20;
 
 /// The layers between MQTT and the socket of one connection. Plain TCP adds none.
-pub(crate) struct Carrier {
+pub(crate) struct Transport {
     tls: Option<ClientConnection>,
     ws: Option<Ws>,
     is_closed: bool,
@@ -79,7 +79,7 @@ fn explained(error: rustls::Error) -> anyhow::Error {
     anyhow::Error::new(error).context(told)
 }
 
-impl Carrier {
+impl Transport {
     /// `websocket` is the host and path of the WebSocket request.
     pub(crate) fn new(
         tls: Option<ClientConnection>,
@@ -102,13 +102,13 @@ impl Carrier {
                 Some(Ws::Request(Box::new(handshake)))
             }
         };
-        let mut carrier = Self {
+        let mut transport = Self {
             tls,
             ws,
             is_closed: false,
         };
-        carrier.shake()?;
-        Ok(carrier)
+        transport.shake()?;
+        Ok(transport)
     }
 
     /// Whether packets can be sent.
