@@ -34,6 +34,7 @@ const ARROWS: [(&str, &[&str]); 13] = [
     ("bifrust-mqtt", &["bifrust-transport"]),
     ("bifrust-api", &["bifrust-mqtt", "bifrust-providers"]),
     ("bifrust-sinks", &["bifrust-api", "bifrust-mqtt"]),
+    ("bifrust-node", &["bifrust-config"]),
     ("bifrust", &["bifrust-node"]),
 ];
 

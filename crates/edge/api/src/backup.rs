@@ -16,17 +16,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use axum::extract::State;
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::StatusCode;
 use bifrust_kv::backup::Source;
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use utoipa_axum::routes;
 
-use crate::extract::Path;
 use crate::problem::Problem;
-use crate::v1::Routes;
 
 /// Time without requests after which a backup is given up. Until then, its snapshot keeps the disk
 /// space of deleted data in use.
@@ -61,6 +56,54 @@ impl BackupSlot {
     pub fn end(&self) {
         let ended = self.under_way().take();
         drop(ended); // Waits for the thread, so this must not hold the lock.
+    }
+
+    /// Starts a backup, and returns its header.
+    pub(crate) async fn begin(&self) -> Result<Bytes, Problem> {
+        let take = self.0.take.get().cloned().ok_or(Problem::fixed(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the node is starting",
+        ))?;
+        let (tell, told) = oneshot::channel();
+        {
+            let mut under_way = self.under_way();
+            if under_way.as_ref().is_some_and(|one| !one.is_over()) {
+                return Err(Problem::fixed(
+                    StatusCode::CONFLICT,
+                    "another backup is running, and only one can run at a time; an interrupted one \
+                 ends after a minute",
+                ));
+            }
+            let (ask, asked) = sync_channel(QUEUE);
+            let was_ended = Arc::new(AtomicBool::new(false));
+            let asked = Asked {
+                asked,
+                was_ended: was_ended.clone(),
+                patience: PATIENCE,
+            };
+            let serve = move || serve(&*take, tell, &asked);
+            let thread = thread::Builder::new().name("backup".to_owned());
+            let thread = thread.spawn(serve).map_err(|error| {
+                tracing::error!(%error, "cannot start the thread for a backup");
+                FAILED
+            })?;
+            *under_way = Some(UnderWay {
+                ask: Some(ask),
+                thread: Some(thread),
+                was_ended,
+            });
+        }
+        told.await.unwrap_or(Err(FAILED))
+    }
+
+    /// Passes a wish to the backup with this id.
+    pub(crate) async fn ask(&self, id: String, wish: Wish) -> Result<Bytes, Problem> {
+        let (answer, answered) = oneshot::channel();
+        let ask = Ask { id, wish, answer };
+        let asking = self.under_way().as_ref().and_then(|one| one.ask.clone());
+        // If the queue is full, this drops the request and its answer.
+        let _ = asking.ok_or(GONE)?.try_send(ask);
+        answered.await.unwrap_or(Err(GONE))
     }
 
     fn under_way(&self) -> MutexGuard<'_, Option<UnderWay>> {
@@ -101,7 +144,7 @@ struct Ask {
     answer: oneshot::Sender<Result<Bytes, Problem>>,
 }
 
-enum Wish {
+pub(crate) enum Wish {
     Piece(u64),
     End,
 }
@@ -116,94 +159,6 @@ const FAILED: Problem = Problem::fixed(
     StatusCode::INTERNAL_SERVER_ERROR,
     "the node cannot read its data; its log says more",
 );
-
-pub(crate) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(begin_backup))
-        .routes(routes!(get_backup_piece))
-        .routes(routes!(end_backup))
-}
-
-/// Begin a backup
-///
-/// Answers with the header of the backup, which contains its id. `bifrust backup` uses these operations.
-#[utoipa::path(post, path = "/v1/backup", tag = "backup", security(("key" = ["admin"])),
-    responses((status = 200, description = "The header", content(("application/octet-stream")))))]
-pub(crate) async fn begin_backup(State(slot): State<BackupSlot>) -> Result<Response, Problem> {
-    let take = slot.0.take.get().cloned().ok_or(Problem::fixed(
-        StatusCode::SERVICE_UNAVAILABLE,
-        "the node is starting",
-    ))?;
-    let (tell, told) = oneshot::channel();
-    {
-        let mut under_way = slot.under_way();
-        if under_way.as_ref().is_some_and(|one| !one.is_over()) {
-            return Err(Problem::fixed(
-                StatusCode::CONFLICT,
-                "another backup is running, and only one can run at a time; an interrupted one \
-                 ends after a minute",
-            ));
-        }
-        let (ask, asked) = sync_channel(QUEUE);
-        let was_ended = Arc::new(AtomicBool::new(false));
-        let asked = Asked {
-            asked,
-            was_ended: was_ended.clone(),
-            patience: PATIENCE,
-        };
-        let serve = move || serve(&*take, tell, &asked);
-        let thread = thread::Builder::new().name("backup".to_owned());
-        let thread = thread.spawn(serve).map_err(|error| {
-            tracing::error!(%error, "cannot start the thread for a backup");
-            FAILED
-        })?;
-        *under_way = Some(UnderWay {
-            ask: Some(ask),
-            thread: Some(thread),
-            was_ended,
-        });
-    }
-    told.await.unwrap_or(Err(FAILED)).map(octets)
-}
-
-/// Read a piece of a backup
-///
-/// Pieces are read in order. The last one is the end mark of the backup.
-#[utoipa::path(get, path = "/v1/backup/{id}/{number}", tag = "backup", security(("key" = ["admin"])),
-    params(("id" = String, Path, description = "The id of the backup."),
-        ("number" = u64, Path, description = "The number of the piece.")),
-    responses((status = 200, description = "The piece", content(("application/octet-stream")))))]
-pub(crate) async fn get_backup_piece(
-    State(slot): State<BackupSlot>,
-    Path((id, number)): Path<(String, u64)>,
-) -> Result<Response, Problem> {
-    ask(&slot, id, Wish::Piece(number)).await.map(octets)
-}
-
-/// End a backup
-#[utoipa::path(delete, path = "/v1/backup/{id}", tag = "backup", security(("key" = ["admin"])),
-    params(("id" = String, Path, description = "The id of the backup.")),
-    responses((status = 204, description = "The backup has ended")))]
-pub(crate) async fn end_backup(
-    State(slot): State<BackupSlot>,
-    Path(id): Path<String>,
-) -> Result<StatusCode, Problem> {
-    ask(&slot, id, Wish::End).await?;
-    Ok(StatusCode::NO_CONTENT)
-}
-
-async fn ask(slot: &BackupSlot, id: String, wish: Wish) -> Result<Bytes, Problem> {
-    let (answer, answered) = oneshot::channel();
-    let ask = Ask { id, wish, answer };
-    let asking = slot.under_way().as_ref().and_then(|one| one.ask.clone());
-    // If the queue is full, this drops the request and its answer.
-    let _ = asking.ok_or(GONE)?.try_send(ask);
-    answered.await.unwrap_or(Err(GONE))
-}
-
-fn octets(bytes: Bytes) -> Response {
-    ([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response()
-}
 
 /// The thread's side of the requests.
 struct Asked {

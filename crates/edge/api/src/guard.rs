@@ -24,90 +24,22 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bifrust_model::TenantName;
 use bifrust_plugin_api::{Counter, Meter, Meters};
-use bifrust_registry::{Registry, Standing};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use bifrust_registry::Standing;
 
 pub(crate) use self::audit::Audit;
-use self::audit::Record;
+use self::audit::{Record, is_denial};
 use self::rate::Rates;
 pub(crate) use self::rule::{Rule, Rules};
 use self::under_way::UnderWay;
+use crate::caller::{self, Caller, UNKNOWN_KEY};
 use crate::extract::{OfTenant, Running};
+use crate::handler::ApiState;
 use crate::health::Readiness;
 use crate::listener::Peer;
 use crate::problem::Problem;
-use crate::server::Shared;
-use crate::v1::keys;
 
 /// Requests without valid credentials that one address may send per second. Each is a line in the audit log.
 const FAILURES_PER_SECOND: u32 = 10;
-
-/// What a caller may do. Each role includes the ones before it: a `viewer` reads everything except payloads and
-/// secrets; an `operator` also acts on clients, sessions and messages; an `admin` also changes tenants, users and keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Role {
-    Viewer,
-    Operator,
-    Admin,
-}
-
-impl Role {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Viewer => "viewer",
-            Self::Operator => "operator",
-            Self::Admin => "admin",
-        }
-    }
-}
-
-/// An authenticated caller. Handlers can take it as an extractor.
-#[derive(Clone, Debug)]
-pub(crate) struct Caller {
-    /// The name of the API key, or `uid:N`.
-    pub(crate) name: String,
-    pub(crate) role: Role,
-    /// The only tenant that the caller may manage.
-    pub(crate) tenant: Option<TenantName>,
-    /// The hash of the key's secret; `None` for a local administrator.
-    pub(crate) key: Option<[u8; 32]>,
-}
-
-impl Caller {
-    /// Root, or the user that the node runs as.
-    pub(crate) fn local(user: u32) -> Self {
-        Self {
-            name: format!("uid:{user}"),
-            role: Role::Admin,
-            tenant: None,
-            key: None,
-        }
-    }
-
-    /// Fails if the caller's key was deleted since the guard saw it, also with its tenant. For requests that have waited.
-    pub(crate) fn confirm(&self, registry: &Registry) -> Result<(), Problem> {
-        match &self.key {
-            Some(hash) if registry.key(hash).is_none() => Err(UNKNOWN_KEY),
-            _ => Ok(()),
-        }
-    }
-
-    /// `None` for local administrators, who have no limits.
-    fn account(&self) -> Option<Account> {
-        self.key?;
-        Some(match &self.tenant {
-            Some(tenant) => Account::Tenant(tenant.clone()),
-            None => Account::Key(self.name.clone()),
-        })
-    }
-}
-
-const UNKNOWN_KEY: Problem = Problem::fixed(
-    StatusCode::UNAUTHORIZED,
-    "this API key is unknown, deleted or expired",
-);
 
 const TOO_MANY_FAILURES: Problem = Problem::fixed(
     StatusCode::TOO_MANY_REQUESTS,
@@ -122,9 +54,20 @@ enum Account {
     Key(String),
 }
 
+impl Account {
+    /// `None` for local administrators, who have no limits.
+    fn of(caller: &Caller) -> Option<Self> {
+        caller.key?;
+        Some(match &caller.tenant {
+            Some(tenant) => Self::Tenant(tenant.clone()),
+            None => Self::Key(caller.name.clone()),
+        })
+    }
+}
+
 /// The rules and the state of the guard.
 pub(crate) struct Guard {
-    shared: Shared,
+    api: ApiState,
     rules: Rules,
     audit: Audit,
     requests: Mutex<Rates<Account>>,
@@ -134,15 +77,15 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    pub(crate) fn new(shared: &Shared, rules: Rules, audit: Audit) -> Arc<Self> {
+    pub(crate) fn new(api: &ApiState, rules: Rules, audit: Audit) -> Arc<Self> {
         Arc::new(Self {
             rules,
             audit,
-            requests: Mutex::new(Rates::new(shared.access.requests_per_second)),
+            requests: Mutex::new(Rates::new(api.access.requests_per_second)),
             failures: Mutex::new(Rates::new(FAILURES_PER_SECOND)),
             running: UnderWay::default(),
-            outcomes: Outcomes::new(&*shared.meters),
-            shared: shared.clone(),
+            outcomes: Outcomes::new(&*api.meters),
+            api: api.clone(),
         })
     }
 
@@ -159,14 +102,14 @@ impl Guard {
                 TOO_MANY_FAILURES
             }
         })?;
-        let Some(account) = caller.account() else {
+        let Some(account) = Account::of(&caller) else {
             return Ok(caller);
         };
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         if requests.take(account, Instant::now()) {
             return Ok(caller);
         }
-        let limit = self.shared.access.requests_per_second;
+        let limit = self.api.access.requests_per_second;
         let why = format!(
             "more than {limit} requests per second; send fewer, or raise api.requests_per_second"
         );
@@ -186,7 +129,7 @@ impl Guard {
         let host = host.and_then(|host| Authority::try_from(host).ok());
         let host = host.as_ref().map_or("", Authority::host);
         let is_address = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        let named = self.shared.access.hosts.iter().map(String::as_str);
+        let named = self.api.access.hosts.iter().map(String::as_str);
         let is_named = |name: &str| name.eq_ignore_ascii_case(host.trim_end_matches('.'));
         if peer.ip().is_none() || is_address || named.chain(["localhost"]).any(is_named) {
             return Ok(());
@@ -203,19 +146,19 @@ impl Guard {
             let bearer = bearer.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
             let (_, secret) =
                 bearer.ok_or_else(|| unknown("the Authorization header must be `Bearer KEY`"))?;
-            let Running(broker) = Running::of(&self.shared)?;
-            if self.shared.health.readiness() == Readiness::CutOff {
+            let Running(broker) = Running::of(&self.api)?;
+            if self.api.health.readiness() == Readiness::CutOff {
                 return Err(Problem::unavailable(
                     "this node is cut off from the others, so it cannot tell which keys were deleted; ask another one",
                 ));
             }
-            let caller = keys::find(&broker, secret.trim());
+            let caller = caller::find(&broker, secret.trim());
             return caller.ok_or(UNKNOWN_KEY);
         }
         // A proxy on this machine may run as the node's user, so its TCP connections prove nothing.
         let is_direct = !is_from_web_page(headers) && proxy::forwarding_header(headers).is_none();
         let is_local =
-            peer.ip().is_none() || (self.shared.access.is_dev && peer.is_local() && is_direct);
+            peer.ip().is_none() || (self.api.access.is_dev && peer.is_local() && is_direct);
         let user = if is_local {
             peer.our_user().await
         } else {
@@ -250,7 +193,7 @@ impl Guard {
     }
 
     fn check_active(&self, name: &TenantName) -> Result<(), Problem> {
-        let Running(broker) = Running::of(&self.shared)?;
+        let Running(broker) = Running::of(&self.api)?;
         let registry = &broker.services.registry;
         match registry.known(name).map(|it| registry.standing(it.number)) {
             Some(Standing::Active) => Ok(()),
@@ -272,7 +215,7 @@ impl Guard {
             self.authorise(&caller, &mut parts).await?;
             match &place {
                 Err(problem) if !parts.method.is_safe() => Err(problem.clone()),
-                _ => (caller.account().map(|it| self.running.enter(it))).transpose(),
+                _ => (Account::of(&caller).map(|it| self.running.enter(it))).transpose(),
             }
         };
         let allowed = allowed.await;
@@ -362,13 +305,6 @@ async fn to_its_end(
 pub(crate) fn is_from_web_page(headers: &HeaderMap) -> bool {
     let site = headers.get("sec-fetch-site");
     headers.contains_key(header::ORIGIN) || site.is_some_and(|site| site != "none")
-}
-
-fn is_denial(status: StatusCode) -> bool {
-    matches!(
-        status,
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::MISDIRECTED_REQUEST
-    )
 }
 
 async fn named_tenant(rule: &Rule, parts: &mut Parts) -> Result<Option<TenantName>, Problem> {

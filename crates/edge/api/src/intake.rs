@@ -12,8 +12,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use axum::body;
-use axum::extract::{Request, State};
+use axum::body::{self, Body};
 use axum::http::StatusCode;
 use bifrust_model::TenantName;
 use bifrust_storage::Id;
@@ -21,11 +20,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::task;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
-use crate::extract::{Json, Path};
 use crate::problem::Problem;
-use crate::v1::Routes;
 
 /// Time without requests after which a restore is given up.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -172,6 +168,33 @@ impl IntakeSlot {
         }
     }
 
+    /// Begins to restore a tenant, and returns the id of the restore.
+    pub(crate) async fn begin(self, tenant: String) -> Result<String, Problem> {
+        let begun = task::spawn_blocking(move || begin_for(&self, &tenant)).await;
+        let (under_way, slot) = begun.unwrap_or(Err(FAILED))?;
+        let id = under_way.id.clone();
+        task::spawn(give_up_on(under_way, slot));
+        Ok(id)
+    }
+
+    /// Stores a piece of the restore with this id.
+    pub(crate) async fn store(
+        &self,
+        id: &str,
+        number: u64,
+        body: Body,
+    ) -> Result<Restored, Problem> {
+        // The body is only read for a client that knows the id.
+        let under_way = self.find(id)?;
+        let piece = body::to_bytes(body, PIECE_BYTES_MAX).await;
+        let piece = piece.map_err(|error| {
+            let why = format!("a piece of the backup has not come whole: {error}");
+            Problem::new(StatusCode::BAD_REQUEST, why)
+        })?;
+        let stored = task::spawn_blocking(move || under_way.store(number, piece)).await;
+        stored.unwrap_or(Err(FAILED))
+    }
+
     /// Fails if another restore is running.
     fn check_free(&self) -> Result<MutexGuard<'_, Option<Arc<UnderWay>>>, Problem> {
         let under_way = lock(&self.0.under_way);
@@ -250,34 +273,6 @@ const FAILED: Problem = Problem::fixed(
     "the node has failed to restore the tenant; its log says more",
 );
 
-pub(crate) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(begin_restore))
-        .routes(routes!(put_restore_piece))
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = BegunRestore)]
-pub(crate) struct Began {
-    id: String,
-}
-
-/// Begin to restore a tenant
-///
-/// `bifrust restore --tenant` uses these operations.
-#[utoipa::path(post, path = "/v1/restore/{tenant}", tag = "backup", security(("key" = ["admin", "unscoped"])),
-    responses((status = 200, description = "The restore has begun", body = Began)))]
-pub(crate) async fn begin_restore(
-    State(slot): State<IntakeSlot>,
-    Path(tenant): Path<String>,
-) -> Result<Json<Began>, Problem> {
-    let begun = task::spawn_blocking(move || begin_for(&slot, &tenant)).await;
-    let (under_way, slot) = begun.unwrap_or(Err(FAILED))?;
-    let id = under_way.id.clone();
-    task::spawn(give_up_on(under_way, slot));
-    Ok(Json(Began { id }))
-}
-
 fn begin_for(slot: &IntakeSlot, tenant: &str) -> Result<(Arc<UnderWay>, IntakeSlot), Problem> {
     let tenant = TenantName::new(tenant);
     let tenant = tenant.map_err(|error| IntakeError::Invalid(error.to_string()))?;
@@ -305,30 +300,6 @@ fn begin_for(slot: &IntakeSlot, tenant: &str) -> Result<(Arc<UnderWay>, IntakeSl
     *under_way = Some(begun.clone());
     drop(under_way);
     Ok((begun, slot.clone()))
-}
-
-/// Store a piece of a tenant's backup
-///
-/// An empty piece completes the restore.
-#[utoipa::path(put, path = "/v1/restore/{id}/{number}", tag = "backup", security(("key" = ["admin"])),
-    params(("id" = String, Path, description = "The id of the restore."),
-        ("number" = u64, Path, description = "The number of the piece.")),
-    request_body(content(("application/octet-stream"))),
-    responses((status = 200, description = "What was restored so far", body = Restored)))]
-pub(crate) async fn put_restore_piece(
-    State(slot): State<IntakeSlot>,
-    Path((id, number)): Path<(String, u64)>,
-    request: Request,
-) -> Result<Json<Restored>, Problem> {
-    // The body is only read for a client that knows the id.
-    let under_way = slot.find(&id)?;
-    let piece = body::to_bytes(request.into_body(), PIECE_BYTES_MAX).await;
-    let piece = piece.map_err(|error| {
-        let why = format!("a piece of the backup has not come whole: {error}");
-        Problem::new(StatusCode::BAD_REQUEST, why)
-    })?;
-    let stored = task::spawn_blocking(move || under_way.store(number, piece)).await;
-    stored.unwrap_or(Err(FAILED)).map(Json)
 }
 
 /// Ends the restore when its client has been silent for too long.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_api::{Broker, BrokerSlot, Health, MeterRegistry, Readiness};
+use bifrust_config::internal;
 use bifrust_dist::Dist;
 use bifrust_fair_queue::Weights;
 use bifrust_inbox::Inbox;
@@ -163,7 +164,7 @@ fn open(
     let timekeeper = Timekeeper::start(&store, &clock, bifrust_inbox::last_attached);
     node.timekeeper = Some(timekeeper.map_err(StartError::service("clock"))?);
     let (ranges, is_creator) = if shares {
-        open_shared(node, &store, &config, &clock, &events, this, data)?
+        open_replicated(node, &store, &config, &clock, &events, this, data)?
     } else {
         let ranges = bifrust_kv::Node::open(
             store.clone(),
@@ -329,8 +330,7 @@ fn open(
         background.handle.spawn(leaders);
         let version = Version::new(part.cluster(), &store, &ranges, &services.registry);
         background.handle.spawn(version.run());
-        background.handle.spawn(bifrust_api::Gatekeeper::start(
-            &node.cluster_slot,
+        background.handle.spawn(node.cluster_slot.start_gatekeeper(
             part.cluster().clone(),
             nodes.clone(),
             services.registry.clone(),
@@ -439,7 +439,7 @@ fn open(
 
 /// Opens the ranges that this node shares with the others of its cluster, once it has one. Also returns whether this
 /// node has just created them.
-fn open_shared(
+fn open_replicated(
     node: &mut RunningNode,
     store: &Store,
     config: &Config,
@@ -467,9 +467,9 @@ fn open_shared(
         leads_for: sharing::leads_for(),
         placement: (config.cluster.as_ref())
             .map_or_else(Placement::default, |cluster| cluster.placement.clone()),
-        zone: config.chains.zone.clone(),
+        zone: internal::zone(config).map(str::to_owned),
         has_stored_replicas: has_ranges,
-        has_stored_time: data == Data::Shared,
+        has_stored_time: data == Data::Replicated,
     };
     let (store, kv) = (store.clone(), kv_config(config, &node.weights));
     let ranges = bifrust_kv::Node::open_shared(store, kv, clock.clone(), others);
@@ -493,7 +493,7 @@ fn open_api(
     let server = bifrust_api::Server::start(bifrust_api::Config {
         address,
         access: config.api_access.clone(),
-        has_legacy_routes: !config.chains.refuses_legacy_routes,
+        has_legacy_routes: internal::has_legacy_routes(config),
         tls: tls.transpose()?,
         broker: broker.clone(),
         meters: meters.clone(),

@@ -1,0 +1,443 @@
+//! Builds the config from checked values, and checks rules that concern several keys.
+
+use std::collections::{BTreeSet, HashMap};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bifrust_model::{SettingError, Settings, TenantName};
+use bifrust_mqtt::TcpKeepAlive;
+
+use crate::effective::Effective;
+use crate::keys;
+use crate::memory::{Memory, default_limit};
+use crate::problem::{Place, Problem, Problems};
+use crate::values::{Value, Values};
+use crate::{Auth, Config, Limits, Loaded, Log, LogFormat, Sources, Storage, Sys};
+
+/// Turns syncing off, so that a durability test can prove that it detects lost syncs.
+const UNSYNCED: &str = "BIFRUST_TEST_NO_FSYNC";
+const API_PORT: u16 = 8091;
+/// Default seconds between two publications of `$SYS` topics, the same as in mosquitto.
+const SYS_INTERVAL: u64 = 10;
+/// Default size of a memtable. A larger one means fewer, larger tables and a longer restart.
+const MEMTABLE_BYTES: u64 = 32 << 20;
+/// Default number of queued password checks: this many clients can reconnect at once and are
+/// served, if slowly.
+const AUTH_QUEUE: u64 = 20_000;
+
+pub(crate) fn assemble(
+    sources: &Sources,
+    values: &Values,
+    problems: Vec<Problem>,
+) -> Result<Loaded, Problems> {
+    let mut assembly = Assembly {
+        sources,
+        values,
+        problems,
+        warnings: Vec::new(),
+    };
+    let config = assembly.config();
+    if assembly.problems.is_empty() {
+        Ok(Loaded {
+            config,
+            warnings: Problems(assembly.warnings),
+            effective: Effective::all(values),
+        })
+    } else {
+        // Sorted by line in the config file; problems from other sources come last.
+        assembly
+            .problems
+            .sort_by_key(|problem| match problem.place {
+                Place::Line(_, line) => line,
+                _ => usize::MAX,
+            });
+        Err(Problems(assembly.problems))
+    }
+}
+
+/// The address of the HTTP port; `None` means "off".
+pub(crate) fn api_address(values: &Values) -> Option<SocketAddr> {
+    values.address(keys::API_ADDRESS, (Ipv4Addr::LOCALHOST, API_PORT).into())
+}
+
+pub(crate) struct Assembly<'a> {
+    sources: &'a Sources,
+    pub(crate) values: &'a Values,
+    problems: Vec<Problem>,
+    warnings: Vec<Problem>,
+}
+
+impl Assembly<'_> {
+    fn config(&mut self) -> Config {
+        let values = self.values;
+        let is_dev = self.sources.flags.is_dev || self.sources.flags.is_dev_insecure;
+        let data = PathBuf::from(values.text_or(keys::DATA, || shown(&self.default_data())));
+        let settings = self.settings("settings.", &Settings::default(), "");
+        self.note_settings(&settings);
+        let tenants = self.tenants(&settings);
+        let mut listeners = self.listeners(is_dev);
+        if !self.has_role("mqtt") {
+            listeners.clear();
+        }
+        let advertised = self.advertised_listeners(&listeners);
+        let threads = size(values.number(keys::AUTH_THREADS, half_of_cores()));
+        let chains = self.chains(&listeners, threads);
+        let (keys, listeners) = listeners.into_iter().unzip();
+        let shards = size(values.number(keys::LIMITS_SHARDS, cores())).min(64);
+        let memory = self.memory(shards);
+        let config = Config {
+            listeners,
+            advertised,
+            tcp_keep_alive: tcp_keep_alive(values),
+            api: api_address(values),
+            api_access: self.api_access(is_dev),
+            api_tls: self.api_tls(),
+            cluster: self.cluster(),
+            log: Log {
+                format: match &*values.text_or(keys::LOG_FORMAT, || "text".to_owned()) {
+                    "json" => LogFormat::Json,
+                    _ => LogFormat::Text,
+                },
+                level: values.text_or(keys::LOG_LEVEL, || "info".to_owned()),
+                has_connections: values.switch(keys::LOG_CONNECTIONS),
+            },
+            sys: self.sys(),
+            export: self.export(),
+            auth: Auth {
+                file: values
+                    .text_or(keys::AUTH_FILE, || shown(&self.default_users(&data)))
+                    .into(),
+                threads,
+                queue_max: size(values.number(keys::AUTH_QUEUE, AUTH_QUEUE)),
+            },
+            first_user: crate::first_user::read(&self.sources.environment)
+                .map_err(|problem| self.problems.push(problem))
+                .unwrap_or_default(),
+            chains,
+            limits: Limits {
+                shards,
+                max_tenants: values.number(keys::LIMITS_MAX_TENANTS, 100_000),
+                connect_timeout_seconds: values.number(keys::LIMITS_CONNECT_TIMEOUT_SECONDS, 10),
+                publish_timeout_seconds: values.number(keys::LIMITS_PUBLISH_TIMEOUT_SECONDS, 10),
+                stop_seconds: values.number(keys::LIMITS_STOP_SECONDS, 10),
+            },
+            storage: Storage {
+                cache_bytes: memory.blocks,
+                memtable_bytes: values
+                    .number(
+                        keys::STORAGE_MEMTABLE_BYTES,
+                        MEMTABLE_BYTES.min(memory.memtables / 2),
+                    )
+                    .min(memory.memtables / 2),
+                journal_bytes: values.number(keys::STORAGE_JOURNAL_BYTES, 64 << 20),
+                free_bytes_min: match values.get(keys::STORAGE_FREE_BYTES_MIN) {
+                    Some(Value::Number(bytes)) => Some(*bytes),
+                    _ => None,
+                },
+            },
+            memory,
+            data,
+            settings,
+            tenants,
+            tenants_must_exist: values.switch(keys::TENANTS_MUST_EXIST),
+            is_dev,
+            is_unsynced_for_tests: self
+                .sources
+                .environment
+                .iter()
+                .any(|(name, value)| name == UNSYNCED && value == "1"),
+        };
+        self.check_addresses(keys, &config);
+        config
+    }
+
+    fn sys(&mut self) -> Option<Sys> {
+        let tenant = self.values.text(keys::SYS_TENANT);
+        let tenant = tenant.and_then(|name| TenantName::new(name).ok());
+        if tenant.is_none() && self.values.get(keys::SYS_INTERVAL_SECONDS).is_some() {
+            let message = "has no effect without sys.tenant".to_owned();
+            self.warn(keys::SYS_INTERVAL_SECONDS, message);
+        }
+        let interval_seconds = self.values.number(keys::SYS_INTERVAL_SECONDS, SYS_INTERVAL);
+        Some(Sys {
+            tenant: tenant?,
+            interval_seconds,
+        })
+    }
+
+    fn memory(&mut self, shards: usize) -> Memory {
+        let limit = self
+            .values
+            .number(keys::LIMITS_MEMORY_LIMIT, default_limit());
+        let mut memory = Memory::divide(limit, shards);
+        let blocks = self.values.number(keys::STORAGE_CACHE_BYTES, memory.blocks);
+        if blocks > memory.blocks {
+            let told = format!(
+                "{blocks} is more than the share of limits.memory_limit for this cache, {}: the node \
+                 may exceed memory_limit by the difference",
+                memory.blocks
+            );
+            self.warn(keys::STORAGE_CACHE_BYTES, told);
+        }
+        memory.blocks = blocks;
+        memory
+    }
+
+    fn check_addresses(&mut self, keys: Vec<String>, config: &Config) {
+        let all: Vec<(String, SocketAddr)> = keys
+            .into_iter()
+            .zip(config.listeners.iter().map(|listener| listener.address))
+            .chain(config.api.map(|api| (keys::API_ADDRESS.to_owned(), api)))
+            .chain(
+                config
+                    .cluster
+                    .iter()
+                    .map(|cluster| (keys::CLUSTER_BIND.to_owned(), cluster.bind)),
+            )
+            .collect();
+        for (index, (key, address)) in all.iter().enumerate() {
+            let clash = all[..index]
+                .iter()
+                .find(|(_, other)| covers(*other, *address) || covers(*address, *other));
+            if let Some((other, taken)) = clash {
+                let told = if taken == address {
+                    format!("{address} is also the address of {other}; use another port")
+                } else {
+                    format!("{address} and {taken} of {other} overlap; use another port")
+                };
+                self.tell(key, told);
+            }
+            if self.sources.flags.is_dev
+                && !self.sources.flags.is_dev_insecure
+                && !address.ip().is_loopback()
+            {
+                self.tell(
+                    key,
+                    format!(
+                        "{address} is not a loopback address, and --dev accepts clients without a \
+                         password; use 127.0.0.1:{}, or --dev-insecure to accept them from other \
+                         machines",
+                        address.port()
+                    ),
+                );
+            }
+        }
+        self.warn_of_open_api(config);
+    }
+
+    fn tenants(&mut self, all: &Settings) -> HashMap<TenantName, Settings> {
+        // A tenant's name may contain dots; it ends where its settings begin.
+        let names: BTreeSet<&str> = self
+            .values
+            .under("tenants.")
+            .filter_map(|(rest, _)| rest.rsplit_once(".settings."))
+            .map(|(name, _)| name)
+            .collect();
+        let mut tenants = HashMap::new();
+        for name in names {
+            let prefix = format!("tenants.{name}.settings.");
+            let settings = self.settings(&prefix, all, "settings.");
+            if let Ok(name) = TenantName::new(name) {
+                tenants.insert(name, settings);
+            }
+        }
+        tenants
+    }
+
+    /// `base` with the values set under `prefix`; `outer` is the prefix where `base` was set.
+    fn settings(&mut self, prefix: &str, base: &Settings, outer: &str) -> Settings {
+        let mut table = toml::Table::try_from(base).unwrap_or_default();
+        for (name, value) in self.values.under(prefix) {
+            let value = match value {
+                Value::Switch(switch) => toml::Value::Boolean(*switch),
+                Value::Number(number) => {
+                    toml::Value::Integer(i64::try_from(*number).unwrap_or(i64::MAX))
+                }
+                Value::Text(text) => toml::Value::String(text.clone()),
+                Value::Address(_) => continue,
+            };
+            table.insert(name.to_owned(), value);
+            if Settings::IGNORED.contains(&name) {
+                self.warn(
+                    &format!("{prefix}{name}"),
+                    "is accepted and has no effect".to_owned(),
+                );
+            }
+        }
+        let settings: Settings = match table.try_into() {
+            Ok(settings) => settings,
+            Err(error) => {
+                self.tell(prefix.trim_end_matches('.'), error.to_string());
+                return base.clone();
+            }
+        };
+        for error in settings.errors() {
+            self.setting_error(prefix, outer, &settings, &error);
+        }
+        settings
+    }
+
+    /// Records the defaults of settings that were not given.
+    fn note_settings(&self, settings: &Settings) {
+        for (name, value) in toml::Table::try_from(settings).unwrap_or_default() {
+            let value = match value {
+                toml::Value::Boolean(switch) => Value::Switch(switch),
+                toml::Value::Integer(number) => Value::Number(number.cast_unsigned()),
+                toml::Value::String(text) => Value::Text(text),
+                _ => continue,
+            };
+            self.values.fall_back(&format!("settings.{name}"), value);
+        }
+    }
+
+    fn setting_error(
+        &mut self,
+        prefix: &str,
+        outer: &str,
+        settings: &Settings,
+        error: &SettingError,
+    ) {
+        let key_of = |name: &str| {
+            let own = format!("{prefix}{name}");
+            match self.values.get(&own) {
+                None if !outer.is_empty() => format!("{outer}{name}"),
+                _ => own,
+            }
+        };
+        match error {
+            SettingError::OutOfRange { name, .. } => {
+                let key = key_of(name);
+                self.tell(&key, error.to_string());
+            }
+            SettingError::Contradiction { lower, upper } => {
+                // Contradictions within the outer settings are reported there.
+                let is_own = [lower, upper]
+                    .iter()
+                    .any(|name| self.values.get(&format!("{prefix}{name}")).is_some());
+                if !is_own {
+                    return;
+                }
+                let table = toml::Table::try_from(settings).unwrap_or_default();
+                let number = |name: &str| table.get(name).map(ToString::to_string);
+                let (low, high) = (number(lower), number(upper));
+                let key = match self.values.get(&format!("{prefix}{lower}")) {
+                    Some(_) => key_of(lower),
+                    None => key_of(upper),
+                };
+                self.tell(
+                    &key,
+                    format!(
+                        "{lower} is {} and must not be above {upper}, which is {}; lower the \
+                         first or raise the second",
+                        low.unwrap_or_default(),
+                        high.unwrap_or_default()
+                    ),
+                );
+            }
+        }
+    }
+
+    /// Default data folder: the system's place for data if run by root, else below the home folder.
+    fn default_data(&self) -> PathBuf {
+        let variable = |name: &str| {
+            self.sources
+                .environment
+                .iter()
+                .find(|(key, value)| key == name && !value.is_empty())
+                .map(|(_, value)| PathBuf::from(value))
+        };
+        let home = variable("XDG_DATA_HOME")
+            .or_else(|| Some(variable("HOME")?.join(".local/share")))
+            .filter(|_| !rustix::process::geteuid().is_root());
+        home.unwrap_or_else(|| PathBuf::from("/var/lib"))
+            .join("bifrust")
+    }
+
+    /// Default users file: beside the config file, or in the data folder if there is no config
+    /// file.
+    fn default_users(&self, data: &Path) -> PathBuf {
+        let folder = self
+            .sources
+            .file
+            .as_ref()
+            .and_then(|(path, _)| path.parent());
+        folder.unwrap_or(data).join("users.toml")
+    }
+
+    pub(crate) fn has_problem(&self, prefix: &str) -> bool {
+        self.problems
+            .iter()
+            .any(|problem| problem.key.starts_with(prefix))
+    }
+
+    pub(crate) fn tell(&mut self, key: &str, message: String) {
+        let problem = self.problem(key, message);
+        if !self.problems.contains(&problem) {
+            self.problems.push(problem);
+        }
+    }
+
+    pub(crate) fn warn(&mut self, key: &str, message: String) {
+        let problem = self.problem(key, message);
+        self.warnings.push(problem);
+    }
+
+    fn problem(&self, key: &str, message: String) -> Problem {
+        let place = match self.values.place(key) {
+            Place::Default => self.file_place(),
+            place => place,
+        };
+        Problem {
+            place,
+            key: key.to_owned(),
+            message,
+        }
+    }
+
+    fn file_place(&self) -> Place {
+        match &self.sources.file {
+            Some((path, _)) => Place::Line(path.clone(), 0),
+            None => Place::Default,
+        }
+    }
+}
+
+fn tcp_keep_alive(values: &Values) -> Option<TcpKeepAlive> {
+    let default = TcpKeepAlive::default();
+    let seconds =
+        |key: &str, default: Duration| Duration::from_secs(values.number(key, default.as_secs()));
+    let probes = values.number(keys::LIMITS_TCP_KEEP_ALIVE_PROBES, default.probes.into());
+    let keep_alive = TcpKeepAlive {
+        idle: seconds(keys::LIMITS_TCP_KEEP_ALIVE_SECONDS, default.idle),
+        interval: seconds(
+            keys::LIMITS_TCP_KEEP_ALIVE_INTERVAL_SECONDS,
+            default.interval,
+        ),
+        probes: u32::try_from(probes).unwrap_or(u32::MAX),
+    };
+    (!keep_alive.idle.is_zero()).then_some(keep_alive)
+}
+
+pub(crate) fn size(number: u64) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX)
+}
+
+fn shown(path: &Path) -> String {
+    path.display().to_string()
+}
+
+fn cores() -> u64 {
+    std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64)
+}
+
+fn half_of_cores() -> u64 {
+    (cores() / 2).max(1)
+}
+
+/// Whether a listener on `wide` also receives what is sent to `address`. `[::]` includes IPv4.
+fn covers(wide: SocketAddr, address: SocketAddr) -> bool {
+    let (ip, has_all) = (wide.ip(), wide.ip().is_unspecified());
+    let is_covered = ip == address.ip() || has_all && (ip.is_ipv6() || address.is_ipv4());
+    is_covered && wide.port() == address.port() && address.port() != 0
+}

@@ -1,0 +1,265 @@
+//! Reads the section of one named method.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bifrust_providers::{
+    ClaimNames, HttpConfig, JwtConfig, KeySource, LdapConfig, LdapEntry, Rules, Secret,
+    ServerLimits,
+};
+
+use crate::assemble::{Assembly, size};
+use crate::keys::method;
+use crate::value_kind::{is_host, items};
+use crate::values::Value;
+
+/// The functions that build a method return `None` after they have reported a mistake.
+pub(super) struct Section<'a, 'b> {
+    pub(super) assembly: &'a mut Assembly<'b>,
+    pub(super) kind: &'static str,
+    /// `auth.KIND.NAME`.
+    pub(super) path: String,
+}
+
+impl Section<'_, '_> {
+    pub(super) fn http(&mut self) -> Option<HttpConfig> {
+        let token = self.secret(method::TOKEN);
+        Some(HttpConfig {
+            url: self.url(method::URL, "http", "https://auth.example.com/mqtt")?,
+            ca_file: self.text(method::CA_FILE).map(PathBuf::from),
+            token,
+            batch_max: size(self.number(method::BATCH)),
+            checks_topics: self.switch(method::CHECK_TOPICS),
+            limits: self.limits(),
+        })
+    }
+
+    pub(super) fn jwt(&mut self, threads: usize) -> Option<JwtConfig> {
+        let keys = match self.one_of(&[
+            method::KEY_FILE,
+            method::JWKS_URL,
+            method::SECRET,
+            method::SECRET_FILE,
+        ])? {
+            method::KEY_FILE => KeySource::File(self.text(method::KEY_FILE)?.into()),
+            method::JWKS_URL => KeySource::Url {
+                url: self.url(method::JWKS_URL, "http", "https://id.example.com/jwks.json")?,
+                ca_file: self.text(method::CA_FILE).map(PathBuf::from),
+                timeout: Duration::from_millis(self.number(method::TIMEOUT_MS)),
+                interval: Duration::from_secs(self.number(method::REFRESH_SECONDS)),
+            },
+            _ => KeySource::Secret(self.secret(method::SECRET)?),
+        };
+        let required = self
+            .assembly
+            .values
+            .text_or(&self.key(method::REQUIRED_CLAIMS), || "exp".to_owned());
+        Some(JwtConfig {
+            keys,
+            issuer: self.text(method::ISSUER),
+            audience: self.text(method::AUDIENCE),
+            leeway: Duration::from_secs(self.number(method::LEEWAY_SECONDS)),
+            required: items(&required),
+            claims: ClaimNames {
+                tenant: self.text_or_default(method::TENANT_CLAIM),
+                user: self.text_or_default(method::USER_CLAIM),
+                client_id: self.text_or_default(method::CLIENT_ID_CLAIM),
+                publish: self.text(method::PUBLISH_CLAIM),
+                subscribe: self.text(method::SUBSCRIBE_CLAIM),
+            },
+            threads,
+            queue_max: size(self.number(method::QUEUE)),
+        })
+    }
+
+    pub(super) fn ldap(&mut self) -> Option<LdapConfig> {
+        let url = self.url(method::URL, "ldap", "ldaps://ldap.example.com:636");
+        let (entry, url) = (self.ldap_entry()?, url?);
+        let uses_starttls = self.switch(method::STARTTLS);
+        if self.text(method::CA_FILE).is_some() && !uses_starttls && url.starts_with("ldap:") {
+            return self.mistake(
+                method::CA_FILE,
+                "needs TLS; use ldaps://, or add starttls = true",
+            );
+        }
+        let [publish, subscribe] =
+            [method::PUBLISH, method::SUBSCRIBE].map(|name| Some(items(&self.text(name)?)));
+        Some(LdapConfig {
+            url,
+            uses_starttls,
+            ca_file: self.text(method::CA_FILE).map(PathBuf::from),
+            entry,
+            // The keys accept only valid rules.
+            rules: Arc::new(Rules::new(publish.as_deref(), subscribe.as_deref()).ok()?),
+            limits: self.limits(),
+        })
+    }
+
+    fn ldap_entry(&mut self) -> Option<LdapEntry> {
+        if self.one_of(&[method::USER_DN, method::SEARCH_BASE])? == method::USER_DN {
+            let of_search = [
+                method::SEARCH_FILTER,
+                method::BIND_DN,
+                method::BIND_PASSWORD,
+                method::BIND_PASSWORD_FILE,
+            ];
+            if let Some(name) = of_search.into_iter().find(|name| self.text(name).is_some()) {
+                return self.mistake(
+                    name,
+                    "has no effect with user_dn; remove it, or use search_base",
+                );
+            }
+            return self.template(method::USER_DN).map(LdapEntry::Named);
+        }
+        let account = match (
+            self.text(method::BIND_DN),
+            self.secret(method::BIND_PASSWORD),
+        ) {
+            (Some(dn), Some(password)) => Some((dn, password)),
+            (None, None) => None,
+            _ => {
+                return self.mistake(
+                    method::BIND_DN,
+                    "set both bind_dn and bind_password (or bind_password_file), or neither",
+                );
+            }
+        };
+        Some(LdapEntry::Searched {
+            base: self.text(method::SEARCH_BASE)?,
+            filter: self.template(method::SEARCH_FILTER)?,
+            account,
+        })
+    }
+
+    /// Without `%u`, one password would be right for every user name.
+    fn template(&mut self, name: &str) -> Option<String> {
+        let template = self.text_or_default(name);
+        if !template.replace("%%", "").contains("%u") {
+            return self.mistake(name, "needs %u, which stands for the user");
+        }
+        Some(template)
+    }
+
+    fn limits(&self) -> ServerLimits {
+        ServerLimits {
+            timeout: Duration::from_millis(self.number(method::TIMEOUT_MS)),
+            concurrency: size(self.number(method::CONCURRENCY)),
+            queue_max: size(self.number(method::QUEUE)),
+            cache_for: Duration::from_secs(self.number(method::CACHE_SECONDS)),
+            cache_max: size(self.number(method::CACHE_SIZE)),
+            breaker_failures: u32::try_from(self.number(method::BREAKER_FAILURES))
+                .unwrap_or(u32::MAX),
+            breaker_pause: Duration::from_secs(self.number(method::BREAKER_SECONDS)),
+        }
+    }
+
+    /// A URL with the scheme `plain`, or with that scheme and an `s`.
+    fn url(&mut self, name: &'static str, plain: &str, example: &str) -> Option<String> {
+        self.one_of(&[name])?;
+        let url = self.text(name)?;
+        let parts = url.split_once("://").and_then(|(scheme, rest)| {
+            let is_known = scheme.strip_suffix('s').unwrap_or(scheme) == plain;
+            Some((scheme, host_of(rest).filter(|_| is_known)?))
+        });
+        let Some((scheme, host)) = parts else {
+            return self.mistake(name, &format!("is no valid URL; write it like {example:?}"));
+        };
+        let is_local =
+            host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+        let has_starttls =
+            self.assembly.values.get(&self.key(method::STARTTLS)) == Some(&Value::Switch(true));
+        if scheme == plain && !is_local && !has_starttls {
+            let message = format!(
+                "has no TLS, so others on the network can read and forge answers; use {plain}s://"
+            );
+            self.assembly.warn(&self.key(name), message);
+        }
+        Some(url)
+    }
+
+    /// The secret in the key `name`, or in the file that `name_file` names.
+    fn secret(&mut self, name: &str) -> Option<Secret> {
+        match (self.text(name), self.text(&format!("{name}_file"))) {
+            (Some(_), Some(_)) => {
+                self.mistake(name, &format!("{name}_file is set too; keep only one"))
+            }
+            (Some(text), None) => Some(Secret::Text(text)),
+            (None, file) => file.map(|file| Secret::File(file.into())),
+        }
+    }
+
+    /// The one of these keys that is set.
+    fn one_of(&mut self, names: &[&'static str]) -> Option<&'static str> {
+        let mut given = names.iter().filter(|name| self.text(name).is_some());
+        match (given.next(), given.next()) {
+            (Some(name), None) => Some(name),
+            (Some(one), Some(other)) => {
+                self.mistake(other, &format!("{one} is set too; keep only one"))
+            }
+            (None, _) => {
+                // An invalid value was already reported.
+                if !names
+                    .iter()
+                    .any(|name| self.assembly.has_problem(&self.key(name)))
+                {
+                    let message = format!("needs the key {}", names.join(" or "));
+                    self.assembly.tell(&self.path, message);
+                }
+                None
+            }
+        }
+    }
+
+    fn mistake<T>(&mut self, name: &str, message: &str) -> Option<T> {
+        self.assembly.tell(&self.key(name), message.to_owned());
+        None
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("{}.{name}", self.path)
+    }
+
+    fn default(&self, name: &str) -> &'static str {
+        method::default(self.kind, name).unwrap_or_default()
+    }
+
+    fn text(&self, name: &str) -> Option<String> {
+        self.assembly
+            .values
+            .text(&self.key(name))
+            .map(str::to_owned)
+    }
+
+    fn text_or_default(&self, name: &str) -> String {
+        let default = || self.default(name).trim_matches('"').to_owned();
+        self.assembly.values.text_or(&self.key(name), default)
+    }
+
+    fn number(&self, name: &str) -> u64 {
+        let default = self
+            .default(name)
+            .parse()
+            .expect("each number has a default");
+        self.assembly.values.number(&self.key(name), default)
+    }
+
+    fn switch(&self, name: &str) -> bool {
+        let (values, key) = (self.assembly.values, self.key(name));
+        let default = Value::Switch(self.default(name) == "true");
+        values.fall_back(&key, default.clone());
+        *values.get(&key).unwrap_or(&default) == Value::Switch(true)
+    }
+}
+
+/// The host in what follows the scheme of a URL; `None` if host or port are invalid.
+fn host_of(rest: &str) -> Option<&str> {
+    let server = rest.split(['/', '?']).next()?.rsplit('@').next()?;
+    let host = match server.rsplit_once(':') {
+        Some((host, port)) if !server.ends_with(']') => port.parse::<u16>().ok().and(Some(host))?,
+        _ => server,
+    };
+    let host = host.trim_matches(['[', ']']);
+    (is_host(host) || host.parse::<IpAddr>().is_ok()).then_some(host)
+}
