@@ -185,7 +185,7 @@ impl Brokers {
         program.find_tenant();
         program.dist.renew_leases();
         if program.clock.is_settled() {
-            program.service.begin_chores();
+            program.service.begin_tasks();
         }
         self.run_channels(world, running)?;
         self.look_at_debts(world, running);

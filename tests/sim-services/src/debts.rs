@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bifrust_channel::debts::{Effect, Standing, View};
+use bifrust_channel::debts::{Effect, NodeStatus, View};
 use bifrust_kv::Then;
 use bifrust_model::NodeRef;
 use bifrust_sim_kv::{Running, World};
@@ -34,21 +34,21 @@ impl Brokers {
         witnesses.retain(|node| !program.watch.observed.outsiders.contains(&node.id));
         let neighbours = program.neighbours.clone();
         let serves_clients = neighbours.lock().expect("nothing panics").may_serve();
-        let standing = |node: NodeRef| {
+        let status = |node: NodeRef| {
             let mut neighbours = neighbours.lock().expect("nothing panics");
             if neighbours.has_ended(node) {
-                Standing::Ended
+                NodeStatus::Ended
             } else if witnesses.contains(&node) {
-                Standing::Present
+                NodeStatus::Present
             } else if neighbours.is_live(node) {
-                Standing::Away
+                NodeStatus::Away
             } else {
-                Standing::Gone
+                NodeStatus::Gone
             }
         };
         program.debts.look(&View {
             now: program.clock.stamp(),
-            standing: &standing,
+            status: &status,
             witnesses: &witnesses,
             needs_witness: true,
             serves_clients,

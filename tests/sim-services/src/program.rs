@@ -195,10 +195,11 @@ impl Program {
                 decoded.expect("another node has encoded it");
             }
             Message::Routes(bytes) => self.dist.handle_message(from, bytes),
-            Message::Members(bytes) => self.dist.handle_attendances(from, bytes),
+            Message::Members(bytes) => self.dist.handle_online_members(from, bytes),
             Message::MembersWanted => {
                 let ends = &self.ends;
-                (self.dist).tell_attendances(|members| ends.tell(from, Message::Members(members)));
+                (self.dist)
+                    .tell_online_members(|members| ends.tell(from, Message::Members(members)));
             }
             Message::Pushes(bytes) => self.inbox().handle_pushes(bytes),
             Message::Missed => self.inbox().change_leader(),

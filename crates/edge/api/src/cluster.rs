@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
-use bifrust_cluster::{Cluster, MemberStanding, NodeId};
+use bifrust_cluster::{Cluster, MemberState, NodeId};
 use bifrust_registry::{MAINTENANCE_PROTOCOL, Registry};
 
 use crate::maintenance::{Gatekeeper, OR_FORCE};
@@ -155,7 +155,7 @@ impl ClusterSlot {
         let (status, _) = self.cluster()?.status().await.map_err(|_| LEFT_CLUSTER)?;
         let node = node.unwrap_or(status.own.node.id);
         let may_vote = status.members.iter().any(|member| {
-            let is_alive = member.standing == MemberStanding::Alive;
+            let is_alive = member.state == MemberState::Alive;
             member.host.node.id == node && member.host.shares_data() && is_alive
         });
         match self.gatekeeper()? {

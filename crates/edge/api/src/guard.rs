@@ -24,7 +24,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bifrust_model::TenantName;
 use bifrust_plugin_api::{Counter, Meter, Meters};
-use bifrust_registry::Standing;
+use bifrust_registry::TenantStatus;
 
 pub(crate) use self::audit::Audit;
 use self::audit::{Record, is_denial};
@@ -195,12 +195,15 @@ impl Guard {
     fn check_active(&self, name: &TenantName) -> Result<(), Problem> {
         let Running(broker) = Running::of(&self.api)?;
         let registry = &broker.services.registry;
-        match registry.known(name).map(|it| registry.standing(it.number)) {
-            Some(Standing::Active) => Ok(()),
-            Some(Standing::Suspended) => Err(Problem::forbidden(format!(
+        match registry
+            .known(name)
+            .map(|it| registry.tenant_status(it.number))
+        {
+            Some(TenantStatus::Active) => Ok(()),
+            Some(TenantStatus::Suspended) => Err(Problem::forbidden(format!(
                 "the tenant {name} is suspended, so its keys can only read"
             ))),
-            Some(Standing::Deleted) | None => Err(UNKNOWN_KEY),
+            Some(TenantStatus::Deleted) | None => Err(UNKNOWN_KEY),
         }
     }
 

@@ -13,7 +13,7 @@ mod entries;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bifrust_cluster::{Cluster, MemberStanding, NodeId, Status};
+use bifrust_cluster::{Cluster, MemberState, NodeId, Status};
 use bifrust_registry::{
     MAINTENANCE_PROTOCOL, Maintenance, MaintenanceEntry, MaintenanceError, Registry, Then,
 };
@@ -125,8 +125,8 @@ impl Gatekeeper {
     /// False for a node that is down or has no replica, for the last node of a cluster, and while the record is off.
     async fn can_cost_majority(&self, node: NodeId) -> Result<bool, Problem> {
         let status = self.status().await?;
-        let is_alone = (status.members.iter())
-            .all(|member| matches!(member.standing, MemberStanding::Departed(_)));
+        let is_alone =
+            (status.members.iter()).all(|member| matches!(member.state, MemberState::Departed(_)));
         if is_alone || status.version() < Some(MAINTENANCE_PROTOCOL) {
             return Ok(false);
         }

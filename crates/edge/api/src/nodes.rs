@@ -21,7 +21,7 @@ use std::future::Future;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use bifrust_cluster::{Cluster, MemberStanding, MemberStatus};
+use bifrust_cluster::{Cluster, MemberState, MemberStatus};
 use bifrust_model::NodeId;
 use bifrust_rpc::{
     Body, CallError, Outgoing, Priority, Reply, Request, Rpc, Service, Status, Target,
@@ -220,7 +220,7 @@ impl Nodes {
         members.retain(|member| {
             member.host.shares_data()
                 && member.host.node.id != self.0.own
-                && !matches!(member.standing, MemberStanding::Departed(_))
+                && !matches!(member.state, MemberState::Departed(_))
         });
         members
     }
@@ -237,7 +237,7 @@ impl Nodes {
         request: Bytes,
     ) -> Result<R::Answer, NoAnswer> {
         let links = self.0.links.as_ref().ok_or(NoAnswer::NotMember)?;
-        if member.standing == MemberStanding::Down {
+        if member.state == MemberState::Down {
             return Err(NoAnswer::Down);
         }
         let outgoing = Outgoing {

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use crate::connection::Phase;
 use crate::diagnosis::{Diagnosis, TooManyTraces, Watch};
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::mailbox::Mailboxes;
 use crate::session::Session;
 use crate::shard::Shard;
@@ -117,21 +117,21 @@ impl<'a> Admin<'a> {
         connection: Option<ConnectionRef>,
     ) -> Result<Option<ConnectedClient>, Stopping> {
         if let Some(connection) = connection {
-            let look = move |shard: &mut Shard, seat| {
+            let look = move |shard: &mut Shard, id| {
                 shard
                     .connections
-                    .session(seat)
+                    .session(id)
                     .filter(|session| session.key() == key)?;
-                describe(shard, seat)
+                describe(shard, id)
             };
             return Ok(self.visit_client(connection, look).await?.flatten());
         }
-        let search = self.search((key, None), |(key, found), shard, seat| {
+        let search = self.search((key, None), |(key, found), shard, id| {
             let is_it = |session: &mut Session| {
                 session.tenant.number == key.tenant && session.client.client == key.client
             };
-            if shard.connections.session(seat).is_some_and(is_it) {
-                *found = describe(shard, seat);
+            if shard.connections.session(id).is_some_and(is_it) {
+                *found = describe(shard, id);
             }
             0
         });
@@ -158,15 +158,15 @@ impl<'a> Admin<'a> {
     async fn visit_client<T: Send + 'static>(
         self,
         connection: ConnectionRef,
-        run: impl FnOnce(&mut Shard, Seat) -> T + Send + 'static,
+        run: impl FnOnce(&mut Shard, ConnectionId) -> T + Send + 'static,
     ) -> Result<Option<T>, Stopping> {
         let shard = usize::from(connection.shard);
         if shard >= self.mailboxes.shards() {
             return Ok(None);
         }
         let checked = move |shard: &mut Shard| {
-            let seat = shard.connections.id_at(connection.slot as usize)?;
-            (shard.cx.reference(seat) == connection).then(|| run(shard, seat))
+            let id = shard.connections.id_at(connection.slot as usize)?;
+            (shard.cx.reference(id) == connection).then(|| run(shard, id))
         };
         self.visit(shard, checked).await
     }
@@ -175,7 +175,7 @@ impl<'a> Admin<'a> {
     async fn search<S: Send + 'static>(
         self,
         mut state: S,
-        step: fn(&mut S, &mut Shard, Seat) -> usize,
+        step: fn(&mut S, &mut Shard, ConnectionId) -> usize,
     ) -> Result<S, Stopping> {
         for shard in 0..self.mailboxes.shards() {
             let mut next = Some(0);
@@ -186,8 +186,8 @@ impl<'a> Admin<'a> {
                         if work >= PIECE {
                             return (state, Some(slot));
                         }
-                        let seat = shard.connections.id_at(slot);
-                        work += 1 + seat.map_or(0, |seat| step(&mut state, shard, seat));
+                        let id = shard.connections.id_at(slot);
+                        work += 1 + id.map_or(0, |id| step(&mut state, shard, id));
                         slot += 1;
                     }
                     (state, None)
@@ -200,8 +200,8 @@ impl<'a> Admin<'a> {
     }
 }
 
-fn describe(shard: &mut Shard, seat: Seat) -> Option<ConnectedClient> {
-    let connection = shard.connections.get(seat)?;
+fn describe(shard: &mut Shard, id: ConnectionId) -> Option<ConnectedClient> {
+    let connection = shard.connections.get(id)?;
     let Phase::Serving(session) = &connection.phase else {
         return None;
     };
@@ -210,19 +210,24 @@ fn describe(shard: &mut Shard, seat: Seat) -> Option<ConnectedClient> {
         .edge
         .listeners
         .get(usize::from(connection.listener))?;
-    let stored = session.durable.as_ref().and_then(|durable| {
-        let end = shard.cx.edge.services.inbox.queue_end(&durable.session)?;
-        Some(end.saturating_sub(durable.first_unsent()))
+    let stored = session.persistent.as_ref().and_then(|persistent| {
+        let end = shard
+            .cx
+            .edge
+            .services
+            .inbox
+            .queue_end(&persistent.session)?;
+        Some(end.saturating_sub(persistent.first_unsent()))
     });
     Some(ConnectedClient {
-        connection: shard.cx.reference(seat),
+        connection: shard.cx.reference(id),
         tenant: session.tenant.number,
         client: session.client.clone(),
         listener: (listener.kind, listener.address),
         keep_alive: connection.keep_alive,
         epoch: session.epoch,
         expiry_seconds: session.expiry_seconds,
-        is_persistent: session.durable.is_some(),
+        is_persistent: session.persistent.is_some(),
         queued_messages: session.queue.len() as u64 + stored.unwrap_or(0),
         queued_bytes: session.queue.bytes(),
         in_flight: session.window.in_flight(),

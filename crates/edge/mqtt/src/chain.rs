@@ -15,7 +15,7 @@ use bifrust_plugin_api::{
 use bifrust_registry::Registry;
 
 /// Authenticates the clients of a listener in place of [`Services::auth`](crate::Services::auth).
-pub trait Chain: fmt::Debug + Send + Sync {
+pub trait AuthChain: fmt::Debug + Send + Sync {
     /// Authenticates a CONNECT without an authentication method.
     fn authenticate(&self, request: AuthRequest, registry: &Registry) -> Later<ChainAnswer>;
 

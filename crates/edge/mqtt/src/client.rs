@@ -26,7 +26,7 @@ mod timers;
 
 use crate::connection::{Connection, Pause};
 use crate::context::Context;
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use connect::Handshake;
 use deliver::Delivering;
 use publish::Publishing;
@@ -35,7 +35,7 @@ use subscribe::Subscribing;
 
 /// One connection, while the shard works on it.
 pub(crate) struct Client<'a> {
-    pub(crate) id: Seat,
+    pub(crate) id: ConnectionId,
     pub(crate) connection: &'a mut Connection,
     pub(crate) cx: &'a mut Context,
 }

@@ -8,7 +8,7 @@ use bifrust_model::TenantName;
 use bifrust_plugin_api::{AuthMethod, PeerTls};
 use bifrust_transport::{ListenerKind, Proxies, Tls, TransportConfig, WebSocketRules};
 
-use crate::chain::Chain;
+use crate::chain::AuthChain;
 
 /// The field of a client certificate that names the tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub struct Listener {
     /// Accepted authentication methods, in the order in which they are tried.
     pub auth: Vec<AuthMethod>,
     /// Set if the listener has named methods, or a tenant has methods of its own.
-    pub chain: Option<Arc<dyn Chain>>,
+    pub chain: Option<Arc<dyn AuthChain>>,
     /// Maximum number of simultaneous connections; further ones are closed at once.
     pub max_connections: usize,
     /// TLS certificates and client authentication; required for TLS listeners, ignored by others.

@@ -20,7 +20,7 @@ use bifrust_mqtt_codec::{PacketId, Version};
 use bifrust_transport::{Out, Transport};
 use bytes::BytesMut;
 
-use crate::id::TallyId;
+use crate::id::CounterId;
 use crate::session::Session;
 use crate::session::charge::Loan;
 use crate::session::rate::Rate;
@@ -76,8 +76,8 @@ pub(crate) enum Pause {
     Output = 64,
     /// The client exceeds its tenant's rate limit.
     Rate = 128,
-    /// The connection waits for its turn.
-    Turn = 256,
+    /// The connection waits for its quantum.
+    Quantum = 256,
     /// The tenant exceeds a rate of its quotas.
     Quota = 512,
 }
@@ -134,9 +134,9 @@ pub(crate) struct Connection {
     /// The largest packet that the client may send, in bytes.
     pub(crate) packet_max: u32,
     /// Where the traffic is counted.
-    pub(crate) tally: TallyId,
+    pub(crate) counter: CounterId,
     /// Number of PUBLISH packets in `out` that are not counted there yet.
-    pub(crate) untallied: u32,
+    pub(crate) uncounted: u32,
     /// The negotiated keep alive in seconds; 0 turns it off.
     pub(crate) keep_alive: u16,
     /// When the client last sent a sign of life, on the shard's clock.
@@ -180,8 +180,8 @@ impl Connection {
             is_publish_timed: false,
             is_retrying: false,
             packet_max: u32::try_from(packet_max).unwrap_or(u32::MAX),
-            tally: TallyId::default(),
-            untallied: 0,
+            counter: CounterId::default(),
+            uncounted: 0,
             keep_alive: 0,
             heard_ms: now_ms,
             paused_ms: now_ms,
@@ -236,7 +236,7 @@ impl Connection {
         qos: bifrust_model::Qos,
         count: usize,
     ) -> impl Iterator<Item = PacketId> + use<> {
-        self.untallied = self.untallied.wrapping_add(count as u32);
+        self.uncounted = self.uncounted.wrapping_add(count as u32);
         let mut seqs = 0..0;
         if qos != bifrust_model::Qos::AtMostOnce
             && let Some(session) = self.session()

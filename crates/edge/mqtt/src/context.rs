@@ -1,25 +1,27 @@
 //! What all connections of a shard have in common.
 
+pub(crate) mod broadcasts;
 mod events;
 pub(crate) mod exchanges;
 mod holds;
 pub(crate) mod outbox;
 pub(crate) mod pace;
-pub(crate) mod passes;
 mod replies;
 mod routes;
+pub(crate) mod scheduler;
 pub(crate) mod spans;
 mod standstill;
-pub(crate) mod tallies;
 pub(crate) mod timer;
 mod times;
-pub(crate) mod turns;
+pub(crate) mod usage_counters;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use bifrust_dist::{LiveMember, Recent, RouteCalls};
 use bifrust_model::{Expiry, Hlc, Message, NodeRef};
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 use bifrust_session_dict::ConnectionRef;
 use bifrust_transport::Transport;
 use bifrust_transport::epoll::{Epoll, Source};
@@ -28,8 +30,7 @@ use bytes::BytesMut;
 use crate::connection::encode::Unsent;
 use crate::connection::ending::Ending;
 use crate::edge::{Edge, Host};
-use crate::fault::{Fault, planted};
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::mailbox::Mail;
 use crate::mailbox::stores::StoreLoad;
 use crate::metrics::Metrics;
@@ -37,24 +38,24 @@ use crate::others::is_recent;
 use crate::session::charge::Room;
 use crate::session::orphan::Orphan;
 use crate::subscriptions::{RouteStep, Subscriptions};
+use broadcasts::Broadcasts;
 use exchanges::Exchanges;
 use holds::Holds;
 use outbox::Outgoing;
 use pace::Pace;
-use passes::Broadcasts;
+use scheduler::{Owner, Scheduler};
 use spans::Spans;
 use standstill::Standstill;
-use tallies::Tallies;
 use timer::{STEP_MS, Wheel};
 use times::Times;
-use turns::{Owner, Turns};
+use usage_counters::UsageCounters;
 
 /// Size in bytes of the read buffer that all connections of a shard share.
 pub(crate) const READ_BUFFER: usize = 64 << 10;
 
 /// Large CONNECTs that are still arriving may use up to 1/4 of `max_queue_bytes`, in addition to
 /// it.
-const STRANGERS_PART: usize = 4;
+const UNAUTHENTICATED_PART: usize = 4;
 
 /// Maximum number of TLS handshake steps per turn: each takes as much time as thousands of
 /// messages.
@@ -95,11 +96,11 @@ pub(crate) struct Context {
     pub(crate) broadcasts: Broadcasts,
     pub(crate) must_flush: bool,
     /// Connections to close after the current operation.
-    pub(crate) doomed: Vec<(Seat, Ending)>,
+    pub(crate) to_close: Vec<(ConnectionId, Ending)>,
     /// The connection whose packets are being handled.
-    pub(crate) reading: Option<Seat>,
-    pub(crate) turns: Turns,
-    /// Work done so far, in the unit of [`Turns`].
+    pub(crate) reading: Option<ConnectionId>,
+    pub(crate) scheduler: Scheduler,
+    /// Work done so far, in the unit of [`Scheduler`].
     pub(crate) work: u64,
     /// Number of TLS handshake steps left in this turn.
     pub(crate) handshakes_left: u32,
@@ -110,7 +111,7 @@ pub(crate) struct Context {
     /// Memory for the queues of transient sessions.
     pub(crate) room: Room,
     /// Memory for CONNECTs that are still arriving, whose tenant is not known yet.
-    pub(crate) strangers: Room,
+    pub(crate) unauthenticated: Room,
 
     pub(crate) subscriptions: Subscriptions,
     /// By the index of the filter.
@@ -130,17 +131,17 @@ pub(crate) struct Context {
     /// Messages of the client whose handler runs, which go to their members when it has returned.
     pub(crate) orphans: Vec<Orphan>,
     /// Refused QoS 2 publishes by their tokens, while their stored choices of group members are being removed.
-    pub(crate) refused_orphans: HashMap<(Seat, u64), Box<Orphan>>,
+    pub(crate) refused_orphans: HashMap<(ConnectionId, u64), Box<Orphan>>,
     /// Publishers that wait for durable stores or other shards.
-    pub(crate) waiting_for_stores: Vec<Seat>,
+    pub(crate) waiting_for_stores: Vec<ConnectionId>,
     /// Bytes on their way to durable stores.
     pub(crate) stores: StoreLoad,
     /// Number of outstanding lookups of receivers.
     pub(crate) lookups: usize,
 
-    pub(crate) tallies: Tallies,
+    pub(crate) usage_counters: UsageCounters,
     /// Clients that are not read because of a quota, and until when.
-    pub(crate) paused_by_quota: HashMap<Seat, u64>,
+    pub(crate) paused_by_quota: HashMap<ConnectionId, u64>,
     pub(crate) metrics: Metrics,
     pub(crate) times: Times,
     /// Whether a trace runs on this node.
@@ -178,15 +179,15 @@ impl Context {
             dirty: Vec::new(),
             broadcasts: Broadcasts::default(),
             must_flush: false,
-            doomed: Vec::new(),
+            to_close: Vec::new(),
             reading: None,
-            turns: Turns::new(weights.clone()),
+            scheduler: Scheduler::new(weights.clone()),
             work: 0,
             handshakes_left: HANDSHAKES_PER_TURN,
             read_buffer: vec![0; READ_BUFFER],
             buffers: Vec::new(),
             room: Room::of(config.max_queue_bytes),
-            strangers: Room::of(config.max_queue_bytes / STRANGERS_PART),
+            unauthenticated: Room::of(config.max_queue_bytes / UNAUTHENTICATED_PART),
             subscriptions: Subscriptions::within(config.max_result_bytes, recent),
             // Persistent sessions count as one more caller.
             route_calls: RouteCalls::new(shards + 1, weights.clone()),
@@ -201,7 +202,7 @@ impl Context {
             waiting_for_stores: Vec::new(),
             stores: StoreLoad::new(config.max_store_bytes),
             lookups: 0,
-            tallies: Tallies::new(),
+            usage_counters: UsageCounters::new(),
             paused_by_quota: HashMap::new(),
             metrics: Metrics::new(&*services.meters),
             times: Times::new(&*services.meters),
@@ -214,7 +215,11 @@ impl Context {
     }
 
     /// Has the kernel report when a connection's transport accepts bytes again.
-    pub(crate) fn watch_writes(&self, id: Seat, transport: &mut Transport) -> std::io::Result<()> {
+    pub(crate) fn watch_writes(
+        &self,
+        id: ConnectionId,
+        transport: &mut Transport,
+    ) -> std::io::Result<()> {
         transport.watch_writes(&self.epoll, self.source(id.slot))
     }
 
@@ -237,12 +242,12 @@ impl Context {
     }
 
     /// The reference to a connection that services use.
-    pub(crate) fn reference(&self, seat: Seat) -> ConnectionRef {
+    pub(crate) fn reference(&self, id: ConnectionId) -> ConnectionRef {
         ConnectionRef {
             node: self.edge.services.node,
             shard: self.shard,
-            slot: seat.slot,
-            generation: seat.generation,
+            slot: id.slot,
+            generation: id.generation,
         }
     }
 
@@ -281,12 +286,12 @@ impl Context {
         self.seed
     }
 
-    pub(crate) fn member(&self, seat: Seat) -> LiveMember {
+    pub(crate) fn member(&self, id: ConnectionId) -> LiveMember {
         LiveMember {
             node: self.edge.services.node,
             shard: self.shard,
-            slot: seat.slot,
-            generation: seat.generation,
+            slot: id.slot,
+            generation: id.generation,
         }
     }
 

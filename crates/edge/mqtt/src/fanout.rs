@@ -22,8 +22,8 @@ use crate::connection::Connection;
 use crate::connection::ending::Ending;
 use crate::connection::table::Connections;
 use crate::context::Context;
-use crate::context::passes::Broadcasts;
-use crate::id::Seat;
+use crate::context::broadcasts::Broadcasts;
+use crate::id::ConnectionId;
 use crate::session::share::Shared;
 use repeats::Repeats;
 use series::Series;
@@ -76,14 +76,14 @@ impl Fanout<'_> {
 
     /// The same for a connection that may have ended.
     #[inline]
-    pub(crate) fn client(&mut self, id: Seat) -> Option<Client<'_>> {
+    pub(crate) fn client(&mut self, id: ConnectionId) -> Option<Client<'_>> {
         self.receiver(id.slot).filter(|client| client.id == id)
     }
 
     /// A client whose series goes on waiting. Only for the flow of messages, which must not cut every series short: to
     /// read and write bytes, and to handle PUBLISH and its acknowledgements.
     #[inline]
-    pub(crate) fn in_flow(&mut self, id: Seat) -> Option<Client<'_>> {
+    pub(crate) fn in_flow(&mut self, id: ConnectionId) -> Option<Client<'_>> {
         let (connection, cx) = (self.connections.get(id)?, &mut *self.cx);
         Some(Client { id, connection, cx })
     }
@@ -93,14 +93,18 @@ impl Fanout<'_> {
     pub(crate) fn in_flow_at(&mut self, slot: u32) -> Option<Client<'_>> {
         let (connection, cx) = (self.connections.at(slot)?, &mut *self.cx);
         let generation = connection.generation;
-        let id = Seat { slot, generation };
+        let id = ConnectionId { slot, generation };
         Some(Client { id, connection, cx })
     }
 
     /// Runs a handler. If the connection is gone, the handler gets a closed one: a late answer or message may still have
     /// to be counted, reported or passed on.
     #[inline]
-    pub(crate) fn with<T>(&mut self, id: Seat, handler: impl FnOnce(&mut Client<'_>) -> T) -> T {
+    pub(crate) fn with<T>(
+        &mut self,
+        id: ConnectionId,
+        handler: impl FnOnce(&mut Client<'_>) -> T,
+    ) -> T {
         let mut gone;
         let mut client = match self.client(id) {
             Some(client) => client,
@@ -117,7 +121,7 @@ impl Fanout<'_> {
     #[inline]
     pub(crate) fn serve<T: Into<Next>>(
         &mut self,
-        id: Seat,
+        id: ConnectionId,
         handler: impl FnOnce(&mut Client<'_>) -> Result<T, Ending>,
     ) {
         let handled = self.with(id, handler).map(Into::into);
@@ -127,7 +131,7 @@ impl Fanout<'_> {
 
     /// Does what a handler has returned.
     #[inline]
-    pub(crate) fn conclude(&mut self, id: Seat, handled: Result<Next, Ending>) {
+    pub(crate) fn conclude(&mut self, id: ConnectionId, handled: Result<Next, Ending>) {
         self.route_orphans(id);
         match handled {
             Ok(Next::Continue) => {}
@@ -153,7 +157,7 @@ impl Fanout<'_> {
         // Mail first, so that other shards can write their broadcasts while this one does.
         self.cx.post_all_outgoing();
         self.flush_broadcasts();
-        self.end_doomed();
+        self.close_marked();
     }
 
     /// Lets the connection in a slot write. If it has ended, the write can be the last thing that it waits for.

@@ -65,7 +65,7 @@ impl Keeper {
         done: Then<Result<Hlc, RetainError>>,
     ) {
         let stamp = message.stamp;
-        if !self.retain.is_shared() {
+        if !self.retain.is_replicated() {
             let stored = move |result: Result<_, _>| done(result.map(|_| stamp));
             return self.retain.store(tenant, message, Box::new(stored));
         }

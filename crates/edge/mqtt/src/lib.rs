@@ -34,7 +34,6 @@ mod edge;
 mod error;
 mod exports;
 mod fanout;
-mod fault;
 mod flapping;
 #[doc(hidden)]
 pub mod fuzz;
@@ -65,7 +64,7 @@ pub use admin::{Admin, ConnectedClient, Selection, Stopping};
 pub use bifrust_transport::{
     ListenerKind, Network, NetworkError, Proxies, Tls, TlsError, TlsMaterial, WebSocketRules,
 };
-pub use chain::{Chain, ChainAnswer, Denial, Grant, Permissions};
+pub use chain::{AuthChain, ChainAnswer, Denial, Grant, Permissions};
 pub use config::{CertificateTenant, Config, Listener, TcpKeepAlive};
 pub use diagnosis::{Diagnosis, Entry, Step, TooManyTraces, Trace, TracePage, Trouble, Watch};
 pub use drain::Drain;

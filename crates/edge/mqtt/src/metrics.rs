@@ -109,13 +109,13 @@ pub(crate) fn refused_counter(meters: &dyn Meters, why: Refused) -> Counter {
     meters.counter(meter.label("reason", reason.map_or("", |(_, reason)| reason)))
 }
 
-/// A counter whose increments are collected until [`Tally::publish`].
-struct Tally {
+/// A counter whose increments are collected until [`UsageCounter::publish`].
+struct UsageCounter {
     gathered: u64,
     counter: Counter,
 }
 
-impl Tally {
+impl UsageCounter {
     fn new(counter: Counter) -> Self {
         Self {
             gathered: 0,
@@ -164,35 +164,35 @@ fn by_qos(meters: &dyn Meters, name: &'static str, help: &'static str) -> [Count
 /// The meters of one shard.
 pub(crate) struct Metrics {
     connections: Gauge,
-    received: [Tally; 3],
-    sent: [Tally; 3],
-    bytes_received: Tally,
-    bytes_sent: Tally,
-    stalled: Tally,
-    withheld: Tally,
-    slowed_in: Tally,
-    slowed_out: Tally,
-    dropped: [Tally; DROPS.len()],
-    refused: [Tally; REFUSALS.len()],
+    received: [UsageCounter; 3],
+    sent: [UsageCounter; 3],
+    bytes_received: UsageCounter,
+    bytes_sent: UsageCounter,
+    stalled: UsageCounter,
+    withheld: UsageCounter,
+    slowed_in: UsageCounter,
+    slowed_out: UsageCounter,
+    dropped: [UsageCounter; DROPS.len()],
+    refused: [UsageCounter; REFUSALS.len()],
 }
 
 impl Metrics {
     pub(crate) fn new(meters: &dyn Meters) -> Self {
-        let counter = |name, help| Tally::new(meters.counter(Meter::new(name, help)));
+        let counter = |name, help| UsageCounter::new(meters.counter(Meter::new(name, help)));
         let slowed = |way| {
             let meter = Meter::new(
                 "bifrust_connections_slowed",
                 "Pauses of connections that exceeded their bandwidth limit.",
             );
-            Tally::new(meters.counter(meter.label("way", way)))
+            UsageCounter::new(meters.counter(meter.label("way", way)))
         };
         Self {
             connections: meters.gauge(Meter::new(
                 "bifrust_connections",
                 "Network connections that are open.",
             )),
-            received: received(meters).map(Tally::new),
-            sent: sent(meters).map(Tally::new),
+            received: received(meters).map(UsageCounter::new),
+            sent: sent(meters).map(UsageCounter::new),
             bytes_received: counter("bifrust_bytes_received", "Bytes received from clients."),
             bytes_sent: counter("bifrust_bytes_sent", "Bytes sent to clients."),
             stalled: counter(
@@ -205,8 +205,8 @@ impl Metrics {
             ),
             slowed_in: slowed("in"),
             slowed_out: slowed("out"),
-            dropped: DROPS.map(|(why, _)| Tally::new(dropped_counter(meters, why))),
-            refused: REFUSALS.map(|(why, _)| Tally::new(refused_counter(meters, why))),
+            dropped: DROPS.map(|(why, _)| UsageCounter::new(dropped_counter(meters, why))),
+            refused: REFUSALS.map(|(why, _)| UsageCounter::new(refused_counter(meters, why))),
         }
     }
 
@@ -284,11 +284,11 @@ impl Metrics {
 
     /// Adds the collected numbers to the shared meters.
     pub(crate) fn publish(&mut self) {
-        for tally in self.received.iter_mut().chain(&mut self.sent) {
-            tally.publish();
+        for counter in self.received.iter_mut().chain(&mut self.sent) {
+            counter.publish();
         }
-        for tally in self.dropped.iter_mut().chain(&mut self.refused) {
-            tally.publish();
+        for counter in self.dropped.iter_mut().chain(&mut self.refused) {
+            counter.publish();
         }
         self.stalled.publish();
         self.withheld.publish();

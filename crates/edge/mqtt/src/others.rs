@@ -56,9 +56,9 @@ pub trait OtherNodes: Send + Sync {
     /// The same for any node.
     fn must_wait_for_any(&self, tenant: TenantNumber) -> bool;
 
-    /// The address at which a client of this listener can reach another node (Server Reference). `turn` chooses among
+    /// The address at which a client of this listener can reach another node (Server Reference). `spread` chooses among
     /// several nodes. `None` if no other node that accepts clients has stated an address.
-    fn server(&self, listener: u16, turn: u32) -> Option<String>;
+    fn server(&self, listener: u16, spread: u32) -> Option<String>;
 }
 
 /// The receivers of a publish on other nodes.

@@ -71,25 +71,25 @@ pub struct Services {
 }
 
 impl Services {
-    /// The server that a client of a listener should use. `turn` spreads clients over several.
+    /// The server that a client of a listener should use. `spread` spreads clients over several.
     pub(crate) fn redirect(
         &self,
         client: &ClientInfo,
         listener: u16,
-        turn: u32,
+        spread: u32,
     ) -> Option<Redirect> {
         self.balancer.redirect(client).or_else(|| {
             self.drain.clients_per_second()?;
-            Some(self.other_server(listener, turn))
+            Some(self.other_server(listener, spread))
         })
     }
 
     /// Another node for a client of a listener, as far as the nodes state addresses for clients.
-    pub(crate) fn other_server(&self, listener: u16, turn: u32) -> Redirect {
+    pub(crate) fn other_server(&self, listener: u16, spread: u32) -> Redirect {
         let others = self.others.as_ref();
         Redirect {
             is_permanent: false,
-            reference: others.and_then(|others| others.server(listener, turn)),
+            reference: others.and_then(|others| others.server(listener, spread)),
         }
     }
 

@@ -3,7 +3,6 @@
 pub(crate) mod acks;
 pub(crate) mod aliases;
 pub(crate) mod charge;
-pub(crate) mod durable;
 pub(crate) mod exchange;
 mod fifo;
 pub(crate) mod filters;
@@ -11,6 +10,7 @@ pub(crate) mod grant;
 pub(crate) mod inbound;
 pub(crate) mod known_topics;
 pub(crate) mod orphan;
+pub(crate) mod persistent;
 pub(crate) mod queue;
 pub(crate) mod rate;
 pub(crate) mod request;
@@ -27,11 +27,11 @@ use bifrust_model::{ClientInfo, Qos, SessionKey, Tenant, Topic};
 use crate::subscriptions::{LocalMatch, Target};
 use acks::Acks;
 use aliases::Aliases;
-use durable::Durable;
 use filters::Filters;
 use grant::{Authenticated, JudgedBy};
 use inbound::Inbound;
 use known_topics::KnownTopics;
+use persistent::Persistent;
 use queue::Queue;
 use request::FilterRequest;
 use scans::Scans;
@@ -71,7 +71,7 @@ pub(crate) struct Session {
     pub(crate) window: Window,
     /// The next sequence number of a transient session.
     pub(crate) next_seq: u64,
-    pub(crate) durable: Option<Box<Durable>>,
+    pub(crate) persistent: Option<Box<Persistent>>,
     /// Set after the first shared subscription.
     pub(crate) shares: Option<Box<Shares>>,
 
@@ -80,7 +80,7 @@ pub(crate) struct Session {
     /// Unfinished publishes of the client.
     pub(crate) inbound: Inbound,
     /// Cached results for the last topic that the client published to.
-    pub(crate) memo: Option<Box<Memo>>,
+    pub(crate) last_topic: Option<Box<LastTopic>>,
     /// Whether acknowledgements that report a failure contain a reason string.
     pub(crate) wants_explanations: bool,
     /// Set if the client named an authentication method, or has permissions of its own.
@@ -95,11 +95,11 @@ pub(crate) struct Session {
     /// flight.
     pub(crate) receive_max: u16,
     /// The connection is about to be ended.
-    pub(crate) is_doomed: bool,
+    pub(crate) is_marked_to_close: bool,
 }
 
 /// Cached results for the last topic that the client published to.
-pub(crate) struct Memo {
+pub(crate) struct LastTopic {
     pub(crate) topic: Topic,
     /// The version of the permissions, and one bit for each permitted combination of QoS and
     /// RETAIN.
@@ -108,7 +108,7 @@ pub(crate) struct Memo {
     pub(crate) local: Option<Arc<LocalMatch>>,
 }
 
-impl Memo {
+impl LastTopic {
     /// Whether this version of the permissions has allowed such a publish to the topic.
     #[inline]
     pub(crate) fn permits(&self, version: u64, qos: Qos, retain: bool) -> bool {
@@ -168,16 +168,19 @@ impl Session {
 
     /// The size of the messages that wait in memory for the client.
     pub(crate) fn queued_bytes(&self) -> u64 {
-        let ready = self.durable.as_ref().map_or(0, |it| it.ready_bytes());
+        let ready = self.persistent.as_ref().map_or(0, |it| it.ready_bytes());
         self.queue.bytes() + ready as u64
     }
 
     /// Reports the session's load to publishers, if it is a member of a shared subscription.
     pub(crate) fn note_load(&self) {
         if let Some(shares) = &self.shares {
-            let durable = self.durable.as_ref().map_or(0, |durable| durable.waiting());
+            let persistent = self
+                .persistent
+                .as_ref()
+                .map_or(0, |persistent| persistent.waiting());
             let in_flight = self.window.in_flight() as usize;
-            shares.set_waiting(self.queue.len() + durable + in_flight);
+            shares.set_waiting(self.queue.len() + persistent + in_flight);
         }
     }
 
@@ -202,7 +205,7 @@ impl Session {
     /// Whether anything may be sent or stored when a place in the window becomes free.
     #[inline]
     pub(crate) fn waits_for_window(&self) -> bool {
-        self.durable.is_some() || self.scans.is_some() || !self.queue.is_empty()
+        self.persistent.is_some() || self.scans.is_some() || !self.queue.is_empty()
     }
 
     /// Whether the client's unanswered publishes are fewer than its Receive Maximum.

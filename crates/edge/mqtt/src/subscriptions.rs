@@ -25,7 +25,7 @@ use hashbrown::{Equivalent, HashMap};
 use slab::Slab;
 use smallvec::SmallVec;
 
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use numbers::Numbers;
 use trie::Trie;
 
@@ -107,14 +107,14 @@ struct Filter {
     filter: TopicFilter,
     subscribers: SmallVec<[(u32, SubscriptionOptions); 1]>,
     /// Set for the filter of one member of a shared subscription.
-    member: Option<Seat>,
+    member: Option<ConnectionId>,
     route: Route,
     /// The first of the filter's [`Waiters`]; mostly there is no other.
-    waiter: Option<Seat>,
+    waiter: Option<ConnectionId>,
 }
 
 /// Connections whose SUBACK or UNSUBACK waits for a change of the route.
-type Waiters = SmallVec<[Seat; 1]>;
+type Waiters = SmallVec<[ConnectionId; 1]>;
 
 #[derive(Default)]
 struct Tenant {
@@ -134,7 +134,7 @@ pub(crate) struct Subscriptions {
     cache: HashMap<Key, Arc<LocalMatch>, RandomState>,
     recent: Recent,
     /// Filters of shared subscriptions: one for each member.
-    members: HashMap<(Seat, TopicFilter), members::Member, RandomState>,
+    members: HashMap<(ConnectionId, TopicFilter), members::Member, RandomState>,
     cache_bytes: usize,
     /// The cache is emptied above this size.
     cache_bytes_max: usize,
@@ -247,10 +247,10 @@ impl Subscriptions {
     }
 
     /// Makes the connection's acknowledgement wait for the current change of the filter's route.
-    pub(crate) fn wait(&mut self, at: usize, seat: Seat) {
+    pub(crate) fn wait(&mut self, at: usize, id: ConnectionId) {
         match self.filters.get_mut(at).map(|entry| &mut entry.waiter) {
-            Some(first @ None) => *first = Some(seat),
-            Some(_) => self.more_waiters.entry(at).or_default().push(seat),
+            Some(first @ None) => *first = Some(id),
+            Some(_) => self.more_waiters.entry(at).or_default().push(id),
             None => {}
         }
     }
@@ -298,8 +298,8 @@ impl Subscriptions {
 
     fn forget(&mut self, at: usize) {
         let entry = self.filters.remove(at);
-        if let Some(seat) = entry.member {
-            self.members.remove(&(seat, entry.filter));
+        if let Some(id) = entry.member {
+            self.members.remove(&(id, entry.filter));
             return;
         }
         let tenant = entry.tenant;

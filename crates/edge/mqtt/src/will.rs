@@ -7,7 +7,7 @@ use bifrust_dist::{MatchError, Matched, Publication, PublishError, RoutingKey};
 use bifrust_inbox::{Will, WillClaim, WillSender};
 use bifrust_model::{Event, EventKind, Message, Tenant};
 use bifrust_plugin_api::{Access, Action, Answer};
-use bifrust_registry::Standing;
+use bifrust_registry::TenantStatus;
 use bifrust_retain::RetainError;
 use tokio::sync::mpsc;
 
@@ -59,7 +59,7 @@ impl WillSender for Sender {
         claim: WillClaim,
         done: Then<bool>,
     ) {
-        if self.services.registry.standing(tenant.number) == Standing::Deleted {
+        if self.services.registry.tenant_status(tenant.number) == TenantStatus::Deleted {
             // Its name may belong to a new tenant, whose rules and traces must not see this will.
             return done(true);
         }

@@ -245,7 +245,7 @@ impl Transport {
     }
 
     /// Prepares the closing messages of TLS and WebSocket; [`write`](Self::write) sends them.
-    pub fn close_carrier(&mut self, code: u16) {
+    pub fn close_layers(&mut self, code: u16) {
         if let Kind::Layered(layers) = &mut self.kind {
             if let Some(ws) = &mut layers.ws {
                 ws.close(code);

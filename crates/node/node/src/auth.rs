@@ -11,7 +11,7 @@ use bifrust_config::internal::{
     tenant_chains,
 };
 use bifrust_fair_queue::Weights;
-use bifrust_mqtt::Chain;
+use bifrust_mqtt::AuthChain;
 use bifrust_plugin_api::{Auth, Meters, NoMeters};
 use bifrust_providers::{PasswordAuth, Surroundings};
 
@@ -49,7 +49,7 @@ pub(crate) fn open_chains(
     providers: &Named,
     weights: &Weights,
     meters: &dyn Meters,
-) -> Result<Vec<Option<Arc<dyn Chain>>>, StartError> {
+) -> Result<Vec<Option<Arc<dyn AuthChain>>>, StartError> {
     check_listeners(config).map_err(mistake)?;
     let methods = open_methods(config, providers, weights, meters)?;
     let tenants = (tenant_chains(config).iter())
@@ -68,7 +68,9 @@ pub(crate) fn open_chains(
         let steps = named.map(|chain| steps(chain, &methods)).transpose()?;
         let is_needed = steps.is_some() || !common.tenants.is_empty();
         let common = common.clone();
-        chains.push(is_needed.then(|| Arc::new(ListenerChain { steps, common }) as Arc<dyn Chain>));
+        chains.push(
+            is_needed.then(|| Arc::new(ListenerChain { steps, common }) as Arc<dyn AuthChain>),
+        );
     }
     for method in methods.values() {
         method.start().map_err(StartError::service("jwt-keys"))?;

@@ -76,7 +76,7 @@ pub fn back_up_folder(config: &Config) -> Result<FolderBackup, FolderBackupError
     Ok(FolderBackup {
         incomplete: ranges.incomplete().to_vec(),
         source: ranges.back_up(&clock, env!("CARGO_PKG_VERSION"), users)?,
-        is_shared: store.manifest().is_shared(),
+        is_shared: store.manifest().is_replicated(),
         _store: store,
     })
 }

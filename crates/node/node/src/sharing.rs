@@ -33,7 +33,7 @@ use std::time::{Duration, Instant};
 use bifrust_api::Health;
 use bifrust_channel::debts::Debts;
 use bifrust_channel::{ChannelTerms, Channels, Lane, Parcel, Setup, Waiter};
-use bifrust_cluster::{Cluster, Departure, MemberStanding};
+use bifrust_cluster::{Cluster, Departure, MemberState};
 use bifrust_dist::Dist;
 use bifrust_inbox::Inbox;
 use bifrust_kv::Clock;
@@ -343,8 +343,7 @@ impl Sharing {
     async fn note_left(&self) {
         if let Ok((status, _)) = self.cluster.status().await {
             let members = status.members.iter();
-            let left =
-                members.filter(|one| one.standing == MemberStanding::Departed(Departure::Left));
+            let left = members.filter(|one| one.state == MemberState::Departed(Departure::Left));
             self.left
                 .send_replace(left.map(|one| one.host.node).collect());
         }

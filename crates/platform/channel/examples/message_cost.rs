@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use bifrust_channel::publishes::{Turn, read};
+use bifrust_channel::publishes::{Batch, read};
 use bifrust_model::{ClientId, Hlc, Message, Qos, TenantNumber, Topic};
 use bytes::Bytes;
 
@@ -26,7 +26,7 @@ fn message(number: u32) -> Result<Message, Box<dyn std::error::Error>> {
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let messages: Vec<_> = (0..MESSAGES).map(message).collect::<Result<_, _>>()?;
-    let (mut turn, mut bytes) = (Turn::default(), 0);
+    let (mut turn, mut bytes) = (Batch::default(), 0);
     let (mut encoding, mut decoding) = (Duration::ZERO, Duration::ZERO);
     for _ in 0..TURNS {
         let began = Instant::now();

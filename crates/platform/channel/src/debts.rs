@@ -39,7 +39,7 @@ const NO_TENANT: u64 = 0;
 
 /// What this node knows of another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum NodeStatus {
     /// It takes part in the cluster, or this node cannot tell which of the two does not.
     Present,
     /// It is down, or does not reach the majority.
@@ -54,8 +54,8 @@ pub enum Standing {
 pub struct View<'a> {
     /// A stamp of this node's clock.
     pub now: Hlc,
-    /// The standing of a node.
-    pub standing: &'a dyn Fn(NodeRef) -> Standing,
+    /// The status of a node.
+    pub status: &'a dyn Fn(NodeRef) -> NodeStatus,
     /// The other nodes that are present.
     pub witnesses: &'a [NodeRef],
     /// False in a cluster of two nodes, which has none.
@@ -297,10 +297,10 @@ impl<A> Debts<A> {
         let mut inherited = Vec::new();
         self.debtors.retain(|node, debtor| {
             let seen = debtor.seen.get_or_insert(view.now);
-            match (view.standing)(*node) {
-                Standing::Present => *seen = view.now,
-                Standing::Away => {}
-                Standing::Gone | Standing::Ended => {
+            match (view.status)(*node) {
+                NodeStatus::Present => *seen = view.now,
+                NodeStatus::Away => {}
+                NodeStatus::Gone | NodeStatus::Ended => {
                     inherited.extend(debtor.owed.iter().map(|to| (*to, *seen)));
                     return false;
                 }
@@ -324,8 +324,9 @@ impl<A> Debts<A> {
 
     fn tell_witnesses(&mut self, view: &View<'_>) {
         // One that is away keeps its list, and has to learn later that the debts are paid.
-        self.witnesses
-            .retain(|node, _| matches!((view.standing)(*node), Standing::Present | Standing::Away));
+        self.witnesses.retain(|node, _| {
+            matches!((view.status)(*node), NodeStatus::Present | NodeStatus::Away)
+        });
         let owed = self
             .accounts
             .iter()
@@ -378,16 +379,16 @@ impl<A> Account<A> {
         version: u64,
         effects: &mut Vec<Effect<A>>,
     ) -> bool {
-        let standing = (view.standing)(node);
-        let is_forgotten = standing == Standing::Gone
+        let status = (view.status)(node);
+        let is_forgotten = status == NodeStatus::Gone
             && self.under_way == 0
             && self.dropped.unanswered.is_empty()
             && self.dropped.missed.before().millis() + REMEMBERED_MS < view.now.millis();
-        if standing == Standing::Ended || is_forgotten {
+        if status == NodeStatus::Ended || is_forgotten {
             self.answer_all(effects);
             return false;
         }
-        let was_away = std::mem::replace(&mut self.is_away, standing != Standing::Present);
+        let was_away = std::mem::replace(&mut self.is_away, status != NodeStatus::Present);
         if self.is_away && !was_away {
             self.owed_since = None; // Announced anew, so that a witness confirms that it still hears this node.
         }

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 
-use crate::publishes::{self, Turn};
+use crate::publishes::{self, Batch};
 use crate::receiver::{Receiver, Verdict};
 use crate::terms::Terms;
 use crate::wire::{Answer, Head};
@@ -39,7 +39,7 @@ pub fn check_batch(bytes: &[u8]) {
 pub fn check_publishes(bytes: &[u8]) {
     let read = |bytes| -> Vec<_> { publishes::read(bytes).map_while(Result::ok).collect() };
     let messages = read(bytes);
-    let mut turn = Turn::default();
+    let mut turn = Batch::default();
     for publish in &messages {
         turn.add(
             bifrust_model::TenantNumber(1),

@@ -60,7 +60,7 @@ pub struct Publish {
 
 /// What a shard publishes in one turn for one other node.
 #[derive(Debug, Default)]
-pub struct Turn {
+pub struct Batch {
     parcels: Vec<Writer>,
     /// Position of the last message's tenant.
     last: usize,
@@ -75,7 +75,7 @@ struct Writer {
     has_qos: bool,
 }
 
-impl Turn {
+impl Batch {
     /// Whether nothing was added.
     pub fn is_empty(&self) -> bool {
         self.parcels.is_empty()

@@ -35,7 +35,7 @@ mod version;
 mod view;
 
 pub use departure::EvictError;
-pub use status::{MemberStanding, MemberStatus, Status};
+pub use status::{MemberState, MemberStatus, Status};
 
 /// Time between two searches for a cluster or for members.
 const ASK: Duration = Duration::from_millis(500);

@@ -34,7 +34,7 @@ mod wire;
 pub use agent::{AgentAddress, InvalidServiceName, ServiceName};
 pub use bifrust_model::{Incarnation, NodeId, NodeRef};
 pub use config::CoreConfig;
-pub use core::{Core, EvictError, MemberStanding, MemberStatus, Status};
+pub use core::{Core, EvictError, MemberState, MemberStatus, Status};
 pub use departures::Departure;
 pub use effect::{Counters, Effect, Event, TooOld};
 pub use forming::{EXPECT_MAX, Waiting};

@@ -116,7 +116,7 @@ pub use rows::bounds::Bounds;
 pub use rows::loss::mend_after_loss;
 pub use rows::tombstones::{Stamped, Tombstones};
 pub use rows::{Iter, Rows, next_key, prefix_end};
-pub use sender::Chain;
+pub use sender::CommandChain;
 pub use service::{Client, InRange, Node};
 pub use shell::driver::{Driver, Links};
 pub use shell::links::{LinkCounts, Peers, REPLICAS_SERVICE, RpcLinks};

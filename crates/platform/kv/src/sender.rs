@@ -34,7 +34,7 @@ mod expiry;
 mod finder;
 mod window;
 
-pub use chain::Chain;
+pub use chain::CommandChain;
 pub use division::Divide;
 use division::Division;
 pub(crate) use division::divide_commands_of;
@@ -69,7 +69,7 @@ pub struct Command {
     /// When its caller gives up. It is never sent afterwards.
     pub deadline: Instant,
     /// Set if later commands must fail when this one is given up.
-    pub chain: Option<Chain>,
+    pub chain: Option<CommandChain>,
 }
 
 impl Command {
@@ -86,7 +86,7 @@ impl Command {
     }
 
     fn is_chain_broken(&self) -> bool {
-        self.chain.as_ref().is_some_and(Chain::is_broken)
+        self.chain.as_ref().is_some_and(CommandChain::is_broken)
     }
 
     fn break_chain(&self) {

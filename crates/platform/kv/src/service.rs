@@ -13,9 +13,9 @@ use crate::fitness::{Admission, Observed};
 #[cfg(feature = "testing")]
 use crate::testing::host::Host;
 use crate::{
-    Ack, CallHandler, Chain, Clock, Config, Coprocessor, Counts, Driver, ExecuteError, Intent,
-    OpenError, OtherNodes, Placement, QueryError, RangeId, RangeSummary, RecoveryReport, RuleBook,
-    Then, Wire, alone, replicated,
+    Ack, CallHandler, Clock, CommandChain, Config, Coprocessor, Counts, Driver, ExecuteError,
+    Intent, OpenError, OtherNodes, Placement, QueryError, RangeId, RangeSummary, RecoveryReport,
+    RuleBook, Then, Wire, alone, replicated,
 };
 
 /// The ranges of a node, until [`Node::stop`] is called or the last clone is dropped. Cheap to clone.
@@ -76,7 +76,7 @@ impl Node {
     }
 
     /// Whether other nodes share the ranges.
-    pub fn is_shared(&self) -> bool {
+    pub fn is_replicated(&self) -> bool {
         !matches!(self.0, Ranges::Alone(_))
     }
 
@@ -302,7 +302,7 @@ where
     #[inline]
     pub fn execute_in(
         &self,
-        chain: Option<&Chain>,
+        chain: Option<&CommandChain>,
         lane: TenantNumber,
         key: &[u8],
         command: C::Command,
@@ -349,7 +349,7 @@ where
     }
 
     /// Whether other nodes share the ranges.
-    pub fn is_shared(&self) -> bool {
+    pub fn is_replicated(&self) -> bool {
         matches!(self.0, Path::Replicated(_))
     }
 

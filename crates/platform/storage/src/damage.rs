@@ -100,7 +100,7 @@ pub(crate) fn open_engine(
     let is_set_aside = aside.exists().map_err(io_error)?;
     let has_engine = engine.try_exists().map_err(io_error)?;
     let may_rejoin =
-        on_damage == OnDamage::SetAside && manifest.is_shared() && manifest.cluster_id != Id(0);
+        on_damage == OnDamage::SetAside && manifest.is_replicated() && manifest.cluster_id != Id(0);
     let accepts_loss = on_damage == OnDamage::AcceptLoss;
     if is_set_aside && !may_rejoin && !accepts_loss {
         return Err(error(format!(

@@ -156,7 +156,7 @@ impl Manifest {
     }
 
     /// Whether other nodes have replicas of the ranges in the folder, or may have.
-    pub fn is_shared(&self) -> bool {
+    pub fn is_replicated(&self) -> bool {
         self.format_version > OWN_FORMAT
     }
 

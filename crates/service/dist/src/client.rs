@@ -103,7 +103,7 @@ impl Dist {
             clock: node.clock().clone(),
             latest: latest.clone(),
         };
-        let is_replicated = node.is_shared();
+        let is_replicated = node.is_replicated();
         let leading = Arc::new(Leading::new(node.clock().clone(), config.give_up_after));
         let leader = leading.clone();
         let make = move || {
@@ -228,12 +228,12 @@ impl Dist {
     }
 
     /// Handles what another node tells about the members of groups that it serves.
-    pub fn handle_attendances(&self, from: NodeRef, members: Bytes) {
+    pub fn handle_online_members(&self, from: NodeRef, members: Bytes) {
         self.0.online_members.told(from, members, &self.0.loads);
     }
 
     /// Passes all persistent members of groups that this node serves to `tell`, for a node that has just started.
-    pub fn tell_attendances(&self, tell: impl FnMut(Bytes)) {
+    pub fn tell_online_members(&self, tell: impl FnMut(Bytes)) {
         self.0.online_members.tell_again(tell);
     }
 

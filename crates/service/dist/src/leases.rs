@@ -38,7 +38,7 @@ pub trait OtherNodes: Send + Sync {
     /// Returns before it is handled. Messages may be lost.
     fn send(&self, to: NodeRef, message: Bytes);
 
-    /// Passes this to [`Dist::handle_attendances`](crate::Dist::handle_attendances) of every other node, in the order
+    /// Passes this to [`Dist::handle_online_members`](crate::Dist::handle_online_members) of every other node, in the order
     /// of these calls.
     fn tell_all(&self, members: Bytes);
 

@@ -67,7 +67,7 @@ pub use receiver::Receiver;
 pub use recent::Recent;
 pub use route_calls::RouteCalls;
 pub use share::{
-    Attendance, Group, KeyedPicks, LiveMember, Load, Member, MemberId, Pick, Picks, StoredPick,
+    Group, KeyedPicks, LiveMember, Load, Member, MemberId, OnlineGuard, Pick, Picks, StoredPick,
     Taken, hash_publisher,
 };
 

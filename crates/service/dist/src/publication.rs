@@ -46,7 +46,7 @@ pub struct Publication {
     pub key: Option<RoutingKey>,
     /// Set if the publisher repeats this message and all later ones when it gets no acknowledgement. Later ones are then
     /// not stored after this one was given up, because they would overtake it (guarantee C6).
-    pub chain: Option<bifrust_kv::Chain>,
+    pub chain: Option<bifrust_kv::CommandChain>,
 }
 
 /// Delivers messages to one kind of sessions: live or persistent.

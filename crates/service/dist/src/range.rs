@@ -65,7 +65,7 @@ impl RouteRange for Client<Routes> {
     }
 
     fn is_replicated(&self) -> bool {
-        Self::is_shared(self)
+        Self::is_replicated(self)
     }
 
     fn ask_range(

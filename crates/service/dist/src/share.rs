@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::Matched;
 
 pub(crate) use load::Loads;
-pub use load::{Attendance, Load};
+pub use load::{Load, OnlineGuard};
 pub use pick::hash_publisher;
 pub use stored::{KeyedPicks, StoredPick};
 

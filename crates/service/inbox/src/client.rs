@@ -117,7 +117,7 @@ impl Inbox {
         let hub = Arc::new(Hub {
             losses: OnceLock::new(),
             online: Online::new(),
-            presence: Presence::new(node.is_shared()),
+            presence: Presence::new(node.is_replicated()),
             awaited: Mutex::default(),
             timer: Timer::new(clock.clone(), &config),
             clock,
@@ -129,7 +129,7 @@ impl Inbox {
             leads: AtomicBool::new(false),
         });
         let handler = hub.clone();
-        let (is_replicated, heads_bytes_max) = (node.is_shared(), config.heads_bytes_max);
+        let (is_replicated, heads_bytes_max) = (node.is_replicated(), config.heads_bytes_max);
         let stored =
             (hub.reporting.usage.clone()).map(|usage| Stored::new(usage, crate::store::count));
         let counted = stored.as_ref().map(|_| node.store().clone());

@@ -55,7 +55,7 @@ impl Registry {
         let mut registry = Self::host(node, settings, config)?;
         let (tenants, items) = (registry.tenants.clone(), registry.items.clone());
         let mut follower = Follower::new(registry.range.clone(), tenants, items);
-        if !node.is_shared() {
+        if !node.is_replicated() {
             follower.catch_up()?;
         }
         registry.follower = Some(Arc::new(
@@ -85,7 +85,7 @@ impl Registry {
                 }
             },
         )?;
-        let cluster_version = if node.is_shared() { 0 } else { PROTOCOL };
+        let cluster_version = if node.is_replicated() { 0 } else { PROTOCOL };
         Ok(Self {
             tenants,
             items: Arc::default(),

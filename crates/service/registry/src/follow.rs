@@ -15,7 +15,7 @@ use crate::schema::item::{CLUSTER, Id};
 use crate::schema::tenant;
 use crate::store::{Answer, Known, Names, Query, Row};
 use crate::tenants::Tenants;
-use crate::{Item, Kind, Standing};
+use crate::{Item, Kind, TenantStatus};
 
 /// Interval between two queries in a cluster. A change has to be in effect on all nodes within a second.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -74,7 +74,7 @@ impl Follower {
     pub(crate) fn spawn(mut self) -> std::io::Result<Following> {
         let (sender, waiters) = mpsc::sync_channel::<Waiter>(WAITING_MAX);
         // Without a cluster, each change comes with a waiter.
-        let pause = if self.range.is_shared() {
+        let pause = if self.range.is_replicated() {
             LOOK_EVERY
         } else {
             Duration::MAX
@@ -110,7 +110,7 @@ impl Follower {
         };
         if revision == 0 {
             // There is no history yet. A node without a cluster has all tenants from the effects of the range.
-            if last > self.last && self.range.is_shared() {
+            if last > self.last && self.range.is_replicated() {
                 self.read_names(|known| drop(self.tenants.add(known)))?;
                 self.last = last;
             }
@@ -211,7 +211,8 @@ impl Follower {
             }
             (Item::Tenant(_), None) => {}
             (item, tenant) => {
-                if number == CLUSTER || self.tenants.standing(number) != Standing::Deleted {
+                if number == CLUSTER || self.tenants.tenant_status(number) != TenantStatus::Deleted
+                {
                     self.items.put(id, tenant, item);
                 }
             }

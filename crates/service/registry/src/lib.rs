@@ -56,7 +56,7 @@ pub use metering::{Metered, Record, RecordsWanted, Report, TenantUse};
 pub use overrides::{OverrideError, Overrides};
 pub use quota::{Limits, Quota, Unit, UnknownQuota};
 pub use store::metering::RECORDS_MAX;
-pub use tenants::Standing;
+pub use tenants::TenantStatus;
 
 use bifrust_model::record::RecordError;
 use bifrust_model::{TenantName, TenantNumber};

@@ -18,7 +18,7 @@ type Map<K, V> = papaya::HashMap<K, V, RandomState>;
 
 /// Whether a tenant's clients are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum TenantStatus {
     /// They are.
     Active,
     /// Not until an operator resumes the tenant.
@@ -33,7 +33,7 @@ pub(crate) struct Versions {
     pub(crate) settings: AtomicU64,
     pub(crate) quotas: AtomicU64,
     /// Increases when a tenant is suspended or deleted.
-    pub(crate) standings: AtomicU64,
+    pub(crate) statuses: AtomicU64,
 }
 
 pub(crate) struct Tenants {
@@ -89,13 +89,13 @@ impl Tenants {
         self.by_number.pin().get(&number)?.state.clone()
     }
 
-    pub(crate) fn standing(&self, number: TenantNumber) -> Standing {
+    pub(crate) fn tenant_status(&self, number: TenantNumber) -> TenantStatus {
         let by_number = self.by_number.pin();
         let entry = by_number.get(&number).filter(|entry| !entry.is_deleted);
         match entry.map(|entry| entry.state.as_deref()) {
-            None => Standing::Deleted,
-            Some(Some(state)) if state.is_suspended => Standing::Suspended,
-            Some(_) => Standing::Active,
+            None => TenantStatus::Deleted,
+            Some(Some(state)) if state.is_suspended => TenantStatus::Suspended,
+            Some(_) => TenantStatus::Active,
         }
     }
 
@@ -144,7 +144,7 @@ impl Tenants {
             (&self.versions.settings, state.settings != before.settings),
             (&self.versions.quotas, state.quotas != before.quotas),
             (
-                &self.versions.standings,
+                &self.versions.statuses,
                 state.is_suspended && !before.is_suspended,
             ),
         ];
@@ -160,7 +160,7 @@ impl Tenants {
     pub(crate) fn delete(&self, known: Known) {
         self.put(&mut self.lock(), known, None, true);
         self.versions.quotas.fetch_add(1, Ordering::Release);
-        self.versions.standings.fetch_add(1, Ordering::Release);
+        self.versions.statuses.fetch_add(1, Ordering::Release);
     }
 
     /// Forgets a tenant that is marked as deleted.

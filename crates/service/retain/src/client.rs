@@ -81,7 +81,7 @@ impl Retain {
         let stored =
             (gate.as_ref()).map(|gate| Stored::new(gate.usage.clone(), crate::store::count));
         let storage = stored.as_ref().map(|_| node.store().clone());
-        let prefixes = (!node.is_shared()).then(|| Arc::new(Prefixes::new()));
+        let prefixes = (!node.is_replicated()).then(|| Arc::new(Prefixes::new()));
         let present = prefixes.clone();
         let range = node.host(
             move || Last {
@@ -147,8 +147,8 @@ impl Retain {
     }
 
     /// Whether other nodes store messages, too.
-    pub fn is_shared(&self) -> bool {
-        self.0.range.is_shared()
+    pub fn is_replicated(&self) -> bool {
+        self.0.range.is_replicated()
     }
 
     /// Stores `message` as its topic's retained message, or clears the topic if the payload is

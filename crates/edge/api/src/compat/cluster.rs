@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bifrust_cluster::MemberStanding;
+use bifrust_cluster::MemberState;
 use bifrust_kv::Hosted;
 use bifrust_model::NodeId;
 use serde_json::{Value, json};
@@ -82,8 +82,8 @@ async fn members(api: &ApiState, broker: &Broker) -> Result<(String, Vec<Member>
     let status = cluster.status().await;
     let (status, _) = status.map_err(|_| Problem::unavailable("this node has left its cluster"))?;
     let hosted = Hosted::of(&cluster.landscape().load());
-    let is_live = |standing| matches!(standing, MemberStanding::Alive | MemberStanding::Suspect);
-    let others = status.members.iter().filter(|one| is_live(one.standing));
+    let is_live = |state| matches!(state, MemberState::Alive | MemberState::Suspect);
+    let others = status.members.iter().filter(|one| is_live(one.state));
     let hosts = [&status.own].into_iter().chain(others.map(|one| &one.host));
     let members = hosts.map(|host| Member {
         id: host.node.id,

@@ -1,6 +1,6 @@
 //! Which entries of the record of maintenance still hold.
 
-use bifrust_cluster::{MemberStanding, NodeId, NodeRef, Status};
+use bifrust_cluster::{MemberState, NodeId, NodeRef, Status};
 use bifrust_registry::MaintenanceEntry;
 
 /// The latest known start of a node.
@@ -12,9 +12,10 @@ pub(super) fn current(status: &Status, node: NodeId) -> Option<NodeRef> {
 
 /// Whether this start of a node never answers again. A node that is down may come back, still drained.
 fn has_ended(status: &Status, node: NodeRef) -> bool {
-    let has_departed = status.members.iter().any(|member| {
-        member.host.node == node && matches!(member.standing, MemberStanding::Departed(_))
-    });
+    let has_departed = status
+        .members
+        .iter()
+        .any(|member| member.host.node == node && matches!(member.state, MemberState::Departed(_)));
     has_departed || current(status, node.id).is_some_and(|now| now.incarnation > node.incarnation)
 }
 
@@ -43,7 +44,7 @@ mod tests {
     }
 
     /// Whether an entry holds for node 1, which knows the fifth start of node 2 in this state.
-    fn holds(of: NodeRef, by: NodeRef, standing: MemberStanding) -> bool {
+    fn holds(of: NodeRef, by: NodeRef, state: MemberState) -> bool {
         let host = |node| Host {
             node,
             revision: 0,
@@ -58,7 +59,7 @@ mod tests {
             waiting: None,
             members: vec![MemberStatus {
                 host: host(node(2, 5)),
-                standing,
+                state,
             }],
         };
         let mut entries = vec![MaintenanceEntry { node: of, by }];
@@ -68,8 +69,8 @@ mod tests {
 
     #[test]
     fn an_entry_ends_with_a_resume_a_restart_or_an_eviction() {
-        use MemberStanding::{Alive, Departed, Down};
-        let drained = |node, standing| holds(node, node, standing);
+        use MemberState::{Alive, Departed, Down};
+        let drained = |node, state| holds(node, node, state);
         assert!(drained(node(2, 5), Alive) && drained(node(2, 5), Down));
         assert!(!drained(node(1, 1), Alive), "resumed");
         assert!(!drained(node(2, 4), Alive), "restarted");
@@ -80,7 +81,7 @@ mod tests {
 
     #[test]
     fn the_entry_of_an_eviction_that_did_not_happen_ends() {
-        let alive = MemberStanding::Alive;
+        let alive = MemberState::Alive;
         assert!(holds(node(3, 1), node(2, 5), alive));
         assert!(holds(node(1, 1), node(2, 5), alive), "node 1 is its target");
         assert!(!holds(node(3, 1), node(2, 4), alive));

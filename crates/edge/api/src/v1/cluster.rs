@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use bifrust_cluster::{Departure, EvictError, Host, MemberStanding, NodeId, Status};
+use bifrust_cluster::{Departure, EvictError, Host, MemberState, NodeId, Status};
 use bifrust_kv::Hosted;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -131,7 +131,7 @@ impl Shown {
             differs: differs(host.node.id),
         };
         let members = status.members.iter();
-        let members = members.map(|member| node(&member.host, name(member.standing)));
+        let members = members.map(|member| node(&member.host, name(member.state)));
         let mut nodes: Vec<_> = members.chain([node(&status.own, "alive")]).collect();
         nodes.sort_by(|a, b| a.id.cmp(&b.id));
         Self {
@@ -151,13 +151,13 @@ impl Shown {
     }
 }
 
-fn name(standing: MemberStanding) -> &'static str {
-    match standing {
-        MemberStanding::Alive => "alive",
-        MemberStanding::Suspect => "suspect",
-        MemberStanding::Down => "down",
-        MemberStanding::Departed(Departure::Left) => "left",
-        MemberStanding::Departed(Departure::Evicted) => "evicted",
+fn name(state: MemberState) -> &'static str {
+    match state {
+        MemberState::Alive => "alive",
+        MemberState::Suspect => "suspect",
+        MemberState::Down => "down",
+        MemberState::Departed(Departure::Left) => "left",
+        MemberState::Departed(Departure::Evicted) => "evicted",
     }
 }
 
@@ -308,20 +308,20 @@ mod tests {
 
     #[test]
     fn every_node_is_shown_with_its_state() {
-        let standings = [
-            MemberStanding::Suspect,
-            MemberStanding::Departed(Departure::Evicted),
+        let states = [
+            MemberState::Suspect,
+            MemberState::Departed(Departure::Evicted),
         ];
-        let members = [1, 3].into_iter().zip(standings);
+        let members = [1, 3].into_iter().zip(states);
         let status = Status {
             own: host(2),
             cluster: ClusterId::new(7),
             stored_version: None,
             waiting: None,
             members: members
-                .map(|(id, standing)| MemberStatus {
+                .map(|(id, state)| MemberStatus {
                     host: host(id),
-                    standing,
+                    state,
                 })
                 .collect(),
         };
@@ -358,16 +358,16 @@ mod tests {
             ..host(id)
         };
         let members = [
-            (with(1, PROTOCOL_VERSION), MemberStanding::Alive),
-            (with(2, 2), MemberStanding::Departed(Departure::Evicted)),
-            (with(3, 3), MemberStanding::Down),
+            (with(1, PROTOCOL_VERSION), MemberState::Alive),
+            (with(2, 2), MemberState::Departed(Departure::Evicted)),
+            (with(3, 3), MemberState::Down),
         ];
         let status = Status {
             own: with(4, 4),
             cluster: ClusterId::new(7),
             stored_version: None,
             waiting: None,
-            members: (members.map(|(host, standing)| MemberStatus { host, standing })).into(),
+            members: (members.map(|(host, state)| MemberStatus { host, state })).into(),
         };
         let shown = Shown::new(&status, None, &[], Vec::new(), &Hosted::default());
         assert_eq!(shown.version, Some(3));

@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use bifrust_model::{Tenant, TenantName};
 use bifrust_mqtt::{Draft, Publisher, Unpublished};
 use bifrust_mqtt_codec::{ForwardBuilder, ForwardProperties, ForwardProperty};
-use bifrust_registry::{RegistryError, Standing};
+use bifrust_registry::{RegistryError, TenantStatus};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -201,12 +201,12 @@ impl Broker {
                     error => Problem::unavailable(error.to_string()),
                 })?
         };
-        match registry.standing(tenant.number) {
-            Standing::Active => Ok(tenant),
-            Standing::Suspended => {
+        match registry.tenant_status(tenant.number) {
+            TenantStatus::Active => Ok(tenant),
+            TenantStatus::Suspended => {
                 Err(Problem::conflict(format!("the tenant {name} is suspended")))
             }
-            Standing::Deleted => Err(Problem::conflict(format!(
+            TenantStatus::Deleted => Err(Problem::conflict(format!(
                 "the tenant {name} is being deleted"
             ))),
         }

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::{Admin, Selection, Stopping};
 use crate::connection::ending::Ending;
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::operator::{Kick, SubscriptionChange, SubscriptionOutcome};
 use crate::shard::Shard;
 
@@ -27,16 +27,10 @@ impl Admin<'_> {
         connection: ConnectionRef,
         kick: Kick,
     ) -> Result<bool, Stopping> {
-        let kicked = self.visit_client(connection, move |shard, seat| {
-            disconnect(shard, seat, &kick)
-        });
+        let kicked = self.visit_client(connection, move |shard, id| disconnect(shard, id, &kick));
         let was_connected = kicked.await? == Some(true);
-        let is_leaving = |shard: &mut Shard, seat| {
-            shard
-                .connections
-                .get(seat)
-                .is_some_and(|it| it.is_leaving())
-        };
+        let is_leaving =
+            |shard: &mut Shard, id| shard.connections.get(id).is_some_and(|it| it.is_leaving());
         while self.visit_client(connection, is_leaving).await? == Some(true) {
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -51,8 +45,8 @@ impl Admin<'_> {
         topic: String,
         qos: Qos,
     ) -> Result<Option<Answer<Access>>, Stopping> {
-        let ask = move |shard: &mut Shard, seat| {
-            let session = shard.connections.session(seat)?;
+        let ask = move |shard: &mut Shard, id| {
+            let session = shard.connections.session(id)?;
             let (topic, retain) = (topic.as_str(), false);
             let action = Action::Publish { topic, qos, retain };
             Some(session.grant()?.permissions.access(&session.client, action))
@@ -64,15 +58,15 @@ impl Admin<'_> {
     pub async fn kick_clients(self, selection: Selection, kick: Kick) -> Result<u64, Stopping> {
         let search = self.search(
             (selection, kick, 0),
-            |(selection, kick, count), shard, seat| {
+            |(selection, kick, count), shard, id| {
                 if !shard
                     .connections
-                    .session(seat)
+                    .session(id)
                     .is_some_and(|it| selection.has(it))
                 {
                     return 0;
                 }
-                *count += u64::from(disconnect(shard, seat, kick));
+                *count += u64::from(disconnect(shard, id, kick));
                 KICK_WORK
             },
         );
@@ -88,13 +82,13 @@ impl Admin<'_> {
     ) -> Result<SubscriptionOutcome, Stopping> {
         loop {
             let ((tell, told), change) = (oneshot::channel(), change.clone());
-            let begin = move |shard: &mut Shard, seat| {
-                let is_free = shard.connections.session(seat)?.filter_request.is_none();
+            let begin = move |shard: &mut Shard, id| {
+                let is_free = shard.connections.session(id)?.filter_request.is_none();
                 if is_free {
                     let tell = Box::new(move |outcome| {
                         let _ = tell.send(outcome); // The operator may no longer wait.
                     });
-                    shard.fanout().serve(seat, |client| {
+                    shard.fanout().serve(id, |client| {
                         client.subscribing().change_for_operator(change, tell)
                     });
                 }
@@ -111,11 +105,11 @@ impl Admin<'_> {
 }
 
 /// Returns whether the client was connected.
-fn disconnect(shard: &mut Shard, seat: Seat, kick: &Kick) -> bool {
-    shard.reader().read_last(seat);
-    let is_connected = shard.connections.session(seat).is_some();
+fn disconnect(shard: &mut Shard, id: ConnectionId, kick: &Kick) -> bool {
+    shard.reader().read_last(id);
+    let is_connected = shard.connections.session(id).is_some();
     if is_connected {
-        shard.fanout().close(seat, &Ending::by_operator(kick));
+        shard.fanout().close(id, &Ending::by_operator(kick));
     }
     is_connected
 }

@@ -50,10 +50,10 @@ impl Admin<'_> {
         limit: usize,
     ) -> Result<Vec<ConnectedClient>, Stopping> {
         let state = (selection, after, Lowest::new(limit));
-        let search = self.search(state, |(selection, after, found), shard, seat| {
+        let search = self.search(state, |(selection, after, found), shard, id| {
             let session = shard
                 .connections
-                .session(seat)
+                .session(id)
                 .filter(|session| selection.has(session));
             let key = session.map(|session| session.key()).filter(|key| {
                 Some(key) > after.as_ref() && found.highest().is_none_or(|highest| key < highest)
@@ -61,7 +61,7 @@ impl Admin<'_> {
             let Some(key) = key else {
                 return 0;
             };
-            if let Some(client) = describe(shard, seat) {
+            if let Some(client) = describe(shard, id) {
                 found.insert(key, client);
             }
             ENTRY_WORK
@@ -76,15 +76,15 @@ impl Admin<'_> {
         limit: usize,
     ) -> Result<Vec<ConnectedClient>, Stopping> {
         let state = (selection, Lowest::new(limit));
-        let search = self.search(state, |(selection, found), shard, seat| {
-            let session = shard.connections.session(seat).filter(|session| {
-                let stored = session.durable.as_ref().map_or(0, |it| it.waiting());
+        let search = self.search(state, |(selection, found), shard, id| {
+            let session = shard.connections.session(id).filter(|session| {
+                let stored = session.persistent.as_ref().map_or(0, |it| it.waiting());
                 session.queue.len() + stored > 0 && selection.has(session)
             });
             let Some(key) = session.map(|session| session.key()) else {
                 return 0;
             };
-            if let Some(client) = describe(shard, seat).filter(|it| it.queued_messages > 0) {
+            if let Some(client) = describe(shard, id).filter(|it| it.queued_messages > 0) {
                 found.insert((Reverse(client.queued_messages), key), client);
             }
             ENTRY_WORK
@@ -101,10 +101,10 @@ impl Admin<'_> {
         limit: usize,
     ) -> Result<Vec<(ClientId, Subscription)>, Stopping> {
         let state = (selection, after, Lowest::new(limit));
-        let search = self.search(state, |(selection, after, found), shard, seat| {
+        let search = self.search(state, |(selection, after, found), shard, id| {
             let Some(session) = shard
                 .connections
-                .session(seat)
+                .session(id)
                 .filter(|session| selection.has(session))
             else {
                 return 0;
@@ -138,8 +138,8 @@ impl Admin<'_> {
         after: Option<TopicFilter>,
         limit: usize,
     ) -> Result<Vec<Subscription>, Stopping> {
-        let all = self.visit_client(connection, |shard, seat| {
-            Some(shard.connections.session(seat)?.subscriptions.all())
+        let all = self.visit_client(connection, |shard, id| {
+            Some(shard.connections.session(id)?.subscriptions.all())
         });
         let mut all = all.await?.flatten().unwrap_or_default();
         all.retain(|subscription| Some(&subscription.filter) > after.as_ref());

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use bifrust_channel::debts::Missed;
 use bifrust_model::{EventKind, Hlc, Qos};
 use bifrust_mqtt_codec::ReasonCode;
+use bifrust_planted::planted;
+use bifrust_planted::ranges::Fault as ClusterFault;
 
 use super::Admin;
 use crate::connection::ending::Ending;
-use crate::fault::{ClusterFault, planted_in_cluster};
 use crate::session::Session;
 use crate::shard::Shard;
 
@@ -18,7 +19,7 @@ const WHY: &str = "the session may have missed messages of QoS 1 or 2, which ano
 impl Admin<'_> {
     /// Ends the sessions that a notice of another node concerns.
     pub fn end_sessions(self, missed: Missed) {
-        if planted_in_cluster(ClusterFault::NoticesIgnored) {
+        if planted(ClusterFault::NoticesIgnored) {
             return;
         }
         let missed = Arc::new(missed);
@@ -31,11 +32,10 @@ impl Admin<'_> {
 }
 
 fn end_missed(shard: &mut Shard, missed: &Missed) {
-    for seat in shard.connections.ids() {
-        if (shard.connections.session(seat)).is_some_and(|session| may_have_missed(session, missed))
-        {
+    for id in shard.connections.ids() {
+        if (shard.connections.session(id)).is_some_and(|session| may_have_missed(session, missed)) {
             let ending = Ending::of(EventKind::ServerBusy, ReasonCode::SERVER_BUSY, WHY);
-            shard.fanout().with(seat, |client| client.doom(ending));
+            shard.fanout().with(id, |client| client.close_later(ending));
         }
     }
 }
@@ -43,7 +43,7 @@ fn end_missed(shard: &mut Shard, missed: &Missed) {
 /// Persistent sessions read their messages from their queues, and those of groups go to other members.
 fn may_have_missed(session: &Session, missed: &Missed) -> bool {
     // The epoch of a transient session is the stamp of its CONNECT.
-    session.durable.is_none()
+    session.persistent.is_none()
         && missed.concerns(session.tenant.number, Hlc(session.epoch))
         && (session.subscriptions.all().iter())
             .any(|it| it.options.qos != Qos::AtMostOnce && !it.filter.is_shared())

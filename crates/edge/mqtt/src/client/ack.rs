@@ -3,13 +3,14 @@
 use bifrust_inbox::{InboxError, Settle};
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Ack, Packet, PacketId, ReasonCode, Suback, Unsuback};
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 use bytes::BufMut;
 
 use super::{Client, explain};
 use crate::connection::Pause;
 use crate::connection::ending::{Ending, protocol_error};
 use crate::context::timer::Timer;
-use crate::fault::{Fault, planted};
 use crate::mailbox::Completion;
 use crate::session::acks::{AckKind, Answer};
 use crate::session::inbound::Seen;
@@ -42,10 +43,10 @@ impl Client<'_> {
             return Ok(());
         }
         match session.window.pubrec(id).map_err(wrong)? {
-            Pubrec::New(seq) => match &mut session.durable {
+            Pubrec::New(seq) => match &mut session.persistent {
                 // PUBREL waits until the receipt is durable.
-                Some(durable) => {
-                    durable.settle(Settle::Received(seq));
+                Some(persistent) => {
+                    persistent.settle(Settle::Received(seq));
                     self.mark_dirty();
                 }
                 None => {
@@ -80,8 +81,8 @@ impl Client<'_> {
         let Some(session) = self.connection.session() else {
             return;
         };
-        match &mut session.durable {
-            Some(durable) => durable.settle(Settle::Done(seq)),
+        match &mut session.persistent {
+            Some(persistent) => persistent.settle(Settle::Done(seq)),
             None => {
                 session.window.done(seq);
                 if let Some(shares) = &mut session.shares {
@@ -119,8 +120,8 @@ impl Client<'_> {
         let Some(session) = self.connection.publisher() else {
             return;
         };
-        if let (true, Some(durable)) = (is_told, &session.durable) {
-            let reference = durable.session.clone();
+        if let (true, Some(persistent)) = (is_told, &session.persistent) {
+            let reference = persistent.session.clone();
             let released = move |result| Completion::Released(token, id, reason, result);
             let inbox = &self.cx.edge.services.inbox;
             inbox.release_inbound(&reference, id, self.cx.reply(self.id, released));

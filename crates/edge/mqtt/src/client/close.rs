@@ -3,6 +3,8 @@
 use bifrust_inbox::{Cause, Detach, InboxError, SessionRef};
 use bifrust_model::SessionKey;
 use bifrust_mqtt_codec::{Disconnect, ReasonCode};
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 use bifrust_transport::Out;
 use bytes::BytesMut;
 
@@ -11,7 +13,6 @@ use crate::connection::closing::{Closing, LINGER_MS};
 use crate::connection::ending::{Ending, protocol_error};
 use crate::connection::{Pauses, Phase};
 use crate::context::timer::Timer;
-use crate::fault::{Fault, planted};
 use crate::mailbox::Completion;
 use crate::session::Session;
 
@@ -104,13 +105,13 @@ impl Client<'_> {
             if self.connection.pending() > 0 {
                 self.flush_connection();
             }
-            self.close_carrier();
+            self.close_layers();
             self.leave_socket();
             return;
         }
         self.flush_connection();
         if ending.is_silent {
-            self.close_carrier();
+            self.close_layers();
             return self.leave_socket();
         }
         let due = self.cx.now_ms + LINGER_MS;
@@ -127,23 +128,19 @@ impl Client<'_> {
         if std::mem::replace(&mut closing.has_said_all, true) {
             return;
         }
-        self.close_carrier();
+        self.close_layers();
         if let Some(transport) = &mut self.connection.transport {
             transport.shutdown();
         }
     }
 
     /// Sends the closing messages of TLS and WebSocket.
-    fn close_carrier(&mut self) {
-        let Some(carrier_code) = self
-            .connection
-            .closing()
-            .map(|closing| closing.carrier_code)
-        else {
+    fn close_layers(&mut self) {
+        let Some(close_code) = self.connection.closing().map(|closing| closing.close_code) else {
             return;
         };
         if let Some(transport) = &mut self.connection.transport {
-            transport.close_carrier(carrier_code);
+            transport.close_layers(close_code);
             if transport.unwritten() > 0 {
                 // Best effort: if the peer does not accept these bytes either, the linger timer
                 // closes the socket.
@@ -161,13 +158,13 @@ impl Client<'_> {
     }
 
     /// Marks the connection to be closed after the current operation, which may be that of another connection.
-    pub(crate) fn doom(&mut self, ending: Ending) {
+    pub(crate) fn close_later(&mut self, ending: Ending) {
         if let Some(session) = self.connection.session()
-            && std::mem::replace(&mut session.is_doomed, true)
+            && std::mem::replace(&mut session.is_marked_to_close, true)
         {
             return;
         }
-        self.cx.doomed.push((self.id, ending));
+        self.cx.to_close.push((self.id, ending));
         self.cx.request_flush();
     }
 
@@ -175,7 +172,7 @@ impl Client<'_> {
     /// of groups have to go to other members before [`Self::finish_close`].
     pub(crate) fn begin_close(&mut self, ending: &Ending) -> Option<Box<Session>> {
         let closing = Phase::Closing(Box::new(Closing {
-            carrier_code: ending.carrier_code(),
+            close_code: ending.close_code(),
             ..Closing::default()
         }));
         let phase = std::mem::replace(&mut self.connection.phase, closing);
@@ -185,7 +182,7 @@ impl Client<'_> {
         tracing::debug!(
             peer = ?self.connection.peer(), event = %ending.event, detail = %ending.detail, "connection ends"
         );
-        self.cx.tallies.disconnect(self.connection.tally);
+        self.cx.usage_counters.disconnect(self.connection.counter);
         self.cx.times.forget(self.id);
         if let Some(spans) = &mut self.cx.spans {
             spans.end_unanswered(self.id);
@@ -196,7 +193,7 @@ impl Client<'_> {
                 return Some(session);
             }
             Phase::Connecting(connecting) => self.handshake().abort_connect(*connecting, ending),
-            Phase::Fresh(_) => self.emit_stranger(ending),
+            Phase::Fresh(_) => self.emit_unauthenticated(ending),
             Phase::Closing(_) => {}
         }
         None

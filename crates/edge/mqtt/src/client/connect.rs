@@ -27,7 +27,7 @@ use crate::connection::{Connection, Pause, Phase};
 use crate::context::Context;
 use crate::context::timer::Timer;
 use crate::convert::model_protocol;
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::mailbox::Completion;
 use crate::session::exchange::Exchange;
 use crate::session::grant::JudgedBy;
@@ -37,7 +37,7 @@ use refuse::Refused;
 
 /// Authenticates one client, and opens its session.
 pub(crate) struct Handshake<'a> {
-    pub(super) id: Seat,
+    pub(super) id: ConnectionId,
     pub(super) connection: &'a mut Connection,
     pub(super) cx: &'a mut Context,
 }
@@ -277,7 +277,7 @@ impl Handshake<'_> {
                 return Err(self.refuse(None, &refused));
             }
         };
-        if let Some(why) = objection(edge.services.registry.standing(tenant.number)) {
+        if let Some(why) = objection(edge.services.registry.tenant_status(tenant.number)) {
             let refused = Refused::new(ReasonCode::BANNED, EventKind::NotAuthorizedClient, why);
             return Err(self.refuse(None, &refused));
         }

@@ -13,6 +13,8 @@ use std::sync::Arc;
 use bifrust_dist::Publication;
 use bifrust_model::Qos;
 use bifrust_mqtt_codec::{PacketId, PublishHead, PublishTemplate, encode_publish};
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 
 use super::Client;
 use crate::connection::Connection;
@@ -20,8 +22,7 @@ use crate::connection::encode::{Unsent, head, write_publish, write_template};
 use crate::connection::receiver::delivered_qos;
 use crate::context::Context;
 use crate::convert::codec_qos;
-use crate::fault::{Fault, planted};
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::session::Session;
 use crate::session::queue::{Body, Outgoing};
 use crate::session::window::packet_id;
@@ -30,7 +31,7 @@ use templates::Templates;
 
 /// Sends messages to one client.
 pub(crate) struct Delivering<'a> {
-    pub(super) id: Seat,
+    pub(super) id: ConnectionId,
     pub(super) connection: &'a mut Connection,
     pub(super) cx: &'a mut Context,
 }

@@ -1,12 +1,13 @@
 //! Passes each packet of a client, and each answer of a service, to its handler.
 
 use bifrust_mqtt_codec::{Frame, Packet, PacketType, decode, decode_publish};
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 
 use super::input::PacketBody;
 use super::{Client, Next};
 use crate::connection::Phase;
 use crate::connection::ending::{Ending, malformed, protocol_error};
-use crate::fault::{Fault, planted};
 use crate::mailbox::Completion;
 
 impl Client<'_> {
@@ -22,7 +23,10 @@ impl Client<'_> {
             }
             // Most publishes have the topic of the one before.
             (Phase::Serving(session), PacketBody::Borrowed(body)) if is_publish => {
-                let known = session.memo.as_ref().map(|memo| memo.topic.as_bytestring());
+                let known = session
+                    .last_topic
+                    .as_ref()
+                    .map(|last_topic| last_topic.topic.as_bytestring());
                 return match decode_publish(version, frame.first, body, known) {
                     Ok(publish) => self.publishing().handle_publish(publish),
                     Err(error) => Err(malformed(&error)),
@@ -93,12 +97,11 @@ impl Client<'_> {
                 return Ok(Next::Advance);
             }
             Completion::HoldEnded(_, epoch) => self.publishing().end_hold(epoch),
-            Completion::RetainedUnasked(topic, is_cleared, result) => {
-                self.publishing()
-                    .retained_unasked(&topic, is_cleared, result);
+            Completion::RetainedQos0(topic, is_cleared, result) => {
+                self.publishing().retained_qos0(&topic, is_cleared, result);
             }
             Completion::Delivered(token, result) => self.publishing().delivered(token, result),
-            Completion::DeliveredUnasked(result) => self.publishing().delivered_unasked(result),
+            Completion::DeliveredQos0(result) => self.publishing().delivered_qos0(result),
 
             Completion::FilterAccess(at, access) => self.subscribing().filter_access(at, access)?,
             Completion::FilterReviewed(filter, access) => {

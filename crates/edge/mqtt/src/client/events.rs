@@ -29,7 +29,7 @@ impl Client<'_> {
     }
 
     /// Emits an event about a connection that ended before its client was accepted.
-    pub(super) fn emit_stranger(&mut self, ending: &Ending) {
+    pub(super) fn emit_unauthenticated(&mut self, ending: &Ending) {
         if ending.is_told {
             return;
         }

@@ -12,8 +12,8 @@ use super::Client;
 use super::output::ANSWERS_MAX;
 use crate::connection::ending::{Ending, malformed, protocol_error};
 use crate::connection::{Connection, Pause, Phase};
+use crate::context::scheduler::PACKET_WORK;
 use crate::context::timer::Timer;
-use crate::context::turns::PACKET_WORK;
 use crate::metrics::Way;
 
 /// Maximum number of reads per turn from a closing connection, whose bytes are discarded.
@@ -33,7 +33,7 @@ const SIGN_OF_LIFE: u32 = 1000;
 pub(crate) enum Stop {
     /// The rest is an incomplete packet of this length; 0 if the length is unknown.
     Incomplete(usize),
-    /// The connection is paused or its turn is over; the rest may contain whole packets.
+    /// The connection is paused or its quantum is used up; the rest may contain whole packets.
     Held,
     /// The connection accepts no more packets.
     Ended,
@@ -91,8 +91,8 @@ impl Client<'_> {
         &mut self,
         buffer: &mut [u8],
     ) -> Result<Option<(usize, Received)>, Ending> {
-        let tally = self.connection.tally;
-        let read_max = self.cx.tallies.get(tally).read_max;
+        let counter = self.connection.counter;
+        let read_max = self.cx.usage_counters.get(counter).read_max;
         let tail_packet = self.connection.tail_packet as usize;
         let is_large = tail_packet > LARGE;
         let (from, to) = if is_large {
@@ -126,7 +126,7 @@ impl Client<'_> {
             self.mark_dirty();
         }
         self.cx.metrics.bytes_received(n);
-        self.cx.tallies.get(tally).traffic.bytes_in += n as u64;
+        self.cx.usage_counters.get(counter).traffic.bytes_in += n as u64;
         if read_max.is_some() {
             self.charge_read(n, (!is_large).then(|| &buffer[..from + n]));
         }
@@ -224,7 +224,7 @@ impl Client<'_> {
         let Phase::Fresh(reserved @ None) = &mut self.connection.phase else {
             return Ok(());
         };
-        let loan = self.cx.strangers.reserve(total).ok_or_else(|| {
+        let loan = self.cx.unauthenticated.reserve(total).ok_or_else(|| {
             Ending::silent(
                 EventKind::ResourceThrottled,
                 "too many large CONNECTs are arriving",

@@ -132,21 +132,21 @@ impl Client<'_> {
             self.release(&key);
             return;
         }
-        if let Some(durable) = &mut session.durable {
+        if let Some(persistent) = &mut session.persistent {
             // The inbox applies a session's commands in order: these take effect before the detach.
-            let settles = durable.last_settles();
+            let settles = persistent.last_settles();
             if !settles.is_empty() {
                 let inbox = &self.cx.edge.services.inbox;
-                inbox.settle(&durable.session, settles, Box::new(|_| ()));
+                inbox.settle(&persistent.session, settles, Box::new(|_| ()));
             }
         }
         let detach = Detach {
             cause,
             expiry_seconds,
             sent_before: session
-                .durable
+                .persistent
                 .as_ref()
-                .map_or(0, |durable| durable.sent_before()),
+                .map_or(0, |persistent| persistent.sent_before()),
             routed: session.inbound.routed_ids(),
         };
         self.detach(key, session.reference(), detach);

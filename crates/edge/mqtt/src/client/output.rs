@@ -58,7 +58,7 @@ impl Client<'_> {
             };
             let unsent = self.connection.out.len();
             let result = transport.write(&mut self.connection.out);
-            self.cx.tallies.count_write(self.connection, unsent);
+            self.cx.usage_counters.count_write(self.connection, unsent);
             let written = pending.saturating_sub(self.connection.pending());
             let silent_until = self
                 .connection
@@ -120,7 +120,7 @@ impl Client<'_> {
                 .connection
                 .stalled_ms
                 .and_then(|_| NonZeroU64::new(now_ms));
-            self.cx.tallies.count_write(self.connection, unsent);
+            self.cx.usage_counters.count_write(self.connection, unsent);
             self.cx.metrics.bytes_sent(taken);
             self.mark_dirty();
         }
@@ -196,7 +196,7 @@ impl Client<'_> {
         } else if pending < ANSWERS_MAX / 2 && self.connection.unpause(Pause::Output, now_ms) {
             self.wake();
         }
-        self.delivering().pump_durable();
+        self.delivering().pump_persistent();
         self.delivering().pump_scans();
         if let Some(session) = self.connection.session() {
             session.note_load();
@@ -251,7 +251,7 @@ impl Client<'_> {
                 ReasonCode::PACKET_TOO_LARGE,
                 format!("{}: {error}", packet.packet_type()),
             );
-            self.doom(ending);
+            self.close_later(ending);
         }
         self.mark_dirty();
     }

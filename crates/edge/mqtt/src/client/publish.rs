@@ -19,6 +19,8 @@ pub(crate) mod route;
 use bifrust_dist::Publication;
 use bifrust_model::{EventKind, Message, Qos, Settings, Topic};
 use bifrust_mqtt_codec::{PacketId, Publish, ReasonCode};
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 use bytestring::ByteString;
 
 use super::{Client, Next};
@@ -26,8 +28,7 @@ use crate::connection::ending::{Ending, protocol_error};
 use crate::connection::{Connection, Pause};
 use crate::context::Context;
 use crate::convert::model_qos;
-use crate::fault::{Fault, planted};
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::publication::DURABLE_MAX;
 use crate::session::Session;
 use crate::session::acks::AckKind;
@@ -43,7 +44,7 @@ const PIPELINE_MAX: usize = 256;
 
 /// Handles the publishes of one client.
 pub(crate) struct Publishing<'a> {
-    pub(super) id: Seat,
+    pub(super) id: ConnectionId,
     pub(super) connection: &'a mut Connection,
     pub(super) cx: &'a mut Context,
 }
@@ -97,8 +98,8 @@ impl Publishing<'_> {
     #[inline]
     fn count_publish(&mut self, qos: Qos) -> bool {
         self.cx
-            .tallies
-            .get(self.connection.tally)
+            .usage_counters
+            .get(self.connection.counter)
             .traffic
             .messages_in += 1;
         self.cx.metrics.received(qos)
@@ -194,8 +195,8 @@ impl Publishing<'_> {
         let stamp = clock.stamp_at(*self.cx.arrived_ms.get_or_insert_with(|| clock.now_ms()));
         let session = self.connection.session()?;
         // Only clients with persistent sessions repeat publishes, and only those of QoS 1 and 2.
-        let durable = session.durable.as_mut().filter(|_| token.is_some());
-        let chain = durable.map(|durable| durable.chain.get_or_insert_default().clone());
+        let persistent = session.persistent.as_mut().filter(|_| token.is_some());
+        let chain = persistent.map(|persistent| persistent.chain.get_or_insert_default().clone());
         let publication = Publication {
             tenant: session.tenant.clone(),
             message: Message {
@@ -219,7 +220,7 @@ impl Publishing<'_> {
             self.refuse_durable(token, packet_id, &publication.message);
             return None;
         }
-        if publication.message.retain && self.cx.tallies.has_limits() {
+        if publication.message.retain && self.cx.usage_counters.has_limits() {
             self.charge_retained(&publication.message);
         }
         let needs_store = waits_for_copy(
@@ -228,11 +229,11 @@ impl Publishing<'_> {
             token.is_some(),
         );
         let session = self.connection.session()?;
-        let needs_row = session.durable.is_some() && publication.message.qos == Qos::ExactlyOnce;
+        let needs_row = session.persistent.is_some() && publication.message.qos == Qos::ExactlyOnce;
         let mut is_stored = false;
         if !is_asked && !needs_row && !needs_store && session.inbound.is_open() {
             if publication.message.retain {
-                self.store_unasked(&publication);
+                self.store_qos0(&publication);
             }
             let message = &publication.message;
             is_stored = message.retain;

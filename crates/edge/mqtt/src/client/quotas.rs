@@ -10,8 +10,8 @@ use bifrust_usage::Exceeded;
 
 use super::Client;
 use crate::connection::Pause;
-use crate::context::tallies::Limited;
 use crate::context::timer::Timer;
+use crate::context::usage_counters::Limited;
 use crate::session::rate::Rate;
 
 impl Client<'_> {
@@ -89,7 +89,7 @@ impl Client<'_> {
 
     /// The account and limits of the client's tenant; `None` if it has no quotas.
     pub(super) fn limited(&self) -> Option<Limited> {
-        self.cx.tallies.limited(self.connection.tally)
+        self.cx.usage_counters.limited(self.connection.counter)
     }
 
     /// Counts subscriptions that a transient session has added or removed.
@@ -99,8 +99,8 @@ impl Client<'_> {
         by: i64,
     ) {
         self.cx
-            .tallies
-            .count_filters(self.connection.tally, filters, by);
+            .usage_counters
+            .count_filters(self.connection.counter, filters, by);
     }
 
     /// Applies a changed rate limit of the tenant's settings.

@@ -19,7 +19,7 @@ use super::Client;
 use crate::connection::ending::Ending;
 use crate::connection::{Connection, Pause};
 use crate::context::Context;
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::mailbox::Completion;
 use crate::session::acks::AckKind;
 use crate::session::request::{Asker, FilterRequest, Item, Operation};
@@ -28,7 +28,7 @@ use add::granted;
 
 /// Changes and reviews the subscriptions of one client.
 pub(crate) struct Subscribing<'a> {
-    pub(super) id: Seat,
+    pub(super) id: ConnectionId,
     pub(super) connection: &'a mut Connection,
     pub(super) cx: &'a mut Context,
 }
@@ -176,15 +176,15 @@ impl Subscribing<'_> {
         let Some(session) = self.connection.session() else {
             return Ok(());
         };
-        let is_durable = session.durable.is_some();
+        let is_persistent = session.persistent.is_some();
         let Some(request) = &session.filter_request else {
             return Ok(());
         };
-        match (request.operation, is_durable) {
-            (Operation::Subscribe, false) => self.subscribe_here()?,
-            (Operation::Unsubscribe, false) => self.unsubscribe_here()?,
-            (Operation::Subscribe, true) => self.subscribe_inbox()?,
-            (Operation::Unsubscribe, true) => self.unsubscribe_inbox()?,
+        match (request.operation, is_persistent) {
+            (Operation::Subscribe, false) => self.subscribe_transient()?,
+            (Operation::Unsubscribe, false) => self.unsubscribe_transient()?,
+            (Operation::Subscribe, true) => self.subscribe_persistent()?,
+            (Operation::Unsubscribe, true) => self.unsubscribe_persistent()?,
         }
         Ok(())
     }

@@ -22,7 +22,7 @@ pub(crate) struct Closing {
     pub(crate) leaving: Option<Leaving>,
     pub(crate) detach: Option<(SessionRef, Detach)>,
     /// The WebSocket close code.
-    pub(crate) carrier_code: u16,
+    pub(crate) close_code: u16,
     pub(crate) has_said_all: bool,
 }
 

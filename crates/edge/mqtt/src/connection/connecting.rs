@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use bifrust_model::{ClientId, ClientInfo, Protocol, SessionKey, Settings, Tenant};
 use bifrust_mqtt_codec::Connect;
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 use bifrust_plugin_api::Granted;
 
 use crate::chain::Grant;
-use crate::fault::{Fault, planted};
 use crate::session::exchange::Exchange;
 use crate::session::grant::JudgedBy;
 

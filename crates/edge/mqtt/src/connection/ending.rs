@@ -94,7 +94,7 @@ impl Ending {
     }
 
     /// The WebSocket close code for this ending (RFC 6455, 7.4.1).
-    pub(crate) fn carrier_code(&self) -> u16 {
+    pub(crate) fn close_code(&self) -> u16 {
         match self.event {
             EventKind::ByClient => 1000,
             EventKind::ByServer | EventKind::ServerBusy | EventKind::ServerRedirected => 1001,

@@ -1,11 +1,12 @@
 //! What a live session gets of a message, and whether it can take it at once.
 
 use bifrust_model::Qos;
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 
 use super::Connection;
-use crate::fault::{Fault, planted};
 use crate::session::Session;
-use crate::session::durable::Pace;
+use crate::session::persistent::Pace;
 use crate::subscriptions::Target;
 
 /// Maximum bytes in a socket's buffer; above it, messages are queued.
@@ -15,7 +16,10 @@ impl Connection {
     /// Whether the next message of the persistent session could be written at once.
     pub(crate) fn pace(&mut self) -> Pace {
         let may_send = |session: &mut Session| {
-            let next = session.durable.as_ref().map_or(0, |durable| durable.next());
+            let next = session
+                .persistent
+                .as_ref()
+                .map_or(0, |persistent| persistent.next());
             session.window.has_room(next)
         };
         if self.has_room() && self.session().is_some_and(may_send) {

@@ -3,7 +3,7 @@
 use slab::Slab;
 
 use super::Connection;
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::session::Session;
 
 /// Connections by their slots. A slot is used again, with a new generation.
@@ -21,20 +21,20 @@ impl Connections {
     }
 
     /// Adds the connection that `create` returns for its generation.
-    pub(crate) fn insert(&mut self, create: impl FnOnce(u32) -> Connection) -> Seat {
+    pub(crate) fn insert(&mut self, create: impl FnOnce(u32) -> Connection) -> ConnectionId {
         self.last_generation = self.last_generation.wrapping_add(1);
         let (slot, generation) = (self.vacant_slot(), self.last_generation);
         self.slots.insert(Box::new(create(generation)));
-        Seat { slot, generation }
+        ConnectionId { slot, generation }
     }
 
-    pub(crate) fn remove(&mut self, id: Seat) -> Option<Box<Connection>> {
+    pub(crate) fn remove(&mut self, id: ConnectionId) -> Option<Box<Connection>> {
         self.get(id)?;
         self.slots.try_remove(id.slot as usize)
     }
 
     #[inline]
-    pub(crate) fn get(&mut self, id: Seat) -> Option<&mut Connection> {
+    pub(crate) fn get(&mut self, id: ConnectionId) -> Option<&mut Connection> {
         self.at(id.slot)
             .filter(|connection| connection.generation == id.generation)
     }
@@ -48,18 +48,18 @@ impl Connections {
     }
 
     #[inline]
-    pub(crate) fn session(&mut self, id: Seat) -> Option<&mut Session> {
+    pub(crate) fn session(&mut self, id: ConnectionId) -> Option<&mut Session> {
         self.get(id)?.session()
     }
 
     #[inline]
-    pub(crate) fn id_at(&self, slot: usize) -> Option<Seat> {
+    pub(crate) fn id_at(&self, slot: usize) -> Option<ConnectionId> {
         let generation = self.slots.get(slot)?.generation;
         let slot = u32::try_from(slot).ok()?;
-        Some(Seat { slot, generation })
+        Some(ConnectionId { slot, generation })
     }
 
-    pub(crate) fn ids(&self) -> Vec<Seat> {
+    pub(crate) fn ids(&self) -> Vec<ConnectionId> {
         self.slots
             .iter()
             .filter_map(|(slot, _)| self.id_at(slot))

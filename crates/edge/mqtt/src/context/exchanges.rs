@@ -5,7 +5,7 @@ use std::hash::Hash;
 use ahash::RandomState;
 use hashbrown::HashMap;
 
-use crate::id::Seat;
+use crate::id::ConnectionId;
 
 /// Maximum size of [`Exchanges`] in bytes. Above it, they are forgotten.
 const EXCHANGES_BYTES_MAX: usize = 1 << 20;
@@ -17,7 +17,7 @@ pub(crate) enum Origin {
     Broker,
 }
 
-pub(crate) type Exchange = (Seat, Origin, u16);
+pub(crate) type Exchange = (ConnectionId, Origin, u16);
 
 /// The topics of traced messages that are not acknowledged yet. Acknowledgements name no topic, but the trace of a
 /// topic shows them.

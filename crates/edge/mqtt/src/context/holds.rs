@@ -3,16 +3,17 @@
 use ahash::RandomState;
 use bifrust_inbox::EarlierWill;
 use bifrust_model::{SessionKey, TenantNumber, Topic};
+use bifrust_planted::planted;
+use bifrust_planted::ranges::Fault as ClusterFault;
 use hashbrown::HashMap;
 
 use super::Context;
-use crate::fault::{ClusterFault, planted_in_cluster};
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::mailbox::{Completion, Mail};
 
 /// The connections of a shard that have holds. Kept apart from the sessions, because a hold mostly lasts milliseconds.
 #[derive(Default)]
-pub(crate) struct Holds(pub(crate) HashMap<Seat, Held, RandomState>);
+pub(crate) struct Holds(pub(crate) HashMap<ConnectionId, Held, RandomState>);
 
 /// What the publishes of one connection wait for.
 #[derive(Default)]
@@ -26,13 +27,13 @@ pub(crate) struct Held {
 impl Held {
     pub(crate) fn covers(&self, topic: &Topic) -> bool {
         let is_covered = self.is_behind_mail || self.wills.iter().any(|will| will.topic == *topic);
-        is_covered && !planted_in_cluster(ClusterFault::EarlierWillIgnored)
+        is_covered && !planted(ClusterFault::EarlierWillIgnored)
     }
 }
 
 impl Holds {
-    pub(crate) fn remove(&mut self, seat: Seat) -> Option<Held> {
-        let held = self.0.remove(&seat)?;
+    pub(crate) fn remove(&mut self, id: ConnectionId) -> Option<Held> {
+        let held = self.0.remove(&id)?;
         if self.0.is_empty() {
             self.0.shrink_to_fit();
         }
@@ -42,7 +43,7 @@ impl Holds {
 
 impl Context {
     /// Holds all publishes of a client that is being connected, until the shard handles the returned mail.
-    pub(crate) fn hold_behind_mail(&mut self, to: Seat, tenant: TenantNumber) -> Mail {
+    pub(crate) fn hold_behind_mail(&mut self, to: ConnectionId, tenant: TenantNumber) -> Mail {
         self.holds.0.entry(to).or_default().is_behind_mail = true;
         Mail::Completed {
             to,
@@ -52,9 +53,9 @@ impl Context {
     }
 
     /// Forgets the holds of a connection that releases its session.
-    pub(crate) fn drop_holds(&mut self, seat: Seat, key: &SessionKey) {
-        let me = self.reference(seat);
-        for will in self.holds.remove(seat).unwrap_or_default().wills {
+    pub(crate) fn drop_holds(&mut self, id: ConnectionId, key: &SessionKey) {
+        let me = self.reference(id);
+        for will in self.holds.remove(id).unwrap_or_default().wills {
             (self.edge.services.inbox).stop_awaiting_will(key, will.epoch, me);
         }
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_channel::publishes::Turn;
+use bifrust_channel::publishes::Batch;
 use bifrust_dist::{LiveMember, Matched, Pick, Publication, PublishError, share_done};
 use bifrust_model::{NodeRef, TenantNumber};
 
@@ -20,7 +20,7 @@ const OUTGOING_MAX: usize = 256;
 /// What a shard publishes in this turn for one node.
 pub(crate) struct Outgoing {
     to: NodeRef,
-    turn: Turn,
+    batch: Batch,
     /// Messages for members of groups.
     pub(crate) members: Vec<Handover>,
     /// Publishers that wait until the node has the other messages.
@@ -96,7 +96,7 @@ impl Context {
         let mut must_wait = false;
         for live in receivers.live {
             let outgoing = self.outgoing_to(live.node);
-            (outgoing.turn).add(tenant, live.shards, &publication.message, key);
+            (outgoing.batch).add(tenant, live.shards, &publication.message, key);
             outgoing.waiting.extend(next());
             must_wait |= others.must_wait(live.node, tenant);
         }
@@ -115,7 +115,7 @@ impl Context {
         let at = at.unwrap_or_else(|| {
             self.for_others.push(Outgoing {
                 to,
-                turn: Turn::default(),
+                batch: Batch::default(),
                 members: Vec::new(),
                 waiting: Vec::new(),
             });
@@ -147,12 +147,12 @@ impl Context {
         for outgoing in self.for_others.drain(..) {
             let Outgoing {
                 to,
-                mut turn,
+                mut batch,
                 members,
                 waiting,
             } = outgoing;
             let done = move |is_safe| waiting.into_iter().for_each(|done| done(outcome(is_safe)));
-            others.publish(to, turn.take().collect(), Box::new(done));
+            others.publish(to, batch.take().collect(), Box::new(done));
             for member in members {
                 member.send(others, &edge.mailboxes);
             }

@@ -1,6 +1,6 @@
 //! Limits the pages of retained messages that a tenant has under way in a shard.
 //!
-//! Turns among queries are not enough: reader threads that never run out of one tenant's scans take the cores from the
+//! Scheduler among queries are not enough: reader threads that never run out of one tenant's scans take the cores from the
 //! shards, for a whole time slice of the kernel each. With a few pages under way, they soon wait for the shard.
 
 use std::collections::VecDeque;
@@ -11,7 +11,7 @@ use bifrust_model::TenantNumber;
 use hashbrown::HashMap;
 
 use super::{Context, pace};
-use crate::id::Seat;
+use crate::id::ConnectionId;
 
 /// Messages that a tenant of weight 1 may have under way: three full pages.
 const WINDOW: usize = 3 * (PAGE_MESSAGES + PAGE_COST);
@@ -30,7 +30,7 @@ struct Pages {
     under_way: usize,
     /// The cost of the latest page, which the next ones are expected to have too.
     cost: usize,
-    waiting: VecDeque<Seat>,
+    waiting: VecDeque<ConnectionId>,
 }
 
 impl Pages {
@@ -41,7 +41,7 @@ impl Pages {
 
 impl Pace {
     /// Counts a page as under way if the window has room for it. Otherwise queues the connection and returns false.
-    pub(crate) fn begin(&mut self, tenant: TenantNumber, seat: Seat, window: usize) -> bool {
+    pub(crate) fn begin(&mut self, tenant: TenantNumber, id: ConnectionId, window: usize) -> bool {
         let pages = self.0.entry(tenant).or_insert_with(|| Pages {
             under_way: 0,
             cost: PAGE_MESSAGES + PAGE_COST,
@@ -51,7 +51,7 @@ impl Pace {
         if has_room {
             pages.under_way += 1;
         } else {
-            pages.waiting.push_back(seat);
+            pages.waiting.push_back(id);
         }
         has_room
     }
@@ -65,7 +65,7 @@ impl Pace {
     }
 
     /// The connection that has waited longest, if the window has room for its page.
-    pub(crate) fn next(&mut self, tenant: TenantNumber, window: usize) -> Option<Seat> {
+    pub(crate) fn next(&mut self, tenant: TenantNumber, window: usize) -> Option<ConnectionId> {
         let pages = self.0.get_mut(&tenant)?;
         if pages.under_way == 0 && pages.waiting.is_empty() {
             self.0.remove(&tenant);
@@ -78,7 +78,7 @@ impl Pace {
 impl Context {
     /// The messages that a tenant may have under way. There is no limit while it has the shard to itself.
     pub(crate) fn page_window(&self, tenant: TenantNumber) -> usize {
-        if !self.turns.is_shared(self.now_ms) {
+        if !self.scheduler.is_contended(self.now_ms) {
             return usize::MAX;
         }
         let weight = tenant.weight(self.edge.services.registry.weights());
@@ -92,18 +92,18 @@ mod tests {
 
     const FLOOD: TenantNumber = TenantNumber(1);
 
-    fn seat(slot: u32) -> Seat {
+    fn id_at(slot: u32) -> ConnectionId {
         let generation = 0;
-        Seat { slot, generation }
+        ConnectionId { slot, generation }
     }
 
     /// Ends a page, and begins those that may follow.
     fn end(pace: &mut Pace, messages: usize) -> Vec<u32> {
         pace.end(FLOOD, messages);
         let next = || {
-            let seat = pace.next(FLOOD, WINDOW)?;
-            assert!(pace.begin(FLOOD, seat, WINDOW));
-            Some(seat.slot)
+            let id = pace.next(FLOOD, WINDOW)?;
+            assert!(pace.begin(FLOOD, id, WINDOW));
+            Some(id.slot)
         };
         std::iter::from_fn(next).collect()
     }
@@ -111,9 +111,9 @@ mod tests {
     #[test]
     fn a_tenant_has_few_large_pages_under_way_or_many_small_ones() {
         let mut pace = Pace::default();
-        let begun = (0..50).filter(|slot| pace.begin(FLOOD, seat(*slot), WINDOW));
+        let begun = (0..50).filter(|slot| pace.begin(FLOOD, id_at(*slot), WINDOW));
         assert_eq!(begun.count(), 3);
-        assert!(pace.begin(TenantNumber(2), seat(99), WINDOW));
+        assert!(pace.begin(TenantNumber(2), id_at(99), WINDOW));
         assert_eq!(end(&mut pace, PAGE_MESSAGES), [3]);
         assert_eq!(end(&mut pace, 1), Vec::from_iter(4..50));
         for _ in 0..48 {

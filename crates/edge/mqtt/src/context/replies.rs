@@ -4,7 +4,7 @@ use bifrust_model::TenantNumber;
 use bifrust_plugin_api::{AuthError, Later};
 
 use super::Context;
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::mailbox::stores::Ticket;
 use crate::mailbox::{Completion, Mail, Then};
 
@@ -12,7 +12,7 @@ impl Context {
     /// A callback that sends the result to this connection by mail.
     pub(crate) fn reply<T: Send + 'static>(
         &self,
-        to: Seat,
+        to: ConnectionId,
         wrap: impl FnOnce(T) -> Completion + Send + 'static,
     ) -> Then<T> {
         self.reply_with(to, Ticket::default(), wrap)
@@ -22,7 +22,7 @@ impl Context {
     /// then.
     pub(crate) fn store_reply<T: Send + 'static>(
         &mut self,
-        to: Seat,
+        to: ConnectionId,
         tenant: TenantNumber,
         bytes: usize,
         wrap: impl FnOnce(T) -> Completion + Send + 'static,
@@ -33,7 +33,7 @@ impl Context {
 
     fn reply_with<T: Send + 'static>(
         &self,
-        to: Seat,
+        to: ConnectionId,
         ticket: Ticket,
         wrap: impl FnOnce(T) -> Completion + Send + 'static,
     ) -> Then<T> {
@@ -47,7 +47,7 @@ impl Context {
     /// Waits for a provider's answer without blocking the shard, at most `auth_timeout`.
     pub(crate) fn ask<T: Send + 'static>(
         &self,
-        to: Seat,
+        to: ConnectionId,
         answer: Later<Result<T, AuthError>>,
         wrap: impl FnOnce(Result<T, AuthError>) -> Completion + Send + 'static,
     ) {

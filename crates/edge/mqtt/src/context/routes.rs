@@ -6,7 +6,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::Context;
 use super::timer::Timer;
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::mailbox::{Mail, Then};
 use crate::subscriptions::RouteStep;
 
@@ -91,8 +91,8 @@ impl Context {
             return self.route_calls.ended(tenant);
         };
         let (receiver, members_max) = match self.subscriptions.member(at) {
-            Some((seat, options, max)) => {
-                let session = self.member(seat);
+            Some((id, options, max)) => {
+                let session = self.member(id);
                 (Receiver::Member { session, options }, Some(max))
             }
             None => {
@@ -110,12 +110,12 @@ impl Context {
     }
 
     pub(crate) fn retry_route_later(&mut self, at: usize) {
-        let seat = Seat {
+        let id = ConnectionId {
             slot: u32::try_from(at).unwrap_or(u32::MAX),
             generation: 0,
         };
         let due = self.now_ms + ROUTE_RETRY_MS;
-        self.wheel.arm(due, seat, Timer::Route);
+        self.wheel.arm(due, id, Timer::Route);
     }
 
     /// Repeats a refused change of a route.

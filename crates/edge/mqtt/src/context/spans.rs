@@ -9,7 +9,7 @@ use bifrust_mqtt_codec::{Connect, ReasonCode};
 use hashbrown::HashMap;
 
 use crate::exports::{Request, Span, SpanSink, TraceParent};
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::session::acks::{AckKind, Answer};
 use crate::time::Time;
 
@@ -25,7 +25,7 @@ pub(crate) struct Spans {
     one_in: u32,
     pub(crate) time: Time,
     rng: fastrand::Rng,
-    open: HashMap<Seat, Vec<Open>, RandomState>,
+    open: HashMap<ConnectionId, Vec<Open>, RandomState>,
     /// The second that `sampled` is about.
     second: u64,
     /// The number of sampled requests of each tenant in that second.
@@ -78,8 +78,8 @@ impl Spans {
         is_admitted
     }
 
-    pub(crate) fn begin(&mut self, seat: Seat, packet_id: u16, span: Span) {
-        let open = self.open.entry(seat).or_default();
+    pub(crate) fn begin(&mut self, id: ConnectionId, packet_id: u16, span: Span) {
+        let open = self.open.entry(id).or_default();
         // A repeated packet gets no second answer while the first one waits.
         if open.len() < OPEN_MAX && open.iter().all(|open| open.packet_id != packet_id) {
             open.push(Open {
@@ -90,12 +90,12 @@ impl Spans {
         }
     }
 
-    fn take(&mut self, seat: Seat, packet_id: u16) -> Option<Open> {
-        let open = self.open.get_mut(&seat)?;
+    fn take(&mut self, id: ConnectionId, packet_id: u16) -> Option<Open> {
+        let open = self.open.get_mut(&id)?;
         let at = open.iter().position(|open| open.packet_id == packet_id)?;
         let taken = open.swap_remove(at);
         if open.is_empty() {
-            self.open.remove(&seat);
+            self.open.remove(&id);
         }
         Some(taken)
     }
@@ -108,27 +108,27 @@ impl Spans {
         });
     }
 
-    pub(crate) fn begin_connect(&mut self, seat: Seat, connect: &Connect) {
+    pub(crate) fn begin_connect(&mut self, id: ConnectionId, connect: &Connect) {
         let parent = TraceParent::find(connect.properties.user_properties.iter());
         if self.samples(parent) {
             let span = new_span(Request::Connect, parent, self.time.wall());
-            self.begin(seat, CONNECT_ID, span);
+            self.begin(id, CONNECT_ID, span);
         }
     }
 
     pub(crate) fn end_connect(
         &mut self,
-        seat: Seat,
+        id: ConnectionId,
         reason: ReasonCode,
         client: impl FnOnce() -> Option<Arc<ClientInfo>>,
     ) {
-        if let Some(mut open) = self.take(seat, CONNECT_ID) {
+        if let Some(mut open) = self.take(id, CONNECT_ID) {
             open.span.client = client();
             self.end(open, Some(reason));
         }
     }
 
-    pub(crate) fn end_answered(&mut self, seat: Seat, answer: &Answer) {
+    pub(crate) fn end_answered(&mut self, id: ConnectionId, answer: &Answer) {
         let reason = match &answer.kind {
             AckKind::Puback | AckKind::Pubrec => Some(&answer.reason),
             AckKind::Suback(reasons) | AckKind::Unsuback(reasons) => {
@@ -137,14 +137,14 @@ impl Spans {
             }
             AckKind::Pubcomp | AckKind::Pingresp => return,
         };
-        if let Some(open) = self.take(seat, answer.packet_id) {
+        if let Some(open) = self.take(id, answer.packet_id) {
             self.end(open, reason.copied());
         }
     }
 
     /// The connection has ended, so its remaining requests get no answer.
-    pub(crate) fn end_unanswered(&mut self, seat: Seat) {
-        for open in self.open.remove(&seat).unwrap_or_default() {
+    pub(crate) fn end_unanswered(&mut self, id: ConnectionId) {
+        for open in self.open.remove(&id).unwrap_or_default() {
             self.end(open, None);
         }
     }

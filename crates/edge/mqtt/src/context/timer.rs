@@ -1,7 +1,7 @@
 //! A coarse timer wheel. Entries are never cancelled: the handler of a timer checks whether it
 //! still applies, and timers of ended connections are ignored.
 
-use crate::id::Seat;
+use crate::id::ConnectionId;
 
 /// Length of a step in milliseconds. Timers fire at most one step late.
 pub(crate) const STEP_MS: u64 = 250;
@@ -46,7 +46,7 @@ pub(crate) enum Timer {
 struct Entry {
     /// The number of the step; 32 bits last for 34 years.
     due: u32,
-    seat: Seat,
+    id: ConnectionId,
     timer: Timer,
 }
 
@@ -66,15 +66,15 @@ impl Wheel {
     }
 
     /// Sets a timer that fires at the first step at or after `due_ms`.
-    pub(crate) fn arm(&mut self, due_ms: u64, seat: Seat, timer: Timer) {
+    pub(crate) fn arm(&mut self, due_ms: u64, id: ConnectionId, timer: Timer) {
         let due = due_ms.div_ceil(STEP_MS).max(self.step + 1);
         let bucket = (due % BUCKETS) as usize;
         let due = u32::try_from(due).unwrap_or(u32::MAX);
-        self.buckets[bucket].push(Entry { due, seat, timer });
+        self.buckets[bucket].push(Entry { due, id, timer });
     }
 
     /// Advances to `now_ms` and adds the timers that are due.
-    pub(crate) fn advance(&mut self, now_ms: u64, due: &mut Vec<(Seat, Timer)>) {
+    pub(crate) fn advance(&mut self, now_ms: u64, due: &mut Vec<(ConnectionId, Timer)>) {
         let now = now_ms / STEP_MS;
         // After a long pause, one turn of the wheel covers every bucket.
         let first = (self.step + 1).max(now.saturating_sub(BUCKETS - 1));
@@ -83,7 +83,7 @@ impl Wheel {
             bucket.retain(|entry| {
                 let is_due = u64::from(entry.due) <= now;
                 if is_due {
-                    due.push((entry.seat, entry.timer));
+                    due.push((entry.id, entry.timer));
                 }
                 !is_due
             });
@@ -99,8 +99,8 @@ impl Wheel {
 mod tests {
     use super::*;
 
-    fn seat(slot: u32) -> Seat {
-        Seat {
+    fn id_at(slot: u32) -> ConnectionId {
+        ConnectionId {
             slot,
             generation: 0,
         }
@@ -109,14 +109,14 @@ mod tests {
     fn due(wheel: &mut Wheel, now_ms: u64) -> Vec<u32> {
         let mut due = Vec::new();
         wheel.advance(now_ms, &mut due);
-        due.iter().map(|(seat, _)| seat.slot).collect()
+        due.iter().map(|(id, _)| id.slot).collect()
     }
 
     #[test]
     fn nothing_comes_early_and_all_comes_within_a_step() {
         let mut wheel = Wheel::new();
-        wheel.arm(1_000, seat(1), Timer::KeepAlive);
-        wheel.arm(1_001, seat(2), Timer::KeepAlive);
+        wheel.arm(1_000, id_at(1), Timer::KeepAlive);
+        wheel.arm(1_001, id_at(2), Timer::KeepAlive);
         assert!(due(&mut wheel, 999).is_empty());
         assert_eq!(due(&mut wheel, 1_000), [1]);
         assert_eq!(due(&mut wheel, 1_250), [2]);
@@ -126,7 +126,7 @@ mod tests {
     fn deadlines_beyond_one_turn_wait_for_theirs() {
         let mut wheel = Wheel::new();
         let turn = BUCKETS * STEP_MS;
-        wheel.arm(turn + 500, seat(1), Timer::KeepAlive);
+        wheel.arm(turn + 500, id_at(1), Timer::KeepAlive);
         assert!(due(&mut wheel, turn).is_empty());
         assert_eq!(due(&mut wheel, 3 * turn), [1], "also after a long sleep");
     }
@@ -135,7 +135,7 @@ mod tests {
     fn what_is_already_due_comes_at_the_next_step() {
         let mut wheel = Wheel::new();
         due(&mut wheel, 10_000);
-        wheel.arm(5, seat(3), Timer::Retry);
+        wheel.arm(5, id_at(3), Timer::Retry);
         assert_eq!(due(&mut wheel, 10_250), [3]);
     }
 }

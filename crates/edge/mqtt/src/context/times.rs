@@ -7,7 +7,7 @@ use bifrust_model::Message;
 use bifrust_plugin_api::Meters;
 
 use super::Context;
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::metrics::Durations;
 use crate::session::acks::Acks;
 
@@ -19,7 +19,7 @@ pub(crate) struct Times {
     acknowledgement: Durations,
     delivery: Durations,
     /// The connection, the token of the acknowledgement, and the start.
-    timed: Vec<(Seat, u64, Instant)>,
+    timed: Vec<(ConnectionId, u64, Instant)>,
 }
 
 impl Times {
@@ -40,29 +40,30 @@ impl Times {
     }
 
     #[cold]
-    pub(crate) fn start(&mut self, seat: Seat, token: u64, now: Instant) {
+    pub(crate) fn start(&mut self, id: ConnectionId, token: u64, now: Instant) {
         if self.timed.len() < TIMED_MAX {
-            self.timed.push((seat, token, now));
+            self.timed.push((id, token, now));
         }
     }
 
     #[inline]
-    pub(crate) fn is_timing(&self, seat: Seat) -> bool {
-        self.timed.iter().any(|(of, ..)| *of == seat)
+    pub(crate) fn is_timing(&self, id: ConnectionId) -> bool {
+        self.timed.iter().any(|(of, ..)| *of == id)
     }
 
     /// The connection has ended, so its acknowledgements will not be sent.
-    pub(crate) fn forget(&mut self, seat: Seat) {
-        self.timed.retain(|(of, ..)| *of != seat);
+    pub(crate) fn forget(&mut self, id: ConnectionId) {
+        self.timed.retain(|(of, ..)| *of != id);
     }
 }
 
 impl Context {
     /// Records the timed publishes of a connection whose acknowledgements have been sent.
     #[cold]
-    pub(crate) fn time_acknowledgements(&mut self, seat: Seat, acks: &Acks) {
-        let is_sent =
-            |(of, token, _): &mut (Seat, u64, Instant)| *of == seat && acks.get(*token).is_none();
+    pub(crate) fn time_acknowledgements(&mut self, id: ConnectionId, acks: &Acks) {
+        let is_sent = |(of, token, _): &mut (ConnectionId, u64, Instant)| {
+            *of == id && acks.get(*token).is_none()
+        };
         let now = self.edge.time.now();
         for (_, _, start) in self.times.timed.extract_if(.., is_sent) {
             self.times.acknowledgement.record(now - start);

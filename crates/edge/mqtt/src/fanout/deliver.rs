@@ -8,15 +8,15 @@ use super::Fanout;
 use crate::client::deliver::templates::Templates;
 use crate::client::publish::route::Route;
 use crate::context::outbox::Backlog;
-use crate::context::turns::DELIVERY_WORK;
-use crate::id::Seat;
+use crate::context::scheduler::DELIVERY_WORK;
+use crate::id::ConnectionId;
 use crate::mailbox::Mail;
 use crate::metrics::Drop;
 use crate::subscriptions::LocalMatch;
 
 impl Fanout<'_> {
     /// Routes the publish that a client has just sent.
-    pub(super) fn route(&mut self, publisher: Seat, route: &Route) {
+    pub(super) fn route(&mut self, publisher: ConnectionId, route: &Route) {
         self.route_here(publisher, route);
         if let Some(mut client) = self.in_flow(publisher) {
             client.publishing().routed(route);
@@ -24,7 +24,7 @@ impl Fanout<'_> {
     }
 
     /// Routes the publishes at the head of a client's pipeline that are ready.
-    pub(crate) fn advance(&mut self, publisher: Seat) {
+    pub(crate) fn advance(&mut self, publisher: ConnectionId) {
         loop {
             let route = self.with(publisher, |client| client.publishing().next_route());
             self.route_orphans(publisher);
@@ -38,7 +38,7 @@ impl Fanout<'_> {
 
     /// Delivers a publish in this shard, and adds it to the mail for the others.
     #[inline]
-    fn route_here(&mut self, publisher: Seat, route: &Route) {
+    fn route_here(&mut self, publisher: ConnectionId, route: &Route) {
         let publication = &route.publication;
         if let Some(local) = &route.local {
             self.deliver_live(publication, local);
@@ -60,7 +60,7 @@ impl Fanout<'_> {
 
     /// Stops reading from a publisher whose tenant has a long backlog.
     #[inline]
-    pub(super) fn slow_publisher(&mut self, publisher: Seat, backlog: Backlog) {
+    pub(super) fn slow_publisher(&mut self, publisher: ConnectionId, backlog: Backlog) {
         if backlog == Backlog::Long
             && let Some(mut client) = self.in_flow(publisher)
         {
@@ -78,7 +78,7 @@ impl Fanout<'_> {
             return self.cx.metrics.dropped_several(Drop::Expired, receivers);
         };
         self.cx.work += DELIVERY_WORK * receivers as u64;
-        if self.cx.tallies.has_limits()
+        if self.cx.usage_counters.has_limits()
             && let Some(first) = local.targets.first()
             && let Some(client) = self.in_flow_at(first.slot)
         {

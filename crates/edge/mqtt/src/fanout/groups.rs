@@ -10,7 +10,7 @@ use bifrust_dist::{
 use bifrust_model::Qos;
 
 use super::Fanout;
-use crate::id::{Seat, seat_of};
+use crate::id::{ConnectionId, id_of};
 use crate::mailbox::{Handoff, Mail};
 use crate::metrics::Drop;
 use crate::others::Elsewhere;
@@ -26,7 +26,7 @@ impl Fanout<'_> {
     /// Sends a publication to those chosen members that are connected to this node.
     pub(super) fn route_shared(
         &mut self,
-        publisher: Seat,
+        publisher: ConnectionId,
         publication: &Arc<Publication>,
         matched: &Matched,
         picks: &Picks,
@@ -43,7 +43,7 @@ impl Fanout<'_> {
             }
             let shared = Shared::new(publication, &group.filter);
             if live.shard == self.cx.shard {
-                self.deliver_shared(seat_of(live), shared);
+                self.deliver_shared(id_of(live), shared);
                 continue;
             }
             let (tenant, mail) = (publication.tenant.number, Handoff::mail(live, shared));
@@ -53,7 +53,7 @@ impl Fanout<'_> {
     }
 
     /// Delivers a message to a member in this shard, or passes it on if the member cannot take it.
-    pub(crate) fn deliver_shared(&mut self, to: Seat, shared: Shared) {
+    pub(crate) fn deliver_shared(&mut self, to: ConnectionId, shared: Shared) {
         if to.slot == Handoff::NO_SLOT {
             return self.move_shared(shared);
         }
@@ -62,7 +62,7 @@ impl Fanout<'_> {
             return;
         }
         let refused = self.with(to, |client| {
-            if client.cx.tallies.has_limits() && client.connection.session().is_some() {
+            if client.cx.usage_counters.has_limits() && client.connection.session().is_some() {
                 client.charge_copies(1, &shared.publication.message);
             }
             client.delivering().offer_shared(shared)
@@ -74,7 +74,7 @@ impl Fanout<'_> {
 
     /// Sends the publishes that a client has given up to their picked members. The client gets no answer.
     #[inline]
-    pub(super) fn route_orphans(&mut self, publisher: Seat) {
+    pub(super) fn route_orphans(&mut self, publisher: ConnectionId) {
         if !self.cx.orphans.is_empty() {
             for orphan in std::mem::take(&mut self.cx.orphans) {
                 self.route_orphan(publisher, &orphan);
@@ -192,7 +192,7 @@ impl Fanout<'_> {
                     away.push(live.node);
                 }
                 MemberId::Live(live) if live.shard == self.cx.shard => {
-                    match self.with(seat_of(*live), |client| {
+                    match self.with(id_of(*live), |client| {
                         client.delivering().offer_shared(shared)
                     }) {
                         Some(refused) => shared = refused,
@@ -206,7 +206,7 @@ impl Fanout<'_> {
                 }
                 MemberId::Inbox { .. } => {
                     let only = Group::new(shared.filter.clone(), vec![member.clone()]);
-                    return self.pass_to_inbox(shared, only);
+                    return self.pass_to_persistent(shared, only);
                 }
             }
         }
@@ -222,7 +222,7 @@ impl Fanout<'_> {
         }
     }
 
-    fn pass_to_inbox(&mut self, shared: Shared, only: Group) {
+    fn pass_to_persistent(&mut self, shared: Shared, only: Group) {
         let only = Arc::new(Matched::default().with_groups(vec![only]));
         let picks = [Pick {
             group: 0,
@@ -248,11 +248,11 @@ impl Fanout<'_> {
 
     /// Handles the group messages of an ended session. Messages that were never sent and those with
     /// QoS 1 go to other members; QoS 2 messages that were sent must not (MQTT-4.8.2-5).
-    pub(super) fn leave_groups(&mut self, seat: Seat, session: &mut Session) {
+    pub(super) fn leave_groups(&mut self, id: ConnectionId, session: &mut Session) {
         let Some(mut shares) = session.shares.take() else {
             return;
         };
-        if session.durable.is_some() {
+        if session.persistent.is_some() {
             return;
         }
         for (qos, shared) in shares.take_out() {
@@ -264,12 +264,12 @@ impl Fanout<'_> {
                         "its member's session has ended",
                     );
                 }
-                _ => self.pass_on(self.cx.member(seat), shared),
+                _ => self.pass_on(self.cx.member(id), shared),
             }
         }
         while let Some(item) = session.queue.pop() {
             match item.body {
-                Body::Shared(shared) => self.pass_on(self.cx.member(seat), *shared),
+                Body::Shared(shared) => self.pass_on(self.cx.member(id), *shared),
                 _ => self.cx.drop_unsent(&session.client, &item),
             }
         }
@@ -279,7 +279,7 @@ impl Fanout<'_> {
     }
 
     #[cold]
-    fn route_orphan(&mut self, publisher: Seat, orphan: &Orphan) {
+    fn route_orphan(&mut self, publisher: ConnectionId, orphan: &Orphan) {
         let Orphan {
             publication,
             matched,

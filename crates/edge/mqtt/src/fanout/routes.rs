@@ -53,10 +53,8 @@ impl Fanout<'_> {
             });
         }
         self.cx.step_route(at, step);
-        for seat in waiters {
-            self.serve(seat, |client| {
-                client.subscribing().filter_routed(at, failure)
-            });
+        for id in waiters {
+            self.serve(id, |client| client.subscribing().filter_routed(at, failure));
         }
     }
 

@@ -11,10 +11,10 @@ use bifrust_mqtt_codec::{PacketType, decode_plain_publish};
 use super::Fanout;
 use crate::connection::encode::COPY_MAX;
 use crate::connection::receiver::{delivered_qos, takes_at_once};
-use crate::context::turns::DELIVERY_WORK;
+use crate::context::scheduler::DELIVERY_WORK;
 use crate::convert::model_qos;
-use crate::id::Seat;
-use crate::session::Memo;
+use crate::id::ConnectionId;
+use crate::session::LastTopic;
 
 const PUBACK: u8 = (PacketType::Puback as u8) << 4;
 
@@ -25,7 +25,7 @@ const GROWTH_MAX: usize = 4;
 impl Fanout<'_> {
     /// Returns whether the packet is handled.
     #[inline]
-    pub(crate) fn take_shortcut(&mut self, id: Seat, first: u8, body: &[u8]) -> bool {
+    pub(crate) fn take_shortcut(&mut self, id: ConnectionId, first: u8, body: &[u8]) -> bool {
         if self.cx.is_observed || !self.cx.has_fast_paths {
             return false;
         }
@@ -39,31 +39,42 @@ impl Fanout<'_> {
                 && (session.window).finish_oldest(u16::from_be_bytes([high, low]));
         }
         // It is taken out, because the receiver may be any connection, also this one.
-        let Some(memo) = session.memo.take_if(|memo| memo.local.is_some()) else {
+        let Some(last_topic) = session
+            .last_topic
+            .take_if(|last_topic| last_topic.local.is_some())
+        else {
             return false;
         };
-        let is_done = self.deliver_plain(id, &memo, first, body).is_some();
+        let is_done = self.deliver_plain(id, &last_topic, first, body).is_some();
         if let Some(session) = self.connections.session(id) {
-            session.memo = Some(memo);
+            session.last_topic = Some(last_topic);
         }
         is_done
     }
 
     /// Writes a publish to its only receiver, a transient session of this shard, and acknowledges it.
-    fn deliver_plain(&mut self, id: Seat, memo: &Memo, first: u8, body: &[u8]) -> Option<()> {
-        let (matched, local) = (memo.matched.as_ref()?, memo.local.as_ref()?);
+    fn deliver_plain(
+        &mut self,
+        id: ConnectionId,
+        last_topic: &LastTopic,
+        first: u8,
+        body: &[u8],
+    ) -> Option<()> {
+        let (matched, local) = (last_topic.matched.as_ref()?, last_topic.local.as_ref()?);
         let [target] = &local.targets[..] else {
             return None;
         };
         if !self.is_only_receiver(matched) || body.len() > COPY_MAX {
             return None;
         }
-        let (topic, mut publisher) = (memo.topic.as_str(), self.in_flow(id)?);
+        let (topic, mut publisher) = (last_topic.topic.as_str(), self.in_flow(id)?);
         let publish = decode_plain_publish(publisher.connection.version, first, body, topic)?;
         let published = model_qos(publish.qos);
         let qos = delivered_qos(published, target);
         if local.is_stale()
-            || !publisher.publishing().accepts_at_once(memo, published)
+            || !publisher
+                .publishing()
+                .accepts_at_once(last_topic, published)
             || self.cx.metrics.times_next(published, qos)
         {
             return None;

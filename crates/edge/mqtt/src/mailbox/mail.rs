@@ -18,7 +18,7 @@ use bifrust_transport::Stream;
 
 use super::stores::Ticket;
 use crate::chain::ChainAnswer;
-use crate::id::{Seat, seat_of};
+use crate::id::{ConnectionId, id_of};
 use crate::session::orphan::Orphan;
 use crate::session::share::Shared;
 
@@ -32,7 +32,7 @@ pub(crate) struct Arrival {
 
 /// A message for one member of a shared subscription.
 pub(crate) struct Handoff {
-    pub(crate) to: Seat,
+    pub(crate) to: ConnectionId,
     pub(crate) shared: Shared,
 }
 
@@ -41,7 +41,7 @@ impl Handoff {
     pub(crate) const NO_SLOT: u32 = u32::MAX;
 
     pub(crate) fn mail(to: LiveMember, shared: Shared) -> Mail {
-        let to = seat_of(to);
+        let to = id_of(to);
         Mail::Share(Box::new(Self { to, shared }))
     }
 
@@ -77,16 +77,16 @@ pub(crate) enum Mail {
     },
     /// Messages for a persistent session.
     Push {
-        to: Seat,
+        to: ConnectionId,
         epoch: u64,
         deliveries: Vec<Delivery>,
     },
     /// A newer connection claims the session.
     Kick {
-        to: Seat,
+        to: ConnectionId,
     },
     Completed {
-        to: Seat,
+        to: ConnectionId,
         what: Completion,
         /// Bytes that were on their way to a durable store until now.
         ticket: Ticket,
@@ -127,12 +127,12 @@ pub(crate) enum Completion {
     FilterAccess(usize, Access),
 
     /// For a QoS 0 message: its topic, and whether it cleared the retained message.
-    RetainedUnasked(Topic, bool, Result<Hlc, RetainError>),
+    RetainedQos0(Topic, bool, Result<Hlc, RetainError>),
 
     /// The number is the token of the waiting acknowledgement.
     Delivered(u64, Result<(), PublishError>),
     /// Whether a QoS 0 publish reached its durable receivers.
-    DeliveredUnasked(Result<(), PublishError>),
+    DeliveredQos0(Result<(), PublishError>),
     /// A QoS 2 identifier has been freed, so its exchange can be answered: the token, identifier
     /// and reason of the answer.
     Released(u64, u16, ReasonCode, Result<(), InboxError>),

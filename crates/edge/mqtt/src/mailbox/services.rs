@@ -8,13 +8,13 @@ use bifrust_model::{NodeRef, SessionKey, TenantNumber};
 use bifrust_session_dict::{ConnectionRef, Connections};
 
 use super::{Handoff, Mail, Mailboxes, Then};
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::session::share::Shared;
 
 impl Owner for Mailboxes {
     fn push(&self, to: ConnectionRef, epoch: u64, deliveries: Vec<Delivery>) {
         let mail = Mail::Push {
-            to: seat(to),
+            to: id(to),
             epoch,
             deliveries,
         };
@@ -26,7 +26,7 @@ impl Owner for Mailboxes {
         for push in pushes {
             if let Some(mails) = by_shard.get_mut(usize::from(push.to.shard)) {
                 mails.push(Mail::Push {
-                    to: seat(push.to),
+                    to: id(push.to),
                     epoch: push.epoch,
                     deliveries: push.deliveries,
                 });
@@ -80,7 +80,7 @@ impl Mailboxes {
 
 impl Connections for Mailboxes {
     fn kick(&self, _: &SessionKey, connection: ConnectionRef) -> bool {
-        let to = seat(connection);
+        let to = id(connection);
         self.post(usize::from(connection.shard), Mail::Kick { to });
         true
     }
@@ -105,8 +105,8 @@ impl Deliverer for Mailboxes {
     }
 }
 
-fn seat(connection: ConnectionRef) -> Seat {
-    Seat {
+fn id(connection: ConnectionRef) -> ConnectionId {
+    ConnectionId {
         slot: connection.slot,
         generation: connection.generation,
     }

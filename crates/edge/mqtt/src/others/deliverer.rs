@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_channel::publishes::Turn;
+use bifrust_channel::publishes::Batch;
 use bifrust_dist::{Deliverer, Matched, Pick, Publication, PublishError, share_done};
 use bifrust_model::NodeRef;
 
@@ -38,8 +38,8 @@ impl Deliverer for LiveSessions {
         let mut dones = share_done(done, parts);
         let key = key_of(publication, &*self.others);
         for live in elsewhere.live {
-            let mut turn = Turn::default();
-            turn.add(
+            let mut batch = Batch::default();
+            batch.add(
                 publication.tenant.number,
                 live.shards,
                 &publication.message,
@@ -47,7 +47,7 @@ impl Deliverer for LiveSessions {
             );
             let done = dones.pop();
             let done = move |is_safe| done.into_iter().for_each(|done| done(outcome(is_safe)));
-            (self.others).publish(live.node, turn.take().collect(), Box::new(done));
+            (self.others).publish(live.node, batch.take().collect(), Box::new(done));
         }
         for (to, shared) in elsewhere.members {
             let done = dones.pop();

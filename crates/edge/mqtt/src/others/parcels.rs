@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use bifrust_channel::publishes::{Key, Publish, Turn};
+use bifrust_channel::publishes::{Batch, Key, Publish};
 use bifrust_channel::{Parcel, publishes};
 use bifrust_dist::{LiveMember, MemberId, Publication, RoutingKey, StoredPick};
 use bifrust_model::{NodeRef, Tenant};
@@ -59,14 +59,15 @@ pub(super) fn member_parcel(to: LiveMember, shared: &Shared, key: Option<Key>) -
         .collect();
     let members = StoredPick::encode(&members);
     let publication = &shared.publication;
-    let mut turn = Turn::default();
-    turn.add(publication.tenant.number, 0, &publication.message, key);
+    let mut batch = Batch::default();
+    batch.add(publication.tenant.number, 0, &publication.message, key);
     let mut body = BytesMut::new();
     body.put_u8(MEMBER);
     body.put_u8(shared.found_full.into());
     body.put_u32_le(u32::try_from(members.len()).unwrap_or(u32::MAX));
     body.put_slice(&members);
-    turn.take()
+    batch
+        .take()
         .for_each(|packed| body.put_slice(&packed.parcel.body));
     Parcel {
         tenant: publication.tenant.number.0,

@@ -7,7 +7,7 @@ use bytestring::ByteString;
 
 /// Which side has to send the next step of the exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum Awaited {
     /// No exchange is under way.
     None,
     Provider,
@@ -19,7 +19,7 @@ pub(crate) struct Exchange {
     pub(crate) method: ByteString,
     /// The CONNECT; its password is removed after the first step.
     connect: AuthRequest,
-    pub(crate) turn: Turn,
+    pub(crate) awaited: Awaited,
     pub(crate) state: Option<Bytes>,
     pub(crate) steps: u8,
     /// When the current exchange started, on the shard's clock.
@@ -33,7 +33,7 @@ impl Exchange {
         Self {
             method,
             connect,
-            turn: Turn::None,
+            awaited: Awaited::None,
             state: None,
             steps: 0,
             since_ms: 0,
@@ -47,7 +47,7 @@ impl Exchange {
 
     /// Whether the broker waits for the client's answer to a challenge.
     pub(crate) fn waits_for_client(&self) -> bool {
-        self.turn == Turn::Client
+        self.awaited == Awaited::Client
     }
 
     /// The authentication data for CONNACK.
@@ -66,7 +66,7 @@ impl Exchange {
         data: Option<Bytes>,
         current: Option<Granted>,
     ) -> ExchangeRequest {
-        self.turn = Turn::Provider;
+        self.awaited = Awaited::Provider;
         self.steps += 1;
         let request = ExchangeRequest {
             method: self.method.to_string(),

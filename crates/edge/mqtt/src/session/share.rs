@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bifrust_dist::{Attendance, LiveMember, Publication};
+use bifrust_dist::{LiveMember, OnlineGuard, Publication};
 use bifrust_model::{Qos, TopicFilter};
 
 /// Maximum capacity, in messages, that is kept while none is in flight.
@@ -42,23 +42,23 @@ impl Shared {
 /// The state of a session that is a member of groups.
 #[derive(Debug)]
 pub(crate) struct Shares {
-    attendance: Attendance,
+    online: OnlineGuard,
     /// Messages of groups that were sent and not acknowledged, by sequence number. Those of a
     /// persistent session are in its queue.
     out: VecDeque<(u64, Qos, Shared)>,
 }
 
 impl Shares {
-    pub(crate) fn new(attendance: Attendance) -> Self {
+    pub(crate) fn new(online: OnlineGuard) -> Self {
         Self {
-            attendance,
+            online,
             out: VecDeque::new(),
         }
     }
 
     /// Reports the session's load to publishers.
     pub(crate) fn set_waiting(&self, waiting: usize) {
-        self.attendance.set_waiting(waiting);
+        self.online.set_waiting(waiting);
     }
 
     /// Records that a message was sent and waits for its acknowledgement.

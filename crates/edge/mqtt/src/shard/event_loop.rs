@@ -46,7 +46,7 @@ impl Shard {
     pub(crate) fn has_work(&self, waker: &Waker) -> bool {
         self.cx.must_flush
             || !self.cx.woken.is_empty()
-            || self.cx.turns.has_waiting()
+            || self.cx.scheduler.has_waiting()
             || self.post.has_waiting()
             || self.cx.edge.mailboxes.has_mail(self.cx.shard.into(), waker)
     }
@@ -73,7 +73,7 @@ impl Shard {
             waker.is_some_and(|it| self.cx.edge.mailboxes.has_mail(self.cx.shard.into(), it));
         if std::mem::take(&mut self.is_in_turn) || has_mail {
             self.guarded(|shard| {
-                shard.fanout().end_doomed(); // First, because a connection that has caused a panic must not be used again.
+                shard.fanout().close_marked(); // First, because a connection that has caused a panic must not be used again.
                 if has_mail {
                     shard.cx.refresh_clock();
                     shard.take_mail();
@@ -93,7 +93,7 @@ impl Shard {
             resume_unwind(panic); // The test has to fail.
         }
         // The panic hook has printed the cause.
-        let Some(seat) = self.cx.reading.take() else {
+        let Some(id) = self.cx.reading.take() else {
             // Mail or timers of other clients may be lost. What was acknowledged is on disk.
             eprintln!(
                 "bifrust: fatal failure of connection shard {}",
@@ -106,15 +106,15 @@ impl Shard {
         );
         self.cx.read_buffer.resize(READ_BUFFER, 0);
         let ending = Ending::lost("the broker failed on a packet of this client");
-        self.fanout().with(seat, |client| client.doom(ending));
+        self.fanout().with(id, |client| client.close_later(ending));
     }
 
     fn read_all(&mut self) {
         self.cx.refresh_clock();
-        self.fanout().end_doomed();
+        self.fanout().close_marked();
         let is_tick = self.cx.now_ms / STEP_MS != self.cx.ticked_ms / STEP_MS;
         // A connection that has to wait in this turn continues in the next, after quiet ones were seen.
-        let has_waiting = self.cx.turns.has_waiting();
+        let has_waiting = self.cx.scheduler.has_waiting();
         self.take_mail();
         for _ in 0..self.cx.woken.len() {
             if let Some(slot) = self.cx.woken.pop_front() {
@@ -141,6 +141,6 @@ impl Shard {
     pub(crate) fn close(mut self: Box<Self>) {
         self.cx.edge.mailboxes.close(self.cx.shard.into());
         self.cx.metrics.publish();
-        self.cx.tallies.publish();
+        self.cx.usage_counters.publish();
     }
 }

@@ -9,9 +9,9 @@ use bifrust_transport::Transport;
 
 use super::Shard;
 use crate::connection::Connection;
+use crate::context::scheduler::{DELIVERY_WORK, Owner, SOCKET_WORK};
 use crate::context::timer::Timer;
-use crate::context::turns::{DELIVERY_WORK, Owner, SOCKET_WORK};
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::mailbox::{Arrival, Completion, Handed, Mail, Visit};
 use crate::metrics::Drop;
 
@@ -67,7 +67,7 @@ impl Shard {
         if must_stop {
             self.sweeper().stop_all();
         }
-        self.fanout().end_doomed();
+        self.fanout().close_marked();
         self.sweeper().resume_publishers();
     }
 
@@ -116,7 +116,7 @@ impl Shard {
         while let Some(run) = self.post.visits.pop_front() {
             self.cx.refresh_clock();
             run(self);
-            self.fanout().end_doomed();
+            self.fanout().close_marked();
         }
     }
 
@@ -150,7 +150,7 @@ impl Shard {
     }
 
     /// Passes the answer of a service to the connection that has asked.
-    pub(crate) fn complete(&mut self, to: Seat, what: Completion) {
+    pub(crate) fn complete(&mut self, to: ConnectionId, what: Completion) {
         let mut is_kicked = false;
         match &what {
             Completion::RetainedPage(tenant, _, page) => {
@@ -182,7 +182,7 @@ impl Shard {
             let Some(owner) = served else {
                 return;
             };
-            self.cx.turns.note(owner, self.cx.now_ms);
+            self.cx.scheduler.note(owner, self.cx.now_ms);
             if let Some(tenant) = owner.filter(|_| handed.publishes > 0) {
                 (self.cx.edge.mailboxes).handed_on(self.cx.shard.into(), tenant, &handed);
             }

@@ -1,6 +1,8 @@
-//! Gives connections their turns to read, and passes their packets on one by one.
+//! Gives connections their quanta to read, and passes their packets on one by one.
 
 use bifrust_mqtt_codec::{Frame, PacketType};
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 use bifrust_transport::Transport;
 use bytes::Buf;
 
@@ -8,13 +10,12 @@ use crate::client::Client;
 use crate::client::input::{Framed, PacketBody, Received, Stop};
 use crate::connection::ending::Ending;
 use crate::connection::{Connection, Pause, Phase};
-use crate::context::turns::{Allowance, Owner, SOCKET_WORK};
+use crate::context::scheduler::{Allowance, Owner, SOCKET_WORK};
 use crate::fanout::Fanout;
-use crate::fault::{Fault, planted};
-use crate::id::Seat;
+use crate::id::ConnectionId;
 
-/// Maximum number of packets handled from one buffer per turn.
-const PACKETS_PER_TURN: usize = 2048;
+/// Maximum number of packets handled from one buffer at a time.
+const PACKETS_PER_BUFFER: usize = 2048;
 
 /// Reads from the connections of a shard.
 pub(crate) struct Reader<'a> {
@@ -35,25 +36,28 @@ impl Reader<'_> {
             connection.is_write_blocked = false;
             client.flush_connection();
         }
-        self.read_turn(id);
-        self.fanout.end_doomed();
+        self.read_or_wait(id);
+        self.fanout.close_marked();
     }
 
-    /// Gives the waiting connections their turns.
+    /// Gives the waiting connections their quanta.
     pub(super) fn run_round(&mut self) {
         let cx = &mut *self.fanout.cx;
         cx.refresh_clock();
-        cx.turns.begin_round(cx.work, cx.now_ms);
-        while let Some((owner, id)) = self.fanout.cx.turns.next(self.fanout.cx.work) {
+        cx.scheduler.begin_round(cx.work, cx.now_ms);
+        while let Some((owner, id)) = self.fanout.cx.scheduler.next(self.fanout.cx.work) {
             let before = self.fanout.cx.work;
-            self.take_turn(owner, id);
-            self.fanout.cx.turns.charge(self.fanout.cx.work - before);
+            self.take_quantum(owner, id);
+            self.fanout
+                .cx
+                .scheduler
+                .charge(self.fanout.cx.work - before);
         }
     }
 
     /// Handles what has arrived before the broker ends the connection. Acknowledgements in it save
     /// repeated messages later.
-    pub(crate) fn read_last(&mut self, id: Seat) {
+    pub(crate) fn read_last(&mut self, id: ConnectionId) {
         let Some(mut client) = self.fanout.in_flow(id) else {
             return;
         };
@@ -61,7 +65,7 @@ impl Reader<'_> {
         if let Some(transport) = &mut client.connection.transport {
             transport.readiness_mut().assume_readable();
         }
-        client.resume(Pause::Turn);
+        client.resume(Pause::Quantum);
         // Other clients may have caused this pause. The client stays in `paused_by_quota`, so no new one begins.
         client.resume(Pause::Quota);
         if self.read_within(id, Allowance::ALONE)
@@ -73,7 +77,7 @@ impl Reader<'_> {
 
     /// A newer connection claims the session. One that is being let in is let in first: clients
     /// that fight for a session would starve each other otherwise.
-    pub(super) fn kicked(&mut self, id: Seat) {
+    pub(super) fn kicked(&mut self, id: ConnectionId) {
         if planted(Fault::OlderConnectionStays) {
             return;
         }
@@ -97,8 +101,8 @@ impl Reader<'_> {
         self.fanout.close(id, &Ending::taken_over());
     }
 
-    /// Reads from the connection now, or queues it for a turn.
-    fn read_turn(&mut self, id: Seat) {
+    /// Reads from the connection now, or queues it for a quantum.
+    fn read_or_wait(&mut self, id: ConnectionId) {
         let Some(Client { connection, cx, .. }) = self.fanout.in_flow(id) else {
             return;
         };
@@ -108,41 +112,41 @@ impl Reader<'_> {
             Phase::Serving(session) => Some(session.tenant.number),
             _ => cx.owner_of_listener(connection.listener.into()),
         };
-        cx.turns.note(owner, cx.now_ms);
-        let allowance = cx.turns.allowance(cx.now_ms);
-        if !cx.turns.is_free(cx.work) || self.read_some(id, allowance) {
-            self.wait_for_turn(owner, id);
+        cx.scheduler.note(owner, cx.now_ms);
+        let allowance = cx.scheduler.allowance(cx.now_ms);
+        if !cx.scheduler.is_free(cx.work) || self.read_some(id, allowance) {
+            self.wait_for_quantum(owner, id);
         }
     }
 
-    fn wait_for_turn(&mut self, owner: Owner, id: Seat) {
+    fn wait_for_quantum(&mut self, owner: Owner, id: ConnectionId) {
         let Some(mut client) = self.fanout.in_flow(id) else {
             return;
         };
         // When thousands of connections end at once, their tenant's other clients must not wait behind them.
         let transport = client.connection.transport.as_ref();
         let owner = owner.filter(|_| !transport.is_some_and(|it| it.readiness().is_ended()));
-        client.pause(Pause::Turn);
-        client.cx.turns.wait(owner, id);
+        client.pause(Pause::Quantum);
+        client.cx.scheduler.wait(owner, id);
     }
 
-    /// Reads for a connection that has waited for its turn.
-    fn take_turn(&mut self, owner: Owner, id: Seat) {
+    /// Reads for a connection that has waited for its quantum.
+    fn take_quantum(&mut self, owner: Owner, id: ConnectionId) {
         let cx = &mut *self.fanout.cx;
-        cx.turns.note(owner, cx.now_ms);
-        let (now_ms, allowance) = (cx.now_ms, cx.turns.allowance(cx.now_ms));
+        cx.scheduler.note(owner, cx.now_ms);
+        let (now_ms, allowance) = (cx.now_ms, cx.scheduler.allowance(cx.now_ms));
         let connection = self.fanout.connections.get(id);
-        if !connection.is_some_and(|it| it.unpause(Pause::Turn, now_ms)) {
+        if !connection.is_some_and(|it| it.unpause(Pause::Quantum, now_ms)) {
             return;
         }
         if self.read_some(id, allowance) {
-            self.wait_for_turn(owner, id);
+            self.wait_for_quantum(owner, id);
         }
-        self.fanout.end_doomed();
+        self.fanout.close_marked();
     }
 
     /// Reads until the connection has to wait. Returns true if it stopped because the allowance is used up.
-    fn read_some(&mut self, id: Seat, allowance: Allowance) -> bool {
+    fn read_some(&mut self, id: ConnectionId, allowance: Allowance) -> bool {
         self.fanout.cx.reading = Some(id);
         let is_used_up = self.read_within(id, allowance);
         self.fanout.cx.reading = None;
@@ -150,7 +154,7 @@ impl Reader<'_> {
     }
 
     /// The same where the shard could not continue after a panic: amid its mail or timers.
-    fn read_within(&mut self, id: Seat, allowance: Allowance) -> bool {
+    fn read_within(&mut self, id: ConnectionId, allowance: Allowance) -> bool {
         let begun = self.fanout.cx.work;
         self.fanout.cx.work += SOCKET_WORK;
         let packets_until = begun.saturating_add(allowance.packets);
@@ -185,7 +189,12 @@ impl Reader<'_> {
     }
 
     /// Reads into the shard's buffer and handles the packets. Returns the number of bytes; `None` if nothing could be read.
-    fn read_once(&mut self, id: Seat, buffer: &mut [u8], packets_until: u64) -> Option<usize> {
+    fn read_once(
+        &mut self,
+        id: ConnectionId,
+        buffer: &mut [u8],
+        packets_until: u64,
+    ) -> Option<usize> {
         let (n, received) = match self.fanout.in_flow(id)?.read_into(buffer) {
             Ok(read) => read?,
             Err(ending) => {
@@ -208,7 +217,7 @@ impl Reader<'_> {
     }
 
     /// Handles the packets that were read before a pause.
-    fn consume_held(&mut self, id: Seat, packets_until: u64) {
+    fn consume_held(&mut self, id: ConnectionId, packets_until: u64) {
         let Some(connection) = self.fanout.connections.get(id) else {
             return;
         };
@@ -228,7 +237,7 @@ impl Reader<'_> {
     }
 
     #[inline]
-    fn keep_rest(&mut self, id: Seat, rest: &[u8], stop: Stop) {
+    fn keep_rest(&mut self, id: ConnectionId, rest: &[u8], stop: Stop) {
         if let Some(Err(ending)) = self
             .fanout
             .in_flow(id)
@@ -240,10 +249,10 @@ impl Reader<'_> {
 
     /// Handles whole packets until the connection pauses or ends, or the shard's work reaches `packets_until`. Returns
     /// the number of bytes that are handled.
-    fn consume(&mut self, id: Seat, buffer: &[u8], packets_until: u64) -> (usize, Stop) {
+    fn consume(&mut self, id: ConnectionId, buffer: &[u8], packets_until: u64) -> (usize, Stop) {
         let mut used = 0;
         self.fanout.cx.arrived_ms = None;
-        for _ in 0..PACKETS_PER_TURN {
+        for _ in 0..PACKETS_PER_BUFFER {
             if self.fanout.cx.work >= packets_until {
                 break;
             }
@@ -267,7 +276,7 @@ impl Reader<'_> {
         (used, Stop::Held)
     }
 
-    fn handle(&mut self, id: Seat, frame: Frame, body: PacketBody<'_>) {
+    fn handle(&mut self, id: ConnectionId, frame: Frame, body: PacketBody<'_>) {
         let flow = PacketType::Publish as u8..=PacketType::Pubcomp as u8;
         let client = if flow.contains(&(frame.first >> 4)) {
             self.fanout.in_flow(id)
@@ -280,7 +289,7 @@ impl Reader<'_> {
         }
     }
 
-    fn discard(&mut self, id: Seat) {
+    fn discard(&mut self, id: ConnectionId) {
         self.fanout.with(id, |client| client.discard());
         self.fanout.free_if_done(id);
     }

@@ -10,7 +10,7 @@ use crate::connection::ending::Ending;
 use crate::context::timer::STEP_MS;
 use crate::drain::Moving;
 use crate::fanout::Fanout;
-use crate::id::Seat;
+use crate::id::ConnectionId;
 use crate::services::Services;
 
 /// Maximum number of clients and filters that are checked against new rules per tick, so that other work is not delayed.
@@ -21,8 +21,8 @@ const REVIEWS_PER_TICK: usize = 8192;
 pub(super) struct Sweeps {
     /// The version of the tenants' settings that connections use.
     settings_version: u64,
-    /// The version of the standings of tenants at the last tick.
-    standings_version: u64,
+    /// The version of the statuses of tenants at the last tick.
+    statuses_version: u64,
     /// The sum of the versions of users, rules and chains at the last tick.
     rules_version: u64,
     /// The slot that was last checked against these,
@@ -49,7 +49,7 @@ impl Sweeper<'_> {
             self.end_cut_off();
         }
         self.follow_settings();
-        self.follow_standings();
+        self.follow_statuses();
         self.follow_limits();
         self.follow_auth();
         self.follow_balancer();
@@ -60,7 +60,7 @@ impl Sweeper<'_> {
         &self.fanout.cx.edge.services
     }
 
-    pub(crate) fn read_last(&mut self, id: Seat) {
+    pub(crate) fn read_last(&mut self, id: ConnectionId) {
         let Fanout {
             connections,
             cx,
@@ -97,12 +97,12 @@ impl Sweeper<'_> {
     }
 
     /// Disconnects the clients of tenants that were suspended or deleted since the last tick.
-    fn follow_standings(&mut self) {
-        let version = self.services().registry.standings_version();
-        if std::mem::replace(&mut self.sweeps.standings_version, version) != version {
+    fn follow_statuses(&mut self) {
+        let version = self.services().registry.statuses_version();
+        if std::mem::replace(&mut self.sweeps.statuses_version, version) != version {
             for id in self.fanout.connections.ids() {
                 self.fanout
-                    .serve(id, |client| client.handshake().check_standing());
+                    .serve(id, |client| client.handshake().check_tenant_status());
             }
         }
     }
@@ -112,14 +112,14 @@ impl Sweeper<'_> {
         let Fanout {
             connections, cx, ..
         } = &mut self.fanout;
-        let changed = cx.tallies.follow_limits(&cx.edge.services.usage);
+        let changed = cx.usage_counters.follow_limits(&cx.edge.services.usage);
         if changed.is_empty() {
             return;
         }
-        let is_changed = |id: &Seat, _: &mut u64| {
+        let is_changed = |id: &ConnectionId, _: &mut u64| {
             connections
                 .get(*id)
-                .is_some_and(|it| changed.contains(&it.tally))
+                .is_some_and(|it| changed.contains(&it.counter))
         };
         let mut ended: Vec<_> = cx.paused_by_quota.extract_if(is_changed).collect();
         ended.sort_unstable_by_key(|(id, _)| id.slot); // The order of the map is random.
@@ -154,7 +154,7 @@ impl Sweeper<'_> {
     }
 
     /// The connection in the slot after the one that was last offered another server.
-    fn next_to_move(&mut self, slots: usize) -> Option<Seat> {
+    fn next_to_move(&mut self, slots: usize) -> Option<ConnectionId> {
         self.sweeps.balanced = (self.sweeps.balanced + 1) % slots;
         self.fanout.connections.id_at(self.sweeps.balanced)
     }
@@ -208,12 +208,12 @@ impl Sweeper<'_> {
         mailboxes.set_clients_left(shard, left);
     }
 
-    pub(crate) fn other_server(&mut self, id: Seat) -> Redirect {
+    pub(crate) fn other_server(&mut self, id: ConnectionId) -> Redirect {
         let listener = self.fanout.connections.get(id).map_or(0, |it| it.listener);
         self.services().other_server(listener, id.generation)
     }
 
-    pub(crate) fn redirect(&mut self, id: Seat) -> Option<Redirect> {
+    pub(crate) fn redirect(&mut self, id: ConnectionId) -> Option<Redirect> {
         let session = self.fanout.connections.session(id)?;
         self.fanout
             .cx

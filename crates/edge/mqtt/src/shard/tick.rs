@@ -2,7 +2,7 @@
 
 use super::Shard;
 use crate::context::timer::{STEP_MS, Timer};
-use crate::id::Seat;
+use crate::id::ConnectionId;
 
 impl Shard {
     pub(super) fn tick(&mut self) {
@@ -20,14 +20,14 @@ impl Shard {
         self.sweeper().follow_changes();
         self.cx.follow_traces();
         self.fanout().retry_unreached();
-        self.fanout().end_doomed();
+        self.fanout().close_marked();
         self.sweeper().resume_publishers();
         let cx = &mut self.cx;
         cx.metrics.publish();
-        cx.tallies
+        cx.usage_counters
             .measure_queues(&mut self.connections, cx.room.used() > 0);
         self.transit.advance(cx.now_ms);
-        cx.tallies.publish();
+        cx.usage_counters.publish();
         if cx.shard == 0 {
             cx.edge.refusals.advance(cx.now_ms);
             cx.edge.services.diagnosis.advance_log();
@@ -35,7 +35,7 @@ impl Shard {
         }
     }
 
-    fn handle_timer(&mut self, id: Seat, timer: Timer) {
+    fn handle_timer(&mut self, id: ConnectionId, timer: Timer) {
         match timer {
             Timer::Route => return self.cx.retry_route(id.slot as usize),
             _ if self.connections.get(id).is_none() => return,

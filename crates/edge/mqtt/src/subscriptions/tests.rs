@@ -85,18 +85,18 @@ fn changes_outdate_exactly_what_they_touch() {
 fn all_who_wait_for_a_route_are_told_once_and_in_order() {
     let mut subscriptions = Subscriptions::default();
     let a = filter("a");
-    let seats = [1, 2, 3].map(|slot| Seat {
+    let seats = [1, 2, 3].map(|slot| ConnectionId {
         slot,
         generation: 1,
     });
-    let places = seats.map(|seat| {
-        let (at, _) = subscriptions.add(seat.slot, TENANT, &a, options(Qos::AtMostOnce, 0));
-        subscriptions.wait(at, seat);
+    let places = seats.map(|id| {
+        let (at, _) = subscriptions.add(id.slot, TENANT, &a, options(Qos::AtMostOnce, 0));
+        subscriptions.wait(at, id);
         at
     });
     assert_eq!(subscriptions.routed(places[0], true).1.as_slice(), seats);
-    for seat in seats {
-        subscriptions.remove(seat.slot, TENANT, &a);
+    for id in seats {
+        subscriptions.remove(id.slot, TENANT, &a);
     }
     assert!(subscriptions.routed(places[0], true).1.is_empty());
 }
@@ -107,17 +107,17 @@ fn route_calls_never_race() {
     let a = filter("a");
     let (at, step) = subscriptions.add(1, TENANT, &a, options(Qos::AtMostOnce, 0));
     assert_eq!(step, RouteStep::Add);
-    let seat = Seat {
+    let id = ConnectionId {
         slot: 1,
         generation: 1,
     };
-    subscriptions.wait(at, seat);
+    subscriptions.wait(at, id);
     assert_eq!(
         subscriptions.remove(1, TENANT, &a),
         Some((at, RouteStep::Nothing))
     );
     let (step, waiters) = subscriptions.routed(at, true);
-    assert_eq!((step, waiters.as_slice()), (RouteStep::Remove, &[seat][..]));
+    assert_eq!((step, waiters.as_slice()), (RouteStep::Remove, &[id][..]));
     assert_eq!(
         subscriptions
             .add(2, TENANT, &a, options(Qos::AtMostOnce, 0))
@@ -148,25 +148,22 @@ fn after_a_removal_in_doubt_a_route_is_added_anew() {
         let (at, _) = add(&mut subscriptions, 1);
         subscriptions.routed(at, true);
         subscriptions.remove(1, TENANT, &filter("a"));
-        let seat = Seat {
+        let id = ConnectionId {
             slot: 2,
             generation: 1,
         };
         if comes_before_the_end {
             assert_eq!(add(&mut subscriptions, 2), (at, RouteStep::Wait));
-            subscriptions.wait(at, seat);
+            subscriptions.wait(at, id);
             assert_eq!(subscriptions.routed(at, false).0, RouteStep::Add);
         } else {
             assert_eq!(subscriptions.routed(at, false).0, RouteStep::RetryRemoval);
             assert_eq!(add(&mut subscriptions, 2), (at, RouteStep::Add));
-            subscriptions.wait(at, seat);
+            subscriptions.wait(at, id);
         }
         assert_eq!(subscriptions.retry_removal(at), RouteStep::Nothing);
         let (step, waiters) = subscriptions.routed(at, true);
-        assert_eq!(
-            (step, waiters.as_slice()),
-            (RouteStep::Nothing, &[seat][..])
-        );
+        assert_eq!((step, waiters.as_slice()), (RouteStep::Nothing, &[id][..]));
     }
 }
 
@@ -228,7 +225,7 @@ fn results_are_bounded_by_their_bytes() {
 #[test]
 fn waiting_for_a_removed_filter_does_not_carry_over_to_the_next_one() {
     let mut subscriptions = Subscriptions::default();
-    let seat = Seat {
+    let id = ConnectionId {
         slot: 1,
         generation: 1,
     };
@@ -241,7 +238,7 @@ fn waiting_for_a_removed_filter_does_not_carry_over_to_the_next_one() {
     subscriptions.remove(1, TENANT, &gone).unwrap();
     // Its removal is under way.
     assert_eq!(add(&mut subscriptions, &gone), (at, RouteStep::Wait));
-    subscriptions.wait(at, seat);
+    subscriptions.wait(at, id);
     subscriptions.remove(1, TENANT, &gone).unwrap();
     subscriptions.routed(at, true);
     let next = filter("b/+");

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bifrust_model::{DEFAULT_TENANT, TenantName, tenant_of};
-use bifrust_mqtt::{Chain, ChainAnswer, Denial, Grant};
+use bifrust_mqtt::{AuthChain, ChainAnswer, Denial, Grant};
 use bifrust_plugin_api::{
     Answer, Auth, AuthError, AuthMethod, AuthRequest, Counter, ExchangeRequest, Exchanged, Granted,
     Later, Refusal,
@@ -180,7 +180,7 @@ impl ListenerChain {
     }
 }
 
-impl Chain for ListenerChain {
+impl AuthChain for ListenerChain {
     fn authenticate(&self, request: AuthRequest, registry: &Registry) -> Later<ChainAnswer> {
         self.attempt(request, None, registry)
     }

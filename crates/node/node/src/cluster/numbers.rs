@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bifrust_cluster::{Counters, MemberStanding, Status};
+use bifrust_cluster::{Counters, MemberState, Status};
 use bifrust_kv::Hosted;
 use bifrust_kv::fitness::Symptom;
 use bifrust_plugin_api::{Counter, Gauge, Meter, Meters};
@@ -65,7 +65,7 @@ const PLAIN: [(&str, &str, Shown); 7] = [
 
 pub(super) struct Numbers {
     counters: Vec<(Counter, Shown)>,
-    nodes: [(Gauge, MemberStanding); 3],
+    nodes: [(Gauge, MemberState); 3],
     shares_data: Gauge,
     may_fail: Gauge,
     zones: Gauge,
@@ -103,9 +103,9 @@ impl Numbers {
         Self {
             counters: refused.chain(plain).collect(),
             nodes: [
-                (nodes("alive"), MemberStanding::Alive),
-                (nodes("suspect"), MemberStanding::Suspect),
-                (nodes("down"), MemberStanding::Down),
+                (nodes("alive"), MemberState::Alive),
+                (nodes("suspect"), MemberState::Suspect),
+                (nodes("down"), MemberState::Down),
             ],
             shares_data: meters.gauge(Meter::new(
                 "bifrust_cluster_shares_data",
@@ -149,10 +149,10 @@ impl Numbers {
             counter.add(shown(counters).saturating_sub(counter.value()));
         }
         self.shares_data.set(status.own.shares_data().into());
-        let standings = status.members.iter().map(|member| member.standing);
-        let standings: Vec<_> = standings.chain([MemberStanding::Alive]).collect();
-        for (gauge, standing) in &self.nodes {
-            let count = standings.iter().filter(|found| *found == standing).count();
+        let states = status.members.iter().map(|member| member.state);
+        let states: Vec<_> = states.chain([MemberState::Alive]).collect();
+        for (gauge, state) in &self.nodes {
+            let count = states.iter().filter(|found| *found == state).count();
             gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
         }
     }

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use bifrust_cluster::{
-    Cluster, Gone, Host, MemberStanding, NodeId, PROTOCOL_0_2, RowKey, RowKind, RowName, Snapshot,
+    Cluster, Gone, Host, MemberState, NodeId, PROTOCOL_0_2, RowKey, RowKind, RowName, Snapshot,
     Status,
 };
 use bifrust_kv::{RangeSummary, Role};
@@ -57,7 +57,7 @@ pub(crate) fn wait_until_known(cluster: &Cluster, store: &Store, registry: &Regi
         let seen = cluster.landscape().topology();
         let mut hosts = seen.hosts.values().map(|view| view.host);
         let has_older = hosts.any(|host| host.shares_data() && host.protocol < PROTOCOL_0_2);
-        let is_new = !store.manifest().is_shared();
+        let is_new = !store.manifest().is_replicated();
         must_store(&Published::of_all(&seen), false) || (is_new && !has_older)
     };
     let began = Instant::now();
@@ -86,23 +86,23 @@ fn check_ranges(
     ranges: &[RangeSummary],
     running: Duration,
 ) -> Result<(), Objection> {
-    let standing = |node| {
+    let state = |node| {
         if node == status.own.node.id {
-            return Some(MemberStanding::Alive);
+            return Some(MemberState::Alive);
         }
         let member = status.members.iter().find(|it| it.host.node.id == node);
-        member.map(|member| member.standing)
+        member.map(|member| member.state)
     };
     // A replica that still waits for its rows names no replicas.
     for range in ranges.iter().filter(|range| !range.replicas.is_empty()) {
         let mut nodes = range.replicas.iter().map(|replica| replica.node);
-        if let Some(node) = nodes.find(|node| standing(*node).is_none())
+        if let Some(node) = nodes.find(|node| state(*node).is_none())
             && running < UNKNOWN_FOR
         {
             return Err(Objection::Unknown(node));
         }
         let voters = range.replicas.iter().filter(|it| it.role == Role::Voter);
-        let alive = (voters.clone()).filter(|it| standing(it.node) == Some(MemberStanding::Alive));
+        let alive = (voters.clone()).filter(|it| state(it.node) == Some(MemberState::Alive));
         if alive.count() <= voters.count() / 2 {
             return Err(Objection::CutOff);
         }
@@ -216,7 +216,7 @@ impl Version {
         {
             tracing::info!("the cluster version is not raised to {PROTOCOL_0_2} yet: {objection}");
         }
-        let has_waited = running >= ANSWERS_WITHIN || !self.store.manifest().is_shared();
+        let has_waited = running >= ANSWERS_WITHIN || !self.store.manifest().is_replicated();
         let agrees = checked.is_ok() && has_waited;
         let agreed = if agrees { PROTOCOL_0_2 } else { 0 };
         self.publish(Published { stored: 0, agreed }).await?;
@@ -279,10 +279,10 @@ mod tests {
     }
 
     /// Checks node 1, which shares a range with the nodes 2 and 3, and knows the first of them in these states.
-    fn check(others: &[MemberStanding], running: Duration) -> Result<(), Objection> {
-        let member = |(id, standing): (u128, &MemberStanding)| MemberStatus {
+    fn check(others: &[MemberState], running: Duration) -> Result<(), Objection> {
+        let member = |(id, state): (u128, &MemberState)| MemberStatus {
             host: host(id),
-            standing: *standing,
+            state: *state,
         };
         let status = Status {
             own: host(1),
@@ -311,11 +311,11 @@ mod tests {
 
     #[test]
     fn a_node_with_replicas_that_was_not_seen_is_waited_for_an_hour() {
-        let (alive, soon) = (MemberStanding::Alive, Duration::from_secs(100));
+        let (alive, soon) = (MemberState::Alive, Duration::from_secs(100));
         assert_eq!(check(&[alive], soon), Err(Objection::Unknown(NodeId(3))));
         assert_eq!(check(&[alive], UNKNOWN_FOR), Ok(()));
-        assert_eq!(check(&[alive, MemberStanding::Down], soon), Ok(()));
-        let evicted = MemberStanding::Departed(Departure::Evicted);
+        assert_eq!(check(&[alive, MemberState::Down], soon), Ok(()));
+        let evicted = MemberState::Departed(Departure::Evicted);
         assert_eq!(check(&[alive, evicted], soon), Ok(()));
     }
 

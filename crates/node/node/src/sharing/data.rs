@@ -47,7 +47,7 @@ impl Data {
         if !bifrust_kv::has_ranges(store, &SERVICES)? {
             // Such a node never forms a cluster, which is when others create their ranges. The first condition holds
             // for a backup without rows, the second one also after an earlier version has marked the folder as shared.
-            let is_first = (!manifest.is_shared() && !has_others)
+            let is_first = (!manifest.is_replicated() && !has_others)
                 || bifrust_kv::has_restored_rows(store, &service_keyspaces())?;
             if !is_first {
                 return Ok(Self::None);
@@ -55,7 +55,7 @@ impl Data {
             bifrust_kv::found(store, NodeId(manifest.node_id.0), &SERVICES)?;
             return Ok(Self::Replicated);
         }
-        Ok(if !manifest.is_shared() && has_others {
+        Ok(if !manifest.is_replicated() && has_others {
             Self::Own
         } else {
             Self::Replicated

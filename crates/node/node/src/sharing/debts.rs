@@ -4,7 +4,7 @@
 use std::sync::{PoisonError, Weak};
 use std::time::Instant;
 
-use bifrust_channel::debts::{Debts, Effect, Standing, Telling, View};
+use bifrust_channel::debts::{Debts, Effect, NodeStatus, Telling, View};
 use bifrust_channel::publishes::Packed;
 use bifrust_channel::{Lane, Outcome, Parcel, Waiter};
 use bifrust_model::{Hlc, NodeRef};
@@ -90,23 +90,23 @@ impl Sharing {
             .filter(|node| !outsiders.contains(&node.id))
             .collect();
         let (topology, now) = (self.cluster.landscape().topology(), Instant::now());
-        let standing = |node: NodeRef| {
+        let status = |node: NodeRef| {
             if witnesses.contains(&node) {
-                Standing::Present
+                NodeStatus::Present
             } else if (topology.host(node.id))
                 .is_some_and(|it| it.host.node.incarnation > node.incarnation)
                 || self.left.borrow().contains(&node)
             {
-                Standing::Ended
+                NodeStatus::Ended
             } else if self.absent.is_gone(now, &node) {
-                Standing::Gone
+                NodeStatus::Gone
             } else {
-                Standing::Away
+                NodeStatus::Away
             }
         };
         let view = View {
             now: self.stamp(),
-            standing: &standing,
+            status: &status,
             witnesses: &witnesses,
             needs_witness: self.reach.known() > 2,
             serves_clients: self.reach.is_held(),

@@ -148,10 +148,10 @@ impl Arrivals for Sharing {
         let body = Bytes::copy_from_slice(&message[1..]);
         match *kind {
             ROUTES => services.dist.handle_message(from, body),
-            MEMBERS => services.dist.handle_attendances(from, body),
+            MEMBERS => services.dist.handle_online_members(from, body),
             MEMBERS_WANTED => {
                 if let Some(address) = self.address(from) {
-                    services.dist.tell_attendances(|members| {
+                    services.dist.tell_online_members(|members| {
                         self.control((from, address), MEMBERS, &members, Box::new(|_| ()));
                     });
                 }

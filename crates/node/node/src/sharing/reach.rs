@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bifrust_api::{Health, Readiness};
-use bifrust_cluster::{Cluster, MemberStanding, Status};
+use bifrust_cluster::{Cluster, MemberState, Status};
 use bifrust_kv::Clock;
 use bifrust_kv::fitness::Observed;
 use bifrust_registry::NodeLease;
@@ -110,15 +110,14 @@ impl Nodes {
     fn of(status: &Status) -> Self {
         let members = status.members.iter();
         let sharing = members.filter(|member| member.host.shares_data());
-        let standings = sharing.map(|member| member.standing);
-        let count = |is_counted: fn(&MemberStanding) -> bool| {
-            1 + standings.clone().filter(is_counted).count()
-        };
+        let states = sharing.map(|member| member.state);
+        let count =
+            |is_counted: fn(&MemberState) -> bool| 1 + states.clone().filter(is_counted).count();
         Self {
             // Suspects do not answer. A node that is cut off suspects all others within seconds, but declares
             // them down much later, because its own network may be the cause.
-            reached: count(|one| matches!(one, MemberStanding::Alive)),
-            known: count(|one| !matches!(one, MemberStanding::Departed(_))),
+            reached: count(|one| matches!(one, MemberState::Alive)),
+            known: count(|one| !matches!(one, MemberState::Departed(_))),
         }
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bifrust_cluster::{Cluster, MemberStanding, NodeId, Row, RowKey, RowKind, RowName, Status};
+use bifrust_cluster::{Cluster, MemberState, NodeId, Row, RowKey, RowKind, RowName, Status};
 use bytes::Bytes;
 
 /// Rows of the landscape, with 16 bytes for each node.
@@ -52,7 +52,7 @@ pub(super) async fn leave_out(cluster: &Cluster, mut status: Status) -> Status {
     let rows = || seen.rows_under(RowKind::Topology, ROWS);
     let heard: BTreeSet<_> = rows().flat_map(nodes_of).collect();
     let replaced = status.members.extract_if(.., |member| {
-        member.standing == MemberStanding::Down && heard.contains(&member.host.node.id)
+        member.state == MemberState::Down && heard.contains(&member.host.node.id)
     });
     let replaced: BTreeSet<_> = replaced.map(|member| member.host.node.id).collect();
     let own = rows().filter(|row| row.owner == status.own.node && row.key.name.as_str() == HEARD);

@@ -82,7 +82,7 @@ pub(super) fn registry_config(config: &Config) -> bifrust_registry::Config {
 
 pub(super) fn mqtt_listener(
     listener: &config::Listener,
-    chain: Option<Arc<dyn bifrust_mqtt::Chain>>,
+    chain: Option<Arc<dyn bifrust_mqtt::AuthChain>>,
     certificates: &mut Certificates,
 ) -> Result<bifrust_mqtt::Listener, StartError> {
     let kind = match listener.transport {

@@ -119,7 +119,7 @@ impl Intake {
     }
 
     fn is_too_large(&self, bytes: usize) -> bool {
-        bytes > REPLICATED_BYTES_MAX && self.services.retain.is_shared()
+        bytes > REPLICATED_BYTES_MAX && self.services.retain.is_replicated()
     }
 
     /// Restores sessions, several at the same time. The last one stays open.

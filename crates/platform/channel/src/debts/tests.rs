@@ -16,11 +16,11 @@ fn node(number: usize) -> NodeRef {
     }
 }
 
-/// Three nodes that agree on each other's standing.
+/// Three nodes that agree on each other's status.
 struct Nodes {
     debts: [Debts<u32>; 3],
-    standings: [Standing; 3],
-    /// A node whose control messages do not arrive, whatever its standing.
+    statuses: [NodeStatus; 3],
+    /// A node whose control messages do not arrive, whatever its status.
     cut_off: Option<usize>,
     serves_clients: bool,
     now: Hlc,
@@ -32,7 +32,7 @@ impl Nodes {
     fn new() -> Self {
         Self {
             debts: [0, 1, 2].map(|number| Debts::new(node(number))),
-            standings: [Standing::Present; 3],
+            statuses: [NodeStatus::Present; 3],
             cut_off: None,
             serves_clients: true,
             now: Hlc::from_millis(1_000),
@@ -51,14 +51,14 @@ impl Nodes {
 
     /// Lets the present nodes act for a second. Returns the answers to publishers.
     fn run(&mut self) -> Vec<(u32, bool)> {
-        let standings = self.standings;
-        let present = || (0..3).filter(|at| standings[*at] == Standing::Present);
+        let statuses = self.statuses;
+        let present = || (0..3).filter(|at| statuses[*at] == NodeStatus::Present);
         for at in present().cycle().take(10) {
             self.now = Hlc::from_millis(self.now.millis() + 100);
             let witnesses: Vec<_> = present().filter(|other| *other != at).map(node).collect();
             self.debts[at].look(&View {
                 now: self.now,
-                standing: &|node| standings[node.id.0 as usize],
+                status: &|node| statuses[node.id.0 as usize],
                 witnesses: &witnesses,
                 needs_witness: true,
                 serves_clients: self.serves_clients,
@@ -101,7 +101,7 @@ fn a_witness_that_gets_the_clusters_time_late_spares_no_session() {
     let owed = Message::Owed(1, vec![node(RECEIVER)]).encode();
     (nodes.debts[WITNESS].handle_message(node(SENDER), &owed)).unwrap();
     let began = Hlc::from_millis(3_600_000);
-    (nodes.now, nodes.standings[SENDER]) = (began, Standing::Ended);
+    (nodes.now, nodes.statuses[SENDER]) = (began, NodeStatus::Ended);
     nodes.run();
     assert!(nodes.is_noticed(TENANT, began));
 }
@@ -144,10 +144,10 @@ fn a_node_that_is_cut_off_acknowledges_nothing_and_so_ends_no_session_when_it_is
     nodes.drop_parcel(ticket);
     let answers: Vec<_> = (0..5).flat_map(|_| nodes.run()).collect();
     assert_eq!(answers, [(1, false)]);
-    nodes.standings[RECEIVER] = Standing::Away;
+    nodes.statuses[RECEIVER] = NodeStatus::Away;
     nodes.send(2);
     assert_eq!(nodes.run(), []);
-    (nodes.cut_off, nodes.standings[RECEIVER]) = (None, Standing::Present);
+    (nodes.cut_off, nodes.statuses[RECEIVER]) = (None, NodeStatus::Present);
     nodes.run();
     assert_eq!(nodes.notices, []);
 }
@@ -165,7 +165,7 @@ fn a_node_that_has_closed_its_clients_gives_no_notice_of_their_unacknowledged_me
 #[test]
 fn a_node_that_returns_and_gets_its_messages_keeps_its_sessions_also_when_the_sender_ends() {
     let mut nodes = Nodes::new();
-    nodes.standings[RECEIVER] = Standing::Away;
+    nodes.statuses[RECEIVER] = NodeStatus::Away;
     let first = nodes.send(1);
     assert_eq!(nodes.run(), [(1, true)]);
     let second = nodes.send(2);
@@ -173,13 +173,13 @@ fn a_node_that_returns_and_gets_its_messages_keeps_its_sessions_also_when_the_se
         nodes.debts[SENDER].take_effects(),
         [Effect::Answer(2, true)]
     );
-    nodes.standings[RECEIVER] = Standing::Present;
+    nodes.statuses[RECEIVER] = NodeStatus::Present;
     nodes.run();
     for ticket in [first, second] {
         nodes.debts[SENDER].handle_arrived(ticket);
     }
     assert_eq!(nodes.run(), []);
-    nodes.standings[SENDER] = Standing::Gone;
+    nodes.statuses[SENDER] = NodeStatus::Gone;
     nodes.run();
     assert_eq!(nodes.notices, []);
 }
@@ -190,9 +190,9 @@ fn a_message_for_a_member_on_a_killed_node_moves_on_when_that_node_is_away() {
     nodes.cut_off = Some(RECEIVER);
     nodes.debts[SENDER].handle_returned(node(RECEIVER), 1, nodes.now);
     assert_eq!(nodes.run(), []);
-    nodes.standings[RECEIVER] = Standing::Away;
+    nodes.statuses[RECEIVER] = NodeStatus::Away;
     assert_eq!(nodes.run(), [(1, true)]);
-    (nodes.cut_off, nodes.standings[RECEIVER]) = (None, Standing::Present);
+    (nodes.cut_off, nodes.statuses[RECEIVER]) = (None, NodeStatus::Present);
     nodes.run();
     assert!(!nodes.is_noticed(TENANT, Hlc(1)));
 }
@@ -200,13 +200,13 @@ fn a_message_for_a_member_on_a_killed_node_moves_on_when_that_node_is_away() {
 #[test]
 fn a_node_that_returns_too_late_gets_a_notice() {
     let mut nodes = Nodes::new();
-    nodes.standings[RECEIVER] = Standing::Away;
+    nodes.statuses[RECEIVER] = NodeStatus::Away;
     let ticket = nodes.send(1);
     assert_eq!(nodes.run(), [(1, true)]);
     nodes.drop_parcel(ticket);
-    nodes.standings[RECEIVER] = Standing::Gone;
+    nodes.statuses[RECEIVER] = NodeStatus::Gone;
     assert_eq!((nodes.run(), nodes.notices.len()), (vec![], 0));
-    nodes.standings[RECEIVER] = Standing::Present;
+    nodes.statuses[RECEIVER] = NodeStatus::Present;
     nodes.run();
     assert!(nodes.is_noticed(TENANT, Hlc(1)));
 }
@@ -214,14 +214,14 @@ fn a_node_that_returns_too_late_gets_a_notice() {
 #[test]
 fn the_witness_gives_notice_if_the_sender_ends_with_acknowledged_messages() {
     let mut nodes = Nodes::new();
-    nodes.standings[RECEIVER] = Standing::Away;
+    nodes.statuses[RECEIVER] = NodeStatus::Away;
     nodes.send(1);
     assert_eq!(nodes.run(), [(1, true)]);
-    (nodes.standings[SENDER], nodes.standings[RECEIVER]) = (Standing::Away, Standing::Present);
+    (nodes.statuses[SENDER], nodes.statuses[RECEIVER]) = (NodeStatus::Away, NodeStatus::Present);
     let ended = nodes.now;
     nodes.run();
     assert_eq!(nodes.notices, [], "the sender may still deliver them");
-    nodes.standings[SENDER] = Standing::Gone;
+    nodes.statuses[SENDER] = NodeStatus::Gone;
     nodes.run();
     assert!(nodes.is_noticed(TENANT, Hlc(1)) && !nodes.is_noticed(TENANT, ended));
     assert!(nodes.debts[WITNESS].debtors.is_empty());
@@ -229,9 +229,9 @@ fn the_witness_gives_notice_if_the_sender_ends_with_acknowledged_messages() {
 
 #[test]
 fn nothing_is_kept_of_a_node_that_was_started_again_or_is_gone_for_long() {
-    for standing in [Standing::Ended, Standing::Gone] {
+    for status in [NodeStatus::Ended, NodeStatus::Gone] {
         let mut nodes = Nodes::new();
-        nodes.standings[RECEIVER] = standing;
+        nodes.statuses[RECEIVER] = status;
         let ticket = nodes.send(1);
         nodes.drop_parcel(ticket);
         assert_eq!(nodes.run(), [(1, true)]);

@@ -4,7 +4,7 @@ use bifrust_model::{ClientId, Hlc, Message, Qos, TenantNumber, Topic};
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::{PARCEL_BYTES, Packed, Publish, Turn, read};
+use super::{Batch, PARCEL_BYTES, Packed, Publish, read};
 
 fn messages() -> impl Strategy<Value = (TenantNumber, Publish)> {
     let payload = prop_oneof![0..100_usize, Just(PARCEL_BYTES)];
@@ -45,7 +45,7 @@ fn messages() -> impl Strategy<Value = (TenantNumber, Publish)> {
 proptest! {
     #[test]
     fn each_tenant_gets_its_messages_in_order(sent in proptest::collection::vec(messages(), 0..40)) {
-        let mut turn = Turn::default();
+        let mut turn = Batch::default();
         for (tenant, publish) in &sent {
             turn.add(*tenant, publish.shards, &publish.message, publish.key);
         }
@@ -81,7 +81,7 @@ fn parcels_that_were_cut_are_malformed() {
         properties: Bytes::from_static(b"\x01\x01"),
         publisher: ClientId::new("c").unwrap(),
     };
-    let mut turn = Turn::default();
+    let mut turn = Batch::default();
     turn.add(TenantNumber(1), 1, &message, Some((1, 2, 3)));
     let parcel = turn.take().next().unwrap().parcel;
     for len in 1..parcel.body.len() {

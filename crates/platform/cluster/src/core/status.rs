@@ -8,12 +8,12 @@ pub struct MemberStatus {
     /// The node's identity and addresses.
     pub host: Host,
     /// Whether the node answers, is down or has departed.
-    pub standing: MemberStanding,
+    pub state: MemberState,
 }
 
 /// The state of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MemberStanding {
+pub enum MemberState {
     /// The member answers.
     Alive,
     /// The member is suspected to have failed and has time to refute that.
@@ -48,8 +48,8 @@ impl Status {
         if self.stored_version.is_some() {
             return self.stored_version;
         }
-        let evicted = MemberStanding::Departed(Departure::Evicted);
-        let members = (self.members.iter()).filter(|member| member.standing != evicted);
+        let evicted = MemberState::Departed(Departure::Evicted);
+        let members = (self.members.iter()).filter(|member| member.state != evicted);
         let hosts = members.map(|member| &member.host).chain([&self.own]);
         let sharing = hosts.filter(|host| host.shares_data());
         let lowest = sharing.map(|host| host.protocol).min()?;
@@ -67,11 +67,11 @@ impl Core {
     pub fn status(&self) -> Status {
         let members = self.swim.known().map(|member| MemberStatus {
             host: member.host,
-            standing: match (self.departures.ended(member.host.node), member.liveness) {
-                (Some(how), _) => MemberStanding::Departed(how),
-                (None, Liveness::Alive) => MemberStanding::Alive,
-                (None, Liveness::Suspect) => MemberStanding::Suspect,
-                (None, Liveness::Down) => MemberStanding::Down,
+            state: match (self.departures.ended(member.host.node), member.liveness) {
+                (Some(how), _) => MemberState::Departed(how),
+                (None, Liveness::Alive) => MemberState::Alive,
+                (None, Liveness::Suspect) => MemberState::Suspect,
+                (None, Liveness::Down) => MemberState::Down,
             },
         });
         let mut members: Vec<MemberStatus> = members.collect();

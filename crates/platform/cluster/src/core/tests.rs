@@ -329,7 +329,7 @@ fn a_node_with_data_of_its_own_is_never_too_old() {
     let (mut own, mut new) = (program(1, 1, None), program(2, 4, Some(4)));
     let asked = timeout(&mut own, at(0));
     settle(at(0), &mut [&mut own, &mut new], asked);
-    assert_eq!(new.status().members[0].standing, MemberStanding::Alive);
+    assert_eq!(new.status().members[0].state, MemberState::Alive);
     assert_eq!(new.older_host(at(0)), None);
 }
 

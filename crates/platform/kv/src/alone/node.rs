@@ -50,7 +50,7 @@ impl Node {
     /// Starts the threads that run ranges. `store` must have been opened with [`crate::keyspaces`] and the
     /// keyspaces of all coprocessors.
     pub(crate) fn open(store: Store, config: Config, clock: Clock) -> Result<Self, OpenError> {
-        if store.manifest().is_shared() {
+        if store.manifest().is_replicated() {
             return Err(OpenError::Replicated);
         }
         let readers = Readers::start(&config, &store)?;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bifrust_cluster::{Cluster, Departure, HostState, MemberStanding, PROTOCOL_0_2, Snapshot};
+use bifrust_cluster::{Cluster, Departure, HostState, MemberState, PROTOCOL_0_2, Snapshot};
 use bifrust_model::NodeId;
 use tokio::sync::{oneshot, watch};
 use tokio::time::MissedTickBehavior;
@@ -258,7 +258,7 @@ fn can_grow(rules: &Rules, nodes: &Nodes, range: &RangeInfo) -> bool {
 async fn evicted(cluster: &Cluster) -> BTreeSet<NodeId> {
     let members = cluster.status().await.map(|(status, _)| status.members);
     (members.into_iter().flatten())
-        .filter(|member| member.standing == MemberStanding::Departed(Departure::Evicted))
+        .filter(|member| member.state == MemberState::Departed(Departure::Evicted))
         .map(|member| member.host.node.id)
         .collect()
 }

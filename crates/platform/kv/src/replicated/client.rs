@@ -7,7 +7,7 @@ use bifrust_model::TenantNumber;
 use bytes::Bytes;
 
 use crate::counts::Counters;
-use crate::sender::{Chain, Command};
+use crate::sender::{Command, CommandChain};
 use crate::service::InRange;
 use crate::stream::Span;
 use crate::{Bounds, CallHandler, Coprocessor, ExecuteError, QueryError, Then, Wire};
@@ -79,7 +79,7 @@ where
         lane: TenantNumber,
         key: &[u8],
         command: C::Command,
-        chain: Option<&Chain>,
+        chain: Option<&CommandChain>,
         done: Then<Result<C::Reply, ExecuteError>>,
     ) {
         let keys = C::span(&command).unwrap_or_else(|| Span::of(Bytes::copy_from_slice(key)));

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// The caller cannot do this itself: it hears of a divided command only when all parts have an outcome, and may submit
 /// more meanwhile.
 #[derive(Clone, Debug, Default)]
-pub struct Chain(Arc<AtomicBool>);
+pub struct CommandChain(Arc<AtomicBool>);
 
-impl Chain {
+impl CommandChain {
     pub(super) fn is_broken(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }

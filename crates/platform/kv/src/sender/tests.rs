@@ -71,7 +71,7 @@ struct Node {
     sender: Sender<usize>,
     now: Instant,
     /// The chain of the next commands.
-    chain: Option<Chain>,
+    chain: Option<CommandChain>,
     frames: VecDeque<Frame>,
     answers: Vec<(u64, Result<usize, ExecuteError>)>,
 }
@@ -239,13 +239,13 @@ fn a_command_given_up_at_its_deadline_is_skipped_and_never_applied_late() {
 #[test]
 fn later_commands_of_a_chain_do_not_overtake_one_that_was_given_up() {
     let (mut node, mut range) = (Node::new(), Range::new(""));
-    let chain = Some(Chain::default());
+    let chain = Some(CommandChain::default());
     node.chain = chain.clone();
     node.submit(0, 1, "a", 2);
     node.turn(RANGE, "");
     node.frames.clear();
     node.submit(1, 1, "a", 60);
-    node.chain = Some(Chain::default());
+    node.chain = Some(CommandChain::default());
     node.submit(2, 1, "a", 60);
     node.turn(RANGE, "");
     node.pass(3);
@@ -339,7 +339,7 @@ fn a_chain_breaks_if_its_command_may_have_been_applied_in_a_forgotten_stream() {
     node.submit(0, 1, "a", 60);
     node.turn(RANGE, "");
     node.answer(|frame| range.take(frame));
-    node.chain = Some(Chain::default());
+    node.chain = Some(CommandChain::default());
     node.submit(1, 1, "a", 60);
     node.turn(RANGE, "");
     node.answer(|_| Answer::lost());

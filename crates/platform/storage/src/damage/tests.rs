@@ -57,7 +57,7 @@ fn a_shared_folder_starts_empty_as_another_node_of_the_same_cluster() {
     let store = open(&folder, OnDamage::SetAside).unwrap();
     let new = store.manifest().clone();
     assert_ne!(new.node_id, old.node_id);
-    assert!(new.cluster_id == old.cluster_id && new.is_shared());
+    assert!(new.cluster_id == old.cluster_id && new.is_replicated());
     assert!(keys(store.read()).is_empty());
     drop(store);
     let refusal = open(&folder, OnDamage::Refuse).err().unwrap().to_string();

@@ -11,7 +11,7 @@ use crate::schema::route_key::{self, ReceiverKey};
 use crate::share::{Group, GroupRoutes, Member, Picks};
 use crate::store::{Answer, Query, RoomQuery};
 use crate::{
-    Attendance, Deliverer, MatchError, Matched, MemberId, Pick, Publication, PublishError,
+    Deliverer, MatchError, Matched, MemberId, OnlineGuard, Pick, Publication, PublishError,
     Receiver, RouteError, Then, hash_publisher,
 };
 
@@ -43,8 +43,8 @@ impl Dist {
 
     /// Marks a member as online until the returned value is dropped. Call this before its route is
     /// added.
-    pub fn attend(&self, tenant: TenantNumber, id: &MemberId) -> Attendance {
-        self.0.loads.attend(tenant, id, &self.0.online_members)
+    pub fn mark_online(&self, tenant: TenantNumber, id: &MemberId) -> OnlineGuard {
+        self.0.loads.mark_online(tenant, id, &self.0.online_members)
     }
 
     /// Delivers a message to a member of the group other than `from`, which ended before it

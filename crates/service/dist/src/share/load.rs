@@ -20,7 +20,7 @@ const TIDY_MIN: usize = 1024;
 pub struct Load {
     waiting: AtomicU32,
     /// Number of connections to this node that serve the member.
-    attending: AtomicU32,
+    connections: AtomicU32,
     /// Number of other nodes that serve the member.
     elsewhere: AtomicU32,
     /// Whether it is a live member on another node. If it is not online, that node is out of reach.
@@ -49,7 +49,7 @@ impl Load {
 
     /// Whether the member is connected.
     pub fn is_online(&self) -> bool {
-        self.attending.load(Ordering::Acquire) > 0 || self.elsewhere.load(Ordering::Acquire) > 0
+        self.connections.load(Ordering::Acquire) > 0 || self.elsewhere.load(Ordering::Acquire) > 0
     }
 
     /// Counts a message that is sent to the member.
@@ -80,12 +80,12 @@ impl Drop for Elsewhere {
 
 /// Marks a member as online until dropped.
 #[derive(Debug)]
-pub struct Attendance {
+pub struct OnlineGuard {
     load: Arc<Load>,
     _here: Option<Here>,
 }
 
-impl Attendance {
+impl OnlineGuard {
     /// Sets the number of messages that wait for the member or are unacknowledged.
     pub fn set_waiting(&self, waiting: usize) {
         let waiting = u32::try_from(waiting).unwrap_or(u32::MAX);
@@ -97,9 +97,9 @@ impl Attendance {
     }
 }
 
-impl Drop for Attendance {
+impl Drop for OnlineGuard {
     fn drop(&mut self) {
-        self.load.attending.fetch_sub(1, Ordering::Release);
+        self.load.connections.fetch_sub(1, Ordering::Release);
     }
 }
 
@@ -161,17 +161,17 @@ impl Loads {
     }
 
     /// Marks the member as online until the returned value is dropped.
-    pub(crate) fn attend(
+    pub(crate) fn mark_online(
         &self,
         tenant: TenantNumber,
         id: &MemberId,
         all: &Arc<OnlineMembers>,
-    ) -> Attendance {
+    ) -> OnlineGuard {
         let load = self.of(tenant, id);
-        load.attending.fetch_add(1, Ordering::Release);
-        Attendance {
+        load.connections.fetch_add(1, Ordering::Release);
+        OnlineGuard {
             load,
-            _here: all.attend(tenant, id),
+            _here: all.mark_online(tenant, id),
         }
     }
 
@@ -199,12 +199,12 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_online_while_any_connection_attends() {
+    fn a_member_is_online_while_any_connection_is_there() {
         let (loads, all) = (Loads::default(), Arc::default());
         let load = loads.of(TENANT, &inbox("a"));
         assert!(!load.is_online());
-        let first = loads.attend(TENANT, &inbox("a"), &all);
-        let second = loads.attend(TENANT, &inbox("a"), &all);
+        let first = loads.mark_online(TENANT, &inbox("a"), &all);
+        let second = loads.mark_online(TENANT, &inbox("a"), &all);
         drop(first);
         assert!(load.is_online());
         second.set_waiting(7);

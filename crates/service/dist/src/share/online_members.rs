@@ -70,7 +70,11 @@ impl OnlineMembers {
 
     /// Tells the other nodes that this one serves the member. `None` if there are none, or for live members: a node
     /// has routes of these only while they are connected.
-    pub(super) fn attend(self: &Arc<Self>, tenant: TenantNumber, id: &MemberId) -> Option<Here> {
+    pub(super) fn mark_online(
+        self: &Arc<Self>,
+        tenant: TenantNumber,
+        id: &MemberId,
+    ) -> Option<Here> {
         self.others.get()?;
         let MemberId::Inbox { .. } = id else {
             return None;
@@ -241,15 +245,15 @@ mod tests {
             incarnation: 7,
         };
         let load = there.loads.of(TENANT, &id);
-        let first = here.online_members.attend(TENANT, &id);
+        let first = here.online_members.mark_online(TENANT, &id);
         assert!(load.is_online());
-        let second = here.online_members.attend(TENANT, &id);
+        let second = here.online_members.mark_online(TENANT, &id);
         drop(first);
         assert!(load.is_online());
         drop(second);
         assert!(!load.is_online());
 
-        let _third = here.online_members.attend(TENANT, &id);
+        let _third = here.online_members.mark_online(TENANT, &id);
         there.online_members.forget(|node| *node == from);
         assert!(!load.is_online());
         (here.online_members)

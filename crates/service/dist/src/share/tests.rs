@@ -29,7 +29,7 @@ fn inbox(n: u32) -> MemberId {
 /// A group and the connections of its members.
 struct Bed {
     group: Group,
-    online: Vec<Option<Attendance>>,
+    online: Vec<Option<OnlineGuard>>,
 }
 
 impl Bed {
@@ -43,7 +43,7 @@ impl Bed {
             } else {
                 live(n as u32)
             };
-            online.push(is_online.then(|| loads.attend(TENANT, &id, &Arc::default())));
+            online.push(is_online.then(|| loads.mark_online(TENANT, &id, &Arc::default())));
             let load = loads.of(TENANT, &id);
             Member::new(id, SubscriptionOptions::default(), load)
         };

@@ -39,7 +39,7 @@ impl Service {
     }
 
     /// Begins the tasks that are due: wills, expiry, repairs of routes. To be called often.
-    pub fn begin_chores(&self) {
+    pub fn begin_tasks(&self) {
         while let Some(task) = self.tasks.hub.timer.next() {
             self.tasks.begin(task);
         }

@@ -13,8 +13,8 @@ use crate::schema::item::{self, CLUSTER, Id};
 use crate::schema::tenant;
 use crate::store::{Refusal, Reply};
 use crate::{
-    ApiKey, Change, ChangeError, Item, Kind, Limits, PROTOCOL, Registry, Standing, Target,
-    TenantState, Then, Watcher,
+    ApiKey, Change, ChangeError, Item, Kind, Limits, PROTOCOL, Registry, Target, TenantState,
+    TenantStatus, Then, Watcher,
 };
 
 /// Maximum size of one item in bytes. A user of this size has about a thousand rules.
@@ -154,13 +154,13 @@ impl Registry {
     }
 
     /// Whether the tenant's clients are served. Takes no lock.
-    pub fn standing(&self, tenant: TenantNumber) -> Standing {
-        self.tenants.standing(tenant)
+    pub fn tenant_status(&self, tenant: TenantNumber) -> TenantStatus {
+        self.tenants.tenant_status(tenant)
     }
 
     /// Increases when a tenant is suspended or deleted.
-    pub fn standings_version(&self) -> u64 {
-        self.tenants.versions.standings.load(Ordering::Acquire)
+    pub fn statuses_version(&self) -> u64 {
+        self.tenants.versions.statuses.load(Ordering::Acquire)
     }
 
     /// The limits of a tenant's quotas. Takes no lock, and allocates only if the tenant has limits.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bifrust_model::{Tenant, TenantName};
-use bifrust_registry::Standing;
+use bifrust_registry::TenantStatus;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -105,8 +105,8 @@ impl Explanation {
                           TENANT/USER, unless the listener or the certificate does.";
             self.add(Level::Problem, "no_tenant", text, advice);
         }
-        let standing = |tenant: &Arc<Tenant>| broker.services.registry.standing(tenant.number);
-        if tenant.as_ref().map(standing) == Some(Standing::Suspended) {
+        let status = |tenant: &Arc<Tenant>| broker.services.registry.tenant_status(tenant.number);
+        if tenant.as_ref().map(status) == Some(TenantStatus::Suspended) {
             let text = format!("The tenant {name} is suspended, so all its clients are refused.");
             self.add(
                 Level::Problem,

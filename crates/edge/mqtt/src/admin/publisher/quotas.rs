@@ -24,10 +24,10 @@ impl Publisher<'_> {
         }
         let picks = matched.pick_members(&message.publisher, message.stamp.0, usize::MAX);
         let members = picks.iter().filter_map(|pick| matched.picked(*pick));
-        let durable = members.filter(|(_, member)| matches!(member.id, MemberId::Inbox { .. }));
-        let durable_members = durable.count();
-        let copies = matched.inboxes.len() + durable_members;
-        let has_live = !matched.live.is_empty() || picks.len() > durable_members;
+        let persistent = members.filter(|(_, member)| matches!(member.id, MemberId::Inbox { .. }));
+        let persistent_members = persistent.count();
+        let copies = matched.inboxes.len() + persistent_members;
+        let has_live = !matched.live.is_empty() || picks.len() > persistent_members;
         let weight = message.weight();
         let charges = [
             (true, Quota::TotalInboundBytesPerSecond, weight),

@@ -1,4 +1,4 @@
-//! The steps of a CONNECT that only listeners with a [`Chain`](crate::Chain) have.
+//! The steps of a CONNECT that only listeners with a [`AuthChain`](crate::Chain) have.
 
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::ReasonCode;

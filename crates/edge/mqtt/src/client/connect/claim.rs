@@ -5,6 +5,8 @@ use std::sync::Arc;
 use bifrust_inbox::{Cause, Detach, InboxError, Open, Opened, SessionRef, Will};
 use bifrust_model::{EventKind, Message, SessionKey, Tenant, Topic};
 use bifrust_mqtt_codec::ReasonCode;
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 use bifrust_session_dict::Claim;
 use bifrust_usage::Reservation;
 
@@ -14,7 +16,6 @@ use crate::connection::Phase;
 use crate::connection::connecting::{ConnectState, Connecting};
 use crate::connection::ending::Ending;
 use crate::convert::model_qos;
-use crate::fault::{Fault, planted};
 use crate::mailbox::Completion;
 
 impl Handshake<'_> {
@@ -169,7 +170,7 @@ impl Handshake<'_> {
                 .emit_client(&accepted.client, ending.event, |event| {
                     event.detail(ending.detail.clone())
                 }),
-            None => self.client().emit_stranger(ending),
+            None => self.client().emit_unauthenticated(ending),
         }
         match connecting.state {
             ConnectState::Authenticating

@@ -12,7 +12,7 @@ use crate::connection::{Pause, Phase};
 use crate::context::timer::Timer;
 use crate::edge::late_answer;
 use crate::mailbox::Completion;
-use crate::session::exchange::{Exchange, Turn};
+use crate::session::exchange::{Awaited, Exchange};
 
 /// Maximum number of packets from the client in one authentication exchange.
 const STEPS_MAX: u8 = 16;
@@ -77,10 +77,10 @@ impl Handshake<'_> {
         let Some(exchange) = self.exchange() else {
             return Ok(());
         };
-        exchange.turn = Turn::None;
+        exchange.awaited = Awaited::None;
         match answer {
             Ok(Ok(Exchanged::Challenge { data, state })) => {
-                exchange.turn = Turn::Client;
+                exchange.awaited = Awaited::Client;
                 exchange.state = Some(state);
                 // MQTT-4.12.0-2, -3.
                 let packet = exchange.packet(ReasonCode::CONTINUE_AUTHENTICATION, Some(data));
@@ -161,15 +161,15 @@ impl Handshake<'_> {
             return Err(protocol_error("AUTH without a method at CONNECT"));
         };
         let data = data_of(exchange, &auth)?;
-        match (auth.reason, exchange.turn) {
-            (ReasonCode::REAUTHENTICATE, Turn::None) => {
+        match (auth.reason, exchange.awaited) {
+            (ReasonCode::REAUTHENTICATE, Awaited::None) => {
                 // MQTT-4.12.1-1.
                 exchange.begin(now_ms);
                 let due = now_ms + u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
                 self.cx.wheel.arm(due, self.id, Timer::Exchange);
                 self.step_exchange(data)
             }
-            (ReasonCode::CONTINUE_AUTHENTICATION, Turn::Client) => self.step_exchange(data),
+            (ReasonCode::CONTINUE_AUTHENTICATION, Awaited::Client) => self.step_exchange(data),
             _ => Err(protocol_error("AUTH out of turn")),
         }
     }
@@ -185,7 +185,7 @@ impl Handshake<'_> {
         match packet {
             Packet::Auth(auth)
                 if auth.reason == ReasonCode::CONTINUE_AUTHENTICATION
-                    && exchange.turn == Turn::Client =>
+                    && exchange.awaited == Awaited::Client =>
             {
                 let data = data_of(exchange, &auth)?;
                 self.connection.pause(Pause::Connect, now_ms);
@@ -206,7 +206,7 @@ impl Handshake<'_> {
         let timeout = self.cx.edge.config.auth_timeout.as_millis();
         let is_late = self.connection.session().is_some()
             && self.exchange().is_some_and(|exchange| {
-                exchange.turn != Turn::None
+                exchange.awaited != Awaited::None
                     && u128::from(now_ms.saturating_sub(exchange.since_ms)) >= timeout
             });
         if is_late {

@@ -1,14 +1,14 @@
-//! Connections that have permissions of their own, from a [`Chain`]: their renewal and their expiry.
+//! Connections that have permissions of their own, from a [`AuthChain`]: their renewal and their expiry.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::ReasonCode;
-use bifrust_registry::Standing;
+use bifrust_registry::TenantStatus;
 
 use super::Handshake;
-use crate::chain::{Chain, Grant};
+use crate::chain::{AuthChain, Grant};
 use crate::connection::ending::Ending;
 use crate::context::timer::Timer;
 
@@ -18,7 +18,7 @@ const EXPIRY_CHECK_MAX: Duration = Duration::from_secs(60);
 
 impl Handshake<'_> {
     /// The chain of the connection's listener.
-    pub(crate) fn chain(&mut self) -> Option<Arc<dyn Chain>> {
+    pub(crate) fn chain(&mut self) -> Option<Arc<dyn AuthChain>> {
         let listener = usize::from(self.connection.listener);
         self.cx.edge.listeners.get(listener)?.chain.clone()
     }
@@ -28,8 +28,8 @@ impl Handshake<'_> {
         let Some(session) = self.connection.session() else {
             return Ok(());
         };
-        if let Some(memo) = &mut session.memo {
-            memo.access = (0, 0);
+        if let Some(last_topic) = &mut session.last_topic {
+            last_topic.access = (0, 0);
         }
         if let Some(authenticated) = &mut session.authenticated {
             authenticated.grant = Some(grant);
@@ -69,7 +69,7 @@ impl Handshake<'_> {
     }
 
     /// Disconnects a client if its tenant is suspended or deleted.
-    pub(crate) fn check_standing(&mut self) -> Result<(), Ending> {
+    pub(crate) fn check_tenant_status(&mut self) -> Result<(), Ending> {
         let Some(tenant) = self
             .connection
             .session()
@@ -77,7 +77,7 @@ impl Handshake<'_> {
         else {
             return Ok(());
         };
-        if let Some(why) = objection(self.cx.edge.services.registry.standing(tenant)) {
+        if let Some(why) = objection(self.cx.edge.services.registry.tenant_status(tenant)) {
             let reason = ReasonCode::ADMINISTRATIVE_ACTION;
             return Err(Ending::of(EventKind::ByServer, reason, why));
         }
@@ -85,11 +85,11 @@ impl Handshake<'_> {
     }
 }
 
-/// Why clients of a tenant with this standing are not served; `None` if they are.
-pub(super) fn objection(standing: Standing) -> Option<&'static str> {
-    match standing {
-        Standing::Active => None,
-        Standing::Suspended => Some("the tenant is suspended"),
-        Standing::Deleted => Some("the tenant was deleted"),
+/// Why clients of a tenant with this status are not served; `None` if they are.
+pub(super) fn objection(status: TenantStatus) -> Option<&'static str> {
+    match status {
+        TenantStatus::Active => None,
+        TenantStatus::Suspended => Some("the tenant is suspended"),
+        TenantStatus::Deleted => Some("the tenant was deleted"),
     }
 }

@@ -5,12 +5,13 @@ use std::num::NonZeroU16;
 use bifrust_inbox::InboxError;
 use bifrust_model::{ClientInfo, EventKind, Settings, Tenant, Topic};
 use bifrust_mqtt_codec::{Connect, ForwardProperties, ForwardProperty, ReasonCode, Version, Will};
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 use bifrust_plugin_api::{AuthError, Redirect, Refusal, Resource};
 use bifrust_registry::Quota;
 
 use super::refuse::Refused;
 use crate::convert::model_qos;
-use crate::fault::{Fault, planted};
 use crate::publication::{DURABLE_MAX, is_bridge_state, is_reserved};
 use crate::services::Services;
 
@@ -191,9 +192,9 @@ pub(super) fn server(
     services: &Services,
     client: &ClientInfo,
     listener: u16,
-    turn: u32,
+    spread: u32,
 ) -> Result<(), Refused> {
-    match services.redirect(client, listener, turn) {
+    match services.redirect(client, listener, spread) {
         None => Ok(()),
         Some(redirect) => Err(redirected(&redirect)),
     }

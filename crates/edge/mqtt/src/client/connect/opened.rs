@@ -8,6 +8,8 @@ use bifrust_mqtt_codec::{
     Connack, ConnackProperties, Packet, Qos, REMAINING_LENGTH_MAX, ReasonCode, Version,
     encode_within,
 };
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 use bytes::BytesMut;
 
 use super::Handshake;
@@ -16,14 +18,13 @@ use crate::connection::ending::Ending;
 use crate::connection::{Pause, Phase};
 use crate::context::timer::Timer;
 use crate::exports::Activity;
-use crate::fault::{Fault, planted};
 use crate::session::Session;
 use crate::session::charge::Room;
-use crate::session::durable::Durable;
 use crate::session::filters::Filters;
 use crate::session::grant::{Authenticated, JudgedBy};
 use crate::session::inbound::Inbound;
 use crate::session::known_topics::KnownTopics;
+use crate::session::persistent::Persistent;
 use crate::session::rate::Rate;
 use crate::session::scans::Scans;
 use crate::session::window::{Window, packet_id};
@@ -71,15 +72,15 @@ impl Handshake<'_> {
         self.connection.keep_alive = accepted.keep_alive;
         self.connection.heard_ms = now_ms;
         self.connection.rate = Rate::of(&accepted.settings).map(Box::new);
-        let tally = self.connection.tally;
-        self.cx.tallies.get(tally).traffic.connects += 1;
+        let counter = self.connection.counter;
+        self.cx.usage_counters.get(counter).traffic.connects += 1;
         self.client().note_acl();
         self.client()
             .publishing()
             .hold_for_wills(opened.earlier_wills);
         self.client().send_packet(&Packet::Connack(connack));
         if (opened.subscriptions.iter()).any(|subscription| subscription.filter.is_shared()) {
-            self.client().subscribing().attend_inbox();
+            self.client().subscribing().mark_persistent_online();
         }
         let released = if planted(Fault::PubrelNotRepeated) {
             Vec::new()
@@ -116,7 +117,7 @@ impl Handshake<'_> {
             .subscribing()
             .judge_again(opened.subscriptions)?;
         self.client().subscribing().review()?;
-        self.check_standing()?;
+        self.check_tenant_status()?;
         self.check_expiry()?;
         self.client().resume(Pause::Connect);
         self.client().mark_dirty();
@@ -152,9 +153,9 @@ fn session(accepted: &Accepted, opened: &Opened, client_packet_max: u32, room: &
         client: accepted.client.client.clone(),
         epoch: opened.epoch,
     };
-    let durable = opened.is_durable.then(|| {
+    let persistent = opened.is_durable.then(|| {
         let (incarnation, next) = (opened.incarnation, opened.next_seq);
-        Box::new(Durable::new(reference, incarnation, next, room.lend()))
+        Box::new(Persistent::new(reference, incarnation, next, room.lend()))
     });
     Session {
         tenant: accepted.tenant.clone(),
@@ -171,16 +172,16 @@ fn session(accepted: &Accepted, opened: &Opened, client_packet_max: u32, room: &
         queue: Default::default(),
         window,
         next_seq: 1,
-        durable,
+        persistent,
         shares: None,
         acks: Default::default(),
         inbound,
-        memo: None,
+        last_topic: None,
         topic_aliases: None,
         topic_alias_max: accepted.topic_alias_max(),
         judged_by: JudgedBy::default(),
         receive_max: accepted.receive_max(),
-        is_doomed: false,
+        is_marked_to_close: false,
         wants_explanations: true,
         authenticated: None,
         is_v3_bridge: false,

@@ -9,7 +9,7 @@ use bifrust_usage::Level;
 use super::{Handshake, judge};
 use crate::connection::connecting::ConnectState;
 use crate::connection::ending::Ending;
-use crate::context::tallies::CONNECTION_BYTES;
+use crate::context::usage_counters::CONNECTION_BYTES;
 use crate::mailbox::Completion;
 
 /// What a connection needs.
@@ -50,12 +50,12 @@ impl Handshake<'_> {
                 }
             }
         }
-        let tally = self.cx.tallies.connect(key.tenant, usage);
+        let counter = self.cx.usage_counters.connect(key.tenant, usage);
         drop(reserved);
-        self.connection.tally = tally;
+        self.connection.counter = counter;
         // These bytes were read before the tenant was known.
         let read = connect_len + self.connection.tail.len();
-        self.cx.tallies.get(tally).traffic.bytes_in += read as u64;
+        self.cx.usage_counters.get(counter).traffic.bytes_in += read as u64;
         self.client()
             .charge(Quota::TotalInboundBytesPerSecond, read);
         if is_persistent

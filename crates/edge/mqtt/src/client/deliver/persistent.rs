@@ -10,7 +10,7 @@ use crate::connection::ending::Ending;
 use crate::context::timer::Timer;
 use crate::mailbox::Completion;
 use crate::metrics::Drop;
-use crate::session::durable::Durable;
+use crate::session::persistent::Persistent;
 use crate::session::queue::{Body, Outgoing};
 use crate::session::window::packet_id;
 
@@ -36,14 +36,14 @@ impl Delivering<'_> {
         if let Some(scans) = &mut session.scans {
             scans.note_entries(&deliveries);
         }
-        let Some(durable) = &mut session.durable else {
+        let Some(persistent) = &mut session.persistent else {
             return;
         };
         if deliveries.is_empty() {
-            durable.look_again();
+            persistent.look_again();
         }
         let direct: Vec<_> = deliveries.extract_if(.., |it| it.seq == 0).collect();
-        durable.take_push(deliveries.into_iter(), pace);
+        persistent.take_push(deliveries.into_iter(), pace);
         for delivery in direct {
             // QoS 0 messages for a connected client are not stored by the inbox service, so the
             // shard limits them.
@@ -67,23 +67,23 @@ impl Delivering<'_> {
     }
 
     /// Writes entries while the window and the socket have room.
-    pub(super) fn fill_durable(&mut self) {
+    pub(super) fn fill_persistent(&mut self) {
         loop {
             let is_full = !self.connection.has_room();
             let Some(session) = self.connection.session() else {
                 return;
             };
-            let Some(durable) = &mut session.durable else {
+            let Some(persistent) = &mut session.persistent else {
                 return;
             };
-            let Some(front) = durable.front() else {
+            let Some(front) = persistent.front() else {
                 return;
             };
             let has_room = front.qos == Qos::AtMostOnce || session.window.has_room(front.seq);
             if is_full || !has_room {
                 return;
             }
-            let Some(delivery) = durable.pop() else {
+            let Some(delivery) = persistent.pop() else {
                 return;
             };
             self.write_entry(&delivery);
@@ -111,10 +111,10 @@ impl Delivering<'_> {
         };
         if written.is_ok() && delivery.qos != Qos::AtMostOnce {
             session.window.sent(delivery.seq, delivery.qos);
-        } else if let Some(durable) = &mut session.durable {
+        } else if let Some(persistent) = &mut session.persistent {
             // The message was written at QoS 0, has expired or is too large for the client: it is
             // finished.
-            durable.settle(Settle::Done(delivery.seq));
+            persistent.settle(Settle::Done(delivery.seq));
         }
     }
 
@@ -133,36 +133,36 @@ impl Delivering<'_> {
             // entries count as sent.
             session.window.sent(delivery.seq, delivery.qos);
         }
-        if let Some(durable) = &mut session.durable {
-            durable.settle(Settle::Done(delivery.seq));
+        if let Some(persistent) = &mut session.persistent {
+            persistent.settle(Settle::Done(delivery.seq));
         }
         true
     }
 
     /// Requests more entries and stores the collected results, with one call of each kind at a
     /// time.
-    pub(crate) fn pump_durable(&mut self) {
+    pub(crate) fn pump_persistent(&mut self) {
         if self.connection.is_retrying
             || self
                 .connection
                 .session()
-                .is_none_or(|it| it.durable.is_none())
+                .is_none_or(|it| it.persistent.is_none())
         {
             return;
         }
         let pace = self.connection.pace();
-        let Some(durable) = self
+        let Some(persistent) = self
             .connection
             .session()
-            .and_then(|session| session.durable.as_mut())
+            .and_then(|session| session.persistent.as_mut())
         else {
             return;
         };
-        let (fetch, settle) = (durable.start_fetch(pace), durable.start_settle());
+        let (fetch, settle) = (persistent.start_fetch(pace), persistent.start_settle());
         if fetch.is_none() && settle.is_none() {
             return;
         }
-        let reference = durable.session.clone();
+        let reference = persistent.session.clone();
         let inbox = &self.cx.edge.services.inbox;
         if let Some(settled) = settle {
             let done = self.cx.reply(self.id, Completion::Settled);
@@ -182,7 +182,7 @@ impl Delivering<'_> {
         let Some(session) = self.connection.session() else {
             return Ok(());
         };
-        let Some(durable) = &mut session.durable else {
+        let Some(persistent) = &mut session.persistent else {
             return Ok(());
         };
         match result {
@@ -194,11 +194,11 @@ impl Delivering<'_> {
                 if let Some(scans) = &mut session.scans {
                     scans.note_entries(&deliveries);
                 }
-                durable.take_fetched(deliveries, next, more);
+                persistent.take_fetched(deliveries, next, more);
                 self.client().mark_dirty();
             }
             Err(error) => {
-                durable.fetch_failed();
+                persistent.fetch_failed();
                 self.inbox_failed(error)?;
             }
         }
@@ -207,17 +207,17 @@ impl Delivering<'_> {
 
     /// Handles stored results: frees places in the window and sends PUBRELs.
     pub(crate) fn settled(&mut self, result: Result<(), InboxError>) -> Result<(), Ending> {
-        let Some(durable) = self.durable() else {
+        let Some(persistent) = self.durable() else {
             return Ok(());
         };
         if let Err(error) = result {
             // Storing a result twice does no harm, so the call is also repeated if its outcome is
             // unknown.
-            durable.settle_failed();
+            persistent.settle_failed();
             self.inbox_failed(error)?;
             return Ok(());
         }
-        for settle in durable.settled() {
+        for settle in persistent.settled() {
             let Some(session) = self.connection.session() else {
                 return Ok(());
             };
@@ -252,7 +252,7 @@ impl Delivering<'_> {
         Ok(())
     }
 
-    pub(crate) fn durable(&mut self) -> Option<&mut Durable> {
-        self.connection.session()?.durable.as_deref_mut()
+    pub(crate) fn persistent(&mut self) -> Option<&mut Persistent> {
+        self.connection.session()?.persistent.as_deref_mut()
     }
 }

@@ -51,7 +51,7 @@ impl Delivering<'_> {
             Offered::Overflow => {
                 self.cx.metrics.dropped(Drop::Full);
                 self.client().emit(dropped_kind(qos), describe);
-                self.client().doom(Ending::of(
+                self.client().close_later(Ending::of(
                     EventKind::Overflowed,
                     ReasonCode::QUOTA_EXCEEDED,
                     QUEUE_FULL,
@@ -64,7 +64,7 @@ impl Delivering<'_> {
     /// Moves queued messages to the socket's buffer while there is room.
     pub(crate) fn fill(&mut self) {
         self.fill_queue();
-        self.fill_durable();
+        self.fill_persistent();
     }
 
     fn fill_queue(&mut self) {

@@ -15,8 +15,8 @@ use bifrust_retain::{Page, PageLimit, RetainError};
 use super::Delivering;
 use crate::connection::ending::Ending;
 use crate::context::pace::PAGE_MESSAGES;
+use crate::context::scheduler::DELIVERY_WORK;
 use crate::context::timer::Timer;
-use crate::context::turns::DELIVERY_WORK;
 use crate::mailbox::Completion;
 use crate::session::queue::{Body, Outgoing, Queue};
 use crate::session::scans::{Found, Scan, Scans};
@@ -64,7 +64,7 @@ impl Delivering<'_> {
         }
         // A persistent session always scans, because its inbox waits for the end of the scan, and a running scan of
         // the filter has to be cancelled below. Copies are checked first: one that has arrived is known to `may_match`.
-        let may_skip = session.durable.is_none() && session.scans.is_none();
+        let may_skip = session.persistent.is_none() && session.scans.is_none();
         if may_skip
             && edge.copies.is_idle(tenant)
             && !edge.services.retain.may_match(tenant, &filter)
@@ -135,13 +135,13 @@ impl Delivering<'_> {
         scans.forget_arrived();
         let queued = scans.take_queued();
         if scans.is_done() {
-            let durable = session.durable.as_ref();
-            let first_unsent = durable.map_or(u64::MAX, |durable| durable.first_unsent());
+            let persistent = session.persistent.as_ref();
+            let first_unsent = persistent.map_or(u64::MAX, |persistent| persistent.first_unsent());
             if scans.is_sent_before(first_unsent) || scans.is_overrun() {
                 session.scans = None;
             }
         }
-        if !queued.is_empty() && session.durable.is_some() {
+        if !queued.is_empty() && session.persistent.is_some() {
             let reference = session.reference();
             let inbox = &self.cx.edge.services.inbox;
             inbox.end_retained(&reference, queued);
@@ -167,9 +167,9 @@ impl Delivering<'_> {
                 ReasonCode::QUOTA_EXCEEDED,
                 "too many live changes while retained messages are sent",
             );
-            return self.client().doom(ending);
+            return self.client().close_later(ending);
         }
-        let is_behind = session.durable.is_none() && is_full;
+        let is_behind = session.persistent.is_none() && is_full;
         if is_behind || session.queue.len() >= QUEUE_LOW || !scans.may_read() {
             return;
         }
@@ -181,7 +181,7 @@ impl Delivering<'_> {
             return;
         }
         let tenant = session.tenant.number;
-        if self.cx.tallies.has_limits() && self.must_delay_page() {
+        if self.cx.usage_counters.has_limits() && self.must_delay_page() {
             return self.wait_with_scans();
         }
         let may_read = self
@@ -258,12 +258,12 @@ impl Delivering<'_> {
         let Some(session) = self.connection.session() else {
             return;
         };
-        let is_durable = session.durable.is_some();
+        let is_persistent = session.persistent.is_some();
         let Some(scans) = &mut session.scans else {
             return;
         };
         let is_kept = |(message, options): &Found| {
-            is_durable && message.qos.min(options.qos) > Qos::AtMostOnce
+            is_persistent && message.qos.min(options.qos) > Qos::AtMostOnce
         };
         let work = found.len() as u64 * RETAINED_WORK;
         let (kept, sent): (Vec<_>, Vec<_>) = found.into_iter().partition(is_kept);

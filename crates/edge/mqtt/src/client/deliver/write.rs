@@ -59,7 +59,7 @@ impl Delivering<'_> {
         let written = write_publish(self.connection, head, message, dup, id, max);
         match written {
             Ok(()) => {
-                self.connection.untallied = self.connection.untallied.wrapping_add(1);
+                self.connection.uncounted = self.connection.uncounted.wrapping_add(1);
                 if self.cx.metrics.sent(qos) {
                     self.cx.time_delivery(message);
                 }

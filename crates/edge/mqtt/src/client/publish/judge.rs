@@ -12,7 +12,7 @@ use crate::connection::ending::{Ending, protocol_error};
 use crate::convert::model_qos;
 use crate::mailbox::{Completion, PublishStep};
 use crate::publication::{is_bridge_state, is_reserved};
-use crate::session::{Memo, Session};
+use crate::session::{LastTopic, Session};
 
 /// The result of the checks.
 pub(super) enum Verdict {
@@ -87,7 +87,9 @@ impl Publishing<'_> {
             return refused(topic);
         };
         let version = auth.version();
-        if (session.memo.as_ref()).is_some_and(|memo| memo.permits(version, qos, retain)) {
+        if (session.last_topic.as_ref())
+            .is_some_and(|last_topic| last_topic.permits(version, qos, retain))
+        {
             return Verdict::Allowed(topic);
         }
         let action = Action::Publish {
@@ -99,9 +101,9 @@ impl Publishing<'_> {
             Answer::Now(access) => {
                 if matches!(access, Ok(true))
                     && (session.grant()).is_none_or(|grant| grant.permissions.are_fixed())
-                    && let Some(memo) = &mut session.memo
+                    && let Some(last_topic) = &mut session.last_topic
                 {
-                    memo.permit(version, qos, retain);
+                    last_topic.permit(version, qos, retain);
                 }
                 if self.client().is_granted(access, bypass) {
                     Verdict::Allowed(topic)
@@ -127,14 +129,14 @@ fn topic_of(
     name: &ByteString,
     settings: &Settings,
 ) -> Result<Topic, TopicError> {
-    if let Some(memo) = &session.memo
-        && memo.topic.as_bytestring() == name
+    if let Some(last_topic) = &session.last_topic
+        && last_topic.topic.as_bytestring() == name
     {
-        return Ok(memo.topic.clone());
+        return Ok(last_topic.topic.clone());
     }
     // Copied, because the given name keeps the memory of a whole packet alive.
     let topic = Topic::within(ByteString::from(&**name), &settings.topic_limits())?;
-    session.memo = Some(Box::new(Memo {
+    session.last_topic = Some(Box::new(LastTopic {
         topic: topic.clone(),
         access: (0, 0),
         matched: None,

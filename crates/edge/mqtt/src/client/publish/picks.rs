@@ -30,7 +30,7 @@ impl Publishing<'_> {
             return;
         };
         let max = session.tenant.settings.load().max_group_fanout as usize;
-        let reference = session.durable.as_ref().map(|of| of.session.clone());
+        let reference = session.persistent.as_ref().map(|of| of.session.clone());
         let Some(waiting) = session.inbound.get(number) else {
             return;
         };
@@ -166,7 +166,7 @@ impl Publishing<'_> {
             && self
                 .connection
                 .session()
-                .is_some_and(|it| it.durable.is_some())
+                .is_some_and(|it| it.persistent.is_some())
     }
 
     /// Chooses the receiving member of each matching group.

@@ -54,9 +54,9 @@ impl Publishing<'_> {
             return;
         };
         let reference = session
-            .durable
+            .persistent
             .as_ref()
-            .map(|durable| durable.session.clone());
+            .map(|persistent| persistent.session.clone());
         let Some(waiting) = session.inbound.get(number) else {
             return;
         };
@@ -90,7 +90,7 @@ impl Publishing<'_> {
         } = &waiting.publication;
         if !waits_for_copy(&edge.services.retain, message, waiting.token.is_some()) {
             let publication = waiting.publication.clone();
-            self.store_unasked(&publication);
+            self.store_qos0(&publication);
             return self.match_waiting(number);
         }
         waiting.stage = Stage::Store;
@@ -122,7 +122,7 @@ impl Publishing<'_> {
     }
 
     /// Stores the retained copy of a QoS 0 message; the message does not wait for it.
-    pub(super) fn store_unasked(&mut self, publication: &Publication) {
+    pub(super) fn store_qos0(&mut self, publication: &Publication) {
         let edge = self.cx.edge.clone();
         let message = &publication.message;
         if message.weight() > DURABLE_MAX {
@@ -137,13 +137,13 @@ impl Publishing<'_> {
             .cx
             .store_reply(self.id, tenant, message.weight(), move |result| {
                 copies.copies.end(tenant);
-                Completion::RetainedUnasked(topic, is_cleared, result)
+                Completion::RetainedQos0(topic, is_cleared, result)
             });
         (edge.keeper).keep(&publication.tenant, message, done);
         self.wait_for_stores();
     }
 
-    pub(crate) fn retained_unasked(
+    pub(crate) fn retained_qos0(
         &mut self,
         topic: &Topic,
         is_cleared: bool,
@@ -435,10 +435,10 @@ impl Publishing<'_> {
             else {
                 break;
             };
-            if let Some(memo) = &mut session.memo
-                && memo.topic == publication.message.topic
+            if let Some(last_topic) = &mut session.last_topic
+                && last_topic.topic == publication.message.topic
             {
-                memo.matched = Some(matched.clone());
+                last_topic.matched = Some(matched.clone());
             }
             let picks = picks.and_then(|picks| Some(picks.targets()?.1.clone()));
             if let Some(route) = self.admit(publication, matched, picks, token, packet_id) {
@@ -463,7 +463,7 @@ impl Publishing<'_> {
 /// again, and then get the older retained message.
 pub(super) fn waits_for_copy(retain: &Retain, message: &Message, is_answered: bool) -> bool {
     let is_kept = message.retain && message.weight() <= DURABLE_MAX;
-    message.retain && is_answered || is_kept && retain.is_shared()
+    message.retain && is_answered || is_kept && retain.is_replicated()
 }
 
 /// Whether the failed command has certainly not been applied.

@@ -7,24 +7,26 @@ use super::Publishing;
 use super::judge::allows_qos;
 use crate::client::ack::short;
 use crate::convert::model_qos;
-use crate::session::Memo;
+use crate::session::LastTopic;
 use crate::session::acks::{AckKind, Answer};
 
 impl Publishing<'_> {
     /// Whether [`Self::handle_publish`] would route a publish without RETAIN and properties to this topic at once, and
     /// only count it.
     #[inline]
-    pub(crate) fn accepts_at_once(&mut self, memo: &Memo, qos: Qos) -> bool {
+    pub(crate) fn accepts_at_once(&mut self, last_topic: &LastTopic, qos: Qos) -> bool {
         let services = &self.cx.edge.services;
-        if self.connection.rate.is_some() || self.cx.tallies.is_limited(self.connection.tally) {
+        if self.connection.rate.is_some()
+            || self.cx.usage_counters.is_limited(self.connection.counter)
+        {
             return false;
         }
         let Some(session) = self.connection.session() else {
             return false;
         };
         // No will holds this topic back (guarantee C10): it has cached receivers only after a publish to it was routed.
-        memo.current_match(&services.dist, qos).is_some()
-            && memo.permits(services.auth.version(), qos, false)
+        last_topic.current_match(&services.dist, qos).is_some()
+            && last_topic.permits(services.auth.version(), qos, false)
             && session.inbound.is_clear()
             && (qos == Qos::AtMostOnce
                 || session.acks.is_empty()

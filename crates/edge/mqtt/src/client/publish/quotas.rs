@@ -31,8 +31,8 @@ impl Publishing<'_> {
             return true;
         };
         let members = picks.iter().filter_map(|pick| matched.picked(*pick));
-        let durable = members.filter(|(_, member)| matches!(member.id, MemberId::Inbox { .. }));
-        let durable_members = durable.count();
+        let persistent = members.filter(|(_, member)| matches!(member.id, MemberId::Inbox { .. }));
+        let persistent_members = persistent.count();
         let space = Quota::TotalPersistentSessionSpaceBytes;
         if let Some(limit) = limited.limits.get(space)
             && !limited.account.has_room(Level::QueuedBytes, 1, limit)
@@ -43,13 +43,13 @@ impl Publishing<'_> {
             self.client().report_refusal(exceeded, Some(&message.topic));
             return false;
         }
-        let copies = matched.inboxes.len() + durable_members;
+        let copies = matched.inboxes.len() + persistent_members;
         if copies > 0 {
             let bytes = copies.saturating_mul(message.weight());
             let quota = Quota::TotalPersistentFanOutBytesPerSeconds;
             self.client().charge_to(&limited, quota, bytes);
         }
-        if !matched.live.is_empty() || picks.len() > durable_members {
+        if !matched.live.is_empty() || picks.len() > persistent_members {
             let quota = Quota::TotalTransientFanOutBytesPerSeconds;
             self.client().charge_to(&limited, quota, 0);
         }

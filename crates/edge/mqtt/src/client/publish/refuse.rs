@@ -142,7 +142,7 @@ impl Publishing<'_> {
     pub(super) fn refuse_durable(&mut self, token: Option<u64>, packet_id: u16, message: &Message) {
         let refusal = Refusal::too_large(message.topic.clone());
         if let Err(ending) = self.refuse_publish(token, packet_id, message.qos, refusal) {
-            self.client().doom(ending);
+            self.client().close_later(ending);
         }
     }
 

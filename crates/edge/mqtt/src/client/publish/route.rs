@@ -5,11 +5,12 @@ use std::sync::Arc;
 use bifrust_dist::{Matched, Picks, Publication, PublishError, Taken};
 use bifrust_model::{EventKind, Qos, Topic};
 use bifrust_mqtt_codec::ReasonCode;
+use bifrust_planted::planted;
+use bifrust_planted::ranges::Fault as ClusterFault;
 
 use super::Publishing;
 use crate::connection::Pause;
 use crate::context::outbox::Backlog;
-use crate::fault::{ClusterFault, planted_in_cluster};
 use crate::mailbox::{Completion, Then};
 use crate::metrics::Drop;
 use crate::others::Elsewhere;
@@ -29,7 +30,7 @@ pub(crate) struct Route {
     /// A bit for each other shard of this node with transient receivers.
     pub(crate) other_shards: u64,
     /// Whether persistent sessions receive it.
-    is_durable: bool,
+    is_persistent: bool,
     /// That of its acknowledgement; `None` at QoS 0.
     token: Option<u64>,
     packet_id: u16,
@@ -41,16 +42,22 @@ impl Publishing<'_> {
     pub(super) fn lookup(&mut self, topic: &Topic, qos: Qos) -> Option<Arc<Matched>> {
         let dist = &self.cx.edge.services.dist;
         let session = self.connection.session()?;
-        let memo = session.memo.as_mut().filter(|memo| memo.topic == *topic);
-        if let Some(matched) = memo.as_ref().and_then(|memo| memo.current_match(dist, qos)) {
+        let last_topic = session
+            .last_topic
+            .as_mut()
+            .filter(|last_topic| last_topic.topic == *topic);
+        if let Some(matched) = last_topic
+            .as_ref()
+            .and_then(|last_topic| last_topic.current_match(dist, qos))
+        {
             return Some(matched.clone());
         }
         if !dist.may_match(qos) {
             return None;
         }
         let matched = dist.matched(session.tenant.number, topic.as_str());
-        if let Some(memo) = memo {
-            memo.matched = matched.clone();
+        if let Some(last_topic) = last_topic {
+            last_topic.matched = matched.clone();
         }
         matched
     }
@@ -58,12 +65,14 @@ impl Publishing<'_> {
     /// The transient receivers in this shard.
     fn local_match(&mut self, publication: &Publication) -> Arc<LocalMatch> {
         let topic = &publication.message.topic;
-        let memo = self
+        let last_topic = self
             .connection
             .publisher()
-            .and_then(|session| session.memo.as_mut());
-        let memo = memo.filter(|memo| memo.topic == *topic);
-        if let Some(local) = memo.as_ref().and_then(|memo| memo.local.as_ref())
+            .and_then(|session| session.last_topic.as_mut());
+        let last_topic = last_topic.filter(|last_topic| last_topic.topic == *topic);
+        if let Some(local) = last_topic
+            .as_ref()
+            .and_then(|last_topic| last_topic.local.as_ref())
             && !local.is_stale()
         {
             return local.clone();
@@ -72,8 +81,8 @@ impl Publishing<'_> {
             .cx
             .subscriptions
             .matches(publication.tenant.number, topic.as_str());
-        if let Some(memo) = memo {
-            memo.local = Some(local.clone());
+        if let Some(last_topic) = last_topic {
+            last_topic.local = Some(local.clone());
         }
         local
     }
@@ -105,7 +114,7 @@ impl Publishing<'_> {
     }
 
     /// Handles the same result for a QoS 0 publish, which has no acknowledgement.
-    pub(crate) fn delivered_unasked(&mut self, result: Result<(), PublishError>) {
+    pub(crate) fn delivered_qos0(&mut self, result: Result<(), PublishError>) {
         if let Err(error) = result {
             self.client().emit(EventKind::DeliverError, |event| {
                 event.detail(error.to_string())
@@ -169,7 +178,7 @@ impl Publishing<'_> {
         // No acknowledgement: the client will repeat the publish on a new connection, with the same
         // packet identifier.
         session.acks.give_up(token);
-        if session.durable.is_some() {
+        if session.persistent.is_some() {
             // It repeats the later ones too, which must not overtake this one (guarantee C6).
             session.inbound.withhold_behind(token);
         }
@@ -217,16 +226,16 @@ impl Publishing<'_> {
             return None;
         }
         let picks = picks.unwrap_or_else(|| self.pick_members(&publication, &matched));
-        let is_durable = !matched.inboxes.is_empty() || Taken::by(&matched, &picks).durable;
+        let is_persistent = !matched.inboxes.is_empty() || Taken::by(&matched, &picks).durable;
         let message = &publication.message;
-        if is_durable && message.weight() > DURABLE_MAX && token.is_some() {
+        if is_persistent && message.weight() > DURABLE_MAX && token.is_some() {
             self.refuse_durable(token, packet_id, message);
             return None;
         }
         let is_kept = || token.is_some() && is_kept(&matched, &picks);
         // Connected subscribers do not get a refused message either, because the publisher will send it again.
-        if is_durable && !self.cx.edge.services.dist.durable().admits() && is_kept()
-            || self.cx.tallies.has_limits()
+        if is_persistent && !self.cx.edge.services.dist.durable().admits() && is_kept()
+            || self.cx.usage_counters.has_limits()
                 && !self.admit_copies(message, (&matched, &picks), is_kept)
         {
             // A message with a retained copy has already had an effect: new subscribers see the
@@ -254,7 +263,7 @@ impl Publishing<'_> {
             publication: Arc::new(publication),
             matched,
             picks,
-            is_durable,
+            is_persistent,
             token,
             packet_id,
         })
@@ -272,8 +281,8 @@ impl Publishing<'_> {
         } = route;
         let elsewhere = self.cx.elsewhere(publication, &route.matched, &route.picks);
         let has_others = !elsewhere.is_empty();
-        let must_wait = route.is_durable || (has_others && token.is_some());
-        let is_oversize = route.is_durable && publication.message.weight() > DURABLE_MAX;
+        let must_wait = route.is_persistent || (has_others && token.is_some());
+        let is_oversize = route.is_persistent && publication.message.weight() > DURABLE_MAX;
         if must_wait && !is_oversize {
             return self.await_receivers(route, elsewhere);
         }
@@ -311,9 +320,9 @@ impl Publishing<'_> {
             }
             None => self
                 .cx
-                .store_reply(self.id, tenant, bytes, Completion::DeliveredUnasked),
+                .store_reply(self.id, tenant, bytes, Completion::DeliveredQos0),
         };
-        if route.is_durable {
+        if route.is_persistent {
             let done = if elsewhere.is_empty() {
                 done
             } else {
@@ -321,9 +330,9 @@ impl Publishing<'_> {
                 self.send_elsewhere(publication, elsewhere, both.pop());
                 both.pop().unwrap_or_else(|| Box::new(|_| ()))
             };
-            let durable = self.cx.edge.services.dist.durable();
-            durable.deliver(publication, &route.matched, &route.picks, done);
-            if planted_in_cluster(ClusterFault::AcknowledgedBeforeStored) {
+            let persistent = self.cx.edge.services.dist.durable();
+            persistent.deliver(publication, &route.matched, &route.picks, done);
+            if planted(ClusterFault::AcknowledgedBeforeStored) {
                 self.publish_done(*token, route.packet_id, ReasonCode::SUCCESS);
             }
             self.wait_for_stores();

@@ -8,12 +8,13 @@ use bifrust_model::{
     TopicFilter,
 };
 use bifrust_mqtt_codec::{ReasonCode, Subscribe, Version};
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 use bytestring::ByteString;
 
 use super::Subscribing;
 use crate::connection::ending::{Ending, protocol_error};
 use crate::convert::model_qos;
-use crate::fault::{Fault, planted};
 use crate::mailbox::Completion;
 use crate::session::filters::Added;
 use crate::session::request::{Item, Operation};
@@ -53,7 +54,7 @@ impl Subscribing<'_> {
         self.begin_filters(packet_id, operation, items, max)
     }
 
-    pub(super) fn subscribe_here(&mut self) -> Result<(), Ending> {
+    pub(super) fn subscribe_transient(&mut self) -> Result<(), Ending> {
         let Some(session) = self.connection.session() else {
             return Ok(());
         };
@@ -105,7 +106,7 @@ impl Subscribing<'_> {
         });
     }
 
-    pub(super) fn subscribe_inbox(&mut self) -> Result<(), Ending> {
+    pub(super) fn subscribe_persistent(&mut self) -> Result<(), Ending> {
         let inbox = self.cx.edge.services.inbox.clone();
         let Some(session) = self.connection.session() else {
             return Ok(());
@@ -126,7 +127,7 @@ impl Subscribing<'_> {
             return self.finish_filters();
         }
         if subscriptions.iter().any(|new| new.filter.is_shared()) {
-            self.attend_inbox();
+            self.mark_persistent_online();
         }
         let done = self.cx.reply(self.id, Completion::Subscribed);
         inbox.subscribe(&reference, subscriptions, max, done);

@@ -2,6 +2,8 @@
 
 use bifrust_model::{EventKind, Hlc};
 use bifrust_mqtt_codec::ReasonCode;
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 
 use super::Subscribing;
 use super::operator::outcome;
@@ -9,7 +11,6 @@ use crate::connection::Pause;
 use crate::connection::ending::Ending;
 use crate::diagnosis::Step;
 use crate::exports::Activity;
-use crate::fault::{Fault, planted};
 use crate::mailbox::Completion;
 use crate::operator::BY_OPERATOR;
 use crate::session::acks::AckKind;

@@ -23,7 +23,7 @@ impl Subscribing<'_> {
                 .add(self.id.slot, tenant, filter, options);
         }
         let id = MemberId::Live(self.cx.member(self.id));
-        self.attend(&id);
+        self.mark_online(&id);
         let settings = self
             .connection
             .session()
@@ -52,28 +52,28 @@ impl Subscribing<'_> {
     }
 
     /// Reports a persistent session as connected, so that publishers prefer it.
-    pub(crate) fn attend_inbox(&mut self) {
+    pub(crate) fn mark_persistent_online(&mut self) {
         let Some(session) = self.connection.session() else {
             return;
         };
-        let Some(durable) = &session.durable else {
+        let Some(persistent) = &session.persistent else {
             return;
         };
         let id = MemberId::Inbox {
             client: session.client.client.clone(),
-            incarnation: durable.incarnation,
+            incarnation: persistent.incarnation,
         };
-        self.attend(&id);
+        self.mark_online(&id);
     }
 
-    fn attend(&mut self, id: &MemberId) {
+    fn mark_online(&mut self, id: &MemberId) {
         let edge = self.cx.edge.clone();
         let Some(session) = self.connection.session() else {
             return;
         };
         if session.shares.is_none() {
-            let attendance = edge.services.dist.attend(session.tenant.number, id);
-            session.shares = Some(Box::new(Shares::new(attendance)));
+            let online = edge.services.dist.mark_online(session.tenant.number, id);
+            session.shares = Some(Box::new(Shares::new(online)));
         }
     }
 }

@@ -10,8 +10,8 @@ use bifrust_usage::{Level, Levels, NoRoom};
 
 use super::Subscribing;
 use crate::connection::ending::Ending;
-use crate::context::tallies::Limited;
 use crate::context::timer::{STEP_MS, Timer};
+use crate::context::usage_counters::Limited;
 use crate::mailbox::Completion;
 use crate::session::request::{Item, Operation};
 
@@ -30,12 +30,12 @@ impl Subscribing<'_> {
         let Some(session) = self.connection.session() else {
             return Ok(());
         };
-        let is_durable = session.durable.is_some();
+        let is_persistent = session.persistent.is_some();
         let has_retained = session.tenant.settings.load().retain_enabled;
         let Some(request) = &mut session.filter_request else {
             return Ok(());
         };
-        let rate = match (request.operation, is_durable) {
+        let rate = match (request.operation, is_persistent) {
             (Operation::Subscribe, false) => Quota::TotalTransientSubscribePerSecond,
             (Operation::Subscribe, true) => Quota::TotalPersistentSubscribePerSecond,
             (Operation::Unsubscribe, false) => Quota::TotalTransientUnsubscribePerSecond,
@@ -68,11 +68,11 @@ impl Subscribing<'_> {
 
     /// Finds room for the new filters of a SUBSCRIBE, then carries it out.
     pub(crate) fn retry_room(&mut self) -> Result<(), Ending> {
-        let is_durable = self
+        let is_persistent = self
             .connection
             .session()
-            .is_some_and(|it| it.durable.is_some());
-        self.find_room(if is_durable {
+            .is_some_and(|it| it.persistent.is_some());
+        self.find_room(if is_persistent {
             &Held::Unknown
         } else {
             &Held::InSession

@@ -3,10 +3,11 @@
 use bifrust_inbox::InboxError;
 use bifrust_model::{EventKind, FilterError, SubscriptionOptions, TopicFilter};
 use bifrust_mqtt_codec::{ReasonCode, Unsubscribe, Version};
+use bifrust_planted::planted;
+use bifrust_planted::protocol::Fault;
 
 use super::Subscribing;
 use crate::connection::ending::Ending;
-use crate::fault::{Fault, planted};
 use crate::mailbox::Completion;
 use crate::session::request::{Item, Operation};
 use crate::subscriptions::RouteStep;
@@ -39,7 +40,7 @@ impl Subscribing<'_> {
         self.begin_filters(unsubscribe.packet_id, operation, items, max)
     }
 
-    pub(super) fn unsubscribe_here(&mut self) -> Result<(), Ending> {
+    pub(super) fn unsubscribe_transient(&mut self) -> Result<(), Ending> {
         let Some(mut request) = self
             .connection
             .session()
@@ -80,7 +81,7 @@ impl Subscribing<'_> {
         self.await_routes(request, steps)
     }
 
-    pub(super) fn unsubscribe_inbox(&mut self) -> Result<(), Ending> {
+    pub(super) fn unsubscribe_persistent(&mut self) -> Result<(), Ending> {
         let inbox = self.cx.edge.services.inbox.clone();
         let Some(session) = self.connection.session() else {
             return Ok(());

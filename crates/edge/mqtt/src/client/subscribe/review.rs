@@ -34,7 +34,7 @@ impl Subscribing<'_> {
         };
         match review {
             Review::Same => Ok(0),
-            Review::NewRules if session.durable.is_some() => {
+            Review::NewRules if session.persistent.is_some() => {
                 let reference = session.reference();
                 let done = self.cx.reply(self.id, Completion::Subscriptions);
                 self.cx.edge.services.inbox.subscriptions(&reference, done);
@@ -140,7 +140,7 @@ impl Subscribing<'_> {
         if let Some(scans) = &mut session.scans {
             filters.iter().for_each(|filter| scans.cancel(filter));
         }
-        if session.durable.is_some() {
+        if session.persistent.is_some() {
             if !filters.is_empty() {
                 let reference = session.reference();
                 let done = self.cx.reply(self.id, Completion::TakenAway);

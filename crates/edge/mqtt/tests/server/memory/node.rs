@@ -284,7 +284,7 @@ impl Parts {
     fn settle(&mut self) {
         let now = Duration::from_millis(self.now_ms);
         for _ in 0..100_000 {
-            self.sessions.begin_chores();
+            self.sessions.begin_tasks();
             let is_due = self.server.next_turn() <= now;
             if is_due {
                 self.server.turn(now);

@@ -179,7 +179,7 @@ fn one_member_of_each_group_gets_a_publication() {
     assert!(bed.matched("a").is_empty());
     join(joins(1)).unwrap();
     assert_eq!(publish(), (0, 0), "the session has ended");
-    let attendance = bed.dist.attend(TENANT, &MemberId::Live(member(1)));
+    let online = bed.dist.mark_online(TENANT, &MemberId::Live(member(1)));
     assert_eq!(publish(), (1, 0));
     join(inbox("c", 1)).unwrap();
     assert_eq!(join(joins(2)), Err(RouteError::GroupFull));
@@ -187,7 +187,7 @@ fn one_member_of_each_group_gets_a_publication() {
     assert_eq!(publish(), (1, 0), "online members come first");
     let found = bed.matched("a");
     assert_eq!(found.groups[0].members.len(), 2);
-    drop(attendance);
+    drop(online);
     assert_eq!(publish(), (0, 1));
     bed.add("a", inbox("c", 1));
     assert!(found.is_stale());
@@ -250,7 +250,7 @@ fn what_an_ended_member_did_not_get_goes_to_another_one() {
     assert_eq!(pass_on("c"), (Ok(false), 0, 0), "itself");
     assert_eq!(pass_on("d"), (Ok(true), 0, 1));
     bed.add("$share/g/a", joins(1));
-    let _attendance = bed.dist.attend(TENANT, &MemberId::Live(member(1)));
+    let _online = bed.dist.mark_online(TENANT, &MemberId::Live(member(1)));
     assert_eq!(pass_on("c"), (Ok(true), 1, 0));
     bed.node.stop();
 }

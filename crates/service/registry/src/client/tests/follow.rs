@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Change, ChangeError, Item, Overrides, Quota, Standing, Target, TenantState, User};
+use crate::{Change, ChangeError, Item, Overrides, Quota, Target, TenantState, TenantStatus, User};
 
 fn open(node: &Node) -> Registry {
     Registry::open(node, Arc::new(DefaultSettings::default())).unwrap()
@@ -37,7 +37,7 @@ fn a_change_is_in_effect_when_it_is_answered() {
         [
             registry.settings_version(),
             registry.limits_version(),
-            registry.standings_version(),
+            registry.statuses_version(),
         ]
     };
     let before = versions();
@@ -52,7 +52,10 @@ fn a_change_is_in_effect_when_it_is_answered() {
     let target = Target::tenant(&tenant.name);
     set(&registry, target, Some(Item::Tenant(state.clone()))).unwrap();
     assert_eq!(versions(), before.map(|version| version + 1));
-    assert_eq!(registry.standing(tenant.number), Standing::Suspended);
+    assert_eq!(
+        registry.tenant_status(tenant.number),
+        TenantStatus::Suspended
+    );
     assert_eq!(registry.limits(tenant.number), state.quotas);
     registry.refresh_settings();
     assert_eq!(tenant.settings.load().max_inflight, 7);

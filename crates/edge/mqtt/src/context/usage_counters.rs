@@ -1,6 +1,6 @@
 //! Counts what the tenants of a shard's connections use.
 //!
-//! A connection has the index of its tenant's tally, so counting traffic needs no lookup and no lock. Each tick moves
+//! A connection has the index of its tenant's counter, so counting traffic needs no lookup and no lock. Each tick moves
 //! the traffic to the tenant's account. Connections and subscriptions go there at once, because quotas check them.
 
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use hashbrown::HashMap;
 
 use crate::connection::Connection;
 use crate::connection::table::Connections;
-use crate::id::TallyId;
+use crate::id::CounterId;
 
 /// Estimated memory of an idle connection with its session, in bytes.
 pub(crate) const CONNECTION_BYTES: u32 = 1536;
@@ -29,7 +29,7 @@ const READ_MIN: usize = 512;
 
 /// What one tenant uses in this shard.
 #[derive(Default)]
-pub(crate) struct Tally {
+pub(crate) struct UsageCounter {
     /// Traffic since the last tick.
     pub(crate) traffic: Metered,
     /// Maximum number of bytes per read, if the tenant has a limit of inbound bytes. Short reads keep the pauses short.
@@ -48,12 +48,12 @@ pub(crate) struct Limited {
     pub(crate) limits: Arc<Limits>,
 }
 
-/// The tallies of a shard.
-pub(crate) struct Tallies {
-    all: Vec<Tally>,
-    free: Vec<TallyId>,
-    by_tenant: HashMap<TenantNumber, TallyId, RandomState>,
-    /// Number of tallies with limits.
+/// The counters of a shard.
+pub(crate) struct UsageCounters {
+    all: Vec<UsageCounter>,
+    free: Vec<CounterId>,
+    by_tenant: HashMap<TenantNumber, CounterId, RandomState>,
+    /// Number of counters with limits.
     limited: usize,
     limits_version: u64,
     /// The next slot whose queues are measured.
@@ -62,7 +62,7 @@ pub(crate) struct Tallies {
     has_queued: bool,
 }
 
-impl Tally {
+impl UsageCounter {
     fn change(&self, change: Levels) {
         if let Some((_, account)) = &self.account {
             account.change(change);
@@ -85,10 +85,10 @@ impl Tally {
     }
 }
 
-impl Tallies {
+impl UsageCounters {
     pub(crate) fn new() -> Self {
         Self {
-            all: vec![Tally::default()],
+            all: vec![UsageCounter::default()],
             free: Vec::new(),
             by_tenant: HashMap::default(),
             limited: 0,
@@ -99,7 +99,7 @@ impl Tallies {
     }
 
     #[inline]
-    pub(crate) fn get(&mut self, id: TallyId) -> &mut Tally {
+    pub(crate) fn get(&mut self, id: CounterId) -> &mut UsageCounter {
         &mut self.all[id.0 as usize]
     }
 
@@ -111,29 +111,29 @@ impl Tallies {
 
     /// Whether this tenant has quotas.
     #[inline]
-    pub(crate) fn is_limited(&self, id: TallyId) -> bool {
+    pub(crate) fn is_limited(&self, id: CounterId) -> bool {
         self.has_limits() && self.all[id.0 as usize].limits.is_some()
     }
 
     /// Counts a write to a connection that had `unsent` bytes of MQTT before it.
     #[inline]
     pub(crate) fn count_write(&mut self, connection: &mut Connection, unsent: usize) {
-        let traffic = &mut self.get(connection.tally).traffic;
-        traffic.messages_out += u64::from(std::mem::take(&mut connection.untallied));
+        let traffic = &mut self.get(connection.counter).traffic;
+        traffic.messages_out += u64::from(std::mem::take(&mut connection.uncounted));
         traffic.bytes_out += unsent.saturating_sub(connection.out.len()) as u64;
     }
 
     /// Counts a connection of a tenant.
-    pub(crate) fn connect(&mut self, tenant: TenantNumber, usage: &Usage) -> TallyId {
+    pub(crate) fn connect(&mut self, tenant: TenantNumber, usage: &Usage) -> CounterId {
         let id = *self.by_tenant.entry(tenant).or_insert_with(|| {
             let id = self.free.pop().unwrap_or_else(|| {
-                self.all.push(Tally::default());
-                TallyId(u32::try_from(self.all.len() - 1).unwrap_or(0))
+                self.all.push(UsageCounter::default());
+                CounterId(u32::try_from(self.all.len() - 1).unwrap_or(0))
             });
-            let tally = &mut self.all[id.0 as usize];
-            tally.account = Some((tenant, usage.account(tenant)));
-            tally.set_limits(usage.limits(tenant));
-            self.limited += usize::from(tally.limits.is_some());
+            let counter = &mut self.all[id.0 as usize];
+            counter.account = Some((tenant, usage.account(tenant)));
+            counter.set_limits(usage.limits(tenant));
+            self.limited += usize::from(counter.limits.is_some());
             id
         });
         self.get(id).holders += 1;
@@ -142,22 +142,22 @@ impl Tallies {
     }
 
     /// The client is no longer connected. The last bytes to it still count.
-    pub(crate) fn disconnect(&mut self, id: TallyId) {
+    pub(crate) fn disconnect(&mut self, id: CounterId) {
         self.get(id).change(connections(-1));
     }
 
     /// The connection is gone.
-    pub(crate) fn release(&mut self, id: TallyId) {
-        let tally = &mut self.all[id.0 as usize];
-        let Some((tenant, _)) = tally.account else {
+    pub(crate) fn release(&mut self, id: CounterId) {
+        let counter = &mut self.all[id.0 as usize];
+        let Some((tenant, _)) = counter.account else {
             return;
         };
-        tally.holders -= 1;
-        if tally.holders == 0 {
-            tally.publish();
-            tally.change([(Level::SessionMemoryBytes, -tally.queued.0)].into());
-            self.limited -= usize::from(tally.limits.is_some());
-            *tally = Tally::default();
+        counter.holders -= 1;
+        if counter.holders == 0 {
+            counter.publish();
+            counter.change([(Level::SessionMemoryBytes, -counter.queued.0)].into());
+            self.limited -= usize::from(counter.limits.is_some());
+            *counter = UsageCounter::default();
             self.by_tenant.remove(&tenant);
             self.free.push(id);
         }
@@ -165,22 +165,22 @@ impl Tallies {
 
     /// Moves the traffic to the accounts.
     pub(crate) fn publish(&mut self) {
-        self.all.iter_mut().for_each(Tally::publish);
+        self.all.iter_mut().for_each(UsageCounter::publish);
     }
 
     /// The account and limits of a tenant; `None` if it has no quotas.
-    pub(crate) fn limited(&self, id: TallyId) -> Option<Limited> {
-        let tally = &self.all[id.0 as usize];
+    pub(crate) fn limited(&self, id: CounterId) -> Option<Limited> {
+        let counter = &self.all[id.0 as usize];
         Some(Limited {
-            limits: tally.limits.clone()?,
-            account: tally.account.as_ref()?.1.clone(),
+            limits: counter.limits.clone()?,
+            account: counter.account.as_ref()?.1.clone(),
         })
     }
 
     /// Counts subscriptions that a transient session has added or removed.
     pub(crate) fn count_filters<'f>(
         &mut self,
-        id: TallyId,
+        id: CounterId,
         filters: impl IntoIterator<Item = &'f TopicFilter>,
         by: i64,
     ) {
@@ -201,18 +201,18 @@ impl Tallies {
         self.get(id).change(change.into());
     }
 
-    /// Takes over changed quotas. Returns the tallies that have other limits than before.
-    pub(crate) fn follow_limits(&mut self, usage: &Usage) -> Vec<TallyId> {
+    /// Takes over changed quotas. Returns the counters that have other limits than before.
+    pub(crate) fn follow_limits(&mut self, usage: &Usage) -> Vec<CounterId> {
         let (mut changed, version) = (Vec::new(), usage.limits_version());
         if std::mem::replace(&mut self.limits_version, version) == version {
             return changed;
         }
         for (tenant, id) in &self.by_tenant {
-            let (tally, limits) = (&mut self.all[id.0 as usize], usage.limits(*tenant));
-            if tally.limits != limits {
-                self.limited -= usize::from(tally.limits.is_some());
+            let (counter, limits) = (&mut self.all[id.0 as usize], usage.limits(*tenant));
+            if counter.limits != limits {
+                self.limited -= usize::from(counter.limits.is_some());
                 self.limited += usize::from(limits.is_some());
-                tally.set_limits(limits);
+                counter.set_limits(limits);
                 changed.push(*id);
             }
         }
@@ -229,7 +229,7 @@ impl Tallies {
         self.measured = slots.min(from + MEASURED_PER_TICK);
         for slot in from..self.measured {
             if let Some(connection) = connections.at(slot as u32) {
-                let id = connection.tally;
+                let id = connection.counter;
                 let bytes = connection.session().map_or(0, |it| it.queued_bytes());
                 self.get(id).queued.1 += i64::try_from(bytes).unwrap_or(0);
             }
@@ -238,12 +238,12 @@ impl Tallies {
             return;
         }
         (self.measured, self.has_queued) = (0, false);
-        for tally in &mut self.all {
-            let (before, now) = tally.queued;
+        for counter in &mut self.all {
+            let (before, now) = counter.queued;
             if before != now {
-                tally.change([(Level::SessionMemoryBytes, now - before)].into());
+                counter.change([(Level::SessionMemoryBytes, now - before)].into());
             }
-            tally.queued = (now, 0);
+            counter.queued = (now, 0);
             self.has_queued |= now > 0;
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use bifrust_inbox::{Delivery, SessionRef, Settle};
-use bifrust_kv::Chain;
+use bifrust_kv::CommandChain;
 
 use super::charge::Loan;
 
@@ -35,12 +35,12 @@ pub(crate) enum Pace {
 }
 
 /// Loads deliveries from the queue and collects the results (settles) for it.
-pub(crate) struct Durable {
+pub(crate) struct Persistent {
     pub(crate) session: SessionRef,
     /// Distinguishes successive sessions with the same client identifier.
     pub(crate) incarnation: u64,
     /// The chain of this connection's publishes; the first one of QoS 1 or 2 creates it.
-    pub(crate) chain: Option<Chain>,
+    pub(crate) chain: Option<CommandChain>,
     ready: VecDeque<Delivery>,
     loan: Loan,
     /// Sequence number of the first entry that is not loaded.
@@ -54,7 +54,7 @@ pub(crate) struct Durable {
     settling: Vec<Settle>,
 }
 
-impl Durable {
+impl Persistent {
     pub(crate) fn new(session: SessionRef, incarnation: u64, next: u64, loan: Loan) -> Self {
         Self {
             session,
@@ -252,11 +252,11 @@ mod tests {
         }
     }
 
-    fn durable(next: u64) -> Durable {
+    fn persistent(next: u64) -> Persistent {
         lent(next, &Room::of(1 << 20))
     }
 
-    fn lent(next: u64, room: &Room) -> Durable {
+    fn lent(next: u64, room: &Room) -> Persistent {
         let tenant = Tenant {
             number: TenantNumber(1),
             name: TenantName::new("t").unwrap(),
@@ -267,47 +267,47 @@ mod tests {
             client: ClientId::new("c").unwrap(),
             epoch: 1,
         };
-        Durable::new(session, 1, next, room.lend())
+        Persistent::new(session, 1, next, room.lend())
     }
 
-    fn seqs(durable: &mut Durable) -> Vec<u64> {
-        std::iter::from_fn(|| durable.pop())
+    fn seqs(persistent: &mut Persistent) -> Vec<u64> {
+        std::iter::from_fn(|| persistent.pop())
             .map(|d| d.seq)
             .collect()
     }
 
     #[test]
     fn what_was_pushed_during_a_fetch_is_fetched_after_it() {
-        let mut durable = durable(5);
-        assert_eq!(durable.start_fetch(KeepsUp).unwrap().from, 5);
-        durable.take_push([delivery(7)].into_iter(), KeepsUp);
-        assert_eq!(durable.start_fetch(KeepsUp), None, "one at a time");
-        durable.take_fetched(vec![delivery(5), delivery(6)], 7, false);
-        assert_eq!(durable.start_fetch(KeepsUp).unwrap().from, 7);
-        durable.take_fetched(vec![delivery(7)], 8, false);
-        assert_eq!(durable.start_fetch(KeepsUp), None);
-        durable.take_push([delivery(7), delivery(8)].into_iter(), KeepsUp);
-        assert_eq!(seqs(&mut durable), [5, 6, 7, 8]);
-        assert_eq!(durable.sent_before(), 9);
+        let mut persistent = persistent(5);
+        assert_eq!(persistent.start_fetch(KeepsUp).unwrap().from, 5);
+        persistent.take_push([delivery(7)].into_iter(), KeepsUp);
+        assert_eq!(persistent.start_fetch(KeepsUp), None, "one at a time");
+        persistent.take_fetched(vec![delivery(5), delivery(6)], 7, false);
+        assert_eq!(persistent.start_fetch(KeepsUp).unwrap().from, 7);
+        persistent.take_fetched(vec![delivery(7)], 8, false);
+        assert_eq!(persistent.start_fetch(KeepsUp), None);
+        persistent.take_push([delivery(7), delivery(8)].into_iter(), KeepsUp);
+        assert_eq!(seqs(&mut persistent), [5, 6, 7, 8]);
+        assert_eq!(persistent.sent_before(), 9);
     }
 
     #[test]
     fn a_gap_in_pushes_is_filled_by_a_fetch() {
-        let mut durable = durable(1);
-        durable.start_fetch(KeepsUp);
-        durable.take_fetched(vec![], 1, false);
-        durable.take_push([delivery(2), delivery(3)].into_iter(), KeepsUp);
-        assert_eq!(durable.front().map(|d| d.seq), None);
-        assert_eq!(durable.start_fetch(KeepsUp).unwrap().from, 1);
+        let mut persistent = persistent(1);
+        persistent.start_fetch(KeepsUp);
+        persistent.take_fetched(vec![], 1, false);
+        persistent.take_push([delivery(2), delivery(3)].into_iter(), KeepsUp);
+        assert_eq!(persistent.front().map(|d| d.seq), None);
+        assert_eq!(persistent.start_fetch(KeepsUp).unwrap().from, 1);
     }
 
     #[test]
     fn where_room_is_short_only_a_client_that_keeps_up_has_messages_ready() {
         let room = Room::of(4 * 1024);
         let (mut slow, mut quick) = (lent(1, &room), lent(1, &room));
-        for durable in [&mut slow, &mut quick] {
-            durable.start_fetch(Lags);
-            durable.take_fetched(vec![], 1, false);
+        for persistent in [&mut slow, &mut quick] {
+            persistent.start_fetch(Lags);
+            persistent.take_fetched(vec![], 1, false);
         }
         slow.take_push((1..=100).map(delivery), Lags);
         let held = slow.waiting() - READY_MAX;
@@ -323,15 +323,15 @@ mod tests {
 
     #[test]
     fn settles_gather_while_one_call_is_out() {
-        let mut durable = durable(1);
-        durable.settle(Settle::Done(1));
-        assert_eq!(durable.start_settle().unwrap().len(), 1);
-        durable.settle(Settle::Done(2));
-        durable.settle(Settle::Done(3));
-        assert!(durable.start_settle().is_none());
-        durable.settle_failed();
-        assert_eq!(durable.start_settle().unwrap().len(), 3);
-        assert_eq!(durable.settled().len(), 3);
-        assert!(durable.start_settle().is_none());
+        let mut persistent = persistent(1);
+        persistent.settle(Settle::Done(1));
+        assert_eq!(persistent.start_settle().unwrap().len(), 1);
+        persistent.settle(Settle::Done(2));
+        persistent.settle(Settle::Done(3));
+        assert!(persistent.start_settle().is_none());
+        persistent.settle_failed();
+        assert_eq!(persistent.start_settle().unwrap().len(), 3);
+        assert_eq!(persistent.settled().len(), 3);
+        assert!(persistent.start_settle().is_none());
     }
 }

@@ -9,7 +9,7 @@ use bifrust_fair_queue::{FairQueue, Weights};
 use bifrust_model::TenantNumber;
 
 use super::READ_BUFFER;
-use crate::id::Seat;
+use crate::id::ConnectionId;
 
 /// Work that a packet counts in addition to its bytes. The unit of work is a byte that is read.
 pub(crate) const PACKET_WORK: u64 = 64;
@@ -17,25 +17,25 @@ pub(crate) const PACKET_WORK: u64 = 64;
 /// Work for delivering a message to one receiver.
 pub(crate) const DELIVERY_WORK: u64 = 64;
 
-/// Work for the system calls of a connection's turn, or of its arrival.
+/// Work for the system calls of a connection's quantum, or of its arrival.
 pub(crate) const SOCKET_WORK: u64 = 2048;
 
-/// Work of a tenant of weight 1 per turn.
+/// Work of a tenant of weight 1 per quantum.
 const QUANTUM: u32 = 32 << 10;
 
 /// Work per round while one tenant has the shard to itself. Long rounds need fewer writes per message.
 const ROUND_ALONE: u64 = 512 << 10;
 
 /// Work per round while tenants share the shard. A quiet tenant's packet waits for about two rounds.
-const ROUND_SHARED: u64 = 128 << 10;
+const ROUND_CONTENDED: u64 = 128 << 10;
 
-/// The shard counts as shared for this many milliseconds after it has changed from one tenant to another.
-const SHARED_MS: u64 = 10_000;
+/// The shard counts as contended for this many milliseconds after it has changed from one tenant to another.
+const CONTENDED_MS: u64 = 10_000;
 
 /// Owns a lane; `None` for the connections whose tenant is not known yet, and for those that their peers have closed.
 pub(crate) type Owner = Option<TenantNumber>;
 
-/// Limits the work of one connection in one turn.
+/// Limits the work of one connection in one quantum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Allowance {
     /// After this much work, nothing more is read from the socket.
@@ -49,29 +49,29 @@ impl Allowance {
         reads: 4 * READ_BUFFER as u64,
         packets: u64::MAX,
     };
-    const SHARED: Self = Self {
-        reads: ROUND_SHARED,
-        packets: ROUND_SHARED,
+    const CONTENDED: Self = Self {
+        reads: ROUND_CONTENDED,
+        packets: ROUND_CONTENDED,
     };
 }
 
-/// The turns of one shard.
-pub(crate) struct Turns {
-    waiting: FairQueue<(Owner, Seat), Owner>,
+/// Divides the work of one shard among its tenants.
+pub(crate) struct Scheduler {
+    waiting: FairQueue<(Owner, ConnectionId), Owner>,
     /// The shard's total work at which this round ends.
     round_ends: u64,
     /// The tenant that worked last.
     latest: Owner,
-    shared_until_ms: u64,
+    contended_until_ms: u64,
 }
 
-impl Turns {
+impl Scheduler {
     pub(crate) fn new(weights: Weights) -> Self {
         Self {
             waiting: FairQueue::new(QUANTUM, weights),
             round_ends: ROUND_ALONE,
             latest: None,
-            shared_until_ms: 0,
+            contended_until_ms: 0,
         }
     }
 
@@ -82,14 +82,14 @@ impl Turns {
             && let Some(tenant) = owner
             && self.latest.replace(tenant).is_some()
         {
-            self.shared_until_ms = now_ms + SHARED_MS;
+            self.contended_until_ms = now_ms + CONTENDED_MS;
         }
     }
 
     /// Whether several tenants have used the shard lately.
     #[inline]
-    pub(crate) fn is_shared(&self, now_ms: u64) -> bool {
-        now_ms < self.shared_until_ms
+    pub(crate) fn is_contended(&self, now_ms: u64) -> bool {
+        now_ms < self.contended_until_ms
     }
 
     /// Whether a connection may read without waiting. `work` is the shard's total.
@@ -100,16 +100,16 @@ impl Turns {
 
     #[inline]
     pub(crate) fn allowance(&self, now_ms: u64) -> Allowance {
-        if self.is_shared(now_ms) {
-            Allowance::SHARED
+        if self.is_contended(now_ms) {
+            Allowance::CONTENDED
         } else {
             Allowance::ALONE
         }
     }
 
     /// Queues a connection behind the waiting ones of its tenant.
-    pub(crate) fn wait(&mut self, owner: Owner, seat: Seat) {
-        self.waiting.push(owner, 1, (owner, seat));
+    pub(crate) fn wait(&mut self, owner: Owner, id: ConnectionId) {
+        self.waiting.push(owner, 1, (owner, id));
     }
 
     pub(crate) fn has_waiting(&self) -> bool {
@@ -117,12 +117,17 @@ impl Turns {
     }
 
     pub(crate) fn begin_round(&mut self, work: u64, now_ms: u64) {
-        let is_shared = self.is_shared(now_ms);
-        self.round_ends = work + if is_shared { ROUND_SHARED } else { ROUND_ALONE };
+        let is_contended = self.is_contended(now_ms);
+        self.round_ends = work
+            + if is_contended {
+                ROUND_CONTENDED
+            } else {
+                ROUND_ALONE
+            };
     }
 
     /// The next connection in this round.
-    pub(crate) fn next(&mut self, work: u64) -> Option<(Owner, Seat)> {
+    pub(crate) fn next(&mut self, work: u64) -> Option<(Owner, ConnectionId)> {
         (work < self.round_ends).then(|| self.waiting.pop())?
     }
 
@@ -144,7 +149,7 @@ mod tests {
 
     /// A shard whose connections always have more to read.
     struct Bed {
-        turns: Turns,
+        scheduler: Scheduler,
         work: u64,
     }
 
@@ -152,7 +157,7 @@ mod tests {
         /// Each tenant comes with its number of connections.
         fn new(weights: Weights, tenants: &[(Owner, u32)]) -> Self {
             let mut bed = Self {
-                turns: Turns::new(weights),
+                scheduler: Scheduler::new(weights),
                 work: 0,
             };
             for (owner, connections) in tenants {
@@ -162,21 +167,22 @@ mod tests {
         }
 
         fn arrive(&mut self, owner: Owner, slot: u32) {
-            self.turns.note(owner, 0);
+            self.scheduler.note(owner, 0);
             let generation = 0;
-            self.turns.wait(owner, Seat { slot, generation });
+            self.scheduler
+                .wait(owner, ConnectionId { slot, generation });
         }
 
         /// Runs rounds in which each turn of a connection is this much work. Returns the turns.
         fn run(&mut self, rounds: usize, work: impl Fn(Owner) -> u64) -> Vec<(Owner, u32)> {
             let mut served = Vec::new();
             for _ in 0..rounds {
-                self.turns.begin_round(self.work, 0);
-                while let Some((owner, seat)) = self.turns.next(self.work) {
-                    served.push((owner, seat.slot));
+                self.scheduler.begin_round(self.work, 0);
+                while let Some((owner, id)) = self.scheduler.next(self.work) {
+                    served.push((owner, id.slot));
                     self.work += work(owner);
-                    self.turns.wait(owner, seat);
-                    self.turns.charge(work(owner));
+                    self.scheduler.wait(owner, id);
+                    self.scheduler.charge(work(owner));
                 }
             }
             served
@@ -191,7 +197,7 @@ mod tests {
     fn a_new_tenant_reads_in_the_next_round_of_a_flood() {
         let mut bed = Bed::new(Weights::default(), &[(FLOOD, 5_000)]);
         bed.run(3, |_| SOCKET_WORK);
-        assert!(!bed.turns.is_free(bed.work));
+        assert!(!bed.scheduler.is_free(bed.work));
         bed.arrive(OTHER, 0);
         assert!(turns_of(OTHER, &bed.run(1, |_| SOCKET_WORK)) > 0);
     }
@@ -217,15 +223,15 @@ mod tests {
 
     #[test]
     fn turns_are_short_only_while_tenants_share_the_shard() {
-        let mut turns = Turns::new(Weights::default());
-        let alone = turns.allowance(0);
+        let mut scheduler = Scheduler::new(Weights::default());
+        let alone = scheduler.allowance(0);
         for owner in [FLOOD, None, FLOOD] {
-            turns.note(owner, 5);
+            scheduler.note(owner, 5);
         }
-        assert_eq!(turns.allowance(5), alone);
-        turns.note(OTHER, 5);
-        assert!(turns.allowance(5).packets < alone.packets);
-        turns.note(OTHER, SHARED_MS);
-        assert_eq!(turns.allowance(5 + SHARED_MS), alone);
+        assert_eq!(scheduler.allowance(5), alone);
+        scheduler.note(OTHER, 5);
+        assert!(scheduler.allowance(5).packets < alone.packets);
+        scheduler.note(OTHER, CONTENDED_MS);
+        assert_eq!(scheduler.allowance(5 + CONTENDED_MS), alone);
     }
 }
