@@ -9,7 +9,7 @@ use cargo_metadata::{DependencyKind, Metadata, Package};
 const FLOORS: [&str; 5] = ["foundation", "platform", "service", "edge", "node"];
 
 /// All allowed dependencies within a floor. A new one needs a reason in `docs/internals/design/`.
-const ARROWS: [(&str, &[&str]); 13] = [
+const ARROWS: [(&str, &[&str]); 14] = [
     ("bifrust-fair-queue", &["bifrust-model"]),
     ("bifrust-plugin-api", &["bifrust-model"]),
     ("bifrust-rpc", &["bifrust-cluster"]),

@@ -294,7 +294,7 @@ fn connect(services: &Services, ends: &Arc<Ends>, late: &LateAnswers) -> Observe
     let [live, durable] =
         [live, inbox.deliverer()].map(|target| Observer::of(target, ends.running, &ends.outbox));
     let wills = Observer::of(
-        bifrust_mqtt::memory::will_sender(services.clone(), Config::default().auth_timeout, &late),
+        bifrust_mqtt::memory::will_sender(services.clone(), Config::default().auth_timeout, late),
         ends.running,
         &ends.outbox,
     );

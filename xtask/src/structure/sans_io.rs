@@ -17,7 +17,7 @@ struct Ban {
     advice: &'static str,
 }
 
-const WITHOUT_IO: &[&str] = &["client", "fanout", "context"];
+const WITHOUT_IO: &[&str] = &["client", "fanout"];
 
 const BANS: [Ban; 4] = [
     Ban {
@@ -113,7 +113,7 @@ mod tests {
             "use rustix::event::epoll::EventFlags;",
             "use bifrust_transport::epoll::Source;",
         ] {
-            for file in ["client/close.rs", "fanout.rs", "context.rs"] {
+            for file in ["client/close.rs", "fanout.rs"] {
                 assert_eq!(count(file, text), 1, "{text} in {file}");
             }
             assert_eq!(count("shard.rs", text), 0, "{text}");

@@ -1,5 +1,8 @@
 //! The parts of a running node that the management API uses.
 
+mod publish;
+mod retained;
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 

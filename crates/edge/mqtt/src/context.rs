@@ -160,6 +160,7 @@ impl Context {
         let recent = match edge.host {
             Host::Threads(_) => Recent::new(),
             // Only cached topics form a series, so the keys of this table can change when bytes are written.
+            #[cfg(feature = "testing")]
             Host::Memory(_) => Recent::with_seed(rng.u64(..)),
         };
         let spans = services.exports.spans.clone();

@@ -11,6 +11,7 @@ use crate::barrier::Barrier;
 use crate::config::{Config, Listener};
 use crate::flapping::{Flapping, Takeover};
 use crate::keeper::Keeper;
+#[cfg(feature = "testing")]
 use crate::late::LateAnswers;
 use crate::mailbox::{Mailboxes, Then};
 use crate::refusals::Refusals;
@@ -44,6 +45,7 @@ pub(crate) enum Host {
     /// Worker threads.
     Threads(tokio::runtime::Handle),
     /// The caller of a [`memory::Server`](crate::memory::Server).
+    #[cfg(feature = "testing")]
     Memory(LateAnswers),
 }
 
@@ -131,6 +133,7 @@ impl Edge {
                 runtime
                     .spawn(async move { done(tokio::time::timeout(timeout, answer).await.ok()) });
             }
+            #[cfg(feature = "testing")]
             Host::Memory(late) => late.wait(answer, timeout, Box::new(done)),
         }
     }

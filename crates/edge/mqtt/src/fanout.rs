@@ -15,14 +15,12 @@ mod shortcut;
 mod unreached;
 
 use std::collections::VecDeque;
-use std::time::Instant;
 
 use crate::client::{Client, Next};
 use crate::connection::Connection;
 use crate::connection::ending::Ending;
 use crate::connection::table::Connections;
 use crate::context::Context;
-use crate::context::broadcasts::Broadcasts;
 use crate::id::ConnectionId;
 use crate::session::share::Shared;
 use repeats::Repeats;
@@ -50,12 +48,9 @@ pub(crate) struct Transit {
 }
 
 impl Transit {
-    /// When the next pass of broadcasts is due, if anything waits for it.
-    pub(crate) fn due(&self, broadcasts: &Broadcasts) -> Option<Instant> {
-        match self.series {
-            Some(_) => broadcasts.next_pass(),
-            None => broadcasts.due(),
-        }
+    /// Whether broadcasts wait to be copied to their receivers.
+    pub(crate) fn has_series(&self) -> bool {
+        self.series.is_some()
     }
 
     /// Forgets the keys of old messages.

@@ -18,7 +18,7 @@
 //! generation. If another connection uses the slot by then, its generation differs and the answer does
 //! not reach it.
 //!
-//! [`start`] serves TCP sockets with worker threads. [`memory`] runs the same shards without sockets, threads and clocks.
+//! [`start`] serves TCP sockets with worker threads. `memory`, with the feature `testing`, runs the same shards without sockets, threads and clocks.
 
 mod admin;
 mod barrier;
@@ -36,12 +36,15 @@ mod exports;
 mod fanout;
 mod flapping;
 #[doc(hidden)]
+#[cfg(feature = "testing")]
 pub mod fuzz;
 mod id;
 mod keeper;
+#[cfg(feature = "testing")]
 mod late;
 mod line_limit;
 mod mailbox;
+#[cfg(feature = "testing")]
 pub mod memory;
 mod metrics;
 mod operator;

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use bifrust_inbox::WillSender;
 use bifrust_transport::Stream;
 use bifrust_transport::epoll::{Epoll, Source};
 use bifrust_transport::pipe::Reports;
@@ -25,6 +24,7 @@ use crate::shard::set::ShardSet;
 use crate::time::Time;
 
 pub use crate::late::LateAnswers;
+pub use crate::will::will_sender_in_memory as will_sender;
 pub use bifrust_transport::pipe::ClientEnd as Socket;
 
 /// All shards of a node. Times are durations since any moment that the caller chooses. Dropping the server is like a
@@ -144,13 +144,4 @@ impl Drop for Server {
         }
         self.late.clear();
     }
-}
-
-/// Like [`will_sender`](crate::will_sender), but waits for late permissions in `late`.
-pub fn will_sender(
-    services: Services,
-    auth_timeout: Duration,
-    late: &LateAnswers,
-) -> Arc<dyn WillSender> {
-    crate::will::sender(services, auth_timeout, Some(late.clone()))
 }

@@ -33,6 +33,7 @@ pub(crate) use route::Route;
 pub(crate) use route::RouteStep;
 
 /// For the fuzz targets: the indexes of the matching filters.
+#[cfg(feature = "testing")]
 pub(crate) fn matching(filters: &[TopicFilter], topic: &str) -> Vec<usize> {
     let mut trie = Trie::default();
     for (number, filter) in filters.iter().enumerate() {

@@ -29,6 +29,7 @@ impl Time {
     }
 
     /// A time that stands still between calls of [`Self::advance_to`], with the wall time of this clock.
+    #[cfg(feature = "testing")]
     pub(crate) fn manual(wall: Clock) -> Self {
         let elapsed_ns = AtomicU64::new(0);
         Self {
@@ -39,6 +40,7 @@ impl Time {
     }
 
     /// Sets a manual time to `elapsed` after its start, unless it is later already.
+    #[cfg(feature = "testing")]
     pub(crate) fn advance_to(&self, elapsed: Duration) {
         if let Some(manual) = &self.manual {
             let elapsed_ns = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);

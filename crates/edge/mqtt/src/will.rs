@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 
 use crate::diagnosis::Entry;
 use crate::edge::late_answer;
+#[cfg(feature = "testing")]
 use crate::late::LateAnswers;
 use crate::mailbox::Then;
 use crate::reports::subject;
@@ -23,19 +24,19 @@ const WAITING_MAX: usize = 1024;
 
 /// Publishes wills for the inbox service. A permission check that takes longer than `auth_timeout` has failed.
 pub fn will_sender(services: Services, auth_timeout: Duration) -> Arc<dyn WillSender> {
-    sender(services, auth_timeout, None)
+    Arc::new(Sender::new(services, auth_timeout))
 }
 
-pub(crate) fn sender(
+/// The same, but waits for late permissions in `late`.
+#[cfg(feature = "testing")]
+pub fn will_sender_in_memory(
     services: Services,
     auth_timeout: Duration,
-    late: Option<LateAnswers>,
+    late: &LateAnswers,
 ) -> Arc<dyn WillSender> {
     Arc::new(Sender {
-        services: Arc::new(services),
-        auth_timeout,
-        late,
-        waiting: OnceLock::new(),
+        late: Some(late.clone()),
+        ..Sender::new(services, auth_timeout)
     })
 }
 
@@ -45,9 +46,22 @@ struct Sender {
     services: Arc<Services>,
     auth_timeout: Duration,
     /// Replaces the thread for a server in memory.
+    #[cfg(feature = "testing")]
     late: Option<LateAnswers>,
     /// The thread that waits for slow permission answers. It starts when it is first needed.
     waiting: OnceLock<mpsc::Sender<Job>>,
+}
+
+impl Sender {
+    fn new(services: Services, auth_timeout: Duration) -> Self {
+        Self {
+            services: Arc::new(services),
+            auth_timeout,
+            #[cfg(feature = "testing")]
+            late: None,
+            waiting: OnceLock::new(),
+        }
+    }
 }
 
 impl WillSender for Sender {
@@ -83,6 +97,7 @@ impl WillSender for Sender {
                     decide(&services, &tenant, (will, key, claim), access, done);
                 };
                 let timeout = self.auth_timeout;
+                #[cfg(feature = "testing")]
                 if let Some(late) = &self.late {
                     return late.wait(answer, timeout, Box::new(answered));
                 }

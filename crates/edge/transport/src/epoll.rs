@@ -77,6 +77,7 @@ impl Epoll {
     }
 
     /// For shards whose connections are all in memory. Nothing may be registered with it.
+    #[cfg(feature = "testing")]
     pub fn without_sockets() -> Self {
         let all = Arc::default();
         Self { all, worker: 0 }

@@ -13,9 +13,11 @@ mod certificate;
 mod config;
 pub mod epoll;
 #[doc(hidden)]
+#[cfg(feature = "testing")]
 pub mod fuzz;
 mod network;
 mod out;
+#[cfg(feature = "testing")]
 pub mod pipe;
 mod proxy;
 mod readiness;

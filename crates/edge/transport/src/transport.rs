@@ -13,6 +13,7 @@ use crate::config::TransportConfig;
 use crate::epoll::{Epoll, Source};
 use crate::network::canonical;
 use crate::out::{Out, Sink as _};
+#[cfg(feature = "testing")]
 use crate::pipe::ServerEnd;
 use crate::proxy;
 use crate::readiness::Readiness;
@@ -32,6 +33,7 @@ pub struct Transport {
 enum Kind {
     Tcp(Socket),
     Layered(Box<Layers>),
+    #[cfg(feature = "testing")]
     Memory(Box<ServerEnd>),
 }
 
@@ -40,6 +42,7 @@ pub enum Stream {
     /// A non-blocking socket.
     Tcp(TcpStream),
     /// A connection in memory.
+    #[cfg(feature = "testing")]
     Memory(Box<ServerEnd>),
 }
 
@@ -109,10 +112,12 @@ impl Transport {
                     end: End::Open,
                 }))
             }
+            #[cfg(feature = "testing")]
             Stream::Memory(pipe) if is_plain => {
                 pipe.register(source);
                 Kind::Memory(pipe)
             }
+            #[cfg(feature = "testing")]
             Stream::Memory(_) => {
                 return Err(io::Error::other(
                     "a connection in memory needs a plain TCP listener",
@@ -128,6 +133,7 @@ impl Transport {
         match &self.kind {
             Kind::Tcp(stream) => &stream.readiness,
             Kind::Layered(layers) => &layers.wire.stream.readiness,
+            #[cfg(feature = "testing")]
             Kind::Memory(pipe) => &pipe.readiness,
         }
     }
@@ -138,6 +144,7 @@ impl Transport {
         match &mut self.kind {
             Kind::Tcp(stream) => &mut stream.readiness,
             Kind::Layered(layers) => &mut layers.wire.stream.readiness,
+            #[cfg(feature = "testing")]
             Kind::Memory(pipe) => &mut pipe.readiness,
         }
     }
@@ -147,6 +154,7 @@ impl Transport {
         match &mut self.kind {
             Kind::Tcp(stream) => stream.register_again(epoll, source)?,
             Kind::Layered(layers) => layers.wire.stream.register_again(epoll, source)?,
+            #[cfg(feature = "testing")]
             Kind::Memory(pipe) => pipe.register(source),
         }
         Ok(())
@@ -157,6 +165,7 @@ impl Transport {
         match &mut self.kind {
             Kind::Tcp(stream) => stream.watch_writes(epoll, source)?,
             Kind::Layered(layers) => layers.wire.stream.watch_writes(epoll, source)?,
+            #[cfg(feature = "testing")]
             Kind::Memory(pipe) => pipe.watch_writes(),
         }
         Ok(())
@@ -167,6 +176,7 @@ impl Transport {
         match &self.kind {
             Kind::Tcp(stream) => stream.shutdown(),
             Kind::Layered(layers) => layers.wire.stream.shutdown(),
+            #[cfg(feature = "testing")]
             Kind::Memory(pipe) => pipe.shutdown(),
         }
     }
@@ -177,6 +187,7 @@ impl Transport {
         let read = match &mut self.kind {
             Kind::Tcp(stream) => stream.read(&mut buffer[..max])?,
             Kind::Layered(layers) => return layers.read(&mut self.peer, buffer, max),
+            #[cfg(feature = "testing")]
             Kind::Memory(pipe) => pipe.read(&mut buffer[..max])?,
         };
         Some(read.map(|n| if n == 0 { Read::End } else { Read::Bytes(n) }))
@@ -188,6 +199,7 @@ impl Transport {
         match &mut self.kind {
             Kind::Tcp(stream) => out.write_to(stream),
             Kind::Layered(layers) => layers.write(out),
+            #[cfg(feature = "testing")]
             Kind::Memory(pipe) => out.write_to(&**pipe),
         }
     }
@@ -198,6 +210,7 @@ impl Transport {
         let layers = match &mut self.kind {
             Kind::Tcp(stream) => return out.press(stream),
             Kind::Layered(layers) => layers,
+            #[cfg(feature = "testing")]
             Kind::Memory(pipe) => return out.press(&**pipe),
         };
         let stream = &layers.wire.stream;
@@ -217,7 +230,9 @@ impl Transport {
     #[inline]
     pub fn unwritten(&self) -> usize {
         match &self.kind {
-            Kind::Tcp(_) | Kind::Memory(_) => 0,
+            Kind::Tcp(_) => 0,
+            #[cfg(feature = "testing")]
+            Kind::Memory(_) => 0,
             Kind::Layered(layers) => {
                 layers.ws.as_ref().map_or(0, Ws::unwritten) + usize::from(layers.wire.has_output())
             }
@@ -228,7 +243,9 @@ impl Transport {
     #[inline]
     pub fn is_handshaking(&self) -> bool {
         match &self.kind {
-            Kind::Tcp(_) | Kind::Memory(_) => false,
+            Kind::Tcp(_) => false,
+            #[cfg(feature = "testing")]
+            Kind::Memory(_) => false,
             Kind::Layered(layers) => {
                 let tls = layers.wire.tls.as_ref();
                 tls.is_some_and(|tls| tls.is_handshaking())
@@ -239,7 +256,9 @@ impl Transport {
     /// The facts from the TLS handshake; `None` without TLS.
     pub fn tls_facts(&self) -> Option<PeerTls> {
         match &self.kind {
-            Kind::Tcp(_) | Kind::Memory(_) => None,
+            Kind::Tcp(_) => None,
+            #[cfg(feature = "testing")]
+            Kind::Memory(_) => None,
             Kind::Layered(layers) => layers.wire.tls.as_ref().map(|tls| tls.facts()),
         }
     }

@@ -1,5 +1,11 @@
 //! Builds the config from checked values, and checks rules that concern several keys.
 
+mod api;
+pub(crate) mod chains;
+pub(crate) mod cluster;
+pub(crate) mod export;
+mod listeners;
+
 use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};

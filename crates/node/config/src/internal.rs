@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use bifrust_model::TenantName;
 
-pub use crate::chains::{ChainNames, MethodConfig};
-pub use crate::cluster::placement_of;
+pub use crate::assemble::chains::{ChainNames, MethodConfig};
+pub use crate::assemble::cluster::placement_of;
 pub use crate::value_kind::auth_method;
 use crate::{Config, FirstUser};
 

@@ -11,19 +11,14 @@
 //!
 //! Programs that embed the broker use these items through `bifrust_node::config` and `bifrust_node::memory`.
 
-mod api;
 mod assemble;
-mod chains;
-mod cluster;
 mod document;
 mod documented;
 mod effective;
 mod environment;
-mod export;
 mod first_user;
 pub mod internal;
 mod keys;
-mod listeners;
 pub mod memory;
 mod problem;
 mod sources;
@@ -35,10 +30,10 @@ mod values;
 #[cfg(test)]
 mod tests;
 
-pub use chains::Chains;
+pub use assemble::chains::Chains;
+pub use assemble::export::Export;
 pub use documented::{Documented, documented};
 pub use effective::Effective;
-pub use export::Export;
 pub use first_user::FirstUser;
 pub use problem::{Place, Problem, Problems};
 pub use sources::{DEFAULT_FILE, Flags, Loaded, Sources};

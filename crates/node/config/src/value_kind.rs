@@ -8,7 +8,7 @@ use bifrust_model::TenantName;
 use bifrust_mqtt::Network;
 use bifrust_plugin_api::AuthMethod;
 
-use crate::cluster::STORES;
+use crate::assemble::cluster::STORES;
 use crate::values::Value;
 use crate::{Advertised, suggest};
 

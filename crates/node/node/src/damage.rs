@@ -40,9 +40,9 @@ pub(crate) fn open_store(
     let store = Store::open(storage, &keyspaces())?;
     if store.has_accepted_loss() {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-        bifrust_kv::mend_after_loss(&store, &SERVICES, now).map_err(StartError::service("kv"))?;
+        bifrust_kv::repair_after_loss(&store, &SERVICES, now).map_err(StartError::service("kv"))?;
         store
-            .note_loss_mended()
+            .note_loss_repaired()
             .map_err(StartError::service("storage"))?;
         tracing::warn!(
             "this node goes on without its damaged data, so acknowledged messages may be lost; start it without \

@@ -34,7 +34,6 @@ mod restore;
 mod running;
 mod settings;
 mod sharing;
-mod sinks;
 mod start;
 mod tenant;
 mod timing;

@@ -1,5 +1,7 @@
 //! A running node, and how it stops.
 
+mod sinks;
+
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -472,7 +472,7 @@ fn open_replicated(
         has_stored_time: data == Data::Replicated,
     };
     let (store, kv) = (store.clone(), kv_config(config, &node.weights));
-    let ranges = bifrust_kv::Node::open_shared(store, kv, clock.clone(), others);
+    let ranges = bifrust_kv::Node::open_replicated(store, kv, clock.clone(), others);
     node.sharing = Some(runtime);
     Ok((ranges.map_err(StartError::service("kv"))?, is_creator))
 }

@@ -68,18 +68,12 @@ mod core;
 mod counts;
 mod descriptor;
 mod error;
-mod initial_scan;
-#[doc(hidden)]
-pub mod fault {
-    #[cfg(feature = "planted-faults")]
-    pub use bifrust_planted::is_found;
-    pub use bifrust_planted::{planted, ranges::Fault};
-}
 pub mod fitness;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzz;
 mod group;
+mod initial_scan;
 mod queue;
 mod replica;
 mod replicated;
@@ -113,7 +107,7 @@ pub use initial_scan::Subtotals;
 pub use replica::{Disk, Handle, Status};
 pub use replicated::{OtherNodes, adopt, found, has_ranges, has_restored_rows};
 pub use rows::bounds::Bounds;
-pub use rows::loss::mend_after_loss;
+pub use rows::loss::repair_after_loss;
 pub use rows::tombstones::{Stamped, Tombstones};
 pub use rows::{Iter, Rows, next_key, prefix_end};
 pub use sender::CommandChain;

@@ -60,7 +60,7 @@ impl Node {
     }
 
     /// The same for ranges that this node shares with others.
-    pub fn open_shared(
+    pub fn open_replicated(
         store: Store,
         config: Config,
         clock: Clock,

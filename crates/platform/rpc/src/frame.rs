@@ -263,7 +263,7 @@ pub enum Frame {
     Leave,
     /// The messages behind this one were sent at this time.
     Clock {
-        /// A stamp of the sender's [`SharedClock`](crate::SharedClock).
+        /// A stamp of the sender's [`NodeClock`](crate::NodeClock).
         stamp: u64,
     },
 }

@@ -13,8 +13,6 @@
 //! What it never does: interpret the content of a message, repeat a call, buffer more from a peer
 //! than the limits in its hello allow, or panic on received bytes.
 
-mod absent;
-mod cluster_link;
 mod config;
 mod error;
 mod event;
@@ -32,14 +30,14 @@ mod shell;
 mod socket;
 mod tls;
 
-pub use cluster_link::{CLUSTER_SERVICE, ClusterMessages};
 pub use config::{Config, Encryption};
 pub use error::{CallError, LinkError, Status};
 pub use event::{Event, Logged, Observer};
 pub use frame::{Priority, Target};
 pub use link::{Body, Bounds, Limits, Outgoing};
 pub use node::{Node, Pending};
+pub use rpc::cluster_link::{CLUSTER_SERVICE, ClusterMessages};
 pub use rpc::{Rpc, Setup, SetupError};
-pub use service::{HeldCredit, MessageCredit, Reply, Request, Service, SharedClock};
+pub use service::{HeldCredit, MessageCredit, NodeClock, Reply, Request, Service};
 pub use socket::{Segments, Socket};
 pub use tls::{Certificates, TlsError};

@@ -442,7 +442,8 @@ impl<W> Link<W> {
         let mut refused = Vec::new();
         for waiting in &mut self.waiting {
             waiting.extract(|queued| {
-                let is_fine = queued.call.cost() <= limits.message_max(queued.call.priority);
+                let is_fine =
+                    limits::cost_of(&queued.call) <= limits.message_max(queued.call.priority);
                 if !is_fine && queued.call.kind == CallKind::Request {
                     refused.push(queued.call.id);
                 }

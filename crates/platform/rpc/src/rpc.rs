@@ -1,5 +1,8 @@
 //! The links of a node to all others, and the services that it offers them.
 
+mod absent;
+pub(crate) mod cluster_link;
+
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -23,7 +26,7 @@ use crate::event::{Event, Observer};
 use crate::hello::{Identity, Peer, Refusal, TooOld};
 use crate::metrics::Metrics;
 use crate::node::Node;
-use crate::service::{Service, SharedClock};
+use crate::service::{NodeClock, Service};
 use crate::shell::{self, Clock, Dispatcher, LinkHandle};
 use crate::tls::{Tls, TlsError};
 
@@ -192,7 +195,7 @@ impl Rpc {
     }
 
     /// Sends the time of this clock before messages to other nodes, and tells it of theirs. Call this once.
-    pub fn share_clock(&self, clock: Arc<dyn SharedClock>) {
+    pub fn share_clock(&self, clock: Arc<dyn NodeClock>) {
         let _ = self.inner.dispatcher.clock.set(clock);
     }
 

@@ -13,7 +13,7 @@ use crate::shell::{LinkHandle, Waiter};
 
 /// A clock whose stamps order what happens on several nodes: whatever a node does after it received a message gets a
 /// later stamp than what the sender had done before.
-pub trait SharedClock: Send + Sync {
+pub trait NodeClock: Send + Sync {
     /// The next stamp, later than every one before it.
     fn stamp(&self) -> u64;
 

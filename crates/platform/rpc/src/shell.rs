@@ -18,7 +18,7 @@ use crate::config::Config;
 use crate::error::{CallError, Status};
 use crate::link::{Body, Effect, Incoming, Link};
 use crate::metrics::Metrics;
-use crate::service::{MessageCredit, Reply, Request, Service, SharedClock};
+use crate::service::{MessageCredit, NodeClock, Reply, Request, Service};
 
 pub(crate) use accept::accept;
 pub(crate) use connection::Ended;
@@ -157,7 +157,7 @@ pub(crate) type Services = ArcSwap<HashMap<(u16, u32), Arc<dyn Service>>>;
 /// Passes received messages to the services of the node. Shared by all its links.
 pub(crate) struct Dispatcher {
     /// The clock that this node shares with others.
-    pub(crate) clock: OnceLock<Arc<dyn SharedClock>>,
+    pub(crate) clock: OnceLock<Arc<dyn NodeClock>>,
     pub(crate) services: Services,
     pub(crate) metrics: Metrics,
 }

@@ -131,7 +131,7 @@ pub(crate) fn open_engine(
 }
 
 /// Durably ends the accepted loss of a data folder.
-pub(crate) fn note_loss_mended(folder: &Path) -> io::Result<()> {
+pub(crate) fn note_loss_repaired(folder: &Path) -> io::Result<()> {
     let engine = folder.join(ENGINE_FOLDER);
     remove_if_present(&engine.join(LOSS_FILE))?;
     sync_folder(&engine)

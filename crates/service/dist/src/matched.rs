@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bifrust_model::{ClientId, NodeRef, SubscriptionOptions};
 use smallvec::SmallVec;
 
-use crate::Group;
+use crate::share::pick::pick;
+use crate::{Group, Member, Pick, Picks, hash_publisher};
 
 /// A persistent session that receives a topic's messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,5 +109,24 @@ impl Matched {
         };
         let groups = self.groups.iter().map(Group::bytes);
         size_of::<Self>() + live + inboxes.sum::<usize>() + groups.sum::<usize>()
+    }
+
+    /// Picks a member of each of the first `groups_max` groups.
+    pub fn pick_members(&self, publisher: &ClientId, seed: u64, groups_max: usize) -> Picks {
+        let publisher = hash_publisher(publisher);
+        let groups = self.groups.iter().take(groups_max).enumerate();
+        groups
+            .filter_map(|(at, group)| {
+                let member = group.pick(publisher, seed ^ at as u64, |_| true)?;
+                pick(at, member)
+            })
+            .collect()
+    }
+
+    /// The group and the member that `pick` refers to. `None` if these indexes do not exist in this
+    /// match.
+    pub fn picked(&self, pick: Pick) -> Option<(&Group, &Member)> {
+        let group = self.groups.get(pick.group as usize)?;
+        Some((group, group.members.get(pick.member as usize)?))
     }
 }

@@ -8,7 +8,7 @@
 
 mod load;
 pub(crate) mod online_members;
-mod pick;
+pub(crate) mod pick;
 mod stored;
 
 use std::sync::Arc;

@@ -5,7 +5,8 @@ use std::fmt;
 use bifrust_fair_queue::Weight;
 use bifrust_model::{NodeId, TenantName};
 
-use crate::{Limits, Overrides};
+use crate::schema::item;
+use crate::{ChangeError, ITEM_BYTES_MAX, Limits, Overrides};
 
 /// What an operator has set for a tenant. A tenant that a client created has the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -192,5 +193,17 @@ impl Change {
     pub(crate) fn is_valid(&self) -> bool {
         let mut items = self.before.iter().chain(&self.after);
         self.target.is_valid() && items.all(|item| item.kind() == self.target.kind)
+    }
+
+    /// Checks what [`Registry::change`](crate::Registry::change) refuses whatever the registry holds.
+    pub fn check(&self) -> Result<(), ChangeError> {
+        let mut items = self.before.iter().chain(&self.after);
+        if !self.is_valid() {
+            Err(ChangeError::Invalid)
+        } else if items.any(|item| item::size(item) > ITEM_BYTES_MAX) {
+            Err(ChangeError::TooLarge(self.target.clone()))
+        } else {
+            Ok(())
+        }
     }
 }

@@ -1,5 +1,8 @@
 //! Claims and releases of sessions.
 
+pub(crate) mod claims;
+pub(crate) mod wire;
+
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 

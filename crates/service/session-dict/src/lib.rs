@@ -13,12 +13,10 @@
 //!
 //! It never touches a disk, blocks, calls other code while it holds a lock, or reads the contents of a session.
 
-mod claims;
 mod connection;
 mod dict;
-mod wire;
 
-pub use claims::{Claims, Surroundings};
 pub use connection::{ConnectionRef, Connections};
+pub use dict::claims::{Claims, Surroundings};
+pub use dict::wire::Question;
 pub use dict::{Claim, Claimant, Dict, Home, Then};
-pub use wire::Question;

@@ -1,5 +1,7 @@
 //! Collects the accounts once per round, for metering, metrics and other nodes.
 
+pub(crate) mod exchange;
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -13,7 +13,6 @@
 //! This crate never answers a client, and never stores anything: the registry stores limits and metering records.
 
 mod account;
-mod exchange;
 mod largest;
 mod ledger;
 mod level;
@@ -24,8 +23,8 @@ mod tests;
 mod usage;
 
 pub use account::{Account, NoRoom, Reservation};
-pub use exchange::{Changes, ChangesWanted, Peers};
 pub use largest::{OTHER_TENANTS, Shown};
+pub use ledger::exchange::{Changes, ChangesWanted, Peers};
 pub use ledger::{Ledger, ROUND};
 pub use level::{Level, Levels};
 pub use stored::{Counts, RangeRows, Stored};

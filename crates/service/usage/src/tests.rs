@@ -8,9 +8,9 @@ use bifrust_plugin_api::{DefaultSettings, NoMeters};
 use bifrust_registry::{Metered, Registry};
 use bifrust_storage::Store;
 
-use crate::exchange::PAGE;
 use crate::largest::{CHOOSE_EVERY, NAMED_MAX};
 use crate::ledger::ROUNDS_KEPT;
+use crate::ledger::exchange::PAGE;
 use crate::*;
 
 const ONE: TenantNumber = TenantNumber(1);

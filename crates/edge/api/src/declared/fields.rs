@@ -317,3 +317,14 @@ impl Quotas {
         }
     }
 }
+
+impl KeyHash {
+    pub(crate) fn of(hash: &[u8; 32]) -> Self {
+        Self(hash.iter().map(|byte| format!("{byte:02x}")).collect())
+    }
+
+    pub(crate) fn bytes(&self) -> [u8; 32] {
+        let byte = |at: usize| u8::from_str_radix(&self.0[2 * at..2 * at + 2], 16);
+        std::array::from_fn(|at| byte(at).expect("the digits were checked when they were parsed"))
+    }
+}

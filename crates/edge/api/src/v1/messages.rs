@@ -1,28 +1,19 @@
 //! Publishes messages.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bifrust_model::{Tenant, TenantName};
-use bifrust_mqtt::{Draft, Publisher, Unpublished};
+use bifrust_mqtt::{Draft, Unpublished};
 use bifrust_mqtt_codec::{ForwardBuilder, ForwardProperties, ForwardProperty};
-use bifrust_registry::{RegistryError, TenantStatus};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
-use crate::broker::{Broker, answer};
 use crate::extract::{Json, OfTenant, Running};
 use crate::handler::Routes;
 use crate::parse::qos_of;
 use crate::problem::Problem;
-
-/// Maximum time to wait for the stores and the other nodes.
-const PUBLISH_WITHIN: Duration = Duration::from_secs(20);
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(publish_message))
@@ -181,74 +172,6 @@ impl From<Unpublished> for Problem {
         };
         Self::new(status, error.to_string())
     }
-}
-
-impl Broker {
-    /// The tenant for a new message, as a client would get it: created unless it must exist, and not suspended.
-    pub(crate) async fn tenant_for_writing(
-        &self,
-        name: &TenantName,
-    ) -> Result<Arc<Tenant>, Problem> {
-        let registry = &self.services.registry;
-        let tenant = if registry.must_exist() {
-            self.existing_tenant(name).await?
-        } else {
-            let found = answer(PUBLISH_WITHIN, |done| registry.tenant(name, done)).await;
-            found
-                .unwrap_or(Err(RegistryError::Unknown))
-                .map_err(|error| match error {
-                    RegistryError::Full { .. } => Problem::conflict(error.to_string()),
-                    error => Problem::unavailable(error.to_string()),
-                })?
-        };
-        match registry.tenant_status(tenant.number) {
-            TenantStatus::Active => Ok(tenant),
-            TenantStatus::Suspended => {
-                Err(Problem::conflict(format!("the tenant {name} is suspended")))
-            }
-            TenantStatus::Deleted => Err(Problem::conflict(format!(
-                "the tenant {name} is being deleted"
-            ))),
-        }
-    }
-
-    pub(super) async fn existing_tenant(&self, name: &TenantName) -> Result<Arc<Tenant>, Problem> {
-        let tenant = self.find_tenant(name).await?;
-        tenant.ok_or_else(|| Problem::not_found(format!("the tenant {name} does not exist")))
-    }
-
-    /// Publishes a message; the result says whether a subscription matched.
-    pub(crate) async fn publish(
-        &self,
-        tenant: Arc<Tenant>,
-        draft: Draft,
-    ) -> Result<bool, Unpublished> {
-        in_time(self.publisher(tenant).publish(draft)).await
-    }
-
-    /// Stores a retained message without sending it.
-    pub(crate) async fn retain(
-        &self,
-        tenant: Arc<Tenant>,
-        draft: Draft,
-    ) -> Result<(), Unpublished> {
-        in_time(self.publisher(tenant).retain(draft)).await
-    }
-
-    fn publisher(&self, tenant: Arc<Tenant>) -> Publisher<'_> {
-        Publisher {
-            services: &self.services,
-            mailboxes: &self.mailboxes,
-            tenant,
-        }
-    }
-}
-
-async fn in_time<T>(
-    publish: impl Future<Output = Result<T, Unpublished>>,
-) -> Result<T, Unpublished> {
-    let result = tokio::time::timeout(PUBLISH_WITHIN, publish).await;
-    result.unwrap_or(Err(Unpublished::Unknown))
 }
 
 /// The outcome of a publish.

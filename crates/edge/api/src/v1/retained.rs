@@ -5,32 +5,23 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use bifrust_model::{Expiry, Message, TenantNumber, Topic, TopicFilter};
-use bifrust_retain::{Cursor, PageLimit, RetainError};
+use bifrust_model::{Expiry, Message, Topic, TopicFilter};
+use bifrust_retain::Cursor;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 use super::entry::time;
 use super::messages::{MessageProperties, NewMessage, PayloadEncoding};
-use crate::broker::{Broker, answer};
+use crate::broker::Broker;
 use crate::clients::wall_ms;
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::Routes;
 use crate::page::{Page, Paging};
 use crate::problem::Problem;
 
-/// Maximum size of the messages that one page reads, in bytes.
-const PAGE_BYTES: usize = 4 << 20;
-
 /// Maximum length of a topic or filter in bytes: the highest value of the setting `MaxTopicLength`.
 const TOPIC_BYTES_MAX: usize = 16_384;
-
-/// Maximum time to wait for a page.
-const READ_WITHIN: Duration = Duration::from_secs(15);
-
-/// Maximum time to wait for a removal. It goes on after that.
-const REMOVE_WITHIN: Duration = Duration::from_secs(45);
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -55,53 +46,6 @@ pub(super) fn filter_of(member: &str, text: &str) -> Result<TopicFilter, Problem
         return Err(invalid(&"leave out the prefix of the shared subscription"));
     }
     Ok(filter)
-}
-
-fn failed(error: RetainError) -> Problem {
-    Problem::unavailable(match error {
-        RetainError::Refused(why) => format!("retained messages cannot be deleted now: {why}"),
-        RetainError::Unknown => "the store did not confirm the deletion; repeat it".to_owned(),
-        error => error.to_string(),
-    })
-}
-
-impl Broker {
-    async fn scan_retained(
-        &self,
-        tenant: TenantNumber,
-        filter: &TopicFilter,
-        from: Option<Cursor>,
-        messages: usize,
-    ) -> Result<bifrust_retain::Page, Problem> {
-        let (retain, now_ms) = (&self.services.retain, self.services.clock.now_ms());
-        let limit = PageLimit {
-            messages,
-            bytes: PAGE_BYTES,
-        };
-        let page = answer(READ_WITHIN, |done| {
-            retain.scan(tenant, filter, from, limit, now_ms, done)
-        });
-        (page.await.unwrap_or(Err(RetainError::Stopping))).map_err(failed)
-    }
-
-    /// Deletes retained messages as [`bifrust_retain::Retain::remove`] does, and returns their number.
-    pub(crate) async fn remove_retained(
-        &self,
-        tenant: TenantNumber,
-        filter: Option<TopicFilter>,
-        age: Duration,
-    ) -> Result<u64, Problem> {
-        let (retain, now_ms) = (&self.services.retain, self.services.clock.now_ms());
-        let removed = answer(REMOVE_WITHIN, |done| {
-            retain.remove(tenant, filter, age, now_ms, done)
-        });
-        match removed.await {
-            Some(result) => result.map_err(failed),
-            None => Err(Problem::unavailable(
-                "the deletion is not finished and goes on; repeat the request to wait for its end",
-            )),
-        }
-    }
 }
 
 /// A retained message without its content.

@@ -23,8 +23,8 @@ use std::collections::BTreeMap;
 
 use ahash::RandomState;
 use bifrust_inbox::{Delivery, Source};
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_model::{ClientId, Hlc, Message, SubscriptionOptions, Topic, TopicFilter};
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_retain::{Cursor, Page, PageLimit};
 use hashbrown::HashMap;
 

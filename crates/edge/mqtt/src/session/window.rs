@@ -3,8 +3,8 @@
 //! The packet identifier of a message follows from its sequence number, `(seq - 1) % 65535 + 1`. So
 //! the identifiers of a persistent session survive restarts without being stored.
 
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_model::Qos;
+use bifrust_planted::{planted, ranges::Fault};
 
 use super::fifo::Fifo;
 

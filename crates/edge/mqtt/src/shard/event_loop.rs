@@ -1,6 +1,6 @@
 //! One turn of a shard: it handles its mail, reads from the sockets that are ready, and writes.
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::Waker;
 use std::time::Instant;
 
@@ -10,7 +10,6 @@ use super::Shard;
 use crate::connection::ending::Ending;
 use crate::context::timer::STEP_MS;
 use crate::context::{HANDSHAKES_PER_TURN, READ_BUFFER};
-use crate::edge::Host;
 
 impl Shard {
     /// Records a report of the kernel about a socket, which is then served in the next turn.
@@ -53,7 +52,11 @@ impl Shard {
 
     /// When the shard needs a turn although nothing arrives. Ticks come in addition.
     pub(crate) fn due(&self) -> Option<Instant> {
-        self.transit.due(&self.cx.broadcasts)
+        if self.transit.has_series() {
+            self.cx.broadcasts.next_pass()
+        } else {
+            self.cx.broadcasts.due()
+        }
     }
 
     /// Handles mail, ready sockets and timers. With `posts`, sends its mail to the other shards before any write.
@@ -86,11 +89,12 @@ impl Shard {
 
     /// Runs a part of a turn. A panic that a client's packet causes ends that client's connection.
     fn guarded(&mut self, part: impl FnOnce(&mut Self)) {
-        let Err(panic) = catch_unwind(AssertUnwindSafe(|| part(self))) else {
+        let Err(_panic) = catch_unwind(AssertUnwindSafe(|| part(self))) else {
             return;
         };
-        if let Host::Memory(_) = self.cx.edge.host {
-            resume_unwind(panic); // The test has to fail.
+        #[cfg(feature = "testing")]
+        if let crate::edge::Host::Memory(_) = self.cx.edge.host {
+            std::panic::resume_unwind(_panic); // The test has to fail.
         }
         // The panic hook has printed the cause.
         let Some(id) = self.cx.reading.take() else {

@@ -3,6 +3,7 @@
 mod auth;
 mod connections;
 mod deliveries;
+mod fast_paths;
 mod node;
 mod providers;
 mod qos2;

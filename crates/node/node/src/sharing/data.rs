@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use bifrust_api::ClusterSlot;
 use bifrust_cluster::Cluster;
-use bifrust_kv::fault::{Fault, planted};
 use bifrust_kv::{Hosted, OpenError};
 use bifrust_model::NodeId;
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::{Id, Store};
 
 use super::choice::chosen;
@@ -170,10 +170,11 @@ mod tests {
         assert!(!waits(Some(1), 4, 2, 2, false));
     }
 
-    #[cfg(feature = "planted-faults")]
-    #[test]
-    fn a_node_that_serves_clients_with_one_copy_is_found() {
-        let test = new_nodes_wait_for_copies_on_all_of_them_and_later_ones_for_those_that_are_there;
-        assert!(bifrust_kv::fault::is_found(Fault::OneVoterSuffices, test));
+    bifrust_planted::with_faults! {
+        #[test]
+        fn a_node_that_serves_clients_with_one_copy_is_found() {
+            let test = new_nodes_wait_for_copies_on_all_of_them_and_later_ones_for_those_that_are_there;
+            assert!(bifrust_planted::is_found(Fault::OneVoterSuffices, test));
+        }
     }
 }

@@ -7,7 +7,7 @@ use bifrust_kv::Clock;
 use bifrust_kv::fitness::Observed;
 use bifrust_model::{Event, EventKind, Hlc, NodeRef};
 use bifrust_plugin_api::Events;
-use bifrust_rpc::SharedClock;
+use bifrust_rpc::NodeClock;
 use tokio::sync::watch;
 
 use crate::cluster::WhenEnded;
@@ -23,7 +23,7 @@ struct StampClock {
 const WARN_EVERY_MS: u64 = 60_000;
 
 /// The clock for the links between nodes.
-pub(crate) fn clock(clock: &Clock, events: &Events) -> Arc<dyn SharedClock> {
+pub(crate) fn clock(clock: &Clock, events: &Events) -> Arc<dyn NodeClock> {
     Arc::new(StampClock {
         clock: clock.clone(),
         events: events.clone(),
@@ -31,7 +31,7 @@ pub(crate) fn clock(clock: &Clock, events: &Events) -> Arc<dyn SharedClock> {
     })
 }
 
-impl SharedClock for StampClock {
+impl NodeClock for StampClock {
     fn stamp(&self) -> u64 {
         self.clock.stamp_for_others().0
     }

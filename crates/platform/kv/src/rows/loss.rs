@@ -24,7 +24,7 @@ type Terms = BTreeMap<u64, u64>;
 
 /// Closes the gaps in the logs of the ranges of these services. Call it before the ranges are opened.
 /// Returns when the changes are durable, and can be repeated. `now` is the time since the Unix epoch.
-pub fn mend_after_loss(store: &Store, services: &[&str], now: Duration) -> Result<(), OpenError> {
+pub fn repair_after_loss(store: &Store, services: &[&str], now: Duration) -> Result<(), OpenError> {
     let mut batch = WriteBatch::new();
     for service in services {
         for range in meta::ranges(store.read(), service)? {
@@ -139,7 +139,7 @@ mod tests {
             log::put(&mut batch, RANGE, &entry);
         }
         store.write_unsynced(batch).unwrap();
-        mend_after_loss(&store, &["notes"], Duration::ZERO).unwrap();
+        repair_after_loss(&store, &["notes"], Duration::ZERO).unwrap();
         let indexes = terms(store.read(), RANGE).unwrap().into_keys().collect();
         (meta::progress(store.read(), RANGE).unwrap(), indexes)
     }

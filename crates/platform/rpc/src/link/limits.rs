@@ -72,16 +72,14 @@ const READ: u64 = 4 * (FRAME_MAX as u64 + (64 << 10));
 /// Upper estimate of the bytes that an open request needs beside its message.
 const REQUEST_OVERHEAD: u64 = 512;
 
-impl Call {
-    pub(super) fn cost(&self) -> u32 {
-        cost(Kind::Request, self.header.len(), self.payload.len())
-    }
-}
-
 /// Bytes of the window that a message uses: the head, the fixed fields, the header and the payload.
 /// Heads of `Part` frames and fields of newer versions do not count, so that both sides get the
 /// same number.
 pub(crate) fn cost(kind: Kind, header: usize, payload: usize) -> u32 {
     let bytes = HEAD + kind.fixed() + header + payload;
     u32::try_from(bytes).unwrap_or(u32::MAX)
+}
+
+pub(super) fn cost_of(call: &Call) -> u32 {
+    cost(Kind::Request, call.header.len(), call.payload.len())
 }

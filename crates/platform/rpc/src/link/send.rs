@@ -248,7 +248,7 @@ impl<W> Link<W> {
             }
             let index = priority.index();
             while let Some(queued) = self.waiting[index].peek() {
-                let (kind, cost) = (queued.call.kind, queued.call.cost());
+                let (kind, cost) = (queued.call.kind, super::limits::cost_of(&queued.call));
                 if cost > self.credit[CALLS][index] || !self.may_start(kind) {
                     break;
                 }

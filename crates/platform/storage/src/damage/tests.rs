@@ -46,7 +46,7 @@ fn a_folder_that_is_not_shared_opens_only_if_the_loss_is_accepted() {
         assert_eq!(store.has_accepted_loss(), is_first);
         assert_eq!(store.manifest().node_id, old.node_id);
         assert_eq!(keys(store.read()), [0, 1, 2, 3, 4]);
-        store.note_loss_mended().unwrap();
+        store.note_loss_repaired().unwrap();
     }
     open(&folder, OnDamage::Refuse).unwrap();
 }
@@ -112,7 +112,7 @@ fn an_accepted_loss_is_reported_until_the_rows_are_mended() {
         assert!(open(&folder, on_damage).unwrap().has_accepted_loss());
     }
     let reopen = || open(&folder, OnDamage::Refuse).unwrap();
-    reopen().note_loss_mended().unwrap();
+    reopen().note_loss_repaired().unwrap();
     assert!(!reopen().has_accepted_loss());
 }
 

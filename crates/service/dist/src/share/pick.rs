@@ -4,8 +4,7 @@ use bifrust_model::ClientId;
 use bifrust_planted::{planted, ranges::Fault};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Group, Member, MemberId, Pick, Picks};
-use crate::Matched;
+use super::{Group, Member, MemberId, Pick};
 
 /// Random members checked before all members are checked in order.
 const PROBES: usize = 4;
@@ -74,27 +73,6 @@ impl Group {
         let (before, after) = self.members.split_at(start.min(count));
         let found = after.iter().position(may).map(|at| at + before.len());
         found.or_else(|| before.iter().position(may))
-    }
-}
-
-impl Matched {
-    /// Picks a member of each of the first `groups_max` groups.
-    pub fn pick_members(&self, publisher: &ClientId, seed: u64, groups_max: usize) -> Picks {
-        let publisher = hash_publisher(publisher);
-        let groups = self.groups.iter().take(groups_max).enumerate();
-        groups
-            .filter_map(|(at, group)| {
-                let member = group.pick(publisher, seed ^ at as u64, |_| true)?;
-                pick(at, member)
-            })
-            .collect()
-    }
-
-    /// The group and the member that `pick` refers to. `None` if these indexes do not exist in this
-    /// match.
-    pub fn picked(&self, pick: Pick) -> Option<(&Group, &Member)> {
-        let group = self.groups.get(pick.group as usize)?;
-        Some((group, group.members.get(pick.member as usize)?))
     }
 }
 

@@ -9,7 +9,7 @@ use bifrust_model::{Settings, Tenant, TenantName, TenantNumber};
 
 use super::OWN_LANE;
 use crate::schema::command::{Bounds, Command};
-use crate::schema::item::{self, CLUSTER, Id};
+use crate::schema::item::{CLUSTER, Id};
 use crate::schema::tenant;
 use crate::store::{Refusal, Reply};
 use crate::{
@@ -22,20 +22,6 @@ pub const ITEM_BYTES_MAX: usize = 32 << 10;
 
 /// Maximum number of changes in one call of [`Registry::change`]. That many of the largest items fit into a command.
 pub const CHANGES_MAX: usize = 200;
-
-impl Change {
-    /// Checks what [`Registry::change`] refuses whatever the registry holds.
-    pub fn check(&self) -> Result<(), ChangeError> {
-        let mut items = self.before.iter().chain(&self.after);
-        if !self.is_valid() {
-            Err(ChangeError::Invalid)
-        } else if items.any(|item| item::size(item) > ITEM_BYTES_MAX) {
-            Err(ChangeError::TooLarge(self.target.clone()))
-        } else {
-            Ok(())
-        }
-    }
-}
 
 impl Registry {
     /// Makes all of the changes or none. When `done` gets `Ok`, they are durable and in effect on this node.

@@ -168,17 +168,6 @@ fn keys(registry: &Registry, tenant: Option<&TenantName>) -> Table<KeyName, Decl
     keys.collect()
 }
 
-impl KeyHash {
-    fn of(hash: &[u8; 32]) -> Self {
-        Self(hash.iter().map(|byte| format!("{byte:02x}")).collect())
-    }
-
-    pub(super) fn bytes(&self) -> [u8; 32] {
-        let byte = |at: usize| u8::from_str_radix(&self.0[2 * at..2 * at + 2], 16);
-        std::array::from_fn(|at| byte(at).expect("the digits were checked when they were parsed"))
-    }
-}
-
 /// A mistake that shows only when the document is compared with the registry.
 #[derive(Debug)]
 pub(super) struct Mistake {

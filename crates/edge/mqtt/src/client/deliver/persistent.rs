@@ -207,7 +207,7 @@ impl Delivering<'_> {
 
     /// Handles stored results: frees places in the window and sends PUBRELs.
     pub(crate) fn settled(&mut self, result: Result<(), InboxError>) -> Result<(), Ending> {
-        let Some(persistent) = self.durable() else {
+        let Some(persistent) = self.persistent() else {
             return Ok(());
         };
         if let Err(error) = result {

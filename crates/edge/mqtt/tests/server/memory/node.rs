@@ -234,6 +234,10 @@ impl Node {
         self.pass(0);
     }
 
+    pub(super) fn turn_off_fast_paths(&self) {
+        self.parts.borrow_mut().server.turn_off_fast_paths();
+    }
+
     pub(super) fn has_stopped(&self) -> bool {
         self.parts.borrow().server.has_stopped()
     }

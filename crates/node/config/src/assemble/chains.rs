@@ -10,8 +10,8 @@ use bifrust_providers::{HttpConfig, JwtConfig, LdapConfig};
 
 use self::section::Section;
 use crate::assemble::Assembly;
+use crate::assemble::listeners::entry_of;
 use crate::keys::{self, listener, method};
-use crate::listeners::entry_of;
 use crate::value_kind::{auth_method, items};
 use crate::{Listener, Transport};
 
