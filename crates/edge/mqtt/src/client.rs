@@ -49,12 +49,6 @@ pub(crate) enum Next {
     Advance,
 }
 
-impl From<()> for Next {
-    fn from((): ()) -> Self {
-        Self::Continue
-    }
-}
-
 impl Client<'_> {
     #[inline]
     pub(crate) fn handshake(&mut self) -> Handshake<'_> {

@@ -1,10 +1,5 @@
 //! One client connection. It has a slot in its shard, and runs when its socket is ready or when another
-//! thread has sent it a message.
-//!
-//! When a connection is woken, the shard
-//! reads ([`read`]), handles packets ([`connect`], [`publish`], [`subscribe`], [`unsubscribe`],
-//! [`answer`]), ends the connection ([`close`]) and releases its session ([`leave`]). [`review`]
-//! applies changed rules to connected clients, and [`operator`] what operators ask for.
+//! thread has sent it a message. This module has only its state; [`Client`](crate::client::Client) has the rules.
 
 pub(crate) mod closing;
 pub(crate) mod connecting;

@@ -22,6 +22,8 @@ use crate::connection::ending::Ending;
 use crate::connection::table::Connections;
 use crate::context::Context;
 use crate::id::ConnectionId;
+use crate::mailbox::Completion;
+use crate::session::Session;
 use crate::session::share::Shared;
 use repeats::Repeats;
 use series::Series;
@@ -63,20 +65,20 @@ impl Fanout<'_> {
     /// The client in a slot. If a series may wait for it, it gets that first, so that nothing overtakes or loses it.
     #[inline]
     fn receiver(&mut self, slot: u32) -> Option<Client<'_>> {
-        if self.transit.series.is_some() {
+        if self.transit.has_series() {
             self.copy_series_before(slot);
         }
         self.in_flow_at(slot)
     }
 
-    /// The same for a connection that may have ended.
+    /// The same by its id; `None` if its slot was freed.
     #[inline]
     pub(crate) fn client(&mut self, id: ConnectionId) -> Option<Client<'_>> {
         self.receiver(id.slot).filter(|client| client.id == id)
     }
 
     /// A client whose series goes on waiting. Only for the flow of messages, which must not cut every series short: to
-    /// read and write bytes, and to handle PUBLISH and its acknowledgements.
+    /// read, write, pause and resume, and to handle PUBLISH and its acknowledgements.
     #[inline]
     pub(crate) fn in_flow(&mut self, id: ConnectionId) -> Option<Client<'_>> {
         let (connection, cx) = (self.connections.get(id)?, &mut *self.cx);
@@ -100,8 +102,36 @@ impl Fanout<'_> {
         id: ConnectionId,
         handler: impl FnOnce(&mut Client<'_>) -> T,
     ) -> T {
+        if self.transit.has_series() {
+            self.copy_series_before(id.slot);
+        }
+        self.with_in_flow(id, handler)
+    }
+
+    /// The same for a step of the client's publishes. The series goes on waiting, unless the step can release a PINGRESP.
+    #[inline]
+    fn with_publisher<T>(
+        &mut self,
+        id: ConnectionId,
+        handler: impl FnOnce(&mut Client<'_>) -> T,
+    ) -> T {
+        let awaits_ping = |session: &mut Session| {
+            !session.subscriptions.is_empty() && session.acks.has_pingresp()
+        };
+        if self.transit.has_series() && self.connections.session(id).is_some_and(awaits_ping) {
+            self.copy_series();
+        }
+        self.with_in_flow(id, handler)
+    }
+
+    #[inline]
+    fn with_in_flow<T>(
+        &mut self,
+        id: ConnectionId,
+        handler: impl FnOnce(&mut Client<'_>) -> T,
+    ) -> T {
         let mut gone;
-        let mut client = match self.client(id) {
+        let mut client = match self.in_flow(id) {
             Some(client) => client,
             None => {
                 gone = Connection::gone();
@@ -114,17 +144,27 @@ impl Fanout<'_> {
 
     /// Runs a handler, then does what it has left for other connections.
     #[inline]
-    pub(crate) fn serve<T: Into<Next>>(
+    pub(crate) fn serve(
         &mut self,
         id: ConnectionId,
-        handler: impl FnOnce(&mut Client<'_>) -> Result<T, Ending>,
+        handler: impl FnOnce(&mut Client<'_>) -> Result<(), Ending>,
     ) {
-        let handled = self.with(id, handler).map(Into::into);
+        let handled = self.with(id, handler).map(|()| Next::Continue);
         self.conclude(id, handled);
         self.free_if_done(id);
     }
 
-    /// Does what a handler has returned.
+    /// Passes the answer of a service to the client that has asked.
+    pub(crate) fn complete(&mut self, id: ConnectionId, what: Completion) {
+        if self.transit.has_series() && !what.is_for_publish() {
+            self.copy_series_before(id.slot);
+        }
+        let handled = self.with_publisher(id, |client| client.complete(what));
+        self.conclude(id, handled);
+        self.free_if_done(id);
+    }
+
+    /// Routes the orphans that a handler has left, then does what it has returned.
     #[inline]
     pub(crate) fn conclude(&mut self, id: ConnectionId, handled: Result<Next, Ending>) {
         self.route_orphans(id);

@@ -109,13 +109,13 @@ pub(crate) fn refused_counter(meters: &dyn Meters, why: Refused) -> Counter {
     meters.counter(meter.label("reason", reason.map_or("", |(_, reason)| reason)))
 }
 
-/// A counter whose increments are collected until [`UsageCounter::publish`].
-struct UsageCounter {
+/// A counter whose increments are collected until [`BatchedCounter::publish`].
+struct BatchedCounter {
     gathered: u64,
     counter: Counter,
 }
 
-impl UsageCounter {
+impl BatchedCounter {
     fn new(counter: Counter) -> Self {
         Self {
             gathered: 0,
@@ -164,35 +164,35 @@ fn by_qos(meters: &dyn Meters, name: &'static str, help: &'static str) -> [Count
 /// The meters of one shard.
 pub(crate) struct Metrics {
     connections: Gauge,
-    received: [UsageCounter; 3],
-    sent: [UsageCounter; 3],
-    bytes_received: UsageCounter,
-    bytes_sent: UsageCounter,
-    stalled: UsageCounter,
-    withheld: UsageCounter,
-    slowed_in: UsageCounter,
-    slowed_out: UsageCounter,
-    dropped: [UsageCounter; DROPS.len()],
-    refused: [UsageCounter; REFUSALS.len()],
+    received: [BatchedCounter; 3],
+    sent: [BatchedCounter; 3],
+    bytes_received: BatchedCounter,
+    bytes_sent: BatchedCounter,
+    stalled: BatchedCounter,
+    withheld: BatchedCounter,
+    slowed_in: BatchedCounter,
+    slowed_out: BatchedCounter,
+    dropped: [BatchedCounter; DROPS.len()],
+    refused: [BatchedCounter; REFUSALS.len()],
 }
 
 impl Metrics {
     pub(crate) fn new(meters: &dyn Meters) -> Self {
-        let counter = |name, help| UsageCounter::new(meters.counter(Meter::new(name, help)));
+        let counter = |name, help| BatchedCounter::new(meters.counter(Meter::new(name, help)));
         let slowed = |way| {
             let meter = Meter::new(
                 "bifrust_connections_slowed",
                 "Pauses of connections that exceeded their bandwidth limit.",
             );
-            UsageCounter::new(meters.counter(meter.label("way", way)))
+            BatchedCounter::new(meters.counter(meter.label("way", way)))
         };
         Self {
             connections: meters.gauge(Meter::new(
                 "bifrust_connections",
                 "Network connections that are open.",
             )),
-            received: received(meters).map(UsageCounter::new),
-            sent: sent(meters).map(UsageCounter::new),
+            received: received(meters).map(BatchedCounter::new),
+            sent: sent(meters).map(BatchedCounter::new),
             bytes_received: counter("bifrust_bytes_received", "Bytes received from clients."),
             bytes_sent: counter("bifrust_bytes_sent", "Bytes sent to clients."),
             stalled: counter(
@@ -205,8 +205,8 @@ impl Metrics {
             ),
             slowed_in: slowed("in"),
             slowed_out: slowed("out"),
-            dropped: DROPS.map(|(why, _)| UsageCounter::new(dropped_counter(meters, why))),
-            refused: REFUSALS.map(|(why, _)| UsageCounter::new(refused_counter(meters, why))),
+            dropped: DROPS.map(|(why, _)| BatchedCounter::new(dropped_counter(meters, why))),
+            refused: REFUSALS.map(|(why, _)| BatchedCounter::new(refused_counter(meters, why))),
         }
     }
 

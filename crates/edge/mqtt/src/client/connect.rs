@@ -43,7 +43,7 @@ pub(crate) struct Handshake<'a> {
 }
 
 impl Handshake<'_> {
-    pub(crate) fn client(&mut self) -> Client<'_> {
+    fn client(&mut self) -> Client<'_> {
         let Self { id, connection, cx } = self;
         Client {
             id: *id,
@@ -192,7 +192,7 @@ impl Handshake<'_> {
                 self.cx.wheel.arm(due_ms, self.id, Timer::Connect);
                 return Ok(());
             }
-            return self.refuse_late();
+            return Err(self.refuse_late());
         }
         Err(Ending::silent(
             EventKind::ConnectTimeout,
@@ -200,10 +200,10 @@ impl Handshake<'_> {
         ))
     }
 
-    fn refuse_late(&mut self) -> Result<(), Ending> {
+    fn refuse_late(&mut self) -> Ending {
         let detail = "CONNECT could not be answered in time";
         let refused = Refused::new(ReasonCode::SERVER_BUSY, EventKind::ConnectTimeout, detail);
-        Err(self.refuse(None, &refused))
+        self.refuse(None, &refused)
     }
 
     /// `grant` is set if the connection gets permissions of its own.
@@ -281,7 +281,7 @@ impl Handshake<'_> {
             let refused = Refused::new(ReasonCode::BANNED, EventKind::NotAuthorizedClient, why);
             return Err(self.refuse(None, &refused));
         }
-        let settings = settings_of(&tenant);
+        let settings = tenant.settings.load_full();
         let connect = &connecting.connect;
         let client = Arc::new(ClientInfo {
             tenant: tenant.name.clone(),
@@ -325,9 +325,4 @@ impl Handshake<'_> {
 fn assigned_id(rng: &mut fastrand::Rng) -> Result<ClientId, bifrust_model::ClientIdError> {
     let (high, low) = (rng.u64(..), rng.u32(..));
     ClientId::new(&format!("auto-{high:016x}{low:08x}"))
-}
-
-/// The tenant's current settings.
-fn settings_of(tenant: &bifrust_model::Tenant) -> Arc<bifrust_model::Settings> {
-    tenant.settings.load_full()
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bifrust_dist::Publication;
 use bifrust_model::Qos;
-use bifrust_mqtt_codec::{PacketId, PublishHead, PublishTemplate, encode_publish};
+use bifrust_mqtt_codec::{PublishHead, PublishTemplate, encode_publish};
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
 
@@ -25,9 +25,9 @@ use crate::convert::codec_qos;
 use crate::id::ConnectionId;
 use crate::session::Session;
 use crate::session::queue::{Body, Outgoing};
-use crate::session::window::packet_id;
 use crate::subscriptions::Target;
 use templates::Templates;
+use write::packet_id_of;
 
 /// Sends messages to one client.
 pub(crate) struct Delivering<'a> {
@@ -38,7 +38,7 @@ pub(crate) struct Delivering<'a> {
 
 impl Delivering<'_> {
     #[inline]
-    pub(crate) fn client(&mut self) -> Client<'_> {
+    fn client(&mut self) -> Client<'_> {
         let Self { id, connection, cx } = self;
         Client {
             id: *id,
@@ -73,7 +73,7 @@ impl Delivering<'_> {
         self.deliver_to(publication, target, templates);
     }
 
-    /// Writes a message without RETAIN and properties to a client that [takes it at once](takes_at_once).
+    /// Writes a message without RETAIN and properties to a client that [takes it at once](crate::connection::receiver::takes_at_once).
     #[inline]
     pub(crate) fn write_plain(&mut self, topic: &str, qos: Qos, payload: &[u8]) {
         self.client().lend_buffer();
@@ -153,10 +153,7 @@ impl Delivering<'_> {
         };
         let max = session.client_packet_max as usize;
         let seq = session.next_seq;
-        let id = match qos {
-            Qos::AtMostOnce => None,
-            _ => PacketId::new(packet_id(seq)),
-        };
+        let id = packet_id_of(qos, seq);
         let written = match &template {
             Some(template) if template.len() > max => Err(Unsent::Oversize),
             Some(template) => {

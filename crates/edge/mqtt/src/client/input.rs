@@ -219,7 +219,7 @@ impl Client<'_> {
     }
 
     /// Reserves memory for a large CONNECT before the rest of it arrives. Otherwise, clients that
-    /// have not authenticated could use up all memory. Ends the connection if there is too little.
+    /// have not authenticated could use up all memory. Fails if there is too little.
     fn make_room(&mut self, total: usize) -> Result<(), Ending> {
         let Phase::Fresh(reserved @ None) = &mut self.connection.phase else {
             return Ok(());

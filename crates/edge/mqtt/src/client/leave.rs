@@ -103,7 +103,8 @@ impl Client<'_> {
         done.map(|leaving| self.leave(leaving)).is_some()
     }
 
-    /// The time for leaving is over: publishes that still wait are dropped. Returns the session for [`Self::leave`].
+    /// The time for leaving is over: publishes that still wait are dropped. Returns the session for [`Self::leave`],
+    /// before which the caller routes the orphans.
     pub(crate) fn drop_publishes(&mut self) -> Option<Leaving> {
         let mut leaving = self.connection.closing()?.leaving.take()?;
         while let Some(waiting) = leaving.session.inbound.pop() {

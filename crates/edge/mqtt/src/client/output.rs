@@ -8,9 +8,9 @@ use bifrust_mqtt_codec::{Packet, ReasonCode, encode_within};
 use bifrust_transport::Out;
 
 use super::Client;
+use crate::connection::Pause;
 use crate::connection::closing::LINGER_MS;
 use crate::connection::ending::Ending;
-use crate::connection::{Pause, Phase};
 use crate::context::timer::{STEP_MS, Timer};
 use crate::metrics::Way;
 
@@ -79,7 +79,6 @@ impl Client<'_> {
                 Ok(()) => self.return_buffer(),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.connection.is_write_blocked = true;
-
                     if let Some(transport) = &mut self.connection.transport
                         && let Err(error) = self.cx.watch_writes(self.id, transport)
                     {
@@ -182,7 +181,7 @@ impl Client<'_> {
             self.connection.stalled_ms = None;
             self.connection.is_stalled = false;
         }
-        if let Phase::Closing(_) = self.connection.phase {
+        if self.connection.is_closing() {
             if pending == 0 {
                 self.say_no_more();
             }
@@ -205,7 +204,7 @@ impl Client<'_> {
 
     fn write_failed(&mut self, error: &io::Error) {
         let now_ms = self.cx.now_ms;
-        if let Phase::Closing(_) = self.connection.phase {
+        if self.connection.is_closing() {
             self.leave_socket();
             return;
         }

@@ -51,7 +51,7 @@ pub(crate) struct Publishing<'a> {
 
 impl Publishing<'_> {
     #[inline]
-    pub(crate) fn client(&mut self) -> Client<'_> {
+    fn client(&mut self) -> Client<'_> {
         let Self { id, connection, cx } = self;
         Client {
             id: *id,

@@ -1,7 +1,7 @@
 //! Quotas on traffic. They slow down the tenant's clients, so that no subscriber misses a message.
 //!
 //! Use is charged after the fact. The client that caused an excess is not read until the tenant is within its rate
-//! again. `connection/connect/quotas.rs` and `connection/filters/quotas.rs` have the quotas that refuse.
+//! again. `connect/quotas.rs` and `subscribe/quotas.rs` have the quotas that refuse.
 
 use bifrust_model::{EventKind, Message, Topic, TopicFilter};
 use bifrust_mqtt_codec::{PacketType, ReasonCode};

@@ -34,7 +34,7 @@ pub(crate) struct Subscribing<'a> {
 }
 
 impl Subscribing<'_> {
-    pub(crate) fn client(&mut self) -> Client<'_> {
+    fn client(&mut self) -> Client<'_> {
         let Self { id, connection, cx } = self;
         Client {
             id: *id,
@@ -164,10 +164,9 @@ impl Subscribing<'_> {
     /// All permission answers have arrived.
     fn permitted_filters(&mut self) -> Result<(), Ending> {
         match self.client().limited() {
-            Some(limited) => self.limit_filters(&limited)?,
-            None => self.change_filters()?,
+            Some(limited) => self.limit_filters(&limited),
+            None => self.change_filters(),
         }
-        Ok(())
     }
 
     /// Adds or removes the filters. A transient session keeps its
@@ -181,12 +180,11 @@ impl Subscribing<'_> {
             return Ok(());
         };
         match (request.operation, is_persistent) {
-            (Operation::Subscribe, false) => self.subscribe_transient()?,
-            (Operation::Unsubscribe, false) => self.unsubscribe_transient()?,
-            (Operation::Subscribe, true) => self.subscribe_persistent()?,
-            (Operation::Unsubscribe, true) => self.unsubscribe_persistent()?,
+            (Operation::Subscribe, false) => self.subscribe_transient(),
+            (Operation::Unsubscribe, false) => self.unsubscribe_transient(),
+            (Operation::Subscribe, true) => self.subscribe_persistent(),
+            (Operation::Unsubscribe, true) => self.unsubscribe_persistent(),
         }
-        Ok(())
     }
 
     /// Changes the routes of a transient session's filters. The answer may have to wait for them.
@@ -201,10 +199,9 @@ impl Subscribing<'_> {
         }
         self.cx.step_routes(steps);
         if is_done {
-            self.finish_filters()?
-        } else {
-            self.client().watch_answers()
+            return self.finish_filters();
         }
+        self.client().watch_answers();
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! What a live session gets of a message, and whether it can take it at once.
+//! What a transient session gets of a message, and whether it can take it at once.
 
 use bifrust_model::Qos;
 use bifrust_planted::planted;

@@ -1,6 +1,6 @@
 //! Limits the pages of retained messages that a tenant has under way in a shard.
 //!
-//! Scheduler among queries are not enough: reader threads that never run out of one tenant's scans take the cores from the
+//! Turns among queries are not enough: reader threads that never run out of one tenant's scans take the cores from the
 //! shards, for a whole time slice of the kernel each. With a few pages under way, they soon wait for the shard.
 
 use std::collections::VecDeque;
@@ -10,7 +10,7 @@ use bifrust_fair_queue::Key as _;
 use bifrust_model::TenantNumber;
 use hashbrown::HashMap;
 
-use super::{Context, pace};
+use super::Context;
 use crate::id::ConnectionId;
 
 /// Messages that a tenant of weight 1 may have under way: three full pages.
@@ -82,7 +82,7 @@ impl Context {
             return usize::MAX;
         }
         let weight = tenant.weight(self.edge.services.registry.weights());
-        pace::WINDOW * usize::from(weight.get())
+        WINDOW * usize::from(weight.get())
     }
 }
 

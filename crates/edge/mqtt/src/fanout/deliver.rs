@@ -26,13 +26,13 @@ impl Fanout<'_> {
     /// Routes the publishes at the head of a client's pipeline that are ready.
     pub(crate) fn advance(&mut self, publisher: ConnectionId) {
         loop {
-            let route = self.with(publisher, |client| client.publishing().next_route());
+            let route = self.with_publisher(publisher, |client| client.publishing().next_route());
             self.route_orphans(publisher);
             let Some(route) = route else {
                 return;
             };
             self.route_here(publisher, &route);
-            self.with(publisher, |client| client.publishing().routed(&route));
+            self.with_publisher(publisher, |client| client.publishing().routed(&route));
         }
     }
 

@@ -9,7 +9,7 @@ use crate::subscriptions::RouteStep;
 
 impl Fanout<'_> {
     /// Handles the result of a call that has changed the routes of these filters.
-    pub(crate) fn routed(
+    pub(crate) fn routes_changed(
         &mut self,
         tenant: TenantNumber,
         filters: &[usize],

@@ -108,7 +108,7 @@ impl Fanout<'_> {
     }
 
     /// Copies the series, if there is one, to the buffers or queues of its receivers.
-    fn copy_series(&mut self) {
+    pub(super) fn copy_series(&mut self) {
         if let Some(series) = self.transit.series.take() {
             // A panic here would lose the messages of other clients, so it must not count as the reader's.
             let reading = self.cx.reading.take();

@@ -64,7 +64,7 @@ impl Fanout<'_> {
         let [target] = &local.targets[..] else {
             return None;
         };
-        if !self.is_only_receiver(matched) || body.len() > COPY_MAX {
+        if !self.is_only_receiver(matched) || body.len() > COPY_MAX || self.transit.has_series() {
             return None;
         }
         let (topic, mut publisher) = (last_topic.topic.as_str(), self.in_flow(id)?);
@@ -91,7 +91,7 @@ impl Fanout<'_> {
         Some(())
     }
 
-    /// Whether all receivers are live sessions of this shard.
+    /// Whether all receivers are transient sessions of this shard.
     fn is_only_receiver(&self, matched: &Matched) -> bool {
         let own = (self.cx.edge.services.node, 1 << self.cx.shard);
         matches!(&matched.live[..], [live] if (live.node, live.shards) == own)

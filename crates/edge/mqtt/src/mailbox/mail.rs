@@ -158,6 +158,17 @@ pub(crate) enum Completion {
     RetainedInserted(Result<Queued, InboxError>),
 }
 
+impl Completion {
+    /// Whether it concerns a publish of the client.
+    pub(crate) fn is_for_publish(&self) -> bool {
+        use Completion::{Delivered, DeliveredQos0, Released, RetainedQos0, Step};
+        matches!(
+            self,
+            Step(..) | RetainedQos0(..) | Delivered(..) | DeliveredQos0(_) | Released(..)
+        )
+    }
+}
+
 impl Mail {
     /// The publication, if the mail is a message for clients of the shard.
     pub(crate) fn publication(&self) -> Option<&Publication> {

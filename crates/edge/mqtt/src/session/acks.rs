@@ -87,6 +87,12 @@ impl Acks {
         }
     }
 
+    /// Whether a PINGRESP waits behind other answers.
+    pub(crate) fn has_pingresp(&self) -> bool {
+        let mut entries = (0..self.entries.len()).filter_map(|at| self.entries.get(at));
+        entries.any(|entry| entry.answer.kind == AckKind::Pingresp)
+    }
+
     /// Drops the oldest answers up to the first one that still waits.
     pub(crate) fn drop_decided(&mut self) {
         while let Some(entry) = self.entries.front()

@@ -110,7 +110,10 @@ impl Shard {
         );
         self.cx.read_buffer.resize(READ_BUFFER, 0);
         let ending = Ending::lost("the broker failed on a packet of this client");
-        self.fanout().with(id, |client| client.close_later(ending));
+        // Only marked, because no panic is caught here.
+        if let Some(mut client) = self.fanout().in_flow(id) {
+            client.close_later(ending);
+        }
     }
 
     fn read_all(&mut self) {

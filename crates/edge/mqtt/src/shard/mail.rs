@@ -163,7 +163,8 @@ impl Shard {
             }
             _ => {}
         }
-        self.fanout().serve(to, |client| client.complete(what));
+        self.fanout().complete(to, what);
+        // A client that was being let in when a newer one claimed its session has its CONNACK by now.
         if is_kicked {
             self.reader().kicked(to);
         }
@@ -238,7 +239,7 @@ impl Shard {
                 tenant,
                 filters,
                 result,
-            } => self.fanout().routed(tenant, &filters, &result),
+            } => self.fanout().routes_changed(tenant, &filters, &result),
             // These are handled when they are taken from the mailbox.
             Mail::Publish(_)
             | Mail::Share(_)

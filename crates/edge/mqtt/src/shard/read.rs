@@ -75,8 +75,8 @@ impl Reader<'_> {
         }
     }
 
-    /// A newer connection claims the session. One that is being let in is let in first: clients
-    /// that fight for a session would starve each other otherwise.
+    /// A newer connection claims the session. One that is being let in is let in first, and `Shard::complete` calls
+    /// this again. Clients that fight for a session would starve each other otherwise.
     pub(super) fn kicked(&mut self, id: ConnectionId) {
         if planted(Fault::OlderConnectionStays) {
             return;
@@ -223,16 +223,14 @@ impl Reader<'_> {
         };
         connection.is_held = false;
         let mut tail = std::mem::take(&mut connection.tail);
-        match (
-            self.consume(id, &tail, packets_until),
-            self.fanout.connections.get(id),
-        ) {
-            ((used, Stop::Held), Some(connection)) => {
+        let (used, stop) = self.consume(id, &tail, packets_until);
+        match (stop, self.fanout.connections.get(id)) {
+            (Stop::Held, Some(connection)) => {
                 tail.advance(used);
                 connection.tail = tail;
                 connection.is_held = true;
             }
-            ((used, stop), _) => self.keep_rest(id, &tail[used..], stop),
+            (stop, _) => self.keep_rest(id, &tail[used..], stop),
         }
     }
 

@@ -60,7 +60,7 @@ impl Sweeper<'_> {
         &self.fanout.cx.edge.services
     }
 
-    pub(crate) fn read_last(&mut self, id: ConnectionId) {
+    fn read_last(&mut self, id: ConnectionId) {
         let Fanout {
             connections,
             cx,
@@ -208,12 +208,12 @@ impl Sweeper<'_> {
         mailboxes.set_clients_left(shard, left);
     }
 
-    pub(crate) fn other_server(&mut self, id: ConnectionId) -> Redirect {
+    fn other_server(&mut self, id: ConnectionId) -> Redirect {
         let listener = self.fanout.connections.get(id).map_or(0, |it| it.listener);
         self.services().other_server(listener, id.generation)
     }
 
-    pub(crate) fn redirect(&mut self, id: ConnectionId) -> Option<Redirect> {
+    fn redirect(&mut self, id: ConnectionId) -> Option<Redirect> {
         let session = self.fanout.connections.session(id)?;
         self.fanout
             .cx
@@ -233,10 +233,10 @@ impl Sweeper<'_> {
                 client.handshake().refuse_waiting("the node is stopping")
             });
             let ending = refused.unwrap_or_else(|| {
-                let other = |this: &mut Self| {
-                    Some(this.other_server(id)).filter(|other| other.reference.is_some())
-                };
-                match self.redirect(id).or_else(|| other(self)) {
+                let elsewhere = self.redirect(id).or_else(|| {
+                    Some(self.other_server(id)).filter(|other| other.reference.is_some())
+                });
+                match elsewhere {
                     Some(redirect) => Ending::redirected(&redirect).for_stop(),
                     None => Ending::stopping(),
                 }

@@ -85,17 +85,17 @@ fn changes_outdate_exactly_what_they_touch() {
 fn all_who_wait_for_a_route_are_told_once_and_in_order() {
     let mut subscriptions = Subscriptions::default();
     let a = filter("a");
-    let seats = [1, 2, 3].map(|slot| ConnectionId {
+    let ids = [1, 2, 3].map(|slot| ConnectionId {
         slot,
         generation: 1,
     });
-    let places = seats.map(|id| {
+    let places = ids.map(|id| {
         let (at, _) = subscriptions.add(id.slot, TENANT, &a, options(Qos::AtMostOnce, 0));
         subscriptions.wait(at, id);
         at
     });
-    assert_eq!(subscriptions.routed(places[0], true).1.as_slice(), seats);
-    for id in seats {
+    assert_eq!(subscriptions.routed(places[0], true).1.as_slice(), ids);
+    for id in ids {
         subscriptions.remove(id.slot, TENANT, &a);
     }
     assert!(subscriptions.routed(places[0], true).1.is_empty());

@@ -1,4 +1,4 @@
-//! The steps of a CONNECT that only listeners with a [`AuthChain`](crate::Chain) have.
+//! The steps of a CONNECT that only listeners with an [`AuthChain`](crate::AuthChain) have.
 
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::ReasonCode;
@@ -17,12 +17,11 @@ impl Handshake<'_> {
     /// Handles the answer of a chain, to a CONNECT or to a step of enhanced authentication.
     pub(crate) fn chain_answered(&mut self, answer: ChainAnswer) -> Result<(), Ending> {
         let Some(connecting) = self.connection.connecting() else {
-            match answer {
-                Ok(Ok((step, grant))) => self.exchanged(Ok(Ok(step)), grant)?,
-                Ok(Err(denial)) => self.reauth_denied(&denial.why)?,
-                Err(error) => self.reauth_denied(&error.to_string())?,
-            }
-            return Ok(());
+            return match answer {
+                Ok(Ok((step, grant))) => self.exchanged(Ok(Ok(step)), grant),
+                Ok(Err(denial)) => self.reauth_denied(&denial.why),
+                Err(error) => self.reauth_denied(&error.to_string()),
+            };
         };
         match answer {
             Ok(Ok((step, grant))) => {
@@ -30,7 +29,6 @@ impl Handshake<'_> {
                 if let Some(named) = named.filter(|_| connecting.is_id_assigned) {
                     connecting.client_id = named;
                 }
-
                 match step {
                     Exchanged::Granted { granted, .. } if connecting.exchange.is_none() => {
                         self.authenticated(Ok(Ok(granted)), grant)?;
@@ -52,7 +50,7 @@ impl Handshake<'_> {
                 return Err(self.refuse(None, &refused));
             }
             // This time limit can end just before the timer of the CONNECT, and must give the same answer.
-            Err(error) if error == late_answer() => self.refuse_late()?,
+            Err(error) if error == late_answer() => return Err(self.refuse_late()),
             Err(error) => return Err(self.refuse(None, &unavailable(&error))),
         }
         Ok(())

@@ -30,10 +30,8 @@ impl Handshake<'_> {
         let (key, user) = (accepted.key(), accepted.client.user.clone());
         let since_ms = self.cx.now_ms;
         connecting.go_to(|accepted| ConnectState::Claiming { accepted, since_ms });
-        let (me, done) = (
-            self.cx.reference(self.id),
-            self.cx.reply(self.id, Completion::Claimed),
-        );
+        let me = self.cx.reference(self.id);
+        let done = self.cx.reply(self.id, Completion::Claimed);
         let services = &self.cx.edge.services;
         services
             .dict

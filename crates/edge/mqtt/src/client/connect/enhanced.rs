@@ -96,9 +96,9 @@ impl Handshake<'_> {
                 exchange.data = data;
                 self.authenticated(Ok(Ok(granted)), grant)?;
             }
-            Ok(Err(refusal)) if is_serving => self.reauth_failed(&refusal.to_string())?,
+            Ok(Err(refusal)) if is_serving => return Err(self.reauth_failed(&refusal.to_string())),
             Ok(Err(refusal)) => self.authenticated(Ok(Err(refusal)), None)?,
-            Err(error) if is_serving => self.reauth_failed(&error.to_string())?,
+            Err(error) if is_serving => return Err(self.reauth_failed(&error.to_string())),
             Err(error) => self.authenticated(Err(error), None)?,
         }
         Ok(())
@@ -116,13 +116,13 @@ impl Handshake<'_> {
         // A session belongs to one user (guarantee C4).
         let client = &session.client;
         if client.tenant != granted.tenant || client.user != granted.user {
-            return self.reauth_failed("the client reauthenticated as another user");
+            return Err(self.reauth_failed("the client reauthenticated as another user"));
         }
         if session.grant().is_some() != grant.is_some() {
-            return self.reauth_failed("another method reauthenticated the client");
+            return Err(self.reauth_failed("another method reauthenticated the client"));
         }
         if (grant.as_ref()).is_some_and(|grant| !grant.accepts_client_id(granted, &client.client)) {
-            return self.reauth_failed("the credentials are for another client identifier");
+            return Err(self.reauth_failed("the credentials are for another client identifier"));
         }
         if let Some(exchange) = self.exchange() {
             let packet = exchange.packet(ReasonCode::SUCCESS, data);
@@ -139,18 +139,17 @@ impl Handshake<'_> {
         if self.connection.session().is_some() {
             self.client()
                 .emit(EventKind::AuthError, |event| event.detail(why));
-            self.reauth_failed("the new credentials were not accepted")?;
+            return Err(self.reauth_failed("the new credentials were not accepted"));
         }
         Ok(())
     }
 
-    fn reauth_failed(&mut self, why: &str) -> Result<(), Ending> {
-        let ending = Ending::of(
+    fn reauth_failed(&mut self, why: &str) -> Ending {
+        Ending::of(
             EventKind::ReAuthFailed,
             ReasonCode::NOT_AUTHORIZED,
             why.to_owned(),
-        );
-        Err(ending)
+        )
     }
 
     /// AUTH from a connected client: reauthentication.
@@ -210,7 +209,7 @@ impl Handshake<'_> {
                     && u128::from(now_ms.saturating_sub(exchange.since_ms)) >= timeout
             });
         if is_late {
-            self.reauth_failed(&late_answer().to_string())?;
+            return Err(self.reauth_failed(&late_answer().to_string()));
         }
         Ok(())
     }

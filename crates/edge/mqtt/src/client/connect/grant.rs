@@ -1,4 +1,4 @@
-//! Connections that have permissions of their own, from a [`AuthChain`]: their renewal and their expiry.
+//! Renews the grants of an [`AuthChain`]. Ends connections whose grant has expired, or whose tenant is suspended or deleted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,12 +55,11 @@ impl Handshake<'_> {
             return Ok(());
         };
         let Ok(left) = expires.duration_since(edge.time.wall()) else {
-            let ending = Ending::of(
+            return Err(Ending::of(
                 EventKind::NotAuthorizedClient,
                 ReasonCode::NOT_AUTHORIZED,
                 "the credentials have expired",
-            );
-            return Err(ending);
+            ));
         };
         let due_ms = now_ms + left.min(EXPIRY_CHECK_MAX).as_millis() as u64 + 1;
         authenticated.check_ms = due_ms;

@@ -46,7 +46,6 @@ impl Handshake<'_> {
         let ConnectState::Attaching(mut accepted) = connecting.take_state() else {
             return Ok(());
         };
-
         let connack = connack(connecting, &accepted, opened.session_present);
         let authenticated = Authenticated::new(connecting.exchange.take(), accepted.grant.take());
         let asked = &connecting.connect;

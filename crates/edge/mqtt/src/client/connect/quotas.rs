@@ -46,7 +46,7 @@ impl Handshake<'_> {
             if let Some(limit) = limit(quota).filter(|_| !took_over) {
                 match usage.account(key.tenant).reserve(level, amount, limit) {
                     Ok(reservation) => reserved.push(reservation),
-                    Err(_) => return self.refuse_for(quota),
+                    Err(_) => return Err(self.refuse_for(quota)),
                 }
             }
         }
@@ -76,7 +76,7 @@ impl Handshake<'_> {
         }
         let limited = match result {
             Ok(Lookup::Absent) if self.provider_refuses_session() => {
-                return self.refuse_for(SESSIONS);
+                return Err(self.refuse_for(SESSIONS));
             }
             Ok(Lookup::Absent) => self.client().limited(),
             Ok(Lookup::Present | Lookup::Unsettled) => None,
@@ -88,15 +88,14 @@ impl Handshake<'_> {
         let (account, limits) = (&limited.account, &limited.limits);
         if (limits.get(SPACE)).is_some_and(|limit| !account.has_room(Level::QueuedBytes, 1, limit))
         {
-            return self.refuse_for(SPACE);
+            return Err(self.refuse_for(SPACE));
         }
         let limit = limits.get(SESSIONS);
         let reserved = limit.map(|limit| account.reserve(Level::PersistentSessions, 1, limit));
         match reserved.transpose() {
-            Ok(reserved) => self.attach(reserved)?,
-            Err(_) => self.refuse_for(SESSIONS)?,
+            Ok(reserved) => self.attach(reserved),
+            Err(_) => Err(self.refuse_for(SESSIONS)),
         }
-        Ok(())
     }
 
     fn provider_refuses_session(&mut self) -> bool {
@@ -107,8 +106,8 @@ impl Handshake<'_> {
         })
     }
 
-    fn refuse_for(&mut self, quota: Quota) -> Result<(), Ending> {
+    fn refuse_for(&mut self, quota: Quota) -> Ending {
         let refused = judge::out_of(&self.cx.edge.services, quota);
-        Err(self.refuse(None, &refused))
+        self.refuse(None, &refused)
     }
 }

@@ -3,9 +3,10 @@
 
 use bifrust_inbox::{Delivery, Fetched, InboxError, PageLimit, Settle};
 use bifrust_model::{EventKind, Qos};
-use bifrust_mqtt_codec::{PacketId, ReasonCode};
+use bifrust_mqtt_codec::ReasonCode;
 
 use super::Delivering;
+use super::write::packet_id_of;
 use crate::connection::ending::Ending;
 use crate::context::timer::Timer;
 use crate::mailbox::Completion;
@@ -94,10 +95,7 @@ impl Delivering<'_> {
         if self.pass_over(delivery) {
             return;
         }
-        let id = match delivery.qos {
-            Qos::AtMostOnce => None,
-            _ => PacketId::new(packet_id(delivery.seq)),
-        };
+        let id = packet_id_of(delivery.qos, delivery.seq);
         let written = self.write_stored(
             &delivery.message,
             delivery.qos,
@@ -214,8 +212,7 @@ impl Delivering<'_> {
             // Storing a result twice does no harm, so the call is also repeated if its outcome is
             // unknown.
             persistent.settle_failed();
-            self.inbox_failed(error)?;
-            return Ok(());
+            return self.inbox_failed(error);
         }
         for settle in persistent.settled() {
             let Some(session) = self.connection.session() else {
@@ -252,7 +249,7 @@ impl Delivering<'_> {
         Ok(())
     }
 
-    pub(crate) fn persistent(&mut self) -> Option<&mut Persistent> {
+    fn persistent(&mut self) -> Option<&mut Persistent> {
         self.connection.session()?.persistent.as_deref_mut()
     }
 }

@@ -1,16 +1,16 @@
 //! The queue of messages that wait in memory for room in the window or in the socket.
 
 use bifrust_model::{Event, EventKind, Qos, Topic};
-use bifrust_mqtt_codec::{PacketId, ReasonCode};
+use bifrust_mqtt_codec::ReasonCode;
 use smallvec::SmallVec;
 
 use super::Delivering;
+use super::write::packet_id_of;
 use crate::connection::ending::Ending;
 use crate::metrics::Drop;
 use crate::reports::dropped_kind;
 use crate::session::charge::Charge;
 use crate::session::queue::{Body, Offered, Outgoing};
-use crate::session::window::packet_id;
 
 const QUEUE_FULL: &str = "the session's queue is full";
 
@@ -107,12 +107,9 @@ impl Delivering<'_> {
         (has_room && session.has_window_for(qos, 1)).then_some(session.next_seq)
     }
 
-    pub(crate) fn send(&mut self, seq: u64, item: Outgoing) {
+    fn send(&mut self, seq: u64, item: Outgoing) {
         let qos = item.qos;
-        let id = match qos {
-            Qos::AtMostOnce => None,
-            _ => PacketId::new(packet_id(seq)),
-        };
+        let id = packet_id_of(qos, seq);
         let ids = item.ids.as_deref().unwrap_or_default();
         let written = self.write_stored(&item.body, qos, item.retain, ids, false, id);
         if written.is_ok() {

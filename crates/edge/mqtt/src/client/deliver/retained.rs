@@ -1,5 +1,5 @@
 //! Sends retained messages to new subscribers (guarantee C3). They are read page by page after the
-//! route has been added, as fast as the client accepts them. [`scans`] decides which of them are
+//! route has been added, as fast as the client accepts them. [`Scans`] decides which of them are
 //! sent.
 
 use std::sync::Arc;

@@ -101,8 +101,11 @@ impl Publishing<'_> {
         let mut numbers = session.inbound.numbers();
         if numbers.any(|at| (session.inbound.get(at)).is_some_and(|it| it.stage == Stage::Will)) {
             let why = "a publish waited too long for the will of the client's previous connection";
-            let ending = Ending::of(EventKind::ServerBusy, ReasonCode::SERVER_BUSY, why);
-            return Err(ending);
+            return Err(Ending::of(
+                EventKind::ServerBusy,
+                ReasonCode::SERVER_BUSY,
+                why,
+            ));
         }
         Ok(())
     }

@@ -80,7 +80,7 @@ impl Publishing<'_> {
     }
 
     /// The chosen members have been stored, or that failed.
-    pub(crate) fn picked(
+    pub(super) fn picked(
         &mut self,
         number: u64,
         mut orphan: Option<Box<Orphan>>,
@@ -129,7 +129,7 @@ impl Publishing<'_> {
         }
     }
 
-    /// Sends a publish that is given up to the connected members among its stored choices.
+    /// Has a publish that is given up sent to the connected members among its stored choices.
     ///
     /// `refused` is its token if it is about to be refused. A refusal removes the stored choices, so the message is kept
     /// until [`Self::finish_refusal`], provided that the client can be told. Other clients repeat the publish.
@@ -170,7 +170,7 @@ impl Publishing<'_> {
     }
 
     /// Chooses the receiving member of each matching group.
-    pub(crate) fn pick_members(&mut self, publication: &Publication, matched: &Matched) -> Picks {
+    pub(super) fn pick_members(&mut self, publication: &Publication, matched: &Matched) -> Picks {
         if matched.groups.is_empty() {
             return Picks::new();
         }

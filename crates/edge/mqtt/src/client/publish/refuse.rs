@@ -158,7 +158,7 @@ impl Publishing<'_> {
     }
 
     /// Gives up the acknowledgement of a publish that ends its connection.
-    pub(crate) fn give_up(&mut self, token: Option<u64>) {
+    pub(super) fn give_up(&mut self, token: Option<u64>) {
         if let (Some(token), Some(session)) = (token, self.connection.publisher()) {
             session.acks.give_up(token);
         }

@@ -45,10 +45,10 @@ impl Publishing<'_> {
         let last_topic = session
             .last_topic
             .as_mut()
-            .filter(|last_topic| last_topic.topic == *topic);
+            .filter(|last| last.topic == *topic);
         if let Some(matched) = last_topic
             .as_ref()
-            .and_then(|last_topic| last_topic.current_match(dist, qos))
+            .and_then(|last| last.current_match(dist, qos))
         {
             return Some(matched.clone());
         }
@@ -69,10 +69,8 @@ impl Publishing<'_> {
             .connection
             .publisher()
             .and_then(|session| session.last_topic.as_mut());
-        let last_topic = last_topic.filter(|last_topic| last_topic.topic == *topic);
-        if let Some(local) = last_topic
-            .as_ref()
-            .and_then(|last_topic| last_topic.local.as_ref())
+        let last_topic = last_topic.filter(|last| last.topic == *topic);
+        if let Some(local) = last_topic.as_ref().and_then(|last| last.local.as_ref())
             && !local.is_stale()
         {
             return local.clone();
@@ -209,10 +207,10 @@ impl Publishing<'_> {
         }
     }
 
-    /// Decides whether a publication goes to the matching receivers. If not, the client has its answer. `picks` are the
+    /// Decides whether a publication goes to the matching receivers. If not, it is answered or given up here. `picks` are the
     /// members of its groups, if already chosen.
     #[inline]
-    pub(crate) fn admit(
+    pub(super) fn admit(
         &mut self,
         publication: Publication,
         matched: Arc<Matched>,

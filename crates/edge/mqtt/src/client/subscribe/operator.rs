@@ -1,5 +1,5 @@
 //! Subscriptions that an operator adds or removes for a connected client. They take the way of SUBSCRIBE and UNSUBSCRIBE
-//! ([`super::filters`]), so they have the same checks, guarantees and time limit.
+//! ([`super`]), so they have the same checks, guarantees and time limit.
 
 use bifrust_model::{Subscription, SubscriptionOptions};
 use bifrust_mqtt_codec::ReasonCode;

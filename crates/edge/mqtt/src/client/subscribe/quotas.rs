@@ -87,11 +87,10 @@ impl Subscribing<'_> {
         match result {
             Ok(held) => {
                 let held = held.into_iter().map(|subscription| subscription.filter);
-                self.find_room(&Held::Read(held.collect()))?;
+                self.find_room(&Held::Read(held.collect()))
             }
-            Err(error) => self.filters_failed(error)?,
+            Err(error) => self.filters_failed(error),
         }
-        Ok(())
     }
 
     fn find_room(&mut self, held: &Held) -> Result<(), Ending> {

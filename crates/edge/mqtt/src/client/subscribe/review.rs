@@ -60,10 +60,9 @@ impl Subscribing<'_> {
         result: Result<Vec<Subscription>, InboxError>,
     ) -> Result<(), Ending> {
         match result {
-            Ok(subscriptions) => self.judge_again(subscriptions)?,
-            Err(error) => self.review_failed(error)?,
+            Ok(subscriptions) => self.judge_again(subscriptions),
+            Err(error) => Err(self.review_failed(error)),
         }
-        Ok(())
     }
 
     /// Removes the subscriptions that the client may no longer have.
@@ -118,12 +117,11 @@ impl Subscribing<'_> {
         };
         let bypass = session.tenant.settings.load().by_pass_perm_check_error;
         if !self.client().is_granted(Err(error), bypass) {
-            let ending = Ending::of(
+            return Err(Ending::of(
                 EventKind::ServerBusy,
                 ReasonCode::SERVER_BUSY,
                 "the subscriptions of the session could not be checked",
-            );
-            return Err(ending);
+            ));
         }
         Ok(())
     }
@@ -168,21 +166,20 @@ impl Subscribing<'_> {
         result: Result<Vec<bool>, InboxError>,
     ) -> Result<(), Ending> {
         if let Err(error) = result {
-            self.review_failed(error)?;
+            return Err(self.review_failed(error));
         }
         Ok(())
     }
 
-    /// What cannot be judged or ended now is when the client comes back.
-    fn review_failed(&mut self, error: InboxError) -> Result<(), Ending> {
-        let ending = match error {
+    /// What cannot be checked or removed now is checked when the client comes back.
+    fn review_failed(&mut self, error: InboxError) -> Ending {
+        match error {
             InboxError::Fenced | InboxError::OtherUser => Ending::taken_over(),
             InboxError::Refused | InboxError::Unknown => Ending::of(
                 EventKind::InboxTransientError,
                 ReasonCode::SERVER_BUSY,
                 "changed rules could not be applied",
             ),
-        };
-        Err(ending)
+        }
     }
 }
