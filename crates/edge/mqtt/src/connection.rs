@@ -216,6 +216,7 @@ impl Connection {
     }
 
     /// Bytes that wait to be written to the socket.
+    #[inline]
     pub(crate) fn pending(&self) -> usize {
         if self.is_deaf {
             return 0;

@@ -63,7 +63,7 @@ impl Transit {
 
 impl Fanout<'_> {
     /// The client in a slot. If a series may wait for it, it gets that first, so that nothing overtakes or loses it.
-    #[inline]
+    #[inline(always)]
     fn receiver(&mut self, slot: u32) -> Option<Client<'_>> {
         if self.transit.has_series() {
             self.copy_series_before(slot);

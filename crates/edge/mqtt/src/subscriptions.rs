@@ -97,6 +97,7 @@ pub(crate) struct LocalMatch {
 }
 
 impl LocalMatch {
+    #[inline]
     pub(crate) fn is_stale(&self) -> bool {
         self.is_stale.load(Relaxed) || self.wildcards.load(Relaxed) != self.seen
     }

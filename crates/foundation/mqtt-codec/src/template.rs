@@ -94,7 +94,7 @@ impl<'a> PublishHead<'a> {
     }
 
     /// Computes the lengths of the packet's parts.
-    #[inline]
+    #[inline(always)]
     fn measure(&self, payload_len: usize) -> Result<Measure, EncodeError> {
         let property_len = self.property_len()?;
         let id_len = if self.qos == Qos::AtMostOnce { 0 } else { 2 };
@@ -119,7 +119,7 @@ impl<'a> PublishHead<'a> {
     }
 
     /// Writes everything before the payload.
-    #[inline]
+    #[inline(always)]
     fn put<S: Sink>(&self, dup: bool, id: Option<PacketId>, measure: &Measure, out: &mut S) {
         out.u8(first(dup, self.qos, self.retain));
         out.varint(measure.body_len as u32); // `measure` has checked that it fits
@@ -155,7 +155,7 @@ impl WireProperties for PublishHead<'_> {
 }
 
 /// Appends a PUBLISH to `out` without a template. Use this for messages with a single receiver.
-#[inline]
+#[inline(always)] // A caller whose head has no properties then pays nothing for them.
 pub fn encode_publish(
     head: &PublishHead<'_>,
     dup: bool,

@@ -92,10 +92,7 @@ impl Client<'_> {
                 self.released(token, id, reason, result)
             }
 
-            Completion::Step(number, step) => {
-                self.publishing().step_ended(number, step)?;
-                return Ok(Next::Advance);
-            }
+            Completion::Step(number, step) => return self.publishing().step_ended(number, step),
             Completion::HoldEnded(_, epoch) => self.publishing().end_hold(epoch),
             Completion::RetainedQos0(topic, is_cleared, result) => {
                 self.publishing().retained_qos0(&topic, is_cleared, result);

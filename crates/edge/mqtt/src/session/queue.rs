@@ -144,6 +144,7 @@ impl Queue {
         Some(item)
     }
 
+    #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }

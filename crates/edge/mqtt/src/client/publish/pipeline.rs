@@ -14,6 +14,7 @@ use bifrust_retain::{Retain, RetainError};
 use super::refuse::Refusal;
 use super::route::Route;
 use super::{PIPELINE_MAX, Publishing, is_unkeepable};
+use crate::client::Next;
 use crate::connection::Pause;
 use crate::connection::ending::Ending;
 use crate::mailbox::{Completion, PublishStep};
@@ -23,7 +24,7 @@ use crate::session::inbound::{Stage, Waiting};
 
 impl Publishing<'_> {
     /// Continues with the publish at this place in the pipeline.
-    pub(crate) fn step_ended(&mut self, number: u64, step: PublishStep) -> Result<(), Ending> {
+    pub(crate) fn step_ended(&mut self, number: u64, step: PublishStep) -> Result<Next, Ending> {
         match step {
             PublishStep::Access(access) => self.publish_access(number, access)?,
             PublishStep::Begun(result) => self.publish_begun(number, result),
@@ -34,7 +35,14 @@ impl Publishing<'_> {
             }
             PublishStep::Picked(orphan, result) => self.picked(number, orphan, result),
         }
-        Ok(())
+        let waiting = self
+            .connection
+            .publisher()
+            .and_then(|session| session.inbound.get(number));
+        Ok(match waiting {
+            Some(waiting) if waiting.stage == Stage::Ready => Next::Advance,
+            _ => Next::Continue,
+        })
     }
 
     /// Requests what the publish needs before it can be routed.
