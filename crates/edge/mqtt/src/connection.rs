@@ -321,6 +321,11 @@ impl Connection {
         matches!(&self.phase, Phase::Closing(closing) if closing.leaving.is_some() || closing.release.is_some())
     }
 
+    /// Whether its socket is closed and every service has answered.
+    pub(crate) fn is_done(&self) -> bool {
+        self.transport.is_none() && !self.phase.uses_session()
+    }
+
     /// The client's address; `None` once the socket is closed.
     pub(crate) fn peer(&self) -> Option<SocketAddr> {
         self.transport.as_ref().map(|transport| transport.peer)

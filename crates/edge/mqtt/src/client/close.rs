@@ -114,6 +114,9 @@ impl Client<'_> {
             self.close_layers();
             return self.leave_socket();
         }
+        if self.connection.is_done() {
+            return; // The write has failed.
+        }
         let due = self.cx.now_ms + LINGER_MS;
         self.cx.wheel.arm(due, self.id, Timer::Linger);
         self.wake();

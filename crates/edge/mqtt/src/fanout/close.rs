@@ -51,7 +51,7 @@ impl Fanout<'_> {
     fn free_closed(&mut self, id: ConnectionId) {
         let is_done = self.with(id, |client| {
             client.leave_if_done();
-            !client.connection.phase.uses_session() && client.connection.transport.is_none()
+            client.connection.is_done()
         });
         if is_done && let Some(connection) = self.connections.remove(id) {
             self.cx.usage_counters.release(connection.counter);
