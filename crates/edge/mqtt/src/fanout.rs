@@ -108,17 +108,17 @@ impl Fanout<'_> {
         self.with_in_flow(id, handler)
     }
 
-    /// The same for a step of the client's publishes. The series goes on waiting, unless the step can release a PINGRESP.
+    /// The same for a step of the client's publishes. The series goes on waiting, unless the step can release the
+    /// answer to another request, which must not overtake it.
     #[inline]
     fn with_publisher<T>(
         &mut self,
         id: ConnectionId,
         handler: impl FnOnce(&mut Client<'_>) -> T,
     ) -> T {
-        let awaits_ping = |session: &mut Session| {
-            !session.subscriptions.is_empty() && session.acks.has_pingresp()
-        };
-        if self.transit.has_series() && self.connections.session(id).is_some_and(awaits_ping) {
+        let has_asked =
+            |session: &mut Session| !session.subscriptions.is_empty() && session.acks.has_request();
+        if self.transit.has_series() && self.connections.session(id).is_some_and(has_asked) {
             self.copy_series();
         }
         self.with_in_flow(id, handler)

@@ -87,10 +87,15 @@ impl Acks {
         }
     }
 
-    /// Whether a PINGRESP waits behind other answers.
-    pub(crate) fn has_pingresp(&self) -> bool {
+    /// Whether a PINGRESP, SUBACK or UNSUBACK waits.
+    pub(crate) fn has_request(&self) -> bool {
         let mut entries = (0..self.entries.len()).filter_map(|at| self.entries.get(at));
-        entries.any(|entry| entry.answer.kind == AckKind::Pingresp)
+        entries.any(|entry| {
+            !matches!(
+                entry.answer.kind,
+                AckKind::Puback | AckKind::Pubrec | AckKind::Pubcomp
+            )
+        })
     }
 
     /// Drops the oldest answers up to the first one that still waits.
