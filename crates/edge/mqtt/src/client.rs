@@ -17,6 +17,7 @@ mod events;
 mod explain;
 pub(crate) mod input;
 mod leave;
+mod memory;
 mod observe;
 mod output;
 pub(crate) mod publish;

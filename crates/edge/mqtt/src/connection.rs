@@ -25,7 +25,7 @@ use connecting::Connecting;
 
 /// The phase of a connection's life.
 pub(crate) enum Phase {
-    /// No CONNECT yet. The loan reserves memory for a large CONNECT that is still arriving.
+    /// No CONNECT yet. The loan is for the bytes of a large CONNECT that have arrived.
     Fresh(Option<Box<Loan>>),
     /// The CONNECT is being processed.
     Connecting(Box<Connecting>),

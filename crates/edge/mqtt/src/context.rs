@@ -16,10 +16,11 @@ mod times;
 pub(crate) mod usage_counters;
 
 use std::collections::{HashMap, VecDeque};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bifrust_dist::{LiveMember, Recent, RouteCalls};
-use bifrust_model::{Expiry, Hlc, Message, NodeRef};
+use bifrust_model::{Expiry, Hlc, Message, NodeRef, TenantNumber};
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
 use bifrust_session_dict::ConnectionRef;
@@ -35,7 +36,7 @@ use crate::mailbox::Mail;
 use crate::mailbox::stores::StoreLoad;
 use crate::metrics::Metrics;
 use crate::others::is_recent;
-use crate::session::charge::Room;
+use crate::session::charge::Pool;
 use crate::session::orphan::Orphan;
 use crate::subscriptions::{RouteStep, Subscriptions};
 use broadcasts::Broadcasts;
@@ -108,10 +109,12 @@ pub(crate) struct Context {
     pub(crate) read_buffer: Vec<u8>,
     /// Empty buffers for outgoing packets.
     pub(crate) buffers: Vec<BytesMut>,
-    /// Memory for the queues of transient sessions.
-    pub(crate) room: Room,
-    /// Memory for CONNECTs that are still arriving, whose tenant is not known yet.
-    pub(crate) unauthenticated: Room,
+    /// Memory for the messages that wait for sessions.
+    pub(crate) queues: Pool<TenantNumber>,
+    /// Memory for CONNECTs that are still arriving, whose tenant is not known yet; by their network.
+    pub(crate) unauthenticated: Pool<IpAddr>,
+    /// When memory may be taken back from owners again, after an attempt that has freed too little.
+    pub(crate) reclaim_ms: u64,
 
     pub(crate) subscriptions: Subscriptions,
     /// By the index of the filter.
@@ -187,8 +190,9 @@ impl Context {
             handshakes_left: HANDSHAKES_PER_TURN,
             read_buffer: vec![0; READ_BUFFER],
             buffers: Vec::new(),
-            room: Room::of(config.max_queue_bytes),
-            unauthenticated: Room::of(config.max_queue_bytes / UNAUTHENTICATED_PART),
+            queues: Pool::of(config.max_queue_bytes),
+            reclaim_ms: 0,
+            unauthenticated: Pool::of(config.max_queue_bytes / UNAUTHENTICATED_PART),
             subscriptions: Subscriptions::within(config.max_result_bytes, recent),
             // Persistent sessions count as one more caller.
             route_calls: RouteCalls::new(shards + 1, weights.clone()),

@@ -8,6 +8,7 @@ mod broadcast;
 mod close;
 mod deliver;
 mod groups;
+mod reclaim;
 mod repeats;
 mod routes;
 mod series;
@@ -179,6 +180,7 @@ impl Fanout<'_> {
     /// Writes to all connections that have something new, sends mail to the other shards, and writes broadcasts that
     /// are due.
     pub(crate) fn flush(&mut self) {
+        self.reclaim_memory();
         // Connections that are marked during this loop are flushed within it, or in the next turn.
         self.cx.must_flush = false;
         let dirty = std::mem::take(&mut self.cx.dirty);

@@ -169,7 +169,8 @@ impl Session {
     /// The size of the messages that wait in memory for the client.
     pub(crate) fn queued_bytes(&self) -> u64 {
         let ready = self.persistent.as_ref().map_or(0, |it| it.ready_bytes());
-        self.queue.bytes() + ready as u64
+        let kept = self.shares.as_ref().map_or(0, |shares| shares.bytes());
+        self.queue.bytes() + ready as u64 + kept
     }
 
     /// Reports the session's load to publishers, if it is a member of a shared subscription.
@@ -187,7 +188,9 @@ impl Session {
     /// Whether the window has places for `count` further messages of a transient session.
     #[inline]
     pub(crate) fn has_window_for(&self, qos: Qos, count: usize) -> bool {
-        qos == Qos::AtMostOnce || self.window.has_room_for(self.next_seq, count)
+        qos == Qos::AtMostOnce
+            || self.window.has_room_for(self.next_seq, count)
+                && self.shares.as_ref().is_none_or(|shares| !shares.is_full())
     }
 
     /// Whether `count` new messages need not wait in the queue, if the connection's buffer has room.

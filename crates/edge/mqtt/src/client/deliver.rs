@@ -130,8 +130,8 @@ impl Delivering<'_> {
             // The buffer filled up within this turn: write it to the socket first.
             self.client().flush_connection();
         }
-        let room = &self.cx.room;
-        let charge = (templates.charge).get_or_insert_with(|| room.charge(&publication.message));
+        let (queues, tenant) = (&mut self.cx.queues, publication.tenant.number);
+        let charge = (templates.charge).get_or_insert_with(|| queues.room(tenant).charge(message));
         let charge = charge.clone();
         self.offer_charged(item, charge)
     }

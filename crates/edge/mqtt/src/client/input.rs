@@ -3,7 +3,6 @@
 //! Bytes are read into the shard's buffer, and complete packets are handled there. Only an incomplete packet, or what
 //! arrived before a pause, is kept with the connection.
 
-use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Frame, PacketType, ReasonCode, peek};
 use bifrust_transport::Read;
 use bytes::{Buf, Bytes, BytesMut};
@@ -22,9 +21,6 @@ const DISCARDS_PER_TURN: usize = 8;
 /// Packets above this size in bytes are collected in their own memory, so that their payload is not
 /// copied again.
 const LARGE: usize = 16 << 10;
-
-/// A CONNECT above this size in bytes needs reserved memory while it arrives.
-const CONNECT_SMALL: usize = 4 << 10;
 
 /// This many bytes of an incomplete packet count as a sign of life.
 const SIGN_OF_LIFE: u32 = 1000;
@@ -139,7 +135,9 @@ impl Client<'_> {
             self.slow_down(until_ms);
         }
         if is_large {
-            return Ok(Some((n, self.collect_large(&buffer[..n]))));
+            let received = self.collect_large(&buffer[..n]);
+            self.charge_connect()?;
+            return Ok(Some((n, received)));
         }
         self.connection.tail = BytesMut::new();
         Ok(Some((n, Received::InBuffer(from + n))))
@@ -209,28 +207,10 @@ impl Client<'_> {
                 self.connection.tail_packet = u32::try_from(total).unwrap_or(u32::MAX);
                 if !rest.is_empty() {
                     self.connection.tail = BytesMut::from(rest);
-                }
-                if total > CONNECT_SMALL {
-                    self.make_room(total)?;
+                    self.charge_connect()?;
                 }
             }
         }
-        Ok(())
-    }
-
-    /// Reserves memory for a large CONNECT before the rest of it arrives. Otherwise, clients that
-    /// have not authenticated could use up all memory. Fails if there is too little.
-    fn make_room(&mut self, total: usize) -> Result<(), Ending> {
-        let Phase::Fresh(reserved @ None) = &mut self.connection.phase else {
-            return Ok(());
-        };
-        let loan = self.cx.unauthenticated.reserve(total).ok_or_else(|| {
-            Ending::silent(
-                EventKind::ResourceThrottled,
-                "too many large CONNECTs are arriving",
-            )
-        })?;
-        *reserved = Some(Box::new(loan));
         Ok(())
     }
 

@@ -1,15 +1,22 @@
-//! The memory that all queues of a shard share.
+//! Memory that the connections of a shard share, and who holds how much of it.
 //!
 //! Each session's queue has its own limits, but many full queues together could exceed the node's
 //! memory. A message that waits for many sessions is in memory once, so it counts once. The queue
 //! of a persistent session is on disk; its messages that are ready to be sent use memory that
 //! transient sessions leave free.
+//!
+//! An owner may use all of a pool while no other needs it. Its fair share is an equal part among the owners that hold
+//! anything, and it is never refused below that. The pool is then overfull until the end of the turn, when the owners
+//! above their share [give way](crate::fanout).
 
+use std::hash::Hash;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ahash::RandomState;
 use bifrust_model::Message;
+use hashbrown::HashMap;
 
 /// Bytes that a queue entry needs in addition to its message.
 const ENTRY_BYTES: usize = 64;
@@ -21,18 +28,29 @@ const MESSAGE_BYTES: usize = 256;
 /// further messages.
 const SMALL_PART: usize = 64;
 
-/// Persistent sessions get memory in advance only while less than 1/4 of the total is in use.
-const LENT_PART: usize = 4;
+/// The memory of one shard for one purpose, by owner.
+pub(crate) struct Pool<K> {
+    space: Arc<Space>,
+    rooms: HashMap<K, Room, RandomState>,
+}
 
-/// The memory of one shard; clones share it.
-#[derive(Clone, Debug)]
-pub(crate) struct Room(Arc<Space>);
-
+/// The counters are atomic only because the shard may move to another thread. One thread uses them at a time.
 #[derive(Debug)]
 struct Space {
-    /// Atomic only because the shard may move to another thread. One thread uses it at a time.
     used: AtomicUsize,
+    /// Number of owners that hold anything.
+    holders: AtomicUsize,
     max: usize,
+}
+
+/// What one owner holds of a pool; clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct Room(Arc<Account>);
+
+#[derive(Debug)]
+struct Account {
+    used: AtomicUsize,
+    space: Arc<Space>,
 }
 
 /// The memory of a message in one queue. Clones stand for the same message in other queues.
@@ -54,12 +72,51 @@ pub(crate) struct Loan {
     bytes: usize,
 }
 
-impl Room {
+impl<K: Eq + Hash> Pool<K> {
     pub(crate) fn of(max: usize) -> Self {
-        Self(Arc::new(Space {
-            used: AtomicUsize::new(0),
-            max,
-        }))
+        let (used, holders) = Default::default();
+        Self {
+            space: Arc::new(Space { used, holders, max }),
+            rooms: HashMap::default(),
+        }
+    }
+
+    pub(crate) fn room(&mut self, owner: K) -> &Room {
+        self.rooms.entry(owner).or_insert_with(|| {
+            let (used, space) = (AtomicUsize::new(0), self.space.clone());
+            Room(Arc::new(Account { used, space }))
+        })
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.space.used.load(Relaxed)
+    }
+
+    /// Whether owners have to give way.
+    #[inline]
+    pub(crate) fn is_overfull(&self) -> bool {
+        self.space.is_overfull()
+    }
+
+    /// Forgets the owners without charges and loans.
+    pub(crate) fn tidy(&mut self) {
+        self.rooms.retain(|_, room| Arc::strong_count(&room.0) > 1);
+        self.rooms.shrink_to(2 * self.rooms.len());
+    }
+}
+
+impl Space {
+    #[inline]
+    fn is_overfull(&self) -> bool {
+        self.used.load(Relaxed) > self.max && self.holders.load(Relaxed) > 1
+    }
+}
+
+impl Room {
+    /// The room of the only owner of a new pool.
+    #[cfg(test)]
+    pub(crate) fn of(max: usize) -> Self {
+        Pool::of(max).room(()).clone()
     }
 
     /// Counts a message that enters a queue.
@@ -72,19 +129,7 @@ impl Room {
         }))
     }
 
-    /// Reserves memory; `None` if there is not enough.
-    pub(crate) fn reserve(&self, bytes: usize) -> Option<Loan> {
-        let fits = self.0.used.load(Relaxed) + bytes <= self.0.max;
-        fits.then(|| {
-            self.add(bytes);
-            Loan {
-                room: self.clone(),
-                bytes,
-            }
-        })
-    }
-
-    /// An empty loan for one persistent session.
+    /// An empty loan for one connection.
     pub(crate) fn lend(&self) -> Loan {
         Loan {
             room: self.clone(),
@@ -93,25 +138,66 @@ impl Room {
     }
 
     fn add(&self, bytes: usize) {
-        self.0.used.store(self.used() + bytes, Relaxed);
+        self.set_used(self.used() + bytes);
     }
 
     fn subtract(&self, bytes: usize) {
-        self.0.used.store(self.used() - bytes, Relaxed);
+        self.set_used(self.used() - bytes);
     }
 
+    fn set_used(&self, now: usize) {
+        let (before, Space { used, holders, .. }) = (self.used(), &*self.0.space);
+        self.0.used.store(now, Relaxed);
+        used.store(used.load(Relaxed) - before + now, Relaxed);
+        holders.store(
+            holders.load(Relaxed) - usize::from(before > 0) + usize::from(now > 0),
+            Relaxed,
+        );
+    }
+
+    /// Bytes that the owner holds.
     pub(crate) fn used(&self) -> usize {
         self.0.used.load(Relaxed)
+    }
+
+    fn fair_share(&self) -> usize {
+        self.0.space.max / self.0.space.holders.load(Relaxed).max(1)
+    }
+
+    /// Whether more than this many quarters of the pool are in use, and of the owner's share too.
+    fn is_above(&self, quarters: usize) -> bool {
+        let space = &self.0.space;
+        space.used.load(Relaxed) > space.max / 4 * quarters
+            && self.used() > self.fair_share() / 4 * quarters
+    }
+
+    /// Whether the owner gets no more memory.
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_above(4)
+    }
+
+    /// The same for one of its queues, which holds `queued` bytes. The largest queues are limited first.
+    pub(crate) fn is_full_for(&self, queued: u64) -> bool {
+        let is_large = queued >= (self.0.space.max / SMALL_PART) as u64;
+        self.is_above(if is_large { 3 } else { 4 })
+    }
+
+    /// Whether the owner is one of those that have made the pool overfull.
+    pub(crate) fn has_overdrawn(&self) -> bool {
+        self.0.space.is_overfull() && self.is_full()
+    }
+
+    /// Whether such an owner has yet to give back memory. An eighth of the pool is freed, so that this is rare.
+    pub(crate) fn must_give_way(&self) -> bool {
+        let space = &self.0.space;
+        space.used.load(Relaxed) > space.max / 8 * 7 && self.used() > self.fair_share()
     }
 }
 
 impl Charge {
-    /// Whether a queue that already holds `queued` bytes cannot take this message. The largest
-    /// queues are limited first.
+    /// Whether a queue that already holds `queued` bytes cannot take this message.
     pub(crate) fn is_too_much(&self, queued: u64) -> bool {
-        let Space { used, max } = &*self.0.room.0;
-        let is_large = queued >= (max / SMALL_PART) as u64;
-        used.load(Relaxed) > *max || (is_large && used.load(Relaxed) > max / 4 * 3)
+        self.0.room.is_full_for(queued)
     }
 }
 
@@ -128,14 +214,23 @@ impl Loan {
         self.bytes -= bytes;
     }
 
+    /// Changes the loan to this many bytes, even if its room is full.
+    pub(crate) fn resize(&mut self, bytes: usize) {
+        self.room.set_used(self.room.used() - self.bytes + bytes);
+        self.bytes = bytes;
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
+    pub(crate) fn room(&self) -> &Room {
+        &self.room
+    }
+
     /// Whether memory is too short to load messages in advance.
     pub(crate) fn is_over(&self) -> bool {
-        let Space { used, max } = &*self.room.0;
-        used.load(Relaxed) > max / LENT_PART
+        self.room.is_above(1)
     }
 }
 

@@ -130,6 +130,11 @@ impl Queue {
         )
     }
 
+    /// Removes the oldest QoS 0 message, if there is one.
+    pub(crate) fn drop_oldest_qos0(&mut self) -> Option<Outgoing> {
+        self.0.as_mut()?.drop_oldest_qos0()
+    }
+
     pub(crate) fn front(&self) -> Option<&Outgoing> {
         let first = self.0.as_ref()?.places.front()?;
         first.as_ref().map(|(item, _)| item)
@@ -262,7 +267,8 @@ mod tests {
             others.push(charge.clone());
             assert_eq!(queue.offer(item, charge, &settings, drop), Offered::Taken);
         }
-        let _rest = room.reserve(4096 - room.used()).unwrap();
+        let mut rest = room.lend();
+        rest.resize(4096 - room.used());
         let item = item(Qos::AtMostOnce, b"5");
         let charge = room.charge(&item.body);
         queue.offer(item, charge, &settings, drop);

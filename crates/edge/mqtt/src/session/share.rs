@@ -6,6 +6,8 @@ use std::sync::Arc;
 use bifrust_dist::{LiveMember, OnlineGuard, Publication};
 use bifrust_model::{Qos, TopicFilter};
 
+use super::charge::Loan;
+
 /// Maximum capacity, in messages, that is kept while none is in flight.
 const OUT_KEPT: usize = 64;
 
@@ -46,14 +48,36 @@ pub(crate) struct Shares {
     /// Messages of groups that were sent and not acknowledged, by sequence number. Those of a
     /// persistent session are in its queue.
     out: VecDeque<(u64, Qos, Shared)>,
+    /// Their memory.
+    loan: Loan,
+    bytes_max: u64,
 }
 
 impl Shares {
-    pub(crate) fn new(online: OnlineGuard) -> Self {
+    /// From `bytes_max` of unacknowledged messages on, the member gets no further ones.
+    pub(crate) fn new(online: OnlineGuard, loan: Loan, bytes_max: u64) -> Self {
         Self {
             online,
             out: VecDeque::new(),
+            loan,
+            bytes_max,
         }
+    }
+
+    /// Whether further messages have to wait for an acknowledgement. The first one never does.
+    pub(crate) fn is_full(&self) -> bool {
+        let bytes = self.bytes();
+        bytes > 0 && (bytes >= self.bytes_max || self.loan.room().is_full_for(bytes))
+    }
+
+    /// Bytes of the messages that are kept until the client acknowledges them.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.loan.bytes() as u64
+    }
+
+    /// Whether more than one message is kept.
+    pub(crate) fn has_several(&self) -> bool {
+        self.out.len() > 1
     }
 
     /// Reports the session's load to publishers.
@@ -63,13 +87,16 @@ impl Shares {
 
     /// Records that a message was sent and waits for its acknowledgement.
     pub(crate) fn sent(&mut self, seq: u64, qos: Qos, shared: Shared) {
+        self.loan.take(&shared.publication.message);
         self.out.push_back((seq, qos, shared));
     }
 
     /// Removes a message that the client has acknowledged or refused.
     pub(crate) fn done(&mut self, seq: u64) {
-        if let Ok(at) = self.out.binary_search_by_key(&seq, |(seq, ..)| *seq) {
-            self.out.remove(at);
+        if let Ok(at) = self.out.binary_search_by_key(&seq, |(seq, ..)| *seq)
+            && let Some((.., shared)) = self.out.remove(at)
+        {
+            self.loan.give_back(&shared.publication.message);
             if self.out.is_empty() && self.out.capacity() > OUT_KEPT {
                 self.out = VecDeque::new();
             }
@@ -78,6 +105,7 @@ impl Shares {
 
     /// Takes the messages that were sent and never acknowledged, in order.
     pub(crate) fn take_out(&mut self) -> impl Iterator<Item = (Qos, Shared)> + use<> {
+        self.loan.resize(0);
         let out = std::mem::take(&mut self.out);
         out.into_iter().map(|(_, qos, shared)| (qos, shared))
     }

@@ -25,7 +25,9 @@ impl Shard {
         let cx = &mut self.cx;
         cx.metrics.publish();
         cx.usage_counters
-            .measure_queues(&mut self.connections, cx.room.used() > 0);
+            .measure_queues(&mut self.connections, cx.queues.used() > 0);
+        cx.queues.tidy();
+        cx.unauthenticated.tidy();
         self.transit.advance(cx.now_ms);
         cx.usage_counters.publish();
         if cx.shard == 0 {

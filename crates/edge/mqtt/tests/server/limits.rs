@@ -296,7 +296,8 @@ fn strangers_share_the_room_for_large_connects() {
     let mut strangers: Vec<_> = (0..4).map(|_| broker.raw(Version::V5)).collect();
     for stranger in &mut strangers {
         stranger.send_bytes(&header);
-        stranger.send_bytes(&[0; 10_000]);
+        // The broker may close the connection before all is written.
+        let _ = std::io::Write::write_all(&mut stranger.stream, &[0; 400_000]);
     }
     broker.await_event(EventKind::ResourceThrottled, 2);
     let mut small = broker.client(Version::V5, "small");

@@ -4,6 +4,7 @@ mod auth;
 mod connections;
 mod deliveries;
 mod fast_paths;
+mod neighbours;
 mod node;
 mod providers;
 mod qos2;

@@ -120,12 +120,12 @@ fn strangers_share_the_room_for_large_connects_here_too() {
     let broker = Broker::cramped(4 << 20);
     let header = [0x10, 0x90, 0xA1, 0x1E]; // a CONNECT of 495,760 bytes, of which a part comes
     let length = 495_764_u64.to_be_bytes();
-    let frame = [&[0x82, 0xFF][..], &length, &[0; 4], &header, &[0; 10_000]].concat();
+    let frame = [&[0x82, 0xFF][..], &length, &[0; 4], &header, &[0; 400_000]].concat();
     let mut strangers: Vec<_> = (0..4)
         .map(|_| open(&broker, "/mqtt", Some("mqtt")).unwrap())
         .collect();
     for stranger in &mut strangers {
-        stranger.get_mut().write_all(&frame).unwrap();
+        let _ = stranger.get_mut().write_all(&frame); // The broker may close the connection before all is written.
     }
     broker.await_event(EventKind::ResourceThrottled, 2);
     broker.client(Version::V5, "small").expect_nothing();

@@ -36,7 +36,7 @@ const PACKET_SIZE_TOLD_MAX: u32 = REMAINING_LENGTH_MAX as u32;
 
 impl Handshake<'_> {
     pub(super) fn open_session(&mut self, opened: Opened) -> Result<(), Ending> {
-        let (now_ms, room) = (self.cx.now_ms, self.cx.room.clone());
+        let now_ms = self.cx.now_ms;
         // Messages published after CONNACK get a later stamp.
         let begun = self.cx.edge.services.clock.stamp();
         let alias_seed = self.cx.rng.u64(..);
@@ -57,7 +57,8 @@ impl Handshake<'_> {
         let client_packet_max = connecting.client_packet_max();
         let client = accepted.client.clone();
         let packet_max = accepted.settings.max_user_payload_bytes;
-        let mut session = session(&accepted, &opened, client_packet_max, &room);
+        let room = self.cx.queues.room(accepted.tenant.number);
+        let mut session = session(&accepted, &opened, client_packet_max, room);
         session.judged_by = connecting.judged_by;
         session.authenticated = authenticated;
         session.wants_explanations = wants_explanations;

@@ -46,7 +46,11 @@ impl Delivering<'_> {
             return None;
         }
         let (weight, ids) = (message.weight() as u64, options.id);
-        let charge = self.cx.room.charge(message);
+        let charge = self
+            .cx
+            .queues
+            .room(shared.publication.tenant.number)
+            .charge(message);
         let is_taken = self.connection.session().is_some_and(|session| {
             let settings = session.tenant.settings.load();
             session.queue.takes(weight, &charge, &settings)

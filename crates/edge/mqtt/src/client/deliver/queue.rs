@@ -20,7 +20,14 @@ impl Delivering<'_> {
     /// Adds a message to the session's queue, within the limits of the session and the shard.
     /// Returns false if there is no room.
     pub(super) fn offer(&mut self, item: Outgoing) -> bool {
-        let charge = self.cx.room.charge(&item.body);
+        let Some(session) = self.connection.session() else {
+            return false;
+        };
+        let charge = self
+            .cx
+            .queues
+            .room(session.tenant.number)
+            .charge(&item.body);
         self.offer_charged(item, charge)
     }
 

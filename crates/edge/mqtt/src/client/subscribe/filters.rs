@@ -67,13 +67,19 @@ impl Subscribing<'_> {
     }
 
     fn mark_online(&mut self, id: &MemberId) {
-        let edge = self.cx.edge.clone();
         let Some(session) = self.connection.session() else {
             return;
         };
         if session.shares.is_none() {
-            let online = edge.services.dist.mark_online(session.tenant.number, id);
-            session.shares = Some(Box::new(Shares::new(online)));
+            let online = self
+                .cx
+                .edge
+                .services
+                .dist
+                .mark_online(session.tenant.number, id);
+            let loan = self.cx.queues.room(session.tenant.number).lend();
+            let bytes_max = session.tenant.settings.load().session_inbox_bytes;
+            session.shares = Some(Box::new(Shares::new(online, loan, bytes_max)));
         }
     }
 }

@@ -11,7 +11,7 @@ pub(super) fn tenant() -> TenantName {
     TenantName::new("default").unwrap()
 }
 
-/// Allows everything at once, until [`Provider::delay`].
+/// Allows everything at once, until [`Provider::delay`]. A client named "x of y" belongs to the tenant y.
 #[derive(Default)]
 pub(super) struct Provider {
     is_late: AtomicBool,
@@ -43,7 +43,7 @@ impl Provider {
         oldest.send(is_allowed).unwrap();
     }
 
-    fn ask<T: 'static>(&self, answer: fn(bool) -> T) -> Answer<T> {
+    fn ask<T: 'static>(&self, answer: impl FnOnce(bool) -> T + Send + 'static) -> Answer<T> {
         if !self.is_late.load(Ordering::Relaxed) {
             return Answer::Now(answer(true));
         }
@@ -56,8 +56,12 @@ impl Provider {
 impl Auth for Provider {
     fn authenticate(&self, request: AuthRequest) -> Answer<AuthAnswer> {
         assert_ne!(request.client_id, "panic", "the provider has a bug");
+        let named = request
+            .client_id
+            .split_once(" of ")
+            .map(|(_, name)| TenantName::new(name).unwrap());
         self.ask(|is_allowed| {
-            let (tenant, user) = (tenant(), None);
+            let (tenant, user) = (named.unwrap_or_else(tenant), None);
             let granted = is_allowed.then_some(Granted { tenant, user });
             Ok(granted.ok_or(Refusal::NotAuthorized))
         })

@@ -3,7 +3,7 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -168,7 +168,12 @@ impl Node {
 
     /// A connection without CONNECT, on which the node can write `room` bytes that the client has not read.
     pub(super) fn open(&self, version: Version, room: usize) -> Client {
-        let peer = (Ipv4Addr::LOCALHOST, 50_000).into();
+        self.open_from(Ipv4Addr::LOCALHOST.into(), version, room)
+    }
+
+    /// The same from this address.
+    pub(super) fn open_from(&self, address: IpAddr, version: Version, room: usize) -> Client {
+        let peer = (address, 50_000).into();
         let socket = self.parts.borrow().server.connect(0, peer, room);
         self.pass(0);
         let parts = self.parts.clone();

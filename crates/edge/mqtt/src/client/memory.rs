@@ -1,0 +1,112 @@
+//! What a connection holds of the shard's [pools](crate::session::charge), and how it gives that back.
+
+use std::net::{IpAddr, Ipv6Addr};
+
+use bifrust_model::EventKind;
+use bifrust_mqtt_codec::ReasonCode;
+
+use super::Client;
+use crate::connection::Phase;
+use crate::connection::ending::Ending;
+use crate::metrics::Drop;
+use crate::session::Session;
+use crate::session::charge::Room;
+
+/// This many bytes of a CONNECT need no loan.
+const CONNECT_SMALL: usize = 4 << 10;
+
+const ABOVE_SHARE: &str = "the memory for queues is full, and the tenant holds more than its share";
+
+impl Client<'_> {
+    /// Charges the bytes of an incomplete CONNECT to the client's network. Otherwise, clients that have not
+    /// authenticated could use up all memory.
+    #[inline]
+    pub(super) fn charge_connect(&mut self) -> Result<(), Ending> {
+        let bytes = self.connection.tail.len();
+        let (Phase::Fresh(loan), Some(transport)) =
+            (&mut self.connection.phase, &self.connection.transport)
+        else {
+            return Ok(());
+        };
+        if bytes > CONNECT_SMALL {
+            let lend = || {
+                Box::new(
+                    self.cx
+                        .unauthenticated
+                        .room(network_of(transport.peer.ip()))
+                        .lend(),
+                )
+            };
+            let loan = loan.get_or_insert_with(lend);
+            loan.resize(bytes);
+            if loan.room().is_full() {
+                return Err(too_many_connects());
+            }
+        }
+        Ok(())
+    }
+
+    /// The room of the connection's owner, and the bytes that [`Self::give_way`] can free in it; `None` if there are none.
+    pub(crate) fn reclaimable(&mut self) -> Option<(Room, u64)> {
+        match &self.connection.phase {
+            Phase::Fresh(Some(loan)) => Some((loan.room().clone(), loan.bytes() as u64)),
+            Phase::Serving(session) => {
+                let bytes = Some(reclaimable(session)).filter(|bytes| *bytes > 0)?;
+                Some((self.cx.queues.room(session.tenant.number).clone(), bytes))
+            }
+            _ => None,
+        }
+    }
+
+    /// Frees memory of an owner above its share. QoS 0 messages are dropped first. Others may not be lost silently, so
+    /// their connection ends.
+    pub(crate) fn give_way(&mut self, room: &Room) -> Result<(), Ending> {
+        while room.must_give_way() {
+            let Some(session) = self.connection.session() else {
+                return Err(too_many_connects());
+            };
+            match session.queue.drop_oldest_qos0() {
+                Some(item) => {
+                    self.cx.metrics.dropped(Drop::Full);
+                    self.emit(EventKind::Qos0Dropped, |event| {
+                        event.topic(&item.body.topic).detail(ABOVE_SHARE)
+                    });
+                    self.mark_dirty();
+                }
+                None if reclaimable(session) == 0 => break,
+                None => {
+                    return Err(Ending::of(
+                        EventKind::Overflowed,
+                        ReasonCode::QUOTA_EXCEEDED,
+                        ABOVE_SHARE,
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A member of a group may always have one message in flight.
+fn reclaimable(session: &Session) -> u64 {
+    let shares = session
+        .shares
+        .as_ref()
+        .filter(|shares| shares.has_several());
+    session.queue.bytes() + shares.map_or(0, |shares| shares.bytes())
+}
+
+fn too_many_connects() -> Ending {
+    Ending::silent(
+        EventKind::ResourceThrottled,
+        "too many large CONNECTs are arriving",
+    )
+}
+
+/// An IPv6 host can choose any address of its /64 network.
+fn network_of(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    }
+}

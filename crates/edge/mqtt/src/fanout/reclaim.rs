@@ -1,0 +1,39 @@
+//! Takes memory back from the owners that are above their fair share, when a [pool](crate::session::charge) is overfull.
+
+use std::cmp::Reverse;
+
+use super::Fanout;
+use crate::context::timer::STEP_MS;
+
+impl Fanout<'_> {
+    /// Runs at the end of each turn.
+    #[inline]
+    pub(super) fn reclaim_memory(&mut self) {
+        if self.is_overfull() && self.cx.now_ms >= self.cx.reclaim_ms {
+            self.reclaim();
+        }
+    }
+
+    #[inline]
+    fn is_overfull(&self) -> bool {
+        self.cx.queues.is_overfull() || self.cx.unauthenticated.is_overfull()
+    }
+
+    /// The owner that holds most gives way first, beginning with its largest connections.
+    #[cold]
+    fn reclaim(&mut self) {
+        let ids = self.connections.ids().into_iter();
+        let held = ids.filter_map(|id| Some((id, self.in_flow(id)?.reclaimable()?)));
+        let mut held: Vec<_> = held.filter(|(_, (room, _))| room.has_overdrawn()).collect();
+        held.sort_by_key(|(_, (room, bytes))| Reverse((room.used(), *bytes)));
+        for (id, (room, _)) in held {
+            if room.must_give_way() {
+                self.serve(id, |client| client.give_way(&room));
+            }
+        }
+        if self.is_overfull() {
+            // The rest cannot be taken back now. Each attempt visits all connections.
+            self.cx.reclaim_ms = self.cx.now_ms + STEP_MS;
+        }
+    }
+}
