@@ -80,9 +80,10 @@ pub(crate) struct Target {
     pub(crate) qos: Qos,
     /// Whether any subscription has Retain As Published.
     pub(crate) retain_as_published: bool,
-    /// Whether any subscription has No Local. The session's own messages then need
-    /// [`Subscriptions::own_target`].
+    /// Whether any subscription has No Local.
     pub(crate) has_no_local: bool,
+    /// If so, the options for the session's own messages, from its other subscriptions; `None` if it has no others.
+    pub(crate) own: Option<Box<Self>>,
     pub(crate) ids: Option<Arc<[u32]>>,
 }
 
@@ -140,6 +141,7 @@ pub(crate) struct Subscriptions {
     cache_bytes: usize,
     /// The cache is emptied above this size.
     cache_bytes_max: usize,
+    steps: u64,
 }
 
 #[cfg(test)]
@@ -163,6 +165,7 @@ impl Subscriptions {
             members: HashMap::default(),
             cache_bytes: 0,
             cache_bytes_max,
+            steps: 0,
         }
     }
 
@@ -351,7 +354,8 @@ impl Subscriptions {
         let mut found: SmallVec<[usize; 8]> = SmallVec::new();
         found.extend(self.find(tenant, topic));
         let of_tenant = self.tenants.entry(tenant).or_default();
-        of_tenant.trie.find(topic, &mut found);
+        let visited = of_tenant.trie.find(topic, &mut found);
+        self.steps += (visited + found.len()) as u64;
         let wildcards = of_tenant.wildcards.clone();
         let is_known = self.recent.note(tenant, topic);
         let local = Arc::new(LocalMatch {
@@ -401,39 +405,37 @@ impl Subscriptions {
             .collect()
     }
 
-    /// The options for delivering a session's own message: subscriptions with No Local do not
-    /// count.
-    pub(crate) fn own_target(
-        &mut self,
-        slot: u32,
-        tenant: TenantNumber,
-        topic: &str,
-    ) -> Option<Target> {
-        let mut found: SmallVec<[usize; 8]> = SmallVec::new();
-        found.extend(self.find(tenant, topic));
-        if let Some(of_tenant) = self.tenants.get(&tenant) {
-            of_tenant.trie.find(topic, &mut found);
-        }
-        let options: SmallVec<[SubscriptionOptions; 4]> = found
-            .iter()
-            .flat_map(|at| self.filters[*at].subscribers.iter())
-            .filter(|(of, options)| *of == slot && !options.no_local)
-            .map(|(_, options)| *options)
-            .collect();
-        (!options.is_empty()).then(|| merge(slot, options.iter()))
+    /// Number of filters and nodes of tries that matches have visited since the last call.
+    #[inline]
+    pub(crate) fn take_steps(&mut self) -> u64 {
+        std::mem::take(&mut self.steps)
     }
 }
 
 fn result_bytes(topic: &str, local: &LocalMatch) -> usize {
-    RESULT_BYTES + topic.len() + local.targets.len() * size_of::<Target>()
+    let own = local.targets.iter().filter(|target| target.own.is_some());
+    RESULT_BYTES + topic.len() + (local.targets.len() + own.count()) * size_of::<Target>()
 }
 
-fn merge<'a>(slot: u32, all: impl Iterator<Item = &'a SubscriptionOptions>) -> Target {
+fn merge<'a>(slot: u32, all: impl Iterator<Item = &'a SubscriptionOptions> + Clone) -> Target {
+    let mut target = combine(slot, all.clone());
+    if target.has_no_local {
+        let mut others = all.filter(|options| !options.no_local).peekable();
+        target.own = others
+            .peek()
+            .is_some()
+            .then(|| Box::new(combine(slot, others)));
+    }
+    target
+}
+
+fn combine<'a>(slot: u32, all: impl Iterator<Item = &'a SubscriptionOptions>) -> Target {
     let mut target = Target {
         slot,
         qos: Qos::AtMostOnce,
         retain_as_published: false,
         has_no_local: false,
+        own: None,
         ids: None,
     };
     let mut ids: SmallVec<[u32; 8]> = SmallVec::new();

@@ -64,9 +64,8 @@ impl Delivering<'_> {
             && !planted(Fault::NoLocalIgnored)
             && self.connection.session().is_some_and(is_own)
         {
-            let (tenant, topic) = (publication.tenant.number, message.topic.as_str());
-            if let Some(own) = self.cx.subscriptions.own_target(target.slot, tenant, topic) {
-                self.deliver_to(publication, &own, templates);
+            if let Some(own) = &target.own {
+                self.deliver_to(publication, own, templates);
             }
             return;
         }

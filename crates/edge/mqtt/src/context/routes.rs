@@ -1,14 +1,17 @@
 //! Registers the shard's filters in the node's routes, and removes them there.
 
-use bifrust_dist::{Receiver, RouteError};
+use std::sync::Arc;
+
+use bifrust_dist::{Publication, Receiver, RouteError};
 use bifrust_model::TenantNumber;
 use smallvec::{SmallVec, smallvec};
 
 use super::Context;
+use super::scheduler::MATCH_WORK;
 use super::timer::Timer;
 use crate::id::ConnectionId;
 use crate::mailbox::{Mail, Then};
-use crate::subscriptions::RouteStep;
+use crate::subscriptions::{LocalMatch, RouteStep};
 
 /// Milliseconds until a failed removal of a route is repeated.
 const ROUTE_RETRY_MS: u64 = 1000;
@@ -17,6 +20,18 @@ const ROUTE_RETRY_MS: u64 = 1000;
 const TOGETHER_MAX: usize = 256;
 
 impl Context {
+    /// The transient sessions of this shard that a topic leads to. A search counts as work, because a tenant's filters
+    /// decide how long it takes.
+    #[inline]
+    pub(crate) fn local_match(&mut self, publication: &Publication) -> Arc<LocalMatch> {
+        let local = self.subscriptions.matches(
+            publication.tenant.number,
+            publication.message.topic.as_str(),
+        );
+        self.work += MATCH_WORK * self.subscriptions.take_steps();
+        local
+    }
+
     /// Performs the next step for a filter's route.
     pub(crate) fn step_route(&mut self, at: usize, step: RouteStep) {
         self.step_routes([(at, step)]);

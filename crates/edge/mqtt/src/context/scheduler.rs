@@ -17,6 +17,9 @@ pub(crate) const PACKET_WORK: u64 = 64;
 /// Work for delivering a message to one receiver.
 pub(crate) const DELIVERY_WORK: u64 = 64;
 
+/// Work for one step of a search for matching filters.
+pub(super) const MATCH_WORK: u64 = 16;
+
 /// Work for the system calls of a connection's quantum, or of its arrival.
 pub(crate) const SOCKET_WORK: u64 = 2048;
 
@@ -47,7 +50,8 @@ pub(crate) struct Allowance {
 impl Allowance {
     pub(crate) const ALONE: Self = Self {
         reads: 4 * READ_BUFFER as u64,
-        packets: u64::MAX,
+        // So high that only very costly packets reach it. Another tenant is not seen before it ends.
+        packets: 16 << 20,
     };
     const CONTENDED: Self = Self {
         reads: ROUND_CONTENDED,

@@ -194,9 +194,7 @@ impl Shard {
         let before = self.cx.work;
         match mail {
             Mail::Publish(publication) => {
-                let tenant = publication.tenant.number;
-                let topic = publication.message.topic.as_str();
-                let local = self.cx.subscriptions.matches(tenant, topic);
+                let local = self.cx.local_match(&publication);
                 self.fanout().deliver_live(&publication, &local);
                 handed.add(&publication, self.receivers_since(before));
             }

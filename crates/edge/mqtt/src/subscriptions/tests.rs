@@ -53,9 +53,12 @@ fn no_local_is_taken_off_first_for_own_messages() {
     };
     subscriptions.add(1, TENANT, &filter("a"), no_local);
     assert!(subscriptions.matches(TENANT, "a").targets[0].has_no_local);
-    assert_eq!(subscriptions.own_target(1, TENANT, "a"), None);
+    assert_eq!(subscriptions.matches(TENANT, "a").targets[0].own, None);
     subscriptions.add(1, TENANT, &filter("+"), options(Qos::AtMostOnce, 2));
-    let own = subscriptions.own_target(1, TENANT, "a").unwrap();
+    let own = subscriptions.matches(TENANT, "a").targets[0]
+        .own
+        .clone()
+        .unwrap();
     assert_eq!(
         (own.qos, own.ids.as_deref()),
         (Qos::AtMostOnce, Some(&[2][..]))

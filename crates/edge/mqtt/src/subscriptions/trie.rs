@@ -179,7 +179,9 @@ impl Trie {
     }
 
     /// Adds the numbers of all matching filters.
-    pub(super) fn find(&self, topic: &str, found: &mut SmallVec<[usize; 8]>) {
+    /// Returns the number of nodes that it has visited.
+    pub(super) fn find(&self, topic: &str, found: &mut SmallVec<[usize; 8]>) -> usize {
+        let mut visited = 0;
         // MQTT-4.7.2-1: a leading wildcard does not match `$`.
         let mut has_wildcards = !topic.starts_with('$');
         let mut nodes: SmallVec<[Option<u32>; 16]> = SmallVec::new();
@@ -188,6 +190,7 @@ impl Trie {
         let mut rest = Some(topic);
         while let Some(text) = rest {
             let (level, below) = split(text);
+            visited += nodes.len();
             for at in nodes.drain(..) {
                 let branches = self.branches(at);
                 let mut plus = None;
@@ -208,7 +211,7 @@ impl Trie {
             }
             std::mem::swap(&mut nodes, &mut next);
             if nodes.is_empty() {
-                return;
+                return visited;
             }
             has_wildcards = true;
             rest = below;
@@ -219,6 +222,7 @@ impl Trie {
             let ends = node.here.into_iter().chain(node.below.multi);
             found.extend(ends.map(|number| number as usize));
         }
+        visited
     }
 
     #[cfg(test)]

@@ -75,10 +75,7 @@ impl Publishing<'_> {
         {
             return local.clone();
         }
-        let local = self
-            .cx
-            .subscriptions
-            .matches(publication.tenant.number, topic.as_str());
+        let local = self.cx.local_match(publication);
         if let Some(last_topic) = last_topic {
             last_topic.local = Some(local.clone());
         }

@@ -1,4 +1,4 @@
-//! A tenant or a network that fills the memory of a shard hurts only itself.
+//! A tenant or a network that fills the memory or the time of a shard hurts only itself.
 
 use std::net::IpAddr;
 use std::num::NonZeroU16;
@@ -9,7 +9,7 @@ use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version, encode};
 use bytes::BytesMut;
 
 use super::node::{Client, Node};
-use crate::client::ack;
+use crate::client::{ack, publish};
 
 /// Bytes of each shard's pool for queues. A quarter of that is for large CONNECTs.
 const POOL: usize = 1 << 20;
@@ -180,4 +180,44 @@ fn unfinished_connects_of_one_network_give_way_to_those_of_another() {
     assert_eq!(node.count(EventKind::ResourceThrottled), 30);
     expect_large_connect(&node, "2001:db8:0:1::1".parse().unwrap());
     assert!(node.count(EventKind::ResourceThrottled) > 30);
+}
+
+#[test]
+fn a_tenant_whose_topics_are_costly_to_match_does_not_keep_a_shard() {
+    const MESSAGES: u16 = 2_000;
+    let node = Node::start();
+    node.set(Settings {
+        max_topic_filters_per_inbox: 1_024,
+        ..Settings::default()
+    });
+    // Shards get connections in turn, so the first and the third have the same.
+    let (mut costly, _other, quiet) = (
+        node.client("costly"),
+        node.client("other"),
+        node.client("quiet of neighbour"),
+    );
+    for filter in 0..1_024 {
+        let level = |at: u32| if filter >> at & 1 == 1 { "+/" } else { "a/" };
+        let filter: String = (0..10).map(level).chain(["#"]).collect();
+        assert_eq!(
+            costly.subscribe(&filter, Qos::AtMostOnce),
+            ReasonCode::SUCCESS
+        );
+    }
+    let mut bytes = BytesMut::new();
+    for n in 0..MESSAGES {
+        let message = publish(&format!("{}{n}", "a/".repeat(10)), Qos::AtMostOnce, 0, "");
+        encode(&Packet::Publish(message), Version::V5, &mut bytes).unwrap();
+    }
+    costly.stream.socket.write(&bytes);
+    quiet.stream.socket.write(&[0xC0, 0]);
+    node.turn_once();
+    node.turn_once();
+    assert_eq!(quiet.stream.socket.read(2)[..], [0xD0, 0]);
+    let delivered =
+        costly.stream.socket.read(usize::MAX).len() * usize::from(MESSAGES) / bytes.len();
+    assert!(
+        (1..500).contains(&delivered),
+        "{delivered} messages came before the PINGRESP"
+    );
 }

@@ -161,6 +161,12 @@ impl Node {
         self.parts.borrow_mut().pass(ms);
     }
 
+    /// Gives the shards one turn, whatever work is left after it.
+    pub(super) fn turn_once(&self) {
+        let parts = &mut *self.parts.borrow_mut();
+        parts.server.turn(Duration::from_millis(parts.now_ms));
+    }
+
     /// Lets this many milliseconds pass while the process does not run.
     pub(super) fn stand_still(&self, ms: u64) {
         self.parts.borrow_mut().advance(ms);
