@@ -9,6 +9,7 @@ mod cli;
 mod clock;
 mod commands;
 mod data_folder;
+mod descriptors;
 mod doctor;
 mod fairness;
 mod import;

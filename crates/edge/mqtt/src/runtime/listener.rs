@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener};
+use std::os::fd::AsRawFd as _;
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use bifrust_transport::{Refused, Stream, canonical};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::{SocketFlags, acceptfrom_with};
+use rustix::process::{Resource, getrlimit};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
 use crate::config::TcpKeepAlive;
@@ -28,6 +30,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of attempts per listener before the shards get a turn. If all fail, the cause is not a single
 /// connection.
 const ATTEMPTS_MAX: u32 = 256;
+
+const NO_DESCRIPTOR: &str =
+    "the node is near its limit of open files; raise that limit, or add a node";
 
 pub(super) fn bind(
     address: SocketAddr,
@@ -108,12 +113,23 @@ impl Acceptor {
             return Next::Never;
         }
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-        let mut failures = 0;
+        let (mut failures, reserved) = (0, first_reserved(getrlimit(Resource::Nofile).current));
         for _ in 0..ATTEMPTS_MAX {
             match acceptfrom_with(&self.sockets[index], flags) {
                 Ok((socket, peer)) => {
                     if let Some(peer) = peer.and_then(|peer| SocketAddr::try_from(peer).ok()) {
-                        hand_over(edge, Stream::Tcp(socket.into()), canonical(peer), index);
+                        let peer = canonical(peer);
+                        if u64::from(socket.as_raw_fd().cast_unsigned()) < reserved {
+                            hand_over(edge, Stream::Tcp(socket.into()), peer, index);
+                        } else {
+                            turn_away(
+                                edge,
+                                peer,
+                                Refused::Full,
+                                EventKind::ServerBusy,
+                                NO_DESCRIPTOR,
+                            );
+                        }
                     }
                     if !has_waiting(&self.sockets[index]) {
                         break;
@@ -131,6 +147,14 @@ impl Acceptor {
         }
         Next::WhenReady
     }
+}
+
+/// The lowest file descriptor that no MQTT connection gets, given the limit of open files. The kernel gives out the lowest
+/// free one, so the rest stays for storage, links and the API. Without them the node would fail.
+fn first_reserved(limit: Option<u64>) -> u64 {
+    limit.map_or(u64::MAX, |limit| {
+        limit - (limit / 16).clamp(128, 2048).min(limit / 2)
+    })
 }
 
 /// Whether another connection waits. An `accept` that finds none costs several times as much, because the kernel creates
