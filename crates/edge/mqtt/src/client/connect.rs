@@ -20,6 +20,7 @@ use bifrust_registry::RegistryError;
 use bytestring::ByteString;
 
 use super::Client;
+use super::memory::lend_for_waiting;
 use crate::chain::Grant;
 use crate::connection::connecting::{Accepted, ConnectState, Connecting, Identity};
 use crate::connection::ending::Ending;
@@ -107,6 +108,7 @@ impl Handshake<'_> {
         };
         let peer = transport.peer;
         let tls = transport.tls_facts();
+        let loan = lend_for_waiting(self.cx, &mut self.connection.phase, peer, packet_len)?;
         let listener = edge.listeners.get(usize::from(self.connection.listener));
         let tenant = listener.map_or(Ok(None), |listener| listener.tenant_of(tls.as_ref()));
         let Ok(listener_tenant) = tenant else {
@@ -146,7 +148,7 @@ impl Handshake<'_> {
             packet_len,
             client_id,
             is_id_assigned,
-            state: ConnectState::Authenticating,
+            state: ConnectState::Authenticating(loan),
             is_kicked: false,
             judged_by: JudgedBy::new(edge.services.auth.version()),
         }));

@@ -1,19 +1,24 @@
 //! What a connection holds of the shard's [pools](crate::session::charge), and how it gives that back.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::ReasonCode;
 
 use super::Client;
 use crate::connection::Phase;
+use crate::connection::connecting::ConnectState;
 use crate::connection::ending::Ending;
+use crate::context::Context;
 use crate::metrics::Drop;
 use crate::session::Session;
-use crate::session::charge::Room;
+use crate::session::charge::{Loan, Room};
 
 /// This many bytes of a CONNECT need no loan.
 const CONNECT_SMALL: usize = 4 << 10;
+
+/// Nor does a CONNECT of this size while it is authenticated, so that a storm of clients with long tokens is not refused.
+const WAITING_SMALL: usize = 16 << 10;
 
 const ABOVE_SHARE: &str = "the memory for queues is full, and the tenant holds more than its share";
 
@@ -23,25 +28,14 @@ impl Client<'_> {
     #[inline]
     pub(super) fn charge_connect(&mut self) -> Result<(), Ending> {
         let bytes = self.connection.tail.len();
-        let (Phase::Fresh(loan), Some(transport)) =
-            (&mut self.connection.phase, &self.connection.transport)
-        else {
-            return Ok(());
-        };
-        if bytes > CONNECT_SMALL {
-            let lend = || {
-                Box::new(
-                    self.cx
-                        .unauthenticated
-                        .room(network_of(transport.peer.ip()))
-                        .lend(),
-                )
-            };
-            let loan = loan.get_or_insert_with(lend);
-            loan.resize(bytes);
-            if loan.room().is_full() {
-                return Err(too_many_connects());
-            }
+        if bytes > CONNECT_SMALL
+            && let Some(peer) = self.connection.peer()
+            && let Phase::Fresh(loan) = &mut self.connection.phase
+        {
+            resize(
+                loan.get_or_insert_with(|| Box::new(lend(self.cx, peer))),
+                bytes,
+            )?;
         }
         Ok(())
     }
@@ -50,6 +44,12 @@ impl Client<'_> {
     pub(crate) fn reclaimable(&mut self) -> Option<(Room, u64)> {
         match &self.connection.phase {
             Phase::Fresh(Some(loan)) => Some((loan.room().clone(), loan.bytes() as u64)),
+            Phase::Connecting(connecting) => match &connecting.state {
+                ConnectState::Authenticating(Some(loan)) => {
+                    Some((loan.room().clone(), loan.bytes() as u64))
+                }
+                _ => None,
+            },
             Phase::Serving(session) => {
                 let bytes = Some(reclaimable(session)).filter(|bytes| *bytes > 0)?;
                 Some((self.cx.queues.room(session.tenant.number).clone(), bytes))
@@ -85,6 +85,34 @@ impl Client<'_> {
         }
         Ok(())
     }
+}
+
+/// The loan for a whole CONNECT of `bytes`, which is kept while it is authenticated. It replaces that for its arrival.
+pub(super) fn lend_for_waiting(
+    cx: &mut Context,
+    phase: &mut Phase,
+    peer: SocketAddr,
+    bytes: usize,
+) -> Result<Option<Loan>, Ending> {
+    *phase = Phase::Fresh(None);
+    if bytes <= WAITING_SMALL {
+        return Ok(None);
+    }
+    let mut loan = lend(cx, peer);
+    resize(&mut loan, bytes)?;
+    Ok(Some(loan))
+}
+
+fn lend(cx: &mut Context, peer: SocketAddr) -> Loan {
+    cx.unauthenticated.room(network_of(peer.ip())).lend()
+}
+
+fn resize(loan: &mut Loan, bytes: usize) -> Result<(), Ending> {
+    loan.resize(bytes);
+    if loan.room().is_full() {
+        return Err(too_many_connects());
+    }
+    Ok(())
 }
 
 /// A member of a group may always have one message in flight.

@@ -10,6 +10,7 @@ use bifrust_planted::protocol::Fault;
 use bifrust_plugin_api::Granted;
 
 use crate::chain::Grant;
+use crate::session::charge::Loan;
 use crate::session::exchange::Exchange;
 use crate::session::grant::JudgedBy;
 
@@ -31,7 +32,7 @@ pub(crate) struct Connecting {
 impl Connecting {
     pub(crate) fn accepted(&self) -> Option<&Accepted> {
         match &self.state {
-            ConnectState::Authenticating | ConnectState::Authenticated(_) => None,
+            ConnectState::Authenticating(_) | ConnectState::Authenticated(_) => None,
             ConnectState::Accepted(accepted)
             | ConnectState::Claiming { accepted, .. }
             | ConnectState::Attaching(accepted)
@@ -53,7 +54,7 @@ impl Connecting {
 
     /// Takes the state out. The caller replaces it, or the whole phase.
     pub(crate) fn take_state(&mut self) -> ConnectState {
-        std::mem::replace(&mut self.state, ConnectState::Authenticating)
+        std::mem::replace(&mut self.state, ConnectState::Authenticating(None))
     }
 
     /// Changes from one state of an accepted client to another.
@@ -112,8 +113,8 @@ impl Accepted {
 
 /// How far a CONNECT has come, in the order of its steps.
 pub(crate) enum ConnectState {
-    /// Waits for a provider, or for the client's next AUTH.
-    Authenticating,
+    /// Waits for a provider, or for the client's next AUTH. The loan is for a large CONNECT.
+    Authenticating(Option<Loan>),
     /// Waits for the tenant.
     Authenticated(Identity),
     /// The tenant's settings allow the client. It has no claim to its session: it waits for the permission of its will,

@@ -171,7 +171,7 @@ impl Handshake<'_> {
             None => self.client().emit_unauthenticated(ending),
         }
         match connecting.state {
-            ConnectState::Authenticating
+            ConnectState::Authenticating(_)
             | ConnectState::Authenticated(_)
             | ConnectState::Accepted(_) => {}
             // Also withdraws a claim that waits.

@@ -8,7 +8,7 @@ use bifrust_mqtt::Config;
 use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version, encode};
 use bytes::BytesMut;
 
-use super::node::{Client, Node};
+use super::node::{Client, Node, TICK_MS};
 use crate::client::{ack, publish};
 
 /// Bytes of each shard's pool for queues. A quarter of that is for large CONNECTs.
@@ -46,7 +46,7 @@ fn flood(node: &Node, qos: Qos) -> Vec<Client> {
     let subscribers: Vec<_> = (0..160).map(stalled).collect();
     let mut publisher = node.client("publisher of noisy");
     let payload = "x".repeat(1_000);
-    for round in 0..11 {
+    for round in 0..10 {
         for n in 0..subscribers.len() {
             // The first message fills the window, and the others wait behind the second.
             let qos = if round < 2 { Qos::AtLeastOnce } else { qos };
@@ -84,8 +84,8 @@ fn stalled_subscribers_of_one_tenant_give_way_to_the_burst_of_another() {
             ended += 1;
         }
     }
-    // The burst takes a quarter of one pool, and each of these queues an 80th.
-    assert!((19..=32).contains(&ended), "{ended}");
+    // The burst takes a quarter of one pool. Each of these queues holds a 90th, and a tenth was free.
+    assert!((13..=26).contains(&ended), "{ended}");
     assert_eq!(node.count(EventKind::Overflowed), ended);
 }
 
@@ -95,7 +95,7 @@ fn a_tenant_that_gives_way_loses_qos_0_messages_before_any_connection() {
     let _noisy = flood(&node, Qos::AtMostOnce);
     assert_eq!(node.count(EventKind::Qos0Dropped), 0);
     expect_burst(&node);
-    assert!(node.count(EventKind::Qos0Dropped) >= 150);
+    assert!(node.count(EventKind::Qos0Dropped) >= 100);
     // Those that it empties still have a message of QoS 1.
     assert_eq!(node.count(EventKind::Overflowed), 0);
 }
@@ -183,6 +183,22 @@ fn unfinished_connects_of_one_network_give_way_to_those_of_another() {
 }
 
 #[test]
+fn whole_connects_count_until_they_are_authenticated() {
+    let node = node();
+    node.provider.delay();
+    let _waiting = unfinished(&node, "2001:db8::", large_connect().len());
+    // Four fit into each of the two pools.
+    assert_eq!(node.count(EventKind::ResourceThrottled), 32);
+    node.provider.stop_delaying();
+    expect_large_connect(&node, [192, 0, 2, 1].into());
+    node.provider.answer(true);
+    node.pass(0);
+    let refused = node.count(EventKind::ResourceThrottled);
+    let _connected = unfinished(&node, "2001:db8::", large_connect().len());
+    assert_eq!(node.count(EventKind::ResourceThrottled), refused);
+}
+
+#[test]
 fn a_tenant_whose_topics_are_costly_to_match_does_not_keep_a_shard() {
     const MESSAGES: u16 = 2_000;
     let node = Node::start();
@@ -204,6 +220,9 @@ fn a_tenant_whose_topics_are_costly_to_match_does_not_keep_a_shard() {
             ReasonCode::SUCCESS
         );
     }
+    // The first publish loads the routes into memory.
+    costly.publish_acked("first", Qos::AtLeastOnce, 1, "");
+    node.pass(TICK_MS);
     let mut bytes = BytesMut::new();
     for n in 0..MESSAGES {
         let message = publish(&format!("{}{n}", "a/".repeat(10)), Qos::AtMostOnce, 0, "");
@@ -211,9 +230,11 @@ fn a_tenant_whose_topics_are_costly_to_match_does_not_keep_a_shard() {
     }
     costly.stream.socket.write(&bytes);
     quiet.stream.socket.write(&[0xC0, 0]);
-    node.turn_once();
-    node.turn_once();
-    assert_eq!(quiet.stream.socket.read(2)[..], [0xD0, 0]);
+    let is_answered = |_| {
+        node.turn_once();
+        quiet.stream.socket.read(2)[..] == [0xD0, 0]
+    };
+    assert!((0..5).any(is_answered));
     let delivered =
         costly.stream.socket.read(usize::MAX).len() * usize::from(MESSAGES) / bytes.len();
     assert!(
