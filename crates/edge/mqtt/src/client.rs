@@ -17,7 +17,7 @@ mod events;
 mod explain;
 pub(crate) mod input;
 mod leave;
-mod memory;
+pub(crate) mod memory;
 mod observe;
 mod output;
 pub(crate) mod publish;

@@ -22,6 +22,15 @@ const WAITING_SMALL: usize = 16 << 10;
 
 const ABOVE_SHARE: &str = "the memory for queues is full, and the tenant holds more than its share";
 
+/// What a connection loses when it gives way.
+#[derive(Clone, Copy)]
+pub(crate) enum Loss {
+    /// Queued QoS 0 messages, as many as necessary.
+    Qos0,
+    /// The connection, because other messages may not be lost silently.
+    Connection,
+}
+
 impl Client<'_> {
     /// Charges the bytes of an incomplete CONNECT to the client's network. Otherwise, clients that have not
     /// authenticated could use up all memory.
@@ -58,32 +67,30 @@ impl Client<'_> {
         }
     }
 
-    /// Frees memory of an owner above its share. QoS 0 messages are dropped first. Others may not be lost silently, so
-    /// their connection ends.
-    pub(crate) fn give_way(&mut self, room: &Room) -> Result<(), Ending> {
-        while room.must_give_way() {
-            let Some(session) = self.connection.session() else {
-                return Err(too_many_connects());
-            };
-            match session.queue.drop_oldest_qos0() {
-                Some(item) => {
+    /// Frees memory of an owner above its share.
+    pub(crate) fn give_way(&mut self, room: &Room, loss: Loss) -> Result<(), Ending> {
+        match (loss, self.connection.session()) {
+            (Loss::Connection, None) => Err(too_many_connects()),
+            (Loss::Connection, Some(session)) if reclaimable(session) > 0 => Err(Ending::of(
+                EventKind::Overflowed,
+                ReasonCode::QUOTA_EXCEEDED,
+                ABOVE_SHARE,
+            )),
+            (Loss::Connection, Some(_)) => Ok(()),
+            (Loss::Qos0, _) => {
+                while room.must_give_way()
+                    && let Some(session) = self.connection.session()
+                    && let Some(item) = session.queue.drop_oldest_qos0()
+                {
                     self.cx.metrics.dropped(Drop::Full);
                     self.emit(EventKind::Qos0Dropped, |event| {
                         event.topic(&item.body.topic).detail(ABOVE_SHARE)
                     });
                     self.mark_dirty();
                 }
-                None if reclaimable(session) == 0 => break,
-                None => {
-                    return Err(Ending::of(
-                        EventKind::Overflowed,
-                        ReasonCode::QUOTA_EXCEEDED,
-                        ABOVE_SHARE,
-                    ));
-                }
+                Ok(())
             }
         }
-        Ok(())
     }
 }
 

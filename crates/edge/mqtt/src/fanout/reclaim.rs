@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use super::Fanout;
+use crate::client::memory::Loss;
 use crate::context::timer::STEP_MS;
 
 impl Fanout<'_> {
@@ -26,9 +27,10 @@ impl Fanout<'_> {
         let held = ids.filter_map(|id| Some((id, self.in_flow(id)?.reclaimable()?)));
         let mut held: Vec<_> = held.filter(|(_, (room, _))| room.has_overdrawn()).collect();
         held.sort_by_key(|(_, (room, bytes))| Reverse((room.used(), *bytes)));
-        for (id, (room, _)) in held {
-            if room.must_give_way() {
-                self.serve(id, |client| client.give_way(&room));
+        // No connection ends while QoS 0 messages can be dropped.
+        for loss in [Loss::Qos0, Loss::Connection] {
+            for (id, (room, _)) in held.iter().filter(|(_, (room, _))| room.must_give_way()) {
+                self.serve(*id, |client| client.give_way(room, loss));
             }
         }
         if self.is_overfull() {

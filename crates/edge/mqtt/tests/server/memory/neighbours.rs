@@ -220,25 +220,23 @@ fn a_tenant_whose_topics_are_costly_to_match_does_not_keep_a_shard() {
             ReasonCode::SUCCESS
         );
     }
-    // The first publish loads the routes into memory.
-    costly.publish_acked("first", Qos::AtLeastOnce, 1, "");
-    node.pass(TICK_MS);
     let mut bytes = BytesMut::new();
     for n in 0..MESSAGES {
         let message = publish(&format!("{}{n}", "a/".repeat(10)), Qos::AtMostOnce, 0, "");
         encode(&Packet::Publish(message), Version::V5, &mut bytes).unwrap();
     }
+    // Afterwards the node has the routes of these topics, and only the shard's search remains.
+    costly.stream.socket.write(&bytes);
+    node.pass(TICK_MS);
+    assert_eq!(costly.stream.socket.read(usize::MAX).len(), bytes.len());
+
     costly.stream.socket.write(&bytes);
     quiet.stream.socket.write(&[0xC0, 0]);
-    let is_answered = |_| {
+    let delivered_in_turn = |_| {
         node.turn_once();
-        quiet.stream.socket.read(2)[..] == [0xD0, 0]
+        costly.stream.socket.read(usize::MAX).len() * usize::from(MESSAGES) / bytes.len()
     };
-    assert!((0..5).any(is_answered));
-    let delivered =
-        costly.stream.socket.read(usize::MAX).len() * usize::from(MESSAGES) / bytes.len();
-    assert!(
-        (1..500).contains(&delivered),
-        "{delivered} messages came before the PINGRESP"
-    );
+    let most = (0..5).map(delivered_in_turn).max().unwrap();
+    assert!((1..50).contains(&most), "{most} messages in one turn");
+    assert_eq!(quiet.stream.socket.read(2)[..], [0xD0, 0]);
 }
