@@ -35,7 +35,8 @@ use crate::caller::{self, Caller, UNKNOWN_KEY};
 use crate::extract::{OfTenant, Running};
 use crate::handler::ApiState;
 use crate::health::Readiness;
-use crate::listener::Peer;
+use crate::holder::{Account, Holder};
+use crate::listener::{Peer, Place};
 use crate::problem::Problem;
 
 /// Requests without valid credentials that one address may send per second. Each is a line in the audit log.
@@ -45,25 +46,6 @@ const TOO_MANY_FAILURES: Problem = Problem::fixed(
     StatusCode::TOO_MANY_REQUESTS,
     "this address has sent too many requests without a valid API key",
 );
-
-/// What shares a rate limit.
-#[derive(Clone, PartialEq, Eq, Hash)]
-enum Account {
-    /// All keys of a tenant, because its admin can make more of them.
-    Tenant(TenantName),
-    Key(String),
-}
-
-impl Account {
-    /// `None` for local administrators, who have no limits.
-    fn of(caller: &Caller) -> Option<Self> {
-        caller.key?;
-        Some(match &caller.tenant {
-            Some(tenant) => Self::Tenant(tenant.clone()),
-            None => Self::Key(caller.name.clone()),
-        })
-    }
-}
 
 /// The rules and the state of the guard.
 pub(crate) struct Guard {
@@ -90,7 +72,8 @@ impl Guard {
     }
 
     /// The caller of a request, within its rate limit.
-    async fn admit(&self, peer: Peer, headers: &HeaderMap) -> Result<Caller, Problem> {
+    async fn admit(&self, peer: Peer, request: &Parts) -> Result<Caller, Problem> {
+        let headers = &request.headers;
         let caller = match self.check_host(peer, headers) {
             Ok(()) => self.identify(peer, headers).await,
             Err(problem) => Err(problem),
@@ -102,6 +85,9 @@ impl Guard {
                 TOO_MANY_FAILURES
             }
         })?;
+        if let Some(place) = request.extensions.get::<Place>() {
+            place.assign(Holder::of(&caller));
+        }
         let Some(account) = Account::of(&caller) else {
             return Ok(caller);
         };
@@ -213,7 +199,7 @@ impl Guard {
         // Reserved first, so that no change happens without its record.
         let place = self.audit.reserve();
         let allowed = async {
-            let caller = self.admit(peer, &parts.headers).await?;
+            let caller = self.admit(peer, &parts).await?;
             record.set_caller(&caller);
             self.authorise(&caller, &mut parts).await?;
             match &place {

@@ -27,6 +27,7 @@ pub mod fuzz;
 mod guard;
 mod handler;
 mod health;
+mod holder;
 mod intake;
 mod legacy;
 mod listener;

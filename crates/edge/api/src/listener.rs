@@ -1,5 +1,11 @@
 //! Accepts HTTP connections over TCP, TLS and the Unix socket, and limits their number and duration.
 
+mod places;
+mod shares;
+#[cfg(test)]
+mod tests;
+
+use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -7,33 +13,57 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use axum::Router;
+use axum::body::HttpBody as _;
 use axum::extract::Request;
 use axum::extract::connect_info::{ConnectInfo, Connected};
 use axum::http::{HeaderValue, header};
-use axum::middleware::Next;
+use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::serve::{IncomingStream, Listener};
 use bifrust_mqtt::Tls;
+use bifrust_plugin_api::{Meter, Meters};
+use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep};
 use tokio_rustls::{Accept, TlsAcceptor};
 
+pub(crate) use self::places::Place;
+use self::places::Places;
+use crate::holder::Holder;
 use crate::owner;
 
-/// Maximum number of simultaneous connections of each listener; further ones wait in the queue of the operating
-/// system.
-pub(crate) const CONNECTIONS_MAX: usize = 64;
-/// Age from which a connection is closed after its next response, so that waiting clients get a turn.
+/// Maximum number of simultaneous connections of each listener. For each further one, another gives way.
+const PLACES_MAX: usize = 512;
+/// The same if the process may open only few files.
+const PLACES_MIN: usize = 64;
+/// Maximum number of connections that have given way and are not closed yet.
+const CLOSING_MAX: usize = 8;
+/// Age from which a connection is closed after its next response.
 const REUSE_FOR: Duration = Duration::from_secs(20);
+/// Size of a request with its response from which the connection is closed, because only that frees its buffers.
+const REUSE_BYTES_MAX: usize = 256 << 10;
 /// Maximum duration of a connection, so that slow clients do not block others. Each request has at least 60 s of it.
 const LIFETIME: Duration = Duration::from_secs(85);
-/// Maximum time without a complete request, from the beginning of the connection or the last
-/// response. Otherwise, a few silent clients could block all others.
+/// Maximum time without the complete header of a request, from the beginning of the connection or the last response.
 const SILENCE: Duration = Duration::from_secs(5);
 /// Pause after a failed accept, for example because of too many open files.
 const RETRY: Duration = Duration::from_millis(200);
+
+/// The number of connections that a listener may have: at most an eighth of the files that the process may open.
+pub(crate) fn places() -> usize {
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    usize::try_from(files / 8).map_or(PLACES_MAX, |part| part.clamp(PLACES_MIN, PLACES_MAX))
+}
+
+/// What each request knows of its connection.
+#[derive(Clone, Debug)]
+pub(crate) struct Connection {
+    peer: Peer,
+    place: Place,
+}
 
 /// The other end of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -53,13 +83,21 @@ enum Origin {
     },
 }
 
-impl Connected<IncomingStream<'_, Bounded>> for Peer {
+impl Connected<IncomingStream<'_, Bounded>> for Connection {
     fn connect_info(stream: IncomingStream<'_, Bounded>) -> Self {
-        *stream.remote_addr()
+        stream.remote_addr().clone()
     }
 }
 
 impl Peer {
+    /// For whom the client counts as long as it has shown no credentials.
+    pub(crate) fn stranger(&self) -> Holder {
+        match self.origin {
+            Origin::Tcp { remote, .. } => Holder::at(remote.ip()),
+            Origin::Socket { user } => Holder::User(user),
+        }
+    }
+
     /// The client's address; `None` on the Unix socket.
     pub(crate) fn ip(&self) -> Option<IpAddr> {
         match self.origin {
@@ -88,14 +126,25 @@ impl Peer {
     }
 }
 
-/// Middleware that ends an old connection between two requests, before its lifetime can end in the middle of one.
-pub(crate) async fn close_when_old(
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    request: Request,
+/// Middleware that tells the connection's place of each request, and gives the request its [`Peer`] and [`Place`]. It ends
+/// an old connection between two requests, before its lifetime can end in the middle of one.
+async fn attend(
+    ConnectInfo(Connection { peer, place }): ConnectInfo<Connection>,
+    mut request: Request,
     next: Next,
 ) -> Response {
-    let mut response = next.run(request).await;
-    if peer.since.elapsed() >= REUSE_FOR {
+    place.begin_request(peer.stranger(), Instant::now());
+    request.extensions_mut().insert(ConnectInfo(peer));
+    request.extensions_mut().insert(place.clone());
+    let mut response = tokio::select! {
+        biased;
+        // Nothing may be reading from the connection now. The attempt to write this response fails, and closes it.
+        () = poll_fn(|context| place.poll_lost(context)) => return Response::default(),
+        response = next.run(request) => response,
+    };
+    let size = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
+    let bytes = place.end_request(size, Instant::now());
+    if bytes >= REUSE_BYTES_MAX || peer.since.elapsed() >= REUSE_FOR {
         (response.headers_mut()).insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     response
@@ -158,40 +207,58 @@ impl Stream {
 
 pub(crate) struct Bounded {
     source: Source,
-    places: Arc<Semaphore>,
+    places: Places,
+    /// One for each open connection, with or without a place.
+    descriptors: Arc<Semaphore>,
 }
 
 impl Bounded {
-    pub(crate) fn new(source: Source) -> Self {
+    pub(crate) fn new(source: Source, places: usize, meters: &dyn Meters) -> Self {
+        let displaced = meters.counter(Meter::new(
+            "bifrust_api_connections_displaced",
+            "Connections of the HTTP port that were closed to make room for others.",
+        ));
         Self {
             source,
-            places: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            places: Places::new(places, displaced),
+            descriptors: Arc::new(Semaphore::new(places + CLOSING_MAX)),
         }
+    }
+
+    pub(crate) async fn serve(self, router: Router) -> io::Result<()> {
+        let router = router.layer(middleware::from_fn(attend));
+        let service = router.into_make_service_with_connect_info::<Connection>();
+        axum::serve(self, service).await
     }
 }
 
 impl Listener for Bounded {
     type Io = Held;
-    type Addr = Peer;
+    type Addr = Connection;
 
-    async fn accept(&mut self) -> (Held, Peer) {
-        let place = loop {
-            if let Ok(place) = self.places.clone().acquire_owned().await {
-                break place;
+    async fn accept(&mut self) -> (Held, Connection) {
+        // Lets the previous connection show its key, so that a burst of callers is not taken for one of strangers.
+        tokio::task::yield_now().await;
+        let descriptor = loop {
+            if let Ok(descriptor) = self.descriptors.clone().acquire_owned().await {
+                break descriptor;
             }
         };
         loop {
             match self.source.accept().await {
                 Ok((stream, origin)) => {
                     let since = Instant::now();
+                    let peer = Peer { origin, since };
+                    let place = self.places.take(peer.stranger(), since);
                     let held = Held {
                         stream,
-                        end: Box::pin(tokio::time::sleep(SILENCE)),
+                        end: Box::pin(tokio::time::sleep_until(since + SILENCE)),
                         last: since + LIFETIME,
-                        question: Question::default(),
-                        _place: place,
+                        written_at: since,
+                        place: place.clone(),
+                        _descriptor: descriptor,
                     };
-                    return (held, Peer { origin, since });
+                    return (held, Connection { peer, place });
                 }
                 Err(error) => {
                     tracing::warn!(%error, "the API port cannot accept a connection");
@@ -202,7 +269,7 @@ impl Listener for Bounded {
     }
 
     /// A listener has no peer. axum does not call this while it serves.
-    fn local_addr(&self) -> io::Result<Peer> {
+    fn local_addr(&self) -> io::Result<Connection> {
         Err(io::ErrorKind::Unsupported.into())
     }
 }
@@ -214,39 +281,29 @@ pub(crate) struct Held {
     end: Pin<Box<Sleep>>,
     /// When the connection is closed in any case.
     last: Instant,
-    question: Question,
-    _place: OwnedSemaphorePermit,
+    written_at: Instant,
+    place: Place,
+    _descriptor: OwnedSemaphorePermit,
 }
 
-/// Detects the end of a request's header, which is an empty line.
-#[derive(Debug, Default)]
-struct Question {
-    is_line_empty: bool,
-    is_whole: bool,
-}
-
-impl Question {
-    fn read(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            match byte {
-                b'\n' => {
-                    self.is_whole |= self.is_line_empty;
-                    self.is_line_empty = true;
-                }
-                b'\r' => {}
-                _ => self.is_line_empty = false,
-            }
-        }
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.place.leave();
     }
 }
 
 impl Held {
-    fn ends_within(&mut self, limit: Duration) {
-        let end = Instant::now() + limit;
-        self.end.as_mut().reset(end.min(self.last));
-    }
-
     fn check_end(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        if self.place.poll_lost(context).is_ready() {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        let end = match self.place.idle_since() {
+            Some(since) => self.last.min(since.max(self.written_at) + SILENCE),
+            None => self.last,
+        };
+        if self.end.deadline() != end {
+            self.end.as_mut().reset(end);
+        }
         match self.end.as_mut().poll(context) {
             Poll::Ready(()) => Err(io::ErrorKind::TimedOut.into()),
             Poll::Pending => Ok(()),
@@ -263,11 +320,8 @@ impl AsyncRead for Held {
         self.check_end(context)?;
         let before = buffer.filled().len();
         let read = ready!(self.stream.poll_open(context))?.poll_read(context, buffer);
-        if !self.question.is_whole {
-            self.question.read(&buffer.filled()[before..]);
-            if self.question.is_whole {
-                self.ends_within(LIFETIME);
-            }
+        if buffer.filled().len() > before {
+            self.place.receive(buffer.filled().len() - before);
         }
         read
     }
@@ -281,10 +335,8 @@ impl AsyncWrite for Held {
     ) -> Poll<io::Result<usize>> {
         self.check_end(context)?;
         let written = ready!(self.stream.poll_open(context))?.poll_write(context, bytes);
-        // After `100 Continue`, the request is still under way.
-        if written.is_ready() && !bytes.starts_with(b"HTTP/1.1 100 ") {
-            self.question = Question::default();
-            self.ends_within(SILENCE);
+        if written.is_ready() {
+            self.written_at = Instant::now();
         }
         written
     }

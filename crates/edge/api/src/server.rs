@@ -14,7 +14,6 @@ use axum::response::{Html, IntoResponse};
 use axum::routing::get;
 use axum::{Router, middleware};
 use bifrust_kv::fitness::{Fitness, Symptom};
-use bifrust_mqtt::Tls;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
@@ -23,7 +22,7 @@ use crate::extract::BODY_BYTES_MAX;
 use crate::guard::{self, Audit, Guard, Rules};
 use crate::handler::ApiState;
 use crate::health::Readiness;
-use crate::listener::{self, Bounded, Peer, Source};
+use crate::listener::{self, Bounded, Source};
 use crate::problem::Problem;
 use crate::scrape::scrape;
 use crate::{compat, docs, legacy, openapi, socket, text, v1};
@@ -107,9 +106,8 @@ impl Server {
         let thread = std::thread::Builder::new()
             .name("api".to_owned())
             .spawn(move || {
-                let tls = config.tls.clone();
-                let router = router(ApiState(Arc::new(config)), audit);
-                let served = runtime.block_on(serve(listener, tls, socket.ok(), router, stopped));
+                let api = ApiState(Arc::new(config));
+                let served = runtime.block_on(serve(listener, socket.ok(), api, audit, stopped));
                 if let Err(error) = served {
                     tracing::error!(%error, "the API port cannot be set up, so it does not answer");
                 }
@@ -149,16 +147,20 @@ impl Drop for Server {
 
 async fn serve(
     listener: TcpListener,
-    tls: Option<Tls>,
     socket: Option<UnixListener>,
-    router: Router,
+    api: ApiState,
+    audit: Audit,
     stopped: oneshot::Receiver<()>,
 ) -> io::Result<()> {
-    let port = Source::Tcp(tokio::net::TcpListener::from_std(listener)?, tls);
+    let port = Source::Tcp(
+        tokio::net::TcpListener::from_std(listener)?,
+        api.tls.clone(),
+    );
     let socket = socket.map(tokio::net::UnixListener::from_std).transpose()?;
+    let router = router(api.clone(), audit);
     for source in [port].into_iter().chain(socket.map(Source::Socket)) {
-        let service = (router.clone()).into_make_service_with_connect_info::<Peer>();
-        tokio::spawn(axum::serve(Bounded::new(source), service).into_future());
+        let bounded = Bounded::new(source, listener::places(), &*api.meters);
+        tokio::spawn(bounded.serve(router.clone()));
     }
     let _ = stopped.await; // Dropping the sender is the signal.
     Ok(())
@@ -186,7 +188,6 @@ fn router(api: ApiState, audit: Audit) -> Router {
         .merge(operations)
         .fallback(unknown)
         .layer(middleware::from_fn(compat::as_in_bifromq))
-        .layer(middleware::from_fn(listener::close_when_old))
         .with_state(api)
 }
 
@@ -229,7 +230,6 @@ mod tests {
     use bifrust_plugin_api::{Events, Meter, Meters as _};
 
     use super::*;
-    use crate::listener::CONNECTIONS_MAX;
     use crate::{Access, BackupSlot, BrokerSlot, ClusterSlot, Health, IntakeSlot, MeterRegistry};
 
     fn config() -> Config {
@@ -304,13 +304,13 @@ mod tests {
     }
 
     #[test]
-    fn idle_connections_do_not_block_new_ones_for_long() {
+    fn connections_without_a_request_do_not_block_a_probe() {
         let (server, _, _) = start();
         let connect = |_| TcpStream::connect(server.address()).unwrap();
-        let mut silent: Vec<_> = (0..CONNECTIONS_MAX).map(connect).collect();
-        let answered = "GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n";
-        for (stream, begun) in silent.iter_mut().zip(["", "G", answered].iter().cycle()) {
-            stream.write_all(begun.as_bytes()).unwrap();
+        let mut silent: Vec<_> = (0..listener::places()).map(connect).collect();
+        for stream in &mut silent {
+            // On a slow machine, the first ones are closed by now.
+            let _ = stream.write_all(b"\r\n\r\n");
         }
         let mut stream = connect(0);
         let patience = std::time::Duration::from_secs(30);
