@@ -1,8 +1,11 @@
 //! Who sends a request, and in which role.
 
+#[cfg(test)]
+mod tests;
+
 use axum::http::StatusCode;
 use bifrust_model::TenantName;
-use bifrust_registry::Registry;
+use bifrust_registry::{ApiKey, Change, Item, Registry, Target, TenantStatus};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use utoipa::ToSchema;
@@ -41,6 +44,8 @@ pub(crate) struct Caller {
     pub(crate) tenant: Option<TenantName>,
     /// The hash of the key's secret; `None` for a local administrator.
     pub(crate) key: Option<[u8; 32]>,
+    /// When the key stops working; `None` for never.
+    expires_at: Option<Time>,
 }
 
 impl Caller {
@@ -51,15 +56,75 @@ impl Caller {
             role: Role::Admin,
             tenant: None,
             key: None,
+            expires_at: None,
         }
     }
 
-    /// Fails if the caller's key was deleted since the guard saw it, also with its tenant. For requests that have waited.
-    pub(crate) fn confirm(&self, registry: &Registry) -> Result<(), Problem> {
-        match &self.key {
-            Some(hash) if registry.key(hash).is_none() => Err(UNKNOWN_KEY),
-            _ => Ok(()),
+    fn of(target: Target, key: &ApiKey) -> Self {
+        Self {
+            name: target.name,
+            role: key.role.into(),
+            tenant: target.tenant,
+            key: Some(key.hash),
+            expires_at: key.expires_at.map(Time),
         }
+    }
+
+    /// The caller whose secret has this hash; `None` if no valid key has it.
+    fn with_hash(registry: &Registry, hash: &[u8; 32], now: Time) -> Option<Self> {
+        let (target, key) = registry.key(hash)?;
+        let is_valid = key.expires_at.is_none_or(|at| now.0 < at);
+        is_valid.then(|| Self::of(target, &key))
+    }
+
+    /// Fails if the caller has lost the right to a change since the guard saw it. For requests that have waited.
+    pub(crate) fn confirm(&self, registry: &Registry, now: Time) -> Result<(), Problem> {
+        let Some(hash) = &self.key else {
+            return Ok(());
+        };
+        let present = Self::with_hash(registry, hash, now).ok_or(UNKNOWN_KEY)?;
+        if present.role < self.role || present.tenant != self.tenant {
+            return Err(Problem::forbidden(format!(
+                "the rights of the key {} changed during this request; send it again",
+                self.name
+            )));
+        }
+        self.check_active(registry)
+    }
+
+    /// Fails if the caller's tenant is suspended or deleted.
+    pub(crate) fn check_active(&self, registry: &Registry) -> Result<(), Problem> {
+        let Some(name) = &self.tenant else {
+            return Ok(());
+        };
+        let tenant = registry.known(name);
+        match tenant.map(|it| registry.tenant_status(it.number)) {
+            Some(TenantStatus::Active) => Ok(()),
+            Some(TenantStatus::Suspended) => Err(Problem::forbidden(format!(
+                "the tenant {name} is suspended, so its keys can only read"
+            ))),
+            Some(TenantStatus::Deleted) | None => Err(UNKNOWN_KEY),
+        }
+    }
+
+    /// Fails if the change gives a key rights for a time at which the caller has none.
+    pub(crate) fn check_grant(&self, change: &Change, now: Time) -> Result<(), Problem> {
+        let (Some(Time(own_end)), Some(Item::Key(new))) = (self.expires_at, &change.after) else {
+            return Ok(());
+        };
+        let end = |key: &ApiKey| key.expires_at.unwrap_or(u64::MAX);
+        let adds_nothing = matches!(&change.before, Some(Item::Key(old))
+            if old.hash == new.hash && old.role >= new.role && end(old) >= end(new));
+        if end(new) <= own_end || adds_nothing {
+            return Ok(());
+        }
+        Err(Problem::forbidden(format!(
+            "the {} would last longer than the key {} of this request, which expires in {} seconds; let it expire \
+             before then (`--expires`, expires_in_seconds, or expires_at in a document), or use a key that lasts longer",
+            change.target,
+            self.name,
+            own_end.saturating_sub(now.0)
+        )))
     }
 }
 
@@ -71,14 +136,7 @@ pub(crate) const UNKNOWN_KEY: Problem = Problem::fixed(
 /// The caller that has this secret; `None` if no valid key has it.
 pub(crate) fn find(broker: &Broker, secret: &str) -> Option<Caller> {
     let hash = Sha256::digest(secret).into();
-    let (target, key) = broker.services.registry.key(&hash)?;
-    let is_valid = key.expires_at.is_none_or(|at| Time::now().0 < at);
-    is_valid.then(|| Caller {
-        name: target.name,
-        role: key.role.into(),
-        tenant: target.tenant,
-        key: Some(hash),
-    })
+    Caller::with_hash(&broker.services.registry, &hash, Time::now())
 }
 
 impl From<bifrust_registry::Role> for Role {

@@ -1,6 +1,8 @@
 //! What the operations on tenants, users, keys and placement rules share: changing the registry, and listing it.
 
 pub(crate) mod fields;
+#[cfg(test)]
+pub(crate) mod testing;
 
 use std::time::Duration;
 

@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::broker::Broker;
 use crate::caller::Caller;
+use crate::declared::fields::Time;
 use crate::handler::ApiState;
 use crate::health::Readiness;
 use crate::problem::Problem;
@@ -112,7 +113,7 @@ impl FromRequest<ApiState> for Body {
         let bytes = bytes.map_err(|error| Problem::new(error.status(), error.body_text()))?;
         // The caller decides how long the body takes.
         if let Some((caller, broker)) = caller.zip(api.broker.get()) {
-            caller.confirm(&broker.services.registry)?;
+            caller.confirm(&broker.services.registry, Time::now())?;
         }
         Ok(Self(bytes))
     }

@@ -24,7 +24,6 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bifrust_model::TenantName;
 use bifrust_plugin_api::{Counter, Meter, Meters};
-use bifrust_registry::TenantStatus;
 
 pub(crate) use self::audit::Audit;
 use self::audit::{Record, is_denial};
@@ -167,8 +166,9 @@ impl Guard {
         rule.check_role(caller)?;
         let tenant = named_tenant(rule, parts).await?;
         rule.check_scope(caller, tenant.as_ref())?;
-        if let Some(own) = caller.tenant.as_ref().filter(|_| !parts.method.is_safe()) {
-            self.check_active(own)?;
+        if caller.tenant.is_some() && !parts.method.is_safe() {
+            let Running(broker) = Running::of(&self.api)?;
+            caller.check_active(&broker.services.registry)?;
         }
         rule.check_query(&parts.uri)?;
         parts.extensions.insert(caller.clone());
@@ -176,21 +176,6 @@ impl Guard {
             parts.extensions.insert(OfTenant(tenant));
         }
         Ok(())
-    }
-
-    fn check_active(&self, name: &TenantName) -> Result<(), Problem> {
-        let Running(broker) = Running::of(&self.api)?;
-        let registry = &broker.services.registry;
-        match registry
-            .known(name)
-            .map(|it| registry.tenant_status(it.number))
-        {
-            Some(TenantStatus::Active) => Ok(()),
-            Some(TenantStatus::Suspended) => Err(Problem::forbidden(format!(
-                "the tenant {name} is suspended, so its keys can only read"
-            ))),
-            Some(TenantStatus::Deleted) | None => Err(UNKNOWN_KEY),
-        }
     }
 
     async fn serve(&self, peer: Peer, request: Request, next: Next) -> Response {

@@ -61,7 +61,7 @@ struct NewKey {
     /// The only tenant that the key may manage. Left out: the same tenants as the caller.
     #[schema(value_type = Option<String>, pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")]
     tenant: Option<Tenant>,
-    /// Seconds after which the key stops working. Left out: never.
+    /// Seconds after which the key stops working. Left out: never. A key that expires cannot create one that lasts longer.
     #[schema(minimum = 1)]
     expires_in_seconds: Option<u64>,
 }
@@ -142,7 +142,7 @@ async fn create_key(
         expires_at: new.expires_in_seconds.map(end),
     };
     let plan = || {
-        caller.confirm(registry)?;
+        caller.confirm(registry, Time::now())?;
         if registry.get(&target).is_some() {
             let why = format!("the {target} exists; delete it, or choose another name");
             return Err(Problem::conflict(why));
@@ -152,6 +152,7 @@ async fn create_key(
             before: None,
             after: Some(Item::Key(key.clone())),
         };
+        caller.check_grant(&change, Time::now())?;
         declared::with_tenant(registry, change)
     };
     update(registry, plan).await?;

@@ -19,6 +19,7 @@ use self::difference::Difference;
 use self::document::{DeclaredState, Source};
 use crate::caller::Caller;
 use crate::declared;
+use crate::declared::fields::Time;
 use crate::extract::{Body, Query, Running};
 use crate::handler::{ApiState, Routes};
 use crate::problem::Problem;
@@ -97,6 +98,9 @@ async fn apply_state(
     let (_permit, registry) = (permit().await?, &broker.services.registry);
     let Body(body) = Body::from_request(request, &api).await?;
     let changes = changes(registry, body, options).await?;
+    let now = Time::now();
+    caller.confirm(registry, now)?;
+    (changes.iter()).try_for_each(|change| caller.check_grant(change, now))?;
     let mut removed = changes.iter().filter(|change| change.after.is_none());
     let is_own = |it: &Change| {
         it.target.kind == Kind::Key && it.target.tenant.is_none() && it.target.name == caller.name

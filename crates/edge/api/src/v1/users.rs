@@ -12,7 +12,7 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 use crate::caller::Caller;
-use crate::declared::fields::{Rule, UserName, texts};
+use crate::declared::fields::{Rule, Time, UserName, texts};
 use crate::declared::{self, update};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::Routes;
@@ -264,7 +264,7 @@ async fn put_user(
     }
     let (mut status, mut shown) = (StatusCode::OK, None);
     let plan = || {
-        caller.confirm(registry)?;
+        caller.confirm(registry, Time::now())?;
         let old = stored(registry, &target);
         status = old.as_ref().map_or(StatusCode::CREATED, |_| StatusCode::OK);
         let new = Item::User(changes.applied_to(old.clone(), hashes.as_ref())?);
