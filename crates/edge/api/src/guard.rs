@@ -6,6 +6,7 @@
 //! ```
 
 mod audit;
+mod denials;
 pub(crate) mod proxy;
 mod rate;
 mod rule;
@@ -38,7 +39,7 @@ use crate::holder::{Account, Holder};
 use crate::listener::{Peer, Place};
 use crate::problem::Problem;
 
-/// Requests without valid credentials that one address may send per second. Each is a line in the audit log.
+/// Requests without valid credentials that one address may send per second.
 const FAILURES_PER_SECOND: u32 = 10;
 
 const TOO_MANY_FAILURES: Problem = Problem::fixed(
@@ -200,7 +201,7 @@ impl Guard {
         };
         if is_change || is_denial(response.status()) {
             record.set_response(&response);
-            Audit::write(record, place.ok().flatten());
+            self.audit.write(record, place.ok().flatten());
         }
         self.outcomes.of(response.status()).add(1);
         response
@@ -227,7 +228,7 @@ impl Guard {
                 None => {}
             }
             record.set_response(&response);
-            Audit::write(record, place);
+            self.audit.write(record, place);
         }
         response
     }

@@ -157,12 +157,14 @@ async fn serve(
         api.tls.clone(),
     );
     let socket = socket.map(tokio::net::UnixListener::from_std).transpose()?;
-    let router = router(api.clone(), audit);
+    let router = router(api.clone(), audit.clone());
+    tokio::spawn(audit.clone().keep_periods());
     for source in [port].into_iter().chain(socket.map(Source::Socket)) {
         let bounded = Bounded::new(source, listener::places(), &*api.meters);
         tokio::spawn(bounded.serve(router.clone()));
     }
     let _ = stopped.await; // Dropping the sender is the signal.
+    audit.end_period();
     Ok(())
 }
 

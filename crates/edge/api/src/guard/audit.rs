@@ -1,9 +1,11 @@
-//! The audit log: a record of each change and each denied request, in the node's log and optionally in a file.
+//! The audit log: a record of each change, and of denied requests up to a limit, in the node's log and optionally in a
+//! file.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use axum::http::StatusCode;
@@ -12,7 +14,9 @@ use axum::response::Response;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
+use super::denials::Denials;
 use crate::caller::{Caller, Role};
+use crate::holder::Holder;
 use crate::listener::Peer;
 use crate::problem::Problem;
 
@@ -25,9 +29,14 @@ const TEXT_MAX: usize = 2048;
 /// Pause after a failed write.
 const RETRY: Duration = Duration::from_secs(1);
 
+/// The time for which the limits of [`Denials`] apply.
+const PERIOD: Duration = Duration::from_secs(10);
+
 /// One request. It has no body, because bodies contain passwords and payloads.
 #[derive(Serialize)]
 pub(super) struct Record {
+    #[serde(skip)]
+    holder: Holder,
     time: String,
     caller: Option<String>,
     role: Option<Role>,
@@ -44,6 +53,10 @@ pub(super) struct Record {
     error: Option<String>,
 }
 
+fn now() -> String {
+    humantime::format_rfc3339_millis(SystemTime::now()).to_string()
+}
+
 fn shortened(text: &str) -> String {
     text.chars().take(TEXT_MAX).collect()
 }
@@ -52,7 +65,8 @@ impl Record {
     pub(super) fn of(peer: Peer, request: &Parts) -> Self {
         let tenant = request.headers.get("tenant_id");
         Self {
-            time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
+            holder: peer.stranger(),
+            time: now(),
             caller: None,
             role: None,
             from: peer
@@ -73,6 +87,7 @@ impl Record {
             None => caller.name.clone(),
         });
         self.role = Some(caller.role);
+        self.holder = Holder::of(caller);
     }
 
     /// Keeps the reason only of a denial: other errors may quote the body.
@@ -87,24 +102,32 @@ impl Record {
 /// Room for one record in the queue of the file.
 type Place = mpsc::OwnedPermit<Vec<u8>>;
 
-/// The queue of the file, if there is a file.
-pub(crate) struct Audit(Option<mpsc::Sender<Vec<u8>>>);
+/// The audit log. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Audit {
+    /// The queue of the file, if there is a file.
+    file: Option<mpsc::Sender<Vec<u8>>>,
+    denials: Arc<Mutex<Denials>>,
+}
 
 impl Audit {
-    /// Checks that the file can be written, and starts the thread that appends to it. The thread ends with `self`.
+    /// Checks that the file can be written, and starts the thread that appends to it. The thread ends with the last clone.
     pub(crate) fn start(file: Option<&Path>) -> io::Result<Self> {
         let Some(path) = file.map(PathBuf::from) else {
-            return Ok(Self(None));
+            return Ok(Self::default());
         };
         open(&path)?;
         let (send, records) = mpsc::channel(QUEUE);
         let thread = std::thread::Builder::new().name("audit".to_owned());
         thread.spawn(move || append_all(&path, records))?;
-        Ok(Self(Some(send)))
+        Ok(Self {
+            file: Some(send),
+            ..Self::default()
+        })
     }
 
     pub(super) fn reserve(&self) -> Result<Option<Place>, Problem> {
-        let place = self.0.clone().map(mpsc::Sender::try_reserve_owned);
+        let place = self.file.clone().map(mpsc::Sender::try_reserve_owned);
         place.transpose().map_err(|_| {
             Problem::unavailable(
                 "changes are refused until api.audit_file can be written again; the node's log has the reason",
@@ -112,7 +135,37 @@ impl Audit {
         })
     }
 
-    pub(super) fn write(record: Record, place: Option<Place>) {
+    fn denials(&self) -> MutexGuard<'_, Denials> {
+        self.denials.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends one period after the other, for ever.
+    pub(crate) async fn keep_periods(self) {
+        loop {
+            tokio::time::sleep(PERIOD).await;
+            self.end_period();
+        }
+    }
+
+    /// Says how many denied requests were left out, and lets their holders have lines again.
+    pub(crate) fn end_period(&self) {
+        let denials = std::mem::take(&mut *self.denials());
+        for (of, left_out) in denials.left_out() {
+            tracing::info!(target: "bifrust::audit", of, left_out, "denied API requests were left out of the log");
+            // The rest of the queue is for changes, which would be refused without it.
+            if let Some(file) = self.file.as_ref().filter(|it| it.capacity() > QUEUE / 4) {
+                let line = serde_json::json!({"time": now(), "of": of, "left_out": left_out});
+                let _ = file.try_send(format!("{line}\n").into_bytes()); // the node's log has it in any case
+            }
+        }
+    }
+
+    /// Only a denial may be left out. It has changed nothing.
+    pub(super) fn write(&self, record: Record, place: Option<Place>) {
+        let is_denied = StatusCode::from_u16(record.status).is_ok_and(is_denial);
+        if is_denied && !self.denials().admit(record.holder.clone()) {
+            return;
+        }
         tracing::info!(
             target: "bifrust::audit",
             caller = record.caller,
@@ -172,4 +225,54 @@ pub(super) fn is_denial(status: StatusCode) -> bool {
         status,
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::MISDIRECTED_REQUEST
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::guard::denials::OF_HOLDER_MAX;
+    use crate::holder::Account;
+
+    #[test]
+    fn denials_are_limited_for_each_holder_and_changes_are_not() {
+        let (send, mut lines) = mpsc::channel(QUEUE);
+        let audit = Audit {
+            file: Some(send),
+            ..Audit::default()
+        };
+        let mut lines = || -> Vec<Value> {
+            let all = std::iter::from_fn(|| lines.try_recv().ok());
+            all.map(|it| serde_json::from_slice(&it).unwrap()).collect()
+        };
+        let write = |key: &str, status| {
+            let record = Record {
+                holder: Holder::Account(Account::Key(key.to_owned())),
+                time: now(),
+                caller: None,
+                role: None,
+                from: String::new(),
+                method: String::new(),
+                path: String::new(),
+                tenant_id: None,
+                status,
+                error: None,
+            };
+            audit.write(record, audit.reserve().unwrap());
+        };
+        (0..OF_HOLDER_MAX + 70).for_each(|_| write("loud", 403));
+        assert_eq!(lines().len() as u64, OF_HOLDER_MAX);
+        write("quiet", 403);
+        (0..200).for_each(|_| write("loud", 204));
+        assert_eq!(lines().len(), 201);
+
+        audit.end_period();
+        let said = |line: &Value| json!([line["of"], line["left_out"]]);
+        let said: Value = lines().iter().map(said).collect();
+        assert_eq!(said, json!([["key loud", 70]]));
+        write("loud", 403);
+        audit.end_period();
+        assert_eq!(lines().len(), 1);
+    }
 }
