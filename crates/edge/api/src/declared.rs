@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bifrust_model::TenantName;
 use bifrust_registry::{Change, ChangeError, Item, Kind, Registry, Target, TenantState};
+use serde::Serialize;
 
 use crate::broker::answer;
 use crate::page::{Page, Paging};
@@ -21,6 +22,12 @@ const TRIES: u32 = 10;
 
 /// Maximum number of tenants that one page of users or keys searches.
 const SEARCHED_MAX: usize = 2_000;
+
+/// Size of a page of users or keys, as JSON, at which it ends. One user can have 32 KiB of rules.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// Number of items that are copied from the registry at once.
+const COPIED_MAX: usize = 64;
 
 /// Makes the changes that `plan` derives from the present state, all or none. Calls it again after a conflict.
 pub(crate) async fn update(
@@ -123,7 +130,7 @@ impl From<ChangeError> for Problem {
 
 /// A page of the items of one kind: those of the tenant `only`, or those of the cluster and then of each tenant.
 /// Positions have the form `TENANT/NAME`.
-pub(crate) fn page<T>(
+pub(crate) fn page<T: Serialize>(
     registry: &Registry,
     kind: Kind,
     only: Option<&TenantName>,
@@ -141,14 +148,24 @@ pub(crate) fn page<T>(
         kind,
         name: name.to_owned(),
     };
-    let mut items = Vec::new();
-    for _ in 0..SEARCHED_MAX {
-        for (name, item) in registry.list(&at, limit - items.len()) {
-            at.name = name;
-            items.extend(show(at.clone(), item));
-        }
-        if items.len() == limit {
-            break;
+    let (mut items, mut bytes) = (Vec::new(), 0);
+    'page: for _ in 0..SEARCHED_MAX {
+        loop {
+            let some = registry.list(&at, COPIED_MAX);
+            let is_last = some.len() < COPIED_MAX;
+            for (name, item) in some {
+                at.name = name;
+                if let Some(shown) = show(at.clone(), item) {
+                    bytes += serde_json::to_vec(&shown).map_or(0, |json| json.len());
+                    items.push(shown);
+                }
+                if items.len() == limit || bytes >= PAGE_BYTES_MAX {
+                    break 'page;
+                }
+            }
+            if is_last {
+                break;
+            }
         }
         let following = registry.tenants(at.tenant.as_ref(), 1).pop();
         let Some(following) = following.filter(|_| only.is_none()) else {
@@ -160,4 +177,46 @@ pub(crate) fn page<T>(
     let tenant = at.tenant.as_ref().map_or("", TenantName::as_str);
     let next = Some(format!("{tenant}/{}", at.name));
     Ok(Page { items, next })
+}
+
+#[cfg(test)]
+mod tests {
+    use bifrust_registry::User;
+    use serde_json::json;
+
+    use super::testing::Fixture;
+    use super::*;
+
+    #[tokio::test]
+    async fn large_items_make_short_pages_that_leave_none_out() {
+        let (fixture, tenant) = (Fixture::new().await, Fixture::tenant());
+        let names: Vec<_> = (100..250).map(|number| format!("u{number}")).collect();
+        for name in &names {
+            let user = User {
+                password_hash: "hash".to_owned(),
+                scram: None,
+                publish: Some(vec!["x".repeat(10_000)]),
+                subscribe: None,
+            };
+            let target = Target::user(&tenant, name);
+            fixture.set(&target, Some(Item::User(user))).await;
+        }
+        let show = |target: Target, item| match item {
+            Item::User(user) => Some((target.name, user.publish)),
+            _ => None,
+        };
+        for (only, limit, pages) in [(None, 1000, 2), (Some(&tenant), 1000, 2), (None, 64, 3)] {
+            let (mut after, mut seen) = (None, Vec::new());
+            for _ in 0..pages {
+                let paging = json!({"limit": limit, "after": after});
+                let paging = serde_json::from_value(paging).unwrap();
+                let page = page(&fixture.registry, Kind::User, only, &paging, show).unwrap();
+                assert!(serde_json::to_vec(&page).unwrap().len() < PAGE_BYTES_MAX + 11_000);
+                seen.extend(page.items.into_iter().map(|(name, _)| name));
+                after = page.next;
+            }
+            assert_eq!((&seen, after), (&names, None));
+        }
+        fixture.stop();
+    }
 }
