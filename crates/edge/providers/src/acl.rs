@@ -2,7 +2,7 @@
 
 use bifrust_model::ClientInfo;
 
-use crate::rules::AccessRule;
+use crate::rules::{AccessRule, RuleSet};
 
 /// What a client does with a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,10 +22,31 @@ enum Effect {
     },
 }
 
+/// What a rule says. Of several verdicts the lowest counts, which is that of the first rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Verdict {
+    place: u32,
+    is_allowed: bool,
+}
+
+impl Verdict {
+    /// The verdict if no rule applies.
+    const NONE: Self = Self {
+        place: u32::MAX,
+        is_allowed: false,
+    };
+}
+
 /// Rules such as `read sensors/#`. The first one that allows or denies the action decides.
 #[derive(Clone, Debug)]
 pub(crate) struct Acl {
-    rules: Box<[(Effect, AccessRule)]>,
+    filters: RuleSet,
+    /// For each of `filters`, the first verdict in each direction.
+    verdicts: Box<[[Verdict; 2]]>,
+    /// The first denial whose filter has `%c`.
+    denial_with_id: Verdict,
+    /// The first denial whose filter has `%u`.
+    denial_with_name: Verdict,
     /// Clients with one of these characters in their user name may do nothing.
     unsafe_in_names: &'static [char],
 }
@@ -54,10 +75,37 @@ impl Acl {
             let rule = filter.parse::<AccessRule>();
             Ok((effect, rule.map_err(|error| error.to_string())?))
         });
-        Ok(Self {
-            rules: rules.collect::<Result<_, _>>()?,
+        Ok(Self::new(&rules.collect::<Result<Vec<_>, _>>()?))
+    }
+
+    fn new(rules: &[(Effect, AccessRule)]) -> Self {
+        let filters = RuleSet::new(rules.iter().map(|(_, rule)| rule));
+        let mut verdicts = vec![[Verdict::NONE; 2]; filters.len()];
+        let (mut denial_with_id, mut denial_with_name) = (Verdict::NONE, Verdict::NONE);
+        for (place, (effect, rule)) in (0..).zip(rules) {
+            let is_allowed = !matches!(effect, Effect::Deny { .. });
+            let verdict = Verdict { place, is_allowed };
+            let of_filter = &mut verdicts[filters.index_of(rule)];
+            for direction in [Direction::Read, Direction::Write] {
+                if !matches!(effect, Effect::Allow(only) if *only != direction) {
+                    let first = &mut of_filter[direction as usize];
+                    *first = verdict.min(*first);
+                }
+            }
+            if let Effect::Deny { has_id: true, .. } = effect {
+                denial_with_id = denial_with_id.min(verdict);
+            }
+            if let Effect::Deny { has_name: true, .. } = effect {
+                denial_with_name = denial_with_name.min(verdict);
+            }
+        }
+        Self {
+            filters,
+            verdicts: verdicts.into(),
+            denial_with_id,
+            denial_with_name,
             unsafe_in_names: &[],
-        })
+        }
     }
 
     /// Adapts the rules to names that the operator has not chosen. Like Mosquitto's patterns, they then allow nothing to a
@@ -78,23 +126,30 @@ impl Acl {
             return false;
         }
         let name = client.user.as_deref().unwrap_or_default();
-        let decides = |(effect, rule): &&(Effect, AccessRule)| match *effect {
-            Effect::Allow(only) if only != direction => false,
-            // A placeholder is one level, so a value with several levels would escape the denial.
-            Effect::Deny { has_id: true, .. } if client.client.as_str().contains('/') => true,
-            Effect::Deny { has_name: true, .. } if name.contains('/') => true,
-            _ => rule.allows_topic(client, topic),
-        };
-        let first = self.rules.iter().find(decides);
-        first.is_some_and(|(effect, _)| !matches!(effect, Effect::Deny { .. }))
+        let mut first = Verdict::NONE;
+        // A placeholder is one level, so a value with several levels would escape the denial.
+        for (denial, value) in [
+            (self.denial_with_id, client.client.as_str()),
+            (self.denial_with_name, name),
+        ] {
+            if denial < first && value.contains('/') {
+                first = denial;
+            }
+        }
+        self.filters.each_covering(client, topic, |index| {
+            first = first.min(self.verdicts[index][direction as usize]);
+        });
+        first.is_allowed
     }
 }
 
 #[cfg(test)]
 mod tests {
     use bifrust_model::{ClientId, Protocol, TenantName};
+    use proptest::prelude::*;
 
     use super::*;
+    use crate::rules::reference;
 
     fn acl(texts: &[&str]) -> Result<Acl, String> {
         Acl::parse(&texts.iter().map(ToString::to_string).collect::<Vec<_>>())
@@ -154,6 +209,36 @@ mod tests {
             "deny  a",
         ] {
             assert!(acl(&[text]).is_err(), "{text}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(1000))]
+
+        #[test]
+        fn an_acl_decides_like_its_rules_one_after_the_other(
+            rules in prop::collection::vec(
+                (prop::sample::select(&["read", "write", "readwrite", "deny"][..]), reference::rule()),
+                0..12,
+            ),
+            client in reference::client(),
+            topics in prop::collection::vec(reference::asked(), 20),
+        ) {
+            let texts: Vec<_> = rules.iter().map(|(effect, rule)| format!("{effect} {rule}")).collect();
+            let acl = Acl::parse(&texts).unwrap();
+            let name = client.user.as_deref().unwrap_or_default();
+            let escapes = |rule: &str| {
+                rule.contains("%c") && client.client.as_str().contains('/') || rule.contains("%u") && name.contains('/')
+            };
+            for topic in &topics {
+                for (direction, other) in [(Direction::Read, "write"), (Direction::Write, "read")] {
+                    let first = rules.iter().find(|(effect, rule)| {
+                        *effect != other && (*effect == "deny" && escapes(rule) || reference::covers(rule, &client, topic))
+                    });
+                    let expected = first.is_some_and(|(effect, _)| *effect != "deny");
+                    prop_assert_eq!(acl.allows(&client, direction, topic), expected, "{}", topic);
+                }
+            }
         }
     }
 }

@@ -27,7 +27,7 @@ use bifrust_plugin_api::{Action, AuthRequest, Meter, Meters, Refusal};
 pub use self::http::{HttpAuth, HttpConfig};
 pub use self::jwt::{ClaimNames, JwtAuth, JwtConfig, KeySource};
 pub use self::ldap::{LdapAuth, LdapConfig, LdapEntry};
-use crate::rules::AccessRule;
+use crate::rules::RuleSet;
 use crate::text_file::decode_text;
 
 /// Maximum size of a file with keys or a secret, and of a response.
@@ -93,18 +93,17 @@ impl Identity {
 /// Topic rules. Each list may be missing.
 #[derive(Debug, Default)]
 pub struct Rules {
-    publish: Option<Vec<AccessRule>>,
-    subscribe: Option<Vec<AccessRule>>,
+    publish: Option<RuleSet>,
+    subscribe: Option<RuleSet>,
 }
 
 impl Rules {
     /// Parses both lists.
     pub fn new(publish: Option<&[String]>, subscribe: Option<&[String]>) -> Result<Self, String> {
-        let parse = |list: &[String]| {
-            let rules = list.iter().map(|rule| rule.parse::<AccessRule>());
-            rules.collect::<Result<Vec<_>, _>>()
+        let parse = |list: Option<_>| {
+            let rules = list.map(RuleSet::parse).transpose();
+            rules.map_err(|error| error.to_string())
         };
-        let parse = |list: Option<_>| list.map(parse).transpose().map_err(|it| it.to_string());
         Ok(Self {
             publish: parse(publish)?,
             subscribe: parse(subscribe)?,
@@ -114,19 +113,15 @@ impl Rules {
     /// Whether the rules permit the action; `None` if its list is missing.
     pub fn allow(&self, client: &ClientInfo, action: Action<'_>) -> Option<bool> {
         Some(match action {
-            Action::Publish { topic, .. } => {
-                (self.publish.as_ref()?.iter()).any(|rule| rule.allows_topic(client, topic))
-            }
-            Action::Subscribe { filter, .. } => {
-                (self.subscribe.as_ref()?.iter()).any(|rule| rule.allows_filter(client, filter))
-            }
+            Action::Publish { topic, .. } => self.publish.as_ref()?.covers(client, topic),
+            Action::Subscribe { filter, .. } => self.subscribe.as_ref()?.covers(client, filter),
             Action::Unsubscribe { .. } => true,
         })
     }
 
     fn bytes(&self) -> usize {
-        let rules = self.publish.iter().chain(&self.subscribe).flatten();
-        rules.map(AccessRule::bytes).sum()
+        let rules = self.publish.iter().chain(&self.subscribe);
+        rules.map(RuleSet::bytes).sum()
     }
 }
 

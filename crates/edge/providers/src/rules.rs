@@ -1,9 +1,32 @@
 //! Access rules: the topics that a user may publish and subscribe to.
+//!
+//! A rule is compiled to its *code*: its text, with one byte for each wildcard and placeholder. A [`RuleSet`] keeps the
+//! codes of a list in order, and a search follows the topic through them.
+
+#[cfg(test)]
+pub(crate) mod reference;
+mod search;
+mod set;
 
 use std::fmt;
 use std::str::FromStr;
 
 use bifrust_model::{ClientInfo, FilterError, TopicFilter};
+
+use self::search::Codes;
+pub(crate) use self::set::RuleSet;
+
+// UTF-8 has none of these bytes, so they match no text and are sorted behind it.
+/// `+`, and the lowest of these bytes.
+const ONE: u8 = 0xF8;
+/// `/#`.
+const REST: u8 = 0xF9;
+/// The rule `#`.
+const ALL: u8 = 0xFA;
+/// `%c`.
+const CLIENT_ID: u8 = 0xFB;
+/// `%u`.
+const USER: u8 = 0xFC;
 
 /// A topic filter in which `%c` stands for the client id and `%u` for the user name.
 ///
@@ -14,24 +37,7 @@ use bifrust_model::{ClientInfo, FilterError, TopicFilter};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessRule {
     text: Box<str>,
-    levels: Vec<Level>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Level {
-    Text(Box<str>),
-    /// `+`.
-    One,
-    /// `#`.
-    Rest,
-    Pattern(Vec<Part>),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Part {
-    Text(Box<str>),
-    ClientId,
-    User,
+    code: Box<[u8]>,
 }
 
 /// Why a text is not a valid rule.
@@ -65,70 +71,36 @@ impl FromStr for AccessRule {
         if filter.is_shared() {
             return Err(AccessRuleError::Shared(text.to_owned()));
         }
-        let levels = text
-            .split('/')
-            .map(|level| {
-                parse_level(level).ok_or_else(|| AccessRuleError::Placeholder(text.to_owned()))
-            })
-            .collect::<Result<_, _>>()?;
+        let code = compile(text).ok_or_else(|| AccessRuleError::Placeholder(text.to_owned()))?;
         Ok(Self {
             text: text.into(),
-            levels,
+            code: code.into(),
         })
     }
 }
 
-fn parse_level(level: &str) -> Option<Level> {
-    match level {
-        "+" => return Some(Level::One),
-        "#" => return Some(Level::Rest),
-        level if !level.contains('%') => return Some(Level::Text(level.into())),
-        _ => {}
-    }
-    let mut parts = Vec::new();
-    let mut text = String::new();
-    let mut chars = level.chars();
-    while let Some(char) = chars.next() {
-        let placeholder = match char {
-            '%' => match chars.next()? {
-                'c' => Part::ClientId,
-                'u' => Part::User,
-                '%' => {
-                    text.push('%');
-                    continue;
-                }
+/// The code of a valid topic filter; `None` if it has an unknown placeholder.
+fn compile(filter: &str) -> Option<Vec<u8>> {
+    let mut code = Vec::with_capacity(filter.len());
+    let mut bytes = filter.bytes();
+    while let Some(byte) = bytes.next() {
+        let compiled = match byte {
+            b'+' => ONE,
+            b'#' => code.pop().map_or(ALL, |_slash| REST),
+            b'%' => match bytes.next()? {
+                b'c' => CLIENT_ID,
+                b'u' => USER,
+                b'%' => b'%',
                 _ => return None,
             },
-            char => {
-                text.push(char);
-                continue;
-            }
+            byte => byte,
         };
-        if !text.is_empty() {
-            parts.push(Part::Text(std::mem::take(&mut text).into()));
-        }
-        parts.push(placeholder);
+        code.push(compiled);
     }
-    if parts.is_empty() {
-        return Some(Level::Text(text.into()));
-    }
-    if !text.is_empty() {
-        parts.push(Part::Text(text.into()));
-    }
-    Some(Level::Pattern(parts))
+    Some(code)
 }
 
 impl AccessRule {
-    /// The approximate memory that the rule takes.
-    pub(crate) fn bytes(&self) -> usize {
-        let of_level = |level: &Level| match level {
-            Level::Pattern(parts) => size_of::<Level>() + size_of_val(parts.as_slice()),
-            _ => size_of::<Level>(),
-        };
-        // The levels hold a second copy of the text.
-        size_of::<Self>() + 2 * self.text.len() + self.levels.iter().map(of_level).sum::<usize>()
-    }
-
     /// Whether the rule allows this client to publish to the topic.
     pub fn allows_topic(&self, client: &ClientInfo, topic: &str) -> bool {
         self.covers(client, topic)
@@ -142,43 +114,13 @@ impl AccessRule {
 
     // A topic name is a filter without wildcards, so one function handles both.
     fn covers(&self, client: &ClientInfo, asked: &str) -> bool {
-        let is_open = !matches!(self.levels.first(), Some(Level::Text(_)));
-        if is_open && asked.starts_with('$') {
-            return false;
-        }
-        let mut asked_levels = asked.split('/');
-        for level in &self.levels {
-            match (level, asked_levels.next()) {
-                (Level::Rest, _) => return true,
-                (_, None | Some("#")) => return false,
-                (Level::One, Some(_)) => {}
-                (_, Some("+")) => return false,
-                (Level::Text(text), Some(name)) if **text == *name => {}
-                (Level::Pattern(parts), Some(name)) if is_spelt(parts, client, name) => {}
-                _ => return false,
-            }
-        }
-        asked_levels.next().is_none()
-    }
-}
-
-fn is_spelt(parts: &[Part], client: &ClientInfo, mut name: &str) -> bool {
-    for part in parts {
-        let text = match part {
-            Part::Text(text) => text,
-            Part::ClientId => client.client.as_str(),
-            // Without a user name, the rule does not match.
-            Part::User => match client.user.as_deref() {
-                Some(user) if !user.is_empty() => user,
-                _ => return false,
-            },
+        let codes = Codes {
+            bytes: &self.code,
+            // A topic filter has at most 65,535 bytes.
+            bounds: &[0, self.code.len() as u32],
         };
-        match name.strip_prefix(text) {
-            Some(rest) => name = rest,
-            None => return false,
-        }
+        codes.search(client, asked, |_| true)
     }
-    name.is_empty()
 }
 
 impl fmt::Display for AccessRule {

@@ -9,7 +9,7 @@ use hashbrown::HashMap;
 
 use super::hash::Hash;
 use crate::acl::{Acl, Direction};
-use crate::rules::AccessRule;
+use crate::rules::RuleSet;
 use crate::scram::ScramVerifier;
 use crate::user_file::{ANY_PASSWORD, OTHER_USERS, User};
 
@@ -46,8 +46,8 @@ pub(super) struct Account {
     verified: OnceLock<blake3::Hash>,
     /// `None` if the user has no enhanced authentication.
     pub(super) scram: Option<ScramVerifier>,
-    publish: Option<Vec<AccessRule>>,
-    subscribe: Option<Vec<AccessRule>>,
+    publish: Option<RuleSet>,
+    subscribe: Option<RuleSet>,
     acl: Option<Acl>,
     /// The version of the table in which the password last changed.
     password_since: u64,
@@ -128,19 +128,16 @@ impl Table {
     }
 }
 
-fn rules(texts: &Option<Vec<String>>) -> Result<Option<Vec<AccessRule>>, ()> {
-    texts
-        .as_ref()
-        .map(|texts| texts.iter().map(|text| text.parse()).collect())
-        .transpose()
-        .map_err(|_: crate::rules::AccessRuleError| ())
-}
-
 impl Account {
     /// The account that replaces `old` in this version. Users are checked before they are stored. One that is invalid
     /// all the same gets no account, and so is refused.
     pub(super) fn new(user: &User, old: Option<&Self>, version: u64) -> Option<Self> {
-        let subscribe = rules(&user.subscribe).ok()?;
+        let subscribe = user
+            .subscribe
+            .as_deref()
+            .map(RuleSet::parse)
+            .transpose()
+            .ok()?;
         let acl = user.acl.as_deref().map(Acl::parse).transpose().ok()?;
         let same_password = old.filter(|old| old.text == user.password);
         let same_rules = old.filter(|old| old.subscribe == subscribe);
@@ -150,7 +147,12 @@ impl Account {
             text: user.password.clone(),
             verified: same_password.map_or_else(OnceLock::new, |old| old.verified.clone()),
             scram: user.scram.as_deref().map(str::parse).transpose().ok()?,
-            publish: rules(&user.publish).ok()?,
+            publish: user
+                .publish
+                .as_deref()
+                .map(RuleSet::parse)
+                .transpose()
+                .ok()?,
             subscribe,
             acl: if user.name == OTHER_USERS {
                 acl.map(Acl::for_any_name)
@@ -199,15 +201,14 @@ impl Account {
     pub(super) fn allows(&self, client: &ClientInfo, action: Action<'_>) -> bool {
         match action {
             Action::Publish { topic, .. } => {
-                (self.publish.as_ref())
-                    .is_none_or(|rules| rules.iter().any(|rule| rule.allows_topic(client, topic)))
+                (self.publish.as_ref()).is_none_or(|rules| rules.covers(client, topic))
                     && (self.acl.as_ref())
                         .is_none_or(|acl| acl.allows(client, Direction::Write, topic))
             }
             Action::Subscribe { filter, .. } => self
                 .subscribe
                 .as_ref()
-                .is_none_or(|rules| rules.iter().any(|rule| rule.allows_filter(client, filter))),
+                .is_none_or(|rules| rules.covers(client, filter)),
             Action::Unsubscribe { .. } => true,
         }
     }
