@@ -49,3 +49,11 @@ fn fingerprint(text: &str) -> u64 {
     let hash = blake3::hash(text.as_bytes());
     u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
 }
+
+/// The size of the texts of a request whose length its client chooses. They stay in memory while it waits.
+fn request_bytes(request: &bifrust_plugin_api::AuthRequest) -> usize {
+    let credentials = &request.credentials;
+    let name = credentials.user_name.as_ref().map_or(0, String::len);
+    let password = credentials.password.as_deref().map_or(0, <[u8]>::len);
+    name + password + request.client_id.len()
+}

@@ -3,18 +3,23 @@
 //! The watcher thread replaces the table of users when the file changes. Verified passwords are
 //! cached as keyed hashes until the user's stored hash changes; the key is random for each start
 //! and stays in memory. All other passwords wait in a limited queue for a few hashing threads.
-//! Checking the password of an unknown user takes as long as that of a known one.
+//! The refusal of an unknown user takes as long as that of a wrong password.
 
 mod accounts;
+mod decoys;
 mod enhanced;
 mod hash;
+mod job;
+mod lane;
 mod pool;
+mod queue;
 mod table;
 mod watch;
 
 #[cfg(test)]
 pub(crate) mod tests;
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,7 +36,8 @@ use bifrust_plugin_api::{
 use self::accounts::Accounts;
 pub use self::accounts::UserChange;
 use self::hash::Hash;
-use self::pool::{Job, Pool};
+use self::job::{Job, Owner, Subject};
+use self::pool::Pool;
 use self::table::Account;
 use self::watch::Watch;
 use crate::tenant_of;
@@ -47,7 +53,8 @@ pub struct PasswordConfig {
     /// Number of hashing threads, at least 1. More threads make it faster to reconnect many clients
     /// after a restart, and take more CPU time from connections.
     pub threads: usize,
-    /// Maximum number of waiting checks; further clients are refused as busy.
+    /// Maximum number of waiting checks. They have 2 KiB each, and at least 16 MiB together. A client that gets no place,
+    /// or loses it to a tenant or user name that holds less, is refused as busy.
     pub queue_max: usize,
     /// The weights by which the checks of tenants take turns.
     pub weights: Weights,
@@ -67,6 +74,7 @@ struct Inner {
     accounts: Accounts,
     fingerprint: AtomicU64,
     cache_key: [u8; 32],
+    name_hasher: RandomState,
 }
 
 impl PasswordAuth {
@@ -88,6 +96,7 @@ impl PasswordAuth {
             file,
             accounts: Accounts::new(&content.users),
             cache_key,
+            name_hasher: RandomState::new(),
         });
         let io = |cause| UserFileError::Io {
             path: config.file.clone(),
@@ -219,25 +228,34 @@ impl PasswordAuth {
             .as_ref()
             .and_then(|named| accounts.with(&named.tenant, named.user, Arc::clone))
             .filter(|account| account.hash.is_some());
-        let (Some(named), Some(account)) = (&named, found) else {
-            // Takes as long as checking a wrong password. Unknown users share a queue of their own,
-            // since their names need not belong to a real tenant.
-            let job = Job::for_unknown_user(accounts.file.load().any_hash(), password.clone());
-            return self.enqueue(job);
-        };
-        let granted = Granted {
-            tenant: named.tenant.clone(),
-            user: Some(named.user.into()),
-        };
         let fingerprint = blake3::keyed_hash(&self.inner.cache_key, password);
-        if account.is_verified(&fingerprint) {
-            return Answer::Now(Ok(Ok(granted)));
+        let mut user = None;
+        if let (Some(named), Some(account)) = (&named, found) {
+            let granted = Granted {
+                tenant: named.tenant.clone(),
+                user: Some(named.user.into()),
+            };
+            if account.is_verified(&fingerprint) {
+                return Answer::Now(Ok(Ok(granted)));
+            }
+            user = Some(Subject::User {
+                account,
+                fingerprint,
+                granted,
+            });
         }
-        self.enqueue(Job::new(account, password.clone(), fingerprint, granted))
-    }
-
-    fn enqueue(&self, job: Job) -> Answer<AuthAnswer> {
-        match self.pool.submit(job) {
+        let name = named.as_ref().map_or(&**user_name, |named| named.user);
+        let name = self.inner.name_hasher.hash_one(name);
+        let tenant = named.map(|named| named.tenant);
+        let decoy = tenant.as_ref().and_then(|tenant| accounts.decoy(tenant));
+        let tenant = tenant.filter(|_| decoy.is_some());
+        let subject = user.unwrap_or_else(|| {
+            Subject::Unknown(decoy.unwrap_or_else(|| accounts.file.load().any_hash()))
+        });
+        match self
+            .pool
+            .submit(Job::new(Owner { tenant, name }, subject, &request))
+        {
             Some(waiting) => Answer::Later(Box::pin(waiting)),
             None => Answer::Now(Err(AuthError::Busy)),
         }

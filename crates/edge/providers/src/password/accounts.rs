@@ -2,13 +2,14 @@
 
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ahash::RandomState;
 use arc_swap::ArcSwap;
 use bifrust_model::{ClientInfo, TenantName};
 use bifrust_plugin_api::Review;
 
+use super::decoys::Decoys;
 use super::table::{Account, Table};
 use crate::user_file::User;
 
@@ -22,6 +23,8 @@ pub type UserChange = (TenantName, String, Option<User>);
 pub(super) struct Accounts {
     pub(super) file: ArcSwap<Table>,
     registry: papaya::HashMap<(TenantName, Box<str>), Entry, RandomState>,
+    /// Those of `registry`.
+    decoys: Mutex<Decoys>,
     /// Saves the lookup in `registry` for each publish while no user was ever there.
     has_registry: AtomicBool,
     version: AtomicU64,
@@ -57,6 +60,7 @@ impl Accounts {
         Self {
             file: ArcSwap::from_pointee(Table::new(file, None, FIRST_VERSION)),
             registry: papaya::HashMap::default(),
+            decoys: Mutex::default(),
             has_registry: AtomicBool::new(false),
             version: AtomicU64::new(FIRST_VERSION),
             changing: Mutex::new(()),
@@ -86,6 +90,18 @@ impl Accounts {
             return Some(look(account));
         }
         self.file.load().find(tenant, user).map(look)
+    }
+
+    /// A hash that takes as long to check as those of most users of the tenant; `None` if it has no passwords.
+    pub(super) fn decoy(&self, tenant: &TenantName) -> Option<Arc<super::Hash>> {
+        let of_registry = self.decoys().get(tenant);
+        let decoys = [self.file.load().decoys.get(tenant), of_registry];
+        let usual = decoys.into_iter().flatten().max_by_key(|decoy| decoy.users);
+        usual.map(|decoy| decoy.hash)
+    }
+
+    fn decoys(&self) -> MutexGuard<'_, Decoys> {
+        self.decoys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// What has changed for a client since this version.
@@ -121,12 +137,18 @@ impl Accounts {
             let old = self.with(&tenant, &name, Arc::clone);
             let account = user.and_then(|user| Account::new(&user, old.as_deref(), version));
             let key = (tenant, name.into_boxed_str());
-            match account {
-                Some(account) => drop(registry.insert(key, Entry::User(Arc::new(account)))),
-                None if file.find(&key.0, &key.1).is_some() => {
-                    registry.insert(key, Entry::Removed(version));
+            let replaced = match account {
+                Some(account) => {
+                    self.decoys().add(&account);
+                    registry.insert(key, Entry::User(Arc::new(account)))
                 }
-                None => drop(registry.remove(&key)),
+                None if file.find(&key.0, &key.1).is_some() => {
+                    registry.insert(key, Entry::Removed(version))
+                }
+                None => registry.remove(&key),
+            };
+            if let Some(Entry::User(account)) = replaced {
+                self.decoys().remove(account);
             }
         }
         self.version.store(version, Ordering::Release);

@@ -45,6 +45,15 @@ enum Function {
     Argon2id(Params),
 }
 
+/// What the time of a check depends on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Cost {
+    Sha512,
+    Pbkdf2(NonZeroU32),
+    /// Memory, passes and lanes.
+    Argon2id([u32; 3]),
+}
+
 impl Hash {
     /// Parses a hash of any supported format.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
@@ -79,6 +88,18 @@ impl Hash {
     /// Parses a hash in the format that `bifrust user add` writes.
     pub(crate) fn argon2id(text: &str) -> Result<Self, String> {
         parse_argon2id(text).map(|(hash, _)| Self::Argon2id(Box::new(hash)))
+    }
+
+    pub(crate) fn cost(&self) -> Cost {
+        let of = |it: &Params| Cost::Argon2id([it.m_cost(), it.t_cost(), it.p_cost()]);
+        match self {
+            Self::Argon2id(hash) => of(&Params::try_from(&**hash).unwrap_or_default()),
+            Self::Mosquitto(salted) => match &salted.function {
+                Function::Sha512 => Cost::Sha512,
+                Function::Pbkdf2(count) => Cost::Pbkdf2(*count),
+                Function::Argon2id(params) => of(params),
+            },
+        }
     }
 
     /// Whether this is the hash of the password. The comparison takes constant time.

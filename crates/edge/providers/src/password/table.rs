@@ -7,6 +7,7 @@ use bifrust_model::{ClientInfo, TenantName};
 use bifrust_plugin_api::{Action, Review};
 use hashbrown::HashMap;
 
+use super::decoys::Decoys;
 use super::hash::Hash;
 use crate::acl::{Acl, Direction};
 use crate::rules::RuleSet;
@@ -17,11 +18,12 @@ use crate::user_file::{ANY_PASSWORD, OTHER_USERS, User};
 const REMOVED_VERSIONS: u64 = 1000;
 
 /// The hash for checking unknown users while the table is empty. No known password matches it.
-static UNKNOWN: LazyLock<Hash> = LazyLock::new(|| {
+static UNKNOWN: LazyLock<Arc<Hash>> = LazyLock::new(|| {
     Hash::argon2id(
         "$argon2id$v=19$m=19456,t=2,p=1$bm9ib2R5a25vd3NpdA$\
          AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA",
     )
+    .map(Arc::new)
     .expect("the literal is a PHC string")
 });
 
@@ -31,7 +33,8 @@ pub(super) struct Table {
     tenants: HashMap<TenantName, HashMap<Box<str>, Arc<Account>, RandomState>, RandomState>,
     /// Removed users whose names now lead to [`OTHER_USERS`], with the version of the removal.
     removed: HashMap<(TenantName, Box<str>), u64, RandomState>,
-    any_hash: Option<Hash>,
+    pub(super) decoys: Decoys,
+    any_hash: Option<Arc<Hash>>,
     len: usize,
 }
 
@@ -69,8 +72,9 @@ impl Table {
                 continue;
             };
             if table.any_hash.is_none() {
-                table.any_hash.clone_from(&account.hash);
+                table.any_hash = account.hash.clone().map(Arc::new);
             }
+            table.decoys.add(&account);
             let account = Arc::new(account);
             let names = table.tenants.entry(tenant).or_default();
             if names.insert(user.name.as_str().into(), account).is_none() {
@@ -122,8 +126,8 @@ impl Table {
         self.len
     }
 
-    /// A hash that takes as long to check as that of a real user.
-    pub(super) fn any_hash(&self) -> Hash {
+    /// A hash that takes as long to check as that of a real user, for tenants without passwords.
+    pub(super) fn any_hash(&self) -> Arc<Hash> {
         self.any_hash.as_ref().unwrap_or(&UNKNOWN).clone()
     }
 }

@@ -67,7 +67,7 @@ pub(super) fn user(tenant: &str, name: &str, password: &str) -> User {
     }
 }
 
-fn request(user_name: Option<&str>, password: Option<&str>) -> AuthRequest {
+pub(crate) fn request(user_name: Option<&str>, password: Option<&str>) -> AuthRequest {
     AuthRequest {
         credentials: Credentials {
             user_name: user_name.map(str::to_owned),

@@ -1,0 +1,280 @@
+//! These tests have no threads, and count turns: each is one hash.
+
+use std::task::{Context, Poll, Waker};
+
+use bifrust_fair_queue::Weight;
+use bifrust_model::{TenantName, TenantNumber};
+use bifrust_plugin_api::{Answer, Auth as _, AuthRequest};
+use bytes::Bytes;
+
+use super::*;
+use crate::password::hash::Hash;
+use crate::password::tests::{request, user};
+use crate::{PasswordAuth, PasswordConfig, User};
+
+const BUSY: Option<AuthAnswer> = Some(Err(AuthError::Busy));
+
+struct Bed {
+    _folder: tempfile::TempDir,
+    auth: PasswordAuth,
+}
+
+struct Login(Answer<AuthAnswer>);
+
+impl Login {
+    fn answer(&mut self) -> Option<AuthAnswer> {
+        if let Answer::Later(later) = &mut self.0
+            && let Poll::Ready(answer) =
+                later.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+        {
+            self.0 = Answer::Now(answer);
+        }
+        match &self.0 {
+            Answer::Now(answer) => Some(answer.clone()),
+            Answer::Later(_) => None,
+        }
+    }
+
+    fn is_accepted(&mut self) -> bool {
+        matches!(self.answer(), Some(Ok(Ok(_))))
+    }
+}
+
+impl Bed {
+    /// The users are in the registry, and have the password `right`.
+    fn new(users: &[&str], queue_max: usize, weights: Weights) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let config = PasswordConfig {
+            file: folder.path().join("users.toml"),
+            threads: 1,
+            queue_max,
+            weights: weights.clone(),
+        };
+        let mut auth = PasswordAuth::open(&config).unwrap();
+        auth.pool.stop();
+        auth.pool = Pool::start(0, queue_max, weights).unwrap();
+        // Its quick hash also serves for tenants that do not exist.
+        (auth.inner.accounts).replace_file(&[user("file", "bob", "right")]);
+        let bed = Self {
+            _folder: folder,
+            auth,
+        };
+        for (tenant, name) in users.iter().filter_map(|it| it.split_once('/')) {
+            bed.change(tenant, name, Some(user(tenant, name, "right")));
+        }
+        bed
+    }
+
+    fn of(users: &[&str], queue_max: usize) -> Self {
+        Self::new(users, queue_max, Weights::default())
+    }
+
+    fn change(&self, tenant: &str, name: &str, user: Option<User>) {
+        let tenant = TenantName::new(tenant).unwrap();
+        self.auth
+            .change_users(vec![(tenant, name.to_owned(), user)]);
+    }
+
+    fn login(&self, name: &str, password: &str) -> Login {
+        Login(self.auth.authenticate(request(Some(name), Some(password))))
+    }
+
+    /// Wrong passwords. `N` in the name stands for a number.
+    fn flood(&self, name: &str, count: usize) -> Vec<Login> {
+        let login = |number: usize| self.login(&name.replace('N', &number.to_string()), "wrong");
+        (0..count).map(login).collect()
+    }
+
+    fn turn(&self) -> bool {
+        let turn = self.auth.pool.inner.state().queue.next();
+        turn.map(|turn| self.auth.pool.inner.run(turn)).is_some()
+    }
+
+    /// Takes all turns. For each login, the number of turns until its answer, and the answer.
+    fn finish(&self, logins: &mut [Login]) -> Vec<(usize, AuthAnswer)> {
+        let mut answers = vec![None; logins.len()];
+        for turns in 0.. {
+            for (login, answer) in logins.iter_mut().zip(&mut answers) {
+                if answer.is_none() {
+                    *answer = login.answer().map(|answer| (turns, answer));
+                }
+            }
+            if !self.turn() {
+                break;
+            }
+        }
+        assert_eq!(self.auth.waiting(), 0);
+        answers.into_iter().map(Option::unwrap).collect()
+    }
+}
+
+#[test]
+fn checks_take_turns_by_weight_and_two_tenants_cannot_fill_the_queue() {
+    let weights = Weights::default();
+    let heavy = TenantName::new("heavy").unwrap();
+    weights.set(TenantNumber(1), &heavy, Weight::new(3).unwrap());
+    let users = ["light/bob", "heavy/bob", "late/bob"];
+    let bed = Bed::new(&users, 40, weights);
+    let mut floods = users.map(|name| bed.flood(name, 40));
+    (floods.iter_mut()).for_each(|flood| flood.retain_mut(|login| login.answer().is_none()));
+    assert_eq!(floods.each_ref().map(Vec::len), [20, 10, 5]);
+    let next = || {
+        let turn = bed.auth.pool.inner.state().queue.next()?;
+        Some(turn.due.job.owner.tenant?.to_string())
+    };
+    let order: Vec<_> = std::iter::from_fn(next).take(6).collect();
+    assert_eq!(order, ["light", "heavy", "heavy", "heavy", "late", "light"]);
+}
+
+#[test]
+fn a_waiting_check_does_not_keep_its_packet() {
+    let bed = Bed::of(&["acme/bob"], 100);
+    for name in ["acme/bob", "acme/nobody", "nowhere/nobody"] {
+        let packet = Bytes::from(vec![b'x'; 450_000]);
+        let mut request = request(Some(name), None);
+        request.credentials.password = Some(packet.slice(..8));
+        let mut login = Login(bed.auth.authenticate(request));
+        assert!(login.answer().is_none() && packet.is_unique(), "{name}");
+    }
+}
+
+#[test]
+fn large_credentials_fill_only_their_share_of_the_bytes() {
+    let large = "x".repeat(60_000);
+    let requests = [
+        request(Some("nobody"), Some(&large)),
+        request(Some(&large), Some("x")),
+        AuthRequest {
+            client_id: large.clone(),
+            ..request(Some("nobody"), Some("x"))
+        },
+    ];
+    for request in requests {
+        let bed = Bed::of(&["acme/bob"], 20_000);
+        let login = |_| Login(bed.auth.authenticate(request.clone()));
+        let mut flood: Vec<_> = (0..500).map(login).collect();
+        assert!(bed.auth.waiting() * large.len() <= 20 << 20);
+        assert_eq!(flood[499].answer(), BUSY);
+        let mut bob = bed.login("acme/bob", "right");
+        assert!(bed.turn() && bed.turn() && bob.is_accepted());
+    }
+}
+
+#[test]
+fn a_flood_for_one_name_or_for_unknown_ones_locks_no_other_user_out() {
+    for name in ["acme/bob", "acme/nobody", "acme/guessN", "tenantN/bob"] {
+        let bed = Bed::of(&["acme/bob", "acme/alice"], 200);
+        let _before = bed.flood(name, 300);
+        let mut alice = bed.login("acme/alice", "right");
+        let _behind = bed.flood(name, 50);
+        assert!(bed.turn() && bed.turn() && alice.is_accepted(), "{name}");
+        assert!(bed.auth.waiting() <= 101, "{name}");
+    }
+}
+
+#[test]
+fn floods_in_many_tenants_leave_a_place_for_another() {
+    let users: Vec<_> = (0..=10).map(|number| format!("t{number}/bob")).collect();
+    let bed = Bed::of(&users.iter().map(String::as_str).collect::<Vec<_>>(), 64);
+    let flood = |name: &String| bed.flood(name, 64);
+    let _floods: Vec<_> = users[..10].iter().map(flood).collect();
+    assert_eq!(bed.auth.waiting(), 64);
+    let mut login = bed.login("t10/bob", "right");
+    assert_eq!(bed.auth.waiting(), 64);
+    assert!((0..11).all(|_| bed.turn()) && login.is_accepted());
+}
+
+#[test]
+fn one_hash_accepts_all_that_wait_with_the_same_password() {
+    let bed = Bed::of(&["acme/fleet", "acme/bob"], 1000);
+    let passwords = ["right", "wrong"].repeat(50);
+    let mut fleet: Vec<_> = (passwords.iter().map(|it| bed.login("acme/fleet", it))).collect();
+    let _flood = bed.flood("acme/bob", 100);
+    for (password, (turns, answer)) in passwords.iter().zip(bed.finish(&mut fleet)) {
+        match *password {
+            "right" => assert!(turns == 1 && matches!(answer, Ok(Ok(_)))),
+            _ => assert_eq!(answer, REFUSED),
+        }
+    }
+}
+
+#[test]
+fn checks_whose_clients_have_gone_cost_no_hash() {
+    let bed = Bed::of(&["acme/bob"], 100);
+    drop((bed.flood("acme/bob", 10), bed.flood("acme/guessN", 10)));
+    assert!(!bed.turn());
+    assert_eq!(bed.auth.waiting(), 0);
+}
+
+#[test]
+fn an_unknown_user_costs_as_much_as_most_users_of_its_tenant() {
+    let bed = Bed::of(&["acme/alice"], 100);
+    let cost = |text: &str| Some(Hash::parse(text).unwrap().cost());
+    let decoy = || {
+        let decoy = (bed.auth.inner.accounts).decoy(&TenantName::new("acme").unwrap());
+        decoy.map(|hash| hash.cost())
+    };
+    let quick = user("acme", "any", "right");
+    let slow = User {
+        password: quick.password.replace("t=1", "t=3"),
+        ..quick.clone()
+    };
+    assert_eq!(decoy(), cost(&quick.password));
+    for name in ["bob", "eve", "eve"] {
+        bed.change("acme", name, Some(slow.clone()));
+    }
+    assert_eq!(decoy(), cost(&slow.password));
+    for name in ["bob", "eve"] {
+        bed.change("acme", name, None);
+    }
+    assert_eq!(decoy(), cost(&quick.password));
+    bed.change("acme", "alice", None);
+    assert_eq!(decoy(), None);
+    (bed.auth.inner.accounts).replace_file(&[user("other", "bob", "x"), slow.clone()]);
+    assert_eq!(decoy(), cost(&slow.password));
+}
+
+proptest::proptest! {
+    #![proptest_config(proptest::prelude::ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn refusals_come_at_the_same_turns_whichever_users_exist(
+        steps in proptest::collection::vec(("[ab]/[p-u]", 0..4), 1..80),
+        users in proptest::collection::vec("[ab]/[p-u]", 1..8),
+    ) {
+        let observe = |users: &[String]| {
+            let users: Vec<_> = users.iter().map(String::as_str).chain(["a/z", "b/z"]).collect();
+            let bed = Bed::of(&users, 30);
+            let (mut logins, mut seen) = (Vec::new(), Vec::new());
+            for (name, pause) in &steps {
+                logins.push(bed.login(name, "wrong"));
+                if *pause == 0 {
+                    bed.turn();
+                }
+                seen.push(logins.iter_mut().map(Login::answer).collect::<Vec<_>>());
+            }
+            (seen, bed.finish(&mut logins))
+        };
+        proptest::prop_assert!(observe(&users) == observe(&[]));
+    }
+
+    #[test]
+    fn only_right_passwords_are_accepted_in_any_order(
+        steps in proptest::collection::vec(("[abc]/[p-s]", "right|wrong", 0..4), 1..60),
+    ) {
+        let users = ["a/p", "a/q", "a/r", "b/p"];
+        let bed = Bed::of(&users, 1000);
+        let mut logins = Vec::new();
+        for (name, password, pause) in &steps {
+            logins.push(bed.login(name, password));
+            if *pause == 0 {
+                bed.turn();
+            }
+        }
+        for ((name, password, _), (_, answer)) in steps.iter().zip(bed.finish(&mut logins)) {
+            let granted = answer.unwrap().ok().map(|it| format!("{}/{}", it.tenant, it.user.unwrap()));
+            let is_right = users.contains(&name.as_str()) && password == "right";
+            proptest::prop_assert_eq!(granted.as_ref(), is_right.then_some(name));
+        }
+    }
+}

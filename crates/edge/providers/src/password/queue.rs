@@ -1,0 +1,165 @@
+//! Decides which password checks may wait, and which is next.
+//!
+//! Tenants take turns by weight, and within a tenant the user names do. A turn is one hash, after which the check that
+//! had the turn is answered. Neither places nor turns depend on whether a user exists, so the time of a refusal does
+//! not tell.
+//!
+//! A check that cannot succeed lends its hash to one of the tenant that may. If that password is right, its client is
+//! accepted at once; if not, its refusal waits for its own turn. So guessed names delay only refusals.
+
+use std::collections::{BTreeSet, HashMap};
+
+use bifrust_fair_queue::{FairQueue, Room, Usage, Weights};
+use bifrust_model::TenantName;
+use bifrust_plugin_api::AuthAnswer;
+
+use super::job::{Job, Owner, UNIT_BYTES};
+use super::lane::{Entry, Lane, Place};
+use crate::later::Answering;
+
+/// The room in bytes of a short queue. A longer one has [`UNIT_BYTES`] for each place.
+const BYTES_MIN: usize = 16 << 20;
+
+/// A tenant gives way to another if it holds more than this many times as much.
+const SHARE_RATIO: usize = 4;
+
+type Tenant = Option<TenantName>;
+
+pub(super) struct Queue {
+    /// Has each key of `lanes` once.
+    turns: FairQueue<Tenant, Tenant>,
+    /// An emptied lane stays until its next turn.
+    lanes: HashMap<Tenant, Lane>,
+    /// The bytes of each lane that is not empty.
+    by_size: BTreeSet<(usize, Tenant)>,
+    room: Room<Tenant>,
+    arrivals: u64,
+}
+
+/// The work for one hash.
+pub(super) struct Turn {
+    /// The check that is answered afterwards.
+    pub(super) due: Entry,
+    /// The check that gets the hash, if `due` does not need it.
+    pub(super) early: Option<(Place, Job)>,
+}
+
+impl Queue {
+    pub(super) fn new(items: usize, weights: Weights) -> Self {
+        let bytes = items.saturating_mul(UNIT_BYTES).max(BYTES_MIN);
+        Self {
+            turns: FairQueue::new(1, weights),
+            lanes: HashMap::new(),
+            by_size: BTreeSet::new(),
+            room: Room::new(Usage { items, bytes }),
+            arrivals: 0,
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.room.used().items
+    }
+
+    /// Adds a check, and returns those that lose their place to it; `None` if it gets no place.
+    pub(super) fn push(
+        &mut self,
+        job: Job,
+        answering: Answering<AuthAnswer>,
+    ) -> Option<Vec<Entry>> {
+        let (tenant, bytes) = (job.owner.tenant.clone(), job.bytes);
+        let mut displaced = Vec::new();
+        if !self.room.take(tenant.clone(), bytes) {
+            let giver = self.giver(&job)?;
+            let mut freed = 0;
+            while freed < bytes
+                && let Some(entry) = self.take(&giver, |lane| lane.pop_latest(lane.largest()?))
+            {
+                freed += entry.job.bytes;
+                displaced.push(entry);
+            }
+            self.room.add(tenant.clone(), Usage { items: 1, bytes });
+        }
+        if !self.lanes.contains_key(&tenant) {
+            self.lanes.insert(tenant.clone(), Lane::default());
+            self.turns.push(tenant.clone(), 1, tenant.clone());
+        }
+        self.arrivals += 1;
+        let arrival = self.arrivals;
+        self.change(&tenant, |lane| lane.push(arrival, job, answering));
+        Some(displaced)
+    }
+
+    /// The tenant that makes room for the check: one that holds far more than the check's own, or else its own if
+    /// another name there holds at least as much as the check's name would.
+    fn giver(&self, job: &Job) -> Option<Tenant> {
+        let own = self.lanes.get(&job.owner.tenant);
+        let (most, largest) = self.by_size.last()?;
+        if *most > SHARE_RATIO * (own.map_or(0, Lane::bytes) + job.bytes) {
+            return Some(largest.clone());
+        }
+        let own = own?;
+        let has_larger = own.bytes_of(own.largest()?) >= own.bytes_of(job.owner.name) + job.bytes;
+        has_larger.then(|| job.owner.tenant.clone())
+    }
+
+    /// The next turn. Checks whose clients have gone get none.
+    pub(super) fn next(&mut self) -> Option<Turn> {
+        loop {
+            let tenant = self.turns.pop()?;
+            let due = std::iter::from_fn(|| self.take(&tenant, Lane::pop))
+                .find(|entry| entry.answering.is_awaited());
+            let lane = self.lanes.get_mut(&tenant)?;
+            let turn = due.map(|due| Turn {
+                early: due.is_hopeless.then(|| lane.begin_early()).flatten(),
+                due,
+            });
+            if lane.bytes() == 0 {
+                self.lanes.remove(&tenant);
+            } else {
+                self.turns.push(tenant.clone(), 1, tenant);
+            }
+            if turn.is_some() {
+                return turn;
+            }
+        }
+    }
+
+    /// Notes that a check has failed before its turn.
+    pub(super) fn note_failure(&mut self, owner: &Owner, place: Place) {
+        self.change(&owner.tenant, |lane| lane.note_failure(place));
+    }
+
+    /// Removes the owner's checks whose password has been verified.
+    pub(super) fn take_verified(&mut self, owner: &Owner) -> Vec<Entry> {
+        let taken = self.change(&owner.tenant, |lane| lane.take_verified(owner.name));
+        let taken = taken.unwrap_or_default();
+        taken.iter().for_each(|entry| self.release(&entry.job));
+        taken
+    }
+
+    fn take(
+        &mut self,
+        tenant: &Tenant,
+        take: impl FnOnce(&mut Lane) -> Option<Entry>,
+    ) -> Option<Entry> {
+        let entry = self.change(tenant, take)??;
+        self.release(&entry.job);
+        Some(entry)
+    }
+
+    fn release(&mut self, job: &Job) {
+        let (items, bytes) = (1, job.bytes);
+        (self.room).give(job.owner.tenant.clone(), Usage { items, bytes });
+    }
+
+    /// Changes a lane, and keeps `by_size` right.
+    fn change<T>(&mut self, tenant: &Tenant, change: impl FnOnce(&mut Lane) -> T) -> Option<T> {
+        let lane = self.lanes.get_mut(tenant)?;
+        self.by_size.remove(&(lane.bytes(), tenant.clone()));
+        let result = change(lane);
+        if lane.bytes() > 0 {
+            self.by_size.insert((lane.bytes(), tenant.clone()));
+        }
+        Some(result)
+    }
+}
