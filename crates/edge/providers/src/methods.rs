@@ -14,6 +14,9 @@ mod jwt;
 mod ldap;
 mod pool;
 
+#[cfg(test)]
+mod tests;
+
 use std::fmt;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};

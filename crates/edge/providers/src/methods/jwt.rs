@@ -104,9 +104,10 @@ impl JwtAuth {
         token: &[u8],
     ) -> Result<Outcome, AuthError> {
         let token = Bytes::copy_from_slice(token);
+        let bytes = token.len() + crate::request_bytes(&applicant.request);
         let verify = || {
             let check = (token.clone(), self.source.keys());
-            (self.pool).submit(Lane::Connect(applicant.lane.clone()), token.len(), check)
+            (self.pool).submit(Lane::Connect(applicant.lane.clone()), bytes, check)
         };
         if let Some(outcome) = verify().await? {
             return Ok(outcome);

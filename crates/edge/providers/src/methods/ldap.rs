@@ -140,7 +140,7 @@ impl LdapAuth {
                 user: user.to_owned(),
                 password: password.to_owned(),
             };
-            let bytes = user.len() + password.len();
+            let bytes = user.len() + password.len() + crate::request_bytes(&applicant.request);
             let lane = Lane::Connect(applicant.lane.clone());
             let answer = self.pool.submit(lane, bytes, login);
             if let Some(objection) = answer.await? {
