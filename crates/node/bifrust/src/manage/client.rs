@@ -217,7 +217,7 @@ impl Client {
         if bytes.is_empty() {
             Ok(Value::Null)
         } else {
-            serde_json::from_slice(bytes).with_context(|| self.unlike_a_node())
+            super::json::parse(bytes).with_context(|| self.unlike_a_node())
         }
     }
 
