@@ -24,6 +24,7 @@ use bifrust_mqtt_codec::{Ack, Connack, Connect, Disconnect, Packet, PacketId, en
 use bytes::BytesMut;
 
 use crate::endpoint::Route;
+use crate::escape::printable;
 use crate::exit;
 use crate::transport::Transport;
 
@@ -326,7 +327,7 @@ fn time_left(deadline: Option<Instant>) -> Duration {
 /// A reason code in words.
 pub(crate) fn reason(code: u8, name: &str, text: Option<&str>) -> String {
     match text {
-        Some(text) => format!("{name} (0x{code:02x}): {text}"),
+        Some(text) => format!("{name} (0x{code:02x}): {}", printable(text)),
         None => format!("{name} (0x{code:02x})"),
     }
 }

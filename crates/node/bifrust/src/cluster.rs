@@ -14,12 +14,15 @@ use serde::Deserialize;
 use ureq::http::Method;
 
 use crate::arguments::{ClusterArguments, ClusterCommand};
+use crate::escape;
 use crate::manage::Client;
 
 pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
     let node = arguments.remote.client_of_own_node()?;
     let told = match &arguments.command {
-        ClusterCommand::Status { json: true } => format!("{}\n", node.get("cluster", &[])?),
+        ClusterCommand::Status { json: true } => {
+            format!("{}\n", escape::json(&node.get("cluster", &[])?.to_string()))
+        }
         ClusterCommand::Status { json: false } => status(&node)?.in_words(),
         ClusterCommand::Drain {
             rate,
@@ -193,9 +196,9 @@ impl Cluster {
             );
         }
         for Refused { address, reason } in &self.refused {
-            let _ = writeln!(text, "link with {address} {reason}");
+            let _ = writeln!(text, "link with {address} {}", escape::printable(reason));
         }
-        text
+        escape::lines(&text)
     }
 
     /// The lines that say which failures the data survives.

@@ -9,6 +9,7 @@ use bifrust_node::config::{Documented, Effective, Flags, Loaded, Sources, docume
 use bifrust_providers::UserFile;
 
 use crate::arguments::{ConfigCommand, NodeArguments};
+use crate::escape;
 
 pub(crate) fn run(command: &ConfigCommand) -> anyhow::Result<ExitCode> {
     match command {
@@ -21,7 +22,7 @@ pub(crate) fn run(command: &ConfigCommand) -> anyhow::Result<ExitCode> {
 fn check(file: &Path) -> anyhow::Result<ExitCode> {
     let loaded = Sources::of_process(Some(file), Flags::default())?.load()?;
     for warning in warnings(&loaded)? {
-        eprintln!("warning: {warning}");
+        eprintln!("warning: {}", escape::printable(&warning));
     }
     writeln!(std::io::stdout(), "{}: ok", file.display())?;
     Ok(ExitCode::SUCCESS)

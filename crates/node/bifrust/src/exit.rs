@@ -5,6 +5,8 @@ use std::process::ExitCode;
 
 use bifrust_node::config::Problems;
 
+use crate::escape;
+
 /// The config is invalid.
 pub(crate) const CONFIG: u8 = 2;
 /// Another process uses the data folder.
@@ -30,7 +32,7 @@ impl std::fmt::Display for TimeIsUp {
 pub(crate) fn tell(error: &anyhow::Error) -> ExitCode {
     if let Some(problems) = error.downcast_ref::<Problems>() {
         for problem in &problems.0 {
-            eprintln!("error: {problem}");
+            eprintln!("error: {}", escape::lines(&problem.to_string()));
         }
         return ExitCode::from(CONFIG);
     }
@@ -39,7 +41,7 @@ pub(crate) fn tell(error: &anyhow::Error) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let code = code(error);
-    eprintln!("error: {}", in_words(error));
+    eprintln!("error: {}", escape::lines(&in_words(error)));
     if code == PORT_TAKEN {
         eprintln!(
             "another program listens there, perhaps another node: stop it, or choose another port \

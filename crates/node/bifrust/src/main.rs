@@ -25,6 +25,7 @@ mod config;
 mod demo;
 mod doctor;
 mod endpoint;
+mod escape;
 mod exit;
 mod import;
 mod logging;

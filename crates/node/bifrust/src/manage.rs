@@ -31,7 +31,7 @@ use clap::Args;
 use serde_json::Value;
 
 pub(crate) use self::client::{Client, Refusal, segment};
-pub(crate) use self::output::{Column, Output, cell, printable};
+pub(crate) use self::output::{Column, Output, cell};
 pub(crate) use self::remote::Remote;
 
 /// The flags that all management commands have. They may stand before or after the verb.

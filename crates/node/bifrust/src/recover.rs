@@ -10,6 +10,7 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::escape;
 use crate::manage::Client;
 
 /// How long the node may take to restart and serve clients.
@@ -39,7 +40,7 @@ pub(crate) fn run(node: &Client, arguments: &Arguments) -> anyhow::Result<ExitCo
         )?;
         return Ok(ExitCode::SUCCESS);
     }
-    io::stdout().write_all(plan.in_words(&cluster).as_bytes())?;
+    io::stdout().write_all(escape::lines(&plan.in_words(&cluster)).as_bytes())?;
     ensure!(
         plan.recoverable() > 0,
         "no range can be recovered at present; nothing was changed"

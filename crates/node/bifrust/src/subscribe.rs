@@ -3,7 +3,7 @@
 mod print;
 
 use std::collections::HashSet;
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -103,7 +103,8 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         client,
         arguments,
         filters,
-        printer: Printer::new(arguments.verbose, !arguments.no_eol, arguments.json),
+        printer: Printer::new(arguments.verbose, !arguments.no_eol, arguments.json)
+            .on_terminal(std::io::stdout().is_terminal()),
         half_taken: HashSet::new(),
         printed: 0,
     };

@@ -10,6 +10,7 @@ use bifrust_providers::{
 use serde_json::{Value, json};
 
 use crate::arguments::{UserAdd, UserCommand, UserList, UserName};
+use crate::escape;
 use crate::manage::{self, Common, Output};
 use crate::password;
 
@@ -131,7 +132,8 @@ fn list(file: &Path, output: &Output, list: &UserList) -> anyhow::Result<()> {
                 }
                 Some(acl) => format!("{rules}  acl: {acl:?}"),
             };
-            writeln!(out, "{}/{}  {rules}", user.tenant, user.name)?;
+            let line = format!("{}/{}  {rules}", user.tenant, user.name);
+            writeln!(out, "{}", escape::printable(&line))?;
         }
     }
     Ok(())
@@ -152,7 +154,7 @@ fn as_in_api(user: &User) -> Value {
 }
 
 /// A user of the API as `--json` prints it.
-pub(crate) fn json_line(user: &Value) -> Value {
+pub(crate) fn json_line(user: &Value) -> String {
     let mut line = json!({
         "tenant": user["tenant"],
         "user": user["name"],
@@ -162,14 +164,14 @@ pub(crate) fn json_line(user: &Value) -> Value {
     if let Some(acl) = user.get("acl") {
         line["acl"] = acl.clone();
     }
-    line
+    escape::json(&line.to_string()).into_owned()
 }
 
 /// Also called before a change: the command writes an end line, after which a truncation can no
 /// longer be detected.
 fn warn(content: Option<&UserFileContent>) {
     if let Some(warning) = content.and_then(|content| content.warning.as_ref()) {
-        eprintln!("warning: {warning}");
+        eprintln!("warning: {}", escape::printable(warning));
     }
 }
 

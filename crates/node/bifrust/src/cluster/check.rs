@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::escape;
 use crate::manage::Client;
 
 /// Time between two looks at a check or repair.
@@ -71,7 +72,7 @@ pub(super) struct Repair {
 pub(super) fn run(node: &Client, is_json: bool) -> anyhow::Result<ExitCode> {
     let report = check(node)?;
     let text = if is_json {
-        format!("{}\n", report.json)
+        format!("{}\n", escape::json(&report.json.to_string()))
     } else {
         report.in_words()
     };

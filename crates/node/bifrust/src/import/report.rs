@@ -5,6 +5,8 @@ use std::fmt;
 
 use bifrust_node::config::{Place, Problem, Problems};
 
+use crate::escape::printable;
+
 /// Maximum number of errors that are shown; a file of another kind has one in each line.
 const ERRORS_MAX: usize = 20;
 /// Maximum number of differences of one level that are shown; the rest is counted.
@@ -109,7 +111,7 @@ impl fmt::Display for Report {
                 _ => None,
             });
             for finding in sorted {
-                writeln!(f, "  {finding}")?;
+                writeln!(f, "  {}", printable(&finding.to_string()))?;
             }
             if list.omitted > 0 {
                 writeln!(f, "  and {} more", list.omitted)?;

@@ -9,6 +9,7 @@ use serde_json::Value;
 use ureq::http::{Method, Request, StatusCode, header};
 
 use super::wire::{self, Target};
+use crate::escape::printable;
 
 /// Maximum time for one answer. Reading a large part of a slow disk takes longest.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
@@ -75,7 +76,7 @@ impl Client {
             bail!("{}: {status}", client.unlike_a_node());
         }
         let text = String::from_utf8_lossy(&bytes);
-        let lines: Vec<_> = text.trim_end().lines().map(super::printable).collect();
+        let lines: Vec<_> = text.trim_end().lines().map(printable).collect();
         Ok((status == StatusCode::OK, lines.join("\n")))
     }
 
@@ -281,7 +282,7 @@ impl Client {
                 "the node at {node} needs an API key: use --api-key-file, BIFRUST_API_KEY or a context; or run this \
                  command on its machine, as root or as the node's user"
             ),
-            Some(detail) => detail.to_owned(),
+            Some(detail) => printable(detail),
             None if status == StatusCode::NOT_FOUND => {
                 format!(
                     "the node at {node} does not have this operation; it may run an older version"

@@ -6,6 +6,8 @@ use clap::{Args, ValueEnum};
 use serde_json::Value;
 use tabwriter::TabWriter;
 
+use crate::escape::{self, printable};
+
 /// The heading of a column, and the member of an item that it shows; `a/b` is the member `b` of the member `a`.
 pub(crate) type Column = (&'static str, &'static str);
 
@@ -45,11 +47,8 @@ impl Output {
         none: &str,
     ) -> anyhow::Result<()> {
         if self.is_json() {
-            return Ok(writeln!(
-                io::stdout(),
-                "{}",
-                serde_json::to_string_pretty(items)?
-            )?);
+            let json = serde_json::to_string_pretty(items)?;
+            return Ok(writeln!(io::stdout(), "{}", escape::json(&json))?);
         }
         if items.is_empty() {
             eprintln!("{none}");
@@ -86,7 +85,7 @@ impl Output {
         if !self.is_json() {
             writeln!(io::stdout(), "{}", printable(sentence))?;
         } else if !answer.is_null() {
-            writeln!(io::stdout(), "{answer:#}")?;
+            writeln!(io::stdout(), "{}", escape::json(&format!("{answer:#}")))?;
         }
         Ok(())
     }
@@ -115,19 +114,6 @@ pub(crate) fn cell(value: &Value) -> String {
         Value::Array(items) => items.iter().map(cell).collect::<Vec<_>>().join(", "),
         Value::Number(_) | Value::Object(_) => printable(&value.to_string()),
     }
-}
-
-/// Escapes control characters. Clients choose ids and topics, and must not be able to steer the operator's terminal.
-pub(crate) fn printable(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for char in text.chars() {
-        if char.is_control() {
-            shown.extend(char.escape_default());
-        } else {
-            shown.push(char);
-        }
-    }
-    shown
 }
 
 #[cfg(test)]

@@ -13,7 +13,8 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use ureq::http::Method;
 
-use super::{Client, Column, Common, InTenant, Output, printable};
+use super::{Client, Column, Common, InTenant, Output};
+use crate::escape::printable;
 
 /// Maximum size of a payload in bytes. In base64, it fits into the 4 MiB of a request.
 const PAYLOAD_BYTES_MAX: u64 = 3_000_000;

@@ -11,7 +11,8 @@ use serde_json::Value;
 use ureq::http::{Method, StatusCode};
 
 use super::confirm::Confirm;
-use super::{Client, Common, Output, Refusal, Remote, cell, printable};
+use super::{Client, Common, Output, Refusal, Remote, cell};
+use crate::escape::{self, printable};
 
 /// Maximum size of a file, as in the API.
 const FILE_BYTES_MAX: u64 = 32 << 20;
@@ -60,9 +61,9 @@ pub(crate) struct Apply {
 pub(crate) fn get(arguments: &Get) -> anyhow::Result<ExitCode> {
     let state = arguments.remote.client()?.get("state", &[])?;
     if arguments.output == "json" {
-        writeln!(io::stdout(), "{state:#}")?;
+        writeln!(io::stdout(), "{}", escape::json(&format!("{state:#}")))?;
     } else {
-        io::stdout().write_all(toml::to_string(&state)?.as_bytes())?;
+        io::stdout().write_all(escape::toml(&toml::to_string(&state)?)?.as_bytes())?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -138,7 +139,7 @@ impl Wanted {
         if !error.downcast_ref().is_some_and(is_mistake) {
             return error;
         }
-        let detail = printable(&error.to_string());
+        let detail = error.to_string();
         let located = detail.strip_prefix("line ").and_then(|rest| {
             let (line, message) = rest.split_once(": ")?;
             Some((line.parse().ok()?, message))

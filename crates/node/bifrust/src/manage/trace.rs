@@ -12,6 +12,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
 use super::{Client, Common, InTenant, Output, cell};
+use crate::escape;
 
 /// Pause after a request that found few entries.
 const POLL_EVERY: Duration = Duration::from_millis(200);
@@ -90,7 +91,7 @@ fn follow(
         let mut stdout = io::stdout().lock();
         for entry in entries {
             let text = if output.is_json() {
-                entry.to_string()
+                escape::json(&entry.to_string()).into_owned()
             } else {
                 line(entry)
             };

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::{Column, Common, InTenant};
+use crate::escape;
 
 const CURRENT: &[Column] = &[
     ("Tenant", "tenant"),
@@ -109,7 +110,7 @@ fn export(args: &Arguments) -> anyhow::Result<()> {
         let records = page["items"].as_array().into_iter().flatten();
         let lines: String = records.map(|record| format!("{record}\n")).collect();
         if written.is_ok() {
-            written = io::stdout().write_all(lines.as_bytes());
+            written = io::stdout().write_all(escape::json(&lines).as_bytes());
         }
     })?;
     Ok(written?)

@@ -7,11 +7,14 @@ use base64::engine::general_purpose::STANDARD;
 use bifrust_mqtt_codec::{ForwardProperty, Publish};
 use serde_json::{Map, Value, json};
 
+use crate::escape;
+
 /// How messages are printed.
 pub(super) struct Printer {
     has_topic: bool,
     has_line_end: bool,
     is_json: bool,
+    is_terminal: bool,
 }
 
 impl Printer {
@@ -20,25 +23,43 @@ impl Printer {
             has_topic,
             has_line_end,
             is_json,
+            is_terminal: false,
+        }
+    }
+
+    /// A terminal gets special characters as escapes. Files and pipes get the bytes of the message.
+    pub(super) fn on_terminal(self, is_terminal: bool) -> Self {
+        Self {
+            is_terminal,
+            ..self
         }
     }
 
     pub(super) fn print(&self, publish: &Publish, out: &mut impl Write) -> io::Result<()> {
         if self.is_json {
-            return writeln!(out, "{}", object(publish));
+            return writeln!(out, "{}", escape::json(&object(publish).to_string()));
         }
-        // The same output as that of mosquitto_sub.
-        if publish.payload.is_empty() {
+        if self.is_terminal {
+            let payload = escape::lines(&String::from_utf8_lossy(&publish.payload));
+            self.text(&escape::printable(&publish.topic), payload.as_bytes(), out)
+        } else {
+            self.text(&publish.topic, &publish.payload, out)
+        }
+    }
+
+    /// The same output as that of `mosquitto_sub`.
+    fn text(&self, topic: &str, payload: &[u8], out: &mut impl Write) -> io::Result<()> {
+        if payload.is_empty() {
             return if self.has_topic && self.has_line_end {
-                writeln!(out, "{} (null)", publish.topic)
+                writeln!(out, "{topic} (null)")
             } else {
                 Ok(())
             };
         }
         if self.has_topic {
-            write!(out, "{} ", publish.topic)?;
+            write!(out, "{topic} ")?;
         }
-        out.write_all(&publish.payload)?;
+        out.write_all(payload)?;
         if self.has_line_end {
             out.write_all(b"\n")?;
         }
@@ -144,6 +165,25 @@ mod tests {
             "t/1 (null)\n"
         );
         assert_eq!(printed(&Printer::new(true, false, false), b""), "");
+    }
+
+    #[test]
+    fn a_terminal_gets_escapes_and_a_pipe_the_bytes() {
+        let mut publish = message(b"a\tb\n\x1b[2J\x9b");
+        publish.topic = "t\n\u{202e}".into();
+        let printed = |is_terminal| {
+            let (printer, mut out) = (Printer::new(true, true, false), Vec::new());
+            printer
+                .on_terminal(is_terminal)
+                .print(&publish, &mut out)
+                .unwrap();
+            out
+        };
+        assert_eq!(
+            printed(true),
+            "t\\n\\u{202e} a\tb\n\\u{1b}[2J\u{fffd}\n".as_bytes()
+        );
+        assert_eq!(printed(false), b"t\n\xe2\x80\xae a\tb\n\x1b[2J\x9b\n");
     }
 
     #[test]

@@ -125,3 +125,12 @@ fn a_client_that_another_one_replaced_does_not_come_back() {
     assert_eq!(code, Some(1));
     assert!(told.contains("session taken over (0x8e)"), "{told}");
 }
+
+#[test]
+fn the_reason_of_a_broker_stays_within_its_line() {
+    let broker = Broker::new();
+    let client = broker.subscribe(&[]);
+    drop(broker.accept(b"\x20\x0a\0\x87\x07\x1f\0\x04a\n\x1bb"));
+    let (_, told) = broker.ended(client);
+    assert!(told.contains(r"(0x87): a\n\u{1b}b"), "{told:?}");
+}
