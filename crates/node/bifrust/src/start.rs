@@ -210,7 +210,11 @@ fn serve(
                 tracing::info!("settings reloaded; other changes in the config need a restart");
             }
             Err(error) => {
-                tracing::error!("the config is not valid, so the settings stay unchanged: {error}");
+                for problem in error.to_string().lines() {
+                    tracing::error!(
+                        "the config is not valid, so the settings stay unchanged: {problem}"
+                    );
+                }
             }
         }
         manager.ready(node);

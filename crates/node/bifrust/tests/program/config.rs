@@ -301,3 +301,47 @@ fn a_user_with_mistakes_is_refused() {
     refused(&["bob", "--publish", "a/#/b"], "x", "not a topic filter");
     assert!(!file.exists());
 }
+
+#[test]
+fn a_reload_logs_each_mistake_in_a_line_of_its_own() {
+    use rustix::process::{Pid, Signal, kill_process};
+    let folder = tempfile::tempdir().unwrap();
+    let [file, data, ready, log] =
+        ["bifrust.toml", "data", "ready", "log"].map(|it| folder.path().join(it));
+    std::fs::write(&file, "").unwrap();
+    let mut node = bifrust(&[
+        "start",
+        "--dev",
+        "--config",
+        path(&file),
+        "--data",
+        path(&data),
+    ])
+    .args([
+        "--tcp",
+        "127.0.0.1:0",
+        "--ws",
+        "off",
+        "--api",
+        "off",
+        "--ready-file",
+        path(&ready),
+    ])
+    .stderr(std::fs::File::create(&log).unwrap())
+    .spawn()
+    .unwrap();
+    let comes_true = |is_true: &dyn Fn() -> bool| {
+        (0..3000).any(|_| {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+            is_true()
+        })
+    };
+    let logged = || std::fs::read_to_string(&log).unwrap();
+    let has_two_lines = comes_true(&|| ready.exists())
+        && std::fs::write(&file, "[log]\nlevel = 3\nfast = true\n").is_ok()
+        && kill_process(Pid::from_child(&node), Signal::HUP).is_ok()
+        && comes_true(&|| logged().matches("the config is not valid").count() == 2);
+    node.kill().unwrap();
+    node.wait().unwrap();
+    assert!(has_two_lines, "{}", logged());
+}
