@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::request::Parts;
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bifrust_model::TenantName;
 use bytes::Bytes;
@@ -129,15 +130,24 @@ impl<T: DeserializeOwned> FromRequest<ApiState> for Json<T> {
     async fn from_request(request: Request, api: &ApiState) -> Result<Self, Problem> {
         let Body(bytes) = Body::from_request(request, api).await?;
         let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-        match axum::Json::from_bytes(if text.is_empty() { b"{}" } else { text }) {
-            Ok(json) => Ok(Self(json.0)),
-            Err(error) => Err(invalid("request", &error.body_text())),
-        }
+        let text = if text.is_empty() { b"{}" } else { text };
+        let mut parser = serde_json::Deserializer::from_slice(text);
+        let refuse = |error: String| Problem::invalid(format!("invalid request: {error}"));
+        let value = serde_path_to_error::deserialize(&mut parser);
+        let value = value.map_err(|error| refuse(error.to_string()))?;
+        parser.end().map_err(|error| refuse(error.to_string()))?;
+        Ok(Self(value))
     }
 }
 
 impl<T: Serialize> IntoResponse for Json<T> {
     fn into_response(self) -> Response {
-        axum::Json(self.0).into_response()
+        match serde_json::to_vec(&self.0) {
+            Ok(body) => {
+                let media_type = HeaderValue::from_static("application/json");
+                ([(header::CONTENT_TYPE, media_type)], body).into_response()
+            }
+            Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+        }
     }
 }

@@ -13,6 +13,7 @@ use axum::routing::{delete, get, post, put};
 use serde_json::json;
 
 use crate::caller::Caller;
+use crate::extract::Json;
 use crate::guard::proxy::{forwarding_header, trace_of_proxy};
 use crate::guard::{self, Guard, is_from_web_page};
 use crate::handler::ApiState;
@@ -43,9 +44,7 @@ pub(crate) fn routes(api: &ApiState, guard: Arc<Guard>) -> Router<ApiState> {
 /// Errors of these routes are `{"error": "..."}`.
 async fn with_error_member(mut response: Response) -> Response {
     match response.extensions_mut().remove::<Problem>() {
-        Some(problem) => {
-            (problem.status, axum::Json(json!({"error": problem.detail}))).into_response()
-        }
+        Some(problem) => (problem.status, Json(json!({"error": problem.detail}))).into_response(),
         None => response,
     }
 }

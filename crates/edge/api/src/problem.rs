@@ -86,7 +86,11 @@ impl IntoResponse for Problem {
             status: self.status.as_u16(),
             detail: self.detail.to_string(),
         };
-        let mut response = (self.status, axum::Json(document)).into_response();
+        let mut response = (
+            self.status,
+            serde_json::to_vec(&document).unwrap_or_default(),
+        )
+            .into_response();
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
         match self.status {

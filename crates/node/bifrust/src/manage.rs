@@ -11,7 +11,7 @@ mod confirm;
 pub(crate) mod context;
 pub(crate) mod explain;
 pub(crate) mod health;
-mod json;
+
 pub(crate) mod key;
 mod output;
 mod remote;

@@ -251,6 +251,15 @@ mod tests {
         }
     }
 
+    /// Fails if a dependency turns on serde_json's feature `raw_value`. Strings would then be parsed as JSON, each with a new
+    /// limit of depth, and also in the header, before the signature is checked.
+    #[test]
+    fn no_name_makes_a_string_count_as_json() {
+        let object = r#"{"$serde_json::private::RawValue":"[]"}"#;
+        let claims = unverified_claims(&token(&format!(r#"{{"a":{object}}}"#)));
+        assert_eq!(claims.unwrap()["a"].to_string(), object);
+    }
+
     proptest! {
         #[test]
         fn no_changed_token_is_accepted(at: prop::sample::Index, bytes in prop::collection::vec(any::<u8>(), 0..4)) {

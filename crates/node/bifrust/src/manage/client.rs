@@ -218,7 +218,7 @@ impl Client {
         if bytes.is_empty() {
             Ok(Value::Null)
         } else {
-            super::json::parse(bytes).with_context(|| self.unlike_a_node())
+            serde_json::from_slice(bytes).with_context(|| self.unlike_a_node())
         }
     }
 
