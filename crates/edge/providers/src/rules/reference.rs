@@ -9,7 +9,7 @@ const LONG: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa
 
 /// Whether the rule covers the topic or filter.
 pub(crate) fn covers(rule: &str, client: &ClientInfo, asked: &str) -> bool {
-    let first = rule.split('/').next().unwrap();
+    let first = rule.split('/').next().unwrap_or_default();
     if asked.starts_with('$') && first.replace("%%", "").contains(['+', '#', '%']) {
         return false;
     }
@@ -30,7 +30,7 @@ pub(crate) fn covers(rule: &str, client: &ClientInfo, asked: &str) -> bool {
 fn spell(level: &str, client: &ClientInfo) -> Option<String> {
     let (mut text, mut chars) = (String::new(), level.chars());
     while let Some(char) = chars.next() {
-        match (char == '%').then(|| chars.next().unwrap()) {
+        match (char == '%').then(|| chars.next().expect("the rule is valid")) {
             Some('c') => text += client.client.as_str(),
             Some('u') => text += client.user.as_deref().filter(|user| !user.is_empty())?,
             _ => text.push(char),
@@ -41,9 +41,9 @@ fn spell(level: &str, client: &ClientInfo) -> Option<String> {
 
 pub(crate) fn named(id: &str, user: Option<&str>) -> ClientInfo {
     ClientInfo {
-        tenant: TenantName::new("t").unwrap(),
+        tenant: TenantName::new("t").expect("a valid name"),
         user: user.map(Into::into),
-        client: ClientId::new(id).unwrap(),
+        client: ClientId::new(id).expect("tests use valid identifiers"),
         peer: None,
         protocol: Protocol::V5,
     }
