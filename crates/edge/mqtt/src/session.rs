@@ -190,7 +190,9 @@ impl Session {
     pub(crate) fn has_window_for(&self, qos: Qos, count: usize) -> bool {
         qos == Qos::AtMostOnce
             || self.window.has_room_for(self.next_seq, count)
-                && self.shares.as_ref().is_none_or(|shares| !shares.is_full())
+                && self.shares.as_ref().is_none_or(|shares| {
+                    !shares.is_full(self.tenant.settings.load().session_inbox_bytes)
+                })
     }
 
     /// Whether `count` new messages need not wait in the queue, if the connection's buffer has room.

@@ -122,12 +122,11 @@ fn resize(loan: &mut Loan, bytes: usize) -> Result<(), Ending> {
     Ok(())
 }
 
-/// A member of a group may always have one message in flight.
 fn reclaimable(session: &Session) -> u64 {
     let shares = session
         .shares
         .as_ref()
-        .filter(|shares| shares.has_several());
+        .filter(|shares| shares.is_above_assured());
     session.queue.bytes() + shares.map_or(0, |shares| shares.bytes())
 }
 

@@ -53,6 +53,11 @@ impl Allowance {
         // So high that only very costly packets reach it. Another tenant is not seen before it ends.
         packets: 16 << 20,
     };
+    /// For the last packets of a connection, which have no next turn. One of them may be a DISCONNECT.
+    pub(crate) const LAST: Self = Self {
+        packets: u64::MAX,
+        ..Self::ALONE
+    };
     const CONTENDED: Self = Self {
         reads: ROUND_CONTENDED,
         packets: ROUND_CONTENDED,

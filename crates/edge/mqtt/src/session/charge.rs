@@ -178,8 +178,11 @@ impl Room {
 
     /// The same for one of its queues, which holds `queued` bytes. The largest queues are limited first.
     pub(crate) fn is_full_for(&self, queued: u64) -> bool {
-        let is_large = queued >= (self.0.space.max / SMALL_PART) as u64;
-        self.is_above(if is_large { 3 } else { 4 })
+        let space = &self.0.space;
+        let is_large = queued >= (space.max / SMALL_PART) as u64;
+        // An owner that is alone has the whole pool as its share.
+        let may_be_limited = || self.used() > self.fair_share() || space.holders.load(Relaxed) == 1;
+        self.is_full() || is_large && self.is_above(3) && may_be_limited()
     }
 
     /// Whether the owner is one of those that have made the pool overfull.
@@ -234,7 +237,8 @@ impl Loan {
     }
 }
 
-fn lent(message: &Message) -> usize {
+/// The bytes that a message takes of a loan.
+pub(super) fn lent(message: &Message) -> usize {
     message.weight() + MESSAGE_BYTES + ENTRY_BYTES
 }
 
@@ -260,5 +264,21 @@ impl Drop for Charge {
 impl Drop for Charged {
     fn drop(&mut self) {
         self.room.subtract(self.bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_queue_is_limited_early_only_above_the_share_of_its_owner() {
+        let mut pool = Pool::of(6_400);
+        let (mut above, mut below) = (pool.room(1).lend(), pool.room(2).lend());
+        above.resize(3_500);
+        below.resize(2_500);
+        assert!(above.room().is_full_for(3_500));
+        assert!(!above.room().is_full_for(99));
+        assert!(!below.room().is_full_for(2_500));
     }
 }

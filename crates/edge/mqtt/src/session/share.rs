@@ -6,10 +6,14 @@ use std::sync::Arc;
 use bifrust_dist::{LiveMember, OnlineGuard, Publication};
 use bifrust_model::{Qos, TopicFilter};
 
-use super::charge::Loan;
+use super::charge::{Loan, lent};
 
 /// Maximum capacity, in messages, that is kept while none is in flight.
 const OUT_KEPT: usize = 64;
+
+/// Bytes in flight below which a member gets a further message even if its tenant's room is full. Without them, a member that
+/// acknowledges promptly would lose messages because other clients of its tenant stall.
+const BYTES_ASSURED: u64 = 64 << 10;
 
 /// A message for one member of a group.
 #[derive(Clone, Debug)]
@@ -50,24 +54,21 @@ pub(crate) struct Shares {
     out: VecDeque<(u64, Qos, Shared)>,
     /// Their memory.
     loan: Loan,
-    bytes_max: u64,
 }
 
 impl Shares {
-    /// From `bytes_max` of unacknowledged messages on, the member gets no further ones.
-    pub(crate) fn new(online: OnlineGuard, loan: Loan, bytes_max: u64) -> Self {
+    pub(crate) fn new(online: OnlineGuard, loan: Loan) -> Self {
         Self {
             online,
             out: VecDeque::new(),
             loan,
-            bytes_max,
         }
     }
 
     /// Whether further messages have to wait for an acknowledgement. The first one never does.
-    pub(crate) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self, bytes_max: u64) -> bool {
         let bytes = self.bytes();
-        bytes > 0 && (bytes >= self.bytes_max || self.loan.room().is_full_for(bytes))
+        bytes >= bytes_max.max(1) || bytes >= BYTES_ASSURED && self.loan.room().is_full_for(bytes)
     }
 
     /// Bytes of the messages that are kept until the client acknowledges them.
@@ -75,9 +76,11 @@ impl Shares {
         self.loan.bytes() as u64
     }
 
-    /// Whether more than one message is kept.
-    pub(crate) fn has_several(&self) -> bool {
-        self.out.len() > 1
+    /// Whether it keeps more than it could have got from a full room.
+    pub(crate) fn is_above_assured(&self) -> bool {
+        self.out.back().is_some_and(|(.., last)| {
+            self.bytes() >= BYTES_ASSURED + lent(&last.publication.message) as u64
+        })
     }
 
     /// Reports the session's load to publishers.

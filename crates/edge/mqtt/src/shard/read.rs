@@ -68,7 +68,7 @@ impl Reader<'_> {
         client.resume(Pause::Quantum);
         // Other clients may have caused this pause. The client stays in `paused_by_quota`, so no new one begins.
         client.resume(Pause::Quota);
-        if self.read_within(id, Allowance::ALONE)
+        if self.read_within(id, Allowance::LAST)
             && let Some(mut client) = self.fanout.in_flow(id)
         {
             client.wake();

@@ -78,8 +78,8 @@ impl Subscribing<'_> {
                 .dist
                 .mark_online(session.tenant.number, id);
             let loan = self.cx.queues.room(session.tenant.number).lend();
-            let bytes_max = session.tenant.settings.load().session_inbox_bytes;
-            session.shares = Some(Box::new(Shares::new(online, loan, bytes_max)));
+
+            session.shares = Some(Box::new(Shares::new(online, loan)));
         }
     }
 }

@@ -130,6 +130,36 @@ fn they_count_against_the_limit_of_its_session_until_it_acknowledges_them() {
     member.send(&Packet::Puback(ack(1)));
     member.read_publish();
     member.expect_silence();
+    // It follows a changed setting.
+    node.set(Settings {
+        session_inbox_bytes: 120_000,
+        ..Settings::default()
+    });
+    member.send(&Packet::Puback(ack(2)));
+    (0..3).for_each(|_| drop(member.read_publish()));
+    member.expect_silence();
+}
+
+#[test]
+fn a_member_loses_nothing_because_other_clients_of_its_tenant_stall() {
+    let node = node();
+    let _noisy = flood(&node, Qos::AtMostOnce);
+    let mut publisher = node.client("second publisher of noisy");
+    for n in (0..160).cycle().take(800) {
+        publisher.publish_acked(&format!("t/{n}"), Qos::AtMostOnce, 1, &"x".repeat(1_000));
+    }
+    assert!(node.count(EventKind::Qos0Dropped) > 0, "the pools are full");
+    let mut member = subscriber(
+        &node,
+        "member of noisy",
+        "$share/g/m",
+        Qos::AtLeastOnce,
+        100,
+    );
+    for n in 1..=20 {
+        publisher.publish_acked("m", Qos::AtLeastOnce, n, &format!("{n:<1000}"));
+        assert_eq!(member.read_publish().payload, format!("{n:<1000}"));
+    }
 }
 
 /// A CONNECT of 60 KB.
