@@ -94,6 +94,11 @@ impl Lane {
         self.remove(place)
     }
 
+    /// Removes the earliest check for this name.
+    pub(super) fn pop_earliest(&mut self, name: u64) -> Option<Entry> {
+        self.remove(*self.names.get(&name)?.places.front()?)
+    }
+
     /// Removes the latest check for this name.
     pub(super) fn pop_latest(&mut self, name: u64) -> Option<Entry> {
         self.remove(*self.names.get(&name)?.places.back()?)

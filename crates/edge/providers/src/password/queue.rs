@@ -102,12 +102,18 @@ impl Queue {
         has_larger.then(|| job.owner.tenant.clone())
     }
 
-    /// The next turn. Checks whose clients have gone get none.
+    /// The next turn. That of a check whose client has gone goes to the next check for its name. Otherwise the retries of
+    /// many clients with one name would wait behind their own abandoned checks, and time out again.
     pub(super) fn next(&mut self) -> Option<Turn> {
         loop {
             let tenant = self.turns.pop()?;
-            let due = std::iter::from_fn(|| self.take(&tenant, Lane::pop))
-                .find(|entry| entry.answering.is_awaited());
+            let mut due = self.take(&tenant, Lane::pop);
+            while let Some(gone) = due.take_if(|entry| !entry.answering.is_awaited()) {
+                let name = gone.job.owner.name;
+                due = self.take(&tenant, |lane| {
+                    lane.pop_earliest(name).or_else(|| lane.pop())
+                });
+            }
             let lane = self.lanes.get_mut(&tenant)?;
             let turn = due.map(|due| Turn {
                 early: due.is_hopeless.then(|| lane.begin_early()).flatten(),

@@ -127,6 +127,16 @@ fn checks_take_turns_by_weight_and_two_tenants_cannot_fill_the_queue() {
 }
 
 #[test]
+fn a_retry_does_not_wait_behind_the_abandoned_checks_for_its_name() {
+    let bed = Bed::of(&["acme/fleet", "acme/other"], 200);
+    drop(bed.flood("acme/fleet", 30));
+    let _others = bed.flood("acme/other", 30);
+    let mut retry = bed.login("acme/fleet", "right");
+    assert!(bed.turn());
+    assert!(retry.is_accepted());
+}
+
+#[test]
 fn a_waiting_check_does_not_keep_its_packet() {
     let bed = Bed::of(&["acme/bob"], 100);
     for name in ["acme/bob", "acme/nobody", "nowhere/nobody"] {
