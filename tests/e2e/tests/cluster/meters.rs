@@ -13,6 +13,10 @@ const ACME: Tenant = Tenant("acme");
 /// Metrics that other tests trigger, and the file of the test.
 const ELSEWHERE: &[(&str, &str)] = &[
     (
+        "bifrust_api_connections_displaced_total",
+        "tests/e2e/tests/node/descriptors.rs",
+    ),
+    (
         "bifrust_auth_breaker_open",
         "tests/e2e/tests/node/auth_methods/http.rs",
     ),

@@ -142,7 +142,7 @@ fn its_links_lead_somewhere() {
         for link in text
             .split("](")
             .skip(1)
-            .filter_map(|rest| rest.split(')').next())
+            .filter_map(|rest| rest.split([')', '#']).next())
         {
             assert!(
                 link.starts_with("http") || root().join(link).exists(),
