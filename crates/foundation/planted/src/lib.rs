@@ -9,7 +9,7 @@
 //! ```text
 //! protocol     violations of the MQTT standard
 //! ranges       replication, and the services on top of it
-//! membership   who is in the cluster, and gossip
+//! membership   the list of nodes, and gossip
 //! lease        leases on what a node has read
 //! channel      ordered messages between two nodes
 //! switch       which fault is planted; only with the feature

@@ -3,7 +3,7 @@
 /// One way to break what the nodes know of each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A node that hears nobody still declares the others down.
+    /// A node that has lost all peers still declares them down.
     DeafAndSure,
     /// A start of a node that has left counts as a member again.
     DepartureForgotten,

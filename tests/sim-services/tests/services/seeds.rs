@@ -52,3 +52,9 @@ fn a_seed_in_which_an_operator_changes_stored_sessions_finds_nothing() {
     ];
     assert!(!changes.contains(&0), "{seen:?}");
 }
+
+/// A QoS 0 message passes through the range of a session that is connecting, and the next one goes directly.
+#[test]
+fn a_seed_in_which_qos_0_messages_take_two_ways_finds_nothing() {
+    passed(1_798_562_203);
+}

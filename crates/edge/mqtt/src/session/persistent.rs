@@ -3,8 +3,9 @@
 
 use std::collections::VecDeque;
 
-use bifrust_inbox::{Delivery, SessionRef, Settle};
+use bifrust_inbox::{Delivery, SessionRef, Settle, Source};
 use bifrust_kv::CommandChain;
+use bifrust_model::Hlc;
 
 use super::charge::Loan;
 
@@ -52,10 +53,20 @@ pub(crate) struct Persistent {
     is_fetching: bool,
     gathered: Vec<Settle>,
     settling: Vec<Settle>,
+    /// Later than all messages that this node has routed before it knew the connection.
+    opened: Hlc,
+    /// The newest QoS 0 message that came without a place in the queue.
+    newest_unqueued: Hlc,
 }
 
 impl Persistent {
-    pub(crate) fn new(session: SessionRef, incarnation: u64, next: u64, loan: Loan) -> Self {
+    pub(crate) fn new(
+        session: SessionRef,
+        incarnation: u64,
+        next: u64,
+        opened: Hlc,
+        loan: Loan,
+    ) -> Self {
         Self {
             session,
             incarnation,
@@ -68,7 +79,21 @@ impl Persistent {
             is_fetching: false,
             gathered: Vec::new(),
             settling: Vec::new(),
+            opened,
+            newest_unqueued: Hlc::default(),
         }
+    }
+
+    /// Whether an unqueued message may be sent. One from before the connection takes the way through the session's
+    /// range, while later ones come directly. If these have overtaken it, it is dropped like any other QoS 0 message
+    /// for an offline session, so that the publisher's order is kept (C6).
+    pub(crate) fn admits_unqueued(&mut self, delivery: &Delivery) -> bool {
+        if delivery.source == Source::Retained {
+            return true;
+        }
+        let stamp = delivery.message.stamp;
+        self.newest_unqueued = self.newest_unqueued.max(stamp);
+        stamp >= self.newest_unqueued.min(self.opened)
     }
 
     /// Takes pushed entries if they directly follow the loaded ones and there is room. Otherwise
@@ -267,7 +292,30 @@ mod tests {
             client: ClientId::new("c").unwrap(),
             epoch: 1,
         };
-        Persistent::new(session, 1, next, room.lend())
+        Persistent::new(session, 1, next, Hlc::from_millis(100), room.lend())
+    }
+
+    #[test]
+    fn an_unqueued_message_is_dropped_only_if_it_is_overtaken_and_older_than_the_connection() {
+        let mut persistent = persistent(1);
+        let mut admits = |ms, source| {
+            let mut delivery = Delivery {
+                source,
+                ..delivery(0)
+            };
+            Arc::make_mut(&mut delivery.message).stamp = Hlc::from_millis(ms);
+            persistent.admits_unqueued(&delivery)
+        };
+        assert!(admits(50, Source::Published));
+        assert!(admits(50, Source::Group), "a second copy of one message");
+        assert!(!admits(49, Source::Published));
+        assert!(admits(10, Source::Retained));
+        assert!(admits(300, Source::Published));
+        assert!(!admits(99, Source::Group));
+        assert!(
+            admits(100, Source::Published),
+            "another publisher may be behind"
+        );
     }
 
     fn seqs(persistent: &mut Persistent) -> Vec<u64> {

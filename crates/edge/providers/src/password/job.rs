@@ -14,7 +14,7 @@ pub(super) const UNIT_BYTES: usize = 2048;
 /// The charge for a waiting check without its texts.
 const FIXED_BYTES: usize = 1024;
 
-/// Who is charged for a check. It does not depend on whether the user exists.
+/// The tenant and user name that are charged for a check. It does not depend on whether the user exists.
 #[derive(Clone)]
 pub(super) struct Owner {
     /// Tenants without passwords share `None`, because anybody can invent their names.

@@ -3,6 +3,7 @@
 use std::num::{NonZeroU16, NonZeroU32};
 
 use bifrust_inbox::{Opened, SessionRef};
+use bifrust_kv::Clock;
 use bifrust_model::{Event, EventKind};
 use bifrust_mqtt_codec::{
     Connack, ConnackProperties, Packet, Qos, REMAINING_LENGTH_MAX, ReasonCode, Version,
@@ -58,7 +59,8 @@ impl Handshake<'_> {
         let client = accepted.client.clone();
         let packet_max = accepted.settings.max_user_payload_bytes;
         let room = self.cx.queues.room(accepted.tenant.number);
-        let mut session = session(&accepted, &opened, client_packet_max, room);
+        let clock = &self.cx.edge.services.clock;
+        let mut session = session(&accepted, &opened, client_packet_max, room, clock);
         session.judged_by = connecting.judged_by;
         session.authenticated = authenticated;
         session.wants_explanations = wants_explanations;
@@ -139,7 +141,13 @@ impl Handshake<'_> {
     }
 }
 
-fn session(accepted: &Accepted, opened: &Opened, client_packet_max: u32, room: &Room) -> Session {
+fn session(
+    accepted: &Accepted,
+    opened: &Opened,
+    client_packet_max: u32,
+    room: &Room,
+    clock: &Clock,
+) -> Session {
     let mut inbound = Inbound::default();
     for id in &opened.inbound {
         inbound.resume(id.packet_id, id.is_routed);
@@ -155,7 +163,13 @@ fn session(accepted: &Accepted, opened: &Opened, client_packet_max: u32, room: &
     };
     let persistent = opened.is_durable.then(|| {
         let (incarnation, next) = (opened.incarnation, opened.next_seq);
-        Box::new(Persistent::new(reference, incarnation, next, room.lend()))
+        Box::new(Persistent::new(
+            reference,
+            incarnation,
+            next,
+            clock.stamp(),
+            room.lend(),
+        ))
     });
     Session {
         tenant: accepted.tenant.clone(),

@@ -43,7 +43,15 @@ impl Delivering<'_> {
         if deliveries.is_empty() {
             persistent.look_again();
         }
-        let direct: Vec<_> = deliveries.extract_if(.., |it| it.seq == 0).collect();
+        let mut direct: Vec<_> = deliveries.extract_if(.., |it| it.seq == 0).collect();
+        let overtaken = direct
+            .extract_if(.., |it| !persistent.admits_unqueued(it))
+            .count();
+        if overtaken > 0 {
+            self.cx
+                .metrics
+                .dropped_several(Drop::Disconnected, overtaken);
+        }
         persistent.take_push(deliveries.into_iter(), pace);
         for delivery in direct {
             // QoS 0 messages for a connected client are not stored by the inbox service, so the
