@@ -11,10 +11,12 @@ exit code 1 if something failed.
     benches/nodes.py --nodes 5
 """
 
+import contextlib
 import pathlib
 import statistics
 import sys
 import tempfile
+from collections.abc import Iterator
 
 import command_line
 import compare
@@ -38,6 +40,25 @@ key = "a key for the nodes on one machine"
 """
 
 
+@contextlib.contextmanager
+def started(
+    program: pathlib.Path, folder: pathlib.Path, count: int, is_dev: bool = True, more: str = "", is_cluster: bool = False
+) -> Iterator[list[compare.Broker]]:
+    """Nodes that are ready. Several form a cluster; a single one does so only with `is_cluster`."""
+    ports = [compare.free_port() for _ in range(count)]
+    processes = {}
+    try:
+        for number, port in enumerate(ports):
+            cluster = CLUSTER.format(port=port, first=ports[0], nodes=count) if is_cluster or count > 1 else ""
+            name = f"node-{number}"
+            processes[name] = compare.launch_bifrust(program, folder, name, is_dev, more + cluster)
+        yield [compare.wait_until_ready(process, folder, name) for name, process in processes.items()]
+    finally:
+        for process in processes.values():
+            process.kill()
+            process.wait()
+
+
 def main() -> None:
     parser = command_line.parser(__doc__)
     parser.add_argument("--folder", type=pathlib.Path, help="a folder on a real disk for the nodes' data")
@@ -45,39 +66,25 @@ def main() -> None:
     parser.add_argument("--repeats", default=5, type=int)
     options = command_line.parse(parser, repeats=1)
     rates: dict[tuple[str, bool], list[float]] = {}
-    with tempfile.TemporaryDirectory(dir=options.folder) as temporary:
-        folder = pathlib.Path(temporary)
-        ports = [compare.free_port() for _ in range(options.nodes)]
-        more = [CLUSTER.format(port=port, first=ports[0], nodes=options.nodes) for port in ports]
-        names = [f"node-{number}" for number in range(options.nodes)]
-        started = [
-            compare.launch_bifrust(options.program, folder, name, more=text)
-            for name, text in zip(names, more, strict=True)
-        ]
-        nodes = []
-        try:
-            for process, name in zip(started, names, strict=True):
-                nodes.append(compare.wait_until_ready(process, folder, name))
-            pids = ",".join(str(node.process.pid) for node in nodes)
-            for repeat in range(options.repeats):
-                for name, arguments, _, _ in SCENARIOS:
-                    places = [False, True][: options.nodes]
-                    for is_apart in places if repeat % 2 else reversed(places):
-                        port = nodes[1 if is_apart else 0].port
-                        load = [*arguments, *TIMED, "--subscriber-port", str(port)]
-                        load = compare.shortened(load) if options.short else load
-                        prefix = f"{name}-{repeat}-{is_apart}".replace(" ", "-")
-                        figures = compare.run(options.program, nodes[0], load, prefix, "5", pids)["deliver"]
-                        if figures["lost"] or figures["duplicates"]:
-                            sys.exit(f"{name}: {figures['lost']} messages lost, {figures['duplicates']} doubled")
-                        rates.setdefault((name, is_apart), []).append(figures["per_cpu_second"])
-                        where = "two nodes" if is_apart else "one node"
-                        print(f"{name}, {where}: {figures['per_cpu_second']:,.0f} messages/CPU-s", file=sys.stderr)
-        finally:
-            for process in started:
-                process.terminate()
-            for process in started:
-                process.wait(20)
+    with (
+        tempfile.TemporaryDirectory(dir=options.folder) as folder,
+        started(options.program, pathlib.Path(folder), options.nodes, is_cluster=True) as nodes,
+    ):
+        pids = ",".join(str(node.process.pid) for node in nodes)
+        for repeat in range(options.repeats):
+            for name, arguments, _, _ in SCENARIOS:
+                places = [False, True][: options.nodes]
+                for is_apart in places if repeat % 2 else reversed(places):
+                    port = nodes[1 if is_apart else 0].port
+                    load = [*arguments, *TIMED, "--subscriber-port", str(port)]
+                    load = compare.shortened(load) if options.short else load
+                    prefix = f"{name}-{repeat}-{is_apart}".replace(" ", "-")
+                    figures = compare.run(options.program, nodes[0], load, prefix, "5", pids)["deliver"]
+                    if figures["lost"] or figures["duplicates"]:
+                        sys.exit(f"{name}: {figures['lost']} messages lost, {figures['duplicates']} doubled")
+                    rates.setdefault((name, is_apart), []).append(figures["per_cpu_second"])
+                    where = "two nodes" if is_apart else "one node"
+                    print(f"{name}, {where}: {figures['per_cpu_second']:,.0f} messages/CPU-s", file=sys.stderr)
     results = scale.Results(options)
     for name, _, ratio, cost in SCENARIOS:
         if options.nodes == 1:

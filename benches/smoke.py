@@ -25,10 +25,11 @@ import time
 
 import command_line
 import compare
-import neighbour
+import floods
 import nodes
 import peers
 import stuck
+import tenants
 
 HERE = pathlib.Path(__file__).resolve().parent
 CANNOT_RUN = 77
@@ -101,8 +102,11 @@ def runs_of(script: str, program: str) -> list[Run]:
         case "logins.py":
             return [Run(["first storm | POSITIVE ms", "| POSITIVE logins, later storms | NUMBER CPU-s"])]
         case "neighbour.py":
-            lines = [f"| {name} | NUMBER% | POSITIVE ms | POSITIVE ms | POSITIVE ms | 0 |" for name in neighbour.LOADS]
-            return [Run(lines, cores=2)]
+            figures = "NUMBER | NUMBER% | POSITIVE ms | POSITIVE ms | POSITIVE ms | 0"
+            return [
+                Run([f"| 1 | {name} | {figures} |" for name in floods.LOADS], ["--nodes", "1"], cores=2),
+                Run([f"| 3 | fan-out | {figures} |"], ["--nodes", "3", "--only", "fan-out"], cores=2),
+            ]
         case "new_topics.py":
             lines = [f"{kind} topics: median of POSITIVE messages" for kind in ("new", "known")]
             return [Run(lines), Run(lines, ["--persistent"])]
@@ -116,6 +120,8 @@ def runs_of(script: str, program: str) -> list[Run]:
         case "stuck.py":
             figures = "POSITIVE ms | POSITIVE ms | NUMBERx | 0"
             return [Run([f"| {name} | {figures} | {events[0]} POSITIVE |" for name, _, _, events in stuck.KINDS])]
+        case "tenants.py":
+            return [Run([f"{name}: POSITIVE us per message in one tenant, POSITIVE us in" for name in tenants.LOADS])]
     return []
 
 

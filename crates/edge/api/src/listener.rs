@@ -128,7 +128,7 @@ impl Peer {
 
 /// Middleware that tells the connection's place of each request, and gives the request its [`Peer`] and [`Place`]. It ends
 /// an old connection between two requests, before its lifetime can end in the middle of one.
-async fn attend(
+async fn track_request(
     ConnectInfo(Connection { peer, place }): ConnectInfo<Connection>,
     mut request: Request,
     next: Next,
@@ -226,7 +226,7 @@ impl Bounded {
     }
 
     pub(crate) async fn serve(self, router: Router) -> io::Result<()> {
-        let router = router.layer(middleware::from_fn(attend));
+        let router = router.layer(middleware::from_fn(track_request));
         let service = router.into_make_service_with_connect_info::<Connection>();
         axum::serve(self, service).await
     }
