@@ -95,6 +95,7 @@ impl Publisher {
                 keys: Span::of(key(session)),
                 bytes: insert.encode(),
                 deadline: self.instant(now + Duration::from_millis(rng.u64(500..12_000))),
+                rows: 1,
                 chain: None,
             });
             self.open += 1;

@@ -5,7 +5,7 @@ mod tests;
 
 use axum::http::StatusCode;
 use bifrust_model::TenantName;
-use bifrust_registry::{ApiKey, Change, Item, Registry, Target, TenantStatus};
+use bifrust_registry::{ApiKey, Author, Change, Item, Registry, Target, TenantStatus};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use utoipa::ToSchema;
@@ -75,6 +75,14 @@ impl Caller {
         let (target, key) = registry.key(hash)?;
         let is_valid = key.expires_at.is_none_or(|at| now.0 < at);
         is_valid.then(|| Self::of(target, &key))
+    }
+
+    /// The room of the registry that the caller may use.
+    pub(crate) fn author(&self) -> Author {
+        match self.tenant {
+            Some(_) => Author::Tenant,
+            None => Author::Operator,
+        }
     }
 
     /// Fails if the caller has lost the right to a change since the guard saw it. For requests that have waited.

@@ -7,7 +7,7 @@ pub(crate) mod testing;
 use std::time::Duration;
 
 use bifrust_model::TenantName;
-use bifrust_registry::{Change, ChangeError, Item, Kind, Registry, Target, TenantState};
+use bifrust_registry::{Author, Change, ChangeError, Item, Kind, Registry, Target, TenantState};
 use serde::Serialize;
 
 use crate::broker::answer;
@@ -32,13 +32,22 @@ const COPIED_MAX: usize = 64;
 /// Makes the changes that `plan` derives from the present state, all or none. Calls it again after a conflict.
 pub(crate) async fn update(
     registry: &Registry,
+    plan: impl FnMut() -> Result<Vec<Change>, Problem>,
+) -> Result<(), Problem> {
+    update_as(Author::Operator, registry, plan).await
+}
+
+/// The same within the room that the author may use.
+pub(crate) async fn update_as(
+    author: Author,
+    registry: &Registry,
     mut plan: impl FnMut() -> Result<Vec<Change>, Problem>,
 ) -> Result<(), Problem> {
     let mut tries = 0;
     loop {
         tries += 1;
         catch_up(registry).await?;
-        match commit(registry, plan()?).await {
+        match commit(author, registry, plan()?).await {
             Err(ChangeError::Conflict(_)) if tries < TRIES => {}
             result => return Ok(result?),
         }
@@ -99,6 +108,7 @@ pub(crate) async fn catch_up(registry: &Registry) -> Result<(), Problem> {
 }
 
 pub(crate) async fn commit(
+    author: Author,
     registry: &Registry,
     mut changes: Vec<Change>,
 ) -> Result<(), ChangeError> {
@@ -106,7 +116,10 @@ pub(crate) async fn commit(
     if changes.is_empty() {
         return Ok(());
     }
-    let result = answer(ANSWER_WITHIN, |done| registry.change(changes, done)).await;
+    let result = answer(ANSWER_WITHIN, |done| {
+        registry.change_as(author, changes, done)
+    })
+    .await;
     result.unwrap_or(Err(ChangeError::Unknown))
 }
 

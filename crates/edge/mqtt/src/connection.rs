@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroU64;
 
 use bifrust_mqtt_codec::{PacketId, Version};
+use bifrust_planted::{charges::Fault, planted};
 use bifrust_transport::{Out, Transport};
 use bytes::BytesMut;
 
@@ -111,6 +112,8 @@ pub(crate) struct Connection {
     /// Whether `tail` may hold whole packets.
     pub(crate) is_held: bool,
     pub(crate) is_dirty: bool,
+    /// Whether the connection waits for its turn to write.
+    pub(crate) waits_to_write: bool,
     /// Whether the connection waits for the shard's next pass of broadcasts.
     pub(crate) has_broadcast: bool,
     pub(crate) is_write_blocked: bool,
@@ -166,6 +169,7 @@ impl Connection {
             pauses: Pauses::default(),
             is_held: false,
             is_dirty: false,
+            waits_to_write: false,
             has_broadcast: false,
             is_write_blocked: false,
             stalled_ms: None,
@@ -222,6 +226,18 @@ impl Connection {
             return 0;
         }
         self.out.len() + self.transport.as_ref().map_or(0, Transport::unwritten)
+    }
+
+    /// The memory of a session's connection that the estimates for connections and subscriptions leave out, in bytes.
+    pub(crate) fn held_bytes(&mut self) -> usize {
+        let tail = if planted(Fault::IncompletePacketsFree) {
+            0
+        } else {
+            self.tail.capacity()
+        };
+        let buffers = tail + self.pending();
+        self.publisher()
+            .map_or(0, |session| buffers + session.held_bytes())
     }
 
     /// Counts PUBLISH packets to a transient session. At QoS 1 and 2, they take places in its window. Returns their packet

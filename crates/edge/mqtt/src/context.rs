@@ -4,6 +4,7 @@ pub(crate) mod broadcasts;
 mod events;
 pub(crate) mod exchanges;
 mod holds;
+mod input;
 pub(crate) mod outbox;
 pub(crate) mod pace;
 mod replies;
@@ -42,6 +43,7 @@ use crate::subscriptions::{RouteStep, Subscriptions};
 use broadcasts::Broadcasts;
 use exchanges::Exchanges;
 use holds::Holds;
+use input::Input;
 use outbox::Outgoing;
 use pace::Pace;
 use scheduler::{Owner, Scheduler};
@@ -55,14 +57,14 @@ use usage_counters::UsageCounters;
 pub(crate) const READ_BUFFER: usize = 64 << 10;
 
 /// Large CONNECTs that are still arriving may use up to 1/4 of `max_queue_bytes`, in addition to
-/// it.
-const UNAUTHENTICATED_PART: usize = 4;
+/// it. So may the input of connected clients.
+const INPUT_PART: usize = 4;
 
 /// Maximum number of TLS handshake steps per turn: each takes as much time as thousands of
 /// messages.
 pub(crate) const HANDSHAKES_PER_TURN: u32 = 8;
 
-/// Maximum number of outstanding lookups of receivers, over all shards.
+/// Maximum number of outstanding lookups of receivers, over all shards: they share the queue of the range.
 const LOOKUPS_MAX: usize = 4096;
 
 /// The time, the services, the counters and the lists of one shard. It has no access to connections.
@@ -103,6 +105,8 @@ pub(crate) struct Context {
     pub(crate) scheduler: Scheduler,
     /// Work done so far, in the unit of [`Scheduler`].
     pub(crate) work: u64,
+    /// Steps of all searches for routes so far. Tests compare them with the work.
+    pub(crate) route_steps: u64,
     /// Number of TLS handshake steps left in this turn.
     pub(crate) handshakes_left: u32,
 
@@ -113,6 +117,8 @@ pub(crate) struct Context {
     pub(crate) queues: Pool<TenantNumber>,
     /// Memory for CONNECTs that are still arriving, whose tenant is not known yet; by their network.
     pub(crate) unauthenticated: Pool<IpAddr>,
+    /// Memory for incomplete packets and waiting publishes.
+    input: Input,
     /// When memory may be taken back from owners again, after an attempt that has freed too little.
     pub(crate) reclaim_ms: u64,
 
@@ -135,12 +141,10 @@ pub(crate) struct Context {
     pub(crate) orphans: Vec<Orphan>,
     /// Refused QoS 2 publishes by their tokens, while their stored choices of group members are being removed.
     pub(crate) refused_orphans: HashMap<(ConnectionId, u64), Box<Orphan>>,
-    /// Publishers that wait for durable stores or other shards.
+    /// Publishers that wait for durable stores, other shards, or memory for their input.
     pub(crate) waiting_for_stores: Vec<ConnectionId>,
-    /// Bytes on their way to durable stores.
+    /// What is on its way to durable stores.
     pub(crate) stores: StoreLoad,
-    /// Number of outstanding lookups of receivers.
-    pub(crate) lookups: usize,
 
     pub(crate) usage_counters: UsageCounters,
     /// Clients that are not read because of a quota, and until when.
@@ -187,12 +191,14 @@ impl Context {
             reading: None,
             scheduler: Scheduler::new(weights.clone()),
             work: 0,
+            route_steps: 0,
             handshakes_left: HANDSHAKES_PER_TURN,
             read_buffer: vec![0; READ_BUFFER],
             buffers: Vec::new(),
             queues: Pool::of(config.max_queue_bytes),
             reclaim_ms: 0,
-            unauthenticated: Pool::of(config.max_queue_bytes / UNAUTHENTICATED_PART),
+            unauthenticated: Pool::of(config.max_queue_bytes / INPUT_PART),
+            input: Input::of(config.max_queue_bytes / INPUT_PART),
             subscriptions: Subscriptions::within(config.max_result_bytes, recent),
             // Persistent sessions count as one more caller.
             route_calls: RouteCalls::new(shards + 1, weights.clone()),
@@ -205,8 +211,7 @@ impl Context {
             orphans: Vec::new(),
             refused_orphans: HashMap::new(),
             waiting_for_stores: Vec::new(),
-            stores: StoreLoad::new(config.max_store_bytes),
-            lookups: 0,
+            stores: StoreLoad::new(config.max_store_bytes, LOOKUPS_MAX / shards),
             usage_counters: UsageCounters::new(),
             paused_by_quota: HashMap::new(),
             metrics: Metrics::new(&*services.meters),
@@ -278,11 +283,6 @@ impl Context {
     /// Makes sure that a flush follows, also if this is called during one.
     pub(crate) fn request_flush(&mut self) {
         self.must_flush = true;
-    }
-
-    /// Maximum number of lookups for this shard: all shards share the queue of the range.
-    pub(crate) fn lookups_max(&self) -> usize {
-        LOOKUPS_MAX / self.outgoing.len().max(1)
     }
 
     /// The next seed for choosing members.

@@ -25,7 +25,7 @@ use first_drops::FirstDrops;
 use history::{History, Sampler};
 use traces::Traces;
 
-pub use entry::{Entry, Step};
+pub use entry::{Audience, Entry, Step};
 pub use history::Trouble;
 pub use traces::{TooManyTraces, Trace, TracePage, Watch};
 
@@ -102,22 +102,45 @@ impl Diagnosis {
     }
 
     /// The newest trouble of a client, newest first, at most `max` entries.
-    pub fn trouble_of_client(&self, tenant: &TenantName, client: &str, max: usize) -> Vec<Trouble> {
+    pub fn trouble_of_client(
+        &self,
+        tenant: &TenantName,
+        client: &str,
+        audience: Audience,
+        max: usize,
+    ) -> Vec<Trouble> {
         let client = entry::shortened(client);
-        self.find(tenant, max, |entry| entry.client.as_deref() == Some(client))
+        self.find(tenant, audience, max, |entry| {
+            entry.client.as_deref() == Some(client)
+        })
     }
 
     /// The same for messages of a topic that were dropped before they had one receiver, as in a shared group.
-    pub fn trouble_of_topic(&self, tenant: &TenantName, topic: &str, max: usize) -> Vec<Trouble> {
+    pub fn trouble_of_topic(
+        &self,
+        tenant: &TenantName,
+        topic: &str,
+        audience: Audience,
+        max: usize,
+    ) -> Vec<Trouble> {
         let topic = entry::shortened(topic);
-        self.find(tenant, max, |entry| {
+        self.find(tenant, audience, max, |entry| {
             entry.client.is_none() && entry.topic.as_deref() == Some(topic)
         })
     }
 
-    fn find(&self, tenant: &TenantName, max: usize, fits: impl Fn(&Entry) -> bool) -> Vec<Trouble> {
+    fn find(
+        &self,
+        tenant: &TenantName,
+        audience: Audience,
+        max: usize,
+        fits: impl Fn(&Entry) -> bool,
+    ) -> Vec<Trouble> {
         let number = self.0.registry.known(tenant).map(|tenant| tenant.number);
-        lock(&self.0.history).find(number, tenant, max, fits)
+        // Refusals from a time when no tenant had the name may be those of a deleted tenant's devices.
+        let unknown = (audience == Audience::Operator).then_some(None);
+        let owners = number.map(Some).into_iter().chain(unknown);
+        lock(&self.0.history).find(owners, tenant, max, fits)
     }
 
     /// Records what persistent sessions lose.
@@ -148,11 +171,19 @@ impl Diagnosis {
     /// Adds an entry to the traces that want it. Returns whether there are any.
     pub(crate) fn trace(&self, subject: Subject<'_>, make: impl FnOnce() -> Entry) -> bool {
         let now_ms = || self.0.clock.boot_ms();
+        // Clients and sessions of a deleted tenant must not appear in the traces of a later one of its name.
+        if !self.0.traces.any_runs(now_ms) || self.is_deleted(subject.tenant) {
+            return false;
+        }
         let is_wanted = (self.0.traces).add(subject, now_ms, || self.complete(make()));
         if is_wanted {
             self.discard_traces_of_deleted(subject.tenant);
         }
         is_wanted
+    }
+
+    fn is_deleted(&self, tenant: &TenantName) -> bool {
+        tenant.number().is_some() && self.0.registry.owner_of(tenant).is_none()
     }
 
     /// Logs how many first drops the log has left out, when that is due.
@@ -163,7 +194,7 @@ impl Diagnosis {
     /// Adds trouble to the history, and to the traces that want it. Logs the first drop of a session.
     pub(crate) fn record(&self, tenant: &TenantName, entry: Entry) {
         self.trace(entry.subject(tenant), || entry.clone());
-        let number = self.0.registry.known(tenant).map(|tenant| tenant.number);
+        let number = self.0.registry.owner_of(tenant);
         // Without a number, anything but a refusal concerns a deleted tenant, and a later one of its name must not see it.
         if number.is_some() || entry.step == Step::Refused {
             let entry = self.complete(entry);

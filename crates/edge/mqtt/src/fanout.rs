@@ -14,6 +14,7 @@ mod routes;
 mod series;
 mod shortcut;
 mod unreached;
+mod writes;
 
 use std::collections::VecDeque;
 
@@ -29,6 +30,7 @@ use crate::session::share::Shared;
 use repeats::Repeats;
 use series::Series;
 use unreached::Unreached;
+use writes::Writes;
 
 /// The connections of a shard, while it works on them.
 pub(crate) struct Fanout<'a> {
@@ -48,6 +50,8 @@ pub(crate) struct Transit {
     is_moving: bool,
     unreached: Unreached,
     repeats: Repeats,
+    /// `None` unless connections wait for their turn to write.
+    writes: Option<Writes>,
 }
 
 impl Transit {
@@ -184,9 +188,7 @@ impl Fanout<'_> {
         // Connections that are marked during this loop are flushed within it, or in the next turn.
         self.cx.must_flush = false;
         let dirty = std::mem::take(&mut self.cx.dirty);
-        for &slot in &dirty {
-            self.write(slot, |client| client.flush_connection());
-        }
+        self.write_dirty(&dirty);
         if self.cx.dirty.is_empty() {
             self.cx.dirty = dirty;
             self.cx.dirty.clear();

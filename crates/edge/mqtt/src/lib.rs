@@ -69,7 +69,9 @@ pub use bifrust_transport::{
 };
 pub use chain::{AuthChain, ChainAnswer, Denial, Grant, Permissions};
 pub use config::{CertificateTenant, Config, Listener, TcpKeepAlive};
-pub use diagnosis::{Diagnosis, Entry, Step, TooManyTraces, Trace, TracePage, Trouble, Watch};
+pub use diagnosis::{
+    Audience, Diagnosis, Entry, Step, TooManyTraces, Trace, TracePage, Trouble, Watch,
+};
 pub use drain::Drain;
 pub use error::StartError;
 pub use exports::{Activity, ActivitySink, Exports, Request, Span, SpanSink, TraceParent};

@@ -4,6 +4,7 @@
 mod load;
 mod mail;
 mod services;
+pub(crate) mod shares;
 pub(crate) mod stores;
 #[cfg(test)]
 mod tests;

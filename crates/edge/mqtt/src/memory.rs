@@ -120,6 +120,14 @@ impl Server {
         }
     }
 
+    /// Steps of all searches for filters and routes so far, whether they were charged or not.
+    pub fn search_steps(&self) -> u64 {
+        let shards = self.set.shards.iter();
+        shards
+            .map(|it| it.cx.subscriptions.steps() + it.cx.route_steps)
+            .sum()
+    }
+
     /// Number of open connections.
     pub fn connections(&self) -> usize {
         self.edge.mailboxes.connections()

@@ -124,7 +124,7 @@ impl Services {
         });
     }
 
-    /// Refuses a message of QoS 1 or 2 from the broker itself, if a persistent session would store it and the queues of
+    /// Refuses a message of QoS 1 or 2 before it is routed, if a persistent session would store it and the queues of
     /// the tenant have no room.
     pub fn check_session_space(
         &self,

@@ -13,6 +13,7 @@ pub(crate) mod orphan;
 pub(crate) mod persistent;
 pub(crate) mod queue;
 pub(crate) mod rate;
+pub(crate) mod recheck;
 pub(crate) mod request;
 pub(crate) mod scans;
 pub(crate) mod share;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use bifrust_dist::Matched;
 use bifrust_inbox::SessionRef;
 use bifrust_model::{ClientInfo, Qos, SessionKey, Tenant, Topic};
+use bifrust_planted::{charges::Fault, planted};
 
 use crate::subscriptions::{LocalMatch, Target};
 use acks::Acks;
@@ -33,10 +35,19 @@ use inbound::Inbound;
 use known_topics::KnownTopics;
 use persistent::Persistent;
 use queue::Queue;
+use recheck::Recheck;
 use request::FilterRequest;
 use scans::Scans;
 use share::Shares;
 use window::Window;
+
+/// Bytes of names and of short lists that the estimate for each connection includes.
+const INCLUDED_BYTES: usize = 512;
+
+/// Bytes of a place in the window, among the answers, or in a queue; each list may have room for twice its entries.
+const IN_FLIGHT_BYTES: usize = 24;
+const ANSWER_BYTES: usize = 80;
+const QUEUED_BYTES: usize = 256;
 
 /// The state of one connected session.
 pub(crate) struct Session {
@@ -166,11 +177,31 @@ impl Session {
         self.acks.oldest_ms().into_iter().chain(operator).min()
     }
 
-    /// The size of the messages that wait in memory for the client.
-    pub(crate) fn queued_bytes(&self) -> u64 {
-        let ready = self.persistent.as_ref().map_or(0, |it| it.ready_bytes());
-        let kept = self.shares.as_ref().map_or(0, |shares| shares.bytes());
-        self.queue.bytes() + ready as u64 + kept
+    /// The memory of its messages, names and lists, without its subscriptions, in bytes.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let ready = self.persistent.as_ref().map_or(0, |it| it.held_bytes());
+        let shares = self
+            .shares
+            .as_ref()
+            .filter(|_| !planted(Fault::UnacknowledgedSharesFree));
+        let queued = (self.queue.bytes() + shares.map_or(0, |shares| shares.bytes())) as usize;
+        let names = self.client.client.as_str().len()
+            + self.client.user.as_deref().map_or(0, str::len)
+            + self
+                .last_topic
+                .as_ref()
+                .map_or(0, |it| it.topic.as_str().len())
+            + self.topic_aliases.as_ref().map_or(0, |it| it.bytes());
+        let lists = self.window.len() * IN_FLIGHT_BYTES
+            + self.acks.len() * ANSWER_BYTES
+            + self.queue.len() * QUEUED_BYTES
+            + self.inbound.id_bytes();
+        ready + queued + self.inbound.bytes() + (names + lists).saturating_sub(INCLUDED_BYTES)
+    }
+
+    /// Set while messages of a persistent session are checked against changed rules.
+    pub(crate) fn recheck(&mut self) -> Option<&mut Recheck> {
+        self.persistent.as_mut()?.recheck.as_deref_mut()
     }
 
     /// Reports the session's load to publishers, if it is a member of a shared subscription.

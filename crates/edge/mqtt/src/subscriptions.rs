@@ -11,7 +11,7 @@ mod numbers;
 mod route;
 #[cfg(test)]
 mod tests;
-mod trie;
+pub(crate) mod trie;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -50,6 +50,13 @@ pub(crate) fn matching(filters: &[TopicFilter], topic: &str) -> Vec<usize> {
     assert!(left.is_empty(), "filters stay behind");
     found.to_vec()
 }
+
+/// Estimated memory of a subscription with up to [`LEVELS_INCLUDED`] levels, without the text of its filter, in bytes.
+const SUBSCRIPTION_BYTES: usize = 512;
+const LEVELS_INCLUDED: usize = 8;
+
+/// The same for each further level of a filter with wildcards.
+const LEVEL_BYTES: usize = 96;
 
 /// Bytes that a cached result needs in addition to its topic and its sessions.
 const RESULT_BYTES: usize = 224;
@@ -355,7 +362,8 @@ impl Subscriptions {
         found.extend(self.find(tenant, topic));
         let of_tenant = self.tenants.entry(tenant).or_default();
         let visited = of_tenant.trie.find(topic, &mut found);
-        self.steps += (visited + found.len()) as u64;
+        let subscribers = found.iter().map(|at| self.filters[*at].subscribers.len());
+        self.steps += (visited + subscribers.sum::<usize>()) as u64;
         let wildcards = of_tenant.wildcards.clone();
         let is_known = self.recent.note(tenant, topic);
         let local = Arc::new(LocalMatch {
@@ -405,11 +413,24 @@ impl Subscriptions {
             .collect()
     }
 
-    /// Number of filters and nodes of tries that matches have visited since the last call.
+    /// Number of filters and nodes of tries that matches have visited so far.
     #[inline]
-    pub(crate) fn take_steps(&mut self) -> u64 {
-        std::mem::take(&mut self.steps)
+    pub(crate) fn steps(&self) -> u64 {
+        self.steps
     }
+}
+
+/// Estimated memory of a subscription, in bytes.
+pub(crate) fn filter_bytes(filter: &TopicFilter) -> usize {
+    // In a trie, each level can be a node, with a copy of its text.
+    let levels = if filter.has_wildcard() {
+        filter.levels().count()
+    } else {
+        0
+    };
+    SUBSCRIPTION_BYTES
+        + filter.as_str().len()
+        + LEVEL_BYTES * levels.saturating_sub(LEVELS_INCLUDED)
 }
 
 fn result_bytes(topic: &str, local: &LocalMatch) -> usize {

@@ -47,6 +47,8 @@ pub struct Applicant {
     pub user: Option<String>,
     /// Its lane in queues. Unknown tenants share the lane `None`, because anybody can claim their names.
     pub lane: Option<TenantName>,
+    /// Increases when a tenant is deleted. Answers from before that may be about the deleted one.
+    pub deletions_version: u64,
 }
 
 impl Applicant {

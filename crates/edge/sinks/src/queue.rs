@@ -14,7 +14,7 @@ use crate::lock;
 /// Bytes that a tenant of weight 1 may send per turn.
 const QUANTUM: u32 = 16 << 10;
 
-/// The tenant of an item. Items without a tenant share `None` with those of tenants that do not exist, and with the events
+/// The tenant of an item. Items without a tenant share `None` with those of tenants that do not exist any more or yet, and with the events
 /// of clients that are not authenticated, because anybody can claim a name.
 pub(crate) type Lane = Option<TenantNumber>;
 
@@ -98,7 +98,7 @@ impl<T> Queue<T> {
     }
 
     pub(crate) fn lane_of(&self, tenant: Option<&TenantName>) -> Lane {
-        self.ask_registry(|registry| Some(registry.known(tenant?)?.number))
+        self.ask_registry(|registry| registry.owner_of(tenant?))
     }
 
     /// Adds an item, or drops and counts it if its lane has no room. Never waits for the sink.

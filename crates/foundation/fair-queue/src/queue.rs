@@ -104,7 +104,13 @@ impl<T, K: Key> FairQueue<T, K> {
     /// The item that [`pop`](Self::pop) returns next.
     #[inline]
     pub fn peek(&mut self) -> Option<&T> {
-        let (_, item) = self.advance(|_| true)?.items.front()?;
+        self.peek_if(|_| true)
+    }
+
+    /// The item that [`pop_if`](Self::pop_if) returns next. A following [`pop`](Self::pop) returns it too.
+    #[inline]
+    pub fn peek_if(&mut self, may: impl Fn(&K) -> bool) -> Option<&T> {
+        let (_, item) = self.advance(may)?.items.front()?;
         Some(item)
     }
 

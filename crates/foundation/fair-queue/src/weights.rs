@@ -1,9 +1,10 @@
-//! The weights of tenants.
+//! What all queues of a node know: the weights of tenants, and whether they compete.
 
 use std::fmt;
 use std::hash::Hash;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
 
 use bifrust_model::{TenantName, TenantNumber};
 use hashbrown::HashMap;
@@ -50,6 +51,8 @@ struct Inner {
     /// Whether the table has an entry. If not, readers take no lock.
     is_used: AtomicBool,
     table: RwLock<Table>,
+    is_contended: AtomicBool,
+    sync_time_us: AtomicU64,
 }
 
 #[derive(Default)]
@@ -73,6 +76,29 @@ impl Weights {
             table.numbers.insert(name.clone(), number);
         }
         (self.0.is_used).store(!table.by_number.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Sets whether several tenants use the cluster. Stages then [admit](crate::Admission) less at a time.
+    pub fn set_contended(&self, is_contended: bool) {
+        self.0.is_contended.store(is_contended, Ordering::Relaxed);
+    }
+
+    /// Whether several tenants use the cluster.
+    #[inline]
+    pub fn is_contended(&self) -> bool {
+        self.0.is_contended.load(Ordering::Relaxed)
+    }
+
+    /// Notes how long a sync of the disk has taken. Only one thread may call it.
+    pub fn note_sync(&self, duration: Duration) {
+        let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+        let mean_us = self.sync_time_us();
+        (self.0.sync_time_us).store(mean_us - mean_us / 8 + us / 8, Ordering::Relaxed);
+    }
+
+    /// The mean duration of recent syncs in microseconds.
+    pub fn sync_time_us(&self) -> u64 {
+        self.0.sync_time_us.load(Ordering::Relaxed)
     }
 
     fn find(&self, find: impl FnOnce(&Table) -> Option<&Weight>) -> Weight {

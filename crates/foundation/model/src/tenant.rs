@@ -1,6 +1,8 @@
 //! Tenants, which are completely separate from each other.
 
+use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -11,8 +13,16 @@ use crate::Settings;
 pub const DEFAULT_TENANT: &str = "default";
 
 /// A valid tenant name: `[A-Za-z0-9][A-Za-z0-9._-]{0,63}`.
-#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct TenantName(Arc<str>);
+///
+/// Names are compared by their text. The name of a [`Tenant`], and each clone of it, also knows that tenant's
+/// [number](Self::number), which tells a deleted tenant from a later one of the same name.
+#[derive(Clone)]
+pub struct TenantName(Arc<Name>);
+
+struct Name {
+    text: Box<str>,
+    number: Option<TenantNumber>,
+}
 
 /// Why a text is not a valid tenant name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -30,7 +40,8 @@ impl TenantName {
         let rest_is_fine =
             bytes.all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-'));
         if first_is_fine && rest_is_fine && name.len() <= 64 {
-            Ok(Self(name.into()))
+            let (text, number) = (name.into(), None);
+            Ok(Self(Arc::new(Name { text, number })))
         } else {
             Err(TenantNameError(name.chars().take(80).collect()))
         }
@@ -38,19 +49,57 @@ impl TenantName {
 
     /// The name as text.
     pub fn as_str(&self) -> &str {
-        &self.0
+        &self.0.text
+    }
+
+    /// The same name as that of the tenant with this number.
+    #[must_use]
+    pub fn with_number(&self, number: TenantNumber) -> Self {
+        let (text, number) = (self.0.text.clone(), Some(number));
+        Self(Arc::new(Name { text, number }))
+    }
+
+    /// The number of the tenant that this name was taken from; `None` if it was made from text.
+    pub fn number(&self) -> Option<TenantNumber> {
+        self.0.number
+    }
+}
+
+impl PartialEq for TenantName {
+    fn eq(&self, other: &Self) -> bool {
+        self.as_str() == other.as_str()
+    }
+}
+
+impl Eq for TenantName {}
+
+impl Hash for TenantName {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.as_str().hash(state);
+    }
+}
+
+impl PartialOrd for TenantName {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for TenantName {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.as_str().cmp(other.as_str())
     }
 }
 
 impl fmt::Display for TenantName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(self.as_str())
     }
 }
 
 impl fmt::Debug for TenantName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", &*self.0)
+        write!(f, "{:?}", self.as_str())
     }
 }
 

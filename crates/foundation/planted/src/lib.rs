@@ -12,10 +12,12 @@
 //! membership   the list of nodes, and gossip
 //! lease        leases on what a node has read
 //! channel      ordered messages between two nodes
+//! charges      memory and time that a tenant uses without being charged
 //! switch       which fault is planted; only with the feature
 //! ```
 
 pub mod channel;
+pub mod charges;
 pub mod lease;
 pub mod membership;
 pub mod protocol;
@@ -31,6 +33,8 @@ pub use switch::{is_found, plant, remove};
 pub enum AnyFault {
     /// Of the channel between two nodes.
     Channel(channel::Fault),
+    /// Of the charges for memory and time.
+    Charges(charges::Fault),
     /// Of leases.
     Lease(lease::Fault),
     /// Of membership and gossip.
@@ -44,6 +48,12 @@ pub enum AnyFault {
 impl From<channel::Fault> for AnyFault {
     fn from(fault: channel::Fault) -> Self {
         Self::Channel(fault)
+    }
+}
+
+impl From<charges::Fault> for AnyFault {
+    fn from(fault: charges::Fault) -> Self {
+        Self::Charges(fault)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Connects the registry to the rest of the node: passes on its users and placement rules, and removes the data
-//! of deleted tenants.
+//! of deleted tenants and users.
 
 mod deletions;
+mod removed_users;
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -12,18 +13,21 @@ use bifrust_providers::{PasswordAuth, UserChange};
 use bifrust_registry::{Item, Kind, Registry, Target};
 
 pub(crate) use deletions::Deletions;
+use removed_users::RemovedUsers;
 
 /// Interval between two attempts to read the registry.
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Applies the registry's users, and the placement rule of this node, now and whenever they change. There are no
-/// `passwords` in development mode.
+/// `passwords` in development mode. The result collects the users that are removed.
 pub(crate) fn watch(
     registry: &Registry,
     passwords: Option<Arc<PasswordAuth>>,
     ranges: bifrust_kv::Node,
     this: NodeId,
-) {
+) -> RemovedUsers {
+    let removed_users = RemovedUsers::new(ranges.clock().clone());
+    let removed = removed_users.clone();
     let own_rule = Target::placement(this);
     registry.watch(Box::new(move |changed| {
         for (_, rule) in changed.iter().filter(|(target, _)| *target == own_rule) {
@@ -35,9 +39,21 @@ pub(crate) fn watch(
             });
         }
         if let Some(passwords) = &passwords {
-            passwords.change_users(changed.into_iter().filter_map(user_change).collect());
+            let changes: Vec<_> = changed.into_iter().filter_map(user_change).collect();
+            let gone = changes.iter().filter(|(.., user)| user.is_none());
+            let gone: Vec<_> = gone
+                .map(|(tenant, name, _)| (tenant.clone(), name.clone()))
+                .collect();
+            passwords.change_users(changes);
+            // A user of the same name in the users file takes the sessions over.
+            for (tenant, user) in gone {
+                if !passwords.has_user(&tenant, &user) {
+                    removed.add(tenant, user);
+                }
+            }
         }
     }));
+    removed_users
 }
 
 fn user_change((target, item): (Target, Option<Item>)) -> Option<UserChange> {

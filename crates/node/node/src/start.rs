@@ -137,7 +137,11 @@ fn open(
         "bifrust_sync_seconds",
         "Time that the disk takes for a sync.",
     );
-    store.time_syncs(move |duration| syncs.record(duration));
+    let weights = node.weights.clone();
+    store.time_syncs(move |duration| {
+        syncs.record(duration);
+        weights.note_sync(duration);
+    });
     let this = NodeRef {
         id: NodeId(store.manifest().node_id.0),
         incarnation: Incarnation(store.manifest().incarnation),
@@ -183,7 +187,7 @@ fn open(
         .map_err(StartError::service("registry"))?;
     registry.set_cluster_version(version::at_start(&store, shares));
     node.set_registry(registry.clone());
-    registry::watch(&registry, node.passwords(), ranges.clone(), this.id);
+    let removed_users = registry::watch(&registry, node.passwords(), ranges.clone(), this.id);
     let dist = Dist::open_with(&ranges, this, &dist_config(&config), &*meters)
         .map_err(StartError::service("dist"))?;
     node.set_dist(dist.clone());
@@ -376,6 +380,10 @@ fn open(
         quiet_for: timing.quiet_after_deletion,
     };
     background.handle.spawn(deletions.run());
+    if let Some(passwords) = node.passwords() {
+        let registry = services.registry.clone();
+        (background.handle).spawn(removed_users.run(registry, inbox.clone(), passwords));
+    }
     if let Some(provided) = provided {
         (background.handle).spawn(provided.follow(services.registry.clone()));
     }

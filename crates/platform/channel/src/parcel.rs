@@ -1,5 +1,6 @@
 //! What senders hand to a channel, and how each of them ends.
 
+use bifrust_fair_queue::Admitted;
 use bytes::Bytes;
 
 use crate::memory::Charge;
@@ -88,6 +89,8 @@ pub(crate) struct Open<W> {
     pub(crate) waiter: W,
     pub(crate) messages: u32,
     pub(crate) charge: Charge,
+    /// Set when it leaves the queue.
+    pub(crate) admitted: Admitted,
     pub(crate) waits: bool,
 }
 

@@ -20,7 +20,7 @@ mod queue;
 #[cfg(test)]
 mod tests;
 
-use bifrust_fair_queue::Weights;
+use bifrust_fair_queue::{Admitted, Weights};
 use bifrust_planted::{channel::Fault, planted};
 use bytes::Bytes;
 
@@ -178,6 +178,7 @@ impl<W> Sender<W> {
                     waiter,
                     messages,
                     charge,
+                    admitted: Admitted::default(),
                     waits,
                 };
                 if self.state != State::Silent {
@@ -222,6 +223,9 @@ impl<W> Sender<W> {
                 return None;
             }
             let load = self.queue.load(&self.terms);
+            if load.open.is_empty() {
+                return None;
+            }
             self.flight.push(token, load, &self.terms);
         }
         let (head, payload, ends_ms) = self.flight.send(token, &self.terms)?;

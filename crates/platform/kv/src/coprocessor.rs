@@ -150,6 +150,13 @@ pub trait Coprocessor: Send + 'static {
         None
     }
 
+    /// About how many rows the command writes, for [fair shares](bifrust_fair_queue::Admission) of a range. Its own bytes
+    /// count in addition.
+    fn rows(command: &Self::Command) -> usize {
+        let _ = command;
+        1
+    }
+
     /// Whether the command frees disk space. Such commands are accepted even below the free-space
     /// floor.
     fn frees_space(command: &Self::Command) -> bool {

@@ -1,13 +1,14 @@
 //! The commands that the worker of a range has taken over but not applied yet. Tenants take turns
 //! here.
 
+pub(crate) mod admission;
 pub(crate) mod outbox;
 pub(crate) mod proposal;
 pub(crate) mod submissions;
 
 use std::collections::VecDeque;
 
-use bifrust_fair_queue::{FairQueue, Usage, Weights};
+use bifrust_fair_queue::{Admission, Admitted, FairQueue, Usage, Weights};
 use bifrust_model::TenantNumber;
 
 use crate::queue::proposal::Proposal;
@@ -44,10 +45,7 @@ impl<C: Coprocessor> Queue<C> {
             // Everything fits into one batch, so turns would change nothing.
             std::mem::swap(&mut self.batch, &mut self.arrivals);
         } else {
-            for proposal in self.arrivals.drain(..) {
-                let (lane, bytes) = (proposal.lane, proposal.size());
-                self.lanes.push(lane, bytes, proposal);
-            }
+            self.sort_arrivals();
             let mut bytes = 0;
             while self.batch.len() < commands_max.max(1) && bytes < bytes_max.max(1) {
                 let Some(next) = self.lanes.peek() else {
@@ -60,6 +58,44 @@ impl<C: Coprocessor> Queue<C> {
                 self.batch.extend(self.lanes.pop());
             }
         }
+        self.note_freed();
+    }
+
+    /// Like [`Self::build`], but leaves out what exceeds its tenant's window. The commands of the batch count in the
+    /// windows until the result is dropped.
+    pub(crate) fn build_admitted(
+        &mut self,
+        commands_max: usize,
+        bytes_max: usize,
+        admission: &mut Admission,
+    ) -> Vec<Admitted> {
+        self.sort_arrivals();
+        let window = admission::window(admission.weights());
+        let (mut admitted, mut bytes) = (Vec::new(), 0);
+        while self.batch.len() < commands_max.max(1)
+            && bytes < bytes_max.max(1)
+            && let Some(next) = self.lanes.peek_if(|it| admission.admits(*it, window))
+        {
+            bytes += next.size();
+            if bytes > COMMAND_BYTES_MAX && !self.batch.is_empty() {
+                break;
+            }
+            let rows = admission::rows_of::<C>(&next.command, next.len);
+            admitted.push(admission.begin(next.lane, rows));
+            self.batch.extend(self.lanes.pop());
+        }
+        self.note_freed();
+        admitted
+    }
+
+    fn sort_arrivals(&mut self) {
+        for proposal in self.arrivals.drain(..) {
+            let (lane, bytes) = (proposal.lane, proposal.size());
+            self.lanes.push(lane, bytes, proposal);
+        }
+    }
+
+    fn note_freed(&mut self) {
         for proposal in &self.batch {
             let one = Usage {
                 items: 1,
@@ -113,6 +149,26 @@ mod tests {
         assert_eq!((of(&queue, 1), of(&queue, 2)), (490, 10));
         let freed = queue.freed.iter().map(|(_, usage)| usage.items);
         assert_eq!(freed.sum::<usize>(), 500);
+    }
+
+    #[test]
+    fn a_flood_waits_in_its_lane_until_its_earlier_commands_have_ended() {
+        let weights = Weights::default();
+        weights.set_contended(true);
+        let (mut queue, mut admission) = (Queue::new(weights.clone()), Admission::new(weights));
+        let mut build = |queue: &mut Queue<Toy>| {
+            queue.batch.clear();
+            queue.build_admitted(500, usize::MAX, &mut admission)
+        };
+        arrive(&mut queue, 1, 10_000);
+        let unsynced = build(&mut queue);
+        assert_eq!(of(&queue, 1), 64);
+        arrive(&mut queue, 2, 10);
+        build(&mut queue);
+        assert_eq!((of(&queue, 1), of(&queue, 2)), (0, 10));
+        drop(unsynced);
+        build(&mut queue);
+        assert_eq!(of(&queue, 1), 64);
     }
 
     #[test]

@@ -10,7 +10,8 @@
 //! The commands of a tenant to one range are applied in the order in which they were submitted, each
 //! at most once, also while leaders change, answers are lost and ranges are split. Up to
 //! [`WINDOW_COMMANDS`] are under way to a range at the same time. [`stream`](crate::stream) says how.
-//! A command with keys in several ranges is divided.
+//! A command with keys in several ranges is divided. While tenants share the cluster, each has only a small part of
+//! that window (`queue/admission.rs`).
 //!
 //! This is a deterministic core. Its driver sends frames over links that keep their order, and calls
 //! [`Sender::handle_answer`] exactly once for each frame, with an empty [`Answer`] if none arrived.
@@ -66,6 +67,8 @@ pub struct Command {
     pub keys: Span,
     /// The encoded command.
     pub bytes: Bytes,
+    /// What it counts in the window of its tenant.
+    pub rows: usize,
     /// When its caller gives up. It is never sent afterwards.
     pub deadline: Instant,
     /// Set if later commands must fail when this one is given up.
@@ -73,13 +76,14 @@ pub struct Command {
 }
 
 impl Command {
-    /// A command without a chain. Its driver sets the token.
+    /// A command of one row without a chain. Its driver sets the token.
     pub fn new(tenant: TenantNumber, keys: Span, bytes: Bytes, deadline: Instant) -> Self {
         Self {
             token: 0,
             tenant,
             keys,
             bytes,
+            rows: 1,
             deadline,
             chain: None,
         }

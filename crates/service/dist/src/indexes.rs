@@ -16,7 +16,7 @@ use bifrust_model::record::RecordError;
 use bifrust_plugin_api::{Counter, Gauge, Meter, Meters};
 use bytes::Bytes;
 
-use crate::route_index::{Change, RouteIndex};
+use crate::route_index::{Change, RouteIndex, Steps};
 use crate::store::{Page, Targets};
 
 #[cfg(test)]
@@ -81,7 +81,7 @@ impl Indexes {
 
     /// The receivers of a topic. `None` if the tenant's routes are not in memory, or the search would
     /// take too long for a connection shard.
-    pub(crate) fn find(&self, tenant: TenantNumber, topic: &str) -> Option<Targets> {
+    pub(crate) fn find(&self, tenant: TenantNumber, topic: &str, steps: &Steps) -> Option<Targets> {
         let tenants = self.tenants.pin();
         let held = tenants.get(&tenant)?;
         if !held.is_complete.load(Ordering::Acquire) {
@@ -89,7 +89,7 @@ impl Indexes {
         }
         held.note_use();
         let index = held.index.read().unwrap_or_else(PoisonError::into_inner);
-        let found = index.as_ref()?.find(topic)?;
+        let found = index.as_ref()?.find(topic, steps)?;
         self.matches.add(1);
         Some(found)
     }

@@ -66,6 +66,7 @@ pub use publication::{Deliverer, Publication, RoutingKey};
 pub use receiver::Receiver;
 pub use recent::Recent;
 pub use route_calls::RouteCalls;
+pub use route_index::Steps;
 pub use share::{
     Group, KeyedPicks, LiveMember, Load, Member, MemberId, OnlineGuard, Pick, Picks, StoredPick,
     Taken, hash_publisher,

@@ -57,6 +57,9 @@ pub(crate) struct RouteIndex {
     is_missing_changes: bool,
 }
 
+/// Counts the branches and routes that searches in memory visit, for a caller that charges them to the tenant.
+pub type Steps = std::cell::Cell<usize>;
+
 /// What a command has made of a route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Change {
@@ -167,7 +170,8 @@ impl RouteIndex {
     }
 
     /// The receivers of a topic. `None` if routes are missing, or the topic needs too many steps.
-    pub(crate) fn find(&self, topic: &str) -> Option<Targets> {
+    /// Adds its steps to `steps`.
+    pub(crate) fn find(&self, topic: &str, steps: &Steps) -> Option<Targets> {
         if self.from.is_some() {
             return None;
         }
@@ -179,7 +183,9 @@ impl RouteIndex {
             found: Gathered::default(),
             steps: 0,
         };
-        walk(self.tenant, topic, &mut search).ok()?;
+        let walked = walk(self.tenant, topic, &mut search);
+        steps.set(steps.get() + search.steps);
+        walked.ok()?;
         Some(search.found.targets)
     }
 }

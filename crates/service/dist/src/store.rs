@@ -340,6 +340,13 @@ impl Coprocessor for Routes {
         )
     }
 
+    fn rows(command: &Command) -> usize {
+        match command {
+            Command::SetShards { keys, .. } | Command::Sweep { keys } => keys.len(),
+            _ => 1,
+        }
+    }
+
     fn frees_space(command: &Command) -> bool {
         match command {
             Command::SetShard { .. } | Command::SetShards { .. } | Command::PutInbox { .. } => {

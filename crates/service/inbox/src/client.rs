@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 
 use bifrust_dist::{Deliverer, Dist};
 use bifrust_kv::{Ack, CallHandler, Client, Clock, ExecuteError, Node, Then};
-use bifrust_model::{Durability, NodeRef, SessionKey, Settings};
+use bifrust_model::{Durability, NodeRef, SessionKey, Settings, TenantNumber};
 use bifrust_plugin_api::{Events, Meters};
 use bifrust_registry::Registry;
 use bifrust_usage::{Stored, Usage};
@@ -41,6 +41,9 @@ const CLIENT_BYTES_MAX: usize = 16 * 1024;
 /// this.
 const FILTER_BYTES_MAX: usize = 32 * 1024;
 
+/// Bytes that a queue may hold and still get a will or a QoS 0 message while its tenant is at its quota.
+const QUEUE_BYTES_AT_QUOTA: u64 = 64 << 10;
+
 /// Persistent sessions, and the wills of all clients. Clones are cheap.
 #[derive(Clone)]
 pub struct Inbox {
@@ -51,6 +54,7 @@ struct Inner {
     client: Client<Store>,
     admission: bifrust_kv::fitness::Admission,
     hub: Arc<Hub>,
+    weights: bifrust_fair_queue::Weights,
     route_repair: RouteRepair,
     /// Sessions whose routes may differ from their subscriptions. [`Inbox::start`] repairs them
     /// before clients are served.
@@ -163,6 +167,7 @@ impl Inbox {
         };
         let inner = Inner {
             client,
+            weights: node.weights(),
             admission: node.admission(),
             hub,
             route_repair,
@@ -343,6 +348,22 @@ fn bounds(settings: &Settings) -> Bounds {
         bytes: settings.session_inbox_bytes,
         queues_qos0: settings.qos0_offline_queue,
         drops_oldest_qos0: settings.qos0_drop_oldest,
+    }
+}
+
+impl Inbox {
+    /// The bounds for a message that no publisher can be told to keep. While the tenant's queues are at their quota,
+    /// only sessions that have little queued get it.
+    fn bounds_of_unrefusable(&self, tenant: TenantNumber, bounds: Bounds, len: usize) -> Bounds {
+        let usage = self.hub().reporting.usage.as_ref();
+        if usage.is_none_or(|usage| usage.has_queue_space(tenant)) {
+            return bounds;
+        }
+        Bounds {
+            bytes: bounds.bytes.min(QUEUE_BYTES_AT_QUOTA + len as u64),
+            drops_oldest_qos0: false,
+            ..bounds
+        }
     }
 }
 

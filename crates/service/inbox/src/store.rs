@@ -350,6 +350,23 @@ impl Coprocessor for Store {
         Some([with(before), with(behind)])
     }
 
+    fn rows(command: &Command) -> usize {
+        match command {
+            Command::Insert(insert) => {
+                let copy = 1 + crate::schema::message_len(&insert.message) / bifrust_kv::ROW_BYTES;
+                insert.targets.len() * copy
+            }
+            Command::InsertRetained(insert) => insert.messages.len(),
+            Command::Subscribe(it) | Command::SubscribeStored(it) => it.subscriptions.len(),
+            Command::Unsubscribe(it) | Command::UnsubscribeStored(it) => it.filters.len(),
+            Command::ConfirmRoutes(confirm) => confirm.gone.len(),
+            // Removing a row costs less than writing one.
+            Command::Settle(settle) => (settle.received.len() + settle.done.len()).div_ceil(4),
+            Command::Attach(_) | Command::TakeOver(_) | Command::Detach(_) => 3,
+            _ => 1,
+        }
+    }
+
     /// Commands that delete data are allowed below the minimum of free disk space. So is a connect
     /// that resumes a session, since the client will empty its queue.
     fn frees_space(command: &Command) -> bool {

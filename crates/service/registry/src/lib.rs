@@ -41,7 +41,7 @@ mod tenants;
 pub use bifrust_fair_queue::{Weight, WeightError};
 pub use bifrust_kv::Then;
 pub use client::Registry;
-pub use client::declare::{CHANGES_MAX, ITEM_BYTES_MAX};
+pub use client::declare::{Author, CHANGES_MAX, ITEM_BYTES_MAX};
 pub use client::maintenance::MaintenanceError;
 pub use client::metering::MeteringError;
 pub use config::Config;

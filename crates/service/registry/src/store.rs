@@ -9,7 +9,7 @@ use bytes::Bytes;
 use self::declare::Draft;
 use crate::schema::command::Command;
 use crate::schema::item::{Id, Stored};
-use crate::{Maintenance, Record, RecordsWanted};
+use crate::{Kind, Maintenance, Record, RecordsWanted};
 
 mod changes;
 mod declare;
@@ -179,10 +179,13 @@ impl Coprocessor for Names {
         !matches!(command, Command::Declare { .. })
     }
 
-    /// An operator can delete a tenant, remove a user or key, or drain a node while the disk is nearly full.
+    /// An operator can suspend, limit or delete a tenant, remove a user or key, or drain a node while the disk is nearly
+    /// full.
     fn frees_space(command: &Command) -> bool {
         match command {
-            Command::Declare { changes, .. } => changes.iter().all(|it| it.after.is_none()),
+            Command::Declare { changes, .. } => changes.iter().all(|it| {
+                it.after.is_none() || it.target.kind == Kind::Tenant && it.before.is_some()
+            }),
             Command::FinishDeletion(_) | Command::Maintain(_) => true,
             Command::NumberTenant { .. } | Command::Meter(_) => false,
         }

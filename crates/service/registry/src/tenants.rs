@@ -34,6 +34,7 @@ pub(crate) struct Versions {
     pub(crate) quotas: AtomicU64,
     /// Increases when a tenant is suspended or deleted.
     pub(crate) statuses: AtomicU64,
+    pub(crate) deletions: AtomicU64,
 }
 
 pub(crate) struct Tenants {
@@ -159,6 +160,7 @@ impl Tenants {
     /// Marks a tenant as deleted, which frees its name.
     pub(crate) fn delete(&self, known: Known) {
         self.put(&mut self.lock(), known, None, true);
+        self.versions.deletions.fetch_add(1, Ordering::Release);
         self.versions.quotas.fetch_add(1, Ordering::Release);
         self.versions.statuses.fetch_add(1, Ordering::Release);
     }
@@ -216,7 +218,7 @@ impl Tenants {
             }
             None => Arc::new(Tenant {
                 number,
-                name,
+                name: name.with_number(number),
                 settings: ArcSwap::new(settings),
             }),
         };

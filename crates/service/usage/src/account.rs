@@ -65,6 +65,8 @@ pub(crate) struct Collected {
     pub(crate) metered: Metered,
     pub(crate) is_changed: bool,
     pub(crate) is_used_elsewhere: bool,
+    /// Whether the tenant has a client on any node, or has had traffic on this one.
+    pub(crate) is_active: bool,
 }
 
 impl Account {
@@ -171,6 +173,7 @@ impl Account {
         let mut state = self.lock();
         state.meter_time(now);
         Collected {
+            is_active: state.total(Level::Connections) > 0 || state.metered.bytes() > 0,
             own: state.own,
             metered: std::mem::take(&mut state.metered),
             is_changed: std::mem::take(&mut state.is_changed),

@@ -19,6 +19,9 @@ pub const ROUND: Duration = Duration::from_secs(1);
 /// An empty account is closed after this many rounds without a change. Until then, other nodes learn that it is empty.
 pub(crate) const ROUNDS_KEPT: u64 = 60;
 
+/// The cluster counts as contended for this many rounds after several tenants were active.
+const CONTENDED_ROUNDS: u64 = 10;
+
 /// Maximum number of tenants without traffic in one result of [`Ledger::take_unreported`].
 const QUIET_MAX: usize = 5_000;
 
@@ -35,6 +38,8 @@ pub(crate) struct Book {
     largest: Largest,
     /// The last tenant without traffic whose use was reported.
     quiet_after: TenantNumber,
+    /// The first round in which the cluster no longer counts as contended.
+    contended_until: u64,
 }
 
 pub(crate) struct Entry {
@@ -60,10 +65,12 @@ impl Ledger {
             entries: BTreeMap::new(),
             largest: Largest::default(),
             quiet_after: TenantNumber(0),
+            contended_until: 0,
         })))
     }
 
-    /// Runs a round: collects all accounts, and closes those that are no longer used.
+    /// Runs a round: collects all accounts, and closes those that are no longer used. It also tells the queues of the
+    /// node whether tenants compete. A tenant that is only connected counts: its first message must not meet a backlog.
     pub fn collect(&self, now: Instant) {
         let book = &mut *self.lock();
         book.round += 1;
@@ -80,8 +87,10 @@ impl Ledger {
             book.entries.insert(tenant, entry);
         }
         largest.choose(&mut book.entries, round, now);
+        let mut active = 0;
         book.entries.retain(|tenant, entry| {
             let collected = entry.account.collect(now);
+            active += usize::from(collected.is_active);
             if collected.is_changed {
                 entry.changed = round;
             }
@@ -96,6 +105,10 @@ impl Ledger {
                 && (entry.unreported.is_zero() || entry.name.is_none());
             !(is_idle && usage.close(*tenant, &entry.account))
         });
+        if active > 1 {
+            book.contended_until = round + CONTENDED_ROUNDS;
+        }
+        usage.set_contended(round < book.contended_until);
     }
 
     /// Takes the use that metering has not got yet. Tenants with traffic are always included. The others take turns if

@@ -8,7 +8,7 @@ use bifrust_model::{TenantName, TenantNumber};
 use bifrust_plugin_api::{Counter, Meter, Meters};
 use bifrust_registry::{Limits, Quota, Registry};
 
-use crate::{Account, Levels};
+use crate::{Account, Level, Levels};
 
 /// The accounts of all active tenants. Clones share them.
 #[derive(Clone)]
@@ -70,6 +70,12 @@ impl Usage {
         (!limits.is_empty()).then(|| Arc::new(limits))
     }
 
+    /// Whether the queues of the tenant's persistent sessions are below their quota.
+    pub fn has_queue_space(&self, tenant: TenantNumber) -> bool {
+        let limit = (self.0.registry.limits(tenant)).get(Quota::TotalPersistentSessionSpaceBytes);
+        limit.is_none_or(|limit| self.account(tenant).has_room(Level::QueuedBytes, 1, limit))
+    }
+
     /// Increases when the limits of any tenant change.
     pub fn limits_version(&self) -> u64 {
         self.0.registry.limits_version()
@@ -83,6 +89,10 @@ impl Usage {
 
     pub(crate) fn name(&self, tenant: TenantNumber) -> Option<TenantName> {
         (self.0.registry.by_number(tenant)).map(|tenant| tenant.name.clone())
+    }
+
+    pub(crate) fn set_contended(&self, is_contended: bool) {
+        self.0.registry.weights().set_contended(is_contended);
     }
 
     pub(crate) fn take_new(&self) -> Vec<(TenantNumber, Arc<Account>)> {

@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use bifrust_model::NodeId;
-use bifrust_mqtt::{Entry, Step};
+use bifrust_mqtt::{Audience, Entry, Step};
 use bifrust_mqtt_codec::ReasonCode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -62,8 +62,18 @@ pub(super) struct Happening {
     pub(super) detail: Option<String>,
 }
 
+/// The audience of a request between nodes.
+pub(super) fn audience(is_of_tenant: bool) -> Audience {
+    if is_of_tenant {
+        Audience::Tenant
+    } else {
+        Audience::Operator
+    }
+}
+
 impl Happening {
-    pub(super) fn of(entry: Entry, node: NodeId) -> Self {
+    pub(super) fn of(entry: Entry, node: NodeId, audience: Audience) -> Self {
+        let entry = entry.for_audience(audience);
         let payload = entry.payload.as_ref();
         let start = payload.map(|(bytes, start)| PayloadEncoding::encode(whole(start, *bytes)));
         let (payload_start, payload_encoding) = start.unzip();

@@ -16,6 +16,7 @@ use self::findings::{Explanation, Level, find};
 use self::history::Whose;
 pub(super) use self::history::serve;
 use super::entry::time;
+use crate::caller::Caller;
 use crate::clients::Found;
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::Routes;
@@ -43,11 +44,12 @@ struct AboutClient {
     responses((status = 200, description = "The findings", body = Explanation)))]
 async fn explain_client(
     Running(broker): Running,
+    caller: Caller,
     OfTenant(tenant): OfTenant,
     Query(AboutClient { client_id: id }): Query<AboutClient>,
 ) -> Result<Json<Explanation>, Problem> {
     let client = client_id(&id)?;
-    let mut all = Explanation::default();
+    let mut all = Explanation::for_caller(&caller);
     // The history can explain a failure of the stores, so it is shown without the state too.
     let found = find(&broker, &tenant, &id).await;
     let found = found.map(|found| found.map(|(_, found)| found).unwrap_or_default());

@@ -12,7 +12,7 @@ use utoipa_axum::routes;
 
 use crate::caller::{Caller, Role};
 use crate::declared::fields::{KeyName, Tenant, Time};
-use crate::declared::{self, update};
+use crate::declared::{self, update_as};
 use crate::extract::{Json, Path, Query, Running};
 use crate::handler::Routes;
 use crate::page::{Page, Paging};
@@ -155,7 +155,7 @@ async fn create_key(
         caller.check_grant(&change, Time::now())?;
         declared::with_tenant(registry, change)
     };
-    update(registry, plan).await?;
+    update_as(caller.author(), registry, plan).await?;
     let key = Key::new(target, &key);
     Ok((StatusCode::CREATED, Json(CreatedKey { key, secret })))
 }

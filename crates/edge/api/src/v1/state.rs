@@ -112,7 +112,9 @@ async fn apply_state(
         )));
     }
     for (step, some) in changes.chunks(CHANGES_MAX).enumerate() {
-        if let Err(error) = declared::commit(registry, some.to_vec()).await {
+        if let Err(error) =
+            declared::commit(bifrust_registry::Author::Operator, registry, some.to_vec()).await
+        {
             let Problem { status, detail } = error.into();
             let (made, all) = (step * CHANGES_MAX, changes.len());
             let detail = format!("{detail} ({made} of {all} changes were made before)");

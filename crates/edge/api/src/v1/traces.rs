@@ -18,6 +18,7 @@ pub(super) use self::node::serve;
 use self::node::{Delete, List, Part, Read, Start, TraceInfo, text_of};
 use super::entry::Happening;
 use super::retained::filter_of;
+use crate::caller::Caller;
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::Routes;
 use crate::page::{MissingNode, Paging};
@@ -29,6 +30,9 @@ const SECONDS: u32 = 60;
 
 /// Maximum duration of a trace in seconds.
 const SECONDS_MAX: u32 = 3600;
+
+/// The highest value of the setting `MaxClientIdLength`.
+const CLIENT_ID_BYTES_MAX: usize = 8192;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -82,7 +86,8 @@ struct StartedTrace {
 /// Start a trace of a client or a topic filter
 ///
 /// When the answer arrives, all nodes that are not missing record. A tenant can have 4 running traces, and a cluster 16.
-/// The tenant need not exist.
+/// Those that keys of one tenant start count apart, and 48 more places are kept for the first trace of a tenant. The tenant
+/// need not exist.
 #[utoipa::path(post, path = "/v1/tenants/{tenant}/traces", tag = "diagnosis", security(("key" = ["operator"])),
     request_body = NewTrace,
     responses(
@@ -90,11 +95,21 @@ struct StartedTrace {
         (status = 409, description = "Too many traces run")))]
 async fn start_trace(
     Running(broker): Running,
+    caller: Caller,
     OfTenant(tenant): OfTenant,
     Json(new): Json<NewTrace>,
 ) -> Result<(StatusCode, Json<StartedTrace>), Problem> {
     if new.client_id.is_none() && new.filter.is_none() {
         return Err(Problem::invalid("give client_id, filter or both"));
+    }
+    if new
+        .client_id
+        .as_ref()
+        .is_some_and(|id| id.len() > CLIENT_ID_BYTES_MAX)
+    {
+        let why =
+            format!("client_id: longer than {CLIENT_ID_BYTES_MAX} bytes, which no tenant accepts");
+        return Err(Problem::invalid(why));
     }
     new.client_id.as_deref().map(client_id).transpose()?;
     (new.filter.as_deref().map(|it| filter_of("filter", it))).transpose()?;
@@ -109,6 +124,7 @@ async fn start_trace(
         client: new.client_id,
         filter: new.filter,
         seconds,
+        is_of_tenant: caller.tenant.is_some(),
     };
     let answers = broker.nodes.ask_all(&start).await;
     let (tenant, id) = (start.tenant, start.id);
@@ -198,6 +214,7 @@ struct TraceEntries {
         (status = 404, description = "No node has the trace")))]
 async fn read_trace(
     Running(broker): Running,
+    caller: Caller,
     OfTenant(tenant): OfTenant,
     Path(named): Path<Named>,
     Query(paging): Query<Paging>,
@@ -210,6 +227,7 @@ async fn read_trace(
         id: named.id()?,
         from: from.unwrap_or_default(),
         limit: paging.limit()?,
+        is_of_tenant: caller.tenant.is_some(),
     };
     let answers = broker.nodes.ask_all(&read).await;
     let (mut parts, mut missing_nodes) = (Vec::new(), MissingNode::all(&answers.missing));

@@ -13,7 +13,7 @@ use utoipa_axum::routes;
 
 use crate::caller::Caller;
 use crate::declared::fields::{Rule, Time, UserName, texts};
-use crate::declared::{self, update};
+use crate::declared::{self, update_as};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::Routes;
 use crate::page::{Page, Paging};
@@ -276,7 +276,7 @@ async fn put_user(
         };
         declared::with_tenant(registry, change)
     };
-    update(registry, plan).await?;
+    update_as(caller.author(), registry, plan).await?;
     Ok((status, Json(shown)))
 }
 

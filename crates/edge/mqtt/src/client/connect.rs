@@ -292,7 +292,8 @@ impl Handshake<'_> {
             peer: Some(peer),
             protocol: model_protocol(connect.version),
         });
-        let judged = judge::settings(connect, connecting.packet_len, &settings)
+        let named_id = grant.as_ref().and_then(|grant| grant.client_id.as_ref());
+        let judged = judge::settings(connect, named_id, connecting.packet_len, &settings)
             .and_then(|()| judge::quotas(&edge.services, &tenant))
             .and_then(|()| judge::server(&edge.services, &client, listener, self.id.generation));
         if let Err(refused) = judged {

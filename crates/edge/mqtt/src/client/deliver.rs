@@ -3,6 +3,7 @@
 mod member;
 mod persistent;
 mod queue;
+mod recheck;
 mod retained;
 pub(crate) mod templates;
 mod write;

@@ -111,6 +111,9 @@ impl Client<'_> {
             Completion::Unsubscribed(result) => self.subscribing().unsubscribed(result)?,
             Completion::ClocksAdvanced(begun) => self.subscribing().acknowledge_filters(begun)?,
 
+            Completion::TopicReviewed(topic, access) => {
+                self.delivering().topic_reviewed(topic, access)
+            }
             Completion::Fetched(result) => self.delivering().fetched(result)?,
             Completion::Settled(result) => self.delivering().settled(result)?,
             Completion::ScanReady(number) => self.delivering().scan_ready(number),

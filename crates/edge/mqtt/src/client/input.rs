@@ -91,6 +91,14 @@ impl Client<'_> {
         let read_max = self.cx.usage_counters.get(counter).read_max;
         let tail_packet = self.connection.tail_packet as usize;
         let is_large = tail_packet > LARGE;
+        let has_pipeline = self
+            .connection
+            .session()
+            .is_some_and(|it| !it.inbound.is_clear());
+        if (is_large || has_pipeline) && !self.cx.has_input_room(self.id, self.connection) {
+            self.publishing().hold_publisher();
+            return Ok(None);
+        }
         let (from, to) = if is_large {
             // Reads exactly to the end of the packet, so that its memory contains nothing else.
             let missing = tail_packet.saturating_sub(self.connection.tail.len());
@@ -151,12 +159,24 @@ impl Client<'_> {
 
     /// Adds bytes to a packet that is collected in its own memory.
     fn collect_large(&mut self, bytes: &[u8]) -> Received {
-        self.connection.tail.extend_from_slice(bytes);
+        let (tail, total) = (
+            &mut self.connection.tail,
+            self.connection.tail_packet as usize,
+        );
+        let len = tail.len() + bytes.len();
+        if len > tail.capacity() {
+            // The message keeps this memory, so it must not grow beyond the packet.
+            let mut larger = Vec::from(std::mem::take(tail));
+            larger.reserve_exact(total.min(2 * len).saturating_sub(larger.len()));
+            *tail = Bytes::from(larger).into();
+        }
+        tail.extend_from_slice(bytes);
         if self.connection.tail.len() < self.connection.tail_packet as usize {
             return Received::Part;
         }
         let mut packet = std::mem::take(&mut self.connection.tail).freeze();
         self.connection.tail_packet = 0;
+        self.cx.count_input(self.id, self.connection);
         let Ok(Some(frame)) = peek(&packet) else {
             return Received::Part;
         };

@@ -8,6 +8,7 @@ use bifrust_mqtt_codec::{Disconnect, DisconnectProperties, Packet, ReasonCode};
 use super::Client;
 use crate::connection::closing::Leaving;
 use crate::connection::ending::Ending;
+use crate::context::scheduler::FILTER_WORK;
 use crate::context::timer::Timer;
 use crate::exports::Activity;
 use crate::metrics::Drop;
@@ -33,6 +34,7 @@ impl Client<'_> {
                 .emit_client(&session.client, EventKind::MqttSessionStop, |event| event);
         }
         for filter in session.subscriptions.drain() {
+            self.cx.work += FILTER_WORK;
             let removed = self
                 .subscribing()
                 .remove_filter(session.tenant.number, &filter);

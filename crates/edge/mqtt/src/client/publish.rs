@@ -258,8 +258,10 @@ impl Publishing<'_> {
             is_rematched: false,
             is_dropped: false,
             is_withheld: false,
+            bytes_before: 0,
         });
         let is_full = session.inbound.len() >= PIPELINE_MAX;
+        self.cx.count_input(self.id, self.connection);
         if is_asked || is_full {
             self.client().pause(Pause::Publish);
         }

@@ -19,6 +19,7 @@ use super::Client;
 use crate::connection::ending::Ending;
 use crate::connection::{Connection, Pause};
 use crate::context::Context;
+use crate::context::scheduler::FILTER_WORK;
 use crate::id::ConnectionId;
 use crate::mailbox::Completion;
 use crate::session::acks::AckKind;
@@ -83,6 +84,7 @@ impl Subscribing<'_> {
         let Some(session) = self.connection.session() else {
             return Ok(());
         };
+        self.cx.work += FILTER_WORK * items.len() as u64;
         let (mut known, mut later) = (Vec::new(), Vec::new());
         for (at, item) in items.iter().enumerate() {
             let Some(action) = operation.action(item) else {

@@ -1,6 +1,9 @@
 //! Callbacks that bring the answers of services and providers back to a connection, by mail.
 
-use bifrust_model::TenantNumber;
+use std::sync::Arc;
+
+use bifrust_dist::{MatchError, Matched, Steps};
+use bifrust_model::{TenantNumber, Topic};
 use bifrust_plugin_api::{AuthError, Later};
 
 use super::Context;
@@ -29,6 +32,20 @@ impl Context {
     ) -> Then<T> {
         let ticket = self.stores.begin(tenant, bytes);
         self.reply_with(to, ticket, wrap)
+    }
+
+    /// Looks up the receivers of a topic, and sends them to the connection by mail.
+    pub(crate) fn look_up(
+        &mut self,
+        to: ConnectionId,
+        tenant: TenantNumber,
+        topic: &Topic,
+        wrap: impl FnOnce(Result<Arc<Matched>, MatchError>) -> Completion + Send + 'static,
+    ) {
+        let (ticket, steps) = (self.stores.begin_lookup(tenant), Steps::default());
+        let done = self.reply_with(to, ticket, wrap);
+        (self.edge.services.dist).match_topic_counting(tenant, topic, &steps, done);
+        self.charge_route_search(&steps);
     }
 
     fn reply_with<T: Send + 'static>(

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use bifrust_dist::{Publication, Receiver, RouteError};
-use bifrust_model::TenantNumber;
+use bifrust_dist::{Publication, Receiver, RouteError, Steps};
+use bifrust_model::{TenantNumber, Topic};
+use bifrust_planted::{charges::Fault, planted};
 use smallvec::{SmallVec, smallvec};
 
 use super::Context;
-use super::scheduler::MATCH_WORK;
+use super::scheduler::{MATCH_WORK, ROUTE_WORK};
 use super::timer::Timer;
 use crate::id::ConnectionId;
 use crate::mailbox::{Mail, Then};
@@ -24,12 +25,25 @@ impl Context {
     /// decide how long it takes.
     #[inline]
     pub(crate) fn local_match(&mut self, publication: &Publication) -> Arc<LocalMatch> {
-        let local = self.subscriptions.matches(
-            publication.tenant.number,
-            publication.message.topic.as_str(),
-        );
-        self.work += MATCH_WORK * self.subscriptions.take_steps();
+        self.match_locally(publication.tenant.number, &publication.message.topic)
+    }
+
+    /// The same for a topic.
+    #[inline]
+    pub(crate) fn match_locally(&mut self, tenant: TenantNumber, topic: &Topic) -> Arc<LocalMatch> {
+        let before = self.subscriptions.steps();
+        let local = self.subscriptions.matches(tenant, topic.as_str());
+        if !planted(Fault::SearchesFree) {
+            self.work += MATCH_WORK * (self.subscriptions.steps() - before);
+        }
         local
+    }
+
+    /// Counts a search in the node's routes as work.
+    #[inline]
+    pub(crate) fn charge_route_search(&mut self, steps: &Steps) {
+        self.route_steps += steps.get() as u64;
+        self.work += ROUTE_WORK * steps.get() as u64;
     }
 
     /// Performs the next step for a filter's route.

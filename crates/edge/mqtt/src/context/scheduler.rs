@@ -9,6 +9,7 @@ use bifrust_fair_queue::{FairQueue, Weights};
 use bifrust_model::TenantNumber;
 
 use super::READ_BUFFER;
+use super::timer::STEP_MS;
 use crate::id::ConnectionId;
 
 /// Work that a packet counts in addition to its bytes. The unit of work is a byte that is read.
@@ -18,13 +19,19 @@ pub(crate) const PACKET_WORK: u64 = 64;
 pub(crate) const DELIVERY_WORK: u64 = 64;
 
 /// Work for one step of a search for matching filters.
-pub(super) const MATCH_WORK: u64 = 16;
+pub(crate) const MATCH_WORK: u64 = 16;
+
+/// The same in the node's routes, where each step is a binary search.
+pub(super) const ROUTE_WORK: u64 = 32;
+
+/// Work for adding or removing one subscription.
+pub(crate) const FILTER_WORK: u64 = 512;
 
 /// Work for the system calls of a connection's quantum, or of its arrival.
 pub(crate) const SOCKET_WORK: u64 = 2048;
 
 /// Work of a tenant of weight 1 per quantum.
-const QUANTUM: u32 = 32 << 10;
+pub(crate) const QUANTUM: u32 = 32 << 10;
 
 /// Work per round while one tenant has the shard to itself. Long rounds need fewer writes per message.
 const ROUND_ALONE: u64 = 512 << 10;
@@ -95,7 +102,12 @@ impl Scheduler {
         }
     }
 
-    /// Whether several tenants have used the shard lately.
+    /// Notes that other tenants use the node or its cluster, whose cores they share with this shard.
+    pub(crate) fn note_others(&mut self, now_ms: u64) {
+        self.contended_until_ms = self.contended_until_ms.max(now_ms + 2 * STEP_MS);
+    }
+
+    /// Whether several tenants have used the shard or the cluster lately.
     #[inline]
     pub(crate) fn is_contended(&self, now_ms: u64) -> bool {
         now_ms < self.contended_until_ms

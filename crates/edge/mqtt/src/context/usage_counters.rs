@@ -14,14 +14,15 @@ use hashbrown::HashMap;
 use crate::connection::Connection;
 use crate::connection::table::Connections;
 use crate::id::CounterId;
+use crate::subscriptions::filter_bytes;
 
 /// Estimated memory of an idle connection with its session, in bytes.
 pub(crate) const CONNECTION_BYTES: u32 = 1536;
 
-/// Estimated memory of a transient session's subscription, without the text of its filter, in bytes.
-const SUBSCRIPTION_BYTES: i64 = 512;
+/// Ticks between two measurements of the connections while no message is queued.
+const QUIET_TICKS: u8 = 8;
 
-/// Maximum number of connections whose queues are measured per tick.
+/// Maximum number of connections that are measured per tick.
 const MEASURED_PER_TICK: usize = 8192;
 
 /// A connection under a limit of inbound bytes reads at least this many bytes at once.
@@ -38,7 +39,7 @@ pub(crate) struct UsageCounter {
     limits: Option<Arc<Limits>>,
     /// Number of connections that have its index.
     holders: u32,
-    /// Bytes of messages in the memory of sessions: as the account has them, and so far in the present pass.
+    /// Bytes that connections hold beyond the estimates: as the account has them, and so far in the present pass.
     queued: (i64, i64),
 }
 
@@ -58,8 +59,8 @@ pub(crate) struct UsageCounters {
     limits_version: u64,
     /// The next slot whose queues are measured.
     measured: usize,
-    /// Whether the last pass found messages.
-    has_queued: bool,
+    /// Ticks until the next pass begins.
+    ticks_left: u8,
 }
 
 impl UsageCounter {
@@ -94,7 +95,7 @@ impl UsageCounters {
             limited: 0,
             limits_version: 0,
             measured: 0,
-            has_queued: false,
+            ticks_left: 0,
         }
     }
 
@@ -191,7 +192,7 @@ impl UsageCounters {
             } else {
                 plain += by;
             }
-            bytes += by * (SUBSCRIPTION_BYTES + filter.as_str().len() as i64);
+            bytes += by * filter_bytes(filter) as i64;
         }
         let change = [
             (Level::SharedSubscriptions, shared),
@@ -219,32 +220,33 @@ impl UsageCounters {
         changed
     }
 
-    /// Measures the messages in the memory of some sessions. Counting them one by one would slow down each message.
-    /// `is_any_queued` is whether the shard has such messages at all.
-    pub(crate) fn measure_queues(&mut self, connections: &mut Connections, is_any_queued: bool) {
-        if !is_any_queued && !self.has_queued && self.measured == 0 {
+    /// Measures what some connections hold. Counting it as it changes would slow down each message. `is_any_queued` is
+    /// whether the shard has queued messages; then, and once afterwards, a pass begins at each tick.
+    pub(crate) fn measure(&mut self, connections: &mut Connections, is_any_queued: bool) {
+        if !is_any_queued && self.ticks_left > 0 && self.measured == 0 {
+            self.ticks_left -= 1;
             return;
         }
+        self.ticks_left = if is_any_queued { 0 } else { QUIET_TICKS - 1 };
         let (from, slots) = (self.measured, connections.slots());
         self.measured = slots.min(from + MEASURED_PER_TICK);
         for slot in from..self.measured {
             if let Some(connection) = connections.at(slot as u32) {
                 let id = connection.counter;
-                let bytes = connection.session().map_or(0, |it| it.queued_bytes());
+                let bytes = connection.held_bytes();
                 self.get(id).queued.1 += i64::try_from(bytes).unwrap_or(0);
             }
         }
         if self.measured < slots {
             return;
         }
-        (self.measured, self.has_queued) = (0, false);
+        self.measured = 0;
         for counter in &mut self.all {
             let (before, now) = counter.queued;
             if before != now {
                 counter.change([(Level::SessionMemoryBytes, now - before)].into());
             }
             counter.queued = (now, 0);
-            self.has_queued |= now > 0;
         }
     }
 }

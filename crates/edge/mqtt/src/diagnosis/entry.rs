@@ -107,6 +107,17 @@ pub struct Entry {
     pub reason: Option<u8>,
     /// Further details as text.
     pub detail: String,
+    /// What the client was told, if `detail` is only for the operator.
+    pub told: Option<String>,
+}
+
+/// The reader of an entry, or the starter of a trace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Audience {
+    /// Manages all tenants.
+    Operator,
+    /// Has a key of one tenant.
+    Tenant,
 }
 
 impl Entry {
@@ -125,7 +136,22 @@ impl Entry {
             payload: None,
             reason: None,
             detail: String::new(),
+            told: None,
         }
+    }
+
+    /// Removes what the audience may not read. The errors of providers and the reasons of methods can name servers,
+    /// keys of the config and other tenants.
+    #[must_use]
+    pub fn for_audience(mut self, audience: Audience) -> Self {
+        let is_of_provider = matches!(
+            self.event,
+            Some(EventKind::AuthError | EventKind::AccessControlError)
+        );
+        if audience == Audience::Tenant && (is_of_provider || self.told.is_some()) {
+            self.detail = self.told.clone().unwrap_or_default();
+        }
+        self
     }
 
     pub(crate) fn of_client(step: Step, client: &ClientInfo) -> Self {
@@ -178,7 +204,12 @@ impl Entry {
     }
 
     pub(super) fn shorten(&mut self) {
-        let texts = [&mut self.client, &mut self.user, &mut self.topic];
+        let texts = [
+            &mut self.client,
+            &mut self.user,
+            &mut self.topic,
+            &mut self.told,
+        ];
         for text in texts.into_iter().flatten().chain([&mut self.detail]) {
             text.truncate(shortened(text).len());
             text.shrink_to_fit();
@@ -187,7 +218,7 @@ impl Entry {
 
     /// Approximate memory use in bytes.
     pub(super) fn bytes(&self) -> usize {
-        let texts = [&self.client, &self.user, &self.topic];
+        let texts = [&self.client, &self.user, &self.topic, &self.told];
         let texts: usize = texts.into_iter().flatten().map(String::len).sum();
         let payload = self.payload.as_ref().map_or(0, |(_, start)| start.len());
         size_of::<Self>() + texts + payload + self.detail.len()

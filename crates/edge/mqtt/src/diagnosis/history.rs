@@ -103,15 +103,14 @@ impl History {
         }
     }
 
-    /// The newest entries of a tenant that fit, also those from before the registry knew it.
+    /// The newest entries of these owners that have the name of the tenant, and fit.
     pub(super) fn find(
         &self,
-        number: Option<TenantNumber>,
+        owners: impl Iterator<Item = Owner>,
         tenant: &TenantName,
         max: usize,
         fits: impl Fn(&Entry) -> bool,
     ) -> Vec<Trouble> {
-        let owners = number.map(Some).into_iter().chain([None]);
         let mut found: Vec<_> = owners
             .flat_map(|owner| self.entries.range((owner, 0)..=(owner, u64::MAX)))
             .filter(|(_, stored)| stored.tenant == *tenant && fits(&stored.trouble.last))

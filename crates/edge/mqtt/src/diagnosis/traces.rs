@@ -7,11 +7,14 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bifrust_model::{ClientId, TenantName, TenantNumber, TopicFilter};
 
-use super::{Entry, Subject, lock};
+use super::{Audience, Entry, Subject, lock};
 
-/// Maximum number of traces of a node, and of one tenant.
+/// Maximum number of traces of a node, and of one tenant. Those of the operator and those that tenants start count apart.
 const TRACES_MAX: usize = 16;
 const TENANT_TRACES_MAX: usize = 4;
+
+/// A tenant's first trace may start until tenants have this many, so that a few cannot take all.
+const FIRST_TRACES_MAX: usize = 64;
 
 /// Maximum size of a trace's entries in bytes. Above it, the oldest ones are discarded.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
@@ -29,6 +32,8 @@ pub struct Watch {
     /// Only messages that match this filter, and subscriptions that can get such messages. Entries without a topic are
     /// included if the trace has a client.
     pub filter: Option<TopicFilter>,
+    /// Whose places the trace takes.
+    pub started_by: Audience,
 }
 
 impl Watch {
@@ -68,8 +73,8 @@ pub enum TooManyTraces {
     #[error("the tenant already has {TENANT_TRACES_MAX} running traces")]
     OfTenant,
     /// All tenants together have reached the limit.
-    #[error("{TRACES_MAX} traces are already running")]
-    OfNode,
+    #[error("{0} traces are already running")]
+    OfNode(usize),
 }
 
 /// The part of a trace on this node.
@@ -160,9 +165,15 @@ impl Traces {
         now_ms: u64,
     ) -> Result<(), TooManyTraces> {
         self.change(|list| {
-            let is_own = |trace: &Trace| trace.watch.tenant == watch.tenant;
+            let is_alike = |trace: &Trace| trace.watch.started_by == watch.started_by;
+            let is_own = |trace: &Trace| is_alike(trace) && trace.watch.tenant == watch.tenant;
             make_room(list, TENANT_TRACES_MAX, now_ms, is_own).ok_or(TooManyTraces::OfTenant)?;
-            make_room(list, TRACES_MAX, now_ms, |_| true).ok_or(TooManyTraces::OfNode)?;
+            let is_first = !list.iter().any(|trace| is_own(trace) && trace.runs(now_ms));
+            let max = match watch.started_by {
+                Audience::Tenant if is_first => FIRST_TRACES_MAX,
+                _ => TRACES_MAX,
+            };
+            make_room(list, max, now_ms, is_alike).ok_or(TooManyTraces::OfNode(max))?;
             let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
             list.push(Arc::new(Trace {
                 id,
@@ -231,14 +242,18 @@ impl Traces {
     }
 }
 
-/// Removes the oldest ended trace if `max` traces count. `None` if all of them still run.
+/// Removes the oldest ended traces while `max` traces count. `None` if that many still run.
 fn make_room(
     list: &mut Vec<Arc<Trace>>,
     max: usize,
     now_ms: u64,
     counts: impl Fn(&Trace) -> bool,
 ) -> Option<()> {
-    if list.iter().filter(|trace| counts(trace)).count() >= max {
+    let is_running = |trace: &&Arc<Trace>| counts(trace) && trace.runs(now_ms);
+    if list.iter().filter(is_running).count() >= max {
+        return None;
+    }
+    while list.iter().filter(|trace| counts(trace)).count() >= max {
         let ended = (list.iter()).position(|trace| counts(trace) && !trace.runs(now_ms))?;
         list.remove(ended);
     }

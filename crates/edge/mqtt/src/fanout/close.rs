@@ -51,6 +51,7 @@ impl Fanout<'_> {
     fn free_closed(&mut self, id: ConnectionId) {
         let is_done = self.with(id, |client| {
             client.leave_if_done();
+            client.cx.count_input(id, client.connection);
             client.connection.is_done()
         });
         if is_done && let Some(connection) = self.connections.remove(id) {

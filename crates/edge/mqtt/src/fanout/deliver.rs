@@ -10,7 +10,7 @@ use crate::client::publish::route::Route;
 use crate::context::outbox::Backlog;
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::id::ConnectionId;
-use crate::mailbox::Mail;
+use crate::mailbox::{Completion, Mail, PublishStep};
 use crate::metrics::Drop;
 use crate::subscriptions::LocalMatch;
 
@@ -23,9 +23,11 @@ impl Fanout<'_> {
         }
     }
 
-    /// Routes the publishes at the head of a client's pipeline that are ready.
+    /// Routes the publishes at the head of a client's pipeline that are ready. What exceeds a connection's allowance waits
+    /// for the tenant's next turn.
     pub(crate) fn advance(&mut self, publisher: ConnectionId) {
-        loop {
+        let until = self.cx.work + self.cx.scheduler.allowance(self.cx.now_ms).packets;
+        while self.cx.work < until {
             let route = self.with_publisher(publisher, |client| client.publishing().next_route());
             self.route_orphans(publisher);
             let Some(route) = route else {
@@ -34,6 +36,7 @@ impl Fanout<'_> {
             self.route_here(publisher, &route);
             self.with_publisher(publisher, |client| client.publishing().routed(&route));
         }
+        (self.cx).reply(publisher, |()| Completion::Step(0, PublishStep::Turn))(());
     }
 
     /// Delivers a publish in this shard, and adds it to the mail for the others.

@@ -140,6 +140,8 @@ pub(crate) enum Completion {
     ClocksAdvanced(Hlc),
     /// Whether an existing subscription is still permitted.
     FilterReviewed(TopicFilter, Access),
+    /// Whether the client may still get a queued message with this topic.
+    TopicReviewed(Topic, Access),
     /// Whether a client that connects has a stored session.
     LookedUp(Result<bifrust_inbox::Lookup, InboxError>),
     /// The subscriptions of a persistent session that wants more, near a quota.
@@ -186,11 +188,15 @@ pub(crate) enum PublishStep {
     Access(Access),
     /// Its QoS 2 identifier is stored.
     Begun(Result<InboundId, InboxError>),
+    /// Its receivers, to tell whether the quota of queue space refuses it.
+    Previewed(Result<Arc<Matched>, MatchError>),
     /// Its retained copy is stored.
     Retained(Result<Hlc, RetainError>),
     Matched(Result<Arc<Matched>, MatchError>),
     /// The members that were chosen for it are stored.
     Picked(Option<Box<Orphan>>, Result<(), PicksError>),
+    /// The pipeline has had to stop for other tenants, and has its next turn.
+    Turn,
 }
 
 /// A function that a shard calls with itself. Mailboxes do not know the type of the shard.

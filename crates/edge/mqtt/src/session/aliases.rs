@@ -21,6 +21,8 @@ pub(crate) enum Meaning {
 #[derive(Debug, Default)]
 pub(crate) struct Aliases {
     meanings: Vec<Meaning>,
+    /// Of the topics in `meanings`.
+    topic_bytes: usize,
     /// The aliases that the broker uses towards the client, if the client accepts any.
     pub(crate) to_client: Option<KnownTopics>,
 }
@@ -34,11 +36,23 @@ impl Aliases {
         if self.meanings.len() <= at {
             self.meanings.resize(at + 1, Meaning::None);
         }
-        self.meanings[at] = match topic.len() <= longest {
+        let meaning = match topic.len() <= longest {
             // Copied, because the received name keeps the memory of a whole packet alive.
             true => Meaning::Topic(ByteString::from(topic)),
             false => Meaning::TooLong,
         };
+        let len = |meaning: &Meaning| match meaning {
+            Meaning::Topic(topic) => topic.len(),
+            Meaning::None | Meaning::TooLong => 0,
+        };
+        self.topic_bytes = self.topic_bytes + len(&meaning) - len(&self.meanings[at]);
+        self.meanings[at] = meaning;
+    }
+
+    /// Memory of the aliases of both directions, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        let to_client = self.to_client.as_ref().map_or(0, KnownTopics::bytes);
+        self.meanings.capacity() * size_of::<Meaning>() + self.topic_bytes + to_client
     }
 
     pub(crate) fn get(&self, alias: u16) -> &Meaning {

@@ -50,9 +50,16 @@ pub(crate) struct Waiting {
     pub(crate) is_dropped: bool,
     /// Whether the client has to repeat it, behind an earlier publish that has failed.
     pub(crate) is_withheld: bool,
+    /// The sum of the bytes of earlier publishes; the pipeline sets it. A total would take memory in each idle session.
+    pub(crate) bytes_before: usize,
 }
 
 impl Waiting {
+    /// Its memory in bytes, which does not change while it waits.
+    fn bytes(&self) -> usize {
+        self.publication.message.weight() + size_of::<Self>()
+    }
+
     /// Whether the publish has had no effect yet. Once its retained copy is stored it cannot be
     /// refused any more, because new subscribers see the copy (guarantee C3).
     pub(crate) fn is_undone(&self) -> bool {
@@ -114,8 +121,25 @@ impl Inbound {
         self.waiting.len()
     }
 
+    /// Memory of the publishes in the pipeline, in bytes.
+    #[inline]
+    pub(crate) fn bytes(&self) -> usize {
+        let sum = |waiting: Option<&Waiting>, of: fn(&Waiting) -> usize| waiting.map_or(0, of);
+        sum(self.waiting.back(), |last| last.bytes_before + last.bytes())
+            - sum(self.waiting.front(), |first| first.bytes_before)
+    }
+
+    /// Memory of the QoS 2 identifiers, in bytes.
+    pub(crate) fn id_bytes(&self) -> usize {
+        self.ids.as_ref().map_or(0, |ids| ids.allocation_size())
+    }
+
     /// Adds a publish to the pipeline and returns its number.
-    pub(crate) fn push(&mut self, waiting: Waiting) -> u64 {
+    pub(crate) fn push(&mut self, mut waiting: Waiting) -> u64 {
+        waiting.bytes_before = self
+            .waiting
+            .back()
+            .map_or(0, |last| last.bytes_before + last.bytes());
         self.waiting.push_back(waiting);
         self.first + self.waiting.len() as u64 - 1
     }

@@ -12,7 +12,9 @@ const ALIASES_MAX: u16 = 256;
 /// replaces the previous one with the same alias, so no search or expiry is needed.
 #[derive(Debug)]
 pub(crate) struct KnownTopics {
-    places: Box<[Option<Topic>]>,
+    /// Copies, because the topic of a stored message keeps the memory of its payload alive.
+    places: Box<[Option<Box<str>>]>,
+    topic_bytes: usize,
     hasher: RandomState,
 }
 
@@ -22,6 +24,7 @@ impl KnownTopics {
     pub(crate) fn new(max: u16, seed: u64) -> Option<Self> {
         (max > 0).then(|| Self {
             places: vec![None; usize::from(max.min(ALIASES_MAX))].into(),
+            topic_bytes: 0,
             hasher: RandomState::with_seeds(seed, !seed, 0, 0),
         })
     }
@@ -33,15 +36,22 @@ impl KnownTopics {
         }
         let hash = self.hasher.hash_one(topic.as_str());
         let place = (hash % self.places.len() as u64) as usize;
-        let is_known = self.places.get(place)?.as_ref() == Some(topic);
+        let is_known = self.places.get(place)?.as_deref() == Some(topic.as_str());
         Some((u16::try_from(place + 1).ok()?, is_known))
     }
 
     /// Records that the client was told the alias.
     pub(crate) fn learn(&mut self, alias: u16, topic: &Topic) {
         if let Some(place) = self.places.get_mut(usize::from(alias).wrapping_sub(1)) {
-            *place = Some(topic.clone());
+            let before = place.replace(topic.as_str().into());
+            self.topic_bytes += topic.as_str().len();
+            self.topic_bytes -= before.map_or(0, |before| before.len());
         }
+    }
+
+    /// Its memory in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        size_of_val(&*self.places) + self.topic_bytes
     }
 }
 

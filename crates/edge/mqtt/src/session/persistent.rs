@@ -8,6 +8,7 @@ use bifrust_kv::CommandChain;
 use bifrust_model::Hlc;
 
 use super::charge::Loan;
+use super::recheck::Recheck;
 
 /// Maximum number of loaded messages; the rest stays in the queue on disk.
 const READY_MAX: usize = 256;
@@ -42,6 +43,8 @@ pub(crate) struct Persistent {
     pub(crate) incarnation: u64,
     /// The chain of this connection's publishes; the first one of QoS 1 or 2 creates it.
     pub(crate) chain: Option<CommandChain>,
+    /// Set while entries are checked against changed rules.
+    pub(crate) recheck: Option<Box<Recheck>>,
     ready: VecDeque<Delivery>,
     loan: Loan,
     /// Sequence number of the first entry that is not loaded.
@@ -71,6 +74,7 @@ impl Persistent {
             session,
             incarnation,
             chain: None,
+            recheck: None,
             ready: VecDeque::new(),
             loan,
             next,
@@ -167,9 +171,9 @@ impl Persistent {
         self.is_behind = true;
     }
 
-    /// Memory of the loaded entries, in bytes.
-    pub(crate) fn ready_bytes(&self) -> usize {
-        self.loan.bytes()
+    /// Memory of the loaded entries, and of their checks, in bytes.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.loan.bytes() + self.recheck.as_ref().map_or(0, |it| it.bytes())
     }
 
     /// Sequence number of the first entry that is not loaded.

@@ -71,6 +71,8 @@ struct Waiting {
     /// There is no QoS 0 message before this index.
     qos0_from: usize,
     bytes: u64,
+    /// This many of the next messages were queued before subscriptions were taken away.
+    unchecked: usize,
 }
 
 impl Queue {
@@ -135,6 +137,19 @@ impl Queue {
         self.0.as_mut()?.drop_oldest_qos0()
     }
 
+    /// Marks all messages as queued under earlier rules.
+    pub(crate) fn doubt_all(&mut self) {
+        if let Some(waiting) = &mut self.0 {
+            waiting.unchecked = waiting.places.len() - waiting.gone;
+        }
+    }
+
+    /// Whether the first message may be one of these.
+    #[inline]
+    pub(crate) fn is_front_unchecked(&self) -> bool {
+        self.0.as_ref().is_some_and(|waiting| waiting.unchecked > 0)
+    }
+
     pub(crate) fn front(&self) -> Option<&Outgoing> {
         let first = self.0.as_ref()?.places.front()?;
         first.as_ref().map(|(item, _)| item)
@@ -167,6 +182,7 @@ impl Queue {
 impl Waiting {
     fn pop(&mut self) -> Option<Outgoing> {
         let (item, _) = self.places.pop_front()??;
+        self.unchecked = self.unchecked.saturating_sub(1).min(self.places.len());
         self.bytes -= item.body.weight() as u64;
         self.qos0_from = self.qos0_from.saturating_sub(1);
         while self.gone > 0 && matches!(self.places.front(), Some(None)) {

@@ -60,6 +60,11 @@ pub(crate) enum Pubrec {
 }
 
 impl Window {
+    /// Number of entries, with the finished ones that wait for earlier ones.
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
     pub(crate) fn new(limit: u16) -> Self {
         Self {
             entries: Fifo::default(),

@@ -1,5 +1,5 @@
-//! Handles mail from other threads: answers at once; publishes, pages of retained messages and new connections in turns
-//! by tenant. The mail of each tenant stays in order.
+//! Handles mail from other threads: answers at once; publishes, their steps, pages of retained messages and new connections
+//! in turns by tenant. The mail of each tenant stays in order.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -68,7 +68,7 @@ impl Shard {
             self.sweeper().stop_all();
         }
         self.fanout().close_marked();
-        self.sweeper().resume_publishers();
+        self.sweeper().resume_publishers(false);
     }
 
     /// Handles an answer at once, and queues other mail.
@@ -100,6 +100,15 @@ impl Shard {
                     lanes.push(Some(tenant), 1, self.cx.hold_behind_mail(to, tenant));
                 }
                 self.handle_mail(mail);
+            }
+            // A step can let many publishes go to many receivers.
+            Mail::Completed {
+                to,
+                what: Completion::Step(..),
+                ..
+            } if self.cx.scheduler.is_contended(self.cx.now_ms) => {
+                let session = self.connections.get(to).and_then(Connection::publisher);
+                lanes.push(session.map(|session| session.tenant.number), 1, mail);
             }
             Mail::Arrived(arrival) => {
                 let owner = self.cx.owner_of_listener(arrival.listener);

@@ -245,13 +245,11 @@ impl Sweeper<'_> {
         }
     }
 
-    /// Lets publishers continue when the stores and the other shards have caught up.
-    pub(super) fn resume_publishers(&mut self) {
+    /// Lets publishers continue when the stores and the other shards have caught up. Between ticks, it looks at them only
+    /// if the stores have more room.
+    pub(super) fn resume_publishers(&mut self, is_tick: bool) {
         let cx = &mut *self.fanout.cx;
-        if cx.waiting_for_stores.is_empty()
-            || !cx.stores.has_room()
-            || cx.lookups > cx.lookups_max() / 2
-        {
+        if cx.waiting_for_stores.is_empty() || !(cx.stores.take_relief() || is_tick) {
             return;
         }
         for id in std::mem::take(&mut cx.waiting_for_stores) {
@@ -262,6 +260,12 @@ impl Sweeper<'_> {
                 .connection
                 .publisher()
                 .map(|session| session.tenant.number);
+            if tenant.is_some_and(|tenant| client.cx.stores.must_stay(tenant))
+                || !client.cx.has_input_room(id, client.connection)
+            {
+                client.cx.waiting_for_stores.push(id);
+                continue;
+            }
             let (edge, from) = (&client.cx.edge, usize::from(client.cx.shard));
             let others = edge.services.others.as_ref();
             let must_wait = tenant.is_some_and(|tenant| {

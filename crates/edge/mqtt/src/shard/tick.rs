@@ -10,6 +10,9 @@ impl Shard {
         let due_ms = cx.ticked_ms + STEP_MS;
         cx.refresh_clock();
         cx.ticked_ms = cx.now_ms;
+        if cx.edge.services.registry.weights().is_contended() {
+            cx.scheduler.note_others(cx.now_ms);
+        }
         let mut due = Vec::new();
         if !cx.standstill.holds(due_ms, cx.now_ms) {
             cx.wheel.advance(cx.now_ms, &mut due);
@@ -21,11 +24,11 @@ impl Shard {
         self.cx.follow_traces();
         self.fanout().retry_unreached();
         self.fanout().close_marked();
-        self.sweeper().resume_publishers();
+        self.sweeper().resume_publishers(true);
         let cx = &mut self.cx;
         cx.metrics.publish();
         cx.usage_counters
-            .measure_queues(&mut self.connections, cx.queues.used() > 0);
+            .measure(&mut self.connections, cx.queues.used() > 0);
         cx.queues.tidy();
         cx.unauthenticated.tidy();
         self.transit.advance(cx.now_ms);

@@ -18,7 +18,7 @@ use super::numbers::Numbers;
 
 /// Wildcard filters, each with a number.
 #[derive(Default)]
-pub(super) struct Trie {
+pub(crate) struct Trie {
     nodes: Slab<Node>,
     /// Nodes by parent and first level. The node for `+` is stored in its parent.
     edges: Numbers,
@@ -59,7 +59,7 @@ impl Node {
 }
 
 impl Trie {
-    pub(super) fn insert(&mut self, filter: &str, number: usize) {
+    pub(crate) fn insert(&mut self, filter: &str, number: usize) {
         // The number of filters never exceeds 32 bits; `find` returns the numbers given here.
         let Ok(number) = u32::try_from(number) else {
             return;
@@ -179,8 +179,8 @@ impl Trie {
     }
 
     /// Adds the numbers of all matching filters.
-    /// Returns the number of nodes that it has visited.
-    pub(super) fn find(&self, topic: &str, found: &mut SmallVec<[usize; 8]>) -> usize {
+    /// Returns the number of nodes and levels that it has visited.
+    pub(crate) fn find(&self, topic: &str, found: &mut SmallVec<[usize; 8]>) -> usize {
         let mut visited = 0;
         // MQTT-4.7.2-1: a leading wildcard does not match `$`.
         let mut has_wildcards = !topic.starts_with('$');
@@ -204,7 +204,7 @@ impl Trie {
                     let node = &self.nodes[child as usize];
                     if !node.is_tail() {
                         next.push(Some(child));
-                    } else if matches_rest(&node.text, text) {
+                    } else if matches_rest(&node.text, text, &mut visited) {
                         found.extend(node.here.map(|number| number as usize));
                     }
                 }
@@ -271,9 +271,10 @@ fn split(text: &str) -> (&str, Option<&str>) {
 }
 
 /// Whether the rest of a filter matches the rest of a topic. Their first levels match already.
-fn matches_rest(filter: &str, topic: &str) -> bool {
+fn matches_rest(filter: &str, topic: &str, visited: &mut usize) -> bool {
     let mut topic = topic.split('/');
     for level in filter.split('/') {
+        *visited += 1;
         if level == "#" {
             return true;
         }

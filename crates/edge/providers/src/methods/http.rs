@@ -82,7 +82,8 @@ impl HttpAuth {
                 format!("the credentials need more than {CHECK_BYTES_MAX} bytes in a request");
             return Ok(Outcome::Deny(Refusal::BadUserOrPassword, why));
         }
-        let key = self.connects.key(&[&check]);
+        // The answer may name any tenant, and its number is not known before the client is accepted.
+        let key = (self.connects).key(&[&check, &applicant.deletions_version.to_le_bytes()]);
         if let Some(identity) = self.connects.get(&key, Instant::now()) {
             return Ok(Outcome::Allow(identity));
         }
@@ -124,7 +125,8 @@ impl HttpAuth {
         if check.len() > CHECK_BYTES_MAX {
             return Answer::Now(Ok(false));
         }
-        let key = self.topics.key(&[&check]);
+        let number = client.tenant.number().map_or(0, |number| number.0);
+        let key = self.topics.key(&[&check, &number.to_le_bytes()]);
         if let Some(is_allowed) = self.topics.get(&key, Instant::now()) {
             return Answer::Now(Ok(is_allowed));
         }

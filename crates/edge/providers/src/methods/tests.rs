@@ -17,6 +17,7 @@ fn with_long_id() -> Applicant {
         tenant: TenantName::new("acme").unwrap(),
         user: Some("bob".to_owned()),
         lane: None,
+        deletions_version: 0,
     }
 }
 

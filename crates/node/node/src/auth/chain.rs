@@ -170,6 +170,7 @@ impl ListenerChain {
             applicant: Applicant {
                 request,
                 lane: is_known.then(|| tenant.clone()),
+                deletions_version: registry.deletions_version(),
                 tenant,
                 user,
             },

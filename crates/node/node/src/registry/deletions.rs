@@ -84,7 +84,7 @@ impl Deletions {
     }
 }
 
-async fn ask<T, E>(call: impl FnOnce(Then<Result<T, E>>)) -> Result<T, Failure>
+pub(super) async fn ask<T, E>(call: impl FnOnce(Then<Result<T, E>>)) -> Result<T, Failure>
 where
     T: Send + 'static,
     E: Error + Send + Sync + 'static,

@@ -1,7 +1,7 @@
 //! Parcels that wait to be sent. Tenants take turns by bytes, so that one that floods the lane delays
 //! only itself; the parcels of a tenant stay in order.
 
-use bifrust_fair_queue::{FairQueue, Weights};
+use bifrust_fair_queue::{Admission, FairQueue, Weights};
 use bifrust_model::TenantNumber;
 use bytes::Bytes;
 
@@ -12,9 +12,13 @@ use crate::wire::PARCELS_MAX;
 /// Bytes that a tenant of weight 1 may send per turn.
 const QUANTUM: u32 = 32 << 10;
 
+/// Bytes that a tenant of weight 1 may have sent and not acknowledged while tenants share the cluster.
+const WINDOW: usize = 64 << 10;
+
 #[derive(Debug)]
 pub(super) struct Queue<W> {
     parcels: FairQueue<Queued<W>>,
+    admission: Admission,
     /// No parcel has waited for longer than since this time.
     oldest_ms: u64,
 }
@@ -38,7 +42,8 @@ pub(super) struct Load<W> {
 impl<W> Queue<W> {
     pub(super) fn new(weights: Weights) -> Self {
         Self {
-            parcels: FairQueue::new(QUANTUM, weights),
+            parcels: FairQueue::new(QUANTUM, weights.clone()),
+            admission: Admission::new(weights),
             oldest_ms: u64::MAX,
         }
     }
@@ -69,7 +74,7 @@ impl<W> Queue<W> {
         self.oldest_ms = self.oldest_ms.min(now_ms);
     }
 
-    /// Removes the parcels of the next batch: at least one, if there is any.
+    /// Removes the parcels of the next batch: at least one, if a tenant has any and room in its window.
     pub(super) fn load(&mut self, terms: &Terms) -> Load<W> {
         let mut load = Load {
             tenants: Vec::new(),
@@ -78,10 +83,13 @@ impl<W> Queue<W> {
         };
         let mut bytes = 0;
         while bytes < terms.batch_bytes && load.open.len() < PARCELS_MAX {
-            let Some(queued) = self.parcels.pop() else {
+            let admits = |tenant: &_| self.admission.admits(*tenant, WINDOW);
+            let Some(mut queued) = self.parcels.pop_if(admits) else {
                 break;
             };
-            bytes += queued.open.charge.bytes();
+            let cost = queued.open.charge.bytes();
+            queued.open.admitted = self.admission.begin(TenantNumber(queued.tenant), cost);
+            bytes += cost;
             load.tenants.push(queued.tenant);
             load.bodies.push(queued.body);
             load.open.push(queued.open);
@@ -157,6 +165,7 @@ mod tests {
 
     fn push(queue: &mut Queue<u32>, memory: &Memory, tenant: u64, waiter: u32, bytes: usize) {
         let open = Open {
+            admitted: Default::default(),
             waiter,
             messages: 1,
             charge: memory.take(bytes, 0).unwrap(),

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 
-use bifrust_fair_queue::Usage;
+use bifrust_fair_queue::{Admission, Usage};
 use bifrust_model::NodeId;
 use bifrust_storage::{Store, WriteBatch};
 
@@ -227,6 +227,7 @@ impl Owner {
             config: self.config.clone(),
             counters: self.counters.clone(),
             queue: Queue::new(self.config.weights.clone()),
+            admission: Admission::new(self.config.weights.clone()),
             has_failed: false,
         };
         let bell = worker.host(|bell| Box::new(make(bell)));

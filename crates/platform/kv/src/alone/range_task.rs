@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use bifrust_fair_queue::Usage;
+use bifrust_fair_queue::{Admission, Admitted, Usage};
 use bifrust_storage::{Store, WriteBatch};
 
 use crate::alone::range::Range;
@@ -26,6 +26,7 @@ pub(crate) struct RangeTask<C: Coprocessor> {
     pub(crate) config: Arc<Config>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) queue: Queue<C>,
+    pub(crate) admission: Admission,
     pub(crate) has_failed: bool,
 }
 
@@ -38,14 +39,20 @@ impl<C: Coprocessor> Hosted for RangeTask<C> {
             }
         }
         self.submissions.take(&mut self.queue.arrivals);
-        self.queue
-            .build(self.config.batch_commands_max, self.config.batch_bytes_max);
+        let (commands_max, bytes_max) =
+            (self.config.batch_commands_max, self.config.batch_bytes_max);
+        let mut admitted = Vec::new();
+        if pace == Pace::Gather && self.config.weights.is_contended() {
+            admitted = (self.queue).build_admitted(commands_max, bytes_max, &mut self.admission);
+        } else {
+            self.queue.build(commands_max, bytes_max);
+        }
         if self.queue.batch.is_empty() {
             return AfterTurn::Idle;
         }
         self.submissions.release(self.queue.freed.drain(..));
         while !self.has_failed && !self.queue.batch.is_empty() {
-            self.apply();
+            self.apply(&mut admitted);
         }
         for proposal in self.queue.batch.drain(..) {
             proposal.done.call(Err(ExecuteError::Stopping));
@@ -75,7 +82,8 @@ impl<C: Coprocessor> Hosted for RangeTask<C> {
 }
 
 impl<C: Coprocessor> RangeTask<C> {
-    fn apply(&mut self) {
+    /// If the batch waits for a sync, it keeps `admitted` until then.
+    fn apply(&mut self, admitted: &mut Vec<Admitted>) {
         let enough = Usage {
             items: self.config.batch_rows_max,
             bytes: self.config.batch_bytes_max.saturating_mul(4),
@@ -94,7 +102,8 @@ impl<C: Coprocessor> RangeTask<C> {
                 written.map(|()| applied.effects)
             } else {
                 self.outbox.begin(applied.effects);
-                let written = self.write_durable(applied.batch, applied.durable);
+                let written =
+                    self.write_durable(applied.batch, applied.durable, std::mem::take(admitted));
                 written.map(|()| Vec::new())
             };
             // After an error, the dropped replies report that the outcome is unknown.
@@ -115,10 +124,12 @@ impl<C: Coprocessor> RangeTask<C> {
         &self,
         batch: WriteBatch,
         replies: Replies<C>,
+        admitted: Vec<Admitted>,
     ) -> Result<(), bifrust_storage::StorageError> {
         let unsynced = Unsynced {
             outbox: self.outbox.clone(),
             bell: self.bell.clone(),
+            admitted,
             has_synced: false,
         };
         let done = move || {
@@ -135,13 +146,17 @@ impl<C: Coprocessor> RangeTask<C> {
 struct Unsynced<E> {
     outbox: Arc<Outbox<E>>,
     bell: Bell,
+    admitted: Vec<Admitted>,
     has_synced: bool,
 }
 
 impl<E> Unsynced<E> {
     fn synced(mut self) {
         self.has_synced = true;
-        if self.outbox.synced() == Synced::Wake {
+        let synced = self.outbox.synced();
+        // Further commands of these tenants may wait for their windows.
+        let has_admitted = !std::mem::take(&mut self.admitted).is_empty();
+        if synced == Synced::Wake || has_admitted {
             self.bell.ring();
         }
     }
@@ -152,6 +167,7 @@ impl<E> Drop for Unsynced<E> {
     fn drop(&mut self) {
         if !self.has_synced {
             self.outbox.lost();
+            self.admitted.clear();
             self.bell.ring();
         }
     }

@@ -7,6 +7,7 @@ use bifrust_model::TenantNumber;
 use bytes::Bytes;
 
 use crate::counts::Counters;
+use crate::queue::admission::rows_of;
 use crate::sender::{Command, CommandChain};
 use crate::service::InRange;
 use crate::stream::Span;
@@ -84,6 +85,7 @@ where
     ) {
         let keys = C::span(&command).unwrap_or_else(|| Span::of(Bytes::copy_from_slice(key)));
         let mut encoded = Command::new(lane, keys, command.encode(), self.leaders.now() + PATIENCE);
+        encoded.rows = rows_of::<C>(&command, encoded.bytes.len());
         let (leaders, again) = (self.leaders.clone(), encoded.clone());
         encoded.chain = chain.cloned();
         let counters = self.counters.clone();

@@ -65,6 +65,7 @@ impl<R> Division<R> {
             let part = Command {
                 keys,
                 bytes,
+                rows: command.rows.div_ceil(2),
                 ..command.clone()
             };
             room.add(part.tenant, one(&part));

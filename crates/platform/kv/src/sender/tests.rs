@@ -95,6 +95,7 @@ impl Node {
             keys: Span::of(key.into()),
             bytes: token.to_string().into(),
             deadline: self.now + Duration::from_secs(seconds),
+            rows: 1,
             chain: self.chain.clone(),
         });
     }
@@ -108,6 +109,7 @@ impl Node {
             keys,
             bytes,
             deadline: self.now + Duration::from_secs(60),
+            rows: 1,
             chain: self.chain.clone(),
         });
     }
@@ -461,4 +463,37 @@ fn commands_with_a_common_key_keep_their_order_while_ranges_are_found() {
             );
         }
     }
+}
+
+#[test]
+fn while_tenants_compete_a_flood_has_few_commands_under_way() {
+    let weights = Weights::default();
+    weights.set_contended(true);
+    let (mut node, range) = (Node::new(), Range::new(""));
+    node.sender = Sender::new(1, 10_000, 1 << 22).weighted(weights);
+    (0..1_000).for_each(|token| node.submit(token, 1, "a", 60));
+    let (range, bounds, leader) = (RANGE, range.bounds, Some(NODE));
+    (node.sender).handle_found(
+        NODE,
+        b"a",
+        Some(Found {
+            range,
+            bounds,
+            leader,
+        }),
+    );
+    let next_frame = |node: &mut Node| {
+        let mut effects = node.sender.turn(node.now, &[NODE]).into_iter();
+        effects.find_map(|effect| match effect {
+            Effect::Send(_, frame, _) => Some(frame),
+            _ => None,
+        })
+    };
+    let first = next_frame(&mut node).unwrap();
+    assert_eq!(first.commands.len(), 64);
+    assert!(next_frame(&mut node).is_none());
+    node.submit(1_000, 2, "b", 60);
+    assert_eq!(next_frame(&mut node).unwrap().commands.len(), 1);
+    (node.sender).handle_answer(NODE, &first, Range::new("").take(&first));
+    assert_eq!(next_frame(&mut node).unwrap().commands.len(), 64);
 }

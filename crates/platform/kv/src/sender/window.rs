@@ -4,13 +4,13 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use bifrust_fair_queue::{FairQueue, Weights};
+use bifrust_fair_queue::{Admission, Admitted, FairQueue, Weights};
 use bifrust_model::NodeId;
 use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
 use super::{Command, Expiry, Found, Frame};
-use crate::queue::QUANTUM_BYTES;
+use crate::queue::{QUANTUM_BYTES, admission};
 use crate::search::{Next, Refused, Search};
 use crate::stream::{Mark, StreamId};
 use crate::{Bounds, ExecuteError, RangeId};
@@ -42,6 +42,7 @@ pub(super) struct Window {
     slots_max: usize,
     bytes: usize,
     waiting: FairQueue<Command>,
+    admission: Admission,
     /// Rises when commands have to be sent again.
     round: u64,
     /// Frames of this round that are not answered.
@@ -61,6 +62,7 @@ struct Slot {
     round: Option<u64>,
     /// Copies that a node may still apply.
     copies: u32,
+    _admitted: Admitted,
 }
 
 impl Window {
@@ -75,7 +77,8 @@ impl Window {
             slots: VecDeque::new(),
             slots_max,
             bytes: 0,
-            waiting: FairQueue::new(QUANTUM_BYTES, weights),
+            waiting: FairQueue::new(QUANTUM_BYTES, weights.clone()),
+            admission: Admission::new(weights),
             round: 0,
             frames: 0,
             leader: found.leader,
@@ -162,9 +165,11 @@ impl Window {
 
     /// Gives places to waiting commands.
     fn fill(&mut self) {
+        let window = admission::window(self.admission.weights());
         while self.slots.len() < self.slots_max
-            && let Some(size) = self.waiting.peek().map(Command::size)
+            && let Some(next) = (self.waiting).peek_if(|it| self.admission.admits(*it, window))
         {
+            let size = next.size();
             if self.bytes + size > WINDOW_BYTES && !self.slots.is_empty() {
                 break;
             }
@@ -175,6 +180,7 @@ impl Window {
             self.last += 1;
             self.slots.push_back(Slot {
                 number: self.last,
+                _admitted: self.admission.begin(command.tenant, command.rows),
                 command,
                 round: None,
                 copies: 0,

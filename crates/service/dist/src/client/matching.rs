@@ -12,7 +12,7 @@ use super::{Dist, Inner};
 use crate::cache::Next;
 use crate::indexes::Held;
 use crate::store::{Answer, Gap, PageQuery, Query, Targets};
-use crate::{MatchError, Matched, Publication, Then};
+use crate::{MatchError, Matched, Publication, Steps, Then};
 
 /// Routes read at once into memory. Reading them takes about a millisecond.
 const PAGE_ROWS: usize = 1000;
@@ -25,9 +25,19 @@ impl Dist {
     /// first. If this returns `None`, call [`Self::match_topic`]. The match of a topic that was not used lately is stale
     /// from the start: use it for this call, but do not keep it.
     pub fn matched(&self, tenant: TenantNumber, topic: &str) -> Option<Arc<Matched>> {
+        self.matched_counting(tenant, topic, &Steps::default())
+    }
+
+    /// The same, and adds the work of the search to `steps`.
+    pub fn matched_counting(
+        &self,
+        tenant: TenantNumber,
+        topic: &str,
+        steps: &Steps,
+    ) -> Option<Arc<Matched>> {
         let inner = &*self.0;
         let kept = inner.cache.get(tenant, topic);
-        kept.or_else(|| inner.find(tenant, topic))
+        kept.or_else(|| inner.find(tenant, topic, steps))
             .or_else(|| inner.absent.known_empty(tenant, topic))
     }
 
@@ -47,6 +57,17 @@ impl Dist {
         topic: &Topic,
         done: Then<Result<Arc<Matched>, MatchError>>,
     ) {
+        self.match_topic_counting(tenant, topic, &Steps::default(), done);
+    }
+
+    /// The same, and adds the work on the caller's thread to `steps`.
+    pub fn match_topic_counting(
+        &self,
+        tenant: TenantNumber,
+        topic: &Topic,
+        steps: &Steps,
+        done: Then<Result<Arc<Matched>, MatchError>>,
+    ) {
         let inner = &self.0;
         if !inner.holding.covers(Qos::AtLeastOnce) {
             return inner.clone().read_once(tenant, topic, done);
@@ -54,7 +75,7 @@ impl Dist {
         let name = topic.as_str();
         let found = inner
             .cache
-            .fill(tenant, name, || inner.search(tenant, name));
+            .fill(tenant, name, || inner.search(tenant, name, steps));
         if let Some(matched) = found.or_else(|| inner.absent.known_empty(tenant, name)) {
             return done(Ok(matched));
         }
@@ -73,17 +94,17 @@ impl Dist {
 
 impl Inner {
     /// The topic's match by the routes in memory. It is cached if the topic was used before.
-    fn find(&self, tenant: TenantNumber, topic: &str) -> Option<Arc<Matched>> {
+    fn find(&self, tenant: TenantNumber, topic: &str, steps: &Steps) -> Option<Arc<Matched>> {
         if self.recent.note(tenant, topic) {
-            return (self.cache).fill(tenant, topic, || self.search(tenant, topic));
+            return (self.cache).fill(tenant, topic, || self.search(tenant, topic, steps));
         }
-        let matched = self.search(tenant, topic)?;
+        let matched = self.search(tenant, topic, steps)?;
         matched.set_stale();
         Some(Arc::new(matched))
     }
 
-    fn search(&self, tenant: TenantNumber, topic: &str) -> Option<Matched> {
-        let targets = self.indexes.find(tenant, topic)?;
+    fn search(&self, tenant: TenantNumber, topic: &str, steps: &Steps) -> Option<Matched> {
+        let targets = self.indexes.find(tenant, topic, steps)?;
         Some(self.match_of(tenant, targets))
     }
 

@@ -34,7 +34,7 @@ fn load(indexes: &Indexes, tenant: TenantNumber, routes: usize) -> bool {
 }
 
 fn has(indexes: &Indexes, tenant: TenantNumber) -> bool {
-    let found = indexes.find(tenant, "a/000000");
+    let found = indexes.find(tenant, "a/000000", &Steps::default());
     found.is_some_and(|found| found.live.len() == 1)
 }
 

@@ -154,7 +154,11 @@ impl Followed {
 
     fn assert_same(&self, topic: &str) {
         let (expected, _) = targets(self.bed.read(), TENANT, topic).unwrap();
-        assert_eq!(self.index.find(topic), Some(expected), "{topic}");
+        assert_eq!(
+            self.index.find(topic, &Steps::default()),
+            Some(expected),
+            "{topic}"
+        );
     }
 }
 
@@ -254,7 +258,7 @@ proptest! {
         for (numbers, shard, _) in &calls {
             for topic in numbers.iter().map(topic) {
                 followed.assert_same(&topic);
-                prop_assert!(followed.index.find(&topic).unwrap().live[0].shards >> shard & 1 == 1);
+                prop_assert!(followed.index.find(&topic, &Steps::default()).unwrap().live[0].shards >> shard & 1 == 1);
             }
         }
         // A route that was stored twice would stay.
@@ -278,7 +282,12 @@ fn a_search_that_needs_too_many_steps_is_given_up() {
         followed.change(&format!("{}/b", levels.join("/")), 0, true);
     }
     followed.finish();
-    assert_eq!(followed.index.find("a/a/a/a/a/a/a/a/a/a/c"), None);
+    assert_eq!(
+        followed
+            .index
+            .find("a/a/a/a/a/a/a/a/a/a/c", &Steps::default()),
+        None
+    );
     followed.assert_same("a/b");
 }
 
@@ -304,8 +313,15 @@ fn bytes_of_each(of: impl Fn(usize) -> (Bytes, Bytes)) -> [f64; 2] {
         grown.apply(Change::new(key, Some(row))).unwrap();
     }
     let topic = "site/7/77/x/state";
-    assert!(loaded.find(topic).is_some_and(|found| !found.is_empty()));
-    assert_eq!(loaded.find(topic), grown.find(topic));
+    assert!(
+        loaded
+            .find(topic, &Steps::default())
+            .is_some_and(|found| !found.is_empty())
+    );
+    assert_eq!(
+        loaded.find(topic, &Steps::default()),
+        grown.find(topic, &Steps::default())
+    );
     [loaded, grown].map(|index| index.bytes() as f64 / ROUTES as f64)
 }
 

@@ -16,6 +16,13 @@ use crate::schema::{EntryHeader, Prefix, message_len};
 use crate::server::Pushes;
 use crate::store::{Bounds, Command, Insert, Keyed, Reply, Target};
 
+/// Sessions per command while tenants share the cluster, so that a large fan-out fits into its tenant's window in parts.
+const TARGETS_CONTENDED: usize = 32;
+
+/// Each part has a copy of the message and a place in the range's queue. These limit how finely a fan-out is divided.
+const PARTS_MAX: usize = 256;
+const PARTS_BYTES_MAX: usize = 4 << 20;
+
 impl Deliverer for Inbox {
     /// Stores the message with one or more commands, each for a bounded number of sessions and with
     /// a single copy of the message. `done` runs when the message is as durable as the tenant's
@@ -82,7 +89,7 @@ impl Inbox {
         publication: &Publication,
         message: Arc<Message>,
         mut targets: Vec<Target>,
-        (ack, bounds): (bifrust_kv::Ack, Bounds),
+        (ack, mut bounds): (bifrust_kv::Ack, Bounds),
         done: Then<Result<(), PublishError>>,
     ) {
         let tenant = publication.tenant.number;
@@ -91,9 +98,11 @@ impl Inbox {
             let floor = self.hub().online.floor(tenant, publisher, key);
             Keyed { key, floor }
         });
-        let config = &self.inner.config;
-        let by_bytes = config.insert_bytes_max / message_len(&message);
-        let targets_max = by_bytes.clamp(1, config.targets_max.get());
+        let len = message_len(&message);
+        if is_unrefusable(publication, &targets) {
+            bounds = self.bounds_of_unrefusable(tenant, bounds, len);
+        }
+        let targets_max = self.targets_max(targets.len(), len);
         let parts = parts(&targets, targets_max);
         let done = if planted(Fault::InsertsUnconfirmed) {
             done(Ok(()));
@@ -122,6 +131,17 @@ impl Inbox {
             let part = std::mem::replace(&mut targets, rest);
             execute(message.clone(), part, answer);
         }
+    }
+
+    /// The sessions per command for a message of `len` bytes to this many.
+    fn targets_max(&self, targets: usize, len: usize) -> usize {
+        let config = &self.inner.config;
+        let most = (config.insert_bytes_max / len).clamp(1, config.targets_max.get());
+        if !self.inner.weights.is_contended() {
+            return most;
+        }
+        let parts = (PARTS_BYTES_MAX / len).clamp(1, PARTS_MAX);
+        most.min(TARGETS_CONTENDED.max(targets.div_ceil(parts)))
     }
 
     /// The number of matching sessions that get the message. Sessions beyond the tenant's bounds
@@ -276,6 +296,14 @@ fn header(
         ids,
         group: None,
     })
+}
+
+/// Whether the quota of queue space has let the message pass: it is a will, clears a retained message, or has QoS 0.
+fn is_unrefusable(publication: &Publication, targets: &[Target]) -> bool {
+    let message = &publication.message;
+    publication.key.is_some_and(|key| key.will().is_some())
+        || message.retain && message.payload.is_empty()
+        || targets.iter().all(|it| it.header.qos == Qos::AtMostOnce)
 }
 
 /// The number of targets for the next command: up to `targets_max`, plus further copies for the

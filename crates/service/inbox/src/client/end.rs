@@ -44,6 +44,7 @@ impl Inbox {
             inbox: self.clone(),
             tenant,
             idle_since_ms: (!idle.is_zero()).then(|| now_ms.saturating_sub(idle_ms)),
+            is_chosen: Box::new(|_| true),
             counts: EndedSessions::default(),
             done,
         };
@@ -51,6 +52,24 @@ impl Inbox {
             PendingWills::Send => ending.read_sessions(None),
             PendingWills::Discard => ending.discard_wills(tenant.key().to_vec().into()),
         }
+    }
+
+    /// The same for the sessions that `is_chosen` selects, however long they have been idle.
+    pub fn end_chosen_sessions(
+        &self,
+        tenant: TenantNumber,
+        is_chosen: Box<dyn Fn(&StoredSession) -> bool + Send>,
+        done: Then<Result<EndedSessions, InboxError>>,
+    ) {
+        let ending = Ending {
+            inbox: self.clone(),
+            tenant,
+            idle_since_ms: None,
+            is_chosen,
+            counts: EndedSessions::default(),
+            done,
+        };
+        ending.read_sessions(None);
     }
 
     fn expect_done(&self, key: &SessionKey, command: Command, done: Then<Result<(), InboxError>>) {
@@ -71,6 +90,7 @@ struct Ending {
     tenant: TenantNumber,
     /// Sessions end if their connection had ended at this time. `None`: all without a connection end.
     idle_since_ms: Option<u64>,
+    is_chosen: Box<dyn Fn(&StoredSession) -> bool + Send>,
     counts: EndedSessions,
     done: Then<Result<EndedSessions, InboxError>>,
 }
@@ -122,6 +142,7 @@ impl Ending {
     }
 
     fn end_page(mut self, SessionPage { mut sessions, last }: SessionPage) {
+        sessions.retain(&self.is_chosen);
         let connected = sessions.extract_if(.., |session| session.owner.is_some());
         self.counts.connected += connected.count() as u64;
         if let Some(since_ms) = self.idle_since_ms {

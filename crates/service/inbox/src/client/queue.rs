@@ -192,10 +192,15 @@ impl Inbox {
             }));
         }
         let key = session.key();
+        let longest = entries
+            .iter()
+            .map(|(_, it)| crate::schema::message_len(it))
+            .max();
+        let bounds = bounds(&session.tenant.settings.load());
         let command = Command::InsertRetained(store::InsertRetained {
             session: key.clone(),
             epoch: session.epoch,
-            bounds: bounds(&session.tenant.settings.load()),
+            bounds: self.bounds_of_unrefusable(key.tenant, bounds, longest.unwrap_or(0)),
             messages: entries,
         });
         let replied = move |result: Result<Reply, ExecuteError>| {

@@ -23,9 +23,32 @@ pub const ITEM_BYTES_MAX: usize = 32 << 10;
 /// Maximum number of changes in one call of [`Registry::change`]. That many of the largest items fit into a command.
 pub const CHANGES_MAX: usize = 200;
 
+/// A tenant whose users and keys take at most this part of its maximum is small: 1 MiB by default.
+const SMALL_PART: u64 = 128;
+
+/// On whose behalf changes are made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Author {
+    /// May use all room of the registry.
+    Operator,
+    /// A key of one tenant. It leaves a quarter of the room free. A small tenant may use three quarters of that, so the
+    /// last sixteenth is the operator's.
+    Tenant,
+}
+
 impl Registry {
-    /// Makes all of the changes or none. When `done` gets `Ok`, they are durable and in effect on this node.
+    /// Makes all of the changes or none, as the operator. When `done` gets `Ok`, they are durable and in effect on this node.
     pub fn change(&self, changes: Vec<Change>, done: Then<Result<(), ChangeError>>) {
+        self.change_as(Author::Operator, changes, done);
+    }
+
+    /// The same within the room that the author may use.
+    pub fn change_as(
+        &self,
+        author: Author,
+        changes: Vec<Change>,
+        done: Then<Result<(), ChangeError>>,
+    ) {
         if changes.len() > CHANGES_MAX {
             return done(Err(ChangeError::Invalid));
         }
@@ -37,6 +60,33 @@ impl Registry {
             tenant_bytes_max: self.config.tenant_bytes_max,
             bytes_max: self.config.bytes_max,
         };
+        if author == Author::Operator {
+            return self.declare(changes, bounds, done);
+        }
+        let of_any = Bounds {
+            bytes_max: bounds.bytes_max / 4 * 3,
+            ..bounds
+        };
+        let of_small = Bounds {
+            tenant_bytes_max: bounds.tenant_bytes_max / SMALL_PART,
+            bytes_max: bounds.bytes_max / 16 * 15,
+            ..bounds
+        };
+        let (registry, again) = (self.clone(), changes.clone());
+        let declared = move |result| match result {
+            Err(full @ ChangeError::Full { .. }) => {
+                let declared = move |result| match result {
+                    Err(ChangeError::Full { .. }) => done(Err(full)),
+                    result => done(result),
+                };
+                registry.declare(again, of_small, Box::new(declared));
+            }
+            result => done(result),
+        };
+        self.declare(changes, of_any, Box::new(declared));
+    }
+
+    fn declare(&self, changes: Vec<Change>, bounds: Bounds, done: Then<Result<(), ChangeError>>) {
         let targets: Vec<_> = changes.iter().map(|change| change.target.clone()).collect();
         let replied = move |reply: Result<_, _>| {
             done(reply.and_then(|reply| match reply {
@@ -142,6 +192,17 @@ impl Registry {
     /// Whether the tenant's clients are served. Takes no lock.
     pub fn tenant_status(&self, tenant: TenantNumber) -> TenantStatus {
         self.tenants.tenant_status(tenant)
+    }
+
+    /// The number of the tenant that a name from an event stands for; `None` if that is unknown or deleted.
+    pub fn owner_of(&self, name: &TenantName) -> Option<TenantNumber> {
+        let number = name.number().or_else(|| Some(self.known(name)?.number))?;
+        (self.tenant_status(number) != TenantStatus::Deleted).then_some(number)
+    }
+
+    /// Increases when a tenant is deleted.
+    pub fn deletions_version(&self) -> u64 {
+        self.tenants.versions.deletions.load(Ordering::Acquire)
     }
 
     /// Increases when a tenant is suspended or deleted.

@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 use super::advice;
 use super::history::{HISTORY_MAX, History, Trouble, Whose};
 use crate::broker::Broker;
+use crate::caller::Caller;
 use crate::clients::{Found, Target};
 use crate::page::MissingNode;
 use crate::problem::Problem;
@@ -40,8 +41,10 @@ pub(super) struct Finding {
 }
 
 /// What the checks have found.
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 pub(super) struct Explanation {
+    #[serde(skip)]
+    is_of_tenant: bool,
     /// In the order of the checks.
     findings: Vec<Finding>,
     /// Nodes whose history is missing.
@@ -49,6 +52,15 @@ pub(super) struct Explanation {
 }
 
 impl Explanation {
+    /// No findings yet.
+    pub(super) fn for_caller(caller: &Caller) -> Self {
+        Self {
+            is_of_tenant: caller.tenant.is_some(),
+            findings: Vec::new(),
+            missing_nodes: Vec::new(),
+        }
+    }
+
     pub(super) fn add(&mut self, level: Level, code: &str, text: String, advice: &str) {
         self.findings.push(Finding {
             level,
@@ -80,8 +92,15 @@ impl Explanation {
         tenant: &TenantName,
         of: Whose,
     ) -> Vec<Trouble> {
-        let tenant = tenant.to_string();
-        let answers = broker.nodes.ask_all(&History { tenant, of }).await;
+        let (tenant, is_of_tenant) = (tenant.to_string(), self.is_of_tenant);
+        let answers = broker
+            .nodes
+            .ask_all(&History {
+                tenant,
+                of,
+                is_of_tenant,
+            })
+            .await;
         if !answers.missing.is_empty() {
             self.missing_nodes = MissingNode::all(&answers.missing);
         }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::nodes::{NodeRequest, Nodes};
-use crate::v1::entry::{Happening, time};
+use crate::v1::entry::{Happening, audience, time};
 
 /// Maximum number of entries of the history for one client or topic.
 pub(super) const HISTORY_MAX: usize = 10;
@@ -37,6 +37,9 @@ pub(super) enum Whose {
 pub(super) struct History {
     pub(super) tenant: String,
     pub(super) of: Whose,
+    /// Whether the caller has a key of one tenant.
+    #[serde(default)]
+    pub(super) is_of_tenant: bool,
 }
 
 impl NodeRequest for History {
@@ -46,16 +49,27 @@ impl NodeRequest for History {
 
 pub(crate) fn serve(nodes: &Nodes, diagnosis: &Diagnosis) {
     let (diagnosis, node) = (diagnosis.clone(), nodes.own());
-    nodes.serve(move |History { tenant, of }| {
-        let found = TenantName::new(&tenant).map(|tenant| match &of {
-            Whose::Client(client) => diagnosis.trouble_of_client(&tenant, client, HISTORY_MAX),
-            Whose::Topic(topic) => diagnosis.trouble_of_topic(&tenant, topic, HISTORY_MAX),
-        });
-        let shown = found.into_iter().flatten().map(|trouble| Trouble {
-            last: Happening::of(trouble.last, node),
-            first_at: time(trouble.first_ms),
-            count: trouble.count,
-        });
-        ready(shown.collect())
-    });
+    nodes.serve(
+        move |History {
+                  tenant,
+                  of,
+                  is_of_tenant,
+              }| {
+            let audience = audience(is_of_tenant);
+            let found = TenantName::new(&tenant).map(|tenant| match &of {
+                Whose::Client(client) => {
+                    diagnosis.trouble_of_client(&tenant, client, audience, HISTORY_MAX)
+                }
+                Whose::Topic(topic) => {
+                    diagnosis.trouble_of_topic(&tenant, topic, audience, HISTORY_MAX)
+                }
+            });
+            let shown = found.into_iter().flatten().map(|trouble| Trouble {
+                last: Happening::of(trouble.last, node, audience),
+                first_at: time(trouble.first_ms),
+                count: trouble.count,
+            });
+            ready(shown.collect())
+        },
+    );
 }

@@ -14,6 +14,7 @@ use super::findings::{Explanation, Level, find};
 use super::history::Whose;
 use super::{advice, near};
 use crate::broker::Broker;
+use crate::caller::Caller;
 use crate::clients::{Found, Target};
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::Routes;
@@ -59,13 +60,14 @@ struct AboutMessage {
     responses((status = 200, description = "The findings", body = Explanation)))]
 async fn explain_message(
     Running(broker): Running,
+    caller: Caller,
     OfTenant(name): OfTenant,
     Query(about): Query<AboutMessage>,
 ) -> Result<Json<Explanation>, Problem> {
     let to = client_id(&about.to)?;
     let from = about.from.as_deref().map(client_id).transpose()?;
     let qos = about.qos.map(qos_of).transpose()?;
-    let mut all = Explanation::default();
+    let mut all = Explanation::for_caller(&caller);
     let Some(tenant) = all.tenant(&broker, &name).await? else {
         return Ok(Json(all));
     };

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::nodes::{NodeRequest, Nodes};
-use crate::v1::entry::Happening;
+use crate::v1::entry::{Happening, audience};
 
 /// Maximum number of entries in a node's answer. With the longest texts, they fit into one message between nodes.
 const ENTRIES_MAX: usize = 500;
@@ -38,6 +38,9 @@ pub(super) struct Start {
     pub(super) client: Option<String>,
     pub(super) filter: Option<String>,
     pub(super) seconds: u32,
+    /// Whether the caller has a key of one tenant.
+    #[serde(default)]
+    pub(super) is_of_tenant: bool,
 }
 
 impl NodeRequest for Start {
@@ -52,6 +55,7 @@ impl Start {
             tenant: TenantName::new(&self.tenant).ok()?,
             client: self.client.as_deref().map(ClientId::new).transpose().ok()?,
             filter: self.filter.as_deref().map(filter).transpose().ok()?,
+            started_by: audience(self.is_of_tenant),
         })
     }
 }
@@ -74,6 +78,9 @@ pub(super) struct Read {
     /// The number of the first wanted entry, by node; 0 for other nodes.
     pub(super) from: Vec<(String, u64)>,
     pub(super) limit: usize,
+    /// Whether the caller has a key of one tenant.
+    #[serde(default)]
+    pub(super) is_of_tenant: bool,
 }
 
 impl NodeRequest for Read {
@@ -161,10 +168,12 @@ fn read(diagnosis: &Diagnosis, node: NodeId, request: &Read) -> Option<Part> {
     let has_ended = diagnosis.remaining(trace).is_zero();
     let limit = request.limit.min(ENTRIES_MAX);
     let page = trace.read(request.first_of(&node.to_string()), limit);
-    let entries = page.entries.into_iter();
+    let (entries, audience) = (page.entries.into_iter(), audience(request.is_of_tenant));
     Some(Part {
         first: page.first,
         is_last: has_ended && entries.len() < limit,
-        entries: entries.map(|entry| Happening::of(entry, node)).collect(),
+        entries: entries
+            .map(|entry| Happening::of(entry, node, audience))
+            .collect(),
     })
 }

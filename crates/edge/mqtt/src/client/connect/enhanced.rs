@@ -98,7 +98,7 @@ impl Handshake<'_> {
             }
             Ok(Err(refusal)) if is_serving => return Err(self.reauth_failed(&refusal.to_string())),
             Ok(Err(refusal)) => self.authenticated(Ok(Err(refusal)), None)?,
-            Err(error) if is_serving => return Err(self.reauth_failed(&error.to_string())),
+            Err(error) if is_serving => self.reauth_denied(&error.to_string())?,
             Err(error) => self.authenticated(Err(error), None)?,
         }
         Ok(())
@@ -134,7 +134,7 @@ impl Handshake<'_> {
         Ok(())
     }
 
-    /// Ends the connection of a client that a chain did not reauthenticate. Only the operator learns why.
+    /// Ends the connection of a client that was not reauthenticated. Only the operator learns why.
     pub(super) fn reauth_denied(&mut self, why: &str) -> Result<(), Ending> {
         if self.connection.session().is_some() {
             self.client()

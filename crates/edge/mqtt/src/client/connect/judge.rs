@@ -3,7 +3,7 @@
 use std::num::NonZeroU16;
 
 use bifrust_inbox::InboxError;
-use bifrust_model::{ClientInfo, EventKind, Settings, Tenant, Topic};
+use bifrust_model::{ClientId, ClientInfo, EventKind, Settings, Tenant, Topic};
 use bifrust_mqtt_codec::{Connect, ForwardProperties, ForwardProperty, ReasonCode, Version, Will};
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
@@ -67,9 +67,10 @@ fn version_refused(detail: &'static str) -> Refused {
     )
 }
 
-/// Checks against the tenant's settings.
+/// Checks against the tenant's settings. `named_id` is the client identifier that the credentials name.
 pub(super) fn settings(
     connect: &Connect,
+    named_id: Option<&ClientId>,
     packet_len: usize,
     settings: &Settings,
 ) -> Result<(), Refused> {
@@ -81,7 +82,8 @@ pub(super) fn settings(
     if !is_served {
         return Err(version_refused("the tenant does not use this version"));
     }
-    if connect.client_id.len() > settings.max_client_id_length as usize {
+    let client_id = named_id.map_or(&*connect.client_id, ClientId::as_str);
+    if client_id.len() > settings.max_client_id_length as usize {
         return Err(Refused::new(
             ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
             EventKind::IdentifierRejected,

@@ -115,9 +115,11 @@ impl Handshake<'_> {
                 .scan(owed.filter, owed.options, begun);
         }
         // The rules may have changed while the client was away, and the users while it connected.
-        self.client()
-            .subscribing()
-            .judge_again(opened.subscriptions)?;
+        if opened.session_present {
+            self.client()
+                .subscribing()
+                .judge_again(opened.subscriptions)?;
+        }
         self.client().subscribing().review()?;
         self.check_tenant_status()?;
         self.check_expiry()?;

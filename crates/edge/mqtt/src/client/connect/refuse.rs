@@ -160,6 +160,7 @@ impl Handshake<'_> {
                 peer: applicant.peer,
                 reason: Some(refused.reason.0),
                 detail: refused.detail.clone(),
+                told: refused.told.clone(),
                 ..Entry::new(Step::Refused)
             };
             edge.services.diagnosis.record(tenant, entry);

@@ -11,6 +11,7 @@ use crate::connection::ending::Ending;
 use crate::context::timer::Timer;
 use crate::mailbox::Completion;
 use crate::metrics::Drop;
+use crate::session::Session;
 use crate::session::persistent::Persistent;
 use crate::session::queue::{Body, Outgoing};
 use crate::session::window::packet_id;
@@ -78,6 +79,18 @@ impl Delivering<'_> {
     /// Writes entries while the window and the socket have room.
     pub(super) fn fill_persistent(&mut self) {
         loop {
+            let is_rechecked = self
+                .connection
+                .session()
+                .and_then(Session::recheck)
+                .is_some();
+            let Some(is_permitted) = (if is_rechecked {
+                self.recheck_entry()
+            } else {
+                Some(true)
+            }) else {
+                return;
+            };
             let is_full = !self.connection.has_room();
             let Some(session) = self.connection.session() else {
                 return;
@@ -95,7 +108,12 @@ impl Delivering<'_> {
             let Some(delivery) = persistent.pop() else {
                 return;
             };
-            self.write_entry(&delivery);
+            if is_permitted {
+                self.write_entry(&delivery);
+            } else {
+                self.report_forbidden(&delivery.message, delivery.qos);
+                self.skip(&delivery);
+            }
         }
     }
 
@@ -134,6 +152,15 @@ impl Delivering<'_> {
         if !is_withheld && !scans.is_some_and(|scans| scans.passes_over(delivery)) {
             return false;
         }
+        self.skip(delivery);
+        true
+    }
+
+    /// Finishes an entry that is not sent.
+    fn skip(&mut self, delivery: &Delivery) {
+        let Some(session) = self.connection.session() else {
+            return;
+        };
         if delivery.qos > Qos::AtMostOnce {
             // It stays in the window until this is stored: after a crash, the first unsettled
             // entries count as sent.
@@ -142,7 +169,6 @@ impl Delivering<'_> {
         if let Some(persistent) = &mut session.persistent {
             persistent.settle(Settle::Done(delivery.seq));
         }
-        true
     }
 
     /// Requests more entries and stores the collected results, with one call of each kind at a

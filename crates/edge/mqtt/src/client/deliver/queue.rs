@@ -79,10 +79,14 @@ impl Delivering<'_> {
             && let Some(qos) = session.queue.front().map(|front| front.qos)
             && let Some(seq) = self.free_seq(qos)
         {
-            let item = self
-                .connection
-                .session()
-                .and_then(|session| session.queue.pop());
+            let Some(session) = self.connection.session() else {
+                return;
+            };
+            let (is_unchecked, mut item) =
+                (session.queue.is_front_unchecked(), session.queue.pop());
+            if is_unchecked {
+                item = item.and_then(|item| self.recheck_queued(item));
+            }
             if let Some(item) = item {
                 self.send(seq, item);
             }

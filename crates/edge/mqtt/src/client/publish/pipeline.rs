@@ -29,10 +29,9 @@ impl Publishing<'_> {
             PublishStep::Access(access) => self.publish_access(number, access)?,
             PublishStep::Begun(result) => self.publish_begun(number, result),
             PublishStep::Retained(result) => self.publish_retained(number, result),
-            PublishStep::Matched(result) => {
-                self.cx.lookups = self.cx.lookups.saturating_sub(1);
-                self.publish_matched(number, result);
-            }
+            PublishStep::Matched(result) => self.publish_matched(number, result),
+            PublishStep::Previewed(result) => self.previewed(number, result),
+            PublishStep::Turn => return Ok(Next::Advance),
             PublishStep::Picked(orphan, result) => self.picked(number, orphan, result),
         }
         let waiting = self
@@ -93,24 +92,36 @@ impl Publishing<'_> {
         if !waiting.publication.message.retain || waiting.is_stored {
             return self.match_waiting(number);
         }
-        let Publication {
-            tenant, message, ..
-        } = &waiting.publication;
+        let message = &waiting.publication.message;
         if !waits_for_copy(&edge.services.retain, message, waiting.token.is_some()) {
             let publication = waiting.publication.clone();
             self.store_qos0(&publication);
             return self.match_waiting(number);
         }
+        if !self.preview_if_full(number) {
+            self.keep_copy(number);
+        }
+    }
+
+    /// Stores the retained copy for which the message waits.
+    pub(super) fn keep_copy(&mut self, number: u64) {
+        let edge = self.cx.edge.clone();
+        let Some(waiting) = self
+            .connection
+            .publisher()
+            .and_then(|it| it.inbound.get(number))
+        else {
+            return;
+        };
         waiting.stage = Stage::Store;
+        let Publication {
+            tenant, message, ..
+        } = &waiting.publication;
         let (tenant, bytes) = (tenant.number, message.weight());
         let done = self.cx.store_reply(self.id, tenant, bytes, move |result| {
             Completion::Step(number, PublishStep::Retained(result))
         });
-        let waiting = self
-            .connection
-            .publisher()
-            .and_then(|session| session.inbound.get(number));
-        let waiting = waiting.expect("it was found above");
+
         let Publication {
             tenant,
             message,
@@ -323,7 +334,6 @@ impl Publishing<'_> {
     /// Looks up the receivers, the last thing that the publish needs. This does not wait for
     /// earlier publishes, so that the lookups of a burst can be sent together.
     fn match_waiting(&mut self, number: u64) {
-        let edge = self.cx.edge.clone();
         let Some(session) = self.connection.publisher() else {
             return;
         };
@@ -333,15 +343,17 @@ impl Publishing<'_> {
         };
         waiting.stage = Stage::Match;
         let topic = waiting.publication.message.topic.clone();
-        let done = self.cx.reply(self.id, move |result| {
+        self.cx.look_up(self.id, tenant, &topic, move |result| {
             Completion::Step(number, PublishStep::Matched(result))
         });
-        self.cx.lookups += 1;
-        edge.services.dist.match_topic(tenant, &topic, done);
         self.wait_for_stores();
     }
 
-    fn publish_matched(&mut self, number: u64, result: Result<Arc<Matched>, MatchError>) {
+    pub(super) fn publish_matched(
+        &mut self,
+        number: u64,
+        result: Result<Arc<Matched>, MatchError>,
+    ) {
         let Some(waiting) = self
             .connection
             .publisher()
@@ -453,6 +465,7 @@ impl Publishing<'_> {
                 return Some(route);
             }
         }
+        self.cx.count_input(self.id, self.connection);
         let session = self.connection.session()?;
         // Reading stays paused while a permission answer is outstanding, since it belongs to one
         // place in the pipeline.

@@ -1,11 +1,15 @@
 //! The quotas on the copies of a publish.
 
-use bifrust_dist::{Matched, MemberId, Pick};
+use std::sync::Arc;
+
+use bifrust_dist::{MatchError, Matched, MemberId, Pick};
 use bifrust_model::Message;
 use bifrust_registry::Quota;
 use bifrust_usage::Level;
 
 use super::Publishing;
+use crate::mailbox::{Completion, PublishStep};
+use crate::session::inbound::Stage;
 
 impl Publishing<'_> {
     /// Charges a retained message that a client publishes.
@@ -17,9 +21,67 @@ impl Publishing<'_> {
             .charge(Quota::TotalRetainedBytesPerSecond, message.weight());
     }
 
+    /// While the queues of persistent sessions have no room, looks up the receivers of a retained message before it is
+    /// stored. Returns whether the publish waits for that. A client can always clear a retained message.
+    #[inline]
+    pub(super) fn preview_if_full(&mut self, number: u64) -> bool {
+        if !self.cx.usage_counters.is_limited(self.connection.counter) {
+            return false;
+        }
+        let Some(waiting) = self
+            .connection
+            .publisher()
+            .and_then(|it| it.inbound.get(number))
+        else {
+            return false;
+        };
+        let (tenant, message) = (
+            waiting.publication.tenant.number,
+            &waiting.publication.message,
+        );
+        if waiting.token.is_none()
+            || message.payload.is_empty()
+            || self.cx.edge.services.usage.has_queue_space(tenant)
+        {
+            return false;
+        }
+        waiting.stage = Stage::Match;
+        self.cx
+            .look_up(self.id, tenant, &message.topic, move |result| {
+                Completion::Step(number, PublishStep::Previewed(result))
+            });
+        self.wait_for_stores();
+        true
+    }
+
+    /// Refuses the message if a persistent session would store it, and stores its retained copy otherwise.
+    pub(super) fn previewed(&mut self, number: u64, result: Result<Arc<Matched>, MatchError>) {
+        let Some(waiting) = self
+            .connection
+            .publisher()
+            .and_then(|it| it.inbound.get(number))
+        else {
+            return;
+        };
+        let (tenant, message) = (
+            waiting.publication.tenant.number,
+            &waiting.publication.message,
+        );
+        let services = &self.cx.edge.services;
+        match result.map(|matched| services.check_session_space(tenant, message, &matched)) {
+            Ok(Ok(())) => self.keep_copy(number),
+            Ok(Err(exceeded)) => {
+                let topic = message.topic.clone();
+                self.client().report_refusal(exceeded, Some(&topic));
+                self.publish_failed(number, true);
+            }
+            Err(error) => self.publish_matched(number, Err(error)),
+        }
+    }
+
     /// Applies the quotas on copies to a publish. Returns false if it has to be refused, because persistent sessions
     /// would store it (`is_kept`) and their queues have no room. A retained message is stored already, so it is too late
-    /// to refuse it (guarantee C3).
+    /// to refuse it (guarantee C3): [`Self::preview_if_full`] has done that.
     #[cold]
     pub(super) fn admit_copies(
         &mut self,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_dist::{Matched, Picks, Publication, PublishError, Taken};
+use bifrust_dist::{Matched, Picks, Publication, PublishError, Steps, Taken};
 use bifrust_model::{EventKind, Qos, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_planted::planted;
@@ -11,6 +11,7 @@ use bifrust_planted::ranges::Fault as ClusterFault;
 use super::Publishing;
 use crate::connection::Pause;
 use crate::context::outbox::Backlog;
+use crate::context::scheduler::DELIVERY_WORK;
 use crate::mailbox::{Completion, Then};
 use crate::metrics::Drop;
 use crate::others::Elsewhere;
@@ -18,6 +19,12 @@ use crate::publication::{DURABLE_MAX, is_kept};
 use crate::reports::undelivered_kind;
 use crate::session::acks::AckKind;
 use crate::subscriptions::LocalMatch;
+
+/// Bytes that each further receiver of a message counts while it is on its way to the stores.
+const COPY_BYTES: usize = 128;
+
+/// The same while tenants share the cluster. The stores then take less at a time, and a backlog has to end in time.
+const COPY_BYTES_CONTENDED: usize = 2 << 10;
 
 /// A publish that may go to its receivers.
 pub(crate) struct Route {
@@ -55,7 +62,9 @@ impl Publishing<'_> {
         if !dist.may_match(qos) {
             return None;
         }
-        let matched = dist.matched(session.tenant.number, topic.as_str());
+        let steps = Steps::default();
+        let matched = dist.matched_counting(session.tenant.number, topic.as_str(), &steps);
+        self.cx.charge_route_search(&steps);
         if let Some(last_topic) = last_topic {
             last_topic.matched = matched.clone();
         }
@@ -182,18 +191,11 @@ impl Publishing<'_> {
 
     /// Stops reading from a publisher while too many bytes are on their way to durable stores.
     pub(super) fn wait_for_stores(&mut self) {
-        let is_crowded = self.cx.lookups > self.cx.lookups_max();
-        if is_crowded || (self.cx.stores.is_full() && !self.is_light()) {
+        if let Some(session) = self.connection.publisher()
+            && self.cx.stores.must_wait(session.tenant.number)
+        {
             self.hold_publisher();
         }
-    }
-
-    fn is_light(&mut self) -> bool {
-        let tenant = self
-            .connection
-            .publisher()
-            .map(|session| session.tenant.number);
-        tenant.is_some_and(|tenant| self.cx.stores.is_light(tenant))
     }
 
     /// Stops reading from the client until the stores, the other shards and the other nodes have caught up.
@@ -296,7 +298,16 @@ impl Publishing<'_> {
         let Route {
             publication, token, ..
         } = route;
-        let (tenant, bytes) = (publication.tenant.number, publication.message.weight());
+        let is_contended = self.cx.scheduler.is_contended(self.cx.now_ms);
+        let per_copy = if is_contended {
+            COPY_BYTES_CONTENDED
+        } else {
+            COPY_BYTES
+        };
+        let copies = route.matched.inboxes.len() + route.picks.len();
+        self.cx.work += DELIVERY_WORK * copies as u64;
+        let tenant = publication.tenant.number;
+        let bytes = publication.message.weight() + per_copy * copies.saturating_sub(1);
         let done: Then<Result<(), PublishError>> = match *token {
             Some(token) => {
                 // The retained copy is stored, so the message cannot be refused any more (guarantee C3).

@@ -4,8 +4,8 @@ use std::num::NonZeroU32;
 
 use bifrust_inbox::{InboxError, Subscribed};
 use bifrust_model::{
-    EventKind, Hlc, Qos, RetainHandling, Settings, Subscription, SubscriptionOptions, TenantNumber,
-    TopicFilter,
+    EventKind, FilterScope, Hlc, Qos, RetainHandling, Settings, Subscription, SubscriptionOptions,
+    TenantNumber, TopicFilter,
 };
 use bifrust_mqtt_codec::{ReasonCode, Subscribe, Version};
 use bifrust_planted::planted;
@@ -129,6 +129,7 @@ impl Subscribing<'_> {
         if subscriptions.iter().any(|new| new.filter.is_shared()) {
             self.mark_persistent_online();
         }
+        (subscriptions.iter()).for_each(|new| self.permit_queued(new.filter.clone()));
         let done = self.cx.reply(self.id, Completion::Subscribed);
         inbox.subscribe(&reference, subscriptions, max, done);
         self.client().watch_answers();
@@ -200,9 +201,11 @@ pub(crate) fn refusal_of(
     options: &SubscriptionOptions,
     settings: &Settings,
 ) -> Option<ReasonCode> {
+    let is_group_too_long = matches!(filter.scope(), FilterScope::Share(group) | FilterScope::OrderedShare(group)
+        if group.len() > settings.max_topic_length as usize);
     if filter.is_shared() && !settings.shared_subscription_enabled {
         Some(ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED)
-    } else if settings.topic_limits().check(filter.plain()).is_err() {
+    } else if settings.topic_limits().check(filter.plain()).is_err() || is_group_too_long {
         Some(ReasonCode::TOPIC_FILTER_INVALID)
     } else if filter.has_wildcard() && !settings.wildcard_subscription_enabled {
         Some(ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED)

@@ -9,7 +9,9 @@ use bifrust_plugin_api::{Access, Action, Answer, AuthError, Review};
 use super::Subscribing;
 use crate::connection::ending::Ending;
 use crate::mailbox::Completion;
+use crate::session::Session;
 use crate::session::grant::JudgedBy;
+use crate::session::recheck::Recheck;
 
 impl Subscribing<'_> {
     /// Applies to a client what has changed since its last check. Returns the number of filters
@@ -36,6 +38,7 @@ impl Subscribing<'_> {
             Review::Same => Ok(0),
             Review::NewRules if session.persistent.is_some() => {
                 let reference = session.reference();
+                self.await_for_recheck(Recheck::restart);
                 let done = self.cx.reply(self.id, Completion::Subscriptions);
                 self.cx.edge.services.inbox.subscriptions(&reference, done);
                 Ok(1)
@@ -59,18 +62,39 @@ impl Subscribing<'_> {
         &mut self,
         result: Result<Vec<Subscription>, InboxError>,
     ) -> Result<(), Ending> {
-        match result {
-            Ok(subscriptions) => self.judge_again(subscriptions),
-            Err(error) => Err(self.review_failed(error)),
+        self.judge_again(result.map_err(review_failed)?)?;
+        self.client().delivering().end_awaiting();
+        Ok(())
+    }
+
+    /// Lets the messages of a persistent session wait for one more answer.
+    fn await_for_recheck(&mut self, prepare: impl FnOnce(&mut Recheck)) {
+        if let Some(persistent) = self
+            .connection
+            .session()
+            .and_then(|it| it.persistent.as_mut())
+        {
+            let recheck = persistent.recheck.get_or_insert_default();
+            prepare(recheck);
+            recheck.awaited += 1;
         }
     }
 
-    /// Removes the subscriptions that the client may no longer have.
+    /// Notes a subscription whose queued messages the client may get.
+    pub(super) fn permit_queued(&mut self, filter: TopicFilter) {
+        if let Some(recheck) = self.connection.session().and_then(Session::recheck) {
+            recheck.permit(filter);
+        }
+    }
+
+    /// Removes the subscriptions that the client may no longer have. What is queued by then is checked before it is sent.
     pub(crate) fn judge_again(&mut self, subscriptions: Vec<Subscription>) -> Result<(), Ending> {
         let auth = self.cx.edge.services.auth.clone();
+        self.await_for_recheck(|_| {});
         let Some(session) = self.connection.session() else {
             return Ok(());
         };
+        let mut kept = Vec::new();
         let (mut refused, mut later, mut failure) = (Vec::new(), Vec::new(), None);
         for Subscription { filter, options } in subscriptions {
             let action = Action::Subscribe {
@@ -78,13 +102,19 @@ impl Subscribing<'_> {
                 qos: options.qos,
             };
             match session.access(&*auth, action) {
-                Answer::Now(Ok(true)) => {}
+                Answer::Now(Ok(true)) => kept.push(filter),
                 Answer::Now(Ok(false)) => refused.push(filter),
-                Answer::Now(Err(error)) => failure = Some(error),
+                Answer::Now(Err(error)) => {
+                    failure = Some(error);
+                    kept.push(filter);
+                }
                 Answer::Later(answer) => later.push((filter, answer)),
             }
         }
+        kept.into_iter()
+            .for_each(|filter| self.permit_queued(filter));
         for (filter, answer) in later {
+            self.await_for_recheck(|_| {});
             self.cx.ask(self.id, answer, move |access| {
                 Completion::FilterReviewed(filter, access)
             });
@@ -93,6 +123,7 @@ impl Subscribing<'_> {
         if let Some(error) = failure {
             self.filter_check_failed(error)?;
         }
+        self.client().delivering().end_awaiting();
         Ok(())
     }
 
@@ -102,10 +133,14 @@ impl Subscribing<'_> {
         access: &Access,
     ) -> Result<(), Ending> {
         match access {
-            Ok(true) => {}
+            Ok(true) => self.permit_queued(filter),
             Ok(false) => self.take_away(vec![filter]),
-            Err(error) => self.filter_check_failed(error.clone())?,
+            Err(error) => {
+                self.filter_check_failed(error.clone())?;
+                self.permit_queued(filter);
+            }
         }
+        self.client().delivering().end_awaiting();
         Ok(())
     }
 
@@ -127,6 +162,9 @@ impl Subscribing<'_> {
     }
 
     fn take_away(&mut self, filters: Vec<TopicFilter>) {
+        if filters.is_empty() {
+            return;
+        }
         for filter in &filters {
             self.client().emit(EventKind::SubActionDisallow, |event| {
                 event.detail(format!("{filter} is no longer allowed"))
@@ -138,16 +176,16 @@ impl Subscribing<'_> {
         if let Some(scans) = &mut session.scans {
             filters.iter().for_each(|filter| scans.cancel(filter));
         }
+        session.queue.doubt_all();
         if session.persistent.is_some() {
-            if !filters.is_empty() {
-                let reference = session.reference();
-                let done = self.cx.reply(self.id, Completion::TakenAway);
-                self.cx
-                    .edge
-                    .services
-                    .inbox
-                    .unsubscribe(&reference, filters, done);
-            }
+            let reference = session.reference();
+            self.await_for_recheck(|_| {});
+            let done = self.cx.reply(self.id, Completion::TakenAway);
+            self.cx
+                .edge
+                .services
+                .inbox
+                .unsubscribe(&reference, filters, done);
             return;
         }
         let tenant = session.tenant.number;
@@ -165,21 +203,20 @@ impl Subscribing<'_> {
         &mut self,
         result: Result<Vec<bool>, InboxError>,
     ) -> Result<(), Ending> {
-        if let Err(error) = result {
-            return Err(self.review_failed(error));
-        }
+        result.map_err(review_failed)?;
+        self.client().delivering().end_awaiting();
         Ok(())
     }
+}
 
-    /// What cannot be checked or removed now is checked when the client comes back.
-    fn review_failed(&mut self, error: InboxError) -> Ending {
-        match error {
-            InboxError::Fenced | InboxError::OtherUser => Ending::taken_over(),
-            InboxError::Refused | InboxError::Unknown => Ending::of(
-                EventKind::InboxTransientError,
-                ReasonCode::SERVER_BUSY,
-                "changed rules could not be applied",
-            ),
-        }
+/// What cannot be checked or removed now is checked when the client comes back.
+fn review_failed(error: InboxError) -> Ending {
+    match error {
+        InboxError::Fenced | InboxError::OtherUser => Ending::taken_over(),
+        InboxError::Refused | InboxError::Unknown => Ending::of(
+            EventKind::InboxTransientError,
+            ReasonCode::SERVER_BUSY,
+            "changed rules could not be applied",
+        ),
     }
 }

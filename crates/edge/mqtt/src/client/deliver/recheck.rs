@@ -1,0 +1,116 @@
+//! Checks messages that were queued before the client's rules changed, when their turn comes.
+
+use bifrust_model::{Message, Qos, Topic};
+use bifrust_plugin_api::{Access, Action, Answer};
+
+use super::Delivering;
+use crate::context::scheduler::MATCH_WORK;
+use crate::mailbox::{Completion, Handoff};
+use crate::reports::dropped_kind;
+use crate::session::queue::{Body, Outgoing};
+
+impl Delivering<'_> {
+    /// Whether the client may get the next entry of its persistent session; `None` while that is not known.
+    #[cold]
+    pub(super) fn recheck_entry(&mut self) -> Option<bool> {
+        let session = self.connection.session()?;
+        let persistent = session.persistent.as_mut()?;
+        let next = persistent.first_unsent();
+        let front = persistent
+            .front()
+            .map(|it| (it.message.topic.clone(), it.qos));
+        let recheck = persistent.recheck.as_mut().filter(|it| it.awaited == 0)?;
+        if recheck.until.is_none_or(|until| next >= until) {
+            persistent.recheck = None;
+            return Some(true);
+        }
+        let (topic, qos) = front?;
+        let (is_covered, steps) = recheck.covers(&topic);
+        self.cx.work += MATCH_WORK * steps as u64;
+        if is_covered {
+            return Some(true);
+        }
+        if let Some((_, is_granted)) = recheck.answer.as_ref().filter(|it| it.0 == topic) {
+            return Some(*is_granted);
+        }
+        let filter = topic.as_str();
+        let auth = &*self.cx.edge.services.auth;
+        match session.access(auth, Action::Subscribe { filter, qos }) {
+            Answer::Now(access) => Some(self.is_granted(access)),
+            Answer::Later(later) => {
+                session.recheck()?.awaited += 1;
+                let answered = move |access| Completion::TopicReviewed(topic, access);
+                self.cx.ask(self.id, later, answered);
+                None
+            }
+        }
+    }
+
+    /// Takes a provider's answer about the topic of the next entry.
+    pub(crate) fn topic_reviewed(&mut self, topic: Topic, access: Access) {
+        let is_granted = self.is_granted(access);
+        if let Some(recheck) = self.connection.session().and_then(|it| it.recheck()) {
+            recheck.answer = Some((topic, is_granted));
+        }
+        self.end_awaiting();
+    }
+
+    /// An answer for which the session's messages have waited has arrived.
+    pub(crate) fn end_awaiting(&mut self) {
+        let Some(session) = self.connection.session() else {
+            return;
+        };
+        let Some(persistent) = &mut session.persistent else {
+            return;
+        };
+        let Some(recheck) = &mut persistent.recheck else {
+            return;
+        };
+        recheck.awaited = recheck.awaited.saturating_sub(1);
+        if recheck.awaited == 0 {
+            let inbox = &self.cx.edge.services.inbox;
+            let queue_end = || inbox.queue_end(&persistent.session).unwrap_or(u64::MAX);
+            recheck.until.get_or_insert_with(queue_end);
+            self.client().mark_dirty();
+        }
+    }
+
+    fn is_granted(&mut self, access: Access) -> bool {
+        let session = self.connection.session();
+        let bypass = session.is_some_and(|it| it.tenant.settings.load().by_pass_perm_check_error);
+        self.client().is_granted(access, bypass)
+    }
+
+    /// Returns a message from the queue in memory if one of the remaining subscriptions matches it. That of a group goes
+    /// to another member otherwise.
+    #[cold]
+    pub(super) fn recheck_queued(&mut self, item: Outgoing) -> Option<Outgoing> {
+        let session = self.connection.session()?;
+        let is_subscribed = match &item.body {
+            Body::Shared(shared) => session.subscriptions.get(&shared.filter).is_some(),
+            body => {
+                let local = self.cx.match_locally(session.tenant.number, &body.topic);
+                local.targets.iter().any(|it| it.slot == self.id.slot)
+            }
+        };
+        match item.body {
+            _ if is_subscribed => return Some(item),
+            Body::Shared(mut shared) => {
+                let member = self.cx.member(self.id);
+                shared.avoid.push(member);
+                (self.cx.edge.mailboxes)
+                    .post(self.cx.shard.into(), Handoff::refused(member, *shared));
+            }
+            body => self.report_forbidden(&body, item.qos),
+        }
+        None
+    }
+
+    pub(super) fn report_forbidden(&mut self, message: &Message, qos: Qos) {
+        self.cx.metrics.withheld();
+        self.client().emit(dropped_kind(qos), |event| {
+            let why = "the client's rules have changed since the message was queued, and forbid it";
+            event.topic(&message.topic).detail(why)
+        });
+    }
+}

@@ -1,0 +1,53 @@
+//! Writes to many connections in turns by tenant. A write is a system call, so those of a large fan-out would keep the
+//! shard from other tenants for many milliseconds.
+
+use bifrust_fair_queue::{FairQueue, Weights};
+
+use super::Fanout;
+use crate::context::scheduler::{Owner, QUANTUM, SOCKET_WORK};
+
+/// Connections that a contended shard writes to before it reads again.
+const WRITES_PER_TURN: usize = 64;
+
+/// The slots of the connections that wait to write.
+pub(super) type Writes = FairQueue<u32, Owner>;
+
+impl Fanout<'_> {
+    /// Writes to the connections in these slots. In a contended shard, most of a long list waits for later turns.
+    #[inline]
+    pub(super) fn write_dirty(&mut self, slots: &[u32]) {
+        if self.transit.writes.is_some()
+            || slots.len() > WRITES_PER_TURN && self.cx.scheduler.is_contended(self.cx.now_ms)
+        {
+            return self.write_in_turns(slots);
+        }
+        for &slot in slots {
+            self.write(slot, |client| client.flush_connection());
+        }
+    }
+
+    #[cold]
+    fn write_in_turns(&mut self, slots: &[u32]) {
+        let weights = || Weights::clone(self.cx.edge.services.registry.weights());
+        let mut writes =
+            (self.transit.writes.take()).unwrap_or_else(|| Writes::new(QUANTUM, weights()));
+        for &slot in slots {
+            if let Some(connection) = self.connections.at(slot)
+                && !std::mem::replace(&mut connection.waits_to_write, true)
+            {
+                let owner = connection.publisher().map(|session| session.tenant.number);
+                writes.push(owner, SOCKET_WORK as usize, slot);
+            }
+        }
+        for slot in std::iter::from_fn(|| writes.pop()).take(WRITES_PER_TURN) {
+            self.write(slot, |client| {
+                client.connection.waits_to_write = false;
+                client.flush_connection();
+            });
+        }
+        if !writes.is_empty() {
+            self.transit.writes = Some(writes);
+            self.cx.request_flush();
+        }
+    }
+}

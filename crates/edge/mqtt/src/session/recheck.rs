@@ -1,0 +1,54 @@
+//! What a persistent session needs to check the messages that were queued under earlier rules.
+//!
+//! A message may be sent if it matches a subscription that is still permitted. Otherwise its topic is checked like a
+//! filter. That alone would not do: a provider may permit `a/+` and know nothing of `a/b`.
+
+use bifrust_model::{Topic, TopicFilter};
+use smallvec::SmallVec;
+
+use crate::subscriptions::filter_bytes;
+use crate::subscriptions::trie::Trie;
+
+#[derive(Default)]
+pub(crate) struct Recheck {
+    /// Permitted filters that are not in `trie` yet. Most sessions have no message to check.
+    permitted: Vec<TopicFilter>,
+    trie: Trie,
+    bytes: usize,
+    /// The answers of providers and of the inbox service for which all messages wait.
+    pub(crate) awaited: usize,
+    /// Entries from this number on were queued under the present rules; `None` until the subscriptions are judged.
+    pub(crate) until: Option<u64>,
+    /// The latest topic that a provider was asked about, and its answer.
+    pub(crate) answer: Option<(Topic, bool)>,
+}
+
+impl Recheck {
+    /// Forgets what earlier rules have permitted.
+    pub(crate) fn restart(&mut self) {
+        *self = Self {
+            awaited: self.awaited,
+            ..Self::default()
+        };
+    }
+
+    pub(crate) fn permit(&mut self, filter: TopicFilter) {
+        self.bytes += filter_bytes(&filter);
+        self.permitted.push(filter);
+    }
+
+    /// Whether a permitted subscription matches the topic, and the steps that it took to find out.
+    pub(crate) fn covers(&mut self, topic: &Topic) -> (bool, usize) {
+        for filter in std::mem::take(&mut self.permitted) {
+            self.trie.insert(filter.plain(), 0);
+        }
+        let mut found = SmallVec::new();
+        let steps = self.trie.find(topic.as_str(), &mut found);
+        (!found.is_empty(), steps)
+    }
+
+    /// Estimated memory in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+}

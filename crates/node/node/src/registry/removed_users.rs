@@ -1,0 +1,115 @@
+//! Ends the stored sessions of users that were removed from the registry. The node that leads the registry's range does
+//! this. Nothing about it is stored: a session that it misses expires as usual, and a later user of the name gets only
+//! those of its messages that the new rules allow.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bifrust_inbox::{Inbox, StoredSession};
+use bifrust_kv::Clock;
+use bifrust_model::{Hlc, Tenant, TenantName};
+use bifrust_providers::PasswordAuth;
+use bifrust_registry::{PROTOCOL, Registry};
+
+use super::deletions::ask;
+
+/// Interval between two looks for new removals.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// Pause after a round. Within it, all nodes have disconnected the clients of a removed user.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// A removal is done after a round that begins this late and finds no connection of the user.
+const SETTLED_AFTER: Duration = Duration::from_secs(2);
+
+/// A node gives up after this time. Until then it may become the leader.
+const KEPT_FOR: Duration = Duration::from_secs(60);
+
+/// Maximum number of a tenant's removals that wait.
+const WAITING_MAX: usize = 200_000;
+
+#[derive(Clone, Copy)]
+struct Removal {
+    stamp: Hlc,
+    since: Instant,
+}
+
+/// By the name of the user.
+type Removals = HashMap<String, Removal>;
+
+/// The removals that this node has learnt of. Clones share them.
+#[derive(Clone)]
+pub(crate) struct RemovedUsers {
+    waiting: Arc<Mutex<HashMap<TenantName, Removals>>>,
+    clock: Clock,
+}
+
+impl RemovedUsers {
+    pub(crate) fn new(clock: Clock) -> Self {
+        let waiting = Arc::default();
+        Self { waiting, clock }
+    }
+
+    pub(super) fn add(&self, tenant: TenantName, user: String) {
+        let (stamp, since) = (self.clock.stamp(), Instant::now());
+        let mut waiting = self.waiting();
+        let removals = waiting.entry(tenant).or_default();
+        if removals.len() < WAITING_MAX {
+            removals.insert(user, Removal { stamp, since });
+        }
+    }
+
+    pub(crate) async fn run(self, registry: Registry, inbox: Inbox, passwords: Arc<PasswordAuth>) {
+        loop {
+            let all = std::mem::take(&mut *self.waiting());
+            let pause = if all.is_empty() { INTERVAL } else { PAUSE };
+            for (name, mut removals) in all {
+                let Some(tenant) = registry.known(&name) else {
+                    continue;
+                };
+                let begun = Instant::now();
+                if registry.is_leader()
+                    && registry.cluster_version() >= PROTOCOL
+                    && end_sessions(&inbox, &passwords, tenant, removals.clone()).await
+                {
+                    removals.retain(|_, removal| begun < removal.since + SETTLED_AFTER);
+                }
+                removals.retain(|_, removal| removal.since.elapsed() < KEPT_FOR);
+                if !removals.is_empty() {
+                    let mut waiting = self.waiting();
+                    removals.extend(waiting.remove(&name).unwrap_or_default());
+                    waiting.insert(name, removals);
+                }
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, HashMap<TenantName, Removals>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns whether none of these users' sessions is left. Those that a new user of the same name has used stay.
+async fn end_sessions(
+    inbox: &Inbox,
+    passwords: &Arc<PasswordAuth>,
+    tenant: Arc<Tenant>,
+    removals: Removals,
+) -> bool {
+    let (passwords, name) = (passwords.clone(), tenant.name.clone());
+    let is_chosen = move |session: &StoredSession| {
+        let user = session.user.as_deref().unwrap_or_default();
+        (removals.get(user))
+            .is_some_and(|it| session.connected_at <= it.stamp || !passwords.has_user(&name, user))
+    };
+    let ended = ask(|done| inbox.end_chosen_sessions(tenant.number, Box::new(is_chosen), done));
+    match ended.await {
+        Ok(sessions) => sessions.connected == 0,
+        Err(error) => {
+            tracing::warn!(tenant = %tenant.name, %error, "could not end the sessions of removed users; trying again");
+            false
+        }
+    }
+}
