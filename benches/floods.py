@@ -188,10 +188,10 @@ def subscribes(flood: Flood) -> Iterator[Client]:
 def deep_filters(flood: Flood) -> Iterator[Client]:
     """A client with No Local publishes new topics, each of which matches all of its 4,096 filters."""
     link = connect(flood, "deep", version=5)
-    filters = ["/".join(levels) + "/a" * 100 + "/#" for levels in itertools.product("a+", repeat=12)]
+    filters = ["/".join(levels) + "/#" for levels in itertools.product("a+", repeat=12)]
     for first in range(0, len(filters), 64):
         ask(link, subscribe(filters[first : first + 64], 0x24, properties=b"\0"))
-    batch = b"".join(publish("a/" * 112 + f"########/{at}", payload=b"\0") for at in range(20))
+    batch = b"".join(publish("a/" * 12 + f"########/{at}", payload=b"\0") for at in range(20))
     yield repeater(flood, link, numbered(batch + PINGREQ), 2, 20)
 
 

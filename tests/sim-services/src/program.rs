@@ -249,6 +249,8 @@ fn open_services(
     let damaged = |error: &dyn std::fmt::Display| OpenError::Damaged(error.to_string());
     let events = Events::new(vec![Box::new(Reports(running, ends.outbox.clone()))]);
     let registry = bifrust_registry::sim::open(&ranges).map_err(|error| damaged(&error))?;
+    // Other tenants make the windows to ranges and nodes small.
+    registry.weights().set_contended(seed % 7 == 6);
     let config = bifrust_dist::Config {
         hash_seed: Some(seed),
         ..bifrust_dist::Config::default()

@@ -7,6 +7,6 @@ pub enum Fault {
     IncompletePacketsFree,
     /// Nor do the messages that a member of a group has not acknowledged.
     UnacknowledgedSharesFree,
-    /// A shard's search for matching filters does not count as work.
+    /// A shard's searches for matching filters and routes do not count as work.
     SearchesFree,
 }

@@ -127,6 +127,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                     tenant: TenantNumber(1),
                     keys: Span::of(Bytes::copy_from_slice(&insert.session.to_be_bytes())),
                     bytes: insert.encode(),
+                    rows: 1,
                     deadline: now + Duration::from_secs(10),
                     chain: None,
                 });

@@ -17,6 +17,11 @@ const ONE: TenantNumber = TenantNumber(1);
 
 /// The accounts of a node that has this many tenants, `t1` and so on.
 fn node(tenants: usize) -> (Usage, Ledger) {
+    let usage = Usage::new(registry(tenants), &NoMeters);
+    (usage.clone(), Ledger::new(usage))
+}
+
+fn registry(tenants: usize) -> Registry {
     let store = Store::memory(&[bifrust_kv::keyspaces(), bifrust_registry::keyspaces()].concat());
     let node = Node::open(store, Default::default(), Clock::new()).unwrap();
     let registry = Registry::open(&node, Arc::new(DefaultSettings::default())).unwrap();
@@ -24,8 +29,7 @@ fn node(tenants: usize) -> (Usage, Ledger) {
         let name = TenantName::new(&format!("t{number}")).unwrap();
         wait(|done| registry.tenant(&name, done)).unwrap();
     }
-    let usage = Usage::new(registry, &NoMeters);
-    (usage.clone(), Ledger::new(usage))
+    registry
 }
 
 fn connections(count: i64) -> Levels {
@@ -186,4 +190,22 @@ fn a_range_counts_only_while_this_node_leads_it() {
     wait_for(17);
     stored.resign(RangeId(1));
     wait_for(10);
+}
+
+#[test]
+fn the_cluster_is_contended_while_two_tenants_have_clients_and_for_some_rounds_more() {
+    let registry = registry(2);
+    let usage = Usage::new(registry.clone(), &NoMeters);
+    let (ledger, other) = (Ledger::new(usage.clone()), usage.account(TenantNumber(2)));
+    let is_contended_after = |count| {
+        rounds(&ledger, count);
+        registry.weights().is_contended()
+    };
+    usage.account(ONE).change(connections(1_000));
+    assert!(!is_contended_after(1));
+    other.change(connections(1));
+    assert!(is_contended_after(1));
+    other.change(connections(-1));
+    assert!(is_contended_after(9));
+    assert!(!is_contended_after(1));
 }

@@ -104,6 +104,7 @@ fn traces_are_limited_in_number_size_and_time() {
         json!({}),
         json!({"filter": "a/#/b"}),
         json!({"client_id": ""}),
+        json!({"client_id": "c".repeat(8_193)}),
         json!({"filter": "#", "duration_seconds": 3601}),
     ] {
         api.post(TRACES, &wrong).problem(400);

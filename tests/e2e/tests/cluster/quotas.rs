@@ -138,6 +138,16 @@ fn session_memory() {
 }
 
 #[test]
+fn incomplete_packets_count_as_session_memory() {
+    let it = Limited::new("TotalSessionMemoryBytes", 100_000);
+    let mut slow = it.connect(Connect::v5("slow"));
+    slow.send(&message("t", 500_000).id(1).encode(Version::V5)[..200_000]);
+    let memory = |usage: &serde_json::Value| usage["quotas"][0]["used"].as_u64();
+    (it.tenant).wait_usage(&it.broker, 0, |usage| memory(usage) > Some(200_000));
+    assert_eq!(it.refuse(0, Connect::v5("new")), QUOTA_EXCEEDED);
+}
+
+#[test]
 fn connects_per_second() {
     let it = Limited::new("TotalConnectPerSecond", 1);
     it.connect(Connect::v5("first"));
@@ -178,16 +188,39 @@ fn space_of_persistent_sessions() {
         "live",
         "no subscriber gets a refused message"
     );
-    // Its retained copy is stored before its receivers are known, so it cannot be refused.
-    assert_eq!(publisher.publish(&message("t", 1).retain()), 0);
+    assert_eq!(publisher.publish(&message("t", 1).retain()), QUOTA_EXCEEDED);
+    assert_eq!(publisher.publish(&message("other", 1).retain()), 0);
+    (it.tenant).wait_current(&it.broker, 0, &json!({"retained_topics": 1}));
     let mut back = it.connect(persistent("away"));
-    back.receive_texts(4);
+    back.receive_texts(3);
     (it.tenant).wait_current(
         &it.broker,
         0,
         &json!({"queued_bytes": 0, "queued_messages": 0}),
     );
     assert_eq!(publisher.publish(&message("t", 1_000)), 0);
+}
+
+#[test]
+fn wills_fill_no_queue_beyond_the_space_of_persistent_sessions() {
+    let it = Limited::new("TotalPersistentSessionSpaceBytes", 100_000);
+    for (id, filter) in [("away", "wills/many"), ("empty", "wills/one")] {
+        let mut client = it.connect(persistent(id));
+        client.subscribe(filter, 1);
+        client.disconnect();
+    }
+    let mut live = it.connect(Connect::v5("live"));
+    live.subscribe("wills/+", 0);
+    for topic in ["wills/many"; 10].into_iter().chain(["wills/one"]) {
+        let will = Will::new(topic, "x".repeat(40_000)).qos(1);
+        it.connect(Connect::v5("device").will(will)).cut();
+        assert_eq!(live.receive().topic, topic);
+    }
+    // Three reach the quota. A queue that is nearly empty still gets its will.
+    (it.tenant).wait_current(&it.broker, 0, &json!({"queued_messages": 4}));
+    assert_eq!(it.connect(persistent("empty")).receive().topic, "wills/one");
+    it.broker
+        .await_numbers("the drops", |it| it.event("OVERFLOWED") == 7.0);
 }
 
 #[test]

@@ -181,6 +181,15 @@ fn writes_stop_at_the_free_space_floor() {
     assert!(matches!(code, 0x83 | 0x97), "{code:#04x}");
     let code = writer.publish(&Publish::new("retained", "refused").qos(1).retain());
     assert!(matches!(code, 0x83 | 0x97), "{code:#04x}");
+    // The operator can stop the tenant that fills the disk.
+    for command in [
+        "tenant set dev --quota TotalConnections=100",
+        "tenant suspend dev",
+        "tenant resume dev",
+    ] {
+        let output = bifrust_e2e::Api::of(&broker).cli(&Vec::from_iter(command.split(' ')), "");
+        assert_eq!(output.code, 0, "{command}: {output:?}");
+    }
     assert!(broker.is_running());
     assert!(broker.terminate().success());
     usable(folder.path());

@@ -43,7 +43,9 @@ impl Context {
     #[inline]
     pub(crate) fn charge_route_search(&mut self, steps: &Steps) {
         self.route_steps += steps.get() as u64;
-        self.work += ROUTE_WORK * steps.get() as u64;
+        if !planted(Fault::SearchesFree) {
+            self.work += ROUTE_WORK * steps.get() as u64;
+        }
     }
 
     /// Performs the next step for a filter's route.

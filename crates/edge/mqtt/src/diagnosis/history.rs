@@ -181,7 +181,9 @@ mod tests {
         }
         assert_eq!(history.entries.len(), ENTRIES_MAX);
         assert_eq!(history.places.len(), ENTRIES_MAX);
-        let all = |number, tenant| history.find(number, &name(tenant), usize::MAX, |_| true);
+        let all = |number, tenant| {
+            history.find([number].into_iter(), &name(tenant), usize::MAX, |_| true)
+        };
         assert_eq!(all(quiet, "quiet").len(), 100);
         let newest = format!("c{}", 2 * ENTRIES_MAX - 1);
         assert_eq!(all(noisy, "noisy")[0].last.client, Some(newest));
@@ -193,7 +195,12 @@ mod tests {
         for (client, at_ms) in [("a", 1), ("b", 2), ("a", 3)] {
             history.add(None, &tenant, refused(client, at_ms));
         }
-        let found = history.find(Some(TenantNumber(7)), &tenant, 10, |_| true);
+        let found = history.find(
+            [Some(TenantNumber(7)), None].into_iter(),
+            &tenant,
+            10,
+            |_| true,
+        );
         let figures = |it: &Trouble| (it.first_ms, it.last.at_ms, it.count);
         let found: Vec<_> = found.iter().map(figures).collect();
         assert_eq!(found, [(1, 3, 2), (2, 2, 1)]);

@@ -272,6 +272,7 @@ mod tests {
             tenant: TenantName::new(tenant).unwrap(),
             client: Some(ClientId::new("c").unwrap()),
             filter: None,
+            started_by: Audience::Operator,
         }
     }
 
@@ -312,6 +313,27 @@ mod tests {
     }
 
     #[test]
+    fn tenants_take_no_trace_from_the_operator_and_not_the_first_of_another() {
+        let traces = Traces::default();
+        let start = |tenant: &str, started_by| {
+            let watch = Watch {
+                started_by,
+                ..watch(tenant)
+            };
+            traces.start(0, watch, SECOND, 0)
+        };
+        for n in 0..TRACES_MAX {
+            start(&format!("t{}", n / TENANT_TRACES_MAX), Audience::Tenant).unwrap();
+        }
+        assert_eq!(start("t0", Audience::Operator), Ok(()));
+        assert_eq!(start("new", Audience::Tenant), Ok(()));
+        assert_eq!(
+            start("new", Audience::Tenant),
+            Err(TooManyTraces::OfNode(TRACES_MAX))
+        );
+    }
+
+    #[test]
     fn only_running_traces_count_against_the_limits() {
         let traces = Traces::default();
         for id in 0..TRACES_MAX {
@@ -320,7 +342,7 @@ mod tests {
         }
         let start = |tenant, now_ms| traces.start(99, watch(tenant), SECOND, now_ms);
         assert_eq!(start("t0", 0), Err(TooManyTraces::OfTenant));
-        assert_eq!(start("new", 0), Err(TooManyTraces::OfNode));
+        assert_eq!(start("new", 0), Err(TooManyTraces::OfNode(TRACES_MAX)));
         assert_eq!(start("t0", 1_000), Ok(()));
         assert_eq!(start("new", 1_000), Ok(()));
         assert_eq!(traces.list.load().len(), TRACES_MAX);

@@ -201,6 +201,13 @@ impl<S: Read + Write> Client<S> {
     }
 }
 
+/// The bytes of a packet of MQTT 5.
+pub(crate) fn encoded(packet: &Packet) -> BytesMut {
+    let mut bytes = BytesMut::new();
+    encode(packet, Version::V5, &mut bytes).unwrap();
+    bytes
+}
+
 pub(crate) fn packet_id(id: u16) -> PacketId {
     PacketId::from(NonZeroU16::new(id).unwrap())
 }

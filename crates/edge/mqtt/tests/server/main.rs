@@ -13,6 +13,7 @@ mod listening;
 mod memory;
 mod permission;
 mod persistent;
+mod planted;
 mod protocol;
 mod redirect;
 mod retained;

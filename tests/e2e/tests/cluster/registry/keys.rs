@@ -1,5 +1,9 @@
 //! API keys: their secrets, scopes and ends.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use bifrust_e2e::client::PATIENCE;
 use serde_json::json;
 
 use crate::registry::{fails, run, start, until};
@@ -72,4 +76,30 @@ fn the_admin_of_a_tenant_manages_only_its_users_and_keys() {
     own.post("/v1/state/apply", &json!({})).problem(403);
     own.delete("/v1/keys/root").ok();
     assert_eq!(api.list("/v1/keys?limit=1").len(), 3);
+}
+
+#[test]
+fn a_request_is_refused_if_its_tenant_is_suspended_before_its_body_arrives() {
+    let (broker, api) = start();
+    let (key, address) = (api.create_key("admin", Some("acme")), broker.api());
+    let body = json!({"filter": "#"}).to_string();
+    let head = format!(
+        "POST /v1/tenants/acme/traces HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {key}\r\n\
+         Expect: 100-continue\r\nContent-Length: {}\r\n\r\n",
+        body.len()
+    );
+    let mut stream = TcpStream::connect(address).expect("the API accepts");
+    stream
+        .set_read_timeout(Some(PATIENCE))
+        .expect("a time limit");
+    let mut exchange = |text: &str| {
+        stream.write_all(text.as_bytes()).expect("it is open");
+        let mut answer = [0; 4_096];
+        let len = stream.read(&mut answer).expect("an answer");
+        String::from_utf8_lossy(&answer[..len]).into_owned()
+    };
+    assert!(exchange(&head).starts_with("HTTP/1.1 100"));
+    run(&api, "tenant suspend acme", "");
+    let answer = exchange(&body);
+    assert!(answer.starts_with("HTTP/1.1 403"), "{answer}");
 }

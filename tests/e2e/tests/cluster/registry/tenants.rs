@@ -168,3 +168,41 @@ fn a_later_tenant_cannot_read_the_traces_of_a_deleted_one() {
     run(&api, "tenant create acme", "");
     assert_eq!(api.list(traces), Vec::<Value>::new());
 }
+
+#[test]
+fn a_later_tenant_gets_no_event_and_no_explanation_of_a_deleted_one() {
+    let config = "[[sinks]]\nkind = 'topic'\n";
+    let broker = Broker::builder()
+        .nodes(1)
+        .short_waits()
+        .config(config)
+        .start();
+    let api = Api::of(&broker);
+    let connect = |id: &str| Connect::persistent(Version::V5, id).user("acme/u");
+    for round in 0..4 {
+        let id = format!("secret{round}");
+        let mut deleted = broker.connect(&connect(&id).will(Will::new("secret", "gone")));
+        deleted.subscribe("secret", 1);
+        api.delete("/v1/tenants/acme").ok();
+        // The deleted tenant's client is disconnected at its shard's next tick.
+        let mut later = broker.connect(&Connect::v5("later").user("acme/u"));
+        later.subscribe("$events/#", 0);
+        deleted.expect_disconnect(ADMINISTRATIVE_ACTION);
+        broker
+            .connect(&Connect::v5("last").user("acme/u"))
+            .disconnect();
+        loop {
+            let event = later.receive().text();
+            assert!(!event.contains("secret"), "{event}");
+            if event.contains("\"last\"") {
+                break;
+            }
+        }
+        let explained = api.get(&format!("/v1/tenants/acme/explain/client?client_id={id}"));
+        assert!(
+            explained.text().contains("no_history"),
+            "{}",
+            explained.text()
+        );
+    }
+}

@@ -2,11 +2,11 @@
 
 use bifrust_e2e::api::encoded;
 use bifrust_e2e::broker::run_cli;
-use bifrust_e2e::{Api, Broker, Filter, Publish};
+use bifrust_e2e::{Api, Broker, Client, Connect, Filter, Publish, Version};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::registry::{NOT_AUTHORIZED, WRONG_PASSWORD, fails, login, run, start};
+use crate::registry::{NOT_AUTHORIZED, WRONG_PASSWORD, fails, login, run, start, until};
 
 #[test]
 fn a_user_in_the_registry_hides_the_one_in_the_file() {
@@ -141,4 +141,47 @@ fn lists_of_users_have_each_once_in_pages_of_any_size() {
             all[..2]
         );
     }
+}
+
+#[test]
+fn the_stored_sessions_of_a_removed_user_end() {
+    let broker = Broker::builder().nodes(3).strict().start();
+    let api = Api::of(&broker);
+    let stored = |id, user| {
+        Connect::persistent(Version::V5, id)
+            .user(user)
+            .password("secret")
+    };
+    let connect = |node, connect: &Connect| {
+        let node = broker.tcp_of(node);
+        until("the user", || crate::registry::code(node, connect) == 0);
+        Client::connect(node, connect)
+    };
+    run(&api, "user add --user removed", "secret");
+    run(&api, "user add --user other", "secret");
+    let sessions = [
+        ("away", "removed"),
+        ("connected", "removed"),
+        ("kept", "other"),
+    ];
+    let [away, mut connected, kept] = [0, 1, 2].map(|node| {
+        let (id, user) = sessions[node];
+        let mut client = connect(node, &stored(id, user));
+        client.subscribe(user, 1);
+        client
+    });
+    away.disconnect();
+    kept.disconnect();
+    run(&api, "user remove --user removed", "");
+    connected.expect_disconnect(NOT_AUTHORIZED);
+    let mut publisher = connect(0, &login("publisher", "other", "secret"));
+    let message = Publish::new("removed", "x").qos(1);
+    until("no subscribers", || publisher.publish(&message) == 0x10);
+    assert_eq!(publisher.publish(&Publish::new("other", "x").qos(1)), 0);
+    assert_eq!(
+        broker.connect(&stored("kept", "other")).receive().topic,
+        "other"
+    );
+    run(&api, "user add --user removed", "secret");
+    assert!(!broker.connect(&stored("away", "removed")).is_present);
 }

@@ -446,3 +446,48 @@ fn waiting_checks_form_batches_in_which_tenants_take_turns() {
         ["default", "quiet", "default", "default"]
     );
 }
+
+#[test]
+fn a_later_tenant_inherits_no_cached_answer() {
+    let asked = Arc::new(Mutex::new(0));
+    let counted = asked.clone();
+    let service = WebServer::start(move |request| {
+        *counted.lock().unwrap() += checks(request).len();
+        answer(request, |_| json!({"result": "allow", "context": "role"}))
+    });
+    let bed = Bed::new(&["web"], &method(&service.url("/"), "cache_seconds = 3600"));
+    let checks_after_a_visit = || {
+        let mut client = bed.broker.connect(&login_as("c", "acme/bob", "pw"));
+        client.subscribe("t", 1);
+        client.disconnect();
+        *asked.lock().unwrap()
+    };
+    assert_eq!([checks_after_a_visit(), checks_after_a_visit()], [2, 2]);
+    Api::of(&bed.broker).delete("/v1/tenants/acme").ok();
+    assert_eq!(checks_after_a_visit(), 4);
+}
+
+#[test]
+fn a_key_of_one_tenant_does_not_read_the_reasons_of_the_service() {
+    let service = WebServer::start(|request| answer(request, echo));
+    let bed = Bed::new(&["web"], &method(&service.url("/"), ""));
+    let api = Api::of(&bed.broker);
+    let own = api.with_key(&api.create_key("admin", Some("acme")));
+    let denied = login_as(
+        "c",
+        "acme/bob",
+        r#"{"result": "deny", "reason": "db7.internal"}"#,
+    );
+    let trace = own
+        .post("/v1/tenants/acme/traces", &json!({"client_id": "c"}))
+        .ok();
+    bed.expect_refusal(&denied, "acme", WRONG, "db7.internal");
+    let entries = format!("traces/{}/entries", trace["id"].as_str().unwrap());
+    for path in ["explain/client?client_id=c", &entries] {
+        let text = own.get(&format!("/v1/tenants/acme/{path}")).text();
+        assert!(
+            text.contains("wrong or missing") && !text.contains("db7"),
+            "{text}"
+        );
+    }
+}

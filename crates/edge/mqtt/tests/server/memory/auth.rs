@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bifrust_model::{ClientInfo, TenantName};
-use bifrust_plugin_api::{Access, Action, Answer, Auth, AuthAnswer, AuthRequest, Granted, Refusal};
+use bifrust_plugin_api::{
+    Access, Action, Answer, Auth, AuthAnswer, AuthRequest, Granted, Refusal, Review,
+};
 use tokio::sync::oneshot;
 
 pub(super) fn tenant() -> TenantName {
@@ -15,6 +17,8 @@ pub(super) fn tenant() -> TenantName {
 #[derive(Default)]
 pub(super) struct Provider {
     is_late: AtomicBool,
+    /// The filters that no client may subscribe to.
+    forbidden: Mutex<Vec<&'static str>>,
     /// The questions without an answer, oldest first.
     asked: Mutex<Vec<oneshot::Sender<bool>>>,
 }
@@ -36,6 +40,14 @@ impl Provider {
         let asked = std::mem::take(&mut *self.asked.lock().unwrap());
         let sent = asked.into_iter().map(|one| one.send(is_allowed));
         sent.flatten().count()
+    }
+
+    pub(super) fn forbid(&self, filter: &'static str) {
+        self.forbidden.lock().unwrap().push(filter);
+    }
+
+    pub(super) fn is_asked(&self) -> bool {
+        !self.asked.lock().unwrap().is_empty()
     }
 
     pub(super) fn answer_oldest(&self, is_allowed: bool) {
@@ -67,11 +79,18 @@ impl Auth for Provider {
         })
     }
 
-    fn access(&self, _: &Arc<ClientInfo>, _: Action<'_>) -> Answer<Access> {
-        self.ask(Ok)
+    fn access(&self, _: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access> {
+        let forbidden = self.forbidden.lock().unwrap();
+        let is_forbidden =
+            matches!(action, Action::Subscribe { filter, .. } if forbidden.contains(&filter));
+        self.ask(move |is_allowed| Ok(is_allowed && !is_forbidden))
     }
 
     fn version(&self) -> u64 {
-        0
+        self.forbidden.lock().unwrap().len() as u64
+    }
+
+    fn review(&self, _: &Arc<ClientInfo>, _: u64) -> Review {
+        Review::NewRules
     }
 }

@@ -22,6 +22,7 @@ use bifrust_mqtt_codec::{Connack, Connect, Packet, Version};
 use bifrust_plugin_api::{Events, NoMeters, NoRedirect, Unlimited};
 use bifrust_registry::{NodeLease, Registry};
 use bifrust_session_dict::Dict;
+use bifrust_storage::Store;
 use bifrust_usage::Usage;
 use bytes::Bytes;
 
@@ -46,6 +47,8 @@ pub(super) struct Node {
     parts: Rc<RefCell<Parts>>,
     pub(super) provider: Arc<Provider>,
     pub(super) drain: Drain,
+    pub(super) services: Services,
+    pub(super) mailboxes: Arc<Mailboxes>,
     tenant: Arc<Tenant>,
     events: Events,
     is_full: Arc<AtomicBool>,
@@ -62,6 +65,8 @@ struct Parts {
     now_ms: u64,
     /// All bytes that clients have read.
     received: Vec<u8>,
+    /// The most allocations and steps of searches in one turn of the shards.
+    most_steps: u64,
 }
 
 /// A cluster whose only member is this node.
@@ -84,13 +89,21 @@ impl Node {
         Self::with(Config::default(), 0)
     }
 
-    pub(super) fn with(mut config: Config, seed: u64) -> Self {
+    pub(super) fn with(config: Config, seed: u64) -> Self {
+        Self::with_caches(config, &bifrust_dist::Config::default(), seed)
+    }
+
+    pub(super) fn with_caches(
+        mut config: Config,
+        caches: &bifrust_dist::Config,
+        seed: u64,
+    ) -> Self {
         let clocks = SetClocks::at(1_700_000_000_000);
         let clock = Clock::over(clocks.clone());
         let mut ranges = Ranges::new(THIS, &clock);
         let node = ranges.host.node();
         let (registry, tenant) = open_registry(&mut ranges);
-        let dist = Dist::open(&node, THIS, &NoMeters).unwrap();
+        let dist = Dist::open_with(&node, THIS, caches, &NoMeters).unwrap();
         let events = Events::new(Vec::new());
         let sessions =
             Service::open(&node, dist.clone(), registry.clone(), events.clone()).unwrap();
@@ -134,7 +147,14 @@ impl Node {
         config.listeners = vec![Listener::new(ListenerKind::Tcp, address)];
         let drain = services.drain.clone();
         let mut parts = Parts {
-            server: Server::start(config, services, mailboxes, late, seed, Duration::ZERO),
+            server: Server::start(
+                config,
+                services.clone(),
+                mailboxes.clone(),
+                late,
+                seed,
+                Duration::ZERO,
+            ),
             ranges,
             dist,
             sessions,
@@ -142,6 +162,7 @@ impl Node {
             clocks,
             now_ms: 0,
             received: Vec::new(),
+            most_steps: 0,
         };
         // The node gets its lease on the routes. Tests begin at a tick.
         parts.pass(4 * TICK_MS);
@@ -149,6 +170,8 @@ impl Node {
             parts: Rc::new(RefCell::new(parts)),
             provider,
             drain,
+            services,
+            mailboxes,
             tenant,
             events,
             is_full,
@@ -165,6 +188,35 @@ impl Node {
     pub(super) fn turn_once(&self) {
         let parts = &mut *self.parts.borrow_mut();
         parts.server.turn(Duration::from_millis(parts.now_ms));
+    }
+
+    /// Lets the disk and the ranges catch up, without a turn of the shards.
+    pub(super) fn turn_ranges(&self) {
+        let ranges = &mut self.parts.borrow_mut().ranges;
+        ranges.is_disk_stalled = false;
+        while ranges.turn() {}
+    }
+
+    /// Tells the node that several tenants use it, as the metering of a running node does.
+    pub(super) fn contend(&self) {
+        self.services.registry.weights().set_contended(true);
+        self.pass(TICK_MS);
+    }
+
+    /// The most allocations and steps of searches in one turn of the shards so far.
+    pub(super) fn most_steps(&self) -> u64 {
+        self.parts.borrow().most_steps
+    }
+
+    /// The rows of the node, which stay in memory while the caller holds them.
+    pub(super) fn disk(&self) -> Store {
+        self.parts.borrow().ranges.store.clone()
+    }
+
+    /// A connection whose client does not make the node run.
+    pub(super) fn socket(&self, room: usize) -> Socket {
+        let peer = (Ipv4Addr::LOCALHOST, 50_000).into();
+        self.parts.borrow().server.connect(0, peer, room)
     }
 
     /// Lets this many milliseconds pass while the process does not run.
@@ -302,7 +354,11 @@ impl Parts {
             self.sessions.begin_tasks();
             let is_due = self.server.next_turn() <= now;
             if is_due {
-                self.server.turn(now);
+                let searched = self.server.search_steps();
+                let allocations = allocation_counter::measure(|| self.server.turn(now)).count_total;
+                // A server that has stopped has no steps.
+                let searched = self.server.search_steps().saturating_sub(searched);
+                self.most_steps = self.most_steps.max(allocations + searched);
             }
             let notices = std::mem::take(&mut *self.cluster.notices.lock().unwrap());
             let has_notices = !notices.is_empty();

@@ -16,7 +16,7 @@ const SERVICES: [&str; 4] = ["registry", "dist", "inbox", "retain"];
 pub(super) struct Ranges {
     pub(super) host: Host,
     this: NodeRef,
-    store: Store,
+    pub(super) store: Store,
     core: Core,
     /// Number of commands so far.
     commands: u64,

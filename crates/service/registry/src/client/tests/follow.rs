@@ -4,7 +4,9 @@ use std::sync::Mutex;
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Change, ChangeError, Item, Overrides, Quota, Target, TenantState, TenantStatus, User};
+use crate::{
+    Author, Change, ChangeError, Item, Overrides, Quota, Target, TenantState, TenantStatus, User,
+};
 
 fn open(node: &Node) -> Registry {
     Registry::open(node, Arc::new(DefaultSettings::default())).unwrap()
@@ -59,6 +61,60 @@ fn a_change_is_in_effect_when_it_is_answered() {
     assert_eq!(registry.limits(tenant.number), state.quotas);
     registry.refresh_settings();
     assert_eq!(tenant.settings.load().max_inflight, 7);
+    node.stop();
+}
+
+#[test]
+fn tenants_leave_room_for_small_ones_and_for_the_operator() {
+    let node = node();
+    let config = Config {
+        tenant_bytes_max: 128 << 10,
+        bytes_max: 128 << 10,
+        ..Config::default()
+    };
+    let registry =
+        Registry::open_with(&node, Arc::new(DefaultSettings::default()), &config).unwrap();
+    // Adds users until one is refused, and returns their number.
+    let fill = |author, tenant: &str| {
+        let tenant = find(&registry, tenant).unwrap();
+        let add = |n: &u32| {
+            let (target, after) = (Target::user(&tenant.name, &n.to_string()), Some(user(1)));
+            let change = Change {
+                target,
+                before: None,
+                after,
+            };
+            wait(|done| registry.change_as(author, vec![change], done)).is_ok()
+        };
+        (0..).take_while(add).count()
+    };
+    let large = fill(Author::Tenant, "large");
+    let small: usize = (0..100)
+        .map(|n| fill(Author::Tenant, &format!("small{n}")))
+        .sum();
+    let operator = fill(Author::Operator, "operator");
+    let sixteenths = |users| (16 * users + 8) / (large + small + operator).max(1);
+    assert!(
+        (11..=12).contains(&sixteenths(large)),
+        "{large} {small} {operator}"
+    );
+    assert!(
+        small > 2 * operator && operator >= 10,
+        "{large} {small} {operator}"
+    );
+    node.stop();
+}
+
+#[test]
+fn the_name_of_a_deleted_tenant_does_not_stand_for_a_later_one() {
+    let node = node();
+    let registry = open(&node);
+    let deleted = find(&registry, "a").unwrap();
+    assert_eq!(registry.owner_of(&deleted.name), Some(deleted.number));
+    set(&registry, Target::tenant(&name("a")), None).unwrap();
+    let later = find(&registry, "a").unwrap();
+    assert_eq!(registry.owner_of(&deleted.name), None);
+    assert_eq!(registry.owner_of(&name("a")), Some(later.number));
     node.stop();
 }
 
