@@ -51,12 +51,8 @@ pub(crate) fn matching(filters: &[TopicFilter], topic: &str) -> Vec<usize> {
     found.to_vec()
 }
 
-/// Estimated memory of a subscription with up to [`LEVELS_INCLUDED`] levels, without the text of its filter, in bytes.
+/// Estimated memory of a subscription without the text of its filter, in bytes.
 const SUBSCRIPTION_BYTES: usize = 512;
-const LEVELS_INCLUDED: usize = 8;
-
-/// The same for each further level of a filter with wildcards.
-const LEVEL_BYTES: usize = 96;
 
 /// Bytes that a cached result needs in addition to its topic and its sessions.
 const RESULT_BYTES: usize = 224;
@@ -422,15 +418,9 @@ impl Subscriptions {
 
 /// Estimated memory of a subscription, in bytes.
 pub(crate) fn filter_bytes(filter: &TopicFilter) -> usize {
-    // In a trie, each level can be a node, with a copy of its text.
-    let levels = if filter.has_wildcard() {
-        filter.levels().count()
-    } else {
-        0
-    };
-    SUBSCRIPTION_BYTES
-        + filter.as_str().len()
-        + LEVEL_BYTES * levels.saturating_sub(LEVELS_INCLUDED)
+    // A trie has a copy of the text.
+    let copies = 1 + usize::from(filter.has_wildcard());
+    SUBSCRIPTION_BYTES + copies * filter.as_str().len()
 }
 
 fn result_bytes(topic: &str, local: &LocalMatch) -> usize {

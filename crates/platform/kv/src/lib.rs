@@ -104,7 +104,7 @@ pub use descriptor::{ChangeError, RangeId, Replica, Role, SplitError};
 pub use error::{ExecuteError, OpenError, QueryError};
 pub use group::{Message, Refusal};
 pub use initial_scan::Subtotals;
-pub use queue::admission::ROW_BYTES;
+pub use queue::admission::{ROW_BYTES, window as admission_window};
 pub use replica::{Disk, Handle, Status};
 pub use replicated::{OtherNodes, adopt, found, has_ranges, has_restored_rows};
 pub use rows::bounds::Bounds;

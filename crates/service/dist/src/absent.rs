@@ -146,7 +146,8 @@ impl Absent {
 
     /// Records a new route. Call this before the addition is acknowledged.
     pub(crate) fn added(&self, tenant: TenantNumber, key: &Bytes) {
-        let mut part = self.write(self.place(tenant));
+        let at = self.place(tenant);
+        let mut part = self.write(at);
         let before = part.gaps.bytes;
         part.gaps.split(key);
         self.account(before, part.gaps.bytes);
@@ -165,6 +166,8 @@ impl Absent {
             part.empty.set_stale();
             part.empty = Arc::default();
         }
+        drop(part);
+        self.make_room(at);
     }
 
     /// Removes all gaps, also those of reads in progress.

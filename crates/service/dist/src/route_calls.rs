@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use ahash::RandomState;
-use bifrust_fair_queue::{FairQueue, Weights};
+use bifrust_fair_queue::{FairQueue, Key as _, Weights};
 use bifrust_model::TenantNumber;
 use hashbrown::HashMap;
 
@@ -22,6 +22,7 @@ pub struct RouteCalls<C> {
     ready: FairQueue<TenantNumber>,
     out: usize,
     out_max: usize,
+    weights: Weights,
 }
 
 /// The calls of one tenant.
@@ -46,9 +47,10 @@ impl<C> RouteCalls<C> {
     fn within(out_max: usize, weights: Weights) -> Self {
         Self {
             lanes: HashMap::default(),
-            ready: FairQueue::new(1, weights),
+            ready: FairQueue::new(1, weights.clone()),
             out: 0,
             out_max,
+            weights,
         }
     }
 
@@ -82,7 +84,7 @@ impl<C> RouteCalls<C> {
 
     /// Records that a call has completed.
     pub fn ended(&mut self, tenant: TenantNumber) {
-        let window_max = self.window_max();
+        let window_max = self.window_max(tenant);
         let lane = self.come_back(tenant);
         lane.window = (lane.window + 1).min(window_max);
         self.mark_ready(tenant);
@@ -107,13 +109,21 @@ impl<C> RouteCalls<C> {
     }
 
     /// Maximum number of calls in flight per tenant: half of the total, which leaves room for other
-    /// tenants.
-    fn window_max(&self) -> usize {
-        self.out_max / 2
+    /// tenants. While tenants compete it is much less: in a cluster, each change is followed by messages to all nodes, which
+    /// have no turns.
+    fn window_max(&self, tenant: TenantNumber) -> usize {
+        let half = self.out_max / 2;
+        if !self.weights.is_contended() {
+            return half;
+        }
+        half.min(
+            bifrust_kv::admission_window(&self.weights)
+                * usize::from(tenant.weight(&self.weights).get()),
+        )
     }
 
     fn lane(&mut self, tenant: TenantNumber) -> &mut Lane<C> {
-        let window = self.window_max();
+        let window = self.window_max(tenant);
         self.lanes.entry(tenant).or_insert_with(|| Lane {
             out: 0,
             window,
@@ -161,6 +171,17 @@ mod tests {
         let mut calls = RouteCalls::within(4, Weights::default());
         (0..count).for_each(|at| calls.add(ONE, at));
         calls
+    }
+
+    #[test]
+    fn a_tenant_has_few_calls_in_flight_while_others_compete() {
+        let weights = Weights::default();
+        weights.set_contended(true);
+        let mut calls = RouteCalls::new(1, weights);
+        (0..1_000).for_each(|at| calls.add(ONE, at));
+        assert_eq!(take(&mut calls).len(), 64);
+        calls.ended(ONE);
+        assert_eq!(take(&mut calls), [64]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use bytestring::ByteString;
 
 use super::Client;
 use crate::context::exchanges::{Exchange, Origin};
+use crate::context::scheduler::TRACE_WORK;
 use crate::context::spans::new_span;
 use crate::convert::model_qos;
 use crate::diagnosis::{Entry, Step};
@@ -55,6 +56,7 @@ impl Client<'_> {
         };
         let client = &session.client;
         (self.cx.edge.services.diagnosis).trace(subject(client, topic), || {
+            self.cx.work += TRACE_WORK;
             more(Entry {
                 topic: topic.map(Into::into),
                 ..Entry::of_client(step, client)

@@ -16,8 +16,8 @@ use crate::id::ConnectionId;
 /// Messages that a tenant of weight 1 may have under way: three full pages.
 const WINDOW: usize = 3 * (PAGE_MESSAGES + PAGE_COST);
 
-/// What a page costs in addition to its messages, in messages.
-const PAGE_COST: usize = 4;
+/// What a page costs in addition to its messages, in messages: in a cluster, it is a request to another node.
+const PAGE_COST: usize = 32;
 
 /// Maximum number of messages and bytes per page.
 pub(crate) const PAGE_MESSAGES: usize = 128;
@@ -115,10 +115,9 @@ mod tests {
         assert_eq!(begun.count(), 3);
         assert!(pace.begin(TenantNumber(2), id_at(99), WINDOW));
         assert_eq!(end(&mut pace, PAGE_MESSAGES), [3]);
-        assert_eq!(end(&mut pace, 1), Vec::from_iter(4..50));
-        for _ in 0..48 {
-            assert!(end(&mut pace, 1).is_empty());
-        }
+        assert_eq!(end(&mut pace, 1), Vec::from_iter(4..16));
+        let further: Vec<_> = (0..48).flat_map(|_| end(&mut pace, 1)).collect();
+        assert_eq!(further, Vec::from_iter(16..50));
         assert!(!pace.0.contains_key(&FLOOD));
     }
 }

@@ -27,8 +27,11 @@ pub(super) const ROUTE_WORK: u64 = 32;
 /// Work for adding or removing one subscription.
 pub(crate) const FILTER_WORK: u64 = 512;
 
-/// Work for the system calls of a connection's quantum, or of its arrival.
-pub(crate) const SOCKET_WORK: u64 = 2048;
+/// Work for an entry of traces; each trace of the tenant gets a copy.
+pub(crate) const TRACE_WORK: u64 = 512;
+
+/// Work for the system calls of a connection's quantum or write. An arrival counts twice.
+pub(crate) const SOCKET_WORK: u64 = 8 << 10;
 
 /// Work of a tenant of weight 1 per quantum.
 pub(crate) const QUANTUM: u32 = 32 << 10;
@@ -52,6 +55,8 @@ pub(crate) struct Allowance {
     pub(crate) reads: u64,
     /// After this much work, packets that were already read wait for the next turn.
     pub(crate) packets: u64,
+    /// What its system calls count.
+    pub(crate) socket: u64,
 }
 
 impl Allowance {
@@ -59,6 +64,8 @@ impl Allowance {
         reads: 4 * READ_BUFFER as u64,
         // So high that only very costly packets reach it. Another tenant is not seen before it ends.
         packets: 16 << 20,
+        // Less than they cost, so that a round has many connections.
+        socket: SOCKET_WORK / 4,
     };
     /// For the last packets of a connection, which have no next turn. One of them may be a DISCONNECT.
     pub(crate) const LAST: Self = Self {
@@ -68,6 +75,7 @@ impl Allowance {
     const CONTENDED: Self = Self {
         reads: ROUND_CONTENDED,
         packets: ROUND_CONTENDED,
+        socket: SOCKET_WORK,
     };
 }
 

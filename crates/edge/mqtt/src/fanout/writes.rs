@@ -7,7 +7,7 @@ use super::Fanout;
 use crate::context::scheduler::{Owner, QUANTUM, SOCKET_WORK};
 
 /// Connections that a contended shard writes to before it reads again.
-const WRITES_PER_TURN: usize = 64;
+const WRITES_PER_TURN: usize = 16;
 
 /// The slots of the connections that wait to write.
 pub(super) type Writes = FairQueue<u32, Owner>;
@@ -21,9 +21,18 @@ impl Fanout<'_> {
         {
             return self.write_in_turns(slots);
         }
-        for &slot in slots {
+        let until = self.end_of_writes();
+        for (at, &slot) in slots.iter().enumerate() {
+            if self.cx.work >= until {
+                return self.write_in_turns(&slots[at..]);
+            }
             self.write(slot, |client| client.flush_connection());
         }
+    }
+
+    /// The shard's work at which further connections wait. Each may have many queued messages to encode.
+    fn end_of_writes(&self) -> u64 {
+        self.cx.work + self.cx.scheduler.allowance(self.cx.now_ms).packets
     }
 
     #[cold]
@@ -39,11 +48,17 @@ impl Fanout<'_> {
                 writes.push(owner, SOCKET_WORK as usize, slot);
             }
         }
-        for slot in std::iter::from_fn(|| writes.pop()).take(WRITES_PER_TURN) {
+        let until = self.end_of_writes();
+        for _ in 0..WRITES_PER_TURN {
+            let before = self.cx.work;
+            let Some(slot) = (before < until).then(|| writes.pop()).flatten() else {
+                break;
+            };
             self.write(slot, |client| {
                 client.connection.waits_to_write = false;
                 client.flush_connection();
             });
+            writes.charge((self.cx.work - before) as usize);
         }
         if !writes.is_empty() {
             self.transit.writes = Some(writes);

@@ -9,7 +9,7 @@ use bifrust_transport::Transport;
 
 use super::Shard;
 use crate::connection::Connection;
-use crate::context::scheduler::{DELIVERY_WORK, Owner, SOCKET_WORK};
+use crate::context::scheduler::{DELIVERY_WORK, Owner};
 use crate::context::timer::Timer;
 use crate::id::ConnectionId;
 use crate::mailbox::{Arrival, Completion, Handed, Mail, Visit};
@@ -136,7 +136,7 @@ impl Shard {
             listener,
         } = arrival;
         let cx = &mut self.cx;
-        cx.work += SOCKET_WORK;
+        cx.work += 2 * cx.scheduler.allowance(cx.now_ms).socket;
         let Some(layers) = cx.edge.transports.get(listener).filter(|_| !cx.is_stopping) else {
             return cx.uncount_connection(listener);
         };

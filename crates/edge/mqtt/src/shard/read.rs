@@ -10,7 +10,7 @@ use crate::client::Client;
 use crate::client::input::{Framed, PacketBody, Received, Stop};
 use crate::connection::ending::Ending;
 use crate::connection::{Connection, Pause, Phase};
-use crate::context::scheduler::{Allowance, Owner, SOCKET_WORK};
+use crate::context::scheduler::{Allowance, Owner};
 use crate::fanout::Fanout;
 use crate::id::ConnectionId;
 
@@ -156,7 +156,7 @@ impl Reader<'_> {
     /// The same where the shard could not continue after a panic: amid its mail or timers.
     fn read_within(&mut self, id: ConnectionId, allowance: Allowance) -> bool {
         let begun = self.fanout.cx.work;
-        self.fanout.cx.work += SOCKET_WORK;
+        self.fanout.cx.work += allowance.socket;
         let packets_until = begun.saturating_add(allowance.packets);
         while let Some(mut client) = self.fanout.in_flow(id) {
             match client.connection.phase {

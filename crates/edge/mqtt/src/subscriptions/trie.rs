@@ -1,11 +1,10 @@
 //! A trie of the wildcard filters of one tenant.
 //!
-//! Filters branch only where they differ; the rest of a filter after its last branch is a single
-//! node. So a million filters need about a million nodes, however many levels they have, and a
-//! lookup visits only existing branches.
+//! A node has all levels up to the place where filters branch or one ends. So a filter needs at most two nodes, however
+//! many levels it has, and a lookup visits only existing branches.
 //!
 //! ```text
-//! a/+/x, a/+/y, b/1/+/z     root -a- -+- -x.
+//! a/+/x, a/+/y, b/1/+/z     root -a/+- -x.
 //!                            |        `--y.
 //!                            `--b/1/+/z.
 //! ```
@@ -35,10 +34,12 @@ struct Branches {
     multi: Option<u32>,
     /// Number of child nodes, including the one for `+`.
     children: u32,
+    /// The indexes of all child nodes, combined by XOR: that of the child if there is only one.
+    children_xor: u32,
 }
 
 struct Node {
-    /// The node's level, or several levels if no other filter shares them.
+    /// One or more levels, without `#`.
     text: Box<str>,
     /// `None` for the first level.
     parent: Option<u32>,
@@ -51,124 +52,92 @@ impl Node {
     fn level(&self) -> &str {
         split(&self.text).0
     }
-
-    /// Whether the node contains several levels.
-    fn is_tail(&self) -> bool {
-        split(&self.text).1.is_some()
-    }
 }
 
 impl Trie {
     pub(crate) fn insert(&mut self, filter: &str, number: usize) {
         // The number of filters never exceeds 32 bits; `find` returns the numbers given here.
-        let Ok(number) = u32::try_from(number) else {
-            return;
-        };
-        self.insert_below(None, filter, number);
-    }
-
-    fn insert_below(&mut self, mut at: Option<u32>, mut rest: &str, number: u32) {
-        loop {
-            if rest == "#" {
-                self.branches_mut(at).multi = Some(number);
-                return;
+        let number = u32::try_from(number).ok();
+        let (mut at, (mut rest, is_multi)) = (None, without_multi(filter));
+        while let Some(text) = rest {
+            let mut child = (self.child(at, split(text).0)).unwrap_or_else(|| self.grow(at, text));
+            let own = &self.nodes[child as usize].text;
+            let common = common_levels(own, text);
+            if common < own.len() {
+                child = self.divide(child, common);
             }
-            let (level, below) = split(rest);
-            let Some(child) = self.child(at, level) else {
-                return self.grow(at, rest, number);
-            };
-            let node = &mut self.nodes[child as usize];
-            if node.is_tail() {
-                if *node.text == *rest {
-                    node.here = Some(number);
-                    return;
-                }
-                self.divide(child);
-            }
-            let Some(below) = below else {
-                self.nodes[child as usize].here = Some(number);
-                return;
-            };
-            (at, rest) = (Some(child), below);
+            (at, rest) = (Some(child), text.get(common + 1..));
         }
-    }
-
-    /// Adds a node for the rest of a filter.
-    fn grow(&mut self, parent: Option<u32>, text: &str, number: u32) {
-        let node = Node {
-            text: text.into(),
-            parent,
-            here: Some(number),
-            below: Branches::default(),
-        };
-        let level = split(text).0;
-        let Ok(at) = u32::try_from(self.nodes.insert(node)) else {
-            return;
-        };
-        let branches = self.branches_mut(parent);
-        branches.children += 1;
-        if level == "+" {
-            branches.plus = Some(at);
-            return;
-        }
-        self.edges.insert(self.hasher.hash_one((parent, level)), at);
-    }
-
-    /// Splits a node with several levels: it keeps the first level, and the rest moves below it.
-    fn divide(&mut self, at: u32) {
-        let node = &mut self.nodes[at as usize];
-        let text = std::mem::take(&mut node.text);
-        let here = node.here.take();
-        if let ((level, Some(below)), Some(number)) = (split(&text), here) {
-            node.text = level.into();
-            self.insert_below(Some(at), below, number);
-        }
+        *self.end_mut(at, is_multi) = number;
     }
 
     pub(super) fn remove(&mut self, filter: &str) {
-        let mut at = None;
-        let mut rest = filter;
-        loop {
-            if rest == "#" {
-                self.branches_mut(at).multi = None;
-                return self.prune(at);
-            }
-            let (level, below) = split(rest);
-            let Some(child) = self.child(at, level) else {
+        let (mut at, (mut rest, is_multi)) = (None, without_multi(filter));
+        while let Some(text) = rest {
+            let Some(child) = self.child(at, split(text).0) else {
                 return;
             };
-            let node = &mut self.nodes[child as usize];
-            match below {
-                Some(below) if !node.is_tail() => (at, rest) = (Some(child), below),
-                _ => {
-                    if *node.text == *rest {
-                        node.here = None;
-                    }
-                    return self.prune(Some(child));
-                }
+            let own = &self.nodes[child as usize].text;
+            if common_levels(own, text) < own.len() {
+                return;
             }
+            (at, rest) = (Some(child), text.get(own.len() + 1..));
+        }
+        *self.end_mut(at, is_multi) = None;
+        self.prune(at);
+    }
+
+    /// The place for the filter that ends at a node, or with `#` below it.
+    fn end_mut(&mut self, at: Option<u32>, is_multi: bool) -> &mut Option<u32> {
+        match at {
+            Some(at) if !is_multi => &mut self.nodes[at as usize].here,
+            _ => &mut self.branches_mut(at).multi,
         }
     }
 
-    /// Removes a node without filters below it, and its parents if they become unused.
+    fn grow(&mut self, parent: Option<u32>, text: &str) -> u32 {
+        let at = self.nodes.insert(Node {
+            text: text.into(),
+            parent,
+            here: None,
+            below: Branches::default(),
+        });
+        let at = u32::try_from(at).expect("the number of nodes in memory fits into 32 bits");
+        self.link(at);
+        at
+    }
+
+    /// Moves the first `len` bytes of a node's text into a new node above it, and returns that.
+    fn divide(&mut self, at: u32, len: usize) -> u32 {
+        self.unlink(at);
+        let node = &mut self.nodes[at as usize];
+        let (text, parent) = (std::mem::take(&mut node.text), node.parent);
+        let upper = self.grow(parent, &text[..len]);
+        let node = &mut self.nodes[at as usize];
+        (node.text, node.parent) = (text[len + 1..].into(), Some(upper));
+        self.link(at);
+        upper
+    }
+
+    /// Removes nodes at which no filter ends or branches any more.
     fn prune(&mut self, mut at: Option<u32>) {
-        while let Some(gone) = at {
-            let node = &self.nodes[gone as usize];
-            let is_used =
-                node.here.is_some() || node.below.multi.is_some() || node.below.children > 0;
-            if is_used {
-                return;
+        while let Some(unused) = at.filter(|at| {
+            let node = &self.nodes[*at as usize];
+            node.here.is_none() && node.below.multi.is_none() && node.below.children <= 1
+        }) {
+            self.unlink(unused);
+            at = self.nodes[unused as usize].parent;
+            let below = &self.nodes[unused as usize].below;
+            if let Some(only) = (below.children == 1).then_some(below.children_xor) {
+                self.unlink(only);
+                let texts = [unused, only]
+                    .map(|at| &*self.nodes[at as usize].text)
+                    .join("/");
+                let node = &mut self.nodes[only as usize];
+                (node.text, node.parent) = (texts.into(), at);
+                self.link(only);
             }
-            let parent = node.parent;
-            let hash = self.hasher.hash_one((parent, node.level()));
-            self.edges.remove(hash, gone);
-            self.nodes.remove(gone as usize);
-            let branches = self.branches_mut(parent);
-            branches.children -= 1;
-            if branches.plus == Some(gone) {
-                branches.plus = None;
-            }
-            at = parent;
+            self.nodes.remove(unused as usize);
         }
         if self.nodes.is_empty() {
             // Free the memory of the empty tables.
@@ -178,49 +147,59 @@ impl Trie {
         }
     }
 
+    /// Makes a node a branch of its parent.
+    fn link(&mut self, at: u32) {
+        let node = &self.nodes[at as usize];
+        let (parent, level) = (node.parent, node.level());
+        match level {
+            "+" => self.branches_mut(parent).plus = Some(at),
+            _ => self.edges.insert(self.hasher.hash_one((parent, level)), at),
+        }
+        let branches = self.branches_mut(parent);
+        branches.children += 1;
+        branches.children_xor ^= at;
+    }
+
+    fn unlink(&mut self, at: u32) {
+        let node = &self.nodes[at as usize];
+        let (parent, level) = (node.parent, node.level());
+        match level {
+            "+" => self.branches_mut(parent).plus = None,
+            _ => self.edges.remove(self.hasher.hash_one((parent, level)), at),
+        }
+        let branches = self.branches_mut(parent);
+        branches.children -= 1;
+        branches.children_xor ^= at;
+    }
+
     /// Adds the numbers of all matching filters.
     /// Returns the number of nodes and levels that it has visited.
     pub(crate) fn find(&self, topic: &str, found: &mut SmallVec<[usize; 8]>) -> usize {
         let mut visited = 0;
-        // MQTT-4.7.2-1: a leading wildcard does not match `$`.
-        let mut has_wildcards = !topic.starts_with('$');
-        let mut nodes: SmallVec<[Option<u32>; 16]> = SmallVec::new();
-        let mut next: SmallVec<[Option<u32>; 16]> = SmallVec::new();
-        nodes.push(None);
-        let mut rest = Some(topic);
-        while let Some(text) = rest {
-            let (level, below) = split(text);
-            visited += nodes.len();
-            for at in nodes.drain(..) {
-                let branches = self.branches(at);
-                let mut plus = None;
-                if has_wildcards {
-                    found.extend(branches.multi.map(|number| number as usize));
-                    plus = branches.plus;
-                }
-                let has_names = branches.children > u32::from(branches.plus.is_some());
-                let named = has_names.then(|| self.named(at, level)).flatten();
-                for child in plus.into_iter().chain(named) {
-                    let node = &self.nodes[child as usize];
-                    if !node.is_tail() {
-                        next.push(Some(child));
-                    } else if matches_rest(&node.text, text, &mut visited) {
-                        found.extend(node.here.map(|number| number as usize));
-                    }
+        // The nodes that match, each with the rest of the topic.
+        let mut reached: SmallVec<[(Option<u32>, Option<&str>); 16]> = SmallVec::new();
+        reached.push((None, Some(topic)));
+        while let Some((at, rest)) = reached.pop() {
+            visited += 1;
+            let (branches, mut plus) = (self.branches(at), None);
+            // MQTT-4.7.2-1: a leading wildcard does not match `$`. MQTT-4.7.1-2: `a/#` matches `a` too.
+            if at.is_some() || !topic.starts_with('$') {
+                found.extend(branches.multi.map(|number| number as usize));
+                plus = branches.plus;
+            }
+            let Some((level, below)) = rest.map(split) else {
+                let here = at.and_then(|at| self.nodes[at as usize].here);
+                found.extend(here.map(|number| number as usize));
+                continue;
+            };
+            let has_names = branches.children > u32::from(branches.plus.is_some());
+            let named = has_names.then(|| self.named(at, level)).flatten();
+            for child in plus.into_iter().chain(named) {
+                let further = split(&self.nodes[child as usize].text).1;
+                if let Some(rest) = match_levels(further, below, &mut visited) {
+                    reached.push((Some(child), rest.0));
                 }
             }
-            std::mem::swap(&mut nodes, &mut next);
-            if nodes.is_empty() {
-                return visited;
-            }
-            has_wildcards = true;
-            rest = below;
-        }
-        for at in nodes.into_iter().flatten() {
-            let node = &self.nodes[at as usize];
-            // MQTT-4.7.1-2: `a/#` matches `a` too.
-            let ends = node.here.into_iter().chain(node.below.multi);
-            found.extend(ends.map(|number| number as usize));
         }
         visited
     }
@@ -270,18 +249,71 @@ fn split(text: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// Whether the rest of a filter matches the rest of a topic. Their first levels match already.
-fn matches_rest(filter: &str, topic: &str, visited: &mut usize) -> bool {
-    let mut topic = topic.split('/');
-    for level in filter.split('/') {
+/// The levels of a filter before a `#`, if it has any, and whether it ends with `#`.
+fn without_multi(filter: &str) -> (Option<&str>, bool) {
+    match filter.strip_suffix('#') {
+        Some(before) => (before.strip_suffix('/'), true),
+        None => (Some(filter), false),
+    }
+}
+
+/// Bytes of the whole levels with which both texts begin. Their first levels are equal.
+fn common_levels(one: &str, other: &str) -> usize {
+    let levels = one.split('/').zip(other.split('/'));
+    let common = levels.take_while(|(one, other)| one == other);
+    common.map(|(level, _)| level.len() + 1).sum::<usize>() - 1
+}
+
+/// The levels of a topic that are not matched yet; `None` behind the last one.
+struct Rest<'a>(Option<&'a str>);
+
+/// Matches levels of a filter with the next ones of a topic.
+fn match_levels<'a>(
+    mut filter: Option<&str>,
+    mut topic: Option<&'a str>,
+    visited: &mut usize,
+) -> Option<Rest<'a>> {
+    while let Some((level, further)) = filter.map(split) {
         *visited += 1;
-        if level == "#" {
-            return true;
+        let (name, below) = split(topic?);
+        if level != "+" && level != name {
+            return None;
         }
-        match topic.next() {
-            Some(name) if level == "+" || level == name => {}
-            _ => return false,
+        (filter, topic) = (further, below);
+    }
+    Some(Rest(topic))
+}
+
+#[cfg(test)]
+mod tests {
+    use bifrust_model::TopicFilter;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn it_finds_what_its_filters_match_with_two_nodes_for_each(
+            changes in prop::collection::vec("(([ab+]?|\\$)/){0,4}[ab+#]|/|a/", 0..60),
+            topic in "(([ab]?|\\$)/){0,4}[ab]|/|a/",
+        ) {
+            let (mut trie, mut present) = (Trie::default(), std::collections::BTreeMap::new());
+            // The second pass removes what the first has left.
+            for (number, filter) in changes.iter().chain(&changes).enumerate() {
+                trie.remove(filter);
+                if present.remove(filter).is_none() {
+                    trie.insert(filter, number);
+                    present.insert(filter, number);
+                }
+                let matches = |filter: &str| TopicFilter::new(filter.into()).unwrap().matches(&topic);
+                let mut expected: Vec<_> = present.iter().filter(|it| matches(it.0)).map(|it| *it.1).collect();
+                let mut found = SmallVec::new();
+                trie.find(&topic, &mut found);
+                expected.sort_unstable();
+                found.sort_unstable();
+                prop_assert_eq!(&found[..], expected);
+                prop_assert!(trie.nodes.len() <= 2 * present.len());
+            }
         }
     }
-    topic.next().is_none()
 }

@@ -17,7 +17,7 @@ const SYNC_STEP_US: u64 = 4_000;
 const STEPS_MAX: u64 = 16;
 
 /// The rows that a tenant of weight 1 may have under way now.
-pub(crate) fn window(weights: &Weights) -> usize {
+pub fn window(weights: &Weights) -> usize {
     WINDOW_ROWS * (weights.sync_time_us() / SYNC_STEP_US).clamp(1, STEPS_MAX) as usize
 }
 

@@ -176,6 +176,18 @@ fn a_route_added_under_a_read_is_not_in_its_gaps() {
 }
 
 #[test]
+fn gaps_that_new_routes_divide_stay_within_their_bound() {
+    let absent = Absent::new(20_000, &NoMeters);
+    let (start, end) = (
+        TENANT.key().to_vec(),
+        TenantNumber(TENANT.0 + 1).key().to_vec(),
+    );
+    absent.enter(TENANT, absent.moment(TENANT), vec![Gap { start, end }]);
+    (0..1_000).for_each(|number| absent.added(TENANT, &key(&format!("{number:0100}"))));
+    assert!((1..=20_000).contains(&absent.usage().1));
+}
+
+#[test]
 fn gaps_stay_within_their_bound() {
     let absent = Absent::new(20_000, &NoMeters);
     let gap = |tenant: u64, number: u64| Gap {

@@ -8,6 +8,7 @@ use bifrust_mqtt_codec::ReasonCode;
 use super::Delivering;
 use super::write::packet_id_of;
 use crate::connection::ending::Ending;
+use crate::context::scheduler::DELIVERY_WORK;
 use crate::context::timer::Timer;
 use crate::mailbox::Completion;
 use crate::metrics::Drop;
@@ -108,6 +109,7 @@ impl Delivering<'_> {
             let Some(delivery) = persistent.pop() else {
                 return;
             };
+            self.cx.work += DELIVERY_WORK;
             if is_permitted {
                 self.write_entry(&delivery);
             } else {

@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 use super::Delivering;
 use super::write::packet_id_of;
 use crate::connection::ending::Ending;
+use crate::context::scheduler::DELIVERY_WORK;
 use crate::metrics::Drop;
 use crate::reports::dropped_kind;
 use crate::session::charge::Charge;
@@ -84,6 +85,7 @@ impl Delivering<'_> {
             };
             let (is_unchecked, mut item) =
                 (session.queue.is_front_unchecked(), session.queue.pop());
+            self.cx.work += DELIVERY_WORK;
             if is_unchecked {
                 item = item.and_then(|item| self.recheck_queued(item));
             }

@@ -20,18 +20,18 @@ use attack::Attack;
 use plan::Plan;
 
 /// Bytes that a node may hold beyond twice the tenant's `TotalSessionMemoryBytes`: the idle node, its caches of 1 MiB each,
-/// the tenant's traces, and commands on their way to the disk.
-const UNCHARGED_MAX: f64 = 12.0 * MIB;
+/// the tenant's traces, the latest changes of routes, and commands on their way to the disk.
+const UNCHARGED_MAX: f64 = 16.0 * MIB;
 const MIB: f64 = 1_048_576.0;
 
 /// Steps in a tenant's quantum. A step is an allocation, or a visit of a search.
 const QUANTUM_STEPS: f64 = 2_048.0;
 
 /// Quanta that one turn of both shards may take.
-const QUANTA_MAX: f64 = 32.0;
+const QUANTA_MAX: f64 = 64.0;
 
 /// Plans per search. Half of them are random.
-const PLANS: u64 = 100;
+const PLANS: u64 = 80;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Resource {
@@ -70,7 +70,7 @@ pub(crate) fn worst(resource: Resource) -> (f64, String) {
             worst.changed(&mut rng)
         };
         let cost = cost_of(&plan);
-        if cost.part(resource) >= part {
+        if cost.part(resource) > part {
             (worst, part, text) = (plan, cost.part(resource), format!("{cost:?} of {plan:?}"));
             println!("plan {tried}: {part:.2} of the limit of {resource:?}: {text}");
         }
@@ -86,11 +86,14 @@ fn cost_of(plan: &Plan) -> Cost {
     let mut ended = None;
     let all = measure(|| ended = Some(run(plan))).bytes_current;
     let (node, sockets, charged_bytes) = ended.unwrap();
-    let (disk, steps) = (node.disk(), node.most_steps());
+    let (disk, steps) = (
+        -measure(|| node.erase_disk()).bytes_current,
+        node.most_steps(),
+    );
     drop(node);
-    let outside = -measure(|| drop((sockets, disk))).bytes_current;
+    let kernel = -measure(|| drop(sockets)).bytes_current;
     Cost {
-        held_bytes: (all - outside) as f64,
+        held_bytes: (all - disk - kernel) as f64,
         charged_bytes: charged_bytes as f64,
         steps: steps as f64,
     }

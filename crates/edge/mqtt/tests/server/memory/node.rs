@@ -22,7 +22,7 @@ use bifrust_mqtt_codec::{Connack, Connect, Packet, Version};
 use bifrust_plugin_api::{Events, NoMeters, NoRedirect, Unlimited};
 use bifrust_registry::{NodeLease, Registry};
 use bifrust_session_dict::Dict;
-use bifrust_storage::Store;
+
 use bifrust_usage::Usage;
 use bytes::Bytes;
 
@@ -208,9 +208,9 @@ impl Node {
         self.parts.borrow().most_steps
     }
 
-    /// The rows of the node, which stay in memory while the caller holds them.
-    pub(super) fn disk(&self) -> Store {
-        self.parts.borrow().ranges.store.clone()
+    /// Frees the memory that stands for the disk. The node must not run afterwards.
+    pub(super) fn erase_disk(&self) {
+        self.parts.borrow().ranges.erase_disk();
     }
 
     /// A connection whose client does not make the node run.

@@ -1,5 +1,6 @@
 //! The ranges of a cluster with one node, driven by the test's thread.
 
+use std::ops::Bound::Unbounded;
 use std::time::Instant;
 
 use bifrust_kv::sender::Answer;
@@ -8,7 +9,7 @@ use bifrust_kv::testing::host::{Host, Request, Want};
 use bifrust_kv::testing::{Asking, Leaders};
 use bifrust_kv::{Clock, Core, ExecuteError, RangeId, Then};
 use bifrust_model::NodeRef;
-use bifrust_storage::Store;
+use bifrust_storage::{Direction, Keyspace, Store, WriteBatch};
 use bytes::Bytes;
 
 const SERVICES: [&str; 4] = ["registry", "dist", "inbox", "retain"];
@@ -16,7 +17,7 @@ const SERVICES: [&str; 4] = ["registry", "dist", "inbox", "retain"];
 pub(super) struct Ranges {
     pub(super) host: Host,
     this: NodeRef,
-    pub(super) store: Store,
+    store: Store,
     core: Core,
     /// Number of commands so far.
     commands: u64,
@@ -30,16 +31,23 @@ pub(super) struct Ranges {
     pub(super) unanswered: Option<Then<Result<Bytes, ExecuteError>>>,
 }
 
+fn keyspaces() -> Vec<Keyspace> {
+    [
+        bifrust_kv::keyspaces(),
+        bifrust_registry::keyspaces(),
+        bifrust_dist::keyspaces(),
+        bifrust_retain::keyspaces(),
+        bifrust_inbox::keyspaces(),
+    ]
+    .concat()
+}
+
 impl Ranges {
     pub(super) fn new(this: NodeRef, clock: &Clock) -> Self {
-        let keyspaces = [
-            bifrust_kv::keyspaces(),
-            bifrust_registry::keyspaces(),
-            bifrust_dist::keyspaces(),
-            bifrust_retain::keyspaces(),
-            bifrust_inbox::keyspaces(),
-        ];
-        let store = Store::memory(&keyspaces.concat());
+        let store = Store::memory(&keyspaces());
+        let mut config = bifrust_kv::Config::default();
+        // No follower needs applied entries.
+        config.replication.log_bytes_kept = 256 << 10;
         for (range, service) in (1..).zip(SERVICES) {
             let rows = Core::first_rows(RangeId(range), service, &[this.id]);
             store.write_unsynced(rows).unwrap();
@@ -50,13 +58,28 @@ impl Ranges {
             host: Host::new(this.id, clock.clone(), store.clone(), move || now),
             this,
             store,
-            core: Core::new(this.id, bifrust_kv::Config::default(), 0),
+            core: Core::new(this.id, config, 0),
             commands: 0,
             is_disk_stalled: false,
             unsynced: None,
             losing: None,
             unanswered: None,
         }
+    }
+
+    /// Frees the memory that stands for the disk.
+    pub(super) fn erase_disk(&self) {
+        let mut batch = WriteBatch::new();
+        for keyspace in keyspaces() {
+            for row in self
+                .store
+                .read()
+                .range(keyspace, Unbounded, Unbounded, Direction::Forward)
+            {
+                batch.delete(keyspace, row.unwrap().0);
+            }
+        }
+        self.store.write_unsynced(batch).unwrap();
     }
 
     /// The command behind the next `skipped` ones gets no reply.

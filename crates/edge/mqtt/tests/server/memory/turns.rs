@@ -1,11 +1,10 @@
 //! While tenants share a node, long work is divided into turns, and a tenant with much input waits.
 
-use bifrust_model::EventKind;
 use bifrust_mqtt::Config;
-use bifrust_mqtt_codec::{Disconnect, Packet, Publish, Qos, ReasonCode, Version};
+use bifrust_mqtt_codec::{Connect, Packet, Publish, Qos, ReasonCode, Version};
 
 use super::node::{Client, Node};
-use crate::client::{ack, encoded, publish, unmatched, willing};
+use crate::client::{ack, encoded, publish, unmatched};
 
 /// A contended node with this many subscribers of `t`.
 fn with_subscribers(count: usize) -> (Node, Vec<Client>) {
@@ -44,7 +43,7 @@ fn a_large_fan_out_is_written_in_several_turns() {
         .write(&encoded(&message));
     let turns = delivered_per_turn(&node, &subscribers);
     assert_eq!(turns.iter().sum::<usize>(), 1_000);
-    assert!(turns.iter().all(|writes| *writes <= 256), "{turns:?}");
+    assert!(turns.iter().all(|writes| *writes <= 64), "{turns:?}");
 }
 
 #[test]
@@ -65,24 +64,24 @@ fn publishes_that_have_waited_for_the_disk_are_delivered_in_several_turns() {
 }
 
 #[test]
-fn a_disconnect_behind_many_packets_counts_when_the_client_is_taken_over() {
-    let (node, _) = with_subscribers(0);
-    let (old, _) = node.connect(willing(Version::V5, "c", "will"));
-    let message = Packet::Publish(publish("t", Qos::AtMostOnce, 0, ""));
-    let new = node.open(Version::V5, 1 << 10);
-    old.stream.socket.write(&encoded(&message).repeat(10_000));
-    old.stream
-        .socket
-        .write(&encoded(&Packet::Disconnect(Disconnect {
-            reason: ReasonCode::SUCCESS,
-            properties: Default::default(),
-        })));
-    let connect = willing(Version::V5, "c", "will");
+fn packets_that_wait_for_their_turn_are_handled_when_the_client_is_taken_over() {
+    let (node, subscribers) = with_subscribers(1);
+    let (mut old, new) = (node.client("c"), node.open(Version::V5, 1 << 10));
+    // Later messages of the topic wait for no lookup.
+    (0..3).for_each(|_| old.publish("t", Qos::AtMostOnce, 0, "x"));
+    let message = Packet::Publish(publish("t", Qos::AtMostOnce, 0, "x"));
+    old.stream.socket.write(&encoded(&message).repeat(4_000));
+    let connect = Connect::new(Version::V5, "c");
     new.stream
         .socket
         .write(&encoded(&Packet::Connect(Box::new(connect))));
-    node.pass(1_000);
-    assert_eq!(node.count(EventKind::WillDisted), 0);
+    assert_eq!(
+        delivered_per_turn(&node, &subscribers)
+            .iter()
+            .sum::<usize>(),
+        4_003
+    );
+    assert_eq!(old.read_end(), Some(ReasonCode::SESSION_TAKEN_OVER));
 }
 
 #[test]

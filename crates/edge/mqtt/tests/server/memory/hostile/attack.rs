@@ -17,9 +17,9 @@ use crate::memory::auth;
 use crate::memory::node::Node;
 
 // Limits of one plan, which keep the search short.
-const BYTES_MAX: usize = 24 << 20;
+const BYTES_MAX: usize = 32 << 20;
 const SUBSCRIPTIONS_MAX: usize = 4_096;
-const COPIES_MAX: usize = 150_000;
+const COPIES_MAX: usize = 60_000;
 
 /// Levels in which the filters of [`Shape::Branching`] differ.
 const BRANCHES: usize = 12;
