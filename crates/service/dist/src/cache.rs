@@ -22,6 +22,7 @@ use ahash::RandomState;
 use bifrust_model::{TenantNumber, TopicFilter};
 use bifrust_plugin_api::{Counter, Gauge, Meter, Meters};
 use bytestring::ByteString;
+use papaya::Guard as _;
 use hashbrown::Equivalent;
 
 use crate::{Config, MatchError, Matched, Then};
@@ -39,6 +40,9 @@ pub(crate) type Waiter = Then<Result<Arc<Matched>, MatchError>>;
 /// Number of parts of the index. All topics of a tenant are in one, so that a tenant that fills the
 /// cache evicts its own matches first.
 const PARTS: usize = 16;
+
+/// The map frees removed matches in batches of dozens for each thread. One above this size is freed without waiting.
+const LARGE_BYTES: usize = 16 << 10;
 
 /// A cached topic. It owns a copy, because a slice of a packet would keep the packet's buffer in
 /// memory.
@@ -220,7 +224,11 @@ impl Cache {
 
     /// Removes from the map a match that has left the index, and marks it stale.
     fn forget(&self, removed: &Kept) {
-        self.map.pin().remove(&removed.key);
+        let guard = self.map.guard();
+self.map.remove(&removed.key, &guard);
+if removed.bytes > LARGE_BYTES {
+    guard.flush();
+}
         removed.matched.set_stale();
         self.entries.fetch_sub(1, Ordering::Relaxed);
         self.bytes.fetch_sub(removed.bytes, Ordering::Relaxed);
