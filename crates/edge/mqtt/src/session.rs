@@ -199,6 +199,14 @@ impl Session {
         ready + queued + self.inbound.bytes() + (names + lists).saturating_sub(INCLUDED_BYTES)
     }
 
+    /// Frees the receivers of the last topic if the caches no longer have them: no limit would count their memory.
+    pub(crate) fn free_stale_matches(&mut self) {
+        if let Some(last) = &mut self.last_topic {
+            last.matched.take_if(|it| it.is_stale_unused());
+            last.local.take_if(|it| it.is_stale());
+        }
+    }
+
     /// Set while messages of a persistent session are checked against changed rules.
     pub(crate) fn recheck(&mut self) -> Option<&mut Recheck> {
         self.persistent.as_mut()?.recheck.as_deref_mut()

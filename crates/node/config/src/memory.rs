@@ -18,7 +18,7 @@
 //! | queues of transient sessions (`mqtt`) | 16/96 | | in the fullest, QoS 0 is dropped, others end the session (0x97) |
 //! | messages of persistent sessions, ready to send (`mqtt`) | a quarter of the share for transient sessions | | those for slow clients are dropped, and read again |
 //!
-//! Not included: connections and their buffers, live subscriptions, the queues of sinks, the
+//! Not included: connections and their input and output, live subscriptions, the queues of sinks, the
 //! engine's memory while it compacts tables, and the program itself.
 
 use std::fs;

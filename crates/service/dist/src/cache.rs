@@ -22,8 +22,8 @@ use ahash::RandomState;
 use bifrust_model::{TenantNumber, TopicFilter};
 use bifrust_plugin_api::{Counter, Gauge, Meter, Meters};
 use bytestring::ByteString;
-use papaya::Guard as _;
 use hashbrown::Equivalent;
+use papaya::Guard as _;
 
 use crate::{Config, MatchError, Matched, Then};
 
@@ -225,10 +225,10 @@ impl Cache {
     /// Removes from the map a match that has left the index, and marks it stale.
     fn forget(&self, removed: &Kept) {
         let guard = self.map.guard();
-self.map.remove(&removed.key, &guard);
-if removed.bytes > LARGE_BYTES {
-    guard.flush();
-}
+        self.map.remove(&removed.key, &guard);
+        if removed.bytes > LARGE_BYTES {
+            guard.flush();
+        }
         removed.matched.set_stale();
         self.entries.fetch_sub(1, Ordering::Relaxed);
         self.bytes.fetch_sub(removed.bytes, Ordering::Relaxed);

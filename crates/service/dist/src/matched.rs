@@ -64,6 +64,11 @@ impl Matched {
     /// this before each use of a match that you keep, and match the topic again if it is true.
     pub fn is_stale(&self) -> bool {
         self.note_use();
+        self.is_stale_unused()
+    }
+
+    /// The same for a holder that is not about to use the match, which therefore stays no longer in the cache.
+    pub fn is_stale_unused(&self) -> bool {
         self.is_stale.load(Ordering::Acquire)
     }
 

@@ -233,6 +233,9 @@ impl UsageCounters {
         for slot in from..self.measured {
             if let Some(connection) = connections.at(slot as u32) {
                 let id = connection.counter;
+                if let Some(session) = connection.publisher() {
+                    session.free_stale_matches();
+                }
                 let bytes = connection.held_bytes();
                 self.get(id).queued.1 += i64::try_from(bytes).unwrap_or(0);
             }

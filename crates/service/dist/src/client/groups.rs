@@ -140,9 +140,9 @@ impl Inner {
                 Member::new(id, options, load)
             });
             let mut members: Vec<_> = members.collect();
-// It may have the spare capacity of the list that it was made of, which the cache would not count.
-members.shrink_to_fit();
-Group::new(routes.filter, members)
+            // It may have the spare capacity of the list that it was made of, which the cache would not count.
+            members.shrink_to_fit();
+            Group::new(routes.filter, members)
         };
         let groups = found.into_iter().map(of_routes);
         groups.filter(|group| !group.members.is_empty()).collect()
