@@ -42,7 +42,12 @@ key = "a key for the nodes on one machine"
 
 @contextlib.contextmanager
 def started(
-    program: pathlib.Path, folder: pathlib.Path, count: int, is_dev: bool = True, more: str = "", is_cluster: bool = False
+    program: pathlib.Path,
+    folder: pathlib.Path,
+    count: int,
+    is_dev: bool = True,
+    more: str = "",
+    is_cluster: bool = False,
 ) -> Iterator[list[compare.Broker]]:
     """Nodes that are ready. Several form a cluster; a single one does so only with `is_cluster`."""
     ports = [compare.free_port() for _ in range(count)]

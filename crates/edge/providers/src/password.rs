@@ -127,6 +127,11 @@ impl PasswordAuth {
         (self.inner.accounts).with(tenant, user, |account| account.hash.is_some()) == Some(true)
     }
 
+    /// Whether the file or the registry has an account for this name, with or without a password.
+    pub fn has_account(&self, tenant: &bifrust_model::TenantName, user: &str) -> bool {
+        self.inner.accounts.with(tenant, user, |_| ()).is_some()
+    }
+
     /// Applies changes of the registry's users. Each hides the user of the same name in the file.
     pub fn change_users(&self, changes: Vec<UserChange>) {
         self.inner.accounts.change_registry(changes);

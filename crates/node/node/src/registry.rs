@@ -47,7 +47,7 @@ pub(crate) fn watch(
             passwords.change_users(changes);
             // A user of the same name in the users file takes the sessions over.
             for (tenant, user) in gone {
-                if !passwords.has_user(&tenant, &user) {
+                if !passwords.has_account(&tenant, &user) {
                     removed.add(tenant, user);
                 }
             }

@@ -41,8 +41,9 @@ pub(crate) type Waiter = Then<Result<Arc<Matched>, MatchError>>;
 /// cache evicts its own matches first.
 const PARTS: usize = 16;
 
-/// The map frees removed matches in batches of dozens for each thread. One above this size is freed without waiting.
-const LARGE_BYTES: usize = 16 << 10;
+/// The map frees removed matches in batches of dozens for each thread. One above this size ends its batch, which
+/// costs a system call.
+const LARGE_BYTES: usize = 64 << 10;
 
 /// A cached topic. It owns a copy, because a slice of a packet would keep the packet's buffer in
 /// memory.

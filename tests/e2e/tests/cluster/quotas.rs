@@ -202,6 +202,21 @@ fn space_of_persistent_sessions() {
 }
 
 #[test]
+fn retained_messages_keep_their_order_while_the_queues_are_full() {
+    let it = Limited::on(3, "TotalPersistentSessionSpaceBytes", 0);
+    let mut client = it.connect(Connect::v5("c"));
+    let both = [message("t", 1), message("t", 0)].into_iter().zip(1..);
+    let bytes = both.flat_map(|(message, id)| message.retain().id(id).encode(Version::V5));
+    client.send(&Vec::from_iter(bytes));
+    assert_eq!(
+        [client.next_ack().code, client.next_ack().code],
+        [NO_SUBSCRIBERS; 2]
+    );
+    client.subscribe("t", 1);
+    client.expect_silence();
+}
+
+#[test]
 fn wills_fill_no_queue_beyond_the_space_of_persistent_sessions() {
     let it = Limited::new("TotalPersistentSessionSpaceBytes", 100_000);
     for (id, filter) in [("away", "wills/many"), ("empty", "wills/one")] {

@@ -19,6 +19,8 @@ pub(crate) enum Stage {
     Will,
     /// Its QoS 2 identifier to become durable.
     Begin,
+    /// The preview of another retained publish, whose copy must be stored first.
+    Order,
     /// Its retained copy to become durable.
     Store,
     /// The lookup of its receivers.
@@ -99,6 +101,8 @@ pub(crate) struct Inbound {
     unanswered: u32,
     /// Whether some publishes may have to wait for the will of an earlier connection. The shard knows which.
     pub(crate) has_holds: bool,
+    /// Whether a retained publish waits for a preview of its receivers.
+    pub(crate) has_preview: bool,
 }
 
 impl Inbound {

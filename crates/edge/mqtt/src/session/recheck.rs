@@ -13,12 +13,16 @@ use crate::subscriptions::trie::Trie;
 pub(crate) struct Recheck {
     /// Permitted filters that are not in `trie` yet. Most sessions have no message to check.
     permitted: Vec<TopicFilter>,
+    /// Filters that were taken away. A late answer under earlier rules may have permitted them.
+    taken: Vec<TopicFilter>,
     trie: Trie,
     bytes: usize,
     /// The answers of providers and of the inbox service for which all messages wait.
     pub(crate) awaited: usize,
     /// Entries from this number on were queued under the present rules; `None` until the subscriptions are judged.
     pub(crate) until: Option<u64>,
+    /// Whether a provider was asked about a topic under the present rules, and has not answered.
+    pub(crate) is_asking: bool,
     /// The latest topic that a provider was asked about, and its answer.
     pub(crate) answer: Option<(Topic, bool)>,
 }
@@ -37,10 +41,17 @@ impl Recheck {
         self.permitted.push(filter);
     }
 
+    pub(crate) fn forbid(&mut self, filters: &[TopicFilter]) {
+        self.taken.extend_from_slice(filters);
+    }
+
     /// Whether a permitted subscription matches the topic, and the steps that it took to find out.
     pub(crate) fn covers(&mut self, topic: &Topic) -> (bool, usize) {
         for filter in std::mem::take(&mut self.permitted) {
             self.trie.insert(filter.plain(), 0);
+        }
+        for filter in std::mem::take(&mut self.taken) {
+            self.trie.remove(filter.plain());
         }
         let mut found = SmallVec::new();
         let steps = self.trie.find(topic.as_str(), &mut found);

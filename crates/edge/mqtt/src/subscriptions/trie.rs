@@ -71,7 +71,7 @@ impl Trie {
         *self.end_mut(at, is_multi) = number;
     }
 
-    pub(super) fn remove(&mut self, filter: &str) {
+    pub(crate) fn remove(&mut self, filter: &str) {
         let (mut at, (mut rest, is_multi)) = (None, without_multi(filter));
         while let Some(text) = rest {
             let Some(child) = self.child(at, split(text).0) else {

@@ -101,8 +101,9 @@ async fn end_sessions(
     let (passwords, name) = (passwords.clone(), tenant.name.clone());
     let is_chosen = move |session: &StoredSession| {
         let user = session.user.as_deref().unwrap_or_default();
-        (removals.get(user))
-            .is_some_and(|it| session.connected_at <= it.stamp || !passwords.has_user(&name, user))
+        (removals.get(user)).is_some_and(|it| {
+            session.connected_at <= it.stamp || !passwords.has_account(&name, user)
+        })
     };
     let ended = ask(|done| inbox.end_chosen_sessions(tenant.number, Box::new(is_chosen), done));
     match ended.await {

@@ -151,6 +151,17 @@ impl Inbox {
         Some(session_state.durable_next)
     }
 
+    /// The same, but the highest number while this node may not have heard of all messages.
+    pub fn queue_end_at_most(&self, session: &SessionRef) -> u64 {
+        let state = self
+            .hub()
+            .online
+            .session_state(&session.key(), session.epoch);
+        state
+            .filter(|it| it.may_lack.is_none())
+            .map_or(u64::MAX, |it| it.durable_next)
+    }
+
     fn read<T: 'static>(
         &self,
         session: &SessionKey,

@@ -15,7 +15,7 @@ use crate::metrics::Drop;
 use crate::session::Session;
 use crate::session::persistent::Persistent;
 use crate::session::queue::{Body, Outgoing};
-use crate::session::window::packet_id;
+use crate::session::window::{Pubrec, packet_id};
 
 /// Milliseconds until a refused call to the inbox service is repeated.
 const RETRY_MS: u64 = 500;
@@ -114,7 +114,7 @@ impl Delivering<'_> {
                 self.write_entry(&delivery);
             } else {
                 self.report_forbidden(&delivery.message, delivery.qos);
-                self.skip(&delivery);
+                self.skip(&delivery, true);
             }
         }
     }
@@ -154,12 +154,12 @@ impl Delivering<'_> {
         if !is_withheld && !scans.is_some_and(|scans| scans.passes_over(delivery)) {
             return false;
         }
-        self.skip(delivery);
+        self.skip(delivery, is_withheld);
         true
     }
 
     /// Finishes an entry that is not sent.
-    fn skip(&mut self, delivery: &Delivery) {
+    fn skip(&mut self, delivery: &Delivery, is_forbidden: bool) {
         let Some(session) = self.connection.session() else {
             return;
         };
@@ -168,8 +168,15 @@ impl Delivering<'_> {
             // entries count as sent.
             session.window.sent(delivery.seq, delivery.qos);
         }
+        // The client may hold its identifier, and would take a later message for a duplicate. PUBREL frees it.
+        let needs_release =
+            is_forbidden && delivery.possibly_sent && delivery.qos == Qos::ExactlyOnce;
+        let settle = match needs_release.then(|| session.window.pubrec(packet_id(delivery.seq))) {
+            Some(Ok(Pubrec::New(seq))) => Settle::Received(seq),
+            _ => Settle::Done(delivery.seq),
+        };
         if let Some(persistent) = &mut session.persistent {
-            persistent.settle(Settle::Done(delivery.seq));
+            persistent.settle(settle);
         }
     }
 

@@ -83,8 +83,11 @@ impl Delivering<'_> {
             let Some(session) = self.connection.session() else {
                 return;
             };
-            let (is_unchecked, mut item) =
-                (session.queue.is_front_unchecked(), session.queue.pop());
+            let is_unchecked = session.queue.is_front_unchecked();
+            if is_unchecked && session.recheck().is_some_and(|it| it.awaited > 0) {
+                return;
+            }
+            let mut item = session.queue.pop();
             self.cx.work += DELIVERY_WORK;
             if is_unchecked {
                 item = item.and_then(|item| self.recheck_queued(item));

@@ -1,9 +1,11 @@
 //! Checks messages that were queued before the client's rules changed, when their turn comes.
 
-use bifrust_model::{Message, Qos, Topic};
+use bifrust_model::{EventKind, Message, Qos, Topic};
+use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::{Access, Action, Answer};
 
 use super::Delivering;
+use crate::connection::ending::Ending;
 use crate::context::scheduler::MATCH_WORK;
 use crate::mailbox::{Completion, Handoff};
 use crate::reports::dropped_kind;
@@ -21,7 +23,10 @@ impl Delivering<'_> {
             .map(|it| (it.message.topic.clone(), it.qos));
         let recheck = persistent.recheck.as_mut().filter(|it| it.awaited == 0)?;
         if recheck.until.is_none_or(|until| next >= until) {
-            persistent.recheck = None;
+            // QoS 0 messages in memory need it too.
+            if !session.queue.is_front_unchecked() {
+                persistent.recheck = None;
+            }
             return Some(true);
         }
         let (topic, qos) = front?;
@@ -36,9 +41,11 @@ impl Delivering<'_> {
         let filter = topic.as_str();
         let auth = &*self.cx.edge.services.auth;
         match session.access(auth, Action::Subscribe { filter, qos }) {
-            Answer::Now(access) => Some(self.is_granted(access)),
+            Answer::Now(access) => self.is_granted(access),
             Answer::Later(later) => {
-                session.recheck()?.awaited += 1;
+                let recheck = session.recheck()?;
+                recheck.awaited += 1;
+                recheck.is_asking = true;
                 let answered = move |access| Completion::TopicReviewed(topic, access);
                 self.cx.ask(self.id, later, answered);
                 None
@@ -49,8 +56,10 @@ impl Delivering<'_> {
     /// Takes a provider's answer about the topic of the next entry.
     pub(crate) fn topic_reviewed(&mut self, topic: Topic, access: Access) {
         let is_granted = self.is_granted(access);
-        if let Some(recheck) = self.connection.session().and_then(|it| it.recheck()) {
-            recheck.answer = Some((topic, is_granted));
+        if let Some(recheck) = self.connection.session().and_then(|it| it.recheck())
+            && std::mem::take(&mut recheck.is_asking)
+        {
+            recheck.answer = is_granted.map(|is_granted| (topic, is_granted));
         }
         self.end_awaiting();
     }
@@ -69,16 +78,29 @@ impl Delivering<'_> {
         recheck.awaited = recheck.awaited.saturating_sub(1);
         if recheck.awaited == 0 {
             let inbox = &self.cx.edge.services.inbox;
-            let queue_end = || inbox.queue_end(&persistent.session).unwrap_or(u64::MAX);
+            let queue_end = || inbox.queue_end_at_most(&persistent.session);
             recheck.until.get_or_insert_with(queue_end);
             self.client().mark_dirty();
         }
     }
 
-    fn is_granted(&mut self, access: Access) -> bool {
+    /// `None` if the check has failed. The message then stays in the queue, for the next connection.
+    fn is_granted(&mut self, access: Access) -> Option<bool> {
         let session = self.connection.session();
         let bypass = session.is_some_and(|it| it.tenant.settings.load().by_pass_perm_check_error);
-        self.client().is_granted(access, bypass)
+        let has_failed = access.is_err() && !bypass;
+        let is_granted = self.client().is_granted(access, bypass);
+        if !has_failed {
+            return Some(is_granted);
+        }
+        let why = "a queued message could not be checked against the client's rules";
+        self.client().close_later(Ending::of(
+            EventKind::ServerBusy,
+            ReasonCode::SERVER_BUSY,
+            why,
+        ));
+        self.connection.session()?.recheck()?.awaited += 1;
+        None
     }
 
     /// Returns a message from the queue in memory if one of the remaining subscriptions matches it. That of a group goes
@@ -88,6 +110,13 @@ impl Delivering<'_> {
         let session = self.connection.session()?;
         let is_subscribed = match &item.body {
             Body::Shared(shared) => session.subscriptions.get(&shared.filter).is_some(),
+            body if session.persistent.is_some() => {
+                let (is_covered, steps) = session
+                    .recheck()
+                    .map_or((true, 0), |it| it.covers(&body.topic));
+                self.cx.work += MATCH_WORK * steps as u64;
+                is_covered
+            }
             body => {
                 let local = self.cx.match_locally(session.tenant.number, &body.topic);
                 local.targets.iter().any(|it| it.slot == self.id.slot)

@@ -30,7 +30,10 @@ impl Publishing<'_> {
             PublishStep::Begun(result) => self.publish_begun(number, result),
             PublishStep::Retained(result) => self.publish_retained(number, result),
             PublishStep::Matched(result) => self.publish_matched(number, result),
-            PublishStep::Previewed(result) => self.previewed(number, result),
+            PublishStep::Previewed(result) => {
+                self.previewed(number, result);
+                self.end_preview();
+            }
             PublishStep::Turn => return Ok(Next::Advance),
             PublishStep::Picked(orphan, result) => self.picked(number, orphan, result),
         }
@@ -81,16 +84,21 @@ impl Publishing<'_> {
     }
 
     /// Stores the retained copy before the message is routed, unless the message need not wait.
-    fn store_copy(&mut self, number: u64) {
+    pub(super) fn store_copy(&mut self, number: u64) {
         let edge = self.cx.edge.clone();
         let Some(session) = self.connection.publisher() else {
             return;
         };
+        let has_preview = session.inbound.has_preview;
         let Some(waiting) = session.inbound.get(number) else {
             return;
         };
         if !waiting.publication.message.retain || waiting.is_stored {
             return self.match_waiting(number);
+        }
+        if has_preview {
+            waiting.stage = Stage::Order;
+            return;
         }
         let message = &waiting.publication.message;
         if !waits_for_copy(&edge.services.retain, message, waiting.token.is_some()) {

@@ -50,8 +50,35 @@ impl Publishing<'_> {
             .look_up(self.id, tenant, &message.topic, move |result| {
                 Completion::Step(number, PublishStep::Previewed(result))
             });
+        if let Some(session) = self.connection.publisher() {
+            session.inbound.has_preview = true;
+        }
         self.wait_for_stores();
         true
+    }
+
+    /// Lets the retained publishes go on that have waited for a preview, until one of them needs its own.
+    pub(super) fn end_preview(&mut self) {
+        let Some(session) = self.connection.publisher() else {
+            return;
+        };
+        session.inbound.has_preview = false;
+        for number in session.inbound.numbers() {
+            let Some(session) = self
+                .connection
+                .publisher()
+                .filter(|it| !it.inbound.has_preview)
+            else {
+                return;
+            };
+            if session
+                .inbound
+                .get(number)
+                .is_some_and(|it| it.stage == Stage::Order)
+            {
+                self.store_copy(number);
+            }
+        }
     }
 
     /// Refuses the message if a persistent session would store it, and stores its retained copy otherwise.

@@ -179,7 +179,7 @@ impl Subscribing<'_> {
         session.queue.doubt_all();
         if session.persistent.is_some() {
             let reference = session.reference();
-            self.await_for_recheck(|_| {});
+            self.await_for_recheck(|recheck| recheck.forbid(&filters));
             let done = self.cx.reply(self.id, Completion::TakenAway);
             self.cx
                 .edge

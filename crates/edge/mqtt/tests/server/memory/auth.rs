@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use bifrust_model::{ClientInfo, TenantName};
 use bifrust_plugin_api::{
-    Access, Action, Answer, Auth, AuthAnswer, AuthRequest, Granted, Refusal, Review,
+    Access, Action, Answer, Auth, AuthAnswer, AuthError, AuthRequest, Granted, Refusal, Review,
 };
 use tokio::sync::oneshot;
 
@@ -17,6 +17,8 @@ pub(super) fn tenant() -> TenantName {
 #[derive(Default)]
 pub(super) struct Provider {
     is_late: AtomicBool,
+    /// While set, checks of permissions for the filter `gone` fail.
+    pub(super) is_failing: AtomicBool,
     /// The filters that no client may subscribe to.
     forbidden: Mutex<Vec<&'static str>>,
     /// The questions without an answer, oldest first.
@@ -80,6 +82,11 @@ impl Auth for Provider {
     }
 
     fn access(&self, _: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access> {
+        if self.is_failing.load(Ordering::Relaxed)
+            && matches!(action, Action::Subscribe { filter: "gone", .. })
+        {
+            return self.ask(|_| Err(AuthError::Failed("no database".to_owned())));
+        }
         let forbidden = self.forbidden.lock().unwrap();
         let is_forbidden =
             matches!(action, Action::Subscribe { filter, .. } if forbidden.contains(&filter));

@@ -1,6 +1,7 @@
 //! Messages that were queued under earlier rules are checked before they are delivered.
 
 use std::num::NonZeroU16;
+use std::sync::atomic::Ordering;
 
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
@@ -69,6 +70,55 @@ fn a_slow_client_gets_only_what_the_present_rules_allow() {
         client.expect_nothing();
         assert_eq!(node.count(EventKind::Qos1Dropped), 2);
     }
+}
+
+#[test]
+fn a_check_that_fails_leaves_the_message_for_the_next_connection() {
+    let node = Node::start();
+    let mut client = subscriber(&node, staying(Version::V5, "c"));
+    publish_all(&node, &["gone"]);
+    client.send(&unsubscribe("gone"));
+    client.reset();
+    node.provider.is_failing.store(true, Ordering::Relaxed);
+    let (mut client, _) = node.connect(staying(Version::V5, "c"));
+    node.pass(1_000);
+    assert_eq!(client.read_end(), Some(ReasonCode::SERVER_BUSY));
+    node.provider.is_failing.store(false, Ordering::Relaxed);
+    node.connect(staying(Version::V5, "c"))
+        .0
+        .expect("gone", "x");
+}
+
+#[test]
+fn a_forbidden_message_of_qos_2_that_may_have_been_sent_is_released() {
+    let node = Node::start();
+    let (mut client, _) = node.connect(staying(Version::V5, "c"));
+    client.subscribe("secret", Qos::ExactlyOnce);
+    node.client("publisher")
+        .publish_acked("secret", Qos::ExactlyOnce, 1, "x");
+    let id = client.read_publish().packet_id.unwrap().get();
+    client.reset();
+    node.provider.forbid("secret");
+    let (mut client, _) = node.connect(staying(Version::V5, "c"));
+    assert_eq!(client.read(), Packet::Pubrel(ack(id)));
+}
+
+#[test]
+fn a_stalled_persistent_session_keeps_the_qos_0_messages_of_its_other_subscriptions() {
+    let node = Node::start();
+    let mut client = node.open(Version::V5, 1 << 10);
+    client.send(&Packet::Connect(Box::new(staying(Version::V5, "c"))));
+    client.read_connack();
+    client.subscribe("secret", Qos::AtMostOnce);
+    client.subscribe("open", Qos::AtMostOnce);
+    let (mut publisher, large) = (node.client("publisher"), "x".repeat(500_000));
+    for (topic, payload) in [("open", &*large), ("secret", "x"), ("open", "x")] {
+        publisher.publish(topic, Qos::AtMostOnce, 0, payload);
+    }
+    node.provider.forbid("secret");
+    node.pass(1_000);
+    client.expect("open", &large);
+    client.expect("open", "x");
 }
 
 #[test]
