@@ -72,7 +72,11 @@ impl Diagnosis {
         duration: Duration,
     ) -> Result<(), TooManyTraces> {
         self.discard_traces_of_deleted(&watch.tenant);
-        (self.0.traces).start(id, watch, duration, self.0.clock.boot_ms())
+        let tenant = watch.tenant.clone();
+        (self.0.traces).start(id, watch, duration, self.0.clock.boot_ms())?;
+        // Binds it now, because this node may see no client of the tenant.
+        self.discard_traces_of_deleted(&tenant);
+        Ok(())
     }
 
     /// The tenant's traces: the running ones, and those that ended a short time ago.

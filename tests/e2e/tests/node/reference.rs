@@ -95,9 +95,10 @@ MQTT 3 has fewer reason codes: CONNACK says 0x03 and SUBACK 0x80. A refused PUBL
 ## What still works at a limit
 
 Lowering a limit removes nothing and disconnects nobody. At or above a limit, a client can still replace its own connection, resume its stored session,
-repeat a subscription, clear a retained message, and replace one with a message that is not larger.
+repeat a subscription, clear a retained message, and replace one with a message that is not larger, unless a session would store it in queues that are
+at their quota.
 
-No quota skips a subscriber of a message that was acknowledged. Where BifroMQ skips subscribers or refuses an UNSUBSCRIBE, the client pauses: the broker
+No quota skips a subscriber of a message that was acknowledged, except [of one that clears a retained message](#how-far-a-total-can-be-exceeded). Where BifroMQ skips subscribers or refuses an UNSUBSCRIBE, the client pauses: the broker
 does not read from it until the tenant is within its rate again, for at most a minute at a time. So a rate of 0 slows clients down without stopping them
 entirely. Use is charged afterwards, so the message that causes a pause can be far above the rate.
 A client that only acknowledges messages is not paused. One that also publishes can be: the broker then answers no PINGREQ and reads no acknowledgement,

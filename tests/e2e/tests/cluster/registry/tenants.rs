@@ -167,6 +167,11 @@ fn a_later_tenant_cannot_read_the_traces_of_a_deleted_one() {
     client.expect_disconnect(ADMINISTRATIVE_ACTION);
     run(&api, "tenant create acme", "");
     assert_eq!(api.list(traces), Vec::<Value>::new());
+    // Nor one without entries.
+    api.post(traces, &json!({"client_id": "c"})).ok();
+    run(&api, "tenant delete acme", "");
+    run(&api, "tenant create acme", "");
+    assert_eq!(api.list(traces), Vec::<Value>::new());
 }
 
 #[test]

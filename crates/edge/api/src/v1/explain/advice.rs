@@ -13,7 +13,8 @@ pub(super) const NO_HISTORY: &str = "It may have disconnected normally, or use a
     bifrust_connections_refused_total. To watch the next attempt, run `bifrust trace --client ID`.";
 
 pub(super) const FULL_QUEUE: &str = "The receiver is offline or slower than its publishers. Let it read faster, spread the \
-    load with a shared subscription, or raise the settings SessionInboxSize and SessionInboxBytes.";
+    load with a shared subscription, or raise the settings SessionInboxSize and SessionInboxBytes. At the quota \
+    TotalPersistentSessionSpaceBytes, a queue is full at 64 KiB.";
 
 pub(super) const NO_PERMISSION: &str =
     "Check the topic rules of the client's user or token, and add one that allows the topic.";
@@ -144,7 +145,7 @@ pub(super) fn of(entry: &Happening) -> Option<&'static str> {
         | Kind::MatchRetainError
         | Kind::MsgRetainedError => {
             "The broker was overloaded, short of disk space, or could not reach other nodes. Run `bifrust status`; the \
-             client should try again."
+             client should try again. Beside other tenants, a higher weight lets this one have more work under way."
         }
         _ => return None,
     })
