@@ -307,3 +307,18 @@ pub(super) fn inbox_error(error: InboxError) -> Refused {
         ),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_of_length_holds_for_a_client_id_that_credentials_name() {
+        let connect = Connect::new(Version::V5, "c");
+        let is_accepted = |len| {
+            let named = ClientId::new(&"c".repeat(len)).unwrap();
+            settings(&connect, Some(&named), 20, &Settings::default()).is_ok()
+        };
+        assert_eq!([1_024, 1_025].map(is_accepted), [true, false]);
+    }
+}
