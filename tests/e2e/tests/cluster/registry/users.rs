@@ -183,5 +183,6 @@ fn the_stored_sessions_of_a_removed_user_end() {
         "other"
     );
     run(&api, "user add --user removed", "secret");
-    assert!(!broker.connect(&stored("away", "removed")).is_present);
+    connect(0, &login("probe", "removed", "secret"));
+    assert!(!Client::connect(broker.tcp_of(0), &stored("away", "removed")).is_present);
 }
