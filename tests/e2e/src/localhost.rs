@@ -8,13 +8,14 @@ const PORTS: Range<u16> = 20_000..32_768;
 
 /// A TCP address that is free, and that no other test takes until this process ends.
 pub fn reserve() -> SocketAddr {
-    loop {
+    for _ in PORTS {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, fastrand::u16(PORTS)));
         if let Some(reservation) = try_reserve(address) {
             std::mem::forget(reservation);
             return address;
         }
     }
+    panic!("found no free port of 127.0.0.1 in {PORTS:?}");
 }
 
 /// The UDP port with the same number is the lock between tests.

@@ -64,6 +64,8 @@ pub(crate) struct Record {
     /// Number of sessions of a client that have ended, or may have.
     ended_sessions: BTreeMap<u8, u32>,
     changes: Vec<groups::Change>,
+    stalls: Vec<groups::Stall>,
+
     retained: retained::Known,
     /// When processes have ended.
     ended_processes: Vec<Duration>,

@@ -193,7 +193,10 @@ impl Brokers {
         if is_transient(client) {
             found.open.clear();
             found.received.clear();
-            found.request = None;
+            if let Some(request) = found.request.take() {
+                self.record.end_request(client, request.since..world.now());
+            }
+
             found.watches = false;
             self.record.end_session(client, world.now())?;
         }

@@ -49,6 +49,7 @@ impl Brokers {
                     let what = format!("client {client} got {packet:?} without a request");
                     return Err(("acknowledgements keep the order", what));
                 };
+                self.record.end_request(client, request.since..world.now());
                 if request.subscribes {
                     (self.record).subscribed(client, request.filter, is_done, world.now());
                 } else if is_done {

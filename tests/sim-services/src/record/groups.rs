@@ -1,6 +1,7 @@
 //! What members of shared groups have to get.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use bifrust_mqtt_codec::Qos;
@@ -16,6 +17,13 @@ const KNOWN_AFTER: Duration = Duration::from_millis(300);
 /// How long after its acknowledgement a message may be only in the memory of a node, on its way between transient
 /// members: during faults, and after them.
 const MOVES_FOR: (Duration, Duration) = (Duration::from_secs(25), Duration::from_secs(4));
+
+/// A transient client has waited this long for SUBACK or UNSUBACK. Its broker reads no acknowledgements meanwhile, so
+/// messages for the client stay in memory. A request between nodes that a fault has lost can cause 10 s of this.
+pub(super) struct Stall {
+    client: u8,
+    time: Range<Duration>,
+}
 
 /// A client has joined or left a group, or, without a group, has connected or disconnected.
 pub(super) struct Change {
@@ -79,7 +87,15 @@ impl Record {
         open.filter_map(move |sent| sent.shares.get_mut(&group))
     }
 
+    /// A client has the answer to its SUBSCRIBE or UNSUBSCRIBE, or has stopped waiting for it.
+    pub(crate) fn end_request(&mut self, client: u8, time: Range<Duration>) {
+        if is_transient(client) && time.end > time.start + KNOWN_AFTER {
+            self.stalls.push(Stall { client, time });
+        }
+    }
+
     /// A process has ended.
+
     pub(crate) fn end_process(&mut self, now: Duration) {
         self.ended_processes.push(now);
     }
@@ -196,7 +212,13 @@ impl Record {
                 return false;
             };
             let latest = (until + MOVES_FOR.0).min(until.max(calm + MOVES_FOR.1) + MOVES_FOR.1);
-            let moves = sent.since..latest;
+            let stalls = self.stalls.iter().filter(|stall| {
+                let overlaps = stall.time.start < until && sent.since < stall.time.end;
+                overlaps && !share.barred.contains(&stall.client)
+            });
+            let ends = stalls.map(|stall| stall.time.end + MOVES_FOR.1);
+            let moves = sent.since..ends.fold(latest, Ord::max);
+
             share.is_lost() && !self.ended_processes.iter().any(|at| moves.contains(at))
         };
         let lost = self.messages.iter().filter(|(_, sent)| is_lost(sent));

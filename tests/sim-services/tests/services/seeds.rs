@@ -58,3 +58,9 @@ fn a_seed_in_which_an_operator_changes_stored_sessions_finds_nothing() {
 fn a_seed_in_which_qos_0_messages_take_two_ways_finds_nothing() {
     passed(1_798_562_203);
 }
+
+/// A transient member waits 6 s for SUBACK, and its node loses power 141 ms after the member's queue has begun to move.
+#[test]
+fn a_seed_in_which_messages_of_a_group_end_with_the_node_of_a_stalled_member_finds_nothing() {
+    passed(649);
+}
