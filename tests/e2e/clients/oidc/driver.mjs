@@ -1,7 +1,7 @@
 // Runs an OpenID provider with one client, `pump-7`. Prints its issuer, then one token for each line of its input.
 // The line "rotate" first replaces the signing key.
 
-import { generateKeyPairSync } from "node:crypto";
+import { createPrivateKey, generateKeyPairSync } from "node:crypto";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { createInterface } from "node:readline";
@@ -17,7 +17,14 @@ const issuer = `http://127.0.0.1:${server.address().port}`;
 
 /** @returns {import("node:http").RequestListener} a provider with a new key */
 function newProvider() {
-  const { privateKey } = generateKeyPairSync("rsa", { modulusLength: 2048 });
+  // Node.js 20 deadlocks if it collects the job that generated a key while it exports that key as JWK. A key that was
+  // read from PEM shares no lock with the job.
+  const pair = generateKeyPairSync("rsa", {
+    modulusLength: 2048,
+    publicKeyEncoding: { type: "spki", format: "pem" },
+    privateKeyEncoding: { type: "pkcs8", format: "pem" },
+  });
+  const privateKey = createPrivateKey(pair.privateKey);
   const client = { client_id: "pump-7", client_secret: "secret", grant_types: ["client_credentials"] };
   return new Provider(issuer, {
     jwks: { keys: [privateKey.export({ format: "jwk" })] },
