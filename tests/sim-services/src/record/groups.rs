@@ -95,7 +95,6 @@ impl Record {
     }
 
     /// A process has ended.
-
     pub(crate) fn end_process(&mut self, now: Duration) {
         self.ended_processes.push(now);
     }
