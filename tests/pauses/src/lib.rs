@@ -74,13 +74,16 @@ fn longest_pause(core: usize, begun: Instant, is_over: &AtomicBool) -> Duration 
     only.set(core);
     sched_setaffinity(None, &only).expect("the core is available to this thread");
     let (mut last, mut longest) = (begun, Duration::ZERO);
-    while !is_over.load(Relaxed) {
+    // Measures at least once: a pause may keep this thread from starting until the attempt is over.
+    loop {
         thread::sleep(MOMENT);
         let woken = last.elapsed();
         longest = longest.max(woken.saturating_sub(MOMENT));
         last += woken;
+        if is_over.load(Relaxed) {
+            return longest;
+        }
     }
-    longest
 }
 
 #[cfg(test)]
@@ -111,16 +114,11 @@ mod tests {
 
     #[test]
     fn a_paused_core_is_detected() {
-        let (begun, is_over) = (Instant::now(), AtomicBool::new(false));
-        // Simulates a pause: the measurement began long before the thread could run.
-        let begun = begun.checked_sub(BEARABLE).unwrap();
-        let core = cores()[0];
-        let pause = thread::scope(|scope| {
-            let witness = scope.spawn(|| longest_pause(core, begun, &is_over));
-            thread::sleep(2 * MOMENT);
-            is_over.store(true, Relaxed);
-            witness.join().unwrap()
-        });
+        // Simulates a pause: the attempt began long before the thread could run, and is over already.
+        let begun = Instant::now().checked_sub(BEARABLE).unwrap();
+        let witness =
+            thread::spawn(move || longest_pause(cores()[0], begun, &AtomicBool::new(true)));
+        let pause = witness.join().unwrap();
         assert!(pause >= BEARABLE - MOMENT, "{pause:?}");
     }
 
