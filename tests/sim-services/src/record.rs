@@ -65,7 +65,6 @@ pub(crate) struct Record {
     ended_sessions: BTreeMap<u8, u32>,
     changes: Vec<groups::Change>,
     stalls: Vec<groups::Stall>,
-
     retained: retained::Known,
     /// When processes have ended.
     ended_processes: Vec<Duration>,

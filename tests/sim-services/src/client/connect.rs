@@ -196,7 +196,6 @@ impl Brokers {
             if let Some(request) = found.request.take() {
                 self.record.end_request(client, request.since..world.now());
             }
-
             found.watches = false;
             self.record.end_session(client, world.now())?;
         }
