@@ -55,15 +55,23 @@ static REFUSED: AtomicU64 = AtomicU64::new(0);
 /// Connections that the broker ended because it could not answer a request in time. Clients repeat the request.
 static ENDED: AtomicU64 = AtomicU64::new(0);
 
+/// How often each node was stopped or continued. The count is odd while the node stands still.
+static SIGNALS: [AtomicU64; NODES] = [const { AtomicU64::new(0) }; NODES];
+
 /// Connects until that is accepted.
 fn connected(broker: &Broker, node: usize, name: &str) -> Client {
     loop {
+        let signals = SIGNALS[node].load(Ordering::SeqCst);
+        let has_stood_still =
+            || signals % 2 == 1 || SIGNALS[node].load(Ordering::SeqCst) != signals;
         let mut client = Client::dial(broker.tcp_of(node), Version::V5);
         if client.try_send(&Connect::v5(name).encode()).is_err() {
             continue;
         }
         match client.poll(Instant::now() + PATIENCE) {
             Received::Packet(Packet::Connack { code: 0, .. }) => return client,
+            // Guarantee C10 makes a node refuse all CONNECTs that it had begun before it stood still.
+            Received::Packet(Packet::Connack { code: 0x89, .. }) if has_stood_still() => {}
             Received::Packet(Packet::Connack { code, .. }) => {
                 assert!([0x88, 0x89].contains(&code), "{name}: {code:#x}");
                 REFUSED.fetch_add(1, Ordering::SeqCst);
@@ -171,7 +179,10 @@ fn every_message_after_suback_arrives() {
             while !is_over.load(Ordering::SeqCst) {
                 thread::sleep(Duration::from_millis(random.u64(1_000..5_000)));
                 let pause = Duration::from_millis(random.u64(1_000..pause_max));
-                broker.pause(random.usize(..NODES), |_| thread::sleep(pause));
+                let node = random.usize(..NODES);
+                SIGNALS[node].fetch_add(1, Ordering::SeqCst);
+                broker.pause(node, |_| thread::sleep(pause));
+                SIGNALS[node].fetch_add(1, Ordering::SeqCst);
             }
         });
         let rounds = number("BIFRUST_BARRIER_ROUNDS", 200);
