@@ -250,8 +250,19 @@ proptest! {
 
     #[test]
     fn only_a_comment_is_a_key_file_without_keys(text in "(\\{\"keys\":\\[|-----BEGIN PUBLIC KEY-----\n)?\\PC*") {
-        let is_comment = text.trim_start().starts_with('#');
+        // Editors leave the remains of byte-order marks before a comment.
+        let is_blank = |it: char| it.is_whitespace() || "\u{fffd}ï»¿ÿþ".contains(it);
+        let is_comment = text.trim_start_matches(is_blank).starts_with('#');
         let count = keys::of_file(text.into()).map(|found| found.keys.len());
         prop_assert!(count.is_err() || is_comment && count == Ok(0));
     }
+}
+
+#[test]
+fn a_comment_may_follow_the_remains_of_a_byte_order_mark() {
+    let count = |text: &str| keys::of_file(text.into()).map(|found| found.keys.len());
+    for mark in ["\u{feff}", "\u{fffd}", "ï»¿", "ÿþ"] {
+        assert_eq!(count(&format!("{mark}# no keys")), Ok(0), "{mark:?}");
+    }
+    assert!(count("é# no keys").is_err());
 }
