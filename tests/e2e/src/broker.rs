@@ -22,6 +22,7 @@ mod binary;
 mod cli;
 mod process;
 mod spread;
+mod start_limit;
 
 use spread::SkewedClock;
 
@@ -421,13 +422,7 @@ impl Broker {
 
     /// The processor time that all threads of the broker have used since its start.
     pub fn processor_time(&self) -> Duration {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid()));
-        let stat = stat.expect("the broker runs");
-        // The second field is a name in parentheses and may contain any character.
-        let (_, fields) = stat.rsplit_once(')').expect("a name");
-        let user_and_system = fields.split_ascii_whitespace().skip(11).take(2);
-        let ticks = user_and_system.map(|ticks| ticks.parse::<u64>().expect("a number"));
-        Duration::from_millis(ticks.sum::<u64>() * 1000 / rustix::param::clock_ticks_per_second())
+        start_limit::processor_time(self.pid())
     }
 
     /// The data folder.

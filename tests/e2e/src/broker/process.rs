@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::start_limit::StartLimit;
 use super::{Addresses, Broker, LOOK, START_WITHIN, binary};
 use crate::authority::Authority;
 use crate::carrier::Carrier;
@@ -190,7 +191,7 @@ impl Broker {
     }
 
     fn wait_started(&mut self) -> Result<(), String> {
-        let deadline = Instant::now() + START_WITHIN;
+        let mut limit = StartLimit::new(self.pid(), START_WITHIN);
         loop {
             if let Some(addresses) = peer::ready(self.home.path()).or_else(|| self.read_ready()) {
                 self.addresses = Some(addresses);
@@ -201,9 +202,9 @@ impl Broker {
                 self.child = None;
                 return Err(format!("the broker ended at start with {status}"));
             }
-            if Instant::now() >= deadline {
-                return Err(format!("the broker was not ready within {START_WITHIN:?}"));
-            }
+            limit
+                .check()
+                .map_err(|why| format!("the broker was {why}"))?;
             thread::sleep(LOOK);
         }
     }
