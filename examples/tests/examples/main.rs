@@ -1,4 +1,3 @@
 //! The examples, run as their readers would.
 
-mod consumer;
 mod embed;

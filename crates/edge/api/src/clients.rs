@@ -11,6 +11,7 @@ mod find;
 mod groups;
 mod list;
 mod requests;
+mod session;
 mod time;
 
 pub(crate) use self::act::{disconnect_all, end_idle_sessions};

@@ -36,6 +36,7 @@ pub(crate) mod restore;
 mod retained;
 mod retained_tree;
 mod selection;
+mod sessions;
 pub(crate) mod state;
 mod subscriptions;
 mod tenants;
@@ -80,6 +81,7 @@ pub(crate) fn routes() -> Routes {
         recovery::routes(),
         retained::routes(),
         retained_tree::routes(),
+        sessions::routes(),
         state::routes(),
         subscriptions::routes(),
         tenants::routes(),

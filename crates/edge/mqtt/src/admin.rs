@@ -5,6 +5,7 @@
 //! its slot, so a search finds every client that stays connected while it runs.
 
 mod act;
+pub(crate) mod create;
 mod list;
 mod missed;
 pub(crate) mod publisher;

@@ -49,6 +49,7 @@ mod mailbox;
 pub mod memory;
 mod metrics;
 mod operator;
+pub mod origin;
 mod others;
 mod publication;
 mod refusals;
@@ -61,6 +62,7 @@ mod subscriptions;
 mod time;
 mod will;
 
+pub use admin::create::{Uncreated, create_session, unserved_connection};
 pub use admin::publisher::{Draft, Publisher, Unpublished};
 pub use admin::stored::change_stored_subscription;
 pub use admin::sys::{SysConfig, SysTopics};

@@ -71,6 +71,18 @@ pub struct Services {
 }
 
 impl Services {
+    /// Records the origin of a message that no shard has accepted, if its tenant wants that.
+    pub(crate) fn record_origin(
+        &self,
+        tenant: TenantNumber,
+        message: &mut Message,
+        user: Option<&str>,
+    ) {
+        if self.registry.records_origin(tenant) {
+            crate::origin::record(message, user, self.clock.wall_ms(), fastrand::u64(..));
+        }
+    }
+
     /// The server that a client of a listener should use. `spread` spreads clients over several.
     pub(crate) fn redirect(
         &self,

@@ -63,6 +63,8 @@ pub(crate) struct Session {
     pub(crate) is_v3_bridge: bool,
     /// Whether each message to the client is checked against its user's ACL.
     pub(crate) has_acl: bool,
+    /// The tenant's setting `MessageOrigin`.
+    pub(crate) records_origin: bool,
     /// Whether the inbox service must be informed when the session's connection ends.
     pub(crate) has_rows: bool,
     /// The client's Maximum Packet Size in bytes.

@@ -193,6 +193,7 @@ fn decide(
     let mut message = will.message.clone();
     message.stamp = services.clock.stamp();
     message.date_back(will.message.stamp.min(message.stamp));
+    services.record_origin(tenant.number, &mut message, will.client.user.as_deref());
     if !message.retain {
         publish(services, tenant, (will, key, claim), message, done);
         return;

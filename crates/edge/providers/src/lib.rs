@@ -21,11 +21,11 @@ mod password;
 mod rules;
 mod scram;
 mod settings;
-mod text_file;
 mod user_file;
 
 pub use bifrust_http_client::Location;
 pub use bifrust_model::{TenantAndUser, tenant_of};
+pub use bifrust_text::text_file::{TextError, decode_text, explain_lookalike};
 pub use dev::{DEV_TENANT, DevAuth};
 pub use event_log::EventLog;
 pub use methods::{
@@ -40,7 +40,6 @@ pub use password::{
 pub use rules::{AccessRule, AccessRuleError};
 pub use scram::{ScramVerifier, VerifierError};
 pub use settings::ConfigSettings;
-pub use text_file::{TextError, decode_text, explain_lookalike};
 pub use user_file::{
     ANONYMOUS, ANY_PASSWORD, NO_PASSWORD, OTHER_USERS, User, UserFile, UserFileContent,
     UserFileError,

@@ -31,8 +31,8 @@ use bifrust_plugin_api::{Action, AuthRequest, Meter, Meters, Refusal};
 pub use self::http::{HttpAuth, HttpConfig};
 pub use self::jwt::{ClaimNames, DefaultRules, JwtAuth, JwtConfig, KeySource, KeyUrl};
 pub use self::ldap::{LdapAuth, LdapConfig, LdapEntry};
+use crate::decode_text;
 use crate::rules::RuleSet;
-use crate::text_file::decode_text;
 
 /// Maximum size of a file with keys or a secret, and of a response.
 const INPUT_BYTES_MAX: u64 = 4 << 20;

@@ -28,7 +28,7 @@ use toml::Spanned;
 use crate::acl::Acl;
 use crate::rules::AccessRule;
 use crate::scram::ScramVerifier;
-use crate::text_file::{decode_text, explain_lookalike};
+use crate::{decode_text, explain_lookalike};
 
 /// The user name of clients without credentials, if the listener accepts them.
 pub const ANONYMOUS: &str = "anonymous";

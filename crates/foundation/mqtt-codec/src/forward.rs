@@ -46,6 +46,27 @@ pub enum ForwardProperty<'a> {
     UserProperty(&'a str, &'a str),
 }
 
+impl ForwardProperty<'_> {
+    /// Appends the encoded property. After an error, `out` is unchanged.
+    pub fn encode(self, out: &mut BytesMut) -> Result<(), EncodeError> {
+        let mut counter = Counter::default();
+        self.write(&mut counter);
+        out.reserve(counter.finish()?);
+        self.write(out);
+        Ok(())
+    }
+
+    fn write<S: Sink>(self, out: &mut S) {
+        match self {
+            Self::PayloadFormatUtf8(is) => out.flag_property(PAYLOAD_FORMAT_INDICATOR, Some(is)),
+            Self::ContentType(text) => out.string_property(CONTENT_TYPE, Some(text)),
+            Self::ResponseTopic(topic) => out.string_property(RESPONSE_TOPIC, Some(topic)),
+            Self::CorrelationData(data) => out.binary_property(CORRELATION_DATA, Some(data)),
+            Self::UserProperty(name, value) => write_pair(name, value, out),
+        }
+    }
+}
+
 /// Iterates over encoded forwarded properties.
 ///
 /// Stops at the first invalid byte. There is none if the bytes come from decoding or passed

@@ -34,6 +34,7 @@ mod forward;
 mod frame;
 #[doc(hidden)]
 pub mod fuzz;
+pub mod origin;
 mod packet;
 mod plain;
 mod primitive;

@@ -20,13 +20,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
+use bifrust_client_transport::Transport;
 use bifrust_mqtt_codec::{Ack, Connack, Connect, Disconnect, Packet, PacketId, encode};
 use bytes::BytesMut;
 
 use crate::endpoint::Route;
 use crate::escape::printable;
 use crate::exit;
-use crate::transport::Transport;
 
 pub(crate) use self::again::Again;
 use self::again::Pauses;

@@ -1,18 +1,12 @@
 //! Where a broker is and how bytes travel there: what `pub`, `sub` and `bench` have in common.
 
-pub(crate) mod tls;
-
 use std::path::PathBuf;
 use std::sync::Once;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
+pub(crate) use bifrust_client_transport::Named;
+use bifrust_client_transport::{TLS_PORT, Transport, Url, tls};
 use clap::Args;
-
-use crate::transport::Transport;
-
-/// The port for MQTT over TLS. It turns TLS on even without other TLS options, as in mosquitto's
-/// clients.
-const TLS_PORT: u16 = 8883;
 
 /// Where the broker is, and how bytes travel there.
 #[derive(Args, Clone, Debug, Default)]
@@ -43,14 +37,6 @@ pub(crate) struct Endpoint {
     insecure: bool,
 }
 
-/// Parts of a URL besides the broker's address.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Named {
-    pub(crate) topic: Option<String>,
-    pub(crate) user: Option<String>,
-    pub(crate) password: Option<String>,
-}
-
 /// A checked endpoint with its files loaded.
 #[derive(Clone)]
 pub(crate) struct Route {
@@ -73,7 +59,7 @@ impl std::fmt::Debug for Route {
 impl Endpoint {
     /// The parts of the URL besides the broker's address.
     pub(crate) fn named(&self) -> anyhow::Result<Named> {
-        let url = self.url.as_deref().map(Url::read).transpose()?;
+        let url = self.url.as_deref().map(read_url).transpose()?;
         Ok(url.map(|url| url.named).unwrap_or_default())
     }
 
@@ -91,7 +77,7 @@ impl Endpoint {
                 path: None,
             });
         };
-        let parts = Url::read(url)?;
+        let parts = read_url(url)?;
         ensure!(
             parts.has_tls || !has_flag,
             "--url {}: no TLS, but --cafile, --cert or --insecure was given; use mqtts or wss",
@@ -146,102 +132,13 @@ fn without_login(url: &str) -> String {
     }
 }
 
-/// The parts of a URL.
-#[derive(Debug, PartialEq, Eq)]
-struct Url {
-    has_tls: bool,
-    host: String,
-    port: u16,
-    path: Option<String>,
-    named: Named,
-}
-
-impl Url {
-    fn read(text: &str) -> anyhow::Result<Self> {
-        Self::parse(text).with_context(|| format!("--url {}", without_login(text)))
-    }
-
-    fn parse(text: &str) -> anyhow::Result<Self> {
-        let (scheme, rest) = text.split_once("://").context("expected SCHEME://HOST")?;
-        let (mut has_tls, is_websocket, standard) = match scheme {
-            "mqtt" | "tcp" => (false, false, 1883),
-            "mqtts" | "tls" | "ssl" => (true, false, TLS_PORT),
-            "ws" => (false, true, 80),
-            "wss" => (true, true, 443),
-            _ => bail!("the scheme must be mqtt, mqtts, ws or wss"),
-        };
-        let (place, path) = match rest.split_once('/') {
-            Some((place, path)) => (place, format!("/{path}")),
-            None => (rest, String::new()),
-        };
-        let (login, place) = match place.rsplit_once('@') {
-            Some((login, place)) => (Some(login), place),
-            None => (None, place),
-        };
-        let (user, password) = match login.map(|login| login.split_once(':').unwrap_or((login, "")))
-        {
-            Some((user, "")) => (Some(user.to_owned()), None),
-            Some((user, password)) => (Some(user.to_owned()), Some(password.to_owned())),
-            None => (None, None),
-        };
-        let topic = path.strip_prefix('/').filter(|topic| !topic.is_empty());
-        let topic = topic.filter(|_| !is_websocket).map(str::to_owned);
-        // Colons of an IPv6 address are inside brackets.
-        let (host, port) = match place.rsplit_once(':') {
-            Some((host, port)) if !port.ends_with(']') => {
-                (host, port.parse().context("the port must be a number")?)
-            }
-            _ => (place, standard),
-        };
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        ensure!(!host.is_empty(), "the URL has no host");
-        has_tls |= scheme == "mqtt" && port == TLS_PORT;
-        let path = if path.is_empty() {
-            "/mqtt".to_owned()
-        } else {
-            path
-        };
-        Ok(Self {
-            has_tls,
-            host: host.to_owned(),
-            port,
-            path: is_websocket.then_some(path),
-            named: Named {
-                topic,
-                user,
-                password,
-            },
-        })
-    }
+fn read_url(text: &str) -> anyhow::Result<Url> {
+    Url::parse(text).with_context(|| format!("--url {}", without_login(text)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn url(text: &str) -> Option<(bool, String, u16, Option<String>)> {
-        let url = Url::parse(text).ok()?;
-        Some((url.has_tls, url.host, url.port, url.path))
-    }
-
-    #[test]
-    fn urls_are_taken_apart() {
-        let found = |has_tls, host: &str, port, path: Option<&str>| {
-            Some((has_tls, host.to_owned(), port, path.map(str::to_owned)))
-        };
-        assert_eq!(url("mqtt://b"), found(false, "b", 1883, None));
-        assert_eq!(url("mqtts://b:1/"), found(true, "b", 1, None));
-        assert_eq!(url("ws://b:8083"), found(false, "b", 8083, Some("/mqtt")));
-        assert_eq!(url("wss://b/"), found(true, "b", 443, Some("/")));
-        assert_eq!(
-            url("wss://[::1]:2/x?y"),
-            found(true, "::1", 2, Some("/x?y"))
-        );
-        assert_eq!(url("mqtt://[::1]"), found(false, "::1", 1883, None));
-        for wrong in ["b:1883", "http://b", "mqtt://", "ws://b:x/"] {
-            assert_eq!(url(wrong), None, "{wrong}");
-        }
-    }
 
     #[test]
     fn urls_name_topic_and_user_as_for_mosquittos_clients() {
@@ -257,9 +154,9 @@ mod tests {
         assert_eq!(named("mqtt://b/t/+/%2f#"), ["t/+/%2f#", "", ""]);
         assert_eq!(named("mqtts://me:p:w@b:1//t"), ["/t", "me", "p:w"]);
         assert_eq!(named("ws://me@b/mqtt"), ["", "me", ""]);
-        let wrong = Url::read("mqtt://me:secret@:1/t").unwrap_err();
+        let wrong = read_url("mqtt://me:secret@:1/t").unwrap_err();
         assert_eq!(wrong.to_string(), "--url mqtt://...@:1/t");
-        let wrong = Url::read("me:secret@b/t").unwrap_err();
+        let wrong = read_url("me:secret@b/t").unwrap_err();
         assert_eq!(wrong.to_string(), "--url ...@b/t");
         let endpoint = Endpoint {
             url: Some("mqtt://me:secret@b".to_owned()),

@@ -4,12 +4,14 @@
 //! mosquitto.conf -> conf -> listeners -> login -> users -> users.toml
 //!                        |            |        <- passwords, acl
 //!                        -> settings  -> bifrust.toml
+//!                        -> bridges   -> connect.toml
 //! ```
 //!
 //! Each step adds to one `report`. If the two brokers cannot behave alike, the import gives clients fewer rights. Where
 //! it cannot, it writes nothing until the operator accepts that.
 
 mod acl;
+mod bridges;
 mod conf;
 mod files;
 mod listeners;
@@ -46,7 +48,8 @@ const USERS_NAME: &str = "users.toml";
 pub(crate) enum Command {
     /// Convert mosquitto.conf with its password and ACL files
     ///
-    /// Writes bifrust.toml and users.toml, so that clients keep their ports, user names, passwords and permissions. Lists
+    /// Writes bifrust.toml and users.toml, so that clients keep their ports, user names, passwords and permissions.
+    /// Bridges become connect.toml, for bifrust-connect. Lists
     /// everything that has no counterpart or behaves differently, with file and line. Mosquitto's files stay unchanged.
     ///
     /// Exit codes: 1 if a file exists or a client would get more rights, 2 for a mistake in Mosquitto's files.
@@ -76,7 +79,7 @@ pub(crate) struct Arguments {
     /// Write the files even if the report says that clients get more rights
     #[arg(long)]
     accept_more_rights: bool,
-    /// Replace bifrust.toml and users.toml if they exist; only the data folder of the old config is kept
+    /// Replace bifrust.toml, users.toml and the files of bridges if they exist; only the data folder of the old config is kept
     #[arg(long)]
     force: bool,
 }
@@ -91,22 +94,19 @@ enum Version {
     V2_1,
 }
 
-/// The content of the two files.
+/// The content of the files.
 struct Imported {
     config: String,
     listeners: usize,
     users: Vec<User>,
+    connector: Option<bridges::Connector>,
 }
 
 pub(crate) fn run(Command::Mosquitto(arguments): &Command) -> anyhow::Result<ExitCode> {
     let [config, users] = [CONFIG_NAME, USERS_NAME].map(|name| arguments.to.join(name));
-    for path in [&config, &users] {
-        anyhow::ensure!(
-            arguments.force || path.symlink_metadata().is_err(),
-            "{} exists; choose another folder with --to, or replace it with --force",
-            path.display()
-        );
-    }
+    [&config, &users]
+        .into_iter()
+        .try_for_each(|path| may_write(path, arguments))?;
     let mut files = Files::new(arguments.root.as_deref(), &arguments.volume);
     let file = (arguments.file.clone()).unwrap_or_else(|| files.locate(DEFAULT_FILE));
     let mut report = Report::default();
@@ -123,9 +123,34 @@ pub(crate) fn run(Command::Mosquitto(arguments): &Command) -> anyhow::Result<Exi
         "nothing was written, because clients would get more rights than with Mosquitto; change what the report lists \
          under MORE RIGHTS, or add --accept-more-rights"
     );
+    // The config is written last, because it names the others.
+    let of_connector: Vec<_> = (imported.connector.iter())
+        .flat_map(|it| {
+            let secrets = it
+                .secrets
+                .iter()
+                .map(|(name, secret)| (&**name, secret, 0o600));
+            secrets.chain([(bridges::CONFIG_NAME, &it.config, 0o644)])
+        })
+        .map(|(name, text, mode)| (arguments.to.join(name), text, mode))
+        .collect();
+    of_connector
+        .iter()
+        .try_for_each(|(path, ..)| may_write(path, arguments))?;
     let text = data_key(&config).unwrap_or_default() + &imported.config;
     UserFile::new(&users).replace(&imported.users)?;
-    write_config(&config, &text).with_context(|| format!("cannot write {}", config.display()))?;
+    for (path, text, mode) in of_connector.iter().chain([&(config.clone(), &text, 0o644)]) {
+        write_file(path, text, *mode)
+            .with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    if let Some(connector) = &imported.connector {
+        let (file, routes) = (arguments.to.join(bridges::CONFIG_NAME), connector.routes);
+        writeln!(
+            io::stdout(),
+            "wrote {} (routes: {routes}); give the files connect*.password to the user that bifrust-connect runs as",
+            file.display()
+        )?;
+    }
     if widenings > 0 {
         eprintln!(
             "warning: clients get more rights than with Mosquitto; see MORE RIGHTS in the report"
@@ -143,6 +168,15 @@ pub(crate) fn run(Command::Mosquitto(arguments): &Command) -> anyhow::Result<Exi
     Ok(ExitCode::SUCCESS)
 }
 
+fn may_write(path: &Path, arguments: &Arguments) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        arguments.force || path.symlink_metadata().is_err(),
+        "{} exists; choose another folder with --to, or replace it with --force",
+        path.display()
+    );
+    Ok(())
+}
+
 fn convert(
     file: &Path,
     version: Version,
@@ -154,7 +188,9 @@ fn convert(
     let mut listeners = listeners::convert(&conf, files, report);
     let logins = login::read(&conf, &mut listeners, files, report);
     report.check()?;
-    let users = users::convert(&logins, &mut listeners, report);
+    let mut users = users::convert(&logins, &mut listeners, report);
+    let connector = bridges::convert(&conf, &listeners, files, report);
+    users.extend(connector.as_ref().map(|it| it.user.clone()));
     let mut config = settings::convert(&conf, &listeners, report);
     for listener in &listeners {
         config.push_str(&listener.to_toml());
@@ -173,6 +209,7 @@ fn convert(
         config,
         listeners: listeners.iter().map(Listener::count).sum(),
         users,
+        connector,
     })
 }
 
@@ -209,13 +246,13 @@ fn data_key(config: &Path) -> Option<String> {
     Some(format!("data = {}\n\n", table.get("data")?))
 }
 
-/// Renames a complete file into place, so that a failure leaves an existing config unchanged.
-fn write_config(path: &Path, text: &str) -> io::Result<()> {
+/// Renames a complete file into place, so that a failure leaves an existing file unchanged.
+fn write_file(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let new = path.with_file_name(format!(".{CONFIG_NAME}.{}", std::process::id()));
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
-        .mode(0o644)
+        .mode(mode)
         .open(&new)?;
     let written = (file.write_all(text.as_bytes()))
         .and_then(|()| file.sync_all())

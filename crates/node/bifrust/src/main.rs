@@ -41,7 +41,6 @@ mod service_manager;
 mod signals;
 mod start;
 mod subscribe;
-mod transport;
 mod user;
 
 use std::process::ExitCode;

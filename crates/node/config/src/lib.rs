@@ -20,15 +20,15 @@ mod first_user;
 pub mod internal;
 mod keys;
 pub mod memory;
-mod problem;
 mod sources;
-mod suggest;
 mod types;
 mod value_kind;
 mod values;
 
 #[cfg(test)]
 mod tests;
+
+use bifrust_text::{problem, suggest};
 
 pub use assemble::chains::Chains;
 pub use assemble::export::Export;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use bifrust_dist::{Deliverer, Matched, Pick, Publication, PublishError, RoutingKey, Then};
 use bifrust_inbox::{Will, WillClaim, WillSender};
-use bifrust_model::Tenant;
+use bifrust_model::{ClientId, Tenant};
 
 /// A callback target, read without a lock, that can be removed.
 #[derive(Default)]
@@ -42,6 +42,17 @@ impl Deliverer for Bridge<dyn Deliverer> {
         (*self.0.load())
             .as_ref()
             .is_some_and(|target| target.admits())
+    }
+
+    fn full_session(
+        &self,
+        publication: &Publication,
+        matched: &Matched,
+        picks: &[Pick],
+    ) -> Option<ClientId> {
+        (*self.0.load())
+            .as_ref()?
+            .full_session(publication, matched, picks)
     }
 }
 

@@ -412,7 +412,8 @@ impl Dist {
         let has_live = !matched.live.is_empty() || of_groups.live;
         let has_persistent = !matched.inboxes.is_empty() || of_groups.durable;
         let live = self.live();
-        if has_persistent && !self.durable().admits() {
+        let is_full = || (self.durable().full_session(publication, matched, &picks)).is_some();
+        if has_persistent && (!self.durable().admits() || is_full()) {
             return done(Err(PublishError::Refused));
         }
         match (has_live, has_persistent) {

@@ -7,7 +7,7 @@ use bifrust_kv::{ExecuteError, QueryError};
 pub enum PublishError {
     /// The service of a receiver is busy, or its disk is full. It did not store the message.
     #[error(
-        "a service of a receiver did not store the message: it is overloaded, or the disk of its node is full"
+        "a service of a receiver did not store the message: it is overloaded, the disk of its node is full, or a full session refuses publishers"
     )]
     Refused,
     /// The service of a receiver may or may not have stored the message.

@@ -30,8 +30,8 @@ use crate::server::{
     Hub, Online, Presence, Reporting, RouteEnd, RouteLimit, RouteLocks, RouteRepair, Routes, Task,
     Tasks, Tenants, Timer, count_effects,
 };
-use crate::store::{Bounds, Command, Reply, Store};
-use crate::{Config, InboxError, OtherNodes, Owner, WillSender};
+use crate::store::{Bounds, Command, QUEUE_BYTES_AT_QUOTA, Reply, SetLimits, Store};
+use crate::{Config, InboxError, OtherNodes, Owner, SessionLimits, WillSender};
 
 /// Longest client identifier of a persistent session, in bytes. The tenants' setting allows at most
 /// half of this.
@@ -40,9 +40,6 @@ const CLIENT_BYTES_MAX: usize = 16 * 1024;
 /// Longest topic filter that can be stored, in bytes. The tenants' setting allows at most half of
 /// this.
 const FILTER_BYTES_MAX: usize = 32 * 1024;
-
-/// Bytes that a queue may hold and still get a will or a QoS 0 message while its tenant is at its quota.
-const QUEUE_BYTES_AT_QUOTA: u64 = 64 << 10;
 
 /// Persistent sessions, and the wills of all clients. Clones are cheap.
 #[derive(Clone)]
@@ -121,6 +118,7 @@ impl Inbox {
         let hub = Arc::new(Hub {
             losses: OnceLock::new(),
             online: Online::new(),
+            full: Default::default(),
             presence: Presence::new(node.is_replicated()),
             awaited: Mutex::default(),
             timer: Timer::new(clock.clone(), &config),
@@ -303,6 +301,23 @@ impl Inbox {
         self.inner.hub.timer.stop();
     }
 
+    /// Replaces the limits of the session with this incarnation; [`InboxError::Fenced`] if it has ended. Messages in its
+    /// queue stay. The cluster must have version [`SessionLimits::PROTOCOL`].
+    pub fn set_limits(
+        &self,
+        session: &SessionKey,
+        incarnation: u64,
+        limits: SessionLimits,
+        done: Then<Result<(), InboxError>>,
+    ) {
+        let command = Command::SetLimits(SetLimits {
+            session: session.clone(),
+            incarnation,
+            limits,
+        });
+        self.expect_done(session, command, done);
+    }
+
     /// The deliverer for persistent sessions.
     pub fn deliverer(&self) -> Arc<dyn Deliverer> {
         Arc::new(self.clone())
@@ -310,6 +325,17 @@ impl Inbox {
 
     fn hub(&self) -> &Hub {
         &self.inner.hub
+    }
+
+    fn expect_done(&self, key: &SessionKey, command: Command, done: Then<Result<(), InboxError>>) {
+        let replied = move |result: Result<Reply, ExecuteError>| {
+            done(match result {
+                Ok(Reply::Done) => Ok(()),
+                Ok(reply) => Err(refusal(&reply)),
+                Err(error) => Err(error.into()),
+            });
+        };
+        self.execute(key, command, Box::new(replied));
     }
 
     /// Executes a durable command for one session.
@@ -342,7 +368,7 @@ fn refusal(reply: &Reply) -> InboxError {
 }
 
 /// The tenant's bounds for the queue of a session.
-fn bounds(settings: &Settings) -> Bounds {
+pub(crate) fn bounds(settings: &Settings) -> Bounds {
     Bounds {
         messages: settings.session_inbox_size,
         bytes: settings.session_inbox_bytes,

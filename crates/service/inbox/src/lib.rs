@@ -42,7 +42,9 @@ pub use latest::last_attached;
 pub use loss::{Loss, LossObserver};
 pub use server::{OtherNodes, WillClaim};
 pub use session::{Cause, Detach, InboundId, Open, Opened, SessionRef, Settle, Subscribed};
-pub use stored::{EndedSessions, PendingWills, QueueSize, SessionPage, Sessions, StoredSession};
+pub use stored::{
+    EndedSessions, PendingWills, QueueSize, SessionLimits, SessionPage, Sessions, StoredSession,
+};
 pub use will::{EarlierWill, Will, WillSender};
 
 /// Applies the commands of this service to its rows, for a backup of a node that is not running.

@@ -7,6 +7,7 @@ use bifrust_model::{ClientId, Qos, SessionKey, Subscription, TenantNumber, Topic
 use bifrust_storage::Keyspace;
 use bytes::Bytes;
 
+use crate::SessionLimits;
 use crate::schema::{self, Entry, Meta, Prefix, SubscriptionRow};
 
 /// The keyspace with a row for each session, among others.
@@ -25,6 +26,8 @@ pub struct SavedSession {
     pub user: Option<Arc<str>>,
     /// Receive Maximum of its latest connection.
     pub window: u16,
+    /// The limits of its queue.
+    pub limits: SessionLimits,
     incarnation: u64,
     expiry_seconds: u32,
     expires_ms: Option<u64>,
@@ -43,6 +46,7 @@ impl SavedSession {
             client,
             user: meta.user,
             window: meta.window,
+            limits: meta.limits,
             incarnation: meta.incarnation,
             expiry_seconds: meta.expiry_seconds,
             expires_ms: meta.expires_ms,
@@ -134,6 +138,7 @@ mod tests {
             client: ClientId::new("c").unwrap(),
             user: None,
             window: 1,
+            limits: SessionLimits::default(),
             incarnation: 7,
             expiry_seconds,
             expires_ms,

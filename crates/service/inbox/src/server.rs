@@ -4,6 +4,7 @@
 mod awaited;
 mod counting;
 mod effects;
+mod full;
 mod losses;
 mod moves;
 mod online;

@@ -10,6 +10,7 @@ mod head;
 mod heads;
 mod inbound;
 mod insert;
+mod limits;
 mod listing;
 mod query;
 mod queue;
@@ -39,10 +40,11 @@ use crate::Delivery;
 use crate::schema::{BODY, DEADLINE, META, SUB};
 
 pub(crate) use command::{
-    Attach, Attached, BeginInbound, Bounds, ClaimWill, Command, ConfirmRoutes, Detach, End,
-    EndRetained, Expire, Insert, InsertRetained, Keyed, ReleaseInbound, ReleaseWill, Reply, Settle,
-    StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
+    Attach, Attached, BeginInbound, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes, Detach,
+    End, EndRetained, Expire, Insert, InsertRetained, Keyed, ReleaseInbound, ReleaseWill, Reply,
+    SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
 };
+pub(crate) use limits::QUEUE_BYTES_AT_QUOTA;
 #[cfg(feature = "testing")]
 pub(crate) use query::answer;
 pub(crate) use query::{Answer, Due, Page, Query, RouteChange};
@@ -262,6 +264,8 @@ impl Coprocessor for Store {
             }
             Command::Sweep(command) => sweep::apply(heads, rows, &command, effects),
             Command::Tidy(command) => tidy::apply(heads, rows, &command),
+            Command::SetLimits(command) => limits::set(heads, rows, &command),
+            Command::CheckRoom(command) => limits::check_room(heads, rows, command),
         };
         if let Some((tenant, change)) = subscribed.or_else(|| self.heads.changed.take())
             && change != Change::default()
@@ -394,6 +398,8 @@ impl Coprocessor for Store {
             | Command::ClaimWillLasting(_)
             | Command::ReleaseWill(_)
             | Command::Sweep(_)
+            | Command::SetLimits(_)
+            | Command::CheckRoom(_)
             | Command::Tidy(_) => true,
         }
     }

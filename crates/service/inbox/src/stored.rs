@@ -39,6 +39,22 @@ impl StoredSession {
     }
 }
 
+/// Limits of one session's queue. They replace those of its tenant, and end with the session.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SessionLimits {
+    /// Replaces `SessionInboxSize`.
+    pub messages: Option<u32>,
+    /// Replaces `SessionInboxBytes`.
+    pub bytes: Option<u64>,
+    /// Whether publishers are refused while the queue is full. Otherwise their messages are dropped for this session.
+    pub refuses_publishers: bool,
+}
+
+impl SessionLimits {
+    /// The cluster version that limits need.
+    pub const PROTOCOL: u16 = 4;
+}
+
 /// Which sessions to list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sessions {

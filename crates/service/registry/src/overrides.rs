@@ -5,7 +5,15 @@ use std::sync::LazyLock;
 use bifrust_model::{KnownSetting, SettingTakes, Settings};
 use serde_json::Value;
 
-static KNOWN: LazyLock<Vec<KnownSetting>> = LazyLock::new(Settings::known);
+/// The one setting that only the registry has, because [`Settings`] is a released type and cannot get a field.
+const MESSAGE_ORIGIN: KnownSetting = KnownSetting {
+    name: "MessageOrigin",
+    takes: SettingTakes::Switch,
+    help: "Record the origin of each message, for subscribers that ask for it. Only the registry can set this.",
+};
+
+static KNOWN: LazyLock<Vec<KnownSetting>> =
+    LazyLock::new(|| [Settings::known(), vec![MESSAGE_ORIGIN]].concat());
 
 /// The value of a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +63,17 @@ impl Overrides {
         find(name).map(|known| known.name)
     }
 
+    /// All settings that the registry can have. One that [`Settings`] lacks is a switch, and off by default.
+    pub fn known() -> &'static [KnownSetting] {
+        &KNOWN
+    }
+
+    /// The value of `MessageOrigin`, if it is set.
+    pub(crate) fn message_origin(&self) -> Option<bool> {
+        let found = self.values().find(|(name, _)| *name == MESSAGE_ORIGIN.name);
+        found.map(|(_, value)| *value == SettingValue::Switch(true))
+    }
+
     /// Whether no setting is set.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -72,7 +91,7 @@ impl Overrides {
     /// These settings, and the others from `below`.
     pub fn over(&self, below: &Settings) -> Settings {
         let mut values = serde_json::to_value(below).expect("settings are plain values");
-        for (name, value) in self.iter() {
+        for (name, value) in self.iter().filter(|(name, _)| *name != MESSAGE_ORIGIN.name) {
             values[name] = value;
         }
         serde_json::from_value(values).expect("each value was checked when it was set")

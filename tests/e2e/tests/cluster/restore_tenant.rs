@@ -419,3 +419,29 @@ mod timed {
         assert!(has_waited, "no client has connected during a restore");
     }
 }
+
+#[test]
+fn a_session_keeps_its_own_limits_and_the_queue_that_they_allow() {
+    let [source, target] = [(); 2].map(|()| {
+        Broker::builder()
+            .nodes(1)
+            .setting("SessionInboxSize", 2)
+            .start()
+    });
+    let (mut device, home) = (writer(&source, "acme"), TempDir::new().expect("a folder"));
+    let create = "client create archive --tenant acme --user user --subscribe t --max-messages 5";
+    let output = bifrust_e2e::Api::of(&source).cli(&create.split(' ').collect::<Vec<_>>(), "");
+    assert_eq!(output.code, 0, "{output:?}");
+    for _ in 0..4 {
+        store(&mut device, &Publish::new("t", "before").qos(1));
+    }
+    restored(&target, &backup(&source, &home), &[]);
+    store(
+        &mut writer(&target, "acme"),
+        &Publish::new("t", "after").qos(1),
+    );
+    assert_eq!(
+        target.connect(&kept("acme", "archive")).receive_texts(5)[3..],
+        ["before", "after"]
+    );
+}

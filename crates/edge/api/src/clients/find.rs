@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_inbox::{QueueSize, StoredSession, SubscriptionPage, Will};
+use bifrust_inbox::{QueueSize, SessionLimits, StoredSession, SubscriptionPage, Will};
 use bifrust_model::{ClientId, NodeId, Qos, SessionKey, Tenant, TenantName, TopicFilter};
 
 use super::ask::{ask, ask_all, no_answer, read};
@@ -42,6 +42,7 @@ pub(crate) struct Details {
     pub(crate) will: Option<Will>,
     /// `None` for a transient session.
     pub(crate) stored_queue: Option<QueueSize>,
+    pub(crate) limits: SessionLimits,
 }
 
 impl<'a> Target<'a> {
@@ -152,7 +153,16 @@ impl<'a> Target<'a> {
             Some(stored) => Some(read(|done| inbox.queue_size(stored, done)).await?),
             None => None,
         };
-        Ok(Details { will, stored_queue })
+        let limits = if stored.is_some() && self.may_have_limits() {
+            read(|done| inbox.limits(&self.key, done)).await?
+        } else {
+            SessionLimits::default()
+        };
+        Ok(Details {
+            will,
+            stored_queue,
+            limits,
+        })
     }
 
     /// Up to `limit` subscriptions of the client that was found, in the order of their filters.

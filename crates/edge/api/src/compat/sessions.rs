@@ -188,7 +188,7 @@ async fn topic_filters(target: &Target<'_>, found: &Found) -> Result<Map<String,
         for Subscription { filter, options } in page {
             let options = json!({
                 "qos": qos_name(options.qos),
-                "subId": options.id,
+                "subId": bifrust_mqtt::origin::subscription_id(&options),
                 "retainAsPublished": options.retain_as_published,
                 "noLocal": options.no_local,
                 "retainHandling": match options.retain_handling {

@@ -55,6 +55,39 @@ pub struct ClientDetails {
     pub subscriptions: Vec<Subscription>,
     /// Whether the client has further subscriptions.
     pub more_subscriptions: bool,
+    /// Null if the session has only the limits of its tenant.
+    pub limits: Option<SessionLimits>,
+}
+
+/// Limits of the queue of one persistent session. They end with the session.
+#[derive(Clone, Copy, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SessionLimits {
+    /// Replaces the tenant's `SessionInboxSize`. A key of one tenant cannot exceed that.
+    #[schema(minimum = 1, maximum = 10_000_000)]
+    pub queued_messages: Option<u32>,
+    /// Replaces the tenant's `SessionInboxBytes`. A key of one tenant cannot exceed that.
+    #[schema(minimum = 65_536, maximum = 17_179_869_184_u64)]
+    pub queued_bytes: Option<u64>,
+    /// While the queue is full, publishers are refused (0x97). Otherwise their messages are dropped for this session.
+    #[serde(default)]
+    pub refuse_publishers: bool,
+}
+
+/// A persistent session that waits for its client.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewSession {
+    /// The user that the client will connect as, without its tenant. Null for an anonymous client.
+    #[schema(min_length = 1, max_length = 1024)]
+    pub user: Option<String>,
+    /// How long the session waits for its client. Null: as long as the tenant's `MaxSessionExpirySeconds` allows.
+    #[schema(minimum = 1)]
+    pub session_expiry_seconds: Option<u32>,
+    #[serde(default)]
+    #[schema(max_items = 100)]
+    pub subscriptions: Vec<NewSubscription>,
+    pub limits: Option<SessionLimits>,
 }
 
 /// A will, without its payload.
@@ -90,6 +123,9 @@ pub struct Subscription {
     pub retain_as_published: bool,
     pub retain_handling: u8,
     pub subscription_id: Option<u32>,
+    /// Whether messages come with their origin.
+    #[serde(default)]
+    pub origin: bool,
 }
 
 /// A topic filter with the options of SUBSCRIBE.
@@ -116,4 +152,7 @@ pub struct NewSubscription {
     /// The subscription identifier that an MQTT 5 client gets with the messages.
     #[schema(minimum = 1, maximum = 268_435_455)]
     pub subscription_id: Option<u32>,
+    /// Messages come with their origin: id, time, client id and user. Needs the tenant's setting `MessageOrigin`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub origin: bool,
 }

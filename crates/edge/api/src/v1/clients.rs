@@ -243,6 +243,7 @@ async fn get_client(
         }),
         subscriptions: subscriptions.iter().map(show).collect(),
         more_subscriptions: last.is_some(),
+        limits: super::sessions::shown(details.limits),
         client,
     }))
 }

@@ -22,7 +22,7 @@ pub(super) fn routes() -> Routes {
 
 pub(super) fn decode_properties(encoded: &[u8]) -> MessageProperties {
     let mut all = MessageProperties::default();
-    for property in ForwardProperties::new(encoded) {
+    for property in ForwardProperties::new(bifrust_mqtt_codec::origin::split(encoded).1) {
         match property {
             ForwardProperty::PayloadFormatUtf8(is_utf8) => all.payload_is_utf8 = Some(is_utf8),
             ForwardProperty::ContentType(text) => all.content_type = Some(text.into()),

@@ -1,11 +1,10 @@
 //! Subscriptions of connected clients and stored sessions.
 
-use std::num::NonZeroU32;
-
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bifrust_model::{ClientId, Qos, RetainHandling, SubscriptionOptions};
+use bifrust_mqtt::origin;
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
@@ -46,11 +45,12 @@ pub(super) fn subscription_of(
         no_local: options.no_local,
         retain_as_published: options.retain_as_published,
         retain_handling: options.retain_handling as u8,
-        subscription_id: options.id.map(NonZeroU32::get),
+        subscription_id: origin::subscription_id(options),
+        origin: origin::is_asked(options),
     }
 }
 
-fn checked(new: NewSubscription) -> Result<bifrust_model::Subscription, Problem> {
+pub(super) fn checked(new: NewSubscription) -> Result<bifrust_model::Subscription, Problem> {
     let filter = topic_filter(&new.filter)?;
     if new.no_local && filter.is_shared() {
         let why = "a shared subscription cannot have no_local (MQTT-3.8.3-4)";
@@ -67,7 +67,7 @@ fn checked(new: NewSubscription) -> Result<bifrust_model::Subscription, Problem>
         retain_as_published: new.retain_as_published,
         retain_handling: RetainHandling::from_number(new.retain_handling)
             .ok_or_else(|| wrong("retain_handling"))?,
-        id: new.subscription_id.and_then(NonZeroU32::new),
+        id: origin::option(new.subscription_id, new.origin),
     };
     Ok(bifrust_model::Subscription { filter, options })
 }
@@ -247,9 +247,12 @@ async fn remove_subscription(
 }
 
 /// The problem for the reason code that the client would have got.
-fn refusal(reason: u8) -> Problem {
+pub(super) fn refusal(reason: u8) -> Problem {
     let why = match reason {
-        0x87 => "the topic rules of the client's user do not allow this filter",
+        0x87 => {
+            "the topic rules of the client's user do not allow this filter, or the subscription asks for origins while \
+             the tenant's setting MessageOrigin is off"
+        }
         0x8F => "the filter is longer or has more levels than the tenant's settings allow",
         0x97 => {
             "a limit of subscriptions is reached: MaxTopicFiltersPerInbox, MaxSharedGroupMembers, or a quota of the \

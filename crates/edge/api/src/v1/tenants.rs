@@ -210,11 +210,13 @@ async fn get_settings(
     let mut own: BTreeMap<_, _> = state_of(registry, &name)?.settings.iter().collect();
     let default = json!(bifrust_model::Settings::default());
     let config = json!(*registry.settings_below(&name));
-    let items = bifrust_model::Settings::known().into_iter().map(|known| {
-        let below = config[known.name].clone();
+    let items = bifrust_registry::Overrides::known().iter().map(|known| {
+        let value_in =
+            |all: &serde_json::Value| all.get(known.name).cloned().unwrap_or_else(|| false.into());
+        let below = value_in(&config);
         let (value, layer) = match own.remove(known.name) {
             Some(value) => (value, SettingLayer::Registry),
-            None if below == default[known.name] => (below, SettingLayer::Default),
+            None if below == value_in(&default) => (below, SettingLayer::Default),
             None => (below, SettingLayer::Config),
         };
         Setting {

@@ -205,7 +205,7 @@ impl Publisher<'_> {
             let why = "this node is cut off from its cluster; use another node";
             return Err(Unpublished::Refused(why.to_owned()));
         }
-        let message = Message {
+        let mut message = Message {
             topic,
             payload: draft.payload,
             qos: draft.qos,
@@ -215,6 +215,8 @@ impl Publisher<'_> {
             properties: draft.properties,
             publisher: ClientId::new(PUBLISHER).expect("it is a client identifier"),
         };
+        self.services
+            .record_origin(self.tenant.number, &mut message, None);
         self.admit(&message, is_sent).await?;
         (self.services.usage.account(self.tenant.number)).meter(&Metered {
             messages_in: 1,

@@ -51,7 +51,8 @@ async fn subscribe_stored(
         no_local,
         ..options
     };
-    if let Some(reason) = refusal_of(&filter, &options, &settings) {
+    let records_origin = services.registry.records_origin(tenant.number);
+    if let Some(reason) = refusal_of(&filter, &options, &settings, records_origin) {
         return Ok(SubscriptionOutcome::refused(reason));
     }
     let client = client_of(tenant, session);
@@ -191,7 +192,7 @@ fn client_of(tenant: &Tenant, session: &StoredSession) -> Arc<ClientInfo> {
     })
 }
 
-async fn call<T: Send + 'static>(
+pub(super) async fn call<T: Send + 'static>(
     begin: impl FnOnce(Then<Result<T, InboxError>>),
 ) -> Result<T, InboxError> {
     let (tell, told) = oneshot::channel();

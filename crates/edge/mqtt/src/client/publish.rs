@@ -29,6 +29,7 @@ use crate::connection::{Connection, Pause};
 use crate::context::Context;
 use crate::convert::model_qos;
 use crate::id::ConnectionId;
+use crate::origin;
 use crate::publication::DURABLE_MAX;
 use crate::session::Session;
 use crate::session::acks::AckKind;
@@ -92,6 +93,18 @@ impl Publishing<'_> {
             }
         }
         Ok(Next::Continue)
+    }
+
+    /// Applies a change of the tenant's setting `MessageOrigin`.
+    pub(crate) fn follow_origin(&mut self) {
+        if let Some(session) = self.connection.session() {
+            session.records_origin = self
+                .cx
+                .edge
+                .services
+                .registry
+                .records_origin(session.tenant.number);
+        }
     }
 
     /// Counts a publish. Returns whether it is one of those that are timed.
@@ -197,7 +210,7 @@ impl Publishing<'_> {
         // Only clients with persistent sessions repeat publishes, and only those of QoS 1 and 2.
         let persistent = session.persistent.as_mut().filter(|_| token.is_some());
         let chain = persistent.map(|persistent| persistent.chain.get_or_insert_default().clone());
-        let publication = Publication {
+        let mut publication = Publication {
             tenant: session.tenant.clone(),
             message: Message {
                 topic,
@@ -216,6 +229,10 @@ impl Publishing<'_> {
             key: None,
             chain,
         };
+        if session.records_origin {
+            let (user, random) = (session.client.user.as_deref(), self.cx.rng.u64(..));
+            origin::record(&mut publication.message, user, clock.wall_ms(), random);
+        }
         if !is_asked && is_unkeepable(&publication.message, token) {
             self.refuse_durable(token, packet_id, &publication.message);
             return None;

@@ -3,11 +3,13 @@
 use std::rc::Rc;
 
 use bifrust_model::{Message, Qos};
+use bifrust_mqtt_codec::origin::split;
 use bifrust_mqtt_codec::{PacketId, PublishHead, PublishTemplate, Version, encode_publish};
 use bytes::BytesMut;
 
 use super::Connection;
 use crate::convert::codec_qos;
+use crate::origin;
 
 /// Payloads above this size in bytes are not copied into the socket's buffer.
 pub(crate) const COPY_MAX: usize = 8 << 10;
@@ -42,7 +44,7 @@ pub(crate) fn head<'a>(
     ids: &'a [u32],
 ) -> PublishHead<'a> {
     PublishHead {
-        forward: &message.properties,
+        forward: split(&message.properties).1,
         message_expiry: expiry,
         subscription_ids: ids,
         ..PublishHead::new(version, codec_qos(qos), retain, message.topic.as_str())
@@ -63,8 +65,32 @@ pub(crate) fn write_template(
     }
 }
 
-/// Writes a PUBLISH, with a topic alias if the client accepts one (3.3.2.3.4).
+/// Writes a PUBLISH, with the message's origin if a subscription asks for it.
+#[inline]
 pub(crate) fn write_publish(
+    connection: &mut Connection,
+    head: PublishHead<'_>,
+    message: &Message,
+    dup: bool,
+    id: Option<PacketId>,
+    max: usize,
+) -> Result<(), Unsent> {
+    if !head.subscription_ids.iter().any(|id| origin::asks(*id)) {
+        return write_by_alias(connection, head, message, dup, id, max);
+    }
+    let is_allowed = connection.session().is_some_and(|it| it.records_origin);
+    let ids = head.subscription_ids.iter();
+    let ids: Vec<u32> = ids.filter_map(|id| origin::identifier(*id)).collect();
+    let head = PublishHead {
+        forward: &origin::properties(message, is_allowed),
+        subscription_ids: &ids,
+        ..head
+    };
+    write_by_alias(connection, head, message, dup, id, max)
+}
+
+/// Writes a PUBLISH, with a topic alias if the client accepts one (3.3.2.3.4).
+fn write_by_alias(
     connection: &mut Connection,
     head: PublishHead<'_>,
     message: &Message,

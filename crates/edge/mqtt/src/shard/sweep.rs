@@ -86,12 +86,15 @@ impl Sweeper<'_> {
         }
     }
 
-    /// Applies changed rate limits to connected clients.
+    /// Applies changed rate limits and `MessageOrigin` to connected clients.
     fn follow_settings(&mut self) {
         let version = self.services().registry.settings_version();
         if std::mem::replace(&mut self.sweeps.settings_version, version) != version {
             for id in self.fanout.connections.ids() {
-                self.fanout.with(id, |client| client.follow_rate());
+                self.fanout.with(id, |client| {
+                    client.follow_rate();
+                    client.publishing().follow_origin();
+                });
             }
         }
     }

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use bifrust_client_transport::Transport;
 use bifrust_mqtt_codec::{
     Ack, Connack, Connect, Packet, PacketId, PublishHead, Qos, Subscribe, Subscription,
     SubscriptionOptions, Version, decode, encode, encode_publish, peek,
@@ -15,7 +16,6 @@ use tokio::time::timeout;
 use super::arguments::Arguments;
 use crate::client::sent;
 use crate::endpoint::Route;
-use crate::transport::Transport;
 
 const HANDSHAKE_SECONDS: u64 = 30;
 /// Receive buffer of a client that does not read; the default would hold megabytes.

@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use bifrust_client_transport::Transport;
 use bifrust_mqtt_codec::{Connack, Connect, Packet, ReasonCode, encode};
 use bytes::BytesMut;
 
 use super::reader::Reader;
 use super::{reason, sent, write};
 use crate::endpoint::Route;
-use crate::transport::Transport;
 
 /// A connection whose CONNECT the broker accepted.
 pub(super) struct Accepted {

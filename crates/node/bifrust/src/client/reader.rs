@@ -6,11 +6,11 @@ use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex};
 
 use anyhow::ensure;
+use bifrust_client_transport::Transport;
 use bifrust_mqtt_codec::{Packet, Version, decode_owned, peek};
 use bytes::BytesMut;
 
 use super::{Input, lock};
-use crate::transport::Transport;
 
 /// Maximum size of a packet: the largest that MQTT allows.
 const PACKET_BYTES_MAX: usize = 256 << 20;

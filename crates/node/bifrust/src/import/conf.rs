@@ -18,6 +18,8 @@ const OPTIONS_MAX: usize = 100_000;
 const INCLUDED_MAX: usize = 10_000;
 /// Maximum number of listeners, and of plugins.
 const SECTIONS_MAX: usize = 256;
+/// Maximum number of routes of `bifrust-connect`.
+const BRIDGES_MAX: usize = 200;
 const DEFAULT_PORT: u16 = 1883;
 
 /// An option with a valid value.
@@ -64,6 +66,11 @@ impl Section {
 
     pub(super) fn all(&self, name: &str) -> &[Line] {
         self.lines.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    /// The last line of each option.
+    pub(super) fn options(&self) -> impl Iterator<Item = &Line> {
+        self.lines.values().filter_map(|lines| lines.last())
     }
 
     /// The last line with this option, which is the one in force.
@@ -117,6 +124,8 @@ pub(super) struct Conf {
     pub(super) global: Section,
     pub(super) ports: Vec<Port>,
     pub(super) plugins: Vec<Plugin>,
+    /// Each begins with its `connection` line.
+    pub(super) bridges: Vec<Section>,
     pub(super) is_per_listener: bool,
     /// Mosquitto 2 without a listener accepts only local clients, also anonymous ones.
     pub(super) is_local_only: bool,
@@ -128,6 +137,8 @@ struct Current {
     listener: Option<usize>,
     plugin: Option<usize>,
     is_in_bridge: bool,
+    /// `None` in a bridge that is left out.
+    bridge: Option<usize>,
 }
 
 struct Reader<'a> {
@@ -151,6 +162,7 @@ pub(super) fn read(path: &Path, version: Version, files: &mut Files, report: &mu
             global: Section::new(place),
             ports: Vec::new(),
             plugins: Vec::new(),
+            bridges: Vec::new(),
             is_per_listener: false,
             is_local_only: false,
         },
@@ -245,16 +257,26 @@ impl Reader<'_> {
                 }
                 self.conf.is_per_listener = true;
             }
-            ("connection", _) => {
+            ("connection", _) if self.conf.bridges.len() == BRIDGES_MAX => {
                 current.is_in_bridge = true;
-                let message = format!(
-                    "BifRust opens no connections to other brokers, so the bridge {} is not imported. Define it at the \
-                     other broker, or keep a Mosquitto that bridges to both",
-                    quoted(&line.value)
+                line.report(
+                    self.report,
+                    Level::ToDo,
+                    format!("not imported: a connector runs at most {BRIDGES_MAX} routes"),
                 );
-                line.report(self.report, Level::ToDo, message);
+                current.bridge = None;
             }
-            (_, Scope::Bridge) if current.is_in_bridge => {}
+            ("connection", _) => {
+                (current.is_in_bridge, current.bridge) = (true, Some(self.conf.bridges.len()));
+                let mut bridge = Section::new(line.place.clone());
+                bridge.add(line.clone());
+                self.conf.bridges.push(bridge);
+            }
+            (_, Scope::Bridge) if current.is_in_bridge => {
+                if let Some(bridge) = current.bridge {
+                    self.conf.bridges[bridge].add(line.clone());
+                }
+            }
             (_, Scope::Bridge) => {
                 return Err("belongs to a bridge, so it must follow a `connection` line".to_owned());
             }

@@ -41,6 +41,22 @@ impl Listener<'_> {
         );
     }
 
+    /// Its URL on this machine, if a client can log in there with a password and choose its id.
+    pub(super) fn plain_url(&self) -> Option<String> {
+        let is_special =
+            |(key, _): &(&str, Value)| ["username_as_client_id", "proxy_protocol"].contains(key);
+        let is_usable = self.kind == "tcp"
+            && self.auth.contains(&"password")
+            && !self.keys.iter().any(is_special);
+        let address = *self.addresses.first().filter(|_| is_usable)?;
+        let address = if address.is_unspecified() {
+            [127, 0, 0, 1].into()
+        } else {
+            address
+        };
+        Some(format!("tcp://{}", SocketAddr::new(address, self.port)))
+    }
+
     /// Its entries of `[[listeners]]`. With a tenant, user names such as `a/b` are not split into tenant and user.
     pub(super) fn to_toml(&self) -> String {
         let origin = self

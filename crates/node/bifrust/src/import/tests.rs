@@ -15,7 +15,7 @@ proptest! {
 
     #[test]
     fn any_files_give_errors_with_a_place_or_valid_users(
-        conf in lines(r"listener [0-9]{1,4}( ::| localhost| [a-z\[é]{2})?|(allow_anonymous|use_username_as_clientid) (true|false)|(max_qos|max_packet_size|max_queued_bytes|max_keepalive|sys_interval|port) -?[0-9]{1,3}|persistent_client_expiration [0-9]{0,20}[dyé]|include_dir \.|password_file passwords|\PC{0,1}"),
+        conf in lines(r"listener [0-9]{1,4}( ::| localhost| [a-z\[é]{2})?|(allow_anonymous|use_username_as_clientid) (true|false)|(max_qos|max_packet_size|max_queued_bytes|max_keepalive|sys_interval|port) -?[0-9]{1,3}|persistent_client_expiration [0-9]{0,20}[dyé]|connection [a.é]{1,2}|address [a:/]{1,3}(:1)?|topic [a#+/\x22]{1,3}( (in|out|x)( [13]( [a/+]{1,2}){0,2})?)?|include_dir \.|password_file passwords|\PC{0,1}"),
         passwords in lines(r"[a/ %+*é]{0,3}:(HASH|\$\PC{0,9})|[a-z]{0,3}"),
         acl in lines(r"user [a/ %+*é]{1,3}|(topic|pattern) (read |write |deny )?(%u|%c|[a%é$ ]|/|/\+/){1,4}(/#)?|\PC{0,1}"),
     ) {

@@ -4,10 +4,13 @@ use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::process::ExitCode;
 
-use bifrust_api::types::{self, ClientDetails, Disconnect};
+use bifrust_api::types::{
+    self, ClientDetails, Disconnect, NewSession, NewSubscription, SessionLimits,
+};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde::de::DeserializeOwned;
+use ureq::http::Method;
 
 use super::client::Query;
 use super::status::short_id;
@@ -22,7 +25,8 @@ const SLOW_SHOWN: usize = 20;
   bifrust client list --tenant acme --prefix sensor-
   bifrust client list --slow --all-tenants
   bifrust client show sensor-17 --tenant acme
-  bifrust client kick sensor-17 --tenant acme --end-session")]
+  bifrust client kick sensor-17 --tenant acme --end-session
+  bifrust client create archive --subscribe 'sensors/#' --max-messages 1000000 --refuse-publishers")]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -45,6 +49,83 @@ enum Command {
     },
     /// Disconnect a client; its will is sent, and it may connect again
     Kick(Kick),
+    /// Create a persistent session, so that messages wait before its client first connects
+    ///
+    /// If the user has the session already, it keeps its queue, and gets the subscriptions and limits.
+    Create(Create),
+    /// Replace the limits of a persistent session; without flags, those of its tenant apply again
+    Limit {
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        client_id: String,
+        #[command(flatten)]
+        limits: Limits,
+    },
+}
+
+#[derive(Args, Debug)]
+struct Create {
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    client_id: String,
+    /// The user that the client will connect as [default: none]
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// A topic filter for a subscription of QoS 1 that keeps RETAIN; may be given more than once
+    #[arg(long, value_name = "FILTER")]
+    subscribe: Vec<String>,
+    /// Send each message with its origin; needs the tenant's setting MessageOrigin
+    #[arg(long, requires = "subscribe")]
+    origin: bool,
+    /// How long the session waits for its client [default: the tenant's MaxSessionExpirySeconds]
+    #[arg(long, value_name = "SECONDS")]
+    expiry: Option<u32>,
+    #[command(flatten)]
+    limits: Limits,
+}
+
+impl Create {
+    fn session(&self) -> NewSession {
+        let subscription = |filter: &String| NewSubscription {
+            filter: filter.clone(),
+            qos: 1,
+            no_local: false,
+            retain_as_published: true,
+            retain_handling: 0,
+            subscription_id: None,
+            origin: self.origin,
+        };
+        let limits = &self.limits;
+        let has_limits =
+            limits.max_messages.is_some() || limits.max_bytes.is_some() || limits.refuse_publishers;
+        NewSession {
+            user: self.user.clone(),
+            session_expiry_seconds: self.expiry,
+            subscriptions: self.subscribe.iter().map(subscription).collect(),
+            limits: has_limits.then(|| limits.of_session()),
+        }
+    }
+}
+
+#[derive(Args, Debug)]
+struct Limits {
+    /// Messages that the queue holds [default: the tenant's SessionInboxSize]
+    #[arg(long, value_name = "N")]
+    max_messages: Option<u32>,
+    /// Bytes that the queue holds [default: the tenant's SessionInboxBytes]
+    #[arg(long, value_name = "N")]
+    max_bytes: Option<u64>,
+    /// While the queue is full, refuse publishers instead of dropping their messages for this session
+    #[arg(long)]
+    refuse_publishers: bool,
+}
+
+impl Limits {
+    fn of_session(&self) -> SessionLimits {
+        SessionLimits {
+            queued_messages: self.max_messages,
+            queued_bytes: self.max_bytes,
+            refuse_publishers: self.refuse_publishers,
+        }
+    }
 }
 
 /// The flags that select clients by their user and id.
@@ -114,6 +195,17 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
                 output,
                 &client.get(&path_of(&client, tenant, client_id)?, &[])?,
             )?;
+        }
+        Command::Create(flags) => {
+            let id = &flags.client_id;
+            let path = format!("{}/session", path_of(&client, tenant, id)?);
+            let answer: Unread = client.send(Method::PUT, &path, &[], &flags.session())?;
+            output.done(&answer, &format!("the session of client {id} is stored"))?;
+        }
+        Command::Limit { client_id, limits } => {
+            let path = format!("{}/limits", path_of(&client, tenant, client_id)?);
+            let answer: Unread = client.send(Method::PUT, &path, &[], &limits.of_session())?;
+            output.done(&answer, &format!("set the limits of client {client_id}"))?;
         }
         Command::Kick(flags) => {
             let (id, path) = (
@@ -228,6 +320,9 @@ fn show(output: &Output, client: &Answer<ClientDetails>) -> anyhow::Result<()> {
         "expires at" => it.client.expires_at,
         "queued messages" => it.client.queued_messages,
         "queued bytes" => it.queued_bytes,
+        "limit of messages" => it.limits.and_then(|limits| limits.queued_messages),
+        "limit of bytes" => it.limits.and_then(|limits| limits.queued_bytes),
+        "refuses publishers when full" => it.limits.map(|limits| limits.refuse_publishers),
         "messages in flight" => it.client.in_flight_messages,
         "will topic" => it.will.as_ref().map(|will| &will.topic),
         "will QoS" => it.will.as_ref().map(|will| will.qos),

@@ -82,6 +82,9 @@ struct Add {
     /// The subscription identifier that an MQTT 5 client gets with the messages
     #[arg(long, value_name = "N")]
     subscription_id: Option<u32>,
+    /// Send each message with its origin; needs the tenant's setting MessageOrigin
+    #[arg(long)]
+    origin: bool,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
@@ -114,6 +117,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
                 retain_as_published: add.retain_as_published,
                 retain_handling: add.retain_handling,
                 subscription_id: add.subscription_id,
+                origin: add.origin,
             };
             let answer: Unread = client.post(&path(Some(client_id))?, &new)?;
             output.done(

@@ -8,11 +8,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use bifrust_client_transport::tls;
 use bifrust_http_client::Wire;
 use ureq::http::Uri;
 use ureq::unversioned::transport::{ConnectionDetails, Connector};
-
-use crate::endpoint::tls;
 
 /// Maximum time to connect to one address.
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);

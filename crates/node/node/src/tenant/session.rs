@@ -1,14 +1,15 @@
 //! Restores a session: connects as its client, fills it, and disconnects.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_api::{IntakeError, Restored};
 use bifrust_inbox::saved::{SavedMessage, SavedSession, SavedSubscription};
-use bifrust_inbox::{Cause, Detach, InboxError, Lookup, Open, SessionRef, Subscribed};
+use bifrust_inbox::{
+    Cause, Detach, InboxError, Lookup, Open, SessionLimits, SessionRef, Subscribed,
+};
 use bifrust_model::{ClientInfo, Protocol, SessionKey, Tenant};
 use bifrust_session_dict::{Claim, Claimant, ConnectionRef};
 
@@ -27,10 +28,6 @@ const COMMAND_BYTES: usize = 1024 * 1024;
 
 /// Subscriptions added at once.
 const SUBSCRIPTIONS: usize = 1000;
-
-/// Shard of the connections that restore sessions. No shard has this number, so kicks and messages for them get lost: a
-/// client that claims such a session waits until it is restored.
-const SHARD: u16 = u16::MAX;
 
 /// Calls a service and waits for its answer.
 pub(super) fn wait<T: Send + 'static>(
@@ -122,6 +119,12 @@ impl Begun {
             restored.expired += 1;
             return Ok(Self::LeftOut);
         }
+        if saved.limits != SessionLimits::default()
+            && services.registry.cluster_version() < SessionLimits::PROTOCOL
+        {
+            let why = "a session has limits of its own, which need the new program on all nodes; finish the upgrade first";
+            return Err(IntakeError::Invalid(why.to_owned()));
+        }
         let key = SessionKey {
             tenant: tenant.number,
             client: saved.client.clone(),
@@ -151,7 +154,7 @@ impl Claimed {
         key: &SessionKey,
         user: Option<Arc<str>>,
     ) -> Result<Option<Self>, IntakeError> {
-        let connection = next_connection(services);
+        let connection = bifrust_mqtt::unserved_connection(services.node);
         let claimed = wait(|done| {
             let mut claimant = Claimant::new(connection, services.clock.stamp(), done);
             claimant.only_if_free = true;
@@ -186,18 +189,6 @@ fn has_session(services: &Services, key: &SessionKey) -> Result<bool, IntakeErro
                 )));
             }
         }
-    }
-}
-
-/// A connection that no client has.
-fn next_connection(services: &Services) -> ConnectionRef {
-    static LAST: AtomicU64 = AtomicU64::new(0);
-    let number = LAST.fetch_add(1, Ordering::Relaxed);
-    ConnectionRef {
-        node: services.node,
-        shard: SHARD,
-        slot: number as u32,
-        generation: (number >> 32) as u32,
     }
 }
 
@@ -248,6 +239,14 @@ impl Restoring {
         restoring.session.epoch = opened.epoch;
         if opened.incarnation != restoring.incarnation || !opened.is_durable {
             return Err(restoring.changed());
+        }
+        if saved.limits != SessionLimits::default() {
+            let key = restoring.session.key();
+            insist(TRY_FOR, |done| {
+                services
+                    .inbox
+                    .set_limits(&key, opened.incarnation, saved.limits, done)
+            })?;
         }
         Ok(restoring)
     }

@@ -1,7 +1,7 @@
 //! Reads live publishes of another node.
 
 use bifrust_model::{ClientId, Hlc, Message, Qos, Topic};
-use bifrust_mqtt_codec::validate_forward;
+use bifrust_mqtt_codec::{origin, validate_forward};
 use bytes::Bytes;
 use bytestring::ByteString;
 
@@ -79,7 +79,7 @@ impl<'a> Publishes<'a> {
             0 => Bytes::new(),
             _ => rest.split_to(properties_len),
         };
-        validate_forward(&properties).ok()?;
+        validate_forward(origin::split(&properties).1).ok()?;
         Some(Publish {
             shards,
             key,

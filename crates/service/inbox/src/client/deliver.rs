@@ -81,6 +81,44 @@ impl Deliverer for Inbox {
     fn admits(&self) -> bool {
         self.inner.admission.admits_writes()
     }
+
+    /// Wills and copies of QoS 0 have no publisher that could be told.
+    #[inline]
+    fn full_session(
+        &self,
+        publication: &Publication,
+        matched: &Matched,
+        picks: &[Pick],
+    ) -> Option<ClientId> {
+        self.hub().full.find(publication.tenant.number, |full| {
+            if publication.key.is_some_and(|key| key.will().is_some()) {
+                return None;
+            }
+            let plain = matched
+                .inboxes
+                .iter()
+                .map(|it| (&it.client, it.incarnation, &it.subscriptions[..]));
+            let members = picks.iter().filter_map(|pick| {
+                let (_, member) = matched.picked(*pick)?;
+                let MemberId::Inbox {
+                    client,
+                    incarnation,
+                } = &member.id
+                else {
+                    return None;
+                };
+                Some((client, *incarnation, std::slice::from_ref(&member.options)))
+            });
+            let found = plain
+                .chain(members)
+                .find(|(client, incarnation, subscriptions)| {
+                    full.contains(&((*client).clone(), *incarnation))
+                        && header(&publication.message, client, subscriptions)
+                            .is_some_and(|it| it.qos > Qos::AtMostOnce)
+                });
+            found.map(|(client, ..)| client.clone())
+        })
+    }
 }
 
 impl Inbox {
@@ -110,7 +148,7 @@ impl Inbox {
         } else {
             done
         };
-        let execute = |message, targets: Vec<Target>, answer| {
+        let execute = |message, targets: Vec<Target>, answer: Replied| {
             let first = Prefix::of(tenant, &targets[0].client);
             let command = Command::Insert(Insert {
                 tenant,
@@ -123,12 +161,21 @@ impl Inbox {
             (self.inner.client).execute_in(chain, tenant, first.as_bytes(), command, ack, answer);
         };
         if parts == 1 {
-            let answer = Box::new(move |result| done(published(result)));
+            let hub = self.inner.hub.clone();
+            let answer = Box::new(move |result| {
+                hub.note_full(tenant, &result);
+                done(published(result));
+            });
             return execute(message, targets, answer);
         }
         for answer in Parts::share(parts, done) {
             let rest = targets.split_off(part_end(&targets, targets_max));
             let part = std::mem::replace(&mut targets, rest);
+            let hub = self.inner.hub.clone();
+            let answer = Box::new(move |result| {
+                hub.note_full(tenant, &result);
+                answer(result);
+            });
             execute(message.clone(), part, answer);
         }
     }

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bifrust_kv::{ExecuteError, Then};
+use bifrust_kv::Then;
 use bifrust_model::{SessionKey, TenantNumber};
 use bytes::Bytes;
 
-use super::{Inbox, refusal};
+use super::Inbox;
 use crate::gather::{Start, gather};
-use crate::store::{Answer, Command, Due, End, Query, Reply, WillSent};
+use crate::store::{Answer, Command, Due, End, Query, WillSent};
 use crate::{EndedSessions, InboxError, PendingWills, SessionPage, Sessions, StoredSession};
 
 /// Sessions or deadlines read per page.
@@ -70,17 +70,6 @@ impl Inbox {
             done,
         };
         ending.read_sessions(None);
-    }
-
-    fn expect_done(&self, key: &SessionKey, command: Command, done: Then<Result<(), InboxError>>) {
-        let replied = move |result: Result<Reply, ExecuteError>| {
-            done(match result {
-                Ok(Reply::Done) => Ok(()),
-                Ok(reply) => Err(refusal(&reply)),
-                Err(error) => Err(error.into()),
-            });
-        };
-        self.execute(key, command, Box::new(replied));
     }
 }
 

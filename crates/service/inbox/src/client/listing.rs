@@ -9,8 +9,8 @@ use super::{CLIENT_BYTES_MAX, FILTER_BYTES_MAX, Inbox};
 use crate::schema::Prefix;
 use crate::store::{Answer, Page, Query};
 use crate::{
-    Delivery, InboxError, PageLimit, QueueSize, SessionPage, SessionRef, Sessions, StoredSession,
-    Will,
+    Delivery, InboxError, PageLimit, QueueSize, SessionLimits, SessionPage, SessionRef, Sessions,
+    StoredSession, Will,
 };
 
 /// Subscriptions in the order of their filters, and the filter after which the list goes on.
@@ -131,6 +131,19 @@ impl Inbox {
             Answer::QueueSize(size) => Some(size),
             _ => None,
         });
+    }
+
+    /// Reads the limits of a session. The cluster must have version [`SessionLimits::PROTOCOL`].
+    pub fn limits(&self, session: &SessionKey, done: Then<Result<SessionLimits, InboxError>>) {
+        self.read(
+            session,
+            Query::Limits(session.clone()),
+            done,
+            |answer| match answer {
+                Answer::Limits(limits) => Some(limits),
+                _ => None,
+            },
+        );
     }
 
     /// Reads the beginning of a session's queue, and changes nothing. Leaves out messages that have expired.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::connection::{ConnectionRecord, NodeRecord};
 use super::{connection_from_record, connection_record, node_from_record, node_record};
+use crate::SessionLimits;
 
 const VERSION: u8 = 1;
 
@@ -41,6 +42,7 @@ pub(crate) struct Meta {
     pub(crate) sent_before: u64,
     /// Whether the latest connection has set a will.
     pub(crate) has_will: bool,
+    pub(crate) limits: SessionLimits,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -69,6 +71,12 @@ struct MetaRecord {
     sent_before: u64,
     #[prost(bool, tag = "12")]
     has_will: bool,
+    #[prost(uint32, optional, tag = "13")]
+    messages_max: Option<u32>,
+    #[prost(uint64, optional, tag = "14")]
+    bytes_max: Option<u64>,
+    #[prost(bool, tag = "15")]
+    refuses_publishers: bool,
 }
 
 impl Meta {
@@ -86,6 +94,9 @@ impl Meta {
             window: self.window.into(),
             sent_before: self.sent_before,
             has_will: self.has_will,
+            messages_max: self.limits.messages,
+            bytes_max: self.limits.bytes,
+            refuses_publishers: self.limits.refuses_publishers,
         };
         record::encode(VERSION, &record)
     }
@@ -110,6 +121,11 @@ impl Meta {
             window: u16::try_from(record.window).map_err(|_| RecordError::Invalid("window"))?,
             sent_before: record.sent_before,
             has_will: record.has_will,
+            limits: SessionLimits {
+                messages: record.messages_max,
+                bytes: record.bytes_max,
+                refuses_publishers: record.refuses_publishers,
+            },
         })
     }
 
@@ -131,7 +147,7 @@ mod tests {
         fn it_survives_its_row(
             user in proptest::option::of("[a-z]{0,5}"), numbers: [u64; 6], id: u128,
             expires_ms: Option<u64>, expiry_seconds: u32, window: u16, shard: u16, slot: u32,
-            flags: [bool; 3],
+            flags: [bool; 3], limits: (Option<u32>, Option<u64>, bool),
         ) {
             let node = NodeRef { id: NodeId(id), incarnation: Incarnation(numbers[0]) };
             let owner = ConnectionRef { node, shard, slot, generation: expiry_seconds };
@@ -148,6 +164,7 @@ mod tests {
                 window,
                 sent_before: numbers[4],
                 has_will: flags[2],
+                limits: SessionLimits { messages: limits.0, bytes: limits.1, refuses_publishers: limits.2 },
             };
             prop_assert_eq!(Meta::decode(meta.encode()).unwrap(), meta);
         }

@@ -11,6 +11,7 @@ use bifrust_session_dict::ConnectionRef;
 use bifrust_usage::Usage;
 use hashbrown::HashMap;
 
+use super::full::FullSessions;
 use super::others::{Away, OtherNodes};
 use super::{Awaited, Online, Presence, Task, Tenants, Timer};
 use crate::metrics::Metrics;
@@ -28,6 +29,7 @@ pub(crate) struct Reporting {
 /// State shared by the handler of effects and the calls of clients.
 pub(crate) struct Hub {
     pub(crate) online: Online,
+    pub(crate) full: FullSessions,
     pub(crate) presence: Presence,
     pub(crate) awaited: Mutex<Awaited>,
     pub(crate) timer: Timer,

@@ -50,6 +50,11 @@ pub(crate) enum Task {
     },
     /// Continue a tenant's route changes that were refused for lack of room.
     CallRoutes { tenant: TenantNumber },
+    /// Ask whether a session for which this node refuses publishers has room again.
+    CheckRoom {
+        session: SessionKey,
+        incarnation: u64,
+    },
 }
 
 impl Task {
@@ -57,7 +62,10 @@ impl Task {
     fn is_found_again(&self) -> bool {
         !matches!(
             self,
-            Self::Scan { .. } | Self::ForgetWill { .. } | Self::CallRoutes { .. }
+            Self::Scan { .. }
+                | Self::ForgetWill { .. }
+                | Self::CallRoutes { .. }
+                | Self::CheckRoom { .. }
         )
     }
 }

@@ -75,6 +75,10 @@ impl Tasks {
                 session,
                 incarnation,
             } => self.route(&session, incarnation, self.reporting(task)),
+            Task::CheckRoom {
+                session,
+                incarnation,
+            } => self.check_room(session, incarnation, self.reporting(task)),
             Task::CallRoutes { tenant } => {
                 self.route_repair.routes.wake(tenant);
                 self.hub.timer.finish(task, Outcome::Done);

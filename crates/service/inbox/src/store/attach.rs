@@ -160,6 +160,7 @@ fn begin(prefix: Prefix, command: &Attach, incarnation: u64) -> Head {
         window: command.window,
         sent_before: 1,
         has_will: command.will.is_some(),
+        limits: Default::default(),
     };
     let deadline = SessionDeadline::of(&meta);
     Head::new(prefix, meta, deadline)

@@ -10,7 +10,7 @@ use bifrust_session_dict::ConnectionRef;
 use bytes::Bytes;
 
 use crate::schema::{EntryHeader, Prefix};
-use crate::{Cause, EarlierWill, Subscribed, Will};
+use crate::{Cause, EarlierWill, SessionLimits, Subscribed, Will};
 
 /// An entry of the range's log.
 #[derive(Clone, Debug, PartialEq)]
@@ -44,6 +44,11 @@ pub(crate) enum Command {
     ClaimWillLasting(ClaimWill),
     /// Repeats a `TakeOver` whose reply is lost. Refused if its connection has ended since. Needs cluster version 4.
     TakeOverAgain(Box<Attach>),
+    /// Needs cluster version 4.
+    SetLimits(SetLimits),
+    /// Changes nothing: it is a command because only commands know the size of a queue without reading it. Only sent
+    /// after [`Reply::Full`].
+    CheckRoom(CheckRoom),
 }
 
 /// Gives a session to a connection.
@@ -282,6 +287,22 @@ pub(crate) struct Tidy {
     pub(crate) publishers: Vec<ClientId>,
 }
 
+/// Replaces the limits of a session, whether it has a connection or not.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct SetLimits {
+    pub(crate) session: SessionKey,
+    pub(crate) incarnation: u64,
+    pub(crate) limits: SessionLimits,
+}
+
+/// Asks whether a session still refuses publishers.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct CheckRoom {
+    pub(crate) session: SessionKey,
+    pub(crate) incarnation: u64,
+    pub(crate) bounds: Bounds,
+}
+
 /// The reply to a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
@@ -326,6 +347,9 @@ pub(crate) enum Reply {
     Swept {
         more: bool,
     },
+    /// Like `Done`, and these sessions, each with its incarnation, are full and refuse publishers. If the reply is
+    /// lost, the next insert has it again.
+    Full(Vec<(ClientId, u64)>),
 }
 
 /// The session that was given to a connection.

@@ -12,7 +12,7 @@ use super::head::{Head, readable};
 use super::heads::{Heads, Named};
 use super::tidy::keep_waiting;
 use super::usage_counters::Queued;
-use super::{Effect, Overflow, Reply};
+use super::{Effect, Overflow, Reply, limits};
 use crate::Delivery;
 use crate::schema::{BODY, Entry, EntryHeader, META, Seen, SeenWills};
 
@@ -32,6 +32,7 @@ pub(super) fn apply(
     // The session of the previous target, if it has just accepted the key. Further copies for this
     // session are then accepted too.
     let mut taking: Option<ClientId> = None;
+    let mut full = Vec::new();
     for target in command.targets {
         let named = Named {
             tenant: command.tenant,
@@ -49,11 +50,12 @@ pub(super) fn apply(
             }));
             continue;
         };
+        let copy = (&*command.message, target.header.qos);
         let mut place = Place {
             tenant: command.tenant,
             client: &target.client,
+            bounds: limits::for_message(head, command.bounds, copy, command.key),
             head,
-            bounds: command.bounds,
         };
         let is_next_copy = taking.as_ref() == Some(&target.client);
         let is_taken = is_next_copy && !planted(Fault::SecondCopiesRefused);
@@ -62,12 +64,19 @@ pub(super) fn apply(
         let before = Queued::of(place.head);
         let has_taken = place.insert(rows, header, key, &mut values, effects);
         let after = Queued::of(place.head);
+        if limits::refuses(place.head, command.bounds) {
+            full.push((target.client.clone(), target.incarnation));
+        }
         heads.change(command.tenant).queue(before, after);
         if !is_next_copy {
             taking = has_taken.then_some(target.client);
         }
     }
-    Reply::Done
+    if full.is_empty() {
+        Reply::Done
+    } else {
+        Reply::Full(full)
+    }
 }
 
 /// Queues retained messages for one session, in order, until the queue is full.
@@ -84,8 +93,8 @@ pub(super) fn retained(
     let mut place = Place {
         tenant: command.session.tenant,
         client: &command.session.client,
+        bounds: limits::of_session(head, command.bounds),
         head,
-        bounds: command.bounds,
     };
     let before = Queued::of(place.head);
     let mut taken = 0;

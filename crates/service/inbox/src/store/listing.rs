@@ -11,7 +11,7 @@ use super::query::{readable, unreadable};
 use crate::schema::{
     BODY, Cursor, DEADLINE, DeadlineKey, Entry, META, Meta, Prefix, number_at_end, parse_deadline,
 };
-use crate::{QueueSize, SessionPage, StoredSession};
+use crate::{QueueSize, SessionLimits, SessionPage, StoredSession};
 
 /// Maximum number of deadline rows read for one page. Rows of wills and of ended sessions lie between those of sessions.
 const ROWS_MAX: usize = 8192;
@@ -74,6 +74,12 @@ fn session(read: &dyn Read, key: &SessionKey) -> Result<Option<StoredSession>, S
         expires_ms: meta.expires_ms,
         queued,
     }))
+}
+
+pub(super) fn limits(read: &dyn Read, key: &SessionKey) -> Result<SessionLimits, StorageError> {
+    let meta = read.get(META, &Prefix::new(key).meta())?;
+    let meta = meta.map(|row| readable(Meta::decode(row))).transpose()?;
+    Ok(meta.map(|meta| meta.limits).unwrap_or_default())
 }
 
 /// The lowest number that an entry can have. A scan from there skips the deleted rows of settled entries.

@@ -13,7 +13,7 @@ use crate::schema::{
     BODY, DEADLINE, DeadlineKey, Entry, META, Prefix, SUB, SessionDeadline, SubscriptionRow,
     WillDeadline, WillRow, number_at_end, parse_deadline,
 };
-use crate::{Delivery, PageLimit, QueueSize, SessionPage, Will};
+use crate::{Delivery, PageLimit, QueueSize, SessionLimits, SessionPage, Will};
 
 /// Queries to the range.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +61,8 @@ pub(crate) enum Query {
         session: SessionKey,
         incarnation: u64,
     },
+    /// Reads the limits of a session. Needs cluster version 4.
+    Limits(SessionKey),
 }
 
 /// The part of a session's queue to read.
@@ -109,6 +111,7 @@ pub(crate) enum Answer {
     },
     Sessions(SessionPage),
     QueueSize(QueueSize),
+    Limits(SessionLimits),
 }
 
 /// The latest change of a session's subscriptions, confirmed or not.
@@ -133,6 +136,7 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             let meta = read.get(META, &Prefix::new(&session).meta())?;
             Ok(Answer::Exists(meta.is_some()))
         }
+        Query::Limits(session) => listing::limits(read, &session).map(Answer::Limits),
         Query::HasRows(session) => has_rows(read, &session).map(Answer::Exists),
         Query::RouteChange(session) => {
             let row = read.get(DEADLINE, &Prefix::new(&session).due_session())?;

@@ -55,6 +55,10 @@ impl Registry {
         if let Err(error) = changes.iter().try_for_each(Change::check) {
             return done(Err(error));
         }
+        let names_origin = |change: &Change| matches!(&change.after, Some(Item::Tenant(state)) if state.settings.message_origin().is_some());
+        if self.cluster_version() < crate::ORIGIN_PROTOCOL && changes.iter().any(names_origin) {
+            return done(Err(ChangeError::OlderNode));
+        }
         let bounds = Bounds {
             tenants_max: self.config.tenants_max.get(),
             tenant_bytes_max: self.config.tenant_bytes_max,
@@ -182,6 +186,12 @@ impl Registry {
     /// What an operator has set for a tenant.
     pub fn state(&self, tenant: TenantNumber) -> TenantState {
         Arc::unwrap_or_clone(self.tenants.state(tenant).unwrap_or_default())
+    }
+
+    /// Whether the tenant's setting `MessageOrigin` is on. A change increases [`Self::settings_version`].
+    pub fn records_origin(&self, tenant: TenantNumber) -> bool {
+        let state = self.tenants.state(tenant);
+        state.is_some_and(|state| state.settings.message_origin() == Some(true))
     }
 
     /// The settings that a tenant has where the registry sets none.

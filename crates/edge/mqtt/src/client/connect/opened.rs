@@ -5,9 +5,10 @@ use std::num::{NonZeroU16, NonZeroU32};
 use bifrust_inbox::{Opened, SessionRef};
 use bifrust_kv::Clock;
 use bifrust_model::{Event, EventKind};
+use bifrust_mqtt_codec::origin::REQUEST;
 use bifrust_mqtt_codec::{
-    Connack, ConnackProperties, Packet, Qos, REMAINING_LENGTH_MAX, ReasonCode, Version,
-    encode_within,
+    Connack, ConnackProperties, Packet, Qos, REMAINING_LENGTH_MAX, ReasonCode, UserProperties,
+    Version, encode_within,
 };
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
@@ -47,7 +48,16 @@ impl Handshake<'_> {
         let ConnectState::Attaching(mut accepted) = connecting.take_state() else {
             return Ok(());
         };
-        let connack = connack(connecting, &accepted, opened.session_present);
+        let mut connack = connack(connecting, &accepted, opened.session_present);
+        let records_origin = self
+            .cx
+            .edge
+            .services
+            .registry
+            .records_origin(accepted.tenant.number);
+        if let Some(properties) = connack.properties.as_mut().filter(|_| records_origin) {
+            properties.user_properties = UserProperties::from_pairs([REQUEST]).unwrap_or_default();
+        }
         let authenticated = Authenticated::new(connecting.exchange.take(), accepted.grant.take());
         let asked = &connecting.connect;
         let wants_explanations = asked.properties.request_problem_information;
@@ -65,6 +75,7 @@ impl Handshake<'_> {
         session.authenticated = authenticated;
         session.wants_explanations = wants_explanations;
         session.is_v3_bridge = is_v3_bridge;
+        session.records_origin = records_origin;
         session.may_set_expiry = may_set_expiry;
         if let Some(known) = KnownTopics::new(aliases_taken, alias_seed) {
             session.topic_aliases.get_or_insert_default().to_client = Some(known);
@@ -202,6 +213,7 @@ fn session(
         authenticated: None,
         is_v3_bridge: false,
         has_acl: false,
+        records_origin: false,
         may_set_expiry: false,
     }
 }

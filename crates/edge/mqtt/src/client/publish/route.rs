@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_dist::{Matched, Picks, Publication, PublishError, Steps, Taken};
+use bifrust_dist::{Deliverer as _, Matched, Picks, Publication, PublishError, Steps, Taken};
 use bifrust_model::{EventKind, Qos, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_planted::planted;
@@ -232,6 +232,7 @@ impl Publishing<'_> {
         let is_kept = || token.is_some() && is_kept(&matched, &picks);
         // Connected subscribers do not get a refused message either, because the publisher will send it again.
         if is_persistent && !self.cx.edge.services.dist.durable().admits() && is_kept()
+            || is_persistent && self.meets_full_session(&publication, &matched, &picks)
             || self.cx.usage_counters.has_limits()
                 && !self.admit_copies(message, (&matched, &picks), is_kept)
         {
@@ -264,6 +265,32 @@ impl Publishing<'_> {
             token,
             packet_id,
         })
+    }
+
+    /// Whether a full session wants the publish to be refused.
+    #[inline]
+    fn meets_full_session(
+        &mut self,
+        publication: &Publication,
+        matched: &Matched,
+        picks: &Picks,
+    ) -> bool {
+        let Some(client) = self
+            .cx
+            .edge
+            .services
+            .inbox
+            .full_session(publication, matched, picks)
+        else {
+            return false;
+        };
+        self.client().emit(EventKind::ResourceThrottled, |event| {
+            let why = format!(
+                "the queue of the session {client:?} is full, and its limits refuse publishers"
+            );
+            event.topic(&publication.message.topic).detail(why)
+        });
+        true
     }
 
     /// The transient receivers on this node have the publish. Sends it to those on other nodes and to persistent

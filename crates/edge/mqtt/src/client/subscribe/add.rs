@@ -1,12 +1,11 @@
 //! SUBSCRIBE: a filter is granted once it matches every later publish (guarantee C2).
 
-use std::num::NonZeroU32;
-
 use bifrust_inbox::{InboxError, Subscribed};
 use bifrust_model::{
     EventKind, FilterScope, Hlc, Qos, RetainHandling, Settings, Subscription, SubscriptionOptions,
     TenantNumber, TopicFilter,
 };
+use bifrust_mqtt_codec::origin::REQUEST;
 use bifrust_mqtt_codec::{ReasonCode, Subscribe, Version};
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
@@ -17,6 +16,7 @@ use crate::connection::ending::{Ending, protocol_error};
 use crate::convert::model_qos;
 use crate::habits::foreign_filter;
 use crate::mailbox::Completion;
+use crate::origin;
 use crate::refusals::Sender;
 use crate::session::filters::Added;
 use crate::session::request::{Item, Operation};
@@ -33,8 +33,11 @@ impl Subscribing<'_> {
         let settings = session.tenant.settings.load();
         let id = subscribe
             .subscription_id
-            .filter(|_| !planted(Fault::SubscriptionIdentifierLost))
-            .and_then(NonZeroU32::new);
+            .filter(|_| !planted(Fault::SubscriptionIdentifierLost));
+        let asks_origin = subscribe.user_properties.iter().any(|it| it == REQUEST);
+        let id = origin::option(id, asks_origin);
+        let registry = &self.cx.edge.services.registry;
+        let may_ask = asks_origin && registry.records_origin(session.tenant.number);
         let max = settings.max_topic_filters_per_sub as usize;
         let mut items = Vec::with_capacity(subscribe.subscriptions.len());
         for asked in subscribe.subscriptions {
@@ -60,10 +63,17 @@ impl Subscribing<'_> {
             } else if habits.refuses_filter(&filter) {
                 Item::refused(ReasonCode::TOPIC_FILTER_INVALID)
             } else {
-                judge(filter, options, version, &settings)?
+                judge(filter, options, version, (&settings, may_ask))?
             });
         }
         drop(settings);
+        if asks_origin && !may_ask {
+            self.client().emit(EventKind::SubActionDisallow, |event| {
+                event.detail(
+                    "the SUBSCRIBE asks for origins, and the tenant's setting MessageOrigin is off",
+                )
+            });
+        }
         let (packet_id, operation) = (subscribe.packet_id, Operation::Subscribe);
         self.begin_filters(packet_id, operation, items, max)
     }
@@ -190,7 +200,7 @@ fn judge(
     text: ByteString,
     mut options: SubscriptionOptions,
     version: Version,
-    settings: &Settings,
+    (settings, records_origin): (&Settings, bool),
 ) -> Result<Item, Ending> {
     let Ok(filter) = TopicFilter::new(text) else {
         return Ok(Item::refused(ReasonCode::TOPIC_FILTER_INVALID));
@@ -203,10 +213,12 @@ fn judge(
         // The no-local option was set for a v3 bridge, which did not ask for it.
         options.no_local = false;
     }
-    Ok(match refusal_of(&filter, &options, settings) {
-        Some(reason) => Item::refused(reason),
-        None => Item::open(filter, options),
-    })
+    Ok(
+        match refusal_of(&filter, &options, settings, records_origin) {
+            Some(reason) => Item::refused(reason),
+            None => Item::open(filter, options),
+        },
+    )
 }
 
 /// Why the tenant's settings do not allow a subscription; `None` if they do.
@@ -214,6 +226,7 @@ pub(crate) fn refusal_of(
     filter: &TopicFilter,
     options: &SubscriptionOptions,
     settings: &Settings,
+    records_origin: bool,
 ) -> Option<ReasonCode> {
     let is_group_too_long = matches!(filter.scope(), FilterScope::Share(group) | FilterScope::OrderedShare(group)
         if group.len() > settings.max_topic_length as usize);
@@ -223,8 +236,12 @@ pub(crate) fn refusal_of(
         Some(ReasonCode::TOPIC_FILTER_INVALID)
     } else if filter.has_wildcard() && !settings.wildcard_subscription_enabled {
         Some(ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED)
-    } else if options.id.is_some() && !settings.subscription_identifier_enabled {
+    } else if origin::subscription_id(options).is_some()
+        && !settings.subscription_identifier_enabled
+    {
         Some(ReasonCode::SUBSCRIPTION_IDENTIFIERS_NOT_SUPPORTED)
+    } else if origin::is_asked(options) && !records_origin {
+        Some(ReasonCode::NOT_AUTHORIZED)
     } else {
         None
     }

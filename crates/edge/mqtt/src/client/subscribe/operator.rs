@@ -29,7 +29,18 @@ impl Subscribing<'_> {
                     retain_as_published: options.retain_as_published || session.is_v3_bridge,
                     ..options
                 };
-                let item = match refusal_of(&filter, &options, &session.tenant.settings.load()) {
+                let records_origin = self
+                    .cx
+                    .edge
+                    .services
+                    .registry
+                    .records_origin(session.tenant.number);
+                let item = match refusal_of(
+                    &filter,
+                    &options,
+                    &session.tenant.settings.load(),
+                    records_origin,
+                ) {
                     Some(reason) => Item::refused(reason),
                     None => Item::open(filter, options),
                 };

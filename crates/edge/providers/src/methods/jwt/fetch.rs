@@ -7,8 +7,8 @@ use bifrust_http_client::{Client, Config, Location};
 use serde::Deserialize;
 
 use super::keys::{self, Found};
+use crate::decode_text;
 use crate::methods::{INPUT_BYTES_MAX, short};
-use crate::text_file::decode_text;
 
 /// What follows an issuer's URL in that of its metadata.
 const METADATA: &str = "/.well-known/openid-configuration";

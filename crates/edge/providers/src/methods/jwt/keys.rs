@@ -7,8 +7,8 @@ use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind};
 use serde_json::Value;
 
 use super::token::{self, Header, decode};
+use crate::decode_text;
 use crate::methods::short;
-use crate::text_file::decode_text;
 
 /// Maximum number of keys. A token without a key id is tried with each one.
 const KEYS_MAX: usize = 100;

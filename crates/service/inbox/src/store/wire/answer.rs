@@ -71,6 +71,7 @@ by_kind! {
         8 => Deadlines { found, next }
         9 => Sessions(page)
         10 => QueueSize(size)
+        11 => Limits(limits)
     }
     Due, "kind of deadline" {
         1 => Session(deadline)

@@ -6,11 +6,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
+use crate::SessionLimits;
 use crate::schema::{Reader, message_len};
 use crate::store::command::{
-    Attach, BeginInbound, Bounds, ClaimWill, Command, ConfirmRoutes, Detach, End, EndRetained,
-    Expire, Insert, InsertRetained, Keyed, ReleaseInbound, ReleaseWill, Settle, StorePicks,
-    Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
+    Attach, BeginInbound, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes, Detach, End,
+    EndRetained, Expire, Insert, InsertRetained, Keyed, ReleaseInbound, ReleaseWill, SetLimits,
+    Settle, StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
 };
 
 const VERSION: u8 = 1;
@@ -86,6 +87,8 @@ by_kind! {
         22 => TakeOver(attach)
         23 => ClaimWillLasting(claim)
         24 => TakeOverAgain(attach)
+        25 => SetLimits(set)
+        26 => CheckRoom(check)
     }
 }
 
@@ -112,6 +115,9 @@ in_order! {
     ReleaseWill { session, stamp, user, away }
     Sweep { session, incarnation, filters, limit }
     Tidy { session, incarnation, publishers }
+    SessionLimits { messages, bytes, refuses_publishers }
+    SetLimits { session, incarnation, limits }
+    CheckRoom { session, incarnation, bounds }
 }
 
 impl Field for WillFate {

@@ -38,6 +38,7 @@ by_kind! {
         9 => Sessions { prefix, from, limit }
         10 => QueueSize { session, incarnation }
         11 => HasRows(session)
+        12 => Limits(session)
     }
 }
 

@@ -44,6 +44,7 @@ by_kind! {
         10 => Released { incarnation, floor }
         11 => Swept { more }
         12 => TakenOver { attached, wills }
+        13 => Full(sessions)
     }
     Subscribed, "result of a subscription" {
         1 => New

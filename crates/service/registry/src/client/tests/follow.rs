@@ -131,6 +131,27 @@ fn changes_wait_for_the_cluster_version() {
 }
 
 #[test]
+fn origins_wait_until_all_nodes_can_read_them() {
+    let node = node();
+    let registry = open(&node);
+    let mut state = TenantState::default();
+    state.settings.set("MessageOrigin", &true.into()).unwrap();
+    let turn_on = || {
+        set(
+            &registry,
+            Target::tenant(&name("a")),
+            Some(Item::Tenant(state.clone())),
+        )
+    };
+    registry.set_cluster_version(crate::ORIGIN_PROTOCOL - 1);
+    assert_eq!(turn_on(), Err(ChangeError::OlderNode));
+    registry.set_cluster_version(crate::ORIGIN_PROTOCOL);
+    turn_on().unwrap();
+    assert!(registry.records_origin(find(&registry, "a").unwrap().number));
+    node.stop();
+}
+
+#[test]
 fn a_late_report_does_not_bring_a_deleted_tenant_back() {
     let node = node();
     let registry = open(&node);

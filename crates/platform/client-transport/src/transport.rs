@@ -16,7 +16,7 @@ use tungstenite::{Error, WebSocket};
 const MESSAGE_MAX: usize = 256 << 20;
 
 /// The layers between MQTT and the socket of one connection. Plain TCP adds none.
-pub(crate) struct Transport {
+pub struct Transport {
     tls: Option<ClientConnection>,
     ws: Option<Ws>,
     is_closed: bool,
@@ -63,7 +63,7 @@ fn explained(error: rustls::Error) -> anyhow::Error {
     let told = match &error {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             "TLS: no known authority signed the broker's certificate; name the one that did with \
-             --cafile"
+             --cafile, or ca_file in a config"
         }
         // The library reports this reason only as text.
         rustls::Error::InvalidCertificate(CertificateError::Other(other))
@@ -81,7 +81,7 @@ fn explained(error: rustls::Error) -> anyhow::Error {
 
 impl Transport {
     /// `websocket` is the host and path of the WebSocket request.
-    pub(crate) fn new(
+    pub fn new(
         tls: Option<ClientConnection>,
         websocket: Option<(&str, &str)>,
     ) -> anyhow::Result<Self> {
@@ -112,18 +112,18 @@ impl Transport {
     }
 
     /// Whether packets can be sent.
-    pub(crate) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         let is_shaking = self.tls.as_ref().is_some_and(|tls| tls.is_handshaking());
         !is_shaking && !matches!(self.ws, Some(Ws::Request(_)))
     }
 
     /// Whether the other side has closed the connection.
-    pub(crate) fn is_closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.is_closed
     }
 
     /// Takes bytes from the socket and appends the MQTT bytes in them to `plain`.
-    pub(crate) fn feed(&mut self, mut wire: &[u8], plain: &mut BytesMut) -> anyhow::Result<()> {
+    pub fn feed(&mut self, mut wire: &[u8], plain: &mut BytesMut) -> anyhow::Result<()> {
         let Some(tls) = &mut self.tls else {
             return self.feed_ws(wire, plain);
         };
@@ -198,7 +198,7 @@ impl Transport {
     }
 
     /// Takes MQTT bytes to send.
-    pub(crate) fn send(&mut self, plain: &[u8]) -> anyhow::Result<()> {
+    pub fn send(&mut self, plain: &[u8]) -> anyhow::Result<()> {
         ensure!(self.is_open(), "the connection is not open yet");
         match (&mut self.ws, &mut self.tls) {
             (Some(Ws::Open(ws)), _) => ws.write(Message::Binary(plain.to_vec().into()))?,
@@ -210,19 +210,19 @@ impl Transport {
     }
 
     /// Tells the other side that nothing more is sent.
-    pub(crate) fn close(&mut self) {
+    pub fn close(&mut self) {
         if let Some(Ws::Open(ws)) = &mut self.ws {
             let _ = ws.close(None); // the socket is closed in any case
         }
     }
 
     /// Whether bytes are sent unchanged.
-    pub(crate) fn is_plain(&self) -> bool {
+    pub fn is_plain(&self) -> bool {
         self.tls.is_none() && self.ws.is_none()
     }
 
     /// Appends the bytes for the socket to `wire`.
-    pub(crate) fn output(&mut self, wire: &mut BytesMut) -> anyhow::Result<()> {
+    pub fn output(&mut self, wire: &mut BytesMut) -> anyhow::Result<()> {
         let framed = match &mut self.ws {
             Some(Ws::Request(handshake)) => Some(&mut handshake.get_mut().get_mut().output),
             Some(Ws::Open(ws)) => Some(&mut ws.get_mut().output),

@@ -4,12 +4,11 @@ use std::error::Error;
 use std::fmt::{self, Write as _};
 use std::io;
 
+use bifrust_text::escape::{self, Escaping};
 use tracing::field::{Field, Visit};
 use tracing_subscriber::field::{RecordFields, VisitOutput as _};
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultVisitor, Writer};
-
-use crate::escape::{self, Escaping};
 
 /// The usual fields of the text format, with escaped values. Escaping whole lines would also hit their colours.
 pub(super) struct TextFields;

@@ -2,10 +2,7 @@
 
 /// The candidate closest to `word`, if it is similar enough. Case, `_` and `-` are ignored:
 /// `max_topic_length` matches `MaxTopicLength`.
-pub(crate) fn nearest<'a>(
-    word: &str,
-    candidates: impl IntoIterator<Item = &'a str>,
-) -> Option<&'a str> {
+pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word = plain(word);
     let allowed = (word.chars().count() / 3).max(1);
     candidates
@@ -17,7 +14,7 @@ pub(crate) fn nearest<'a>(
 }
 
 /// The word without the differences that comparisons ignore.
-pub(crate) fn plain(word: &str) -> String {
+pub fn plain(word: &str) -> String {
     word.chars()
         .filter(|char| !matches!(char, '_' | '-'))
         .flat_map(char::to_lowercase)

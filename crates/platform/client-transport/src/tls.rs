@@ -11,13 +11,14 @@ use rustls::{ClientConfig, ClientConnection};
 
 /// TLS settings that all connections to one host share.
 #[derive(Clone)]
-pub(crate) struct Config {
+pub struct Config {
     client: Arc<ClientConfig>,
     host: ServerName<'static>,
 }
 
 impl Config {
-    pub(crate) fn read(
+    /// Reads the authorities, and the certificate and key that are `shown` to the broker.
+    pub fn read(
         host: &str,
         alpn: &str,
         authorities: Option<&Path>,
@@ -29,7 +30,7 @@ impl Config {
             Some(path) => ServerCheck::of_file(path)?,
             None if is_insecure => ServerCheck::insecure(),
             None => ServerCheck::of_system().context(
-                "no certificate authority was found to check the broker's certificate; name one with --cafile",
+                "no certificate authority was found to check the broker's certificate; name one with --cafile, or ca_file in a config",
             )?,
         };
         let builder = check.builder();
@@ -47,7 +48,8 @@ impl Config {
         })
     }
 
-    pub(crate) fn connection(&self) -> anyhow::Result<ClientConnection> {
+    /// The TLS state of a new connection.
+    pub fn connection(&self) -> anyhow::Result<ClientConnection> {
         let mut connection = ClientConnection::new(self.client.clone(), self.host.clone())?;
         connection.set_buffer_limit(None);
         Ok(connection)

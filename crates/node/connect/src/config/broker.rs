@@ -1,0 +1,212 @@
+//! How to reach a broker: the source, or the other end of a bridge.
+
+use std::net::ToSocketAddrs as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bifrust_client_transport::{Named, Transport, Url, tls};
+use bifrust_http_client::Server;
+use bifrust_model::{DEFAULT_TENANT, TenantName};
+use bifrust_mqtt_codec::Version;
+
+use super::section::Section;
+
+/// The keys that all brokers have.
+pub(super) const KEYS: [&str; 8] = [
+    "url",
+    "user",
+    "password_file",
+    "ca_file",
+    "cert",
+    "key",
+    "keep_alive_seconds",
+    "bridge_users",
+];
+
+const KEEP_ALIVE_SECONDS: u16 = 30;
+
+/// The broker whose sessions are the buffers of all routes.
+#[derive(Clone)]
+pub(crate) struct Source {
+    pub(crate) broker: Broker,
+    /// The request for the list of its tenant's clients.
+    pub(crate) api: Option<bifrust_http_client::Config>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Broker {
+    /// At least one. They are tried in turn.
+    pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) user: Option<String>,
+    pub(crate) password: Option<String>,
+    pub(crate) keep_alive: u16,
+    /// The publishers whose first origins count; `None` for all.
+    pub(crate) bridge_users: Option<Vec<String>>,
+    pub(crate) version: Version,
+    /// Whether a CONNECT of MQTT 3 says that it comes from a bridge.
+    pub(crate) is_bridge: bool,
+}
+
+#[derive(Clone)]
+pub(crate) struct Endpoint {
+    pub(crate) url: String,
+    pub(crate) server: Server,
+    /// Host and port, and the path of the WebSocket request.
+    websocket: Option<(String, String)>,
+    tls: Option<tls::Config>,
+}
+
+/// The files of a TLS client.
+pub(super) struct TlsFiles {
+    pub(super) authorities: Option<PathBuf>,
+    /// The client's certificate and key.
+    pub(super) identity: Option<(PathBuf, PathBuf)>,
+}
+
+impl TlsFiles {
+    pub(super) fn read(section: &Section<'_>) -> Self {
+        for (key, other) in [("cert", "key"), ("key", "cert")] {
+            if section.has(key) {
+                section.require(other, &format!("{other} = \"FILE\", which {key} needs"));
+            }
+        }
+        Self {
+            authorities: section.path("ca_file"),
+            identity: section.path("cert").zip(section.path("key")),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.authorities.is_none() && self.identity.is_none()
+    }
+}
+
+impl Source {
+    pub(super) fn read(file: &Section<'_>) -> Option<Self> {
+        let keys = [&KEYS[..], &["api", "api_key_file", "api_ca_file", "tenant"]].concat();
+        let section = file.section(
+            file.require("source", "[source] with the url of the broker"),
+            &keys,
+        )?;
+        let api = api(&section);
+        Some(Self {
+            broker: Broker::read(&section)?,
+            api,
+        })
+    }
+}
+
+fn api(section: &Section<'_>) -> Option<bifrust_http_client::Config> {
+    let Some(url) = section.text("api") else {
+        for key in ["api_key_file", "api_ca_file", "tenant"]
+            .into_iter()
+            .filter(|key| section.has(key))
+        {
+            section.tell(key, "has no effect without the key api");
+        }
+        return None;
+    };
+    let of_user = section
+        .text("user")
+        .and_then(|user| Some(user.split_once('/')?.0));
+    let tenant = section.check(
+        "tenant",
+        TenantName::new(section.text("tenant").or(of_user).unwrap_or(DEFAULT_TENANT)),
+    )?;
+    let key = section.secret("api_key_file");
+    let config = bifrust_http_client::Config {
+        url: format!("{}/v1/tenants/{tenant}/clients", url.trim_end_matches('/')),
+        ca_file: section.path("api_ca_file"),
+        headers: Vec::from_iter(
+            key.map(|key| ("authorization".to_owned(), format!("Bearer {key}"))),
+        ),
+        timeout: Duration::from_secs(20),
+        idle_connections_max: 0, // The API would close it just when the next question is due.
+        response_bytes_max: 1 << 20,
+    };
+    section
+        .check("api", bifrust_http_client::Client::new(&config))
+        .map(|_| config)
+}
+
+impl Broker {
+    pub(super) fn read(section: &Section<'_>) -> Option<Self> {
+        let files = TlsFiles::read(section);
+        let urls = section.texts(section.require("url", "url = \"mqtt://HOST:1883\""));
+        let endpoints = urls
+            .into_iter()
+            .filter_map(|url| section.check("url", Endpoint::new(url, &files)));
+        let broker = Self {
+            endpoints: endpoints.collect(),
+            user: section.text("user").map(str::to_owned),
+            password: section.secret("password_file"),
+            keep_alive: section
+                .number("keep_alive_seconds", 2..=3600)
+                .unwrap_or(KEEP_ALIVE_SECONDS),
+            bridge_users: section.has("bridge_users").then(|| {
+                let users = section.texts_or_none("bridge_users");
+                users.into_iter().map(str::to_owned).collect()
+            }),
+            version: Version::V5,
+            is_bridge: false,
+        };
+        (!broker.endpoints.is_empty()).then_some(broker)
+    }
+}
+
+impl Endpoint {
+    fn new(text: &str, files: &TlsFiles) -> anyhow::Result<Self> {
+        anyhow::ensure!(
+            !text.contains('@'),
+            "has a user or a password; use the keys user and password_file"
+        );
+        let Url {
+            has_tls,
+            host,
+            port,
+            path,
+            named,
+        } = Url::parse(text)?;
+        anyhow::ensure!(
+            named == Named::default(),
+            "has a path, which only ws:// and wss:// have"
+        );
+        anyhow::ensure!(
+            !host.contains([' ', ',']),
+            "has several hosts; write a list: [\"URL\", \"URL\"]"
+        );
+        anyhow::ensure!(
+            has_tls || files.is_empty(),
+            "has no TLS, which ca_file and cert are for; use mqtts:// or wss://"
+        );
+        let alpn = if path.is_some() { "http/1.1" } else { "mqtt" };
+        let identity = files.identity.as_ref().map(|(cert, key)| (&**cert, &**key));
+        let tls = has_tls
+            .then(|| tls::Config::read(&host, alpn, files.authorities.as_deref(), identity, false));
+        let name = if host.contains(':') {
+            format!("[{host}]:{port}")
+        } else {
+            format!("{host}:{port}")
+        };
+        let endpoint = Self {
+            url: text.split('?').next().unwrap_or(text).to_owned(), // A query may have a token.
+            websocket: path.map(|path| (name.clone(), path)),
+            server: Server::with_lookup(name, move || {
+                Ok((&*host, port).to_socket_addrs()?.collect())
+            }),
+            tls: tls.transpose()?,
+        };
+        endpoint.transport().map(|_| endpoint)
+    }
+
+    /// The TLS and WebSocket layers for one connection.
+    pub(crate) fn transport(&self) -> anyhow::Result<Transport> {
+        let tls = self.tls.as_ref().map(tls::Config::connection).transpose()?;
+        Transport::new(
+            tls,
+            self.websocket
+                .as_ref()
+                .map(|(host, path)| (&**host, &**path)),
+        )
+    }
+}

@@ -1,0 +1,265 @@
+//! The routes of a config.
+
+use std::collections::BTreeMap;
+
+use bifrust_model::{Topic, TopicFilter};
+
+use super::bridge::{self, Bridge};
+use super::section::{Entry, Section};
+use super::targets::{self, KafkaConfig, PostgresConfig};
+use super::{NAME_RULE, is_name};
+use crate::link::BATCH_MAX;
+use crate::topics::Mapping;
+
+const TARGETS: [&str; 4] = ["mqtt", "http", "postgres", "kafka"];
+const KEYS: [&str; 5] = [
+    "topics",
+    "client_id",
+    "share",
+    "batch_messages",
+    "dead_letter_topic",
+];
+
+const BATCH_MESSAGES: u16 = 1000;
+
+/// Each route has a thread and up to four connections.
+const ROUTES_MAX: usize = 200;
+
+/// The filters of a direction go into one SUBSCRIBE, and each message is compared with them in turn.
+const FILTERS_MAX: usize = 1000;
+
+#[derive(Clone)]
+pub(crate) struct Route {
+    pub(crate) name: String,
+    /// That of its session at the source.
+    pub(crate) client_id: String,
+    /// `$oshare` or `$share`, if several processes run it.
+    pub(crate) share: Option<&'static str>,
+    /// From the source to the target.
+    pub(crate) outward: Vec<Mapping>,
+    pub(crate) batch_messages: usize,
+    pub(crate) dead_letter_topic: String,
+    /// By which it recognises the messages that it has published. All its processes have the same.
+    pub(crate) mark: String,
+    pub(crate) target: TargetConfig,
+}
+
+#[derive(Clone)]
+pub(crate) enum TargetConfig {
+    Mqtt(Box<Bridge>),
+    Http(Box<bifrust_http_client::Client>),
+    Postgres(Box<PostgresConfig>),
+    Kafka(Box<KafkaConfig>),
+}
+
+impl Route {
+    pub(crate) fn bridge(&self) -> Option<&Bridge> {
+        match &self.target {
+            TargetConfig::Mqtt(bridge) => Some(bridge),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn reports_id(&self) -> String {
+        format!("{}.reports", self.client_id)
+    }
+
+    pub(crate) fn inward_id(&self) -> String {
+        format!("{}.in", self.client_id)
+    }
+}
+
+pub(super) fn read_all(file: &Section<'_>, instance: Option<&str>) -> Vec<Route> {
+    let example = "a route, such as [routes.archive] with topics = [\"sensors/#\"], and [routes.archive.postgres]";
+    let Some(all) = file.section(file.require("routes", example), &[]) else {
+        return Vec::new();
+    };
+    let names = all.keys();
+    if !(1..=ROUTES_MAX).contains(&names.len()) {
+        file.tell(
+            "routes",
+            format_args!("needs 1 to {ROUTES_MAX} routes, each in a table [routes.NAME]"),
+        );
+        return Vec::new();
+    }
+    let routes: Vec<_> = names
+        .into_iter()
+        .filter_map(|name| read(&all, name, instance))
+        .collect();
+    let mut ids = BTreeMap::new();
+    for route in &routes {
+        let remote = route
+            .bridge()
+            .map(|it| (it.broker.endpoints[0].url.as_str(), it.client_id.clone()));
+        let own = [
+            route.client_id.clone(),
+            route.reports_id(),
+            route.inward_id(),
+        ]
+        .map(|id| ("", id));
+        if let Some(other) = own
+            .into_iter()
+            .chain(remote)
+            .find_map(|id| ids.insert(id, &route.name))
+        {
+            all.tell(
+                &route.name,
+                format_args!(
+                    "has a client id of the route {other}; they would disconnect each other"
+                ),
+            );
+        }
+        if let Some(why) = bridge::loop_in(route, &routes) {
+            all.tell(&route.name, why);
+        }
+    }
+    routes
+}
+
+fn read(all: &Section<'_>, name: &str, instance: Option<&str>) -> Option<Route> {
+    if !is_name(name) {
+        all.tell(name, format_args!("is no name of a route; {NAME_RULE}"));
+    }
+    let section = all.section(name, &[&KEYS[..], &TARGETS].concat())?;
+    let share = section.word("share", &["$oshare", "$share"]);
+    if share.is_some() && instance.is_none() {
+        section.tell(
+            "share",
+            "needs a name for each process; start them with --instance NAME",
+        );
+    }
+    let instance = instance.filter(|_| share.is_some());
+    let client_id = client_id(&section).map_or_else(|| format!("connect-{name}"), str::to_owned);
+    let [outward, inward] = mappings(&section);
+    let batch_messages = section.number("batch_messages", 1..=BATCH_MAX as u16);
+    let dead_letter_topic = section.parsed("dead_letter_topic", topic);
+    let kinds: Vec<_> = TARGETS
+        .into_iter()
+        .filter(|kind| section.has(kind))
+        .collect();
+    let target = match kinds[..] {
+        ["mqtt"] => TargetConfig::Mqtt(Bridge::read(&section, name, inward, instance)?.into()),
+        [_] if !inward.is_empty() => {
+            return section.check(
+                "topics",
+                Err("only a route to mqtt has the direction \"in\""),
+            );
+        }
+        ["http"] => TargetConfig::Http(targets::http(&section)?.into()),
+        ["postgres"] => TargetConfig::Postgres(PostgresConfig::read(&section)?.into()),
+        ["kafka"] => TargetConfig::Kafka(KafkaConfig::read(&section)?.into()),
+        _ => {
+            return section.check(
+                "",
+                Err(format!(
+                    "needs exactly one target: [routes.{name}.mqtt], .http, .postgres or .kafka"
+                )),
+            );
+        }
+    };
+    // Other brokers see the mark too, so a bridge takes it from what is unique there.
+    let mark = match &target {
+        TargetConfig::Mqtt(bridge) => {
+            format!("{} {}", bridge.broker.endpoints[0].url, bridge.group)
+        }
+        _ => client_id.clone(),
+    };
+    Some(Route {
+        name: name.to_owned(),
+        client_id: of_instance(&client_id, '-', instance),
+        share,
+        outward,
+        batch_messages: batch_messages.unwrap_or(BATCH_MESSAGES).into(),
+        dead_letter_topic: dead_letter_topic
+            .unwrap_or_else(|| format!("connect/{name}/dead-letters")),
+        mark: format!("{:016x}", xxhash_rust::xxh3::xxh3_64(mark.as_bytes())),
+        target,
+    })
+}
+
+/// The name, followed by that of the process if there are several.
+pub(super) fn of_instance(name: &str, separator: char, instance: Option<&str>) -> String {
+    instance.map_or_else(
+        || name.to_owned(),
+        |instance| format!("{name}{separator}{instance}"),
+    )
+}
+
+pub(super) fn client_id<'a>(section: &Section<'a>) -> Option<&'a str> {
+    section.parsed("client_id", |id| {
+        Some(id).filter(|id| !id.is_empty()).ok_or("is empty")
+    })
+}
+
+pub(super) fn topic(text: &str) -> Result<String, String> {
+    Topic::new(text.into())
+        .map(|_| text.to_owned())
+        .map_err(|error| error.to_string())
+}
+
+/// The mappings from the source, and those towards it.
+fn mappings(route: &Section<'_>) -> [Vec<Mapping>; 2] {
+    let (mut outward, mut inward) = (Vec::new(), Vec::new());
+    let key = route.require("topics", "topics = [\"sensors/#\"]");
+    for entry in route.list(
+        key,
+        &["filter", "direction", "source_prefix", "target_prefix"],
+    ) {
+        let table = match entry {
+            Entry::Text(filter) => {
+                outward.extend(route.check(key, mapping(filter, "", "")));
+                continue;
+            }
+            Entry::Table(table) => table,
+        };
+        let direction = table
+            .word("direction", &["out", "in", "both"])
+            .unwrap_or("out");
+        let prefix = |key| {
+            table.parsed(key, |it| {
+                if it.contains(['+', '#']) {
+                    Err("has a wildcard")
+                } else {
+                    Ok(it)
+                }
+            })
+        };
+        let (source, target) = (
+            prefix("source_prefix").unwrap_or_default(),
+            prefix("target_prefix").unwrap_or_default(),
+        );
+        let Some(filter) = table.text(table.require("filter", "filter = \"sensors/#\"")) else {
+            continue;
+        };
+        let both = mapping(filter, source, target)
+            .and_then(|out| Ok((out, mapping(filter, target, source)?)));
+        if let Some((out, back)) = table.check("filter", both) {
+            outward.extend((direction != "in").then_some(out));
+            inward.extend((direction != "out").then_some(back));
+        }
+    }
+    if outward.len().max(inward.len()) > FILTERS_MAX {
+        route.tell(
+            key,
+            format_args!("has more than {FILTERS_MAX} filters; use wildcards, or several routes"),
+        );
+        return Default::default();
+    }
+    [outward, inward]
+}
+
+fn mapping(filter: &str, from: &str, to: &str) -> Result<Mapping, String> {
+    let whole = format!("{from}{filter}");
+    let filter =
+        TopicFilter::new(whole.as_str().into()).map_err(|error| format!("{whole:?}: {error}"))?;
+    if filter.is_shared() {
+        return Err(format!(
+            "{whole:?}: leave the group out, and set the route's key share"
+        ));
+    }
+    Ok(Mapping {
+        filter,
+        from: from.to_owned(),
+        to: to.to_owned(),
+    })
+}

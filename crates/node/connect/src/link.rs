@@ -1,0 +1,210 @@
+//! An MQTT client that connects again and again. `session` has its rules; this file moves the bytes and wakes who waits.
+
+mod inbound;
+mod outbound;
+mod session;
+mod socket;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{Mutex, Notify, watch};
+
+pub(crate) use self::outbound::{Outcome, Outgoing};
+pub(crate) use self::session::Role;
+use self::session::{Failure, Session};
+use self::socket::Socket;
+use crate::backoff::Backoff;
+use crate::config::Broker;
+use crate::message::Message;
+use crate::status::Health;
+
+/// Time between two looks at the deadlines.
+const TICK: Duration = Duration::from_millis(250);
+
+/// A connection that has lasted this long has worked, even without a message.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
+
+/// Maximum time for the last acknowledgements and DISCONNECT.
+const CLOSE_WITHIN: Duration = Duration::from_secs(1);
+
+/// Maximum number of messages that are published at once. Their places are their packet identifiers.
+pub(crate) const BATCH_MAX: usize = 10_000;
+
+pub(crate) struct Link {
+    broker: Broker,
+    session: RefCell<Session>,
+    health: Health,
+    /// The number of the present connection; `None` while there is none that works.
+    connection: watch::Sender<Option<u64>>,
+    /// The session has something to write, or room to read.
+    has_work: Notify,
+    has_messages: Notify,
+    has_outcomes: Notify,
+    /// Held while a batch is published.
+    publishing: Mutex<()>,
+    is_closing: Cell<bool>,
+}
+
+impl Link {
+    pub(crate) fn new(broker: Broker, role: Role, health: Health) -> Rc<Self> {
+        Rc::new(Self {
+            session: RefCell::new(Session::new(&broker, role, Instant::now())),
+            broker,
+            health,
+            connection: watch::Sender::new(None),
+            has_work: Notify::new(),
+            has_messages: Notify::new(),
+            has_outcomes: Notify::new(),
+            publishing: Mutex::new(()),
+            is_closing: Cell::new(false),
+        })
+    }
+
+    /// Waits for messages, and takes as many as the limits allow, but at least one. Cancelling it takes none.
+    pub(crate) async fn receive(&self, messages_max: usize, bytes_max: usize) -> Vec<Message> {
+        loop {
+            let batch = self
+                .session
+                .borrow_mut()
+                .inbound
+                .take(messages_max, bytes_max);
+            if !batch.is_empty() {
+                self.has_work.notify_one();
+                return batch;
+            }
+            self.has_messages.notified().await;
+        }
+    }
+
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.session.borrow().inbound.is_empty()
+    }
+
+    /// Lets the broker forget these messages.
+    pub(crate) fn acknowledge(&self, batch: &[Message]) {
+        self.session.borrow_mut().acknowledge(batch);
+        self.has_work.notify_one();
+    }
+
+    /// Publishes up to [`BATCH_MAX`] messages in order, and waits for however long it takes until each has an outcome.
+    pub(crate) async fn publish(&self, batch: Vec<Outgoing>) -> Vec<Outcome> {
+        let _turn = self.publishing.lock().await;
+        self.session.borrow_mut().outbound.begin(batch);
+        self.has_work.notify_one();
+        loop {
+            if let Some(outcomes) = self.session.borrow_mut().outbound.finish() {
+                return outcomes;
+            }
+            self.has_outcomes.notified().await;
+        }
+    }
+
+    pub(crate) fn watch_connection(&self) -> watch::Receiver<Option<u64>> {
+        self.connection.subscribe()
+    }
+
+    /// Makes [`Self::run`] disconnect and return.
+    pub(crate) fn close(&self) {
+        self.is_closing.set(true);
+        self.has_work.notify_one();
+    }
+
+    /// Keeps the link connected. After a failure it tries the broker's next address.
+    pub(crate) async fn run(self: Rc<Self>) {
+        let mut backoff = Backoff::default();
+        for endpoint in self.broker.endpoints.iter().cycle() {
+            while !self.session.borrow().is_needed() && !self.is_closing.get() {
+                self.has_work.notified().await;
+            }
+            let opened = tokio::select! {
+                opened = Socket::open(endpoint) => opened,
+                () = self.closing() => return,
+            };
+            let (began, finished) = (Instant::now(), self.session.borrow().outbound.finished());
+            let failure = match opened {
+                Ok(socket) => match self.serve(socket).await {
+                    Ok(()) => return,
+                    Err(failure) => failure,
+                },
+                Err(failure) => failure,
+            };
+            self.session.borrow_mut().end(&failure, Instant::now());
+            self.has_outcomes.notify_one();
+            self.connection.send_if_modified(|it| it.take().is_some());
+            self.health
+                .fail(format!("{}: {}", endpoint.url, failure.why));
+            if began.elapsed() > STABLE_AFTER
+                || self.session.borrow().outbound.finished() > finished
+            {
+                backoff = Backoff::default();
+            }
+            tokio::select! {
+                () = backoff.wait() => {}
+                () = self.closing() => return,
+            }
+        }
+    }
+
+    async fn closing(&self) {
+        while !self.is_closing.get() {
+            self.has_work.notified().await;
+        }
+    }
+
+    async fn serve(&self, mut socket: Socket) -> Result<(), Failure> {
+        self.session.borrow_mut().begin(Instant::now());
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        while !self.is_closing.get() {
+            let may_read = self.step(&mut socket)?;
+            tokio::select! {
+                moved = socket.exchange(may_read) => {
+                    let (moved, now) = (moved?, Instant::now());
+                    let mut session = self.session.borrow_mut();
+                    if moved.has_written {
+                        session.note_written(now);
+                    }
+                    if moved.has_read {
+                        session.read(&mut socket.input, now)?;
+                    }
+                }
+                () = self.has_work.notified() => {}
+                _ = ticks.tick() => {}
+            }
+        }
+        let last = self.session.borrow_mut().disconnect();
+        // The broker sends again what it gets no acknowledgement for.
+        let _ = tokio::time::timeout(CLOSE_WITHIN, socket.finish(last)).await;
+        Ok(())
+    }
+
+    /// Gives the socket what there is to write, and reports what has changed. Returns whether there is room to read.
+    fn step(&self, socket: &mut Socket) -> Result<bool, Failure> {
+        let mut session = self.session.borrow_mut();
+        let now = Instant::now();
+        session.check_deadlines(now)?;
+        if socket.is_flushed() {
+            socket.send(session.output(now))?;
+        }
+        if !session.inbound.is_empty() {
+            self.has_messages.notify_one();
+        }
+        if session.outbound.is_complete() {
+            self.has_outcomes.notify_one();
+        }
+        for notice in session.notices.drain(..) {
+            self.health.notice(notice);
+        }
+        if let Some(number) = session.working() {
+            self.connection
+                .send_if_modified(|it| it.replace(number) != Some(number));
+            match session.outbound.refusal() {
+                Some(why) => self.health.fail_once(why),
+                None => self.health.recover(),
+            }
+        }
+        Ok(session.may_read())
+    }
+}

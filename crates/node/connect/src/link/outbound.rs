@@ -1,0 +1,341 @@
+//! A batch of messages on its way to a broker, until each is accepted or refused for good.
+//!
+//! MQTT 3 refuses a message by closing the connection, and so do many brokers for a packet that they dislike. Sending the
+//! batch again would block the route for ever. So after two such ends its messages go one at a time, and one that ends
+//! three connections on its own counts as refused.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::{Duration, Instant};
+
+use bifrust_mqtt_codec::{Ack, PacketId, PublishHead, Qos, ReasonCode, Version, encode_publish};
+use bytes::{Bytes, BytesMut};
+use bytestring::ByteString;
+
+use super::session::{Failure, explained};
+use crate::backoff::Backoff;
+
+/// No further message is encoded while this many bytes wait for the socket.
+const OUTPUT_BYTES: usize = 128 << 10;
+
+/// An end of the connection can be due to a message only this soon after the last progress.
+const BLAME_WITHIN: Duration = Duration::from_secs(2);
+const ENDS_UNTIL_SINGLY: u8 = 2;
+const ENDS_UNTIL_REFUSED: u8 = 3;
+
+const IDS: usize = u16::MAX as usize;
+
+/// A message to publish.
+#[derive(Clone, Debug)]
+pub(crate) struct Outgoing {
+    pub(crate) topic: ByteString,
+    pub(crate) payload: Bytes,
+    /// QoS 1; otherwise 0.
+    pub(crate) is_acknowledged: bool,
+    pub(crate) retain: bool,
+    pub(crate) expires: Option<Instant>,
+    /// In their encoded form. MQTT 3 leaves them out.
+    pub(crate) properties: Bytes,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Accepted,
+    /// Accepted, and the broker says that it has no receiver.
+    NoSubscribers,
+    /// Its expiry interval ended before it could be sent.
+    Expired,
+    /// It is larger than the broker's Maximum Packet Size, which has this many bytes.
+    TooLarge(usize),
+    Refused(String),
+}
+
+impl Outcome {
+    /// Why the broker will never take the message.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        match self {
+            Self::Accepted | Self::NoSubscribers | Self::Expired => None,
+            Self::TooLarge(max) => Some(format!("the broker takes packets of at most {max} bytes")),
+            Self::Refused(why) => Some(why.clone()),
+        }
+    }
+}
+
+/// What CONNACK allows.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Allowed {
+    pub(super) version: Version,
+    pub(super) in_flight: usize,
+    pub(super) packet_bytes: usize,
+    pub(super) retain: bool,
+}
+
+struct Item {
+    message: Outgoing,
+    outcome: Option<Outcome>,
+    is_in_flight: bool,
+    /// Whether an earlier connection has sent it and got no answer.
+    is_duplicate: bool,
+    /// Connections that ended while it was the only message in flight.
+    ends: u8,
+}
+
+#[derive(Default)]
+pub(super) struct Outbound {
+    items: Vec<Item>,
+    has_batch: bool,
+    /// Number of items without an outcome, and of those that are in flight.
+    open: usize,
+    in_flight: usize,
+    /// The index of the next item to send.
+    next: usize,
+    /// The packet identifier of the first item, minus one.
+    first_id: usize,
+    /// Items below this index are sent one at a time.
+    singly_below: usize,
+    /// Connections that may have ended because of this batch.
+    ends: u8,
+    /// Set after a refusal that may pass. Until a message is accepted again, only the oldest one is sent.
+    refused: Option<Refused>,
+    /// When a message was last sent or answered.
+    progress: Option<Instant>,
+    finished: u64,
+}
+
+struct Refused {
+    why: String,
+    backoff: Backoff,
+    /// When to try again; `None` during the attempt.
+    until: Option<Instant>,
+}
+
+impl Outbound {
+    pub(super) fn begin(&mut self, batch: Vec<Outgoing>) {
+        debug_assert!(!self.has_batch && batch.len() <= super::BATCH_MAX);
+        let item = |message| Item {
+            message,
+            outcome: None,
+            is_in_flight: false,
+            is_duplicate: false,
+            ends: 0,
+        };
+        self.items = batch.into_iter().map(item).collect();
+        (self.has_batch, self.open) = (true, self.items.len());
+    }
+
+    pub(super) fn has_batch(&self) -> bool {
+        self.has_batch
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.has_batch && self.open == 0
+    }
+
+    /// Ends the batch if each message has its outcome.
+    pub(super) fn finish(&mut self) -> Option<Vec<Outcome>> {
+        if !self.is_complete() {
+            return None;
+        }
+        let first_id = (self.first_id + self.items.len()) % IDS;
+        let next = Self {
+            first_id,
+            finished: self.finished,
+            ..Self::default()
+        };
+        let items = std::mem::replace(self, next).items;
+        Some(items.into_iter().filter_map(|item| item.outcome).collect())
+    }
+
+    /// Number of messages that have ever got an outcome.
+    pub(super) fn finished(&self) -> u64 {
+        self.finished
+    }
+
+    /// Why the broker takes no messages at present.
+    pub(super) fn refusal(&self) -> Option<&str> {
+        self.refused.as_ref().map(|refused| &*refused.why)
+    }
+
+    /// Since when messages have been in flight without any progress.
+    pub(super) fn waits_since(&self) -> Option<Instant> {
+        self.progress.filter(|_| self.in_flight > 0)
+    }
+
+    /// A part of a message has reached the network.
+    pub(super) fn note_progress(&mut self, now: Instant) {
+        self.progress = Some(now);
+    }
+
+    /// Encodes the messages that may be sent now. Returns whether there were any.
+    pub(super) fn send(&mut self, allowed: Allowed, now: Instant, out: &mut BytesMut) -> bool {
+        if let Some(refused) = &mut self.refused
+            && let Some(until) = refused.until
+        {
+            if now < until || self.in_flight > 0 {
+                return false;
+            }
+            (refused.until, self.next) = (None, 0);
+        }
+        let before = out.len();
+        while self.next < self.items.len() && out.len() < OUTPUT_BYTES {
+            if self.items[self.next].outcome.is_none() {
+                let is_singly =
+                    self.refused.is_some() || (1..=self.singly_below).contains(&self.next);
+                if self.in_flight >= if is_singly { 1 } else { allowed.in_flight } {
+                    break;
+                }
+                self.progress = Some(now);
+                match self.encode(self.next, allowed, now, out) {
+                    Some(outcome) => self.settle(self.next, outcome),
+                    None => {
+                        self.items[self.next].is_in_flight = true;
+                        self.in_flight += 1;
+                    }
+                }
+            }
+            self.next += 1;
+        }
+        out.len() > before
+    }
+
+    /// Returns the outcome of a message that gets no acknowledgement.
+    fn encode(
+        &self,
+        at: usize,
+        allowed: Allowed,
+        now: Instant,
+        out: &mut BytesMut,
+    ) -> Option<Outcome> {
+        let Item {
+            message,
+            is_duplicate,
+            ..
+        } = &self.items[at];
+        let left = message
+            .expires
+            .map(|end| end.saturating_duration_since(now));
+        if left.is_some_and(|left| left.is_zero()) {
+            return Some(Outcome::Expired);
+        }
+        if message.retain && !allowed.retain {
+            return Some(Outcome::Refused(
+                "the broker takes no retained messages".to_owned(),
+            ));
+        }
+        let id = PacketId::new(((self.first_id + at) % IDS + 1) as u16)
+            .filter(|_| message.is_acknowledged);
+        let qos = if id.is_some() {
+            Qos::AtLeastOnce
+        } else {
+            Qos::AtMostOnce
+        };
+        let head = PublishHead {
+            forward: &message.properties,
+            message_expiry: left.map(|left| left.as_secs_f64().ceil() as u32),
+            ..PublishHead::new(allowed.version, qos, message.retain, &message.topic)
+        };
+        if head
+            .packet_len(message.payload.len())
+            .is_ok_and(|len| len > allowed.packet_bytes)
+        {
+            return Some(Outcome::TooLarge(allowed.packet_bytes));
+        }
+        match encode_publish(&head, *is_duplicate, id, &message.payload, out) {
+            Ok(()) => id.is_none().then_some(Outcome::Accepted),
+            Err(error) => Some(Outcome::Refused(format!(
+                "MQTT cannot carry the message: {error}"
+            ))),
+        }
+    }
+
+    fn settle(&mut self, at: usize, outcome: Outcome) {
+        self.items[at].outcome = Some(outcome);
+        self.open -= 1;
+        self.finished += 1;
+    }
+
+    /// Handles a PUBACK. One for a message that is not in flight is ignored.
+    pub(super) fn acknowledge(&mut self, ack: &Ack, now: Instant) {
+        let at = (usize::from(ack.packet_id.get()) - 1 + IDS - self.first_id) % IDS;
+        let Some(item) = self.items.get_mut(at).filter(|item| item.is_in_flight) else {
+            return;
+        };
+        (item.is_in_flight, item.is_duplicate) = (false, false);
+        self.in_flight -= 1;
+        self.progress = Some(now);
+        let why = || {
+            let text = ack
+                .properties
+                .as_ref()
+                .and_then(|it| it.reason_string.as_deref());
+            format!(
+                "the broker refused the message: {}",
+                explained(ack.reason, text)
+            )
+        };
+        let outcome = match ack.reason {
+            ReasonCode::NO_MATCHING_SUBSCRIBERS => Outcome::NoSubscribers,
+            reason if !reason.is_error() => Outcome::Accepted,
+            reason if is_about_message(reason) => Outcome::Refused(why()),
+            _ => {
+                let first = || Refused {
+                    why: why(),
+                    backoff: Backoff::default(),
+                    until: None,
+                };
+                let refused = self.refused.get_or_insert_with(first);
+                refused
+                    .until
+                    .get_or_insert_with(|| now + refused.backoff.next());
+                return;
+            }
+        };
+        self.refused.take_if(|refused| refused.until.is_none());
+        self.settle(at, outcome);
+    }
+
+    /// The connection has ended. The next one sends what has no outcome again, in order (MQTT-4.6.0-1).
+    pub(super) fn disconnect(&mut self, failure: &Failure, now: Instant) {
+        let is_recent = self
+            .waits_since()
+            .is_some_and(|since| now - since < BLAME_WITHIN);
+        if failure.may_be_refusal && is_recent {
+            self.blame(&failure.why);
+        }
+        for item in self.items.iter_mut().filter(|item| item.is_in_flight) {
+            (item.is_in_flight, item.is_duplicate) = (false, true);
+        }
+        (self.in_flight, self.next) = (0, 0);
+    }
+
+    fn blame(&mut self, why: &str) {
+        self.ends = self.ends.saturating_add(1);
+        if self.ends >= ENDS_UNTIL_SINGLY {
+            self.singly_below = self.singly_below.max(self.next);
+        }
+        let alone = self.items.iter().position(|item| item.is_in_flight);
+        let Some(at) = alone.filter(|_| self.in_flight == 1) else {
+            return;
+        };
+        self.items[at].ends += 1;
+        if self.items[at].ends == ENDS_UNTIL_REFUSED {
+            let why = format!("{why}, {ENDS_UNTIL_REFUSED} times right after this message");
+            self.settle(at, Outcome::Refused(why));
+        }
+    }
+}
+
+/// Whether a reason code of PUBACK or DISCONNECT says that a message will never be accepted.
+pub(super) fn is_about_message(reason: ReasonCode) -> bool {
+    matches!(
+        reason,
+        ReasonCode::MALFORMED_PACKET
+            | ReasonCode::PROTOCOL_ERROR
+            | ReasonCode::NOT_AUTHORIZED
+            | ReasonCode::TOPIC_NAME_INVALID
+            | ReasonCode::PACKET_TOO_LARGE
+            | ReasonCode::PAYLOAD_FORMAT_INVALID
+            | ReasonCode::RETAIN_NOT_SUPPORTED
+    )
+}

@@ -1,0 +1,167 @@
+use bifrust_mqtt_codec::{Packet, Publish, decode, peek};
+use bytes::Buf as _;
+use proptest::prelude::*;
+
+use super::*;
+
+const ALLOWED: Allowed = Allowed {
+    version: Version::V5,
+    in_flight: 4,
+    packet_bytes: 100,
+    retain: false,
+};
+
+fn outgoing(number: usize) -> Outgoing {
+    Outgoing {
+        topic: number.to_string().into(),
+        payload: Bytes::new(),
+        is_acknowledged: true,
+        retain: false,
+        expires: None,
+        properties: Bytes::new(),
+    }
+}
+
+fn batch_of(count: usize) -> Outbound {
+    let mut outbound = Outbound::default();
+    outbound.begin((0..count).map(outgoing).collect());
+    outbound
+}
+
+fn sent(outbound: &mut Outbound, now: Instant) -> Vec<Publish> {
+    let (mut out, mut all) = (BytesMut::new(), Vec::new());
+    outbound.send(ALLOWED, now, &mut out);
+    while let Some(frame) = peek(&out).unwrap() {
+        let packet = decode(
+            Version::V5,
+            frame.first,
+            &out[frame.header_len..frame.total_len()],
+        );
+        let Ok(Packet::Publish(publish)) = packet else {
+            panic!("{packet:?}");
+        };
+        all.push(publish);
+        out.advance(frame.total_len());
+    }
+    all
+}
+
+fn numbers(sent: &[Publish]) -> Vec<usize> {
+    sent.iter().map(|it| it.topic.parse().unwrap()).collect()
+}
+
+fn answer(outbound: &mut Outbound, publish: &Publish, reason: ReasonCode, now: Instant) {
+    outbound.acknowledge(&Ack::with_reason(publish.packet_id.unwrap(), reason), now);
+}
+
+#[test]
+fn a_new_connection_repeats_what_has_no_answer_with_the_same_identifiers() {
+    let (mut outbound, now) = (batch_of(6), Instant::now());
+    let first = sent(&mut outbound, now);
+    assert_eq!(numbers(&first), [0, 1, 2, 3], "Receive Maximum is 4");
+    answer(&mut outbound, &first[0], ReasonCode::SUCCESS, now);
+    outbound.disconnect(&Failure::closed(), now);
+    let second = sent(&mut outbound, now);
+    assert_eq!(numbers(&second), [1, 2, 3, 4]);
+    assert_eq!(second[0].packet_id, first[1].packet_id);
+    assert_eq!(
+        second.iter().map(|it| it.dup).collect::<Vec<_>>(),
+        [true, true, true, false]
+    );
+    assert_eq!(outbound.finish(), None);
+}
+
+#[test]
+fn after_a_refusal_that_may_pass_only_the_oldest_message_is_tried() {
+    let (mut outbound, mut now) = (batch_of(6), Instant::now());
+    let mut attempt = sent(&mut outbound, now);
+    for _ in 0..3 {
+        for publish in &attempt {
+            answer(&mut outbound, publish, ReasonCode::QUOTA_EXCEEDED, now);
+        }
+        assert!(sent(&mut outbound, now).is_empty() && outbound.refusal().is_some());
+        now += Duration::from_secs(1);
+        attempt = sent(&mut outbound, now);
+        assert_eq!(numbers(&attempt), [0]);
+    }
+    answer(&mut outbound, &attempt[0], ReasonCode::SUCCESS, now);
+    assert_eq!(numbers(&sent(&mut outbound, now)), [1, 2, 3, 4]);
+    assert_eq!(outbound.refusal(), None);
+}
+
+#[test]
+fn what_the_broker_cannot_take_is_not_sent() {
+    let (mut outbound, now) = (Outbound::default(), Instant::now());
+    outbound.begin(vec![
+        Outgoing {
+            payload: vec![0; 100].into(),
+            ..outgoing(0)
+        },
+        Outgoing {
+            retain: true,
+            ..outgoing(1)
+        },
+        Outgoing {
+            expires: Some(now),
+            ..outgoing(2)
+        },
+        Outgoing {
+            expires: Some(now + Duration::from_millis(2500)),
+            is_acknowledged: false,
+            ..outgoing(3)
+        },
+    ]);
+    let sent = sent(&mut outbound, now);
+    assert_eq!(
+        (numbers(&sent), sent[0].properties.message_expiry),
+        (vec![3], Some(3))
+    );
+    use Outcome::{Accepted, Expired, Refused, TooLarge};
+    assert!(matches!(
+        outbound.finish().unwrap()[..],
+        [TooLarge(100), Refused(_), Expired, Accepted]
+    ));
+}
+
+#[test]
+fn timeouts_and_late_ends_are_never_blamed_on_a_message() {
+    let (mut outbound, now) = (batch_of(1), Instant::now());
+    for _ in 0..10 {
+        assert_eq!(sent(&mut outbound, now).len(), 1);
+        outbound.disconnect(&Failure::new("silence"), now);
+        assert_eq!(sent(&mut outbound, now).len(), 1);
+        outbound.disconnect(&Failure::closed(), now + BLAME_WITHIN);
+    }
+    assert_eq!(outbound.finish(), None);
+}
+
+proptest! {
+    /// The broker closes the connection at each poisonous message, and may not have acknowledged those before it.
+    #[test]
+    fn exactly_the_messages_that_end_connections_are_refused(
+        is_poisonous in proptest::collection::vec(proptest::bool::weighted(0.2), 1..20),
+        acknowledges_first: bool, first_id in IDS - 20..IDS,
+    ) {
+        let (mut outbound, now) = (batch_of(is_poisonous.len()), Instant::now());
+        outbound.first_id = first_id;
+        let mut firsts = Vec::new();
+        for _ in 0..200 {
+            let attempt = sent(&mut outbound, now);
+            let taken = numbers(&attempt).into_iter().take_while(|it| !is_poisonous[*it]).count();
+            for (publish, number) in attempt.iter().zip(numbers(&attempt)).take(taken) {
+                if !firsts.contains(&number) {
+                    firsts.push(number);
+                }
+                if acknowledges_first || taken == attempt.len() {
+                    answer(&mut outbound, publish, ReasonCode::SUCCESS, now);
+                }
+            }
+            if taken < attempt.len() {
+                outbound.disconnect(&Failure::closed(), now);
+            }
+        }
+        let is_refused: Vec<_> = outbound.finish().unwrap().iter().map(|it| it.refusal().is_some()).collect();
+        prop_assert_eq!(is_refused, is_poisonous);
+        prop_assert!(firsts.is_sorted(), "{firsts:?}");
+    }
+}

@@ -1,0 +1,209 @@
+use bifrust_mqtt_codec::{SubscriptionOptions, decode};
+use proptest::prelude::*;
+
+use super::*;
+
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+
+struct Test {
+    session: Session,
+    now: Instant,
+}
+
+impl Test {
+    fn connected() -> Self {
+        let broker = Broker {
+            endpoints: Vec::new(),
+            user: None,
+            password: None,
+            keep_alive: 10,
+            bridge_users: None,
+            version: Version::V5,
+            is_bridge: false,
+        };
+        let subscription = Subscription {
+            filter: "#".into(),
+            options: SubscriptionOptions::with_qos(Qos::AtLeastOnce),
+        };
+        let role = Role {
+            client_id: "c".to_owned(),
+            subscriptions: vec![subscription],
+            ..Role::default()
+        };
+        let now = Instant::now();
+        let mut test = Self {
+            session: Session::new(&broker, role, now),
+            now,
+        };
+        assert_eq!(
+            test.connect(false),
+            [
+                PacketType::Connect,
+                PacketType::Subscribe,
+                PacketType::Pingreq
+            ]
+        );
+        test.grant(ReasonCode::GRANTED_QOS_1).unwrap();
+        test.session.notices.clear();
+        test
+    }
+
+    fn connect(&mut self, session_present: bool) -> Vec<PacketType> {
+        self.session.end(&Failure::closed(), self.now);
+        self.session.begin(self.now);
+        self.hear(&Packet::Connack(Connack {
+            session_present,
+            reason: ReasonCode::SUCCESS,
+            properties: None,
+        }))
+        .unwrap();
+        self.written().iter().map(Packet::packet_type).collect()
+    }
+
+    fn grant(&mut self, reason: ReasonCode) -> Result<(), Failure> {
+        self.hear(&Packet::Suback(Suback {
+            packet_id: id(u16::MAX),
+            reasons: vec![reason],
+            properties: None,
+        }))
+    }
+
+    fn hear(&mut self, packet: &Packet) -> Result<(), Failure> {
+        let mut input = BytesMut::new();
+        encode(packet, Version::V5, &mut input).unwrap();
+        self.session.read(&mut input, self.now)
+    }
+
+    fn deliver(&mut self, number: u16, qos: Qos, bytes: usize) {
+        let publish = Publish {
+            dup: false,
+            qos,
+            retain: false,
+            topic: "t".into(),
+            packet_id: (qos > Qos::AtMostOnce).then(|| id(number)),
+            payload: vec![0; bytes].into(),
+            properties: Default::default(),
+        };
+        self.hear(&Packet::Publish(publish)).unwrap();
+    }
+
+    fn take(&mut self) -> Vec<Message> {
+        self.session.inbound.take(usize::MAX, usize::MAX)
+    }
+
+    fn written(&mut self) -> Vec<Packet> {
+        let (mut out, mut all) = (self.session.output(self.now), Vec::new());
+        while let Some(frame) = peek(&out).unwrap() {
+            all.push(
+                decode(
+                    Version::V5,
+                    frame.first,
+                    &out[frame.header_len..frame.total_len()],
+                )
+                .unwrap(),
+            );
+            out.advance(frame.total_len());
+        }
+        all
+    }
+}
+
+fn id(number: u16) -> PacketId {
+    PacketId::new(number).unwrap()
+}
+
+#[test]
+fn a_message_is_acknowledged_only_when_the_flow_says_so_and_only_on_its_own_connection() {
+    let mut test = Test::connected();
+    test.deliver(1, Qos::AtLeastOnce, 0);
+    test.deliver(2, Qos::ExactlyOnce, 0);
+    let batch = test.take();
+    assert_eq!(test.written(), []);
+    test.session.acknowledge(&batch);
+    assert_eq!(
+        test.written(),
+        [
+            Packet::Puback(Ack::success(id(1))),
+            Packet::Pubrec(Ack::success(id(2)))
+        ]
+    );
+    // The same identifiers may stand for other messages by now.
+    assert_eq!(
+        test.connect(true),
+        [PacketType::Connect, PacketType::Pingreq]
+    );
+    test.session.acknowledge(&batch);
+    assert_eq!(test.written(), []);
+}
+
+#[test]
+fn waiting_messages_are_kept_unless_the_broker_sends_them_again() {
+    let mut test = Test::connected();
+    for (is_present, kept) in [(true, 1), (false, 2)] {
+        test.deliver(1, Qos::AtLeastOnce, 0);
+        test.deliver(0, Qos::AtMostOnce, 0);
+        assert_eq!(
+            test.connect(is_present).contains(&PacketType::Subscribe),
+            !is_present
+        );
+        assert_eq!(test.take().len(), kept);
+        assert_eq!(
+            test.session.notices.contains(&Notice::SessionLost),
+            !is_present
+        );
+    }
+}
+
+#[test]
+fn reading_stops_at_a_limit_and_the_unread_answers_are_not_missed() {
+    let mut test = Test::connected();
+    for _ in 0..8 {
+        assert!(test.session.may_read());
+        test.deliver(0, Qos::AtMostOnce, 1 << 20);
+    }
+    assert!(!test.session.may_read());
+    test.now += 2 * KEEP_ALIVE;
+    assert!(test.session.check_deadlines(test.now).is_ok());
+    assert_eq!(test.written(), [Packet::Pingreq]);
+    assert_eq!(test.session.inbound.take(100, 1).len(), 1);
+    assert!(test.session.check_deadlines(test.now + KEEP_ALIVE).is_ok());
+    assert!(
+        test.session
+            .check_deadlines(test.now + 2 * KEEP_ALIVE)
+            .is_err()
+    );
+}
+
+#[test]
+fn a_subscription_of_qos_0_is_a_failure() {
+    let mut test = Test::connected();
+    test.connect(false);
+    assert!(
+        test.grant(ReasonCode::GRANTED_QOS_0)
+            .unwrap_err()
+            .why
+            .contains("only QoS 0")
+    );
+}
+
+#[test]
+fn a_publish_whose_topic_is_not_text_can_be_acknowledged() {
+    let mut test = Test::connected();
+    let packet = [0x32, 8, 0, 2, 0xFF, 0, 0, 7, 0, b'x'];
+    test.session
+        .read(&mut BytesMut::from(&packet[..]), test.now)
+        .unwrap();
+    let batch = test.take();
+    assert!(batch[0].flaw.is_some() && batch[0].payload == packet[2..]);
+    test.session.acknowledge(&batch);
+    assert_eq!(test.written(), [Packet::Puback(Ack::success(id(7)))]);
+}
+
+proptest! {
+    #[test]
+    fn any_packet_is_handled_or_ends_the_connection(first: u8, body in proptest::collection::vec(0u8..4, 0..9)) {
+        let mut test = Test::connected();
+        let mut input = BytesMut::from(&[&[first, body.len() as u8][..], &body].concat()[..]);
+        prop_assert!(test.session.read(&mut input, test.now).is_err() || input.is_empty());
+    }
+}

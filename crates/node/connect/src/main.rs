@@ -1,0 +1,176 @@
+//! `bifrust-connect`: passes the messages of an MQTT 5 broker on to other brokers, HTTP, PostgreSQL and Kafka.
+//!
+//! It stores nothing. The broker's session is the buffer, and a message is acknowledged there only after its target has
+//! acknowledged it.
+//!
+//! ```text
+//! config -> route (a thread each)
+//!             source link -> flow -> target: mqtt, http, postgres, kafka
+//!                             |  what the target refuses for good
+//!                             -> dead_letter -> reports link
+//! status <- counters and trouble of all routes -> /readyz, /metrics
+//! ```
+
+mod backoff;
+mod config;
+mod dead_letter;
+mod flow;
+mod link;
+mod message;
+mod route;
+mod status;
+mod target;
+mod topics;
+
+use std::io::Write as _;
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use bifrust_log_lines::Targets;
+use bifrust_text::escape;
+use bifrust_text::problem::Problems;
+use clap::{CommandFactory as _, Parser, Subcommand};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use tokio::sync::watch;
+use tracing::level_filters::LevelFilter;
+
+use crate::config::Config;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+const DEFAULT_FILE: &str = "/etc/bifrust/connect.toml";
+
+/// The exit codes that `bifrust` has for the same causes.
+const WRONG_CONFIG: u8 = 2;
+const PORT_TAKEN: u8 = 4;
+
+/// Passes MQTT messages on to other brokers, HTTP services, PostgreSQL and Kafka, and loses none
+#[derive(Parser, Debug)]
+#[command(
+    name = "bifrust-connect",
+    version,
+    after_help = "The config is described in docs/integrating/connect.md.
+Exit codes: 2 if the config is wrong, 4 if the port of the metrics is taken."
+)]
+struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    /// Run all routes until SIGTERM or Ctrl-C
+    Start {
+        /// The config file
+        #[arg(long, value_name = "FILE", env = "BIFRUST_CONNECT_CONFIG", default_value = DEFAULT_FILE)]
+        config: PathBuf,
+        /// The name of this process among those that share routes; it must stay the same across restarts
+        #[arg(long, value_name = "NAME", env = "BIFRUST_CONNECT_INSTANCE", value_parser = instance)]
+        instance: Option<String>,
+    },
+    /// Find mistakes in a config and the files that it names; connects to nothing
+    Check {
+        /// The config file
+        #[arg(env = "BIFRUST_CONNECT_CONFIG", default_value = DEFAULT_FILE)]
+        file: PathBuf,
+    },
+    /// Write the man pages
+    Man {
+        /// The folder; created if missing
+        #[arg(long, value_name = "DIR")]
+        to: PathBuf,
+    },
+}
+
+fn instance(name: &str) -> Result<String, &'static str> {
+    config::is_name(name)
+        .then(|| name.to_owned())
+        .ok_or(config::NAME_RULE)
+}
+
+fn main() -> ExitCode {
+    let Err(error) = run(Arguments::parse().command) else {
+        return ExitCode::SUCCESS;
+    };
+    if let Some(Problems(problems)) = error.downcast_ref() {
+        for problem in problems {
+            eprintln!("error: {}", escape::printable(&problem.to_string()));
+        }
+        return WRONG_CONFIG.into();
+    }
+    eprintln!("error: {}", escape::printable(&format!("{error:#}")));
+    match error.downcast_ref::<std::io::Error>() {
+        Some(error) if error.kind() == std::io::ErrorKind::AddrInUse => PORT_TAKEN.into(),
+        _ => ExitCode::FAILURE,
+    }
+}
+
+fn run(command: Command) -> anyhow::Result<()> {
+    match command {
+        Command::Start { config, instance } => start(Config::load(&config, instance.as_deref())?),
+        Command::Check { file } => {
+            Config::load(&file, Some("1"))?;
+            Ok(writeln!(std::io::stdout(), "{}: ok", file.display())?)
+        }
+        Command::Man { to } => std::fs::create_dir_all(&to)
+            .and_then(|()| clap_mangen::generate_to(Arguments::command(), &to))
+            .with_context(|| format!("cannot write the man pages to {}", to.display())),
+    }
+}
+
+fn start(config: Config) -> anyhow::Result<()> {
+    // The libraries repeat what the routes say about a failure, and say it for each attempt.
+    let of_libraries = if config.log.level >= LevelFilter::DEBUG {
+        LevelFilter::INFO
+    } else {
+        LevelFilter::OFF
+    };
+    let filter = Targets::new()
+        .with_default(of_libraries)
+        .with_target("bifrust", config.log.level);
+    bifrust_log_lines::start(filter, config.log.is_json)?;
+    end_process_at_panic();
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let listener = config.metrics.map(|address| {
+        TcpListener::bind(address)
+            .with_context(|| format!("cannot listen on {address}; change metrics.address"))
+    });
+    let listener = listener.transpose()?;
+    let (stop, stopping) = watch::channel(false);
+    let (mut threads, mut statuses) = (Vec::new(), Vec::new());
+    for route in config.routes {
+        let status = Arc::new(status::Route::of(&route));
+        statuses.push(status.clone());
+        threads.push(route::spawn(
+            config.source.clone(),
+            route,
+            status,
+            stopping.clone(),
+        )?);
+    }
+    if let Some(listener) = listener {
+        tracing::info!(address = %listener.local_addr()?, "serving /metrics, /readyz and /healthz");
+        status::serve(listener, statuses)?;
+    }
+    signals.forever().next();
+    tracing::info!("stopping");
+    stop.send_replace(true);
+    for thread in threads {
+        let _ = thread.join(); // A panic has ended the process.
+    }
+    Ok(())
+}
+
+/// A route without its thread or one of its tasks would stand still unnoticed. A restart loses nothing.
+fn end_process_at_panic() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        print(info);
+        std::process::abort();
+    }));
+}

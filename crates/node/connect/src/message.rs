@@ -1,0 +1,259 @@
+//! A message that a broker has delivered and that is not acknowledged yet.
+
+pub(crate) mod json;
+
+use std::time::{Duration, Instant, SystemTime};
+
+use bifrust_mqtt_codec::origin::{CLIENT_ID, ID, NAMES, TIME, USER};
+use bifrust_mqtt_codec::{ForwardProperties, ForwardProperty, PacketId, Publish, Qos};
+use bytes::{Bytes, BytesMut};
+use bytestring::ByteString;
+
+/// The user property by which a route recognises a message that it has published itself.
+pub(crate) const VIA: &str = "bifrust-via";
+
+/// The ordinary user properties that carry the origin at the first broker to the next ones.
+const FIRST_ID: &str = "bifrust-first-id";
+const FIRST_NAMES: [&str; 4] = [
+    FIRST_ID,
+    "bifrust-first-time",
+    "bifrust-first-client-id",
+    "bifrust-first-user",
+];
+
+/// A longer first id is ignored. Any publisher can send one, and it becomes the key of an index.
+const FIRST_ID_BYTES_MAX: usize = 128;
+
+/// Memory of a message besides its bytes.
+const OVERHEAD_BYTES: usize = 384;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Message {
+    /// The topic at the broker that delivered it.
+    pub(crate) topic: ByteString,
+    pub(crate) payload: Bytes,
+    pub(crate) qos: Qos,
+    pub(crate) retain: bool,
+    pub(crate) expires: Option<Instant>,
+    /// The forwarded properties in their encoded form.
+    pub(crate) properties: Bytes,
+    /// Whether the broker adds origins. Otherwise a publisher has written whatever looks like one.
+    pub(crate) has_origin: bool,
+    /// Why the packet could not be decoded. The payload is then its whole body.
+    pub(crate) flaw: Option<String>,
+    /// The number of the connection that delivered it, and its identifier there; `None` if it needs no acknowledgement.
+    pub(crate) receipt: Option<(u64, PacketId)>,
+}
+
+/// Where a message comes from, as far as the broker says.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Origin<'a> {
+    /// The id at the first broker if a bridge has passed it on, otherwise that at this one.
+    pub(crate) id: Option<&'a str>,
+    pub(crate) time: Option<&'a str>,
+    pub(crate) client_id: Option<&'a str>,
+    pub(crate) user: Option<&'a str>,
+}
+
+impl Origin<'_> {
+    pub(crate) fn system_time(&self) -> Option<SystemTime> {
+        humantime::parse_rfc3339(self.time?).ok()
+    }
+}
+
+impl Message {
+    pub(crate) fn new(publish: Publish, connection: u64, has_origin: bool, now: Instant) -> Self {
+        let lifetime = publish.properties.message_expiry;
+        Self {
+            topic: publish.topic,
+            payload: publish.payload,
+            qos: publish.qos,
+            retain: publish.retain,
+            expires: lifetime.map(|seconds| now + Duration::from_secs(seconds.into())),
+            properties: publish.properties.forward,
+            has_origin,
+            flaw: None,
+            receipt: publish.packet_id.map(|id| (connection, id)),
+        }
+    }
+
+    /// Its memory in bytes.
+    pub(crate) fn weight(&self) -> usize {
+        self.topic.len() + self.payload.len() + self.properties.len() + OVERHEAD_BYTES
+    }
+
+    fn user_properties(&self) -> impl Iterator<Item = (&str, &str)> {
+        ForwardProperties::new(&self.properties).filter_map(|property| match property {
+            ForwardProperty::UserProperty(name, value) => Some((name, value)),
+            _ => None,
+        })
+    }
+
+    /// The marks of the routes that have published it.
+    pub(crate) fn marks(&self) -> impl Iterator<Item = &str> {
+        self.user_properties()
+            .filter_map(|(name, mark)| (name == VIA).then_some(mark))
+    }
+
+    /// Whether the route with this mark has published it.
+    pub(crate) fn has_passed(&self, mark: &str) -> bool {
+        self.marks().any(|it| it == mark)
+    }
+
+    /// Removes its first origin, unless the broker names one of these users as its publisher.
+    pub(crate) fn keep_first_origin_from(&mut self, users: &[String]) {
+        let all = || ForwardProperties::new(&self.properties);
+        let is_trusted = |user| users.iter().any(|it| it == user);
+        if !all().any(|it| is_first_origin(&it)) || self.origin().user.is_some_and(is_trusted) {
+            return;
+        }
+        let mut kept = BytesMut::new();
+        for property in all().filter(|it| !is_first_origin(it)) {
+            let _ = property.encode(&mut kept); // It was decoded, so it is valid.
+        }
+        self.properties = kept.freeze();
+    }
+
+    pub(crate) fn origin(&self) -> Origin<'_> {
+        let (mut origin, mut first_id) = (Origin::default(), None);
+        for (name, value) in self.user_properties() {
+            let field = match name {
+                FIRST_ID if (1..=FIRST_ID_BYTES_MAX).contains(&value.len()) => &mut first_id,
+                _ if !self.has_origin => continue,
+                ID => &mut origin.id,
+                TIME => &mut origin.time,
+                CLIENT_ID => &mut origin.client_id,
+                USER => &mut origin.user,
+                _ => continue,
+            };
+            field.get_or_insert(value);
+        }
+        Origin {
+            id: first_id.or(origin.id),
+            ..origin
+        }
+    }
+
+    /// Its properties without those of the origin.
+    pub(crate) fn own_properties(&self) -> impl Iterator<Item = ForwardProperty<'_>> {
+        let is_origin = |it: &ForwardProperty<'_>| matches!(it, ForwardProperty::UserProperty(name, _) if NAMES.contains(name));
+        ForwardProperties::new(&self.properties).filter(move |it| !is_origin(it))
+    }
+
+    /// Appends the properties with which the route with this mark publishes it: its own as far as `is_kept`, and its
+    /// origin unless it has a first one.
+    pub(crate) fn pass_on(
+        &self,
+        mark: &str,
+        is_kept: impl Fn(&ForwardProperty<'_>) -> bool,
+        out: &mut BytesMut,
+    ) {
+        let has_first = self.user_properties().any(|(name, _)| name == FIRST_ID);
+        let is_kept = |it: &ForwardProperty<'_>| is_kept(it) && (has_first || !is_first_origin(it));
+        for property in self.own_properties().filter(is_kept) {
+            let _ = property.encode(out); // It was decoded, so it is valid.
+        }
+        if self.has_origin && !has_first {
+            let Origin {
+                id,
+                time,
+                client_id,
+                user,
+            } = self.origin();
+            for (name, value) in FIRST_NAMES.into_iter().zip([id, time, client_id, user]) {
+                value.inspect(|value| add_user_property(out, name, value));
+            }
+        }
+        add_user_property(out, VIA, mark);
+    }
+}
+
+fn is_first_origin(property: &ForwardProperty<'_>) -> bool {
+    matches!(property, ForwardProperty::UserProperty(name, _) if FIRST_NAMES.contains(name))
+}
+
+/// Appends a user property, unless its value is too long for one or has U+0000.
+pub(crate) fn add_user_property(out: &mut BytesMut, name: &str, value: &str) {
+    let _ = ForwardProperty::UserProperty(name, value).encode(out); // as said above
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) fn message(topic: &str, user_properties: &[(&str, &str)]) -> Message {
+        let mut properties = BytesMut::new();
+        for (name, value) in user_properties {
+            add_user_property(&mut properties, name, value);
+        }
+        Message {
+            topic: topic.into(),
+            payload: Bytes::new(),
+            qos: Qos::AtLeastOnce,
+            retain: false,
+            expires: None,
+            properties: properties.freeze(),
+            has_origin: true,
+            flaw: None,
+            receipt: None,
+        }
+    }
+
+    fn passed_on(before: &Message, mark: &str, origin: &[(&str, &str)]) -> Message {
+        let mut properties = BytesMut::from(&message("t", origin).properties[..]);
+        before.pass_on(mark, |_| true, &mut properties);
+        Message {
+            properties: properties.freeze(),
+            ..message("t", &[])
+        }
+    }
+
+    #[test]
+    fn the_first_id_survives_two_bridges_and_each_broker_names_its_own_publisher() {
+        let at_edge = message("t", &[(ID, "1"), (CLIENT_ID, "device"), ("unit", "K")]);
+        let in_region = passed_on(&at_edge, "a", &[(ID, "2"), (CLIENT_ID, "edge")]);
+        let in_cloud = passed_on(&in_region, "b", &[(ID, "3"), (CLIENT_ID, "region")]);
+        let origin = in_cloud.origin();
+        assert_eq!((origin.id, origin.client_id), (Some("1"), Some("region")));
+        let all: Vec<_> = in_cloud.user_properties().skip(2).collect();
+        let first_client = ("bifrust-first-client-id", "device");
+        assert_eq!(
+            all,
+            [
+                ("unit", "K"),
+                (FIRST_ID, "1"),
+                first_client,
+                (VIA, "a"),
+                (VIA, "b")
+            ]
+        );
+        assert!(in_cloud.has_passed("a") && !in_region.has_passed("b"));
+    }
+
+    #[test]
+    fn only_the_users_of_bridges_can_name_a_first_origin() {
+        let first_user = "bifrust-first-user";
+        let passed = |user, claims: &[_]| {
+            let mut sent = message("t", &[&[(ID, "2"), (USER, user)], claims].concat());
+            sent.keep_first_origin_from(&["bridge".to_owned()]);
+            let next = passed_on(&sent, "a", &[]);
+            let values: Vec<_> = next.user_properties().map(|(_, value)| value).collect();
+            values.join(" ")
+        };
+        let claims = [(FIRST_ID, "1"), (first_user, "boss")];
+        assert_eq!(passed("bridge", &claims), "1 boss a");
+        assert_eq!(passed("alice", &claims), "2 alice a");
+        assert_eq!(passed("bridge", &claims[1..]), "2 bridge a");
+    }
+
+    #[test]
+    fn an_origin_counts_only_if_the_broker_adds_them() {
+        let long = "x".repeat(FIRST_ID_BYTES_MAX + 1);
+        let forged = Message {
+            has_origin: false,
+            ..message("t", &[(ID, "1"), (USER, "root"), (FIRST_ID, &long)])
+        };
+        assert_eq!(forged.origin(), Origin::default());
+        assert_eq!(passed_on(&forged, "a", &[]).origin(), Origin::default());
+    }
+}

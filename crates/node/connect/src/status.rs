@@ -1,0 +1,136 @@
+//! What the routes tell the operator: log lines, readiness and metrics.
+
+mod backlog;
+mod health;
+mod metrics;
+mod server;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
+
+pub(crate) use self::backlog::watch_backlog;
+pub(crate) use self::health::{Health, Notice};
+pub(crate) use self::server::serve;
+use crate::config;
+
+/// A part of a route that can fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Part {
+    Source,
+    Target,
+    Inward,
+    Reports,
+    DeadLetters,
+}
+
+impl Part {
+    const ALL: [Self; 5] = [
+        Self::Source,
+        Self::Target,
+        Self::Inward,
+        Self::Reports,
+        Self::DeadLetters,
+    ];
+
+    fn name(self) -> &'static str {
+        ["source", "target", "inward", "reports", "dead_letters"][self as usize]
+    }
+}
+
+/// What became of a message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Fate {
+    Delivered,
+    /// The route had published it itself.
+    Own,
+    Expired,
+    DeadLetter,
+    /// It became a dead letter that no client had subscribed to.
+    DeadLetterUnreceived,
+}
+
+impl Fate {
+    const NAMES: [&str; 5] = [
+        "delivered",
+        "own",
+        "expired",
+        "dead_letter",
+        "dead_letter_unreceived",
+    ];
+}
+
+/// The state of a route.
+pub(crate) struct Route {
+    name: String,
+    pub(crate) outward: Arc<Flow>,
+    pub(crate) inward: Arc<Flow>,
+    /// Whether it has each of these directions.
+    directions: [bool; 2],
+    /// Whether its target needs ids to recognise repeated messages.
+    needs_ids: bool,
+    /// The parts that do not work, and why.
+    troubles: Mutex<BTreeMap<Part, String>>,
+    failures: [AtomicU64; Part::ALL.len()],
+    sessions_lost: AtomicU64,
+    has_origin: AtomicBool,
+    /// The length of the session's queue, if the source's API tells it.
+    backlog: Mutex<Option<u64>>,
+}
+
+/// The state of one direction.
+#[derive(Default)]
+pub(crate) struct Flow {
+    messages: [AtomicU64; Fate::NAMES.len()],
+    oldest: Mutex<Option<SystemTime>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Route {
+    pub(crate) fn of(route: &config::Route) -> Self {
+        let bridge = route.bridge();
+        let directions = [
+            !route.outward.is_empty(),
+            bridge.is_some_and(|it| !it.inward.is_empty()),
+        ];
+        let has_state = bridge.is_some_and(|it| it.state_topic.is_some());
+        let needed = [
+            (Part::Source, directions[0]),
+            (Part::Target, true),
+            (Part::Inward, directions[1]),
+            (Part::Reports, has_state),
+        ];
+        let needed = needed.into_iter().filter(|(_, is_needed)| *is_needed);
+        Self {
+            name: route.name.clone(),
+            outward: Arc::default(),
+            inward: Arc::default(),
+            directions,
+            needs_ids: matches!(route.target, config::TargetConfig::Postgres(_)),
+            troubles: Mutex::new(
+                needed
+                    .map(|(part, _)| (part, "connecting".to_owned()))
+                    .collect(),
+            ),
+            failures: Default::default(),
+            sessions_lost: AtomicU64::new(0),
+            has_origin: AtomicBool::new(false),
+            backlog: Mutex::default(),
+        }
+    }
+}
+
+impl Flow {
+    pub(crate) fn count(&self, fate: Fate, messages: usize) {
+        self.messages[fate as usize].fetch_add(messages as u64, Ordering::Relaxed);
+    }
+
+    /// Sets when the oldest message was published that the target has not acknowledged.
+    pub(crate) fn set_oldest(&self, time: Option<SystemTime>) {
+        *lock(&self.oldest) = time;
+    }
+}

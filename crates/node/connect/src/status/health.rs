@@ -1,0 +1,161 @@
+//! How a part of a route reports its trouble. Repeated lines are left out of the log.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use super::{Part, Route, lock};
+
+/// Minimum time between two lines about the same trouble, and between two of any kind.
+const REPEAT_AFTER: Duration = Duration::from_secs(60);
+const NEXT_AFTER: Duration = Duration::from_secs(1);
+
+/// Something that the operator should know, although the route goes on.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Notice {
+    /// The session expiry is `None` if the broker has not lowered it.
+    Subscribing {
+        has_origin: bool,
+        expiry_seconds: Option<u32>,
+    },
+    SessionLost,
+    DeadLetter {
+        topic: String,
+        why: String,
+        is_received: bool,
+    },
+    StateRefused {
+        topic: String,
+        why: String,
+    },
+}
+
+pub(crate) struct Health {
+    route: Arc<Route>,
+    part: Part,
+    /// Whether the route is known to have no trouble with this part, which saves its lock.
+    is_well: Cell<bool>,
+    /// The last warning, and its time.
+    logged: RefCell<Option<(String, Instant)>>,
+    /// Whether the log knows of the present trouble.
+    is_trouble_logged: Cell<bool>,
+    /// Whether the last SUBSCRIBE asked for origins.
+    subscribed: Cell<Option<bool>>,
+}
+
+impl Health {
+    pub(crate) fn new(route: Arc<Route>, part: Part) -> Self {
+        Self {
+            route,
+            part,
+            is_well: Cell::new(false),
+            logged: RefCell::default(),
+            is_trouble_logged: Cell::new(true),
+            subscribed: Cell::new(None),
+        }
+    }
+
+    /// An attempt has failed, and will be repeated.
+    pub(crate) fn fail(&self, why: String) {
+        self.is_well.set(false);
+        self.route.failures[self.part as usize].fetch_add(1, Ordering::Relaxed);
+        if self.may_log(&why) {
+            self.is_trouble_logged.set(true);
+            tracing::warn!(route = %self.route.name, part = %self.part.name(), "{why}; trying again");
+        }
+        lock(&self.route.troubles).insert(self.part, why);
+    }
+
+    /// The same for a state that is reported again and again.
+    pub(crate) fn fail_once(&self, why: &str) {
+        if lock(&self.route.troubles)
+            .get(&self.part)
+            .is_none_or(|known| known != why)
+        {
+            self.fail(why.to_owned());
+        }
+    }
+
+    pub(crate) fn recover(&self) {
+        if !self.is_well.replace(true)
+            && lock(&self.route.troubles).remove(&self.part).is_some()
+            && self.is_trouble_logged.replace(false)
+        {
+            tracing::info!(route = %self.route.name, part = %self.part.name(), "works");
+        }
+    }
+
+    fn may_log(&self, why: &str) -> bool {
+        let mut logged = self.logged.borrow_mut();
+        let is_due = logged.as_ref().is_none_or(|(last, at)| {
+            at.elapsed()
+                >= if last == why {
+                    REPEAT_AFTER
+                } else {
+                    NEXT_AFTER
+                }
+        });
+        if is_due {
+            *logged = Some((why.to_owned(), Instant::now()));
+        }
+        is_due
+    }
+
+    pub(crate) fn notice(&self, notice: Notice) {
+        let (route, part) = (&self.route.name, self.part.name());
+        match notice {
+            Notice::Subscribing {
+                has_origin,
+                expiry_seconds,
+            } => self.subscribing(has_origin, expiry_seconds),
+            Notice::SessionLost => {
+                self.route.sessions_lost.fetch_add(1, Ordering::Relaxed);
+                tracing::error!(%route, %part, "the broker no longer has the route's session, so messages may be lost: it has expired, was ended, or was not on disk");
+            }
+            Notice::DeadLetter { why, .. } if !self.may_log(&why) => {}
+            Notice::DeadLetter {
+                topic,
+                why,
+                is_received: true,
+            } => tracing::warn!(%route, topic, "a message became a dead letter: {why}"),
+            Notice::DeadLetter {
+                topic,
+                why,
+                is_received: false,
+            } => {
+                tracing::error!(%route, topic, "a message is lost, because no session subscribes to the route's dead letters: {why}");
+            }
+            Notice::StateRefused { topic, why } => {
+                tracing::warn!(%route, topic, "the state of the bridge is not published any more: {why}")
+            }
+        }
+    }
+
+    fn subscribing(&self, has_origin: bool, expiry_seconds: Option<u32>) {
+        let (route, part) = (&self.route.name, self.part.name());
+        if self.part == Part::Source {
+            self.route.has_origin.store(has_origin, Ordering::Relaxed);
+        }
+        // A refused filter ends the connection, and the next one subscribes again.
+        if self.subscribed.replace(Some(has_origin)) == Some(has_origin) {
+            return;
+        }
+        match expiry_seconds {
+            Some(0) => {
+                tracing::warn!(%route, %part, "the broker allows no persistent session, so messages are lost while the route is disconnected")
+            }
+            Some(seconds) => {
+                tracing::info!(%route, %part, "the broker keeps the session for {seconds} s without a connection")
+            }
+            None => {}
+        }
+        if !has_origin && self.route.needs_ids {
+            tracing::warn!(
+                %route,
+                "the source gives messages no id, so one that is delivered again becomes a second row unless a bridge has \
+                 passed its id on; with BifRust, turn on the tenant's setting MessageOrigin and restart this program"
+            );
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Which topics a route passes on, and what they are called at the other side.
+
+use bifrust_model::TopicFilter;
+use bytestring::ByteString;
+
+/// The topics of one filter.
+#[derive(Clone, Debug)]
+pub(crate) struct Mapping {
+    /// What is subscribed to. It begins with `from`.
+    pub(crate) filter: TopicFilter,
+    /// The prefix that is removed.
+    pub(crate) from: String,
+    /// The prefix that takes its place.
+    pub(crate) to: String,
+}
+
+impl Mapping {
+    /// A filter for the topics that it produces.
+    pub(crate) fn produced(&self) -> String {
+        let rest = self.filter.as_str().strip_prefix(&self.from);
+        format!("{}{}", self.to, rest.unwrap_or_default())
+    }
+}
+
+/// The name of a topic at the other side, by the first mapping that matches; otherwise why it has none.
+pub(crate) fn map(mappings: &[Mapping], topic: &ByteString) -> Result<ByteString, &'static str> {
+    let Some(mapping) = mappings.iter().find(|it| it.filter.matches(topic)) else {
+        return Err(
+            "the route has no filter for this topic; remove the subscription that its session has kept",
+        );
+    };
+    if mapping.from == mapping.to {
+        return Ok(topic.clone());
+    }
+    // `a/#` also matches `a`.
+    let mapped = topic
+        .strip_prefix(&mapping.from)
+        .map(|rest| [&mapping.to, rest].concat());
+    let mapped = mapped.filter(|topic| !topic.is_empty());
+    mapped
+        .map(Into::into)
+        .ok_or("the topic has nothing behind the route's prefix")
+}
+
+/// Whether a topic can match both filters.
+pub(crate) fn overlap(a: &str, b: &str) -> bool {
+    let (mut a, mut b) = (a.split('/'), b.split('/'));
+    loop {
+        match (a.next(), b.next()) {
+            (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
+            (Some(a), Some(b)) if a == b || a == "+" || b == "+" => {}
+            _ => return false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn filter(text: &str) -> TopicFilter {
+        TopicFilter::new(text.into()).unwrap()
+    }
+
+    #[test]
+    fn the_first_filter_that_matches_replaces_its_prefix() {
+        let mapping = |from: &str, rest: &str, to: &str| Mapping {
+            filter: filter(&format!("{from}{rest}")),
+            from: from.to_owned(),
+            to: to.to_owned(),
+        };
+        let all = [
+            mapping("", "a/b", "x/"),
+            mapping("a/", "#", ""),
+            mapping("", "c/+", ""),
+        ];
+        let mapped = |topic: &str| map(&all, &topic.into()).ok().map(|it| it.to_string());
+        for (topic, expected) in [("a/b", "x/a/b"), ("a/c/d", "c/d"), ("c/1", "c/1")] {
+            assert_eq!(mapped(topic).as_deref(), Some(expected));
+        }
+        assert_eq!(["a", "a/", "d"].map(mapped), [None, None, None]);
+        assert_eq!(all.each_ref().map(Mapping::produced), ["x/a/b", "#", "c/+"]);
+    }
+
+    proptest! {
+        #[test]
+        fn filters_overlap_if_a_topic_matches_both(
+            a in "[ab+](/[ab+]){0,2}(/#)?", b in "[ab+](/[ab+]){0,2}(/#)?",
+        ) {
+            let mut topics = vec!["a".to_owned(), "b".to_owned()];
+            for at in 0..6 {
+                topics.extend(["a", "b"].map(|level| format!("{}/{level}", topics[at])));
+            }
+            let is_shared = topics.iter().any(|it| filter(&a).matches(it) && filter(&b).matches(it));
+            prop_assert_eq!(overlap(&a, &b), is_shared);
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Routes to other brokers.
+
+use std::net::SocketAddr;
+
+use bifrust_e2e::{Broker, Client, Connect, Filter, Property, Publish};
+
+use crate::connector::Connector;
+use crate::gate::Gate;
+use crate::servers::{Mosquitto, write_certificates};
+use crate::{dead_letters, hostile_messages, manage, source, until, user_property};
+
+const BOTH: &str = r#"[{ filter = "t/#", direction = "both" }]"#;
+
+fn bridge(topics: &str, to: SocketAddr, more: &str) -> String {
+    format!(
+        "[routes.cloud]\ntopics = {topics}\n[routes.cloud.mqtt]\nurl = \"mqtt://{to}\"\nclient_id = \"edge\"\n{more}\n"
+    )
+}
+
+fn subscriber(address: SocketAddr, id: &str, filter: &str) -> Client {
+    let mut client = Client::connect(address, &Connect::v5(id));
+    client.subscribe_all(&[Filter::new(filter, 1).retain_as_published()]);
+    client
+}
+
+/// Each side publishes in turn. A message that came back would arrive before the next one from that side.
+fn passes_once_each_way(here: SocketAddr, there: SocketAddr, more: &str) {
+    let connector = Connector::ready(here, &bridge(BOTH, there, more));
+    let mut clients = [subscriber(here, "a", "t/#"), subscriber(there, "b", "t/#")];
+    for number in 0..20 {
+        let publish = Publish::new(format!("t/{}", number % 3), number.to_string()).qos(1);
+        let publish = if number % 4 < 2 {
+            publish.retain()
+        } else {
+            publish
+        };
+        clients[number % 2].publish(&publish);
+        for client in &mut clients {
+            let got = client.receive();
+            assert_eq!(
+                (&got.topic, got.text(), got.retain),
+                (&publish.topic, publish.text(), publish.retain),
+                "{more}"
+            );
+        }
+    }
+    connector.wait_for("delivered", 20);
+    clients.iter_mut().for_each(Client::expect_silence);
+}
+
+#[test]
+fn no_message_circles_with_mosquitto_at_either_end() {
+    for more in ["", "version = \"3.1.1\""] {
+        for is_source in [false, true] {
+            let (broker, Some(mosquitto)) = (source(), Mosquitto::start()) else {
+                return;
+            };
+            if is_source {
+                passes_once_each_way(mosquitto.address, broker.tcp(), more);
+            } else {
+                passes_once_each_way(broker.tcp(), mosquitto.address, more);
+            }
+        }
+    }
+}
+
+#[test]
+fn prefixes_are_replaced_and_properties_travel_with_the_first_id_over_tls_and_websocket() {
+    let folder = tempfile::tempdir().unwrap();
+    write_certificates(folder.path());
+    let [ca, cert, key] =
+        ["ca.pem", "server.pem", "server.key"].map(|name| folder.path().join(name));
+    let config = format!(
+        "[listen]\ntls = \"127.0.0.1:0\"\nwss = \"127.0.0.1:0\"\ncert = {cert:?}\nkey = {key:?}\n"
+    );
+    let [edge, cloud] = [(); 2].map(|()| Broker::builder().nodes(1).config(&config).start());
+    manage(&edge, "tenant create dev --setting MessageOrigin=true");
+    let config = format!(
+        "[source]\nurl = \"wss://localhost:{}/mqtt\"\nca_file = {ca:?}\n[routes.cloud]\n\
+         topics = [{{ filter = \"#\", direction = \"both\", source_prefix = \"t/\", target_prefix = \"sites/7/\" }}]\n\
+         [routes.cloud.mqtt]\nurl = \"mqtts://localhost:{}\"\nca_file = {ca:?}\nclient_id = \"edge\"\n",
+        edge.wss().port(),
+        cloud.tls().port()
+    );
+    let connector = Connector::start(&config, "1");
+    connector.wait_ready();
+    let (mut device, mut reader) = (
+        edge.connect(&Connect::v5("device")),
+        subscriber(cloud.tcp(), "reader", "sites/#"),
+    );
+    let properties = [
+        Property::ContentType("a/b".to_owned()),
+        Property::ResponseTopic("r".to_owned()),
+        Property::CorrelationData(vec![0, 255]),
+        Property::User("unit".to_owned(), "K".to_owned()),
+    ];
+    let large = Publish::new("t/large", vec![7; 900_000]).qos(1);
+    for publish in hostile_messages().into_iter().chain([large]) {
+        let publish = properties.iter().cloned().fold(publish, Publish::property);
+        device.publish(&publish);
+        let got = reader.receive();
+        assert_eq!(
+            (&got.topic, &got.payload),
+            (
+                &publish.topic.replacen("t/", "sites/7/", 1),
+                &publish.payload
+            )
+        );
+        assert_eq!(got.properties.0[..4], properties);
+        assert_eq!(
+            user_property(&got, "bifrust-first-id").map(|id| id.len()),
+            Some(32)
+        );
+        assert_eq!(
+            user_property(&got, "bifrust-first-client-id").as_deref(),
+            Some("device")
+        );
+    }
+    device.subscribe("t/command", 1);
+    reader.publish(&Publish::new("sites/7/command", "on").qos(1));
+    assert_eq!(device.receive().text(), "on");
+}
+
+#[test]
+fn retained_topics_tell_the_state_of_the_link() {
+    let (edge, cloud) = (source(), source());
+    let gate = Gate::to(cloud.tcp());
+    let more = "keep_alive_seconds = 10\nremote_state_topic = \"sites/edge\"";
+    let mut connector = Connector::ready(edge.tcp(), &bridge(BOTH, gate.address, more));
+    let wait_for = |state: &str| {
+        for (broker, topic) in [(&edge, "connect/cloud/state"), (&cloud, "sites/edge")] {
+            let mut client = subscriber(broker.tcp(), "watcher", topic);
+            until(topic, || {
+                Some(client.receive()).is_some_and(|got| got.retain && got.text() == state)
+            });
+        }
+    };
+    wait_for("1");
+    gate.cut();
+    wait_for("0");
+    connector.wait_trouble("route cloud, target");
+    gate.mend();
+    wait_for("1");
+    assert!(connector.process.terminate().success());
+    wait_for("0");
+}
+
+#[test]
+fn a_message_for_which_mosquitto_closes_the_connection_becomes_a_dead_letter() {
+    for more in ["", "version = \"3.1.1\""] {
+        let (edge, Some(mosquitto)) = (source(), Mosquitto::start()) else {
+            return;
+        };
+        let (mut undertaker, mut reader) = (
+            dead_letters(&edge),
+            subscriber(mosquitto.address, "reader", "t/#"),
+        );
+        manage(
+            &edge,
+            "client create connect-cloud --subscribe t/# --origin",
+        );
+        let mut device = edge.connect(&Connect::v5("device"));
+        for topic in ["t/before", "t/line\nbreak", "t/after"] {
+            device.publish(&Publish::new(topic, topic).qos(1));
+        }
+        let connector = Connector::ready(edge.tcp(), &bridge("\"t/#\"", mosquitto.address, more));
+        let letter = undertaker.receive();
+        assert_eq!(letter.text(), "t/line\nbreak");
+        assert_eq!(
+            user_property(&letter, "bifrust-topic").as_deref(),
+            Some("t/line\\nbreak")
+        );
+        assert!(
+            user_property(&letter, "bifrust-reason")
+                .unwrap()
+                .contains("right after this message")
+        );
+        assert_eq!(reader.receive().topic, "t/before");
+        until("the next message arrives", || {
+            reader.receive().topic == "t/after"
+        });
+        connector.wait_for("delivered", 2);
+    }
+}
+
+#[test]
+fn a_dead_letter_that_is_too_large_comes_in_parts() {
+    let [edge, cloud] = [2048, 1024].map(|bytes| {
+        Broker::builder()
+            .nodes(1)
+            .setting("MaxUserPayloadBytes", bytes)
+            .setting("MaxLastWillBytes", 512)
+            .start()
+    });
+    let mut undertaker = dead_letters(&edge);
+    let _connector = Connector::ready(edge.tcp(), &bridge("\"t/#\"", cloud.tcp(), ""));
+    let payload: Vec<u8> = (0..2030).map(|it| it as u8).collect();
+    undertaker.publish(&Publish::new("t/a", &payload).qos(1));
+    let parts = [undertaker.receive(), undertaker.receive()];
+    assert_eq!(
+        parts
+            .each_ref()
+            .map(|it| user_property(it, "bifrust-part").unwrap()),
+        ["1/2", "2/2"]
+    );
+    assert_eq!(parts.map(|it| it.payload).concat(), payload);
+}
+
+#[test]
+fn a_full_session_in_the_cloud_holds_messages_back_at_the_edge() {
+    let (edge, cloud) = (source(), source());
+    manage(
+        &cloud,
+        "client create archive --subscribe t/# --max-messages 3 --refuse-publishers",
+    );
+    let connector = Connector::ready(
+        edge.tcp(),
+        &bridge("\"t/#\"\nbatch_messages = 1", cloud.tcp(), ""),
+    );
+    let mut device = edge.connect(&Connect::v5("device"));
+    let numbers: Vec<_> = (0..10).map(|it| it.to_string()).collect();
+    for number in &numbers {
+        device.publish(&Publish::new("t/a", number).qos(1));
+    }
+    connector.wait_trouble("0x97");
+    connector.wait_for("delivered", 3);
+    let mut archive = cloud.connect(&Connect::v5("archive").resume().expiry(60));
+    assert_eq!(archive.receive_texts(10), numbers);
+    connector.wait_ready();
+}
+
+#[test]
+fn two_processes_share_a_bridge_in_both_directions() {
+    let (edge, cloud) = (source(), source());
+    let config = format!(
+        "[source]\nurl = \"mqtt://{}\"\n{}",
+        edge.tcp(),
+        bridge(&format!("{BOTH}\nshare = \"$oshare\""), cloud.tcp(), "")
+    );
+    let connectors = ["a", "b"].map(|instance| Connector::start(&config, instance));
+    connectors.iter().for_each(Connector::wait_ready);
+    let mut readers = [&edge, &cloud].map(|broker| subscriber(broker.tcp(), "reader", "t/#"));
+    for number in 0..40 {
+        let mut device =
+            [&edge, &cloud][number % 2].connect(&Connect::v5(format!("device-{number}")));
+        device.publish(&Publish::new("t/a", number.to_string()).qos(1));
+        readers
+            .iter_mut()
+            .for_each(|reader| assert_eq!(reader.receive().text(), number.to_string()));
+    }
+    let counts = |result| connectors.each_ref().map(|it| it.metric(result));
+    until("each echo is recognised", || {
+        counts("\"own\"").iter().sum::<f64>() == 40.0
+    });
+    assert!(counts("delivered").iter().all(|count| *count > 0.0));
+    readers.iter_mut().for_each(Client::expect_silence);
+}

@@ -1,0 +1,71 @@
+//! The connector as a process, between real brokers, PostgreSQL and Kafka.
+
+mod bridges;
+mod connector;
+mod gate;
+mod http;
+mod kafka;
+mod operation;
+mod outages;
+mod postgres;
+mod servers;
+
+use std::time::{Duration, Instant};
+
+use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version};
+
+/// Where downloads are kept.
+const CACHE: &str = env!("CARGO_TARGET_TMPDIR");
+
+/// Maximum time for what must happen. Servers start slowly beside other tests.
+const PATIENCE: Duration = Duration::from_secs(240);
+
+#[track_caller]
+fn until(what: &str, mut is_done: impl FnMut() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !is_done() {
+        assert!(Instant::now() < deadline, "still not: {what}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// Runs a command of `bifrust`, which must succeed.
+#[track_caller]
+fn manage(broker: &Broker, command: &str) {
+    let output = Api::of(broker).cli(&command.split(' ').collect::<Vec<_>>(), "");
+    assert_eq!(output.code, 0, "{command}: {output:?}");
+}
+
+/// A single node whose tenant records origins.
+fn source() -> Broker {
+    let broker = Broker::builder().nodes(1).start();
+    manage(&broker, "tenant create dev --setting MessageOrigin=true");
+    broker
+}
+
+/// A client that gets the dead letters of all routes.
+fn dead_letters(broker: &Broker) -> Client {
+    let mut client = broker.connect(&Connect::persistent(Version::V5, "undertaker"));
+    client.subscribe("connect/+/dead-letters", 1);
+    client
+}
+
+fn user_property(publish: &Publish, name: &str) -> Option<String> {
+    let mut all = publish.properties.user().into_iter();
+    all.find_map(|(found, value)| (found == name).then_some(value))
+}
+
+/// Topics and payloads that would break a statement, a header or a line.
+fn hostile_messages() -> Vec<Publish> {
+    let topics = [
+        "t/'); DROP TABLE messages; --",
+        "t/\"\\{$1,NULL}",
+        "t/a\r\nX-Evil: 1\r\n\r\n",
+        "t/温度/\u{202e}",
+    ];
+    let payloads: [&[u8]; 5] = [b"", b"'\"\\", b"a\0b", b"\xff\xfe\xc3", b"\r\n\\.\r\n"];
+    let all = topics
+        .into_iter()
+        .flat_map(|topic| payloads.map(|payload| Publish::new(topic, payload).qos(1)));
+    all.collect()
+}

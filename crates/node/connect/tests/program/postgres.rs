@@ -1,0 +1,163 @@
+//! Routes to PostgreSQL.
+
+use bifrust_e2e::page::{Page, run_script};
+use bifrust_e2e::{Broker, Connect, Property, Publish, localhost};
+use serde_json::json;
+
+use crate::connector::{Connector, PROGRAM};
+use crate::servers::{Postgres, decoded};
+use crate::{dead_letters, hostile_messages, source, user_property};
+
+#[test]
+fn rows_are_unchanged_and_unique_and_only_a_wrong_row_becomes_a_dead_letter() {
+    let (broker, Some(postgres)) = (source(), Postgres::start()) else {
+        return;
+    };
+    postgres.execute("CREATE USER connect PASSWORD 's3cret' SUPERUSER");
+    let route = format!(
+        "[routes.db]\ntopics = [\"t/#\"]\n[routes.db.postgres]\ntable = \"public.messages\"\ncreate_table = true\n\
+         url = \"postgresql://connect@localhost:{}/postgres?sslmode=verify-full\"\npassword_file = \"s3cret\"\n",
+        postgres.address.port()
+    );
+    let config = format!("[source]\nurl = \"mqtt://{}\"\n{route}", broker.tcp());
+    Connector::start(&config, "1").wait_trouble("UnknownIssuer");
+    let connector = Connector::ready(
+        broker.tcp(),
+        &format!(
+            "{route}ca_file = {:?}",
+            postgres.process.folder().join("ca.pem")
+        ),
+    );
+    let (mut device, mut undertaker) = (
+        broker.connect(&Connect::v5("device").user("alice")),
+        dead_letters(&broker),
+    );
+
+    // A mistake in the table holds messages back.
+    postgres.execute("ALTER TABLE messages ADD site text NOT NULL, ADD CHECK (topic <> 't/bad')");
+    let named = |name: &str, value: &str| Property::User(name.to_owned(), value.to_owned());
+    let bridged = Publish::new("t/bridged", "x")
+        .qos(1)
+        .property(named("bifrust-first-id", "7"))
+        .property(named("'\"", "\\\n"));
+    let forged = Publish::new("t/forged", "x")
+        .qos(1)
+        .property(named("bifrust-id", "7"))
+        .property(named("bifrust-user", "root"));
+    let mut kept = hostile_messages();
+    kept.extend([bridged.clone(), forged]);
+    for publish in [Publish::new("t/bad", "x").qos(1)]
+        .iter()
+        .chain(&kept)
+        .chain([&bridged])
+    {
+        device.publish(publish);
+    }
+    connector.wait_trouble("23502");
+    postgres.execute(
+        "ALTER TABLE messages ALTER site SET DEFAULT current_setting('synchronous_commit')",
+    );
+
+    connector.wait_for("delivered", kept.len() + 1);
+    let rows = postgres.rows();
+    assert_eq!(rows.len(), kept.len());
+    for (row, sent) in rows.iter().zip(&kept) {
+        assert_eq!(
+            (
+                row["topic"].as_str().unwrap(),
+                &decoded(row["payload"].as_str().unwrap())
+            ),
+            (&*sent.topic, &sent.payload)
+        );
+        assert_eq!(
+            [&row["client_id"], &row["user_name"], &row["site"]],
+            ["device", "alice", "on"]
+        );
+    }
+    let row = &rows[rows.len() - 2];
+    assert_eq!(
+        (&row["id"], &row["properties"]["user_properties"][1]),
+        (&json!("7"), &json!({"name": "'\"", "value": "\\\n"}))
+    );
+    assert!(
+        user_property(&undertaker.receive(), "bifrust-reason")
+            .unwrap()
+            .contains("23514")
+    );
+    connector.wait_for("dead_letter", 1);
+}
+
+#[test]
+fn a_publisher_can_neither_suppress_a_row_nor_block_the_route_with_a_value_that_no_index_takes() {
+    let (broker, Some(postgres)) = (source(), Postgres::start()) else {
+        return;
+    };
+    let config = format!(
+        "bridge_users = \"bridge\"\n[routes.db]\ntopics = \"t/#\"\n\
+         postgres = {{ url = \"postgresql://postgres@{}\", table = \"messages\", create_table = true }}\n",
+        postgres.address
+    );
+    let connector = Connector::ready(broker.tcp(), &config);
+    postgres.execute("CREATE INDEX ON messages (payload)");
+    let noise: Vec<_> = std::iter::repeat_with(|| fastrand::u8(..))
+        .take(20_000)
+        .collect();
+    for (user, payload) in [("alice", noise), ("alice", vec![1]), ("bridge", vec![2])] {
+        let first_id = Property::User("bifrust-first-id".to_owned(), "7".to_owned());
+        let publish = Publish::new("t/a", payload).qos(1).property(first_id);
+        broker
+            .connect(&Connect::v5(user).user(user))
+            .publish(&publish);
+    }
+    connector.wait_for("delivered", 2);
+    connector.wait_for("dead_letter_unreceived", 1);
+    let rows = postgres.rows();
+    let found: Vec<_> = rows
+        .iter()
+        .map(|row| (row["user_name"].as_str(), row["id"] == "7"))
+        .collect();
+    assert_eq!(found, [(Some("alice"), false), (Some("bridge"), true)]);
+}
+
+#[test]
+fn the_commands_of_the_readme_lead_to_rows() {
+    let (broker, Some(postgres)) = (Broker::builder().nodes(1).start(), Postgres::start()) else {
+        return;
+    };
+    let (work, port) = (
+        tempfile::tempdir().unwrap(),
+        postgres.address.port().to_string(),
+    );
+    let socket = postgres.process.folder().to_str().unwrap();
+    // The page has the default addresses, and these servers have others.
+    let script = (Page::read("README.md").blocks("sh postgres").concat())
+        .replace("bifrust-connect", PROGRAM)
+        .replace(
+            "127.0.0.1:1883\"",
+            &format!(
+                "{}\"\n[metrics]\naddress = \"{}\"",
+                broker.tcp(),
+                localhost::reserve()
+            ),
+        )
+        .replace(
+            "bifrust pub",
+            &format!("bifrust pub -p {}", broker.tcp().port()),
+        )
+        .replace(
+            "/var/run/postgresql",
+            &format!("{socket}&port={port}&user=postgres"),
+        );
+    let api = broker.api().to_string();
+    let variables = [
+        ("BIFRUST_API", &*api),
+        ("PGHOST", socket),
+        ("PGPORT", &port),
+        ("PGUSER", "postgres"),
+    ];
+    let output = run_script(&script, work.path(), &variables);
+    assert!(
+        output.code == 0 && output.stdout.contains(" thermometer | sensors/hall | 19.5"),
+        "{output:?}"
+    );
+}

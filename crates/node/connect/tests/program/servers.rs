@@ -1,0 +1,328 @@
+//! The real programs around the connector.
+
+use std::fs::{self, File};
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bifrust_e2e::authority::Authority;
+use bifrust_e2e::broker::{Output, run_command};
+use bifrust_e2e::{fetch, localhost, peer};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::{CACHE, until};
+
+/// A program with a folder of its own. Dropping it kills the program; a failed test prints its log.
+pub(crate) struct Process {
+    name: &'static str,
+    command: Command,
+    child: Child,
+    folder: TempDir,
+}
+
+impl Process {
+    pub(crate) fn start(name: &'static str, command: impl FnOnce(&Path) -> Command) -> Self {
+        let folder = TempDir::with_prefix("bifrust-connect-").expect("a folder");
+        let mut command = command(folder.path());
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(folder.path().join("log"))
+            .expect("a log");
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().expect("a file"))
+            .stderr(log);
+        let child = command
+            .spawn()
+            .unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        Self {
+            name,
+            command,
+            child,
+            folder,
+        }
+    }
+
+    pub(crate) fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    pub(crate) fn log(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.folder().join("log")).unwrap_or_default())
+            .into_owned()
+    }
+
+    fn is_running(&mut self) -> bool {
+        self.child.try_wait().is_ok_and(|status| status.is_none())
+    }
+
+    /// Like `kill -9`, also for its children.
+    pub(crate) fn kill(&mut self) {
+        if !self.is_running() {
+            return;
+        }
+        let pid = self.child.id();
+        let _ = kill_process(Pid::from_child(&self.child), Signal::STOP); // Each of them may just have ended.
+        let children =
+            fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+        for child in children
+            .split_whitespace()
+            .filter_map(|it| Pid::from_raw(it.parse().ok()?))
+        {
+            let _ = kill_process(child, Signal::KILL);
+        }
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+
+    pub(crate) fn terminate(&mut self) -> ExitStatus {
+        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("it runs");
+        until("the program has ended", || !self.is_running());
+        self.child.wait().expect("our own child")
+    }
+
+    /// Starts it again unless it runs.
+    pub(crate) fn revive(&mut self) {
+        if !self.is_running() {
+            self.child = self.command.spawn().expect("it has started before");
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        if self.name == "PostgreSQL" && self.is_running() {
+            // Only an orderly end frees its shared memory.
+            let _ = kill_process(Pid::from_child(&self.child), Signal::QUIT);
+            let _ = self.child.wait();
+        }
+        self.kill();
+        if std::thread::panicking() {
+            let log = self.log();
+            let lines: Vec<_> = log.lines().collect();
+            eprintln!(
+                "--- the log of {}\n{}\n---",
+                self.name,
+                lines[lines.len().saturating_sub(40)..].join("\n")
+            );
+        }
+    }
+}
+
+fn script(name: &str) -> Command {
+    Command::new(
+        Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/servers")
+            .join(name),
+    )
+}
+
+/// Whether a test can run; reports it as skipped if not.
+fn is_there(what: &str, found: Result<(), String>) -> bool {
+    found.map_err(|why| fetch::skip(what, &why)).is_ok()
+}
+
+/// Writes `ca.pem`, `server.pem` and `server.key` for `localhost`, and `server.both` with key and certificate.
+pub(crate) fn write_certificates(folder: &Path) {
+    let authority = Authority::new("servers");
+    let issued = authority.of_localhost();
+    let (_, key) = issued.write(folder, "server");
+    fs::set_permissions(key, fs::Permissions::from_mode(0o600)).expect("our own file");
+    fs::write(folder.join("ca.pem"), authority.pem()).expect("written");
+    fs::write(folder.join("server.both"), issued.key + &issued.cert).expect("written");
+}
+
+pub(crate) struct Mosquitto {
+    pub(crate) address: SocketAddr,
+    _process: Process,
+}
+
+impl Mosquitto {
+    /// `None` skips the test.
+    pub(crate) fn start() -> Option<Self> {
+        is_there("Mosquitto", fetch::program(CACHE, "mosquitto", "mosquitto")).then_some(())?;
+        let address = localhost::reserve();
+        let process = Process::start("Mosquitto", |folder| {
+            let config = folder.join("mosquitto.conf");
+            fs::write(
+                &config,
+                format!(
+                    "user root\nlistener {} 127.0.0.1\nallow_anonymous true\n",
+                    address.port()
+                ),
+            )
+            .expect("written");
+            let mut command = Command::new(peer::PROGRAM);
+            command.arg("-c").arg(config);
+            command
+        });
+        until("Mosquitto listens", || TcpStream::connect(address).is_ok());
+        Some(Self {
+            address,
+            _process: process,
+        })
+    }
+}
+
+pub(crate) struct Postgres {
+    pub(crate) address: SocketAddr,
+    pub(crate) process: Process,
+}
+
+impl Postgres {
+    /// `None` skips the test.
+    pub(crate) fn start() -> Option<Self> {
+        is_there(
+            "PostgreSQL",
+            fetch::program(CACHE, "pg_createcluster", "postgresql"),
+        )
+        .then_some(())?;
+        let address = localhost::reserve();
+        let process = Process::start("PostgreSQL", |folder| {
+            write_certificates(folder);
+            let mut command = script("postgres.sh");
+            command.arg(folder).arg(address.port().to_string());
+            // The connector has to turn the last one on again.
+            command.args([
+                "--ssl=on",
+                "--ssl_cert_file=../server.pem",
+                "--ssl_key_file=../server.key",
+                "--synchronous_commit=off",
+            ]);
+            command
+        });
+        let mut postgres = Self { address, process };
+        postgres.revive();
+        Some(postgres)
+    }
+
+    /// Waits until it serves. After a kill, a start fails while old processes are still there.
+    pub(crate) fn revive(&mut self) {
+        until("PostgreSQL serves", || {
+            self.process.revive();
+            self.psql("SELECT 1").code == 0
+        });
+    }
+
+    fn psql(&self, statement: &str) -> Output {
+        let mut psql = Command::new("psql");
+        psql.args([
+            "-XAtq",
+            "-U",
+            "postgres",
+            "-p",
+            &self.address.port().to_string(),
+            "-c",
+            statement,
+        ]);
+        run_command(
+            psql.arg("-h")
+                .arg(self.process.folder())
+                .env("PGCLIENTENCODING", "UTF8"),
+            "",
+        )
+    }
+
+    #[track_caller]
+    pub(crate) fn execute(&self, statement: &str) -> String {
+        let output = self.psql(statement);
+        assert_eq!(output.code, 0, "{output:?}");
+        output.stdout
+    }
+
+    /// The rows of the table `messages`, oldest first, with their payloads in base64.
+    pub(crate) fn rows(&self) -> Vec<Value> {
+        let lines = self.execute("SELECT to_jsonb(m) || jsonb_build_object('payload', encode(payload, 'base64')) FROM messages m ORDER BY seq");
+        lines
+            .lines()
+            .map(|line| serde_json::from_str(line).expect("JSON"))
+            .collect()
+    }
+}
+
+pub(crate) fn decoded(base64: &str) -> Vec<u8> {
+    STANDARD.decode(base64.replace('\n', "")).expect("base64")
+}
+
+pub(crate) struct Kafka {
+    pub(crate) address: SocketAddr,
+    pub(crate) process: Process,
+}
+
+#[derive(Debug)]
+pub(crate) struct Record {
+    pub(crate) key: Vec<u8>,
+    pub(crate) value: Vec<u8>,
+    pub(crate) headers: Vec<(String, Vec<u8>)>,
+}
+
+fn jars() -> PathBuf {
+    Path::new(CACHE).join("kafka")
+}
+
+impl Kafka {
+    /// Starts it without waiting. `more` gets its folder and two addresses, that of clients and that of its controller, and
+    /// returns further lines of its config. `None` skips the test.
+    pub(crate) fn start(
+        more: impl FnOnce(&Path, SocketAddr, SocketAddr) -> String,
+    ) -> Option<Self> {
+        let fetched = (fetch::program(CACHE, "javac", "default-jdk-headless"))
+            .and_then(|()| fetch::program(CACHE, "mvn", "maven"))
+            .and_then(
+                |()| match run_command(script("kafka.sh").arg("fetch").arg(jars()), "") {
+                    output if output.code == 0 => Ok(()),
+                    output => Err(format!("{output:?}")),
+                },
+            );
+        is_there("Kafka", fetched).then_some(())?;
+        let (address, controller) = (localhost::reserve(), localhost::reserve());
+        let process = Process::start("Kafka", |folder| {
+            fs::write(
+                folder.join("more.properties"),
+                more(folder, address, controller),
+            )
+            .expect("written");
+            let mut command = script("kafka.sh");
+            command
+                .arg("run")
+                .arg(jars())
+                .arg(folder)
+                .args([address, controller].map(|it| it.port().to_string()));
+            command
+        });
+        Some(Self { address, process })
+    }
+
+    /// All records of the topic `messages`; those of a partition are in order.
+    pub(crate) fn records(&self) -> Vec<Record> {
+        let output = run_command(
+            script("kafka.sh")
+                .arg("read")
+                .arg(jars())
+                .args([&self.address.to_string(), "messages"]),
+            "",
+        );
+        assert_eq!(output.code, 0, "{output:?}");
+        let record = |line: &str| {
+            let fields: Vec<_> = line.split(',').map(decoded).collect();
+            let header = |pair: &[Vec<u8>]| {
+                (
+                    String::from_utf8_lossy(&pair[0]).into_owned(),
+                    pair[1].clone(),
+                )
+            };
+            Record {
+                key: fields[0].clone(),
+                value: fields[1].clone(),
+                headers: fields[2..].chunks(2).map(header).collect(),
+            }
+        };
+        output.stdout.lines().map(record).collect()
+    }
+}

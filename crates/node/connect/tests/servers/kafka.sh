@@ -1,0 +1,42 @@
+#!/usr/bin/env bash
+# Apache Kafka with one node on 127.0.0.1, for tests and benchmarks. It needs a JDK and Maven.
+#   kafka.sh fetch JARS                              downloads it into the folder JARS, unless it is there
+#   kafka.sh run JARS FOLDER PORT CONTROLLER_PORT    runs it; FOLDER/more.properties may override its config
+#   kafka.sh read JARS SERVER TOPIC                  prints all records, as Kafka's own client reads them
+# The SCRAM user is connect, with the password s3cret.
+set -euo pipefail
+here="$(dirname "$(realpath "$0")")" jars="$2"
+java=(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx700m -cp "$jars:$jars/*")
+case "$1" in
+fetch)
+    mkdir -p "$jars" && cd "$jars"
+    exec 9>lock && flock 9
+    if ! cat "$here/pom.xml" "$here/ReadTopic.java" | cmp -s - fetched; then
+        rm -f ./*.jar && cp "$here/pom.xml" .
+        get() { mvn --quiet --batch-mode dependency:copy-dependencies -DoutputDirectory=.; }
+        get || { sleep 20 && get; } # The network may fail for a moment.
+        javac -cp "$jars/*" -d . "$here/ReadTopic.java"
+        cat "$here/pom.xml" "$here/ReadTopic.java" >fetched
+    fi
+    ;;
+run)
+    folder="$3"
+    cat >"$folder/server.properties" <<END
+process.roles=broker,controller
+node.id=1
+controller.quorum.voters=1@127.0.0.1:$5
+controller.listener.names=CONTROLLER
+listeners=PLAINTEXT://127.0.0.1:$4,CONTROLLER://127.0.0.1:$5
+advertised.listeners=PLAINTEXT://127.0.0.1:$4
+log.dirs=$folder/data
+num.partitions=3
+offsets.topic.replication.factor=1
+log.cleaner.enable=false
+$(cat "$folder/more.properties" 2>/dev/null)
+END
+    [[ -d "$folder/data" ]] || "${java[@]}" kafka.tools.StorageTool format --cluster-id AAAAAAAAAAAAAAAAAAAAAg \
+        --config "$folder/server.properties" --add-scram 'SCRAM-SHA-512=[name=connect,password=s3cret]'
+    exec "${java[@]}" kafka.Kafka "$folder/server.properties"
+    ;;
+read) exec "${java[@]}" -Dorg.slf4j.simpleLogger.defaultLogLevel=error ReadTopic "$3" "$4" ;;
+esac
