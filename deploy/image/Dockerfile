@@ -3,6 +3,7 @@
 # `cargo xtask release` reads this file too, and writes the same image without a container engine.
 FROM scratch
 COPY bifrust /usr/bin/bifrust
+COPY bifrust-connect /usr/bin/bifrust-connect
 COPY deploy/image/bifrust.toml /etc/bifrust/bifrust.toml
 COPY deploy/image/passwd /etc/passwd
 COPY deploy/image/group /etc/group

@@ -60,6 +60,7 @@ def build(options: argparse.Namespace, work: pathlib.Path) -> None:
     elif options.program:
         # Debug information would only make the packaging slow.
         run("strip", "-o", work / "stripped", options.program)
+        run("strip", "-o", work / "bifrust-connect", options.program.with_name("bifrust-connect"))
         release(work / "release", "--program", work / "stripped")
     else:
         release(work / "release")

@@ -30,7 +30,7 @@ def check(release: pathlib.Path, unpacked: pathlib.Path, architecture: str) -> N
     main = sbom["metadata"]["component"]
     assert main["hashes"][0]["content"] == hashlib.sha256(program).hexdigest()
     names = {component["name"] for component in sbom["components"]}
-    assert {"bifrust-node", "fjall", "ring", "libmimalloc-sys", "rust-std"} <= names
+    assert {"bifrust-node", "fjall", "ring", "libmimalloc-sys", "rust-std", "krafka", "tokio-postgres"} <= names
     assert not names & {"proptest", "rumqttc", "serde_derive", "cc", "windows-sys"}, "these are not linked"
     references = {component["bom-ref"] for component in [main, *sbom["components"]]}
     assert references == {main["bom-ref"]} | {used for node in sbom["dependencies"] for used in node["dependsOn"]}
@@ -39,6 +39,7 @@ def check(release: pathlib.Path, unpacked: pathlib.Path, architecture: str) -> N
     if is_static(unpacked / "bifrust"):
         assert "musl" in names and (unpacked / "licenses/musl.txt").exists()
         # Panic messages name the source folders of crates.
+        program += (unpacked / "bifrust-connect").read_bytes()
         in_program = {name.decode() for name in re.findall(rb"/cargo/registry/src/[\w.-]+/([\w.+-]+)/", program)}
         in_sbom = {f"{component['name']}-{component['version']}" for component in sbom["components"]}
         assert len(in_program) > 50 and in_program <= in_sbom, in_program - in_sbom

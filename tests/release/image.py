@@ -33,7 +33,8 @@ def check(tarball: pathlib.Path, work: pathlib.Path) -> None:
     user = f"{process['user']['uid']}:{process['user']['gid']}"
     assert (name, user, list(config["Volumes"])) == ("bifrust", "10001:10001", ["/var/lib/bifrust"])
     folder = work / "bundle/rootfs"
-    assert run("find", ".", "-type", "f", "-perm", "/111", cwd=folder).stdout == "./usr/bin/bifrust\n"
+    programs = run("find", ".", "-type", "f", "-perm", "/111", cwd=folder).stdout.split()
+    assert sorted(programs) == ["./usr/bin/bifrust", "./usr/bin/bifrust-connect"], programs
     assert run("find", ".", "-uid", "10001", cwd=folder).stdout == "./var/lib/bifrust\n"
     authorities = ssl.create_default_context(cafile=folder / "etc/ssl/certs/ca-certificates.crt")
     assert authorities.cert_store_stats()["x509_ca"] > 100
@@ -54,6 +55,7 @@ def check(tarball: pathlib.Path, work: pathlib.Path) -> None:
         return kind == "CMD" and root.run(*command, user=user, check=False).returncode == 0
 
     assert root.run(*config["Entrypoint"], "--version", user=user).stdout == f"bifrust {tag}\n"
+    assert root.run("/usr/bin/bifrust-connect", "--version", user=user).stdout == f"bifrust-connect {tag}\n"
     assert not is_healthy()
     with name_server():
         with started(root.command(process["args"], user, FIRST_USER)) as broker:

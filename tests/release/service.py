@@ -7,6 +7,7 @@ import re
 import shlex
 import shutil
 import socket
+import subprocess
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -16,7 +17,7 @@ from machine import PATH, WITHIN, Broker, Chroot, Done, expect_messages, started
 # Records what the package's scripts ask of a running systemd; the real systemctl does all else.
 SYSTEMCTL = """#!/bin/sh
 case " $* " in
-*" restart "* | *" start "* | *" stop "* | *" daemon-reload "*) echo "$*" >>/asked-of-systemd ;;
+*" restart "* | *" try-restart "* | *" start "* | *" stop "* | *" daemon-reload "*) echo "$*" >>/asked-of-systemd ;;
 *) SYSTEMD_OFFLINE=1 exec /bin/systemctl "$@" ;;
 esac
 """
@@ -146,6 +147,33 @@ def check_operation(unit: Unit, process: Broker) -> None:
     config.write_text(good)
 
 
+def check_connector(debian: Debian, broker: Unit) -> None:
+    """Runs the command of the connector's unit as its user, with a bridge from the broker to itself."""
+    unit, config = Unit(debian, "/lib/systemd/system/bifrust-connect.service"), debian / "etc/bifrust/connect.toml"
+    assert debian.run("systemctl", "is-enabled", "bifrust-connect.service", check=False).stdout == "disabled\n"
+    start = shlex.split(unit["ExecStart"])
+    assert str(debian.run(*start, user=unit.user, check=False).returncode) in unit["RestartPreventExitStatus"].split()
+    login = 'url = "mqtt://127.0.0.1"\nuser = "acme/alice"\npassword_file = "alice.password"\n'
+    topics = 'topics = [{ filter = "#", source_prefix = "here/", target_prefix = "there/" }]\n'
+    config.write_text(f'[source]\n{login}[routes.copy]\n{topics}[routes.copy.mqtt]\n{login}client_id = "copy"\n')
+    config.with_name("alice.password").write_text("s3cret\n")
+    trace = debian / "connector-trace"
+    with broker.serving():
+        debian.client("pub", "-t", "here/a", "-m", "bridged", "-q", "1", "-r")
+        with subprocess.Popen(["strace", "-f", "-D", "-o", trace, *debian.command(start, unit.user)]) as process:
+            try:
+                assert debian.client("sub", "-t", "there/a", "-C", "1", "-W", str(WITHIN)).stdout == "bridged\n"
+            finally:
+                process.terminate()
+            assert process.wait(WITHIN) == 0
+        for topic in ("here/a", "there/a", "connect/copy/state"):
+            debian.client("pub", "-t", topic, "-n", "-q", "1", "-r")
+    wait_until(lambda: re.search(rf"^{process.pid} +\+\+\+ exited", trace.read_text(), re.M), "strace has ended")
+    unit.check_sandbox(trace.read_text().rsplit(" execve(", 1)[1])
+    config.unlink()
+    config.with_name("alice.password").unlink()
+
+
 def check_package(debian: Debian, previous: pathlib.Path, present: pathlib.Path) -> None:
     path, config = "/lib/systemd/system/bifrust.service", debian / "etc/bifrust/bifrust.toml"
     shutil.copy(previous, debian / "previous.deb")
@@ -171,6 +199,7 @@ def check_package(debian: Debian, previous: pathlib.Path, present: pathlib.Path)
     assert debian.run("dpkg", "--verify", "bifrust").stdout.split()[2:] == ["/etc/bifrust/bifrust.toml"]
     for name in ("man/man1/bifrust.1.gz", "man/man1/bifrust-start.1.gz", "doc/bifrust/docs/getting-started/install.md"):
         assert (debian / f"usr/share/{name}").stat().st_size > 0
+    check_connector(debian, Unit(debian, path))
     completion = ". /usr/share/bash-completion/completions/bifrust && complete -p bifrust"
     debian.run("bash", "-c", completion)
     unit = Unit(debian, path)

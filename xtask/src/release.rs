@@ -30,7 +30,7 @@ pub(crate) const HELP: &str = "\
 Release files:
   cargo xtask release [--arch x86_64|aarch64]... [--program FILE] [--out FOLDER]
       --arch      builds only this architecture [default: both]
-      --program   packages this program instead of building one
+      --program   packages this program, and the bifrust-connect beside it, instead of building them
       --out       an empty or new folder for the files [default: target/packages, which is emptied]
 ";
 

@@ -84,6 +84,20 @@ podMonitor:
   # Required with api.tlsSecret: how Prometheus checks the certificate.
   tlsConfig: {}
 
+# bifrust-connect, which passes messages on to other brokers, HTTP, PostgreSQL and Kafka: docs/integrating/connect.md.
+connect:
+  # The text of connect.toml. Empty: no connector. The broker is mqtt://SERVICE, with the name of its service.
+  # Leave [metrics] out; the chart adds it.
+  config: ""
+  # More than 1 needs the key `share` in each route. Before you lower it, end the sessions of the pods that go.
+  replicas: 1
+  # A secret whose keys become files in /etc/bifrust/secrets, for passwords, tokens and certificates.
+  secret: ""
+  resources:
+    requests:
+      cpu: 100m
+      memory: 128Mi
+
 # Empty: the pods prefer different machines and zones.
 affinity: {}
 topologySpreadConstraints: []

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Context as _;
 
 use super::linked::Linked;
-use super::program::Program;
+use super::program::{BROKER, CONNECTOR, Program};
 use super::{Release, tools};
 
 /// The files of the repository that are shipped under their own paths, so that links between them hold.
@@ -26,11 +26,28 @@ const COMPLETIONS: [(&str, &str); 3] = [
 ];
 
 pub(super) fn gather(release: &Release<'_>, program: &Program, to: &Path) -> anyhow::Result<()> {
-    let copy = to.join("bifrust");
-    tools::copy(&program.path, &copy)?;
-    tools::make_executable(&copy)?;
-    let mut man = program.command(&copy)?;
-    tools::output(man.args(["man", "--to"]).arg(to.join("man")))?;
+    for (path, name) in [
+        (program.path.clone(), BROKER),
+        (program.connector(), CONNECTOR),
+    ] {
+        let copy = to.join(name);
+        tools::copy(&path, &copy)?;
+        tools::make_executable(&copy)?;
+        tools::output(
+            program
+                .command(&copy)?
+                .args(["man", "--to"])
+                .arg(to.join("man")),
+        )?;
+        let unit = format!("{name}.service");
+        let text = tools::read(&release.root.join("deploy/debian").join(&unit))?;
+        // /usr/bin belongs to the package manager.
+        tools::write(
+            &to.join(unit),
+            text.replace("/usr/bin/bifrust", "/usr/local/bin/bifrust"),
+        )?;
+    }
+    let copy = to.join(BROKER);
     for (shell, name) in COMPLETIONS {
         let script = tools::output(program.command(&copy)?.args(["completion", shell]))?;
         tools::write(&to.join("completion").join(name), script)?;
@@ -42,10 +59,6 @@ pub(super) fn gather(release: &Release<'_>, program: &Program, to: &Path) -> any
     }
     let debian = release.root.join("deploy/debian");
     tools::copy(&debian.join("bifrust.toml"), &to.join("bifrust.toml"))?;
-    // /usr/bin belongs to the package manager.
-    let unit = tools::read(&debian.join("bifrust.service"))?;
-    let unit = unit.replace("/usr/bin/bifrust", "/usr/local/bin/bifrust");
-    tools::write(&to.join("bifrust.service"), unit)?;
     add_context_of_image(&to.join("deploy/image"))?;
     let linked = Linked::into_program(release, program)?;
     let sbom = linked.sbom(release, program)?;

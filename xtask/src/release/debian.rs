@@ -9,8 +9,9 @@ const DOCS: &str = "usr/share/doc/bifrust";
 const MAN: &str = "usr/share/man/man1";
 
 /// Where the package puts files of the archive. Files without a line go to [`DOCS`].
-const PLACES: [(&str, &str); 6] = [
+const PLACES: [(&str, &str); 7] = [
     ("bifrust", "usr/bin/bifrust"),
+    ("bifrust-connect", "usr/bin/bifrust-connect"),
     ("bifrust.toml", "etc/bifrust/bifrust.toml"),
     ("man", MAN),
     (
@@ -79,13 +80,15 @@ fn lay_out(contents: &Path, source: &Path, tree: &Path) -> anyhow::Result<()> {
     }
     shell(&tree.join(MAN), "gzip -9n -- *")?;
     // Debian 12 expects units below /lib; later versions find them there too.
-    let unit = "bifrust.service";
+    let names = ["bifrust.service", "bifrust-connect.service"];
     let units = tree.join("lib/systemd/system");
-    tools::copy(&source.join(unit), &units.join(unit))?;
+    for unit in names {
+        tools::copy(&source.join(unit), &units.join(unit))?;
+    }
     let docs = tree.join(DOCS);
     for name in tools::list(contents)? {
         let mut placed = PLACES.iter().map(|(placed, _)| Path::new(placed));
-        if name != unit && !placed.any(|placed| placed.starts_with(&name)) {
+        if !names.contains(&&*name) && !placed.any(|placed| placed.starts_with(&name)) {
             tools::copy(&contents.join(&name), &docs.join(&name))?;
         }
     }

@@ -1,4 +1,4 @@
-//! The code that is linked into a program: its SBOM in CycloneDX 1.5, and its licences.
+//! The code that is linked into the two programs: their SBOM in CycloneDX 1.5, and their licences.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use cargo_metadata::Package;
 use serde_json::{Value, json};
 
-use super::program::Program;
+use super::program::{BROKER, CONNECTOR, Program};
 use super::{Release, tools};
 
 /// Beginnings of the names of files with licences and notices, in lower case.
@@ -31,12 +31,22 @@ impl<'a> Linked<'a> {
     /// Asks `cargo tree`, which resolves features as the build does. Macros, build scripts and tests add no crate.
     pub(super) fn into_program(release: &Release<'a>, program: &Program) -> anyhow::Result<Self> {
         let mut cargo = tools::cargo(release.root);
-        cargo.args(["tree", "--locked", "--package", "bifrust"]);
+        cargo.args([
+            "tree",
+            "--locked",
+            "--package",
+            BROKER,
+            "--package",
+            CONNECTOR,
+        ]);
         cargo.args(["--edges", "normal,no-proc-macro", "--prefix", "depth"]);
         cargo.args(["--color", "never", "--target", &program.target()]);
         let mut crates = BTreeMap::<_, (_, BTreeSet<_>)>::new();
         let mut parents: Vec<String> = Vec::new();
-        for line in tools::output(&mut cargo)?.lines() {
+        for line in tools::output(&mut cargo)?
+            .lines()
+            .filter(|line| !line.is_empty())
+        {
             let unknown = || format!("cannot read this line of cargo tree: {line}");
             let (depth, name, version) = tree_line(line).with_context(unknown)?;
             let mut packages = release.metadata.packages.iter();
@@ -69,7 +79,15 @@ impl<'a> Linked<'a> {
                 component["hashes"] = json!([{ "alg": "SHA-256", "content": checksum }]);
             }
             let mut uses: Vec<Value> = uses.iter().map(|url| json!(url)).collect();
-            if package.name == "bifrust" {
+            if package.name == CONNECTOR {
+                component["type"] = json!("application");
+                component["hashes"] =
+                    json!([{ "alg": "SHA-256", "content": tools::sha256(&program.connector())? }]);
+            }
+            if package.name == BROKER {
+                // The SBOM describes the release, whose root is the broker.
+                let connector = self.0.iter().find(|(_, (it, _))| it.name == CONNECTOR);
+                uses.extend(connector.map(|(url, _)| json!(url)));
                 uses.extend(runtime.iter().map(|it| it["bom-ref"].clone()));
                 main = component;
             } else {
@@ -97,7 +115,7 @@ impl<'a> Linked<'a> {
     /// The crates of others with their licences, and each text once with the crates that have it.
     pub(super) fn licences(&self, release: &Release<'_>) -> anyhow::Result<String> {
         let mut all =
-            "The Rust crates of others in this program, and their licences.\n\n".to_owned();
+            "The Rust crates of others in these programs, and their licences.\n\n".to_owned();
         let mut texts = BTreeMap::<String, BTreeSet<String>>::new();
         let own = &release.metadata.workspace_members;
         for (package, _) in self.0.values().filter(|(it, _)| !own.contains(&it.id)) {

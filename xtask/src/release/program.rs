@@ -34,6 +34,11 @@ pub(super) static ARCHITECTURES: [Architecture; 2] = [
     },
 ];
 
+/// The packages of the two programs, which are also the names of their files.
+pub(super) const BROKER: &str = "bifrust";
+pub(super) const CONNECTOR: &str = "bifrust-connect";
+
+/// The broker's program. That of the connector is beside it.
 pub(super) struct Program {
     pub(super) path: PathBuf,
     pub(super) architecture: &'static Architecture,
@@ -91,15 +96,25 @@ impl Architecture {
         self.emulator().map(drop)
     }
 
-    /// Builds the static program below the target folder.
+    /// Builds the static programs below the target folder.
     pub(super) fn build(&self, root: &Path, folder: &Path) -> anyhow::Result<Program> {
         let target = self.target();
         let built = folder.join(&target).join("dist");
+        for name in [BROKER, CONNECTOR] {
+            self.build_one(name, root, &built)?;
+        }
+        let program = Program::read(&built.join(BROKER))?;
+        ensure!(program.is_static, "the program for {target} is not static");
+        Ok(program)
+    }
+
+    fn build_one(&self, name: &str, root: &Path, built: &Path) -> anyhow::Result<()> {
+        let target = self.target();
         let mut cargo = tools::cargo(root);
         cargo.args(["rustc", "--locked", "--profile", "dist"]);
-        cargo.args(["--package", "bifrust", "--bin", "bifrust"]);
+        cargo.args(["--package", name, "--bin", name]);
         cargo.args(["--target", &target, "--"]);
-        let object = self.compile_memory_functions(root, &built)?;
+        let object = self.compile_memory_functions(root, built)?;
         cargo.arg(format!("-Clink-arg={}", object.display()));
         let on_x86 = REPLACED_ON_X86.iter().filter(|_| self.name == "x86_64");
         for function in REPLACED.iter().chain(on_x86) {
@@ -116,10 +131,7 @@ impl Architecture {
         let home = home.or_else(|| Some(env::home_dir()?.join(".cargo")));
         let home = home.context("set CARGO_HOME or HOME")?;
         let remap = format!("--remap-path-prefix={}=/cargo", home.display());
-        tools::output(cargo.env("CARGO_ENCODED_RUSTFLAGS", remap))?;
-        let program = Program::read(&built.join("bifrust"))?;
-        ensure!(program.is_static, "the program for {target} is not static");
-        Ok(program)
+        tools::output(cargo.env("CARGO_ENCODED_RUSTFLAGS", remap)).map(drop)
     }
 
     /// Returns the object file. Its name has the hash of the source, so that cargo links again after a change.
@@ -146,11 +158,30 @@ impl Program {
             format!("{path} is not a Linux program for x86_64 or aarch64")
         })?;
         architecture.emulator()?;
-        Ok(Self {
+        let program = Self {
             path: path.to_owned(),
             architecture,
             is_static,
-        })
+        };
+        let connector = program.connector();
+        let bytes = fs::read(&connector).with_context(|| {
+            format!(
+                "cannot read {}, which a release has too",
+                connector.display()
+            )
+        })?;
+        ensure!(
+            kind_of(&bytes)
+                .is_some_and(|(other, is)| other.name == architecture.name && is == is_static),
+            "{} is not built like {}",
+            connector.display(),
+            path.display()
+        );
+        Ok(program)
+    }
+
+    pub(super) fn connector(&self) -> PathBuf {
+        self.path.with_file_name(CONNECTOR)
     }
 
     /// The Rust target that it was built for.

@@ -201,6 +201,30 @@ fn the_manifests_are_valid_and_refer_to_each_other() {
 }
 
 #[test]
+fn the_connector_has_pods_that_no_service_of_the_broker_selects() {
+    let Some(chart) = Chart::or_skip() else {
+        return;
+    };
+    let connect =
+        json!({"config": "[source]\nurl = \"mqtt://mqtt-bifrust\"", "replicas": 2, "secret": "1"});
+    let release = chart.render(&json!({"connect": connect, "podMonitor": {"enabled": true}}));
+    let [map, set, monitor] = ["ConfigMap", "StatefulSet", "PodMonitor"]
+        .map(|kind| release.get(kind, "mqtt-bifrust-connect"));
+    let valid = chart.validate(&[map, set]);
+    assert_eq!(valid.code, 0, "{valid:?}");
+    assert!(
+        text(&map["data"]["connect.toml"])
+            .ends_with("mqtt-bifrust\"\n[metrics]\naddress = \"0.0.0.0:8093\"\n")
+    );
+    let labels = &set["spec"]["template"]["metadata"]["labels"];
+    assert_eq!(monitor["spec"]["selector"]["matchLabels"], *labels);
+    for service in release.all("Service") {
+        let name = "app.kubernetes.io/name";
+        assert_ne!(service["spec"]["selector"][name], labels[name]);
+    }
+}
+
+#[test]
 fn scaling_restarts_no_pod_and_a_new_config_restarts_all() {
     let Some(chart) = Chart::or_skip() else {
         return;
