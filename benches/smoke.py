@@ -96,6 +96,11 @@ def runs_of(script: str, program: str) -> list[Run]:
     match script:
         case "compare.py":
             return compare_runs(program)
+        case "connect.py":
+            names = ["mqtt", "postgres", "kafka", "Mosquitto's bridge"]
+            return [
+                Run([f"{name}: POSITIVE messages per CPU-second, POSITIVE MiB" for name in names], needs="mosquitto")
+            ]
         case "instructions.py":
             lines = ["| persistent QoS 1 | POSITIVE | POSITIVE | POSITIVE |"]
             return [Run(lines, ["--against", program, "--only", "persistent QoS 1"], needs="valgrind")]
