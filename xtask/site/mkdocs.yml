@@ -70,8 +70,10 @@ nav:
       - docs/integrating/api.md
       - docs/integrating/sessions.md
       - docs/integrating/shared-subscriptions.md
+      - docs/integrating/origin.md
+      - docs/integrating/connect.md
       - docs/integrating/bridges.md
-      - docs/integrating/consumers.md
+      - docs/integrating/connect-targets.md
       - docs/integrating/event-sinks.md
       - docs/integrating/otlp.md
       - docs/integrating/embedding.md
@@ -96,6 +98,7 @@ nav:
           - docs/internals/design/tenants.md
           - docs/internals/design/cluster.md
           - docs/internals/design/management.md
+          - docs/internals/design/connect.md
           - docs/internals/design/packaging.md
           - docs/internals/design/dependencies.md
       - CONTRIBUTING.md
