@@ -46,6 +46,8 @@ const CALLS: &[(&str, &str, i32)] = &[
     ("diff", "-f state.toml", 0),
     ("client list", "", 0),
     ("client show", "c", 0),
+    ("client create", "stored --subscribe a/#", 0),
+    ("client limit", "stored --max-messages 5", 0),
     ("subscription add", "c a/#", 0),
     ("subscription list", "", 0),
     ("subscription remove", "c a/#", 0),

@@ -45,7 +45,8 @@ fn source() -> Broker {
 
 /// A client that gets the dead letters of all routes.
 fn dead_letters(broker: &Broker) -> Client {
-    let mut client = broker.connect(&Connect::persistent(Version::V5, "undertaker"));
+    // It is silent for as long as a server takes to start.
+    let mut client = broker.connect(&Connect::persistent(Version::V5, "undertaker").keep_alive(0));
     client.subscribe("connect/+/dead-letters", 1);
     client
 }
