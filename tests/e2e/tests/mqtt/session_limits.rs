@@ -138,6 +138,13 @@ fn a_session_that_cannot_be_created_whole_leaves_nothing_and_disturbs_nobody() {
             .contains("MessageOrigin")
     );
     api.get(ARCHIVE).problem(404);
+    let deep = json!({"subscriptions": [{"filter": "t"}, {"filter": "a/".repeat(300)}]});
+    assert!(
+        api.put(&format!("{ARCHIVE}/session"), &deep)
+            .problem(409)
+            .contains("0x8F")
+    );
+    api.get(ARCHIVE).problem(404);
     api.put(&format!("{ARCHIVE}/session"), &json!({"user": "alice"}))
         .ok();
     create(&api, "t", &Value::Null).problem(409);

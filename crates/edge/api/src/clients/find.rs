@@ -14,7 +14,7 @@ use crate::problem::Problem;
 
 /// The client that a request names.
 pub(crate) struct Target<'a> {
-    pub(super) broker: &'a Broker,
+    pub(crate) broker: &'a Broker,
     pub(crate) tenant: Arc<Tenant>,
     pub(super) key: SessionKey,
     /// If set, a client of another user counts as absent. Anonymous clients have the empty name.

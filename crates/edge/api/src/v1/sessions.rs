@@ -6,7 +6,7 @@ use bifrust_registry::NAME_BYTES_MAX;
 use utoipa_axum::routes;
 
 use super::selection::Named;
-use super::subscriptions::{checked, refusal};
+use super::subscriptions::{check_origin, checked, refusal};
 use crate::caller::Caller;
 use crate::clients::{Change, Outcome, Target};
 use crate::extract::{Json, OfTenant, Path, Running};
@@ -119,6 +119,9 @@ async fn create_session(
         )));
     }
     let target = Target::new(&broker, &tenant, &client_id).await?;
+    for new in &subscriptions {
+        check_origin(&target, new)?;
+    }
     let is_new = target
         .create(new.user.map(Into::into), expiry_seconds)
         .await?;

@@ -204,6 +204,7 @@ async fn add_subscription(
 ) -> Result<(StatusCode, Json<Subscription>), Problem> {
     let new = checked(new)?;
     let target = Target::new(&broker, &tenant, &client_id).await?;
+    check_origin(&target, &new)?;
     let status = match target.change(Change::add(&new), false).await? {
         Some(Outcome::Refused(reason)) => return Err(refusal(reason)),
         Some(Outcome::Added) => StatusCode::CREATED,
@@ -246,13 +247,25 @@ async fn remove_subscription(
     }
 }
 
+/// A client would get 0x87, which does not tell this cause from its topic rules.
+pub(super) fn check_origin(
+    target: &Target<'_>,
+    new: &bifrust_model::Subscription,
+) -> Result<(), Problem> {
+    let registry = &target.broker.services.registry;
+    if origin::is_asked(&new.options) && !registry.records_origin(target.tenant.number) {
+        return Err(Problem::conflict(format!(
+            "{:?} asks for origins; turn on the tenant's setting MessageOrigin",
+            new.filter.as_str()
+        )));
+    }
+    Ok(())
+}
+
 /// The problem for the reason code that the client would have got.
 pub(super) fn refusal(reason: u8) -> Problem {
     let why = match reason {
-        0x87 => {
-            "the topic rules of the client's user do not allow this filter, or the subscription asks for origins while \
-             the tenant's setting MessageOrigin is off"
-        }
+        0x87 => "the topic rules of the client's user do not allow this filter",
         0x8F => "the filter is longer or has more levels than the tenant's settings allow",
         0x97 => {
             "a limit of subscriptions is reached: MaxTopicFiltersPerInbox, MaxSharedGroupMembers, or a quota of the \
