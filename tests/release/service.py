@@ -166,7 +166,7 @@ def check_connector(debian: Debian, broker: Unit) -> None:
             finally:
                 process.terminate()
             assert process.wait(WITHIN) == 0
-        for topic in ("here/a", "there/a", "connect/copy/state"):
+        for topic in ("here/a", "there/a", "$connect/copy/state"):
             debian.client("pub", "-t", topic, "-n", "-q", "1", "-r")
     wait_until(lambda: re.search(rf"^{process.pid} +\+\+\+ exited", trace.read_text(), re.M), "strace has ended")
     unit.check_sandbox(trace.read_text().rsplit(" execve(", 1)[1])

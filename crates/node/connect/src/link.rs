@@ -158,6 +158,14 @@ impl Link {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         while !self.is_closing.get() {
+            let last = self.session.borrow_mut().renew();
+            if let Some(last) = last {
+                let _ = tokio::time::timeout(CLOSE_WITHIN, socket.finish(last)).await; // As below.
+                return Err(Failure::new(
+                    "incoming messages were skipped because their direction was blocked; a new connection gets them \
+                     again, except those of QoS 0",
+                ));
+            }
             let may_read = self.step(&mut socket)?;
             tokio::select! {
                 moved = socket.exchange(may_read) => {

@@ -7,7 +7,7 @@
 //! config -> route (a thread each)
 //!             source link -> flow -> target: mqtt, http, postgres, kafka
 //!                             |  what the target refuses for good
-//!                             -> dead_letter -> reports link
+//!                             -> dead_letter -> link
 //! status <- counters and trouble of all routes -> /readyz, /metrics
 //! ```
 

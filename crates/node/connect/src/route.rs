@@ -3,12 +3,13 @@
 //! | Link | To | What for |
 //! |---|---|---|
 //! | `source` | the source | receives |
-//! | `reports` | the source | publishes dead letters and the state |
+//! | `dead_letter_link` | the source | publishes dead letters |
+//! | `state` | the source | publishes a bridge's state |
 //! | `target` | a bridge's other broker | publishes and receives; MQTT 3 prevents an echo only within one connection |
 //! | `inward` | the source | publishes what a bridge brings in |
 //!
-//! A link stops reading while its flow is behind, and then sees no PUBACK either. With one link at each end, two busy
-//! directions would wait for each other for ever.
+//! A link publishes one batch at a time, and stops reading while its flow is behind. So jobs that share a link wait for
+//! each other.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -83,18 +84,13 @@ impl Assembly {
 
     fn assemble(&mut self) {
         let (route, broker) = (self.route.clone(), self.source.broker.clone());
-        let state_topic = route
-            .bridge()
-            .and_then(|bridge| bridge.state_topic.as_deref());
         let role = Role {
-            client_id: route.reports_id(),
-            will: state_topic.map(|topic| self.will(topic)),
-            is_lazy: state_topic.is_none(),
+            client_id: route.dead_letters_id(),
+            is_lazy: true,
             ..Role::default()
         };
-        let reports = self.link(&broker, role, Part::Reports);
         let dead_letters = Rc::new(DeadLetters {
-            link: reports.clone(),
+            link: self.link(&broker, role, Part::DeadLetterLink),
             topic: route.dead_letter_topic.as_str().into(),
             mark: route.mark.clone(),
             health: self.health(Part::DeadLetters),
@@ -131,14 +127,6 @@ impl Assembly {
             }
             TargetConfig::Mqtt(bridge) => {
                 let remote = self.assemble_bridge(bridge, &dead_letters);
-                if let Some(topic) = state_topic {
-                    spawn_local(announce(
-                        reports,
-                        self.will(topic),
-                        remote.watch_connection(),
-                        self.health(Part::Reports),
-                    ));
-                }
                 self.start(outward, Mqtt::new(remote, &route.mark));
             }
         }
@@ -160,6 +148,19 @@ impl Assembly {
                 will,
                 remote.watch_connection(),
                 self.health(Part::Target),
+            ));
+        }
+        if let Some(topic) = &bridge.state_topic {
+            let role = Role {
+                client_id: self.route.state_id(),
+                will: Some(self.will(topic)),
+                ..Role::default()
+            };
+            spawn_local(announce(
+                self.link(&self.source.broker.clone(), role, Part::State),
+                self.will(topic),
+                remote.watch_connection(),
+                self.health(Part::State),
             ));
         }
         if !bridge.inward.is_empty() {

@@ -21,21 +21,31 @@ pub(crate) enum Part {
     Source,
     Target,
     Inward,
-    Reports,
+    State,
+    /// The connection that publishes dead letters.
+    DeadLetterLink,
     DeadLetters,
 }
 
 impl Part {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::Source,
         Self::Target,
         Self::Inward,
-        Self::Reports,
+        Self::State,
+        Self::DeadLetterLink,
         Self::DeadLetters,
     ];
 
     fn name(self) -> &'static str {
-        ["source", "target", "inward", "reports", "dead_letters"][self as usize]
+        [
+            "source",
+            "target",
+            "inward",
+            "state",
+            "dead_letter_link",
+            "dead_letters",
+        ][self as usize]
     }
 }
 
@@ -102,7 +112,7 @@ impl Route {
             (Part::Source, directions[0]),
             (Part::Target, true),
             (Part::Inward, directions[1]),
-            (Part::Reports, has_state),
+            (Part::State, has_state),
         ];
         let needed = needed.into_iter().filter(|(_, is_needed)| *is_needed);
         Self {

@@ -154,7 +154,7 @@ impl Routes {
             let _ = writeln!(self.toml, "    {},", topic.to_toml());
         }
         let _ = write!(self.toml, "]\n\n[routes.{name}.mqtt]\n{keys}");
-        self.publish.insert(format!("connect/{name}/#"));
+        self.publish.insert(format!("$connect/{name}/#"));
         self.names.insert(name);
         for line in bridge
             .options()
@@ -194,7 +194,7 @@ impl Routes {
                 keys.insert("remote_state_topic".to_owned(), topic.into());
             }
         } else {
-            let message = "its state is in the topic connect/ROUTE/state of BifRust, and not below $SYS of both brokers";
+            let message = "its state is in the topic $connect/ROUTE/state of BifRust, and not below $SYS of both brokers";
             report.add(Level::Differs, &bridge.place, "connection", message);
         }
     }

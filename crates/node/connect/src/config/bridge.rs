@@ -69,7 +69,7 @@ impl Bridge {
                 .unwrap_or(default)
                 .map(|topic| of_instance(&topic, '/', instance))
         };
-        let state_topic = state("state_topic", Some(format!("connect/{name}/state")));
+        let state_topic = state("state_topic", Some(format!("$connect/{name}/state")));
         let remote_state_topic = state("remote_state_topic", None);
         let version = if is_v3 { Version::V311 } else { Version::V5 };
         Some(Self {

@@ -22,7 +22,7 @@ const KEYS: [&str; 5] = [
 
 const BATCH_MESSAGES: u16 = 1000;
 
-/// Each route has a thread and up to four connections.
+/// Each route has a thread and up to five connections.
 const ROUTES_MAX: usize = 200;
 
 /// The filters of a direction go into one SUBSCRIBE, and each message is compared with them in turn.
@@ -60,12 +60,21 @@ impl Route {
         }
     }
 
-    pub(crate) fn reports_id(&self) -> String {
-        format!("{}.reports", self.client_id)
+    pub(crate) fn dead_letters_id(&self) -> String {
+        format!("{}.dead", self.client_id)
+    }
+
+    pub(crate) fn state_id(&self) -> String {
+        format!("{}.state", self.client_id)
     }
 
     pub(crate) fn inward_id(&self) -> String {
         format!("{}.in", self.client_id)
+    }
+
+    fn reads_dead_letters_of(&self, other: &Self) -> bool {
+        let mut filters = self.outward.iter().map(|it| &it.filter);
+        filters.any(|it| it.matches(&other.dead_letter_topic))
     }
 }
 
@@ -93,7 +102,8 @@ pub(super) fn read_all(file: &Section<'_>, instance: Option<&str>) -> Vec<Route>
             .map(|it| (it.broker.endpoints[0].url.as_str(), it.client_id.clone()));
         let own = [
             route.client_id.clone(),
-            route.reports_id(),
+            route.dead_letters_id(),
+            route.state_id(),
             route.inward_id(),
         ]
         .map(|id| ("", id));
@@ -112,8 +122,23 @@ pub(super) fn read_all(file: &Section<'_>, instance: Option<&str>) -> Vec<Route>
         if let Some(why) = bridge::loop_in(route, &routes) {
             all.tell(&route.name, why);
         }
+        if let Some(why) = dead_letter_chain(route, &routes) {
+            all.tell(&route.name, why);
+        }
     }
     routes
+}
+
+/// A route waits until its dead letter is accepted, and a full session may refuse it. So routes that read each other's
+/// dead letters, or their own, could wait for ever. Every such ring has a route that both reads and is read.
+fn dead_letter_chain(route: &Route, all: &[Route]) -> Option<String> {
+    all.iter().find(|it| route.reads_dead_letters_of(it))?;
+    let reader = all.iter().find(|it| it.reads_dead_letters_of(route))?;
+    Some(format!(
+        "reads dead letters, so no route may read its own, but a filter of the route {} matches {:?}; set its \
+         dead_letter_topic to a topic that no route matches",
+        reader.name, route.dead_letter_topic
+    ))
 }
 
 fn read(all: &Section<'_>, name: &str, instance: Option<&str>) -> Option<Route> {
@@ -171,7 +196,7 @@ fn read(all: &Section<'_>, name: &str, instance: Option<&str>) -> Option<Route> 
         outward,
         batch_messages: batch_messages.unwrap_or(BATCH_MESSAGES).into(),
         dead_letter_topic: dead_letter_topic
-            .unwrap_or_else(|| format!("connect/{name}/dead-letters")),
+            .unwrap_or_else(|| format!("$connect/{name}/dead-letters")),
         mark: format!("{:016x}", xxhash_rust::xxh3::xxh3_64(mark.as_bytes())),
         target,
     })

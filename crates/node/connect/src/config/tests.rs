@@ -106,6 +106,27 @@ fn bridges_that_could_circle_are_refused() {
     }
 }
 
+#[test]
+fn routes_that_could_wait_for_their_own_dead_letters_are_refused() {
+    let route = |name: &str, filter: &str, more: &str| {
+        format!(
+            "[routes.{name}]\ntopics = [\"{filter}\"]\n{more}\n[routes.{name}.http]\nurl = \"http://b\"\n"
+        )
+    };
+    let (of_a, of_b) = ("$connect/a/#", "$connect/b/#");
+    for (routes, refused) in [
+        (route("a", "#", "") + &route("b", "#", ""), 0),
+        (route("a", "#", "") + &route("b", of_a, ""), 0),
+        (route("a", "#", "dead_letter_topic = \"dead\""), 1),
+        (route("a", "$connect/#", ""), 1),
+        (route("a", of_b, "") + &route("b", of_a, ""), 2),
+    ] {
+        let found = mistakes(&format!("{SOURCE}{routes}"));
+        assert_eq!(found.len(), refused, "{routes}{found:?}");
+        assert!(found.iter().all(|it| it.contains("dead_letter_topic")));
+    }
+}
+
 proptest! {
     #[test]
     fn a_config_is_valid_or_has_a_mistake_with_a_line(lines in proptest::collection::vec(

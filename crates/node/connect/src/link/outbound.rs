@@ -24,6 +24,9 @@ const BLAME_WITHIN: Duration = Duration::from_secs(2);
 const ENDS_UNTIL_SINGLY: u8 = 2;
 const ENDS_UNTIL_REFUSED: u8 = 3;
 
+/// 0x80 and 0x83 do not say whether the message or the broker is at fault. This many attempts take about 80 s.
+const UNEXPLAINED_MAX: u8 = 20;
+
 const IDS: usize = u16::MAX as usize;
 
 /// A message to publish.
@@ -79,6 +82,8 @@ struct Item {
     is_duplicate: bool,
     /// Connections that ended while it was the only message in flight.
     ends: u8,
+    /// Refusals with 0x80 or 0x83.
+    unexplained: u8,
 }
 
 #[derive(Default)]
@@ -119,6 +124,7 @@ impl Outbound {
             is_in_flight: false,
             is_duplicate: false,
             ends: 0,
+            unexplained: 0,
         };
         self.items = batch.into_iter().map(item).collect();
         (self.has_batch, self.open) = (true, self.items.len());
@@ -278,7 +284,17 @@ impl Outbound {
             ReasonCode::NO_MATCHING_SUBSCRIBERS => Outcome::NoSubscribers,
             reason if !reason.is_error() => Outcome::Accepted,
             reason if is_about_message(reason) => Outcome::Refused(why()),
-            _ => {
+            reason => {
+                let is_unexplained = matches!(
+                    reason,
+                    ReasonCode::UNSPECIFIED_ERROR | ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR
+                );
+                self.items[at].unexplained += u8::from(is_unexplained);
+                if self.items[at].unexplained == UNEXPLAINED_MAX {
+                    // The others stay held back: if the broker is at fault, they must not fail all at once.
+                    let why = format!("{}, {UNEXPLAINED_MAX} times", why());
+                    self.settle(at, Outcome::Refused(why));
+                }
                 let first = || Refused {
                     why: why(),
                     backoff: Backoff::default(),

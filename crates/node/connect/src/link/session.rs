@@ -1,4 +1,8 @@
 //! The rules of an MQTT client, without a socket or a clock.
+//!
+//! A link stops reading while its flow is behind, and then sees no PUBACK either. That flow may in turn wait for what the
+//! link publishes: it makes room in a full session. So a link that has a batch reads on after a while, and skips the
+//! messages. It has not acknowledged them, so the next connection gets them again.
 
 #[cfg(test)]
 mod tests;
@@ -22,6 +26,9 @@ use crate::status::Notice;
 
 /// A broker that answers PINGREQ and no message for this long gets a new connection.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+
+/// How long a batch waits for answers that are behind unread messages.
+const SKIP_AFTER: Duration = Duration::from_secs(5);
 
 /// The session of a link that only publishes has to outlive a reconnect: BifRust keeps the order of repeated messages for
 /// persistent sessions.
@@ -81,6 +88,23 @@ struct Accepted {
     awaits_suback: bool,
     /// A PINGRESP shows that the connection lasts. Before it, its end says nothing about a message.
     awaits_pingresp: bool,
+    reading: Reading,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reading {
+    Normal,
+    /// Since this time there has been a batch, and no room to read.
+    Blocked(Instant),
+    Skipping,
+    /// All messages before the skipped ones are acknowledged.
+    CaughtUp,
+}
+
+impl Accepted {
+    fn skips(&self) -> bool {
+        matches!(self.reading, Reading::Skipping | Reading::CaughtUp)
+    }
 }
 
 pub(super) struct Session {
@@ -165,7 +189,30 @@ impl Session {
     }
 
     pub(super) fn may_read(&self) -> bool {
-        self.accepted.is_none() || self.inbound.has_room()
+        self.accepted.as_ref().is_none_or(Accepted::skips) || self.inbound.has_room()
+    }
+
+    /// The last bytes of a connection that has to end, so that the broker sends the skipped messages again.
+    pub(super) fn renew(&mut self) -> Option<BytesMut> {
+        self.accepted
+            .as_ref()
+            .filter(|it| it.reading == Reading::CaughtUp)?;
+        let normal = Disconnect::with_reason(ReasonCode::NORMAL_DISCONNECTION);
+        self.write(&Packet::Disconnect(normal));
+        Some(std::mem::take(&mut self.out))
+    }
+
+    fn watch_reading(&mut self, now: Instant) {
+        let is_blocked = !self.inbound.has_room() && self.outbound.has_batch();
+        let Some(accepted) = self.accepted.as_mut().filter(|it| !it.skips()) else {
+            return;
+        };
+        accepted.reading = match accepted.reading {
+            _ if !is_blocked => Reading::Normal,
+            Reading::Blocked(since) if now - since >= SKIP_AFTER => Reading::Skipping,
+            Reading::Normal => Reading::Blocked(now),
+            same => same,
+        };
     }
 
     fn write(&mut self, packet: &Packet) {
@@ -204,6 +251,7 @@ impl Session {
             self.heard = now;
             self.outbound.note_progress(now);
         }
+        self.watch_reading(now);
         if now - self.heard > self.keep_alive {
             return Err(Failure::new(format!(
                 "the broker has sent nothing for {} s",
@@ -237,6 +285,11 @@ impl Session {
                 };
                 self.write(&packet(Ack::success(id)));
             }
+        }
+        if let Some(accepted) = self.accepted.as_mut().filter(|it| it.skips())
+            && self.inbound.is_empty()
+        {
+            accepted.reading = Reading::CaughtUp;
         }
     }
 
@@ -277,7 +330,7 @@ impl Session {
                 Err(error) => {
                     let flaw = Some(format!("the broker delivered an invalid PUBLISH: {error}"));
                     let publish = salvage(frame, body).ok_or_else(|| invalid(error))?;
-                    self.inbound.push(Message {
+                    self.receive(Message {
                         flaw,
                         ..Message::new(publish, self.connection, false, now)
                     });
@@ -285,6 +338,12 @@ impl Session {
             }
         }
         Ok(())
+    }
+
+    fn receive(&mut self, message: Message) {
+        if !self.accepted.as_ref().is_some_and(Accepted::skips) {
+            self.inbound.push(message);
+        }
     }
 
     fn handle(&mut self, packet: Packet, now: Instant) -> Result<(), Failure> {
@@ -295,7 +354,7 @@ impl Session {
                 if let Some(users) = &self.bridge_users {
                     message.keep_first_origin_from(users);
                 }
-                self.inbound.push(message);
+                self.receive(message);
             }
             (Packet::Puback(ack), Some(_)) => self.outbound.acknowledge(&ack, now),
             (Packet::Pubrel(ack), Some(_)) => {
@@ -378,6 +437,7 @@ impl Session {
             has_origin,
             awaits_suback,
             awaits_pingresp: true,
+            reading: Reading::Normal,
         });
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Routes to other brokers.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use bifrust_e2e::{Broker, Client, Connect, Filter, Property, Publish};
@@ -128,7 +129,7 @@ fn retained_topics_tell_the_state_of_the_link() {
     let more = "keep_alive_seconds = 10\nremote_state_topic = \"sites/edge\"";
     let mut connector = Connector::ready(edge.tcp(), &bridge(BOTH, gate.address, more));
     let wait_for = |state: &str| {
-        for (broker, topic) in [(&edge, "connect/cloud/state"), (&cloud, "sites/edge")] {
+        for (broker, topic) in [(&edge, "$connect/cloud/state"), (&cloud, "sites/edge")] {
             let mut client = subscriber(broker.tcp(), "watcher", topic);
             until(topic, || {
                 Some(client.receive()).is_some_and(|got| got.retain && got.text() == state)
@@ -227,6 +228,54 @@ fn a_full_session_in_the_cloud_holds_messages_back_at_the_edge() {
     let mut archive = cloud.connect(&Connect::v5("archive").resume().expiry(60));
     assert_eq!(archive.receive_texts(10), numbers);
     connector.wait_ready();
+}
+
+#[test]
+fn a_bridge_goes_on_although_its_own_full_session_refuses_what_it_brings_in() {
+    const FULL_AT_ONE: &str = "--max-messages 1 --refuse-publishers";
+    let (edge, cloud) = (source(), source());
+    for (broker, id, filter) in [
+        (&edge, "connect-cloud", "t/#"),
+        (&cloud, "archive", "t/out"),
+    ] {
+        manage(
+            broker,
+            &format!("client create {id} --subscribe {filter} {FULL_AT_ONE}"),
+        );
+        let mut device = broker.connect(&Connect::v5("device"));
+        assert_eq!(device.publish(&Publish::new("t/out", id).qos(1)), 0);
+    }
+    // More than the connector reads ahead, so the cloud's acknowledgement comes behind unread messages.
+    manage(&cloud, "client create edge --subscribe t/#");
+    manage(&edge, "client create reader --subscribe t/in/#");
+    let mut commander = cloud.connect(&Connect::v5("commander"));
+    let mut missing: BTreeSet<_> = (0..20).map(|number| format!("t/in/{number}")).collect();
+    for topic in &missing {
+        commander.publish(&Publish::new(topic, vec![0; 900_000]).qos(1));
+    }
+    let route = bridge(BOTH, cloud.tcp(), "");
+    let config = format!("[source]\nurl = \"mqtt://{}\"\n{route}", edge.tcp());
+    let connector = Connector::start(&config, "1");
+    connector.wait_trouble("inward: the broker refused the message: quota exceeded");
+    connector.wait_trouble("target: the broker refused the message: quota exceeded");
+    manage(&cloud, "client limit archive");
+    // The rest does not need a queue that is so short.
+    until("the message from the edge is delivered", || {
+        connector.metric("direction=\"out\",result=\"delivered\"") >= 1.0
+    });
+    manage(&edge, "client limit connect-cloud");
+    until("the link has got the skipped messages", || {
+        connector.metric("direction=\"in\",result=\"delivered\"") >= 20.0
+    });
+    let mut reader = edge.connect(&Connect::v5("reader").resume().expiry(60));
+    while !missing.is_empty() {
+        missing.remove(&reader.receive().topic);
+    }
+    connector.wait_ready();
+    assert!(
+        connector.metric("part=\"target\"") >= 2.0,
+        "no skip was needed"
+    );
 }
 
 #[test]

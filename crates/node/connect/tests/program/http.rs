@@ -83,6 +83,23 @@ fn messages_arrive_unchanged_in_batches_and_a_refused_one_does_not_take_its_batc
 }
 
 #[test]
+fn a_full_session_for_all_topics_does_not_refuse_its_routes_dead_letter() {
+    let broker = source();
+    manage(
+        &broker,
+        "client create connect-web --subscribe # --max-messages 1 --refuse-publishers",
+    );
+    let mut undertaker = dead_letters(&broker);
+    for reason in [0, 0x97] {
+        assert_eq!(undertaker.publish(&Publish::new("a", "x").qos(1)), reason);
+    }
+    let server = WebServer::start(|_| Reply::empty(422));
+    let connector = Connector::ready(broker.tcp(), &route(&server).replace("t/#", "#"));
+    connector.wait_for("dead_letter", 1);
+    assert_eq!(undertaker.receive().text(), "x");
+}
+
+#[test]
 fn retry_after_is_honoured_and_a_wrong_key_loses_nothing() {
     let (broker, times) = (
         source_with(&[Publish::new("t/a", "x").qos(1)]),

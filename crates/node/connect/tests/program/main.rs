@@ -47,7 +47,7 @@ fn source() -> Broker {
 fn dead_letters(broker: &Broker) -> Client {
     // It is silent for as long as a server takes to start.
     let mut client = broker.connect(&Connect::persistent(Version::V5, "undertaker").keep_alive(0));
-    client.subscribe("connect/+/dead-letters", 1);
+    client.subscribe("$connect/+/dead-letters", 1);
     client
 }
 

@@ -90,6 +90,27 @@ fn after_a_refusal_that_may_pass_only_the_oldest_message_is_tried() {
 }
 
 #[test]
+fn only_refusals_without_a_reason_end_and_only_for_one_message_at_a_time() {
+    for (reason, oldest) in [
+        (ReasonCode::QUOTA_EXCEEDED, 0),
+        (ReasonCode::UNSPECIFIED_ERROR, 1),
+        (ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR, 1),
+    ] {
+        let (mut outbound, mut now) = (batch_of(3), Instant::now());
+        for _ in 0..UNEXPLAINED_MAX {
+            let attempt = sent(&mut outbound, now);
+            assert_eq!(numbers(&attempt)[0], 0);
+            for publish in &attempt {
+                answer(&mut outbound, publish, reason, now);
+            }
+            now += Duration::from_secs(5);
+        }
+        assert_eq!(numbers(&sent(&mut outbound, now)), [oldest]);
+        assert_eq!(outbound.finished(), oldest as u64);
+    }
+}
+
+#[test]
 fn what_the_broker_cannot_take_is_not_sent() {
     let (mut outbound, now) = (Outbound::default(), Instant::now());
     outbound.begin(vec![

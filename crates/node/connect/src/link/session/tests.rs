@@ -2,6 +2,7 @@ use bifrust_mqtt_codec::{SubscriptionOptions, decode};
 use proptest::prelude::*;
 
 use super::*;
+use crate::link::Outgoing;
 
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
@@ -172,6 +173,51 @@ fn reading_stops_at_a_limit_and_the_unread_answers_are_not_missed() {
             .check_deadlines(test.now + 2 * KEEP_ALIVE)
             .is_err()
     );
+}
+
+#[test]
+fn a_link_that_needs_its_answers_skips_messages_and_asks_for_them_again() {
+    let mut test = Test::connected();
+    test.hear(&Packet::Pingresp).unwrap();
+    test.deliver(1, Qos::AtLeastOnce, 1);
+    test.deliver(2, Qos::AtLeastOnce, 8 << 20);
+    test.session.outbound.begin(vec![Outgoing {
+        topic: "t".into(),
+        payload: Bytes::new(),
+        is_acknowledged: true,
+        retain: false,
+        expires: None,
+        properties: Bytes::new(),
+    }]);
+    assert_eq!(test.written().len(), 1);
+    for may_read in [false, true] {
+        test.session.check_deadlines(test.now).unwrap();
+        assert_eq!(test.session.may_read(), may_read);
+        test.now += SKIP_AFTER;
+    }
+    test.deliver(3, Qos::AtLeastOnce, 1);
+    test.hear(&Packet::Puback(Ack::success(id(1)))).unwrap();
+    assert!(test.session.outbound.is_complete());
+    let first = test.session.inbound.take(1, 1);
+    test.session.acknowledge(&first);
+    assert_eq!(test.session.renew(), None);
+    let second = test.take();
+    // There is room again, but this one would overtake the skipped one.
+    test.deliver(4, Qos::AtLeastOnce, 1);
+    test.session.acknowledge(&second);
+    test.session.out = test.session.renew().unwrap();
+    let normal = Disconnect::with_reason(ReasonCode::NORMAL_DISCONNECTION);
+    assert_eq!(
+        test.written()[..3],
+        [
+            Packet::Puback(Ack::success(id(1))),
+            Packet::Puback(Ack::success(id(2))),
+            Packet::Disconnect(normal)
+        ]
+    );
+    test.connect(true);
+    test.deliver(3, Qos::AtLeastOnce, 1);
+    assert_eq!((test.take().len(), test.session.renew()), (1, None));
 }
 
 #[test]
