@@ -96,15 +96,15 @@ class Unit:
                 assert process.wait(WITHIN) == 0
         ended = rf"^{process.pid} +\+\+\+ exited"
         wait_until(lambda: re.search(ended, trace.read_text(), re.M), "strace has ended")
-        self.check_sandbox(trace.read_text().rsplit(" execve(", 1)[1])
+        self.check_sandbox(trace.read_text().rsplit(" execve(", 1)[1], {"fdatasync", "fsync"})
 
     def expect(self, state: str) -> None:
         deadline = time.monotonic() + WITHIN
         while state not in self.manager.recv(4096).decode().splitlines():
             assert time.monotonic() < deadline, f"no {state}"
 
-    def check_sandbox(self, trace: str) -> None:
-        """Fails if the traced program has done something that the unit forbids."""
+    def check_sandbox(self, trace: str, work: set[str]) -> None:
+        """Fails if the traced program has done something that the unit forbids, or made none of the calls in `work`."""
         groups = self.debian.run("systemd-analyze", "syscall-filter").stdout
         members = {
             group[0]: group[1:] for group in (part.split() for part in re.sub("#.*", "", groups).split("\n\n")) if group
@@ -114,7 +114,7 @@ class Unit:
             return {call for name in names for call in (calls(members[name]) if name[0] == "@" else [name])}
 
         used = set(re.findall(r"^\d+ +(\w+)\(", trace, re.M))
-        assert "fdatasync" in used or "fsync" in used, used
+        assert used & work, used
         assert not used - calls(self["SystemCallFilter"].split()), used - calls(self["SystemCallFilter"].split())
         families = set(re.findall(r" socket(?:pair)?\((\w+)", trace))
         assert families <= set(self["RestrictAddressFamilies"].split()), families
@@ -169,7 +169,7 @@ def check_connector(debian: Debian, broker: Unit) -> None:
         for topic in ("here/a", "there/a", "$connect/copy/state"):
             debian.client("pub", "-t", topic, "-n", "-q", "1", "-r")
     wait_until(lambda: re.search(rf"^{process.pid} +\+\+\+ exited", trace.read_text(), re.M), "strace has ended")
-    unit.check_sandbox(trace.read_text().rsplit(" execve(", 1)[1])
+    unit.check_sandbox(trace.read_text().rsplit(" execve(", 1)[1], {"connect"})
     config.unlink()
     config.with_name("alice.password").unlink()
 
