@@ -97,7 +97,7 @@ enum Reading {
     /// Since this time there has been a batch, and no room to read.
     Blocked(Instant),
     Skipping,
-    /// All messages before the skipped ones are acknowledged.
+    /// All messages before the skipped ones are acknowledged. Nothing more is published.
     CaughtUp,
 }
 
@@ -194,12 +194,9 @@ impl Session {
 
     /// The last bytes of a connection that has to end, so that the broker sends the skipped messages again.
     pub(super) fn renew(&mut self) -> Option<BytesMut> {
-        self.accepted
-            .as_ref()
-            .filter(|it| it.reading == Reading::CaughtUp)?;
-        let normal = Disconnect::with_reason(ReasonCode::NORMAL_DISCONNECTION);
-        self.write(&Packet::Disconnect(normal));
-        Some(std::mem::take(&mut self.out))
+        let is_caught_up = self.accepted.as_ref()?.reading == Reading::CaughtUp;
+        // A large message on a slow network would otherwise begin again and again.
+        (is_caught_up && self.outbound.waits_since().is_none()).then(|| self.disconnect())
     }
 
     fn watch_reading(&mut self, now: Instant) {
@@ -229,6 +226,7 @@ impl Session {
         let allowed = self
             .working()
             .and(self.accepted.as_ref())
+            .filter(|it| it.reading != Reading::CaughtUp)
             .map(|it| it.allowed);
         self.is_writing_messages =
             allowed.is_some_and(|it| self.outbound.send(it, now, &mut self.out));

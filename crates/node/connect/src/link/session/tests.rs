@@ -196,8 +196,6 @@ fn a_link_that_needs_its_answers_skips_messages_and_asks_for_them_again() {
         test.now += SKIP_AFTER;
     }
     test.deliver(3, Qos::AtLeastOnce, 1);
-    test.hear(&Packet::Puback(Ack::success(id(1)))).unwrap();
-    assert!(test.session.outbound.is_complete());
     let first = test.session.inbound.take(1, 1);
     test.session.acknowledge(&first);
     assert_eq!(test.session.renew(), None);
@@ -205,6 +203,9 @@ fn a_link_that_needs_its_answers_skips_messages_and_asks_for_them_again() {
     // There is room again, but this one would overtake the skipped one.
     test.deliver(4, Qos::AtLeastOnce, 1);
     test.session.acknowledge(&second);
+    assert_eq!(test.session.renew(), None, "a message is in flight");
+    test.hear(&Packet::Puback(Ack::success(id(1)))).unwrap();
+    assert!(test.session.outbound.is_complete());
     test.session.out = test.session.renew().unwrap();
     let normal = Disconnect::with_reason(ReasonCode::NORMAL_DISCONNECTION);
     assert_eq!(
