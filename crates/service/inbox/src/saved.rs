@@ -121,6 +121,11 @@ impl SavedMessage {
         self.0.message.weight()
     }
 
+    /// Its [`Message::properties`](bifrust_model::Message::properties).
+    pub fn properties(&self) -> &[u8] {
+        &self.0.message.properties
+    }
+
     /// Whether the message has expired.
     pub fn has_expired(&self, now_ms: u64) -> bool {
         self.0.message.expires_ms().is_some_and(|at| at <= now_ms)

@@ -70,7 +70,7 @@ pub const PROTOCOL: u16 = 3;
 pub const MAINTENANCE_PROTOCOL: u16 = 4;
 
 /// The cluster version that the setting `MessageOrigin` needs. Older programs can read neither it nor what it records.
-const ORIGIN_PROTOCOL: u16 = 4;
+pub const ORIGIN_PROTOCOL: u16 = 4;
 
 /// Applies the commands of this service to its rows, for a backup of a node that is not running.
 pub fn coprocessor() -> impl bifrust_kv::Coprocessor {

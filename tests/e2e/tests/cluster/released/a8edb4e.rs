@@ -124,6 +124,46 @@ fn check_all(nodes: &[Broker], registry: &Path) {
     }
 }
 
+/// An upgraded node stores neither while its cluster has older programs, not even from a backup.
+fn check_origins_and_limits_wait(upgraded: &Broker, folder: &Path) {
+    let run = |node: &Broker, command: &str| {
+        Api::of(node).cli(&command.split(' ').collect::<Vec<_>>(), "")
+    };
+    let mut source = [Broker::builder().nodes(1).start()];
+    source[0].terminate();
+    restart_all(&mut source); // With the program under test.
+    let [source] = &source;
+    let prepare = |command: &str| assert_eq!(run(source, command).code, 0, "{command}");
+    let refuse = |command: &str| {
+        let output = run(upgraded, command);
+        assert!(
+            output.code == 1 && output.stderr.contains("upgrade"),
+            "{command}: {output:?}"
+        );
+    };
+    prepare("tenant create red --setting MessageOrigin=true");
+    for (id, flags, publish) in [
+        ("asks", " --origin", None),
+        ("limited", " --max-messages 5", None),
+        ("queued", "", Some(Publish::new("t", "x"))),
+        ("retained", "", Some(Publish::new("u", "x").retain())),
+    ] {
+        prepare(&format!(
+            "client create {id} --tenant red --subscribe t{flags}"
+        ));
+        if let Some(publish) = publish {
+            let mut writer = source.connect(&Connect::v5("writer").user("red/a"));
+            assert!(writer.publish(&publish.qos(1)) < 0x80);
+        }
+        let backup = folder.join(id).display().to_string();
+        prepare(&format!("backup --to {backup}"));
+        refuse(&format!("restore --from {backup} --tenant red"));
+        prepare(&format!("client kick {id} --tenant red --end-session"));
+    }
+    refuse("tenant set red --setting MessageOrigin=true");
+    refuse("client create new --tenant red --max-messages 5");
+}
+
 /// The log of this folder has commands whose rows are not stored: those of the tenant `busy`.
 #[test]
 fn the_folder_of_a_single_node_opens_whole() {
@@ -174,6 +214,9 @@ fn the_folders_of_a_cluster_open_whole_and_restart_one_by_one() {
             assert_eq!(status(&nodes[0])["version"], 3);
             let refused = Api::of(&nodes[0]).send("POST", "/v1/cluster/check", b"");
             assert_eq!(refused.status, 409, "{}", refused.text());
+        }
+        if number == 1 && std::env::var_os("BIFRUST_FIRST_BIN").is_some() {
+            check_origins_and_limits_wait(&nodes[0], release.path());
         }
         nodes[number].terminate();
         restart_all(&mut nodes[number..=number]);
