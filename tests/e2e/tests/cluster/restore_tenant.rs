@@ -421,7 +421,7 @@ mod timed {
 }
 
 #[test]
-fn a_session_keeps_its_own_limits_and_the_queue_that_they_allow() {
+fn a_session_keeps_its_own_limits_and_a_queue_that_exceeds_them() {
     let [source, target] = [(); 2].map(|()| {
         Broker::builder()
             .nodes(1)
@@ -435,13 +435,19 @@ fn a_session_keeps_its_own_limits_and_the_queue_that_they_allow() {
     for _ in 0..4 {
         store(&mut device, &Publish::new("t", "before").qos(1));
     }
+    let path = "/v1/tenants/acme/clients/archive";
+    let limits =
+        serde_json::json!({"queued_messages": 3, "queued_bytes": null, "refuse_publishers": true});
+    bifrust_e2e::Api::of(&source)
+        .put(&format!("{path}/limits"), &limits)
+        .ok();
     restored(&target, &backup(&source, &home), &[]);
-    store(
-        &mut writer(&target, "acme"),
-        &Publish::new("t", "after").qos(1),
+    assert_eq!(
+        bifrust_e2e::Api::of(&target).get(path).ok()["limits"],
+        limits
     );
     assert_eq!(
-        target.connect(&kept("acme", "archive")).receive_texts(5)[3..],
-        ["before", "after"]
+        target.connect(&kept("acme", "archive")).receive_texts(4),
+        ["before"; 4]
     );
 }

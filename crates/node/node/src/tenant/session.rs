@@ -29,6 +29,13 @@ const COMMAND_BYTES: usize = 1024 * 1024;
 /// Subscriptions added at once.
 const SUBSCRIPTIONS: usize = 1000;
 
+/// The limits of a session that has its own, until it is complete. Its queue may have exceeded them with acknowledged messages.
+const UNLIMITED: SessionLimits = SessionLimits {
+    messages: Some(u32::MAX),
+    bytes: Some(u64::MAX),
+    refuses_publishers: false,
+};
+
 /// Calls a service and waits for its answer.
 pub(super) fn wait<T: Send + 'static>(
     call: impl FnOnce(bifrust_inbox::Then<T>),
@@ -79,8 +86,9 @@ pub(super) struct Restoring {
     /// Position after the last message in the queue.
     queue_end: u64,
     is_queue_full: bool,
-    /// The session expiry once it is complete.
+    /// The session expiry and the limits once it is complete.
     expiry_seconds: u32,
+    limits: SessionLimits,
     is_complete: bool,
     /// Released last.
     _claimed: Claimed,
@@ -230,6 +238,7 @@ impl Restoring {
             queue_end: opened.queue_end,
             is_queue_full: false,
             expiry_seconds,
+            limits: saved.limits,
             is_complete: false,
             _claimed: claimed,
         };
@@ -240,15 +249,19 @@ impl Restoring {
         if opened.incarnation != restoring.incarnation || !opened.is_durable {
             return Err(restoring.changed());
         }
-        if saved.limits != SessionLimits::default() {
-            let key = restoring.session.key();
-            insist(TRY_FOR, |done| {
-                services
-                    .inbox
-                    .set_limits(&key, opened.incarnation, saved.limits, done)
-            })?;
-        }
+        restoring.replace_own_limits(UNLIMITED)?;
         Ok(restoring)
+    }
+
+    /// Does nothing for a session that has only the limits of its tenant.
+    fn replace_own_limits(&self, limits: SessionLimits) -> Result<(), IntakeError> {
+        if self.limits == SessionLimits::default() {
+            return Ok(());
+        }
+        let (inbox, key) = (&self.services.inbox, self.session.key());
+        insist(TRY_FOR, |done| {
+            inbox.set_limits(&key, self.incarnation, limits, done)
+        })
     }
 
     /// Adds messages to the queue.
@@ -345,6 +358,7 @@ impl Restoring {
     /// Completes the session, which then waits for its client. It is durable when this returns.
     pub(super) fn complete(&mut self, restored: &mut Restored) -> Result<(), IntakeError> {
         if !self.is_complete {
+            self.replace_own_limits(self.limits)?;
             insist(TRY_FOR, |done| {
                 let how = leaving(self.expiry_seconds);
                 self.services.inbox.detach(&self.session, how, done);
