@@ -210,6 +210,8 @@ impl Link {
                 .send_if_modified(|it| it.replace(number) != Some(number));
             match session.outbound.refusal() {
                 Some(why) => self.health.fail_once(why),
+                // A broker that cannot refuse a message leaves it unanswered on every connection.
+                None if session.outbound.is_repeating() => {}
                 None => self.health.recover(),
             }
         }

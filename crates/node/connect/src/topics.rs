@@ -37,9 +37,14 @@ pub(crate) fn map(mappings: &[Mapping], topic: &ByteString) -> Result<ByteString
         .strip_prefix(&mapping.from)
         .map(|rest| [&mapping.to, rest].concat());
     let mapped = mapped.filter(|topic| !topic.is_empty());
-    mapped
-        .map(Into::into)
-        .ok_or("the topic has nothing behind the route's prefix")
+    let mapped = mapped.ok_or("the topic has nothing behind the route's prefix")?;
+    // Otherwise the other broker could forge the route's state and dead letters.
+    if mapped.starts_with('$') && !mapping.produced().starts_with('$') {
+        return Err(
+            "without the route's prefix the topic begins with $, which no wildcard matches",
+        );
+    }
+    Ok(mapped.into())
 }
 
 /// Whether a topic can match both filters.
@@ -80,7 +85,11 @@ mod tests {
         for (topic, expected) in [("a/b", "x/a/b"), ("a/c/d", "c/d"), ("c/1", "c/1")] {
             assert_eq!(mapped(topic).as_deref(), Some(expected));
         }
-        assert_eq!(["a", "a/", "d"].map(mapped), [None, None, None]);
+        assert_eq!(
+            ["a", "a/", "d", "a/$connect"].map(mapped),
+            [None, None, None, None]
+        );
+        assert!(map(&[mapping("a/", "$own/#", "")], &"a/$own/b".into()).is_ok());
         assert_eq!(all.each_ref().map(Mapping::produced), ["x/a/b", "#", "c/+"]);
     }
 

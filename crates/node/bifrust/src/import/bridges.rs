@@ -143,6 +143,15 @@ impl Routes {
             keys.insert("password_file".to_owned(), file.as_str().into());
             self.secrets.push((file, line.value.clone()));
         }
+        let has_echo = keys.get("bridge_protocol") == Some(&false.into());
+        if has_echo
+            && topics.iter().any(|it| it.direction != "out")
+            && topics.iter().any(|it| it.direction != "in")
+        {
+            let message = "without try_private, messages can circle if both directions have the same topics, and \
+                           bifrust-connect refuses such a route; set bridge_protocol = true or version = \"5\" there";
+            report.add(Level::Differs, &bridge.place, "try_private", message);
+        }
         self.add_state(bridge, &mut keys, report);
         let _ = writeln!(self.toml, "\n[routes.{name}]\ntopics = [");
         for topic in topics {

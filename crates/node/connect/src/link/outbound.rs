@@ -103,6 +103,8 @@ pub(super) struct Outbound {
     ends: u8,
     /// Set after a refusal that may pass. Until a message is accepted again, only the oldest one is sent.
     refused: Option<Refused>,
+    /// Whether a connection has ended with messages in flight, and none has got an outcome since.
+    is_repeating: bool,
     /// When a message was last sent or answered.
     progress: Option<Instant>,
     finished: u64,
@@ -161,6 +163,10 @@ impl Outbound {
     /// Why the broker takes no messages at present.
     pub(super) fn refusal(&self) -> Option<&str> {
         self.refused.as_ref().map(|refused| &*refused.why)
+    }
+
+    pub(super) fn is_repeating(&self) -> bool {
+        self.is_repeating
     }
 
     /// Since when messages have been in flight without any progress.
@@ -257,6 +263,7 @@ impl Outbound {
 
     fn settle(&mut self, at: usize, outcome: Outcome) {
         self.items[at].outcome = Some(outcome);
+        self.is_repeating = false;
         self.open -= 1;
         self.finished += 1;
     }
@@ -313,6 +320,7 @@ impl Outbound {
 
     /// The connection has ended. The next one sends what has no outcome again, in order (MQTT-4.6.0-1).
     pub(super) fn disconnect(&mut self, failure: &Failure, now: Instant) {
+        self.is_repeating |= self.in_flight > 0;
         let is_recent = self
             .waits_since()
             .is_some_and(|since| now - since < BLAME_WITHIN);

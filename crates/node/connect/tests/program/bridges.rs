@@ -231,6 +231,30 @@ fn a_full_session_in_the_cloud_holds_messages_back_at_the_edge() {
 }
 
 #[test]
+fn a_bridge_whose_message_stays_unanswered_is_not_ready() {
+    let config = "[limits]\npublish_timeout_seconds = 3\n";
+    let (edge, cloud) = (source(), Broker::builder().nodes(1).config(config).start());
+    let mut local = cloud.connect(&Connect::v5("local"));
+    manage(
+        &cloud,
+        "client create archive --subscribe t/# --max-messages 1 --refuse-publishers",
+    );
+    assert_eq!(local.publish(&Publish::new("t/a", "1").qos(1)), 0);
+    let route = bridge("\"t/#\"", cloud.tcp(), "version = \"3.1.1\"");
+    let connector = Connector::ready(edge.tcp(), &route);
+    edge.connect(&Connect::v5("device"))
+        .publish(&Publish::new("t/a", "2").qos(1));
+    connector.wait_trouble("route cloud, target");
+    until("the second connection has ended", || {
+        assert!(connector.get("/readyz").starts_with("HTTP/1.1 503"));
+        connector.metric("part=\"target\"") >= 2.0
+    });
+    manage(&cloud, "client limit archive");
+    connector.wait_for("delivered", 1);
+    connector.wait_ready();
+}
+
+#[test]
 fn a_bridge_goes_on_although_its_own_full_session_refuses_what_it_brings_in() {
     const FULL_AT_ONE: &str = "--max-messages 1 --refuse-publishers";
     let (edge, cloud) = (source(), source());

@@ -163,6 +163,25 @@ fn the_configs_of_the_docs_are_valid() {
 }
 
 #[test]
+fn the_import_names_a_bridge_that_the_connector_refuses_as_a_loop() {
+    for (try_private, circles) in [("true", false), ("false", true)] {
+        let folder = tempfile::tempdir().unwrap();
+        let [file, to] = ["mosquitto.conf", "new"].map(|name| folder.path().join(name));
+        let bridge = "connection cloud\naddress 127.0.0.1:1\ntopic # both 1";
+        fs::write(
+            &file,
+            format!("listener 1883\n{bridge}\ntry_private {try_private}\n"),
+        )
+        .unwrap();
+        let [file, new] = [&file, &to].map(|path| path.to_str().unwrap());
+        let output = run_cli(&["import", "mosquitto", file, "--to", new], "");
+        assert_eq!(output.stdout.contains("can circle"), circles, "{output:?}");
+        let checked = run(&["check"], &to.join("connect.toml"));
+        assert_eq!(checked.code, if circles { 2 } else { 0 }, "{checked:?}");
+    }
+}
+
+#[test]
 fn an_imported_bridge_passes_its_topics_in_both_directions() {
     let (cloud, address, folder) = (
         Broker::builder().nodes(1).start(),
