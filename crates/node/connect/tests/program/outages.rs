@@ -17,12 +17,12 @@ use bifrust_e2e::{Api, Broker, Client, Connect, Packet, Publish, Received, Versi
 
 use crate::connector::Connector;
 use crate::gate::Gate;
-use crate::servers::{Kafka, Postgres, decoded};
+use crate::servers::{Kafka, Postgres, Process, decoded};
 use crate::{PATIENCE, manage, source, until};
 
 const DEVICES: usize = 4;
 const PUBLISH_EVERY: Duration = Duration::from_millis(20);
-const FAULTS: usize = 12;
+const FAULTS: usize = 14;
 
 /// The numbers of each topic.
 type Numbers = BTreeMap<String, Vec<u64>>;
@@ -111,9 +111,17 @@ impl System {
             thread::sleep(time);
             gates.iter().for_each(Gate::mend);
         };
-        let kill = |process: &mut crate::servers::Process| {
+        let kill = |process: &mut Process| {
             process.kill();
             thread::sleep(time);
+            process.revive();
+        };
+        // The connector dies with messages that its targets have not got.
+        let cut_and_kill = |gates: &[&Gate], process: &mut Process| {
+            gates.iter().for_each(|gate| gate.cut());
+            thread::sleep(time);
+            process.kill();
+            gates.iter().for_each(|gate| gate.mend());
             process.revive();
         };
         let node = number / FAULTS % 3;
@@ -136,6 +144,17 @@ impl System {
             }
             9 => cut(std::slice::from_ref(&self.to_postgres)),
             10 => cut(std::slice::from_ref(&self.to_kafka)),
+            11 => {
+                self.bridge.wait_ready();
+                cut_and_kill(&self.bridge_to_cloud.each_ref(), &mut self.bridge.process);
+            }
+            12 => {
+                self.archiver.wait_ready();
+                cut_and_kill(
+                    &[&self.to_postgres, &self.to_kafka],
+                    &mut self.archiver.process,
+                );
+            }
             _ if (number / FAULTS).is_multiple_of(2) => {
                 self.cloud.pause(node, |_| thread::sleep(time))
             }
