@@ -2,9 +2,10 @@
 
 pub(crate) mod json;
 
+use std::ops::Range;
 use std::time::{Duration, Instant, SystemTime};
 
-use bifrust_mqtt_codec::origin::{CLIENT_ID, ID, NAMES, TIME, USER};
+use bifrust_mqtt_codec::origin::NAMES;
 use bifrust_mqtt_codec::{ForwardProperties, ForwardProperty, PacketId, Publish, Qos};
 use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
@@ -39,6 +40,7 @@ pub(crate) struct Message {
     pub(crate) properties: Bytes,
     /// Whether the broker adds origins. Otherwise a publisher has written whatever looks like one.
     pub(crate) has_origin: bool,
+    index: Index,
     /// Why the packet could not be decoded. The payload is then its whole body.
     pub(crate) flaw: Option<String>,
     /// The number of the connection that delivered it, and its identifier there; `None` if it needs no acknowledgement.
@@ -53,6 +55,40 @@ pub(crate) struct Origin<'a> {
     pub(crate) time: Option<&'a str>,
     pub(crate) client_id: Option<&'a str>,
     pub(crate) user: Option<&'a str>,
+}
+
+/// What one pass over the properties has found. Each pass checks all their texts, which is a large part of a message's cost.
+#[derive(Clone, Debug, Default)]
+struct Index {
+    /// Where the values of [`Origin`] are, in the order of its fields.
+    origin: [Option<Range<u32>>; 4],
+    /// Whether there are other properties than those of the origin.
+    has_own: bool,
+}
+
+impl Index {
+    fn of(properties: &[u8], has_origin: bool) -> Self {
+        let (mut index, mut first_id) = (Self::default(), None);
+        let range = |value: &str| {
+            let start = value.as_ptr().addr() - properties.as_ptr().addr();
+            start as u32..(start + value.len()) as u32
+        };
+        for property in ForwardProperties::new(properties) {
+            let ForwardProperty::UserProperty(name, value) = property else {
+                index.has_own = true;
+                continue;
+            };
+            let at = NAMES.iter().position(|it| *it == name);
+            index.has_own |= at.is_none();
+            if let Some(at) = at.filter(|_| has_origin) {
+                index.origin[at].get_or_insert(range(value));
+            } else if name == FIRST_ID && (1..=FIRST_ID_BYTES_MAX).contains(&value.len()) {
+                first_id.get_or_insert(range(value));
+            }
+        }
+        index.origin[0] = first_id.or(index.origin[0].take());
+        index
+    }
 }
 
 impl Origin<'_> {
@@ -70,6 +106,7 @@ impl Message {
             qos: publish.qos,
             retain: publish.retain,
             expires: lifetime.map(|seconds| now + Duration::from_secs(seconds.into())),
+            index: Index::of(&publish.properties.forward, has_origin),
             properties: publish.properties.forward,
             has_origin,
             flaw: None,
@@ -82,8 +119,8 @@ impl Message {
         self.topic.len() + self.payload.len() + self.properties.len() + OVERHEAD_BYTES
     }
 
-    fn user_properties(&self) -> impl Iterator<Item = (&str, &str)> {
-        ForwardProperties::new(&self.properties).filter_map(|property| match property {
+    fn own_user_properties(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.own_properties().filter_map(|property| match property {
             ForwardProperty::UserProperty(name, value) => Some((name, value)),
             _ => None,
         })
@@ -91,7 +128,7 @@ impl Message {
 
     /// The marks of the routes that have published it.
     pub(crate) fn marks(&self) -> impl Iterator<Item = &str> {
-        self.user_properties()
+        self.own_user_properties()
             .filter_map(|(name, mark)| (name == VIA).then_some(mark))
     }
 
@@ -104,40 +141,41 @@ impl Message {
     pub(crate) fn keep_first_origin_from(&mut self, users: &[String]) {
         let all = || ForwardProperties::new(&self.properties);
         let is_trusted = |user| users.iter().any(|it| it == user);
-        if !all().any(|it| is_first_origin(&it)) || self.origin().user.is_some_and(is_trusted) {
+        if !self.own_properties().any(|it| is_first_origin(&it))
+            || self.origin().user.is_some_and(is_trusted)
+        {
             return;
         }
         let mut kept = BytesMut::new();
         for property in all().filter(|it| !is_first_origin(it)) {
             let _ = property.encode(&mut kept); // It was decoded, so it is valid.
         }
+        self.index = Index::of(&kept, self.has_origin);
         self.properties = kept.freeze();
     }
 
     pub(crate) fn origin(&self) -> Origin<'_> {
-        let (mut origin, mut first_id) = (Origin::default(), None);
-        for (name, value) in self.user_properties() {
-            let field = match name {
-                FIRST_ID if (1..=FIRST_ID_BYTES_MAX).contains(&value.len()) => &mut first_id,
-                _ if !self.has_origin => continue,
-                ID => &mut origin.id,
-                TIME => &mut origin.time,
-                CLIENT_ID => &mut origin.client_id,
-                USER => &mut origin.user,
-                _ => continue,
-            };
-            field.get_or_insert(value);
-        }
+        let [id, time, client_id, user] = self.index.origin.clone().map(|range| {
+            let Range { start, end } = range?;
+            str::from_utf8(&self.properties[start as usize..end as usize]).ok()
+        });
         Origin {
-            id: first_id.or(origin.id),
-            ..origin
+            id,
+            time,
+            client_id,
+            user,
         }
     }
 
     /// Its properties without those of the origin.
     pub(crate) fn own_properties(&self) -> impl Iterator<Item = ForwardProperty<'_>> {
         let is_origin = |it: &ForwardProperty<'_>| matches!(it, ForwardProperty::UserProperty(name, _) if NAMES.contains(name));
-        ForwardProperties::new(&self.properties).filter(move |it| !is_origin(it))
+        let properties = if self.index.has_own {
+            &self.properties[..]
+        } else {
+            &[]
+        };
+        ForwardProperties::new(properties).filter(move |it| !is_origin(it))
     }
 
     /// Appends the properties with which the route with this mark publishes it: its own as far as `is_kept`, and its
@@ -148,7 +186,7 @@ impl Message {
         is_kept: impl Fn(&ForwardProperty<'_>) -> bool,
         out: &mut BytesMut,
     ) {
-        let has_first = self.user_properties().any(|(name, _)| name == FIRST_ID);
+        let has_first = self.own_user_properties().any(|(name, _)| name == FIRST_ID);
         let is_kept = |it: &ForwardProperty<'_>| is_kept(it) && (has_first || !is_first_origin(it));
         for property in self.own_properties().filter(is_kept) {
             let _ = property.encode(out); // It was decoded, so it is valid.
@@ -179,6 +217,8 @@ pub(crate) fn add_user_property(out: &mut BytesMut, name: &str, value: &str) {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use bifrust_mqtt_codec::origin::{CLIENT_ID, ID, USER};
+
     use super::*;
 
     pub(crate) fn message(topic: &str, user_properties: &[(&str, &str)]) -> Message {
@@ -192,6 +232,7 @@ pub(crate) mod tests {
             qos: Qos::AtLeastOnce,
             retain: false,
             expires: None,
+            index: Index::of(&properties, true),
             properties: properties.freeze(),
             has_origin: true,
             flaw: None,
@@ -203,6 +244,7 @@ pub(crate) mod tests {
         let mut properties = BytesMut::from(&message("t", origin).properties[..]);
         before.pass_on(mark, |_| true, &mut properties);
         Message {
+            index: Index::of(&properties, true),
             properties: properties.freeze(),
             ..message("t", &[])
         }
@@ -215,7 +257,7 @@ pub(crate) mod tests {
         let in_cloud = passed_on(&in_region, "b", &[(ID, "3"), (CLIENT_ID, "region")]);
         let origin = in_cloud.origin();
         assert_eq!((origin.id, origin.client_id), (Some("1"), Some("region")));
-        let all: Vec<_> = in_cloud.user_properties().skip(2).collect();
+        let all: Vec<_> = in_cloud.own_user_properties().collect();
         let first_client = ("bifrust-first-client-id", "device");
         assert_eq!(
             all,
@@ -237,7 +279,7 @@ pub(crate) mod tests {
             let mut sent = message("t", &[&[(ID, "2"), (USER, user)], claims].concat());
             sent.keep_first_origin_from(&["bridge".to_owned()]);
             let next = passed_on(&sent, "a", &[]);
-            let values: Vec<_> = next.user_properties().map(|(_, value)| value).collect();
+            let values: Vec<_> = next.own_user_properties().map(|(_, value)| value).collect();
             values.join(" ")
         };
         let claims = [(FIRST_ID, "1"), (first_user, "boss")];
@@ -249,9 +291,11 @@ pub(crate) mod tests {
     #[test]
     fn an_origin_counts_only_if_the_broker_adds_them() {
         let long = "x".repeat(FIRST_ID_BYTES_MAX + 1);
+        let sent = message("t", &[(ID, "1"), (USER, "root"), (FIRST_ID, &long)]);
         let forged = Message {
             has_origin: false,
-            ..message("t", &[(ID, "1"), (USER, "root"), (FIRST_ID, &long)])
+            index: Index::of(&sent.properties, false),
+            ..sent
         };
         assert_eq!(forged.origin(), Origin::default());
         assert_eq!(passed_on(&forged, "a", &[]).origin(), Origin::default());

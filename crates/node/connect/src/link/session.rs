@@ -328,10 +328,9 @@ impl Session {
                 Err(error) => {
                     let flaw = Some(format!("the broker delivered an invalid PUBLISH: {error}"));
                     let publish = salvage(frame, body).ok_or_else(|| invalid(error))?;
-                    self.receive(Message {
-                        flaw,
-                        ..Message::new(publish, self.connection, false, now)
-                    });
+                    let mut message = Message::new(publish, self.connection, false, now);
+                    message.flaw = flaw;
+                    self.receive(message);
                 }
             }
         }
