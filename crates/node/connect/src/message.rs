@@ -81,12 +81,12 @@ impl Index {
             let at = NAMES.iter().position(|it| *it == name);
             index.has_own |= at.is_none();
             if let Some(at) = at.filter(|_| has_origin) {
-                index.origin[at].get_or_insert(range(value));
+                index.origin[at].get_or_insert_with(|| range(value));
             } else if name == FIRST_ID && (1..=FIRST_ID_BYTES_MAX).contains(&value.len()) {
-                first_id.get_or_insert(range(value));
+                first_id.get_or_insert_with(|| range(value));
             }
         }
-        index.origin[0] = first_id.or(index.origin[0].take());
+        index.origin[0] = first_id.or_else(|| index.origin[0].take());
         index
     }
 }
