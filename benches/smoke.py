@@ -116,8 +116,7 @@ def runs_of(script: str, program: str) -> list[Run]:
             lines = [f"{kind} topics: median of POSITIVE messages" for kind in ("new", "known")]
             return [Run(lines), Run(lines, ["--persistent"])]
         case "nodes.py":
-            rates = "POSITIVE messages per CPU-second on one node, POSITIVE on two"
-            return [Run([*(f"{name}: {rates}" for name, *_ in nodes.SCENARIOS), "on two nodes | POSITIVE us"])]
+            return [Run([*(f"| {name} | POSITIVE |" for name in nodes.LOADS), "persistent session | POSITIVE us"])]
         case "scale.py":
             return [Run(scale_lines(), needs="openssl")]
         case "sessions.py":
