@@ -56,6 +56,8 @@ pub(crate) struct Persistent {
     is_fetching: bool,
     gathered: Vec<Settle>,
     settling: Vec<Settle>,
+    /// Whether the shard's list of held acknowledgements has this session.
+    pub(crate) is_holding: bool,
     /// Later than all messages that this node has routed before it knew the connection.
     opened: Hlc,
     /// The newest QoS 0 message that came without a place in the queue.
@@ -83,6 +85,7 @@ impl Persistent {
             is_fetching: false,
             gathered: Vec::new(),
             settling: Vec::new(),
+            is_holding: false,
             opened,
             newest_unqueued: Hlc::default(),
         }
@@ -219,6 +222,13 @@ impl Persistent {
     /// Adds a result that must be stored in the queue.
     pub(crate) fn settle(&mut self, settle: Settle) {
         self.gathered.push(settle);
+    }
+
+    /// Whether the only result is the end of a message, and no other message is known to wait.
+    pub(crate) fn has_lone_acknowledgement(&self) -> bool {
+        matches!(self.gathered[..], [Settle::Done(_)])
+            && self.settling.is_empty()
+            && self.waiting() == 0
     }
 
     /// Takes all collected results for the next call. Only one call runs at a time.

@@ -9,7 +9,7 @@ use super::*;
 use crate::sender::Answer;
 use crate::stream::{Mark, Span, StreamId};
 use crate::testing::toy::{TOY, Text, Toy, all_keyspaces};
-use crate::{ExecuteError, Handle, RAFT_LOG};
+use crate::{Disk, ExecuteError, Handle, Hashing, RAFT_LOG};
 
 mod check;
 mod initial_scan;

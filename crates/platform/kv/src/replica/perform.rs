@@ -143,7 +143,10 @@ impl<C: Coprocessor> Replica<C> {
     }
 
     /// Cuts the log, and writes the progress row if it has changed.
-    fn note_progress(&mut self, state: State, out: &mut Output) {
+    pub(super) fn note_progress(&mut self, state: State, out: &mut Output) {
+        if self.deferred.has_rows() {
+            return self.note_cut(0..0, state, out);
+        }
         let cut = self.group.cut(&self.config.replication, out.log_bytes_held);
         self.note_cut(cut, state, out);
     }
@@ -162,6 +165,9 @@ impl<C: Coprocessor> Replica<C> {
             commit: state.commit,
             is_blank: self.progress.is_blank,
         };
+        if self.deferred.has_rows() && !planted(Fault::DeferredRowsCounted) {
+            (progress.applied, progress.commit) = (self.progress.applied, self.progress.commit);
+        }
         if planted(Fault::VoteNotWritten) {
             progress.vote = 0;
         }

@@ -194,7 +194,7 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
     }
 }
 
-fn has_rows(read: &dyn Read, session: &SessionKey) -> Result<bool, StorageError> {
+pub(crate) fn has_rows(read: &dyn Read, session: &SessionKey) -> Result<bool, StorageError> {
     let prefix = Prefix::new(session);
     if read.get(META, &prefix.meta())?.is_some() {
         return Ok(true);
