@@ -119,12 +119,14 @@ def started_nats(folder: pathlib.Path, count: int) -> Iterator[list[compare.Brok
             server.process.wait()
 
 
+def items(node: compare.Broker, path: str) -> list[compare.Phase]:
+    """The first page of a list of the node's API."""
+    with urllib.request.urlopen(f"http://{node.api}/v1/{path}", timeout=20) as answer:
+        return list(json.load(answer)["items"])
+
+
 def leader_last(nodes: list[compare.Broker], service: str) -> list[compare.Broker]:
     """The nodes, with the leader of the service's first range at the end."""
-
-    def items(node: compare.Broker, path: str) -> list[compare.Phase]:
-        with urllib.request.urlopen(f"http://{node.api}/v1/{path}", timeout=20) as answer:
-            return list(json.load(answer)["items"])
 
     def leads(node: compare.Broker) -> bool:
         return any(it["is_this_node"] and it["id"] == leader for it in items(node, "nodes"))

@@ -305,7 +305,7 @@ fn connect(services: &Services, ends: &Arc<Ends>, late: &LateAnswers) -> Observe
     dist.bind(live.clone(), durable.clone());
     inbox.share(services.node, ends.clone());
     inbox.bind(ends.mailboxes.clone(), wills.clone());
-    inbox.answer_claims(dict.clone());
+    inbox.answer_claims(dict.clone(), &services.registry);
     let surroundings = Arc::downgrade(ends);
     ends.claims.connect(surroundings);
     dict.share(Arc::new(ends.claims.clone()));

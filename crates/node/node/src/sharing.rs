@@ -228,7 +228,9 @@ impl Sharing {
             when_ended,
         ));
         services.inbox.share(self.node, self.clone());
-        services.inbox.answer_claims(services.dict.clone());
+        services
+            .inbox
+            .answer_claims(services.dict.clone(), &services.registry);
         let own: Weak<Self> = self.own.clone();
         self.claims.connect(own);
         services.dict.share(Arc::new(self.claims.clone()));

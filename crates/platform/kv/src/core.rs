@@ -200,6 +200,12 @@ impl Core {
         self.recovered(batch_number);
     }
 
+    /// Has the range's deferred rows stored in the next turn, for a reader of the whole store. Returns the index of the
+    /// last entry whose rows are stored already; `None` if the range is not here.
+    pub fn store_rows(&mut self, range: RangeId) -> Option<u64> {
+        self.with(range, |replica| replica.store_rows())
+    }
+
     /// Makes another replica the leader of the range, if the one here leads and is not
     /// being copied by a repair.
     pub fn transfer(&mut self, range: RangeId, to: u64) {

@@ -88,6 +88,9 @@ pub(crate) trait Driven: Send {
     /// Ends the replica's sleep.
     fn wake(&mut self, why: Wake);
 
+    /// Has deferred rows stored in the next turn. Returns the index of the last entry whose rows are stored already.
+    fn store_rows(&mut self) -> u64;
+
     /// Makes another replica the leader.
     fn transfer(&mut self, to: u64);
 
@@ -494,6 +497,11 @@ impl<C: Coprocessor> Driven for Replica<C> {
 
     fn wake(&mut self, why: Wake) {
         self.wake_up(why);
+    }
+
+    fn store_rows(&mut self) -> u64 {
+        self.deferred.await_rows();
+        self.progress.applied
     }
 
     fn transfer(&mut self, to: u64) {

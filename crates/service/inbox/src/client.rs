@@ -230,10 +230,14 @@ impl Inbox {
     }
 
     /// Lets the dictionary answer [`Self::ask_leader`] on this node.
-    pub fn answer_claims(&self, dict: Dict) {
+    pub fn answer_claims(&self, dict: Dict, registry: &Registry) {
+        let weights = registry.weights().clone();
         let answer = move |_, read: &dyn Read, from, question, done| {
-            // After an error, the claimant's own query reports it.
-            let has_rows = |session: &_| crate::store::has_rows(read, session).unwrap_or(true);
+            // This is the thread of the replicas, where one tenant's reads would delay the commands of others. If the
+            // rows are not read here, or an error occurs, the claimant sends a query.
+            let has_rows = |session: &_| {
+                weights.is_contended() || crate::store::has_rows(read, session).unwrap_or(true)
+            };
             dict.answer(from, question, has_rows, done);
         };
         self.inner.client.answer_calls(Arc::new(answer));

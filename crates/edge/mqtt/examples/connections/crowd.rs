@@ -185,7 +185,7 @@ fn greeting(number: usize) -> Result<BytesMut, Error> {
     let name = format!("device-{:08x}", (number as u32).wrapping_mul(0x9e37_79b1));
     let mut connect = Connect::new(Version::V311, name.clone());
     connect.keep_alive = u16::try_from(KEEP_ALIVE.as_secs())?;
-    connect.will = Some(Will {
+    connect.will = Some(Box::new(Will {
         topic: format!("status/{name}").into(),
         payload: "offline".into(),
         qos: Qos::AtLeastOnce,
@@ -193,7 +193,7 @@ fn greeting(number: usize) -> Result<BytesMut, Error> {
         delay: 0,
         message_expiry: None,
         forward: Default::default(),
-    });
+    }));
     let subscribe = Subscribe {
         packet_id: PacketId::from(NonZeroU16::MIN),
         subscriptions: vec![Subscription {

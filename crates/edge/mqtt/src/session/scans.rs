@@ -358,7 +358,8 @@ impl Scans {
     /// Whether all messages have been sent or queued.
     pub(crate) fn is_done(&self) -> bool {
         let is_handed_over = self.held.is_empty() && !self.is_inserting;
-        self.waiting.is_empty() && self.awaited.is_empty() && is_handed_over
+        // Later scans must not get the answer of a query that is under way.
+        self.waiting.is_empty() && self.awaited.is_empty() && is_handed_over && !self.is_ruling_out
     }
 
     /// Whether all retained messages in the queue of a persistent session have been sent, given the

@@ -12,6 +12,7 @@ use crate::testing::toy::{TOY, Text, Toy, all_keyspaces};
 use crate::{Disk, ExecuteError, Handle, Hashing, RAFT_LOG};
 
 mod check;
+mod deferred;
 mod initial_scan;
 mod recovery;
 mod size;

@@ -22,12 +22,19 @@ pub(super) struct Deferred {
     /// The rows of the entries after the stored progress.
     changes: Option<Changes>,
     idle_ticks: u8,
+    /// Whether a reader of the store waits for these rows.
+    is_awaited: bool,
 }
 
 impl Deferred {
     /// Whether the store lacks rows of applied entries.
     pub(super) fn has_rows(&self) -> bool {
         self.changes.is_some()
+    }
+
+    /// Has the rows stored in the next turn.
+    pub(super) fn await_rows(&mut self) {
+        self.is_awaited = self.has_rows();
     }
 
     pub(super) fn tick(&mut self) {
@@ -64,6 +71,7 @@ impl<C: Coprocessor> Replica<C> {
     pub(super) fn must_catch_up(&self) -> bool {
         self.deferred.has_rows()
             && (self.deferred.idle_ticks >= IDLE_TICKS
+                || self.deferred.is_awaited
                 || self.is_piece_wanted()
                 || self.has_permitted_reads() && !planted(Fault::DeferredRowsUnread))
     }
@@ -78,6 +86,7 @@ impl<C: Coprocessor> Replica<C> {
 
     fn store(&mut self, changes: Changes, out: &mut Output) {
         (self.deferred.deferral).stored(changes.len(), changes.has_brief_rows());
+        self.deferred.is_awaited = false;
         changes.move_to(&mut out.batch);
         self.streams.put(self.descriptor.id, &mut out.batch);
     }

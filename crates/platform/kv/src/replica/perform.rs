@@ -68,6 +68,11 @@ impl<C: Coprocessor> Replica<C> {
         {
             last.configuration = self.descriptor.configuration;
         }
+        // While rows are deferred, the stored commit index stands still. A replica that has a change of the replicas
+        // must not forget that the one before it is committed, or it could be elected by voters that were replaced.
+        if ready.entries.iter().any(|entry| entry.is_change) {
+            self.catch_up(out);
+        }
         self.note_progress(ready.state, out);
         Ok(())
     }

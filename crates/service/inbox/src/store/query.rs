@@ -341,6 +341,7 @@ fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
             subscription_ids: header.ids,
             message,
             possibly_sent,
+            has_own_limits: false,
         });
     }
     Ok(Answer::Entries {

@@ -10,7 +10,7 @@ use bifrust_cluster::{ClusterId, ClusterKey};
 use bifrust_model::record::RecordError;
 use bifrust_model::{Incarnation, NodeRef};
 use bifrust_rpc::hello::{Identity, Versions};
-use bifrust_rpc::{Body, Limits, Logged, Outgoing, Priority, Setup, Status, Target};
+use bifrust_rpc::{Body, Limits, Logged, Outgoing, Setup, Target};
 use bifrust_storage::{Direction, FreeSpaceFloor, Keyspace, Read, StorageError, Store};
 
 use super::*;
