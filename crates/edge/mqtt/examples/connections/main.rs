@@ -41,6 +41,9 @@ const PAGE_CLIENTS: usize = 1_000;
 /// The drain disconnects this many clients per second, until half are left.
 const DRAIN_RATE: NonZeroU32 = NonZeroU32::new(20_000).expect("it is not 0");
 
+/// By how many clients the drain can go beyond half of them.
+const DRAINED_PER_TURN_MAX: usize = 256;
+
 const MEMORY: &str = "memory, bytes";
 const TOTAL: &str = "all phases, CPU microseconds";
 const WAIT: &str = "longest wait for PINGRESP, ms";
@@ -114,11 +117,11 @@ fn serve(clients: usize, folder: &Path) -> Result<(), Error> {
     phase("drain of half", clients, &mut crowd, |crowd| {
         crowd.node.drain.begin(DRAIN_RATE);
         crowd.expect_endings();
-        let wills = |crowd: &Crowd| crowd.node.events.count(EventKind::WillDisted);
-        crowd.run_until(|crowd| crowd.node.server.connections() <= clients / 2)?;
+        let events = crowd.node.events.clone();
+        let ended = || events.count(EventKind::ServerRedirected);
+        crowd.run_until(|_| ended() >= clients as u64 / 2)?;
         crowd.node.drain.end();
-        let ended = clients - crowd.node.server.connections();
-        crowd.run_until(|crowd| wills(crowd) >= ended as u64)
+        crowd.run_until(|_| events.count(EventKind::WillDisted) >= ended())
     })?;
     std::process::exit(0); // Without a stop, so that the other wills stay on the disk.
 }
@@ -144,10 +147,10 @@ fn list(crowd: &mut Crowd) -> Result<(), Error> {
 }
 
 fn recover(clients: usize, folder: &Path) -> Result<(), Error> {
-    let begun = cpu_seconds();
     let mut crowd = Crowd::new(Node::open(folder, 2)?);
-    // The drain has gone on for a few turns after half of the clients.
-    let wills = (clients * 45 / 100) as u64;
+    // After the start has read the journal, whose size has a limit.
+    let begun = cpu_seconds();
+    let wills = (clients / 2).saturating_sub(DRAINED_PER_TURN_MAX) as u64;
     crowd.run_until(|crowd| crowd.node.events.count(EventKind::WillDisted) >= wills)?;
     print_cpu("wills after a crash", begun, clients);
     std::process::exit(0);

@@ -16,11 +16,16 @@ use crate::{Coprocessor, Rows};
 /// Ticks without an applied entry after which deferred rows are stored.
 const IDLE_TICKS: u8 = 5;
 
+/// Bytes of entries and rows that may be deferred however many replicas share the node's memory.
+const BYTES_ASSURED: usize = 256 << 10;
+
 #[derive(Default)]
 pub(super) struct Deferred {
     deferral: Deferral,
     /// The rows of the entries after the stored progress.
     changes: Option<Changes>,
+    /// Of these entries, and of all rows that they have written.
+    bytes: usize,
     idle_ticks: u8,
     /// Whether a reader of the store waits for these rows.
     is_awaited: bool,
@@ -60,7 +65,11 @@ impl<C: Coprocessor> Replica<C> {
         out: &mut Output,
     ) {
         self.deferred.idle_ticks = 0;
-        if self.deferred.deferral.add(written, changes.len()) && may_wait {
+        self.deferred.bytes += written.bytes;
+        // The log cannot be cut meanwhile, so the limits of its memory apply.
+        let share = out.log_bytes_held.max(BYTES_ASSURED);
+        let fits = self.deferred.bytes < share.min(self.config.replication.log_bytes_kept);
+        if self.deferred.deferral.add(written, changes.len()) && may_wait && fits {
             self.deferred.changes = Some(changes);
         } else {
             self.store(changes, out);
@@ -86,7 +95,7 @@ impl<C: Coprocessor> Replica<C> {
 
     fn store(&mut self, changes: Changes, out: &mut Output) {
         (self.deferred.deferral).stored(changes.len(), changes.has_brief_rows());
-        self.deferred.is_awaited = false;
+        (self.deferred.bytes, self.deferred.is_awaited) = (0, false);
         changes.move_to(&mut out.batch);
         self.streams.put(self.descriptor.id, &mut out.batch);
     }
