@@ -62,25 +62,39 @@ def ranges_of_sessions(node: compare.Broker) -> int:
     return sum(it["service"] == "inbox" for it in nodes.items(node, "ranges"))
 
 
+def split(options: argparse.Namespace, folder: pathlib.Path) -> None:
+    """Runs nodes that split small ranges, until the sessions have enough of them."""
+    os.environ["BIFRUST_TEST_SPLIT_BYTES"] = options.split_bytes
+    with nodes.started(options.program, folder, 3) as brokers:
+        for _ in range(ROUNDS_MOST):
+            exchange(options, brokers, ["--rate", "50", "--seconds", "2"])
+            if ranges_of_sessions(brokers[0]) >= options.ranges:
+                break
+        else:
+            sys.exit(f"the sessions have fewer than {options.ranges} ranges; lower --split-bytes")
+    del os.environ["BIFRUST_TEST_SPLIT_BYTES"]
+    for ready in folder.glob("*.ready"):
+        ready.unlink()
+
+
 def main() -> None:
     parser = command_line.parser(__doc__)
-    parser.add_argument("--ranges", default=16, type=int)
+    parser.add_argument("--ranges", default=16, type=int, help="the least number of ranges of sessions")
     parser.add_argument("--seconds", default="10")
     parser.add_argument("--split-bytes", default="8000", help="size above which a range is split")
     options = command_line.parse(parser, ranges=1)
-    os.environ |= THREADS | {"BIFRUST_TEST_SPLIT_BYTES": options.split_bytes}
+    os.environ |= THREADS
     results = scale.Results(options)
-    with tempfile.TemporaryDirectory() as folder, nodes.started(options.program, pathlib.Path(folder), 3) as brokers:
-        for _ in range(ROUNDS_MOST):
-            if (ranges := ranges_of_sessions(brokers[0])) >= options.ranges:
-                break
-            exchange(options, brokers, ["--rate", "50", "--seconds", "3"])
-        else:
-            sys.exit(f"the sessions have only {ranges} ranges; lower --split-bytes")
-        before = [thread_times(node) for node in brokers]
-        phases = exchange(options, brokers, ["--seconds", options.seconds])
-        used = [thread_times(node) - times for node, times in zip(brokers, before, strict=True)]
-        print(f"ranges of sessions: {ranges} before the load, {ranges_of_sessions(brokers[0])} after it")
+    with tempfile.TemporaryDirectory() as folder:
+        if options.ranges > 1:
+            split(options, pathlib.Path(folder))
+        with nodes.started(options.program, pathlib.Path(folder), 3) as brokers:
+            if not options.short:
+                exchange(options, brokers, ["--rate", "50", "--seconds", "10"])  # The nodes spread the leaders.
+            before = [thread_times(node) for node in brokers]
+            phases = exchange(options, brokers, ["--seconds", options.seconds])
+            used = [thread_times(node) - times for node, times in zip(brokers, before, strict=True)]
+            print(f"{ranges_of_sessions(brokers[0])} ranges of sessions")
     results.add_lost("lost", sum(phase["lost"] for phase in phases))
     seconds = sum(times.total() for times in used) / 1e9
     print(f"{sum(phase['received'] for phase in phases) / seconds:,.0f} messages per CPU-second")

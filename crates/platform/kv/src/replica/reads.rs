@@ -10,7 +10,7 @@ use super::{Output, Replica};
 use crate::{Coprocessor, ExecuteError};
 
 /// Questions to the quorum that may be unanswered; later reads share the next one. A question costs as much as many reads.
-const QUESTIONS_MAX: usize = 2;
+const QUESTIONS_MAX: usize = 1;
 
 /// Waiting reads, grouped by the question that they share.
 #[derive(Default)]

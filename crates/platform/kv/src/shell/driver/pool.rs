@@ -14,7 +14,7 @@ use super::{Links, perform};
 use crate::ReplicaTurn;
 
 /// Turns are divided while the replicas together need this long for one, on average.
-const DIVIDE_FROM: Duration = Duration::from_micros(400);
+const DIVIDE_FROM: Duration = Duration::from_micros(200);
 
 /// Number of turns over which that average is taken.
 const AVERAGE_OF: u32 = 8;
@@ -88,9 +88,10 @@ impl Pool {
     ) -> Finished {
         let others = self.others.len();
         let mut shares: Vec<Vec<_>> = (0..=others).map(|_| Vec::new()).collect();
-        // The driver's thread gets the smallest share, because it has other work too.
-        for (at, turn) in turns.into_iter().enumerate() {
-            shares[at % (others + 1)].push(turn);
+        // The driver's thread gets half a share, because it also runs the short turns and receives all messages.
+        let round = (0..=others).chain(0..others).cycle();
+        for (turn, share) in turns.into_iter().zip(round) {
+            shares[share].push(turn);
         }
         let own = shares.pop().unwrap_or_default();
         self.first = (self.first + 1) % others;
