@@ -15,6 +15,7 @@ message was lost or a limit is missed.
 import argparse
 import contextlib
 import dataclasses
+import itertools
 import json
 import pathlib
 import statistics
@@ -170,29 +171,35 @@ def column_nodes(
     return started(options.against if column == BEFORE else options.program, folder, options.nodes, is_cluster=True)
 
 
+def measure_in_turn(
+    names: list[str], columns: list[str], options: argparse.Namespace, figures: dict[compare.Cell, list[float | None]]
+) -> None:
+    """Lets the nodes of the columns take turns with each load, because the machine's speed changes by the minute."""
+    with contextlib.ExitStack() as stack:
+        running = {}
+        for column in columns:
+            folder = stack.enter_context(tempfile.TemporaryDirectory(dir=options.folder))
+            running[column] = stack.enter_context(column_nodes(column, pathlib.Path(folder), options))
+        for name, column in itertools.product(names, columns):
+            figure = measure(name, running[column], options)
+            figures.setdefault((name, column), []).append(figure)
+            print(f"{name}, {column}: {figure or 0:,.0f} per CPU-second", file=sys.stderr)
+
+
 def measure_all(
     names: list[str], columns: list[str], options: argparse.Namespace
 ) -> dict[compare.Cell, list[float | None]]:
-    """The figures of each repeat, by load and column. NATS does not repeat a load that it has failed."""
+    """The figures of each repeat, by load and column."""
     figures: dict[compare.Cell, list[float | None]] = {}
     groups = [[name for name in names if name not in STORING], *([name] for name in names if name in STORING)]
+    own = [column for column in columns if column != NATS]
     for repeat in range(options.repeats):
-        for group in [names] if options.short else groups:
-            for column in columns if repeat % 2 == 0 else reversed(columns):
-                left = [name for name in group if None not in figures.get((name, column), [])]
-                left = [name for name in left if peers.supports(column, LOADS[name].arguments.split())]
-                while left:
-                    with (
-                        tempfile.TemporaryDirectory(dir=options.folder) as folder,
-                        column_nodes(column, pathlib.Path(folder), options) as nodes,
-                    ):
-                        # After a failure, the next loads get new servers.
-                        figure: float | None = 0
-                        while left and figure is not None:
-                            name = left.pop(0)
-                            figure = measure(name, nodes, options)
-                            figures.setdefault((name, column), []).append(figure)
-                            print(f"{name}, {column}: {figure or 0:,.0f} per CPU-second", file=sys.stderr)
+        for group in filter(None, [names] if options.short else groups):
+            measure_in_turn(group, own if repeat % 2 == 0 else own[::-1], options, figures)
+        # NATS goes on with the work of a load that it has failed. So it runs alone, and does not repeat such a load.
+        for name in names if NATS in columns else []:
+            if None not in figures.get((name, NATS), []) and peers.supports(NATS, LOADS[name].arguments.split()):
+                measure_in_turn([name], [NATS], options, figures)
     return figures
 
 

@@ -141,7 +141,7 @@ impl Machine {
 
     /// The number of threads for replicas, and that for links.
     pub(crate) fn cluster_threads(self) -> (u64, u64) {
-        ((self.cores / 4).clamp(1, 8), (self.cores / 8).clamp(1, 4))
+        ((self.cores / 2).clamp(1, 16), (self.cores / 8).clamp(1, 4))
     }
 
     /// The number of threads that hash passwords.
