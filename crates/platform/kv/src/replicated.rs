@@ -241,7 +241,11 @@ impl Node {
             ranges: Arc::new(router.clone()),
             coverage: Arc::new(router.clone()),
         });
-        let leaders = Routed { router, server };
+        let leaders = Routed {
+            router,
+            server,
+            runtime: others.runtime.clone(),
+        };
         Ok(Client::new(leaders, owner.counters.clone()))
     }
 

@@ -21,7 +21,6 @@ use crate::{Cursor, OpenError, Page, PageLimit, RetainError, Then};
 
 mod quotas;
 mod remove;
-mod rule_out;
 #[cfg(test)]
 mod tests;
 
@@ -88,7 +87,7 @@ impl Retain {
             move || Last {
                 counted: storage.clone(),
                 prefixes: present.clone(),
-                keys: Default::default(),
+                keys: None,
             },
             move |range, effects| {
                 for effect in effects {

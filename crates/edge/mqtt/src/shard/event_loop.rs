@@ -47,7 +47,6 @@ impl Shard {
             || !self.cx.woken.is_empty()
             || self.cx.scheduler.has_waiting()
             || self.post.has_waiting()
-            || self.is_tick_unfinished()
             || self.cx.edge.mailboxes.has_mail(self.cx.shard.into(), waker)
     }
 
@@ -135,8 +134,6 @@ impl Shard {
         self.run_visits();
         if is_tick {
             self.tick();
-        } else if self.is_tick_unfinished() {
-            self.continue_tick();
         }
     }
 

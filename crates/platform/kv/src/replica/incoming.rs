@@ -203,7 +203,6 @@ impl<C: Coprocessor> Replica<C> {
         }
         install::begin(&mut out.batch, range, piece.applied, piece.descriptor);
         self.is_installing = true;
-        self.deferred = Default::default();
         Ok(true)
     }
 

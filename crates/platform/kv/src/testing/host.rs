@@ -318,16 +318,14 @@ impl Host {
         else {
             return done(Answered::unavailable());
         };
-        let (inner, leader) = (self.0.clone(), replica.clone());
+        let (node, leader) = (self.0.node, replica.clone());
         let may_ask = move |may: Result<(), ExecuteError>| {
             let bounds = leader.bounds();
             if let Err(error) = may {
                 return done(Answered::refusal(error.into(), range, bounds));
             }
-            let node = inner.node;
-            let answered = Box::new(move |answer| done(Answered::of(node, bounds, answer)));
-            let ask: Query = Box::new(move |read| handler(range, read, from, question, answered));
-            lock(&inner.queries).push(ask);
+            let answered = move |answer| done(Answered::of(node, bounds, answer));
+            handler(range, from, question, Box::new(answered));
         };
         replica.read(key, Box::new(may_ask));
     }
@@ -397,13 +395,13 @@ where
         key: Bytes,
         question: Bytes,
         deadline: Instant,
-        done: Then<Result<(Bytes, Option<Bounds>), QueryError>>,
+        done: Then<Result<Bytes, QueryError>>,
     ) {
         let want = Want::Ask {
             key,
             is_question: true,
             query: question,
-            done,
+            done: Box::new(move |answer: Asked| done(answer.map(|(answer, _)| answer))),
         };
         self.request(deadline, want);
     }

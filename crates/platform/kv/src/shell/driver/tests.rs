@@ -18,7 +18,6 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Where messages go: the drivers that run.
 type Network = Arc<Mutex<BTreeMap<NodeId, Driver>>>;
 
-#[derive(Clone)]
 struct Wires(NodeId, Network);
 
 impl Links for Wires {

@@ -1,21 +1,19 @@
 //! Drives the [sender](crate::sender) of a node: the callers' threads and the links put mail into a
-//! box. At the end of its [burst](crate::gather_wakes), whichever thread finds the sender free handles all of it.
+//! box, and whichever thread finds the sender free handles all of it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError, Weak};
-use std::task::Wake;
 use std::time::{Duration, Instant};
 
 use bifrust_model::{NodeId, TenantNumber};
 use bifrust_rpc::{Body, CallError, Node, Outgoing, Priority, Rpc, Target};
 use bytes::Bytes;
-use slab::Slab;
 
 use super::frames;
 use super::wire::{AnswerHeader, Method, RequestHeader};
 use crate::sender::{Answer, Command, Divide, Effect, Found, Frame, PATIENCE_MAX, Sender};
-use crate::{ExecuteError, Peers, Then, Wire, gather_wakes, wake};
+use crate::{ExecuteError, Peers, Then, Wire};
 
 /// Commands that may wait or be under way, and their bytes; a single tenant may fill half of it.
 const COMMANDS_MAX: usize = 65_536;
@@ -23,6 +21,9 @@ const BYTES_MAX: usize = 128 << 20;
 
 /// How long a node may take to say which range has a key.
 const FIND_PATIENCE: Duration = Duration::from_secs(2);
+
+/// Maximum age of the list of nodes.
+const NODES_AGE: Duration = Duration::from_millis(250);
 
 pub(super) struct Commands<R> {
     own: Weak<Self>,
@@ -37,8 +38,9 @@ pub(super) struct Commands<R> {
 
 struct State<R> {
     sender: Sender<R>,
-    /// By the tokens of their commands.
-    callers: Slab<Then<Result<R, ExecuteError>>>,
+    callers: HashMap<u64, Then<Result<R, ExecuteError>>>,
+    /// Number of commands that were submitted.
+    submitted: u64,
     nodes: Vec<NodeId>,
     unreachable: BTreeSet<NodeId>,
     /// The nodes that [lead slowly](Peers::leads_slowly).
@@ -64,12 +66,6 @@ enum Mail<R> {
     Wake(Instant),
 }
 
-impl<R: Wire> Wake for Commands<R> {
-    fn wake(self: Arc<Self>) {
-        self.handle_mail();
-    }
-}
-
 impl<R: Wire> Commands<R> {
     /// Has to be called in a `tokio` runtime, whose timers it uses.
     pub(super) fn new(service: u16, rpc: Rpc, peers: Arc<dyn Peers>, divide: Divide) -> Arc<Self> {
@@ -90,7 +86,8 @@ impl<R: Wire> Commands<R> {
                 )
                 .dividing(divide)
                 .weighted(weights),
-                callers: Slab::new(),
+                callers: HashMap::new(),
+                submitted: 0,
                 nodes: Vec::new(),
                 unreachable: BTreeSet::new(),
                 slow: BTreeSet::new(),
@@ -102,7 +99,7 @@ impl<R: Wire> Commands<R> {
         })
     }
 
-    pub(super) fn submit(self: &Arc<Self>, command: Command, done: Then<Result<R, ExecuteError>>) {
+    pub(super) fn submit(&self, command: Command, done: Then<Result<R, ExecuteError>>) {
         if command.bytes.len() > crate::COMMAND_BYTES_MAX {
             return done(Err(ExecuteError::TooLarge));
         }
@@ -113,12 +110,8 @@ impl<R: Wire> Commands<R> {
         self.mail.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn put(self: &Arc<Self>, mail: Mail<R>) {
+    fn put(&self, mail: Mail<R>) {
         self.mail().push(mail);
-        wake(self.clone().into());
-    }
-
-    fn handle_mail(&self) {
         // A thread that holds the sender looks for mail again after it has released it.
         while !self.mail().is_empty() {
             let mut state = match self.state.try_lock() {
@@ -126,13 +119,11 @@ impl<R: Wire> Commands<R> {
                 Err(TryLockError::Poisoned(state)) => state.into_inner(),
                 Err(TryLockError::WouldBlock) => return,
             };
-            gather_wakes(|| {
-                let answers = self.turn(&mut state);
-                drop(state);
-                for (done, outcome) in answers {
-                    done(outcome);
-                }
-            });
+            let answers = self.turn(&mut state);
+            drop(state);
+            for (done, outcome) in answers {
+                done(outcome);
+            }
         }
     }
 
@@ -141,7 +132,9 @@ impl<R: Wire> Commands<R> {
         for mail in mail {
             match mail {
                 Mail::Submit(mut command, done) => {
-                    command.token = state.callers.insert(done) as u64;
+                    state.submitted += 1;
+                    command.token = state.submitted;
+                    state.callers.insert(command.token, done);
                     state.sender.submit(command);
                 }
                 Mail::Found(node, key, found) => state.sender.handle_found(node, &key, found),
@@ -175,7 +168,7 @@ impl<R: Wire> Commands<R> {
         }
         if state
             .nodes_since
-            .is_none_or(|since| now >= since + super::NODES_AGE)
+            .is_none_or(|since| now >= since + NODES_AGE)
         {
             state.nodes = super::nodes(&self.rpc, &*self.peers);
             state.unreachable = self.peers.unreachable();
@@ -200,7 +193,7 @@ impl<R: Wire> Commands<R> {
                     self.send(state, node, frame, now + patience)
                 }
                 Effect::Answer(token, outcome) => {
-                    let caller = state.callers.try_remove(token as usize);
+                    let caller = state.callers.remove(&token);
                     answers.extend(caller.map(|done| (done, outcome)));
                 }
             }
