@@ -3,6 +3,7 @@
 import pathlib
 import shutil
 import sys
+import time
 
 MOSQUITTO = """
 listener {port} 127.0.0.1
@@ -35,10 +36,14 @@ dynamic_filters = true
 """
 
 NATS = """
-server_name: bench
+server_name: bench{number}
 listen: "127.0.0.1:-1"
 jetstream {{ store_dir: "{data}" }}
 mqtt {{ listen: "127.0.0.1:{port}", max_ack_pending: 1000 }}
+"""
+
+NATS_CLUSTER = """
+cluster {{ name: bench, listen: "127.0.0.1:{route}", routes: [{routes}] }}
 """
 
 # name: the program, how to get it, its config
@@ -74,5 +79,22 @@ def command(name: str, folder: pathlib.Path, port: int, mqtt_version: str) -> li
     data.mkdir()
     data.chmod(0o777)  # mosquitto gives up the rights of root.
     section = "v5" if mqtt_version == "5" else "v4"
-    config.write_text(PEERS[name][2].format(port=port, data=data, section=section))
+    config.write_text(PEERS[name][2].format(port=port, data=data, section=section, number=0))
     return [program(name), "-c", str(config)]
+
+
+def nats_cluster_command(folder: pathlib.Path, number: int, port: int, route: int, routes: list[int]) -> list[str]:
+    """Writes the config of one server of a cluster into `folder`, and returns its command line."""
+    config, urls = folder / f"nats-{number}.conf", ", ".join(f'"nats://127.0.0.1:{it}"' for it in routes)
+    own = NATS.format(number=number, port=port, data=folder / f"nats-{number}")
+    config.write_text(own + NATS_CLUSTER.format(route=route, routes=urls))
+    return [program("NATS"), "-c", str(config)]
+
+
+def wait_for_nats_leader(folder: pathlib.Path) -> None:
+    """Waits until a server whose log is in `folder` leads JetStream. Before that, MQTT clients are refused."""
+    deadline = time.monotonic() + 30
+    while not any("new JetStream cluster metadata leader" in log.read_text() for log in folder.glob("nats-*.log")):
+        if time.monotonic() > deadline:
+            sys.exit("the NATS servers have no leader after 30 s")
+        time.sleep(0.1)

@@ -116,8 +116,9 @@ def runs_of(script: str, program: str) -> list[Run]:
             lines = [f"{kind} topics: median of POSITIVE messages" for kind in ("new", "known")]
             return [Run(lines), Run(lines, ["--persistent"])]
         case "nodes.py":
-            rates = "POSITIVE messages per CPU-second on one node, POSITIVE on two"
-            return [Run([*(f"{name}: {rates}" for name, *_ in nodes.SCENARIOS), "on two nodes | POSITIVE us"])]
+            return [Run([*(f"| {name} | POSITIVE |" for name in nodes.LOADS), "persistent session | POSITIVE us"])]
+        case "quotas.py":
+            return [Run([f"QoS {qos}: POSITIVE messages per CPU-second with quotas, POSITIVE without" for qos in "01"])]
         case "scale.py":
             return [Run(scale_lines(), needs="openssl")]
         case "sessions.py":
@@ -127,6 +128,8 @@ def runs_of(script: str, program: str) -> list[Run]:
             return [Run([f"| {name} | {figures} | {events[0]} POSITIVE |" for name, _, _, events in stuck.KINDS])]
         case "tenants.py":
             return [Run([f"{name}: POSITIVE us per message in one tenant, POSITIVE us in" for name in tenants.LOADS])]
+        case "threads.py":
+            return [Run(["| the busiest thread `kv-replicas` | POSITIVE %"])]
     return []
 
 

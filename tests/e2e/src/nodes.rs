@@ -38,12 +38,14 @@ pub fn free_address() -> SocketAddr {
     }
 }
 
-/// The config of a node at `bind`.
+/// The config of a node at `bind`. `BIFRUST_E2E_THREADS` sets its threads for replicas and for links.
 pub fn config(bind: SocketAddr, seeds: &[SocketAddr], expect: Option<usize>, key: &str) -> String {
     let seeds: Vec<String> = seeds.iter().map(|seed| format!("\"{seed}\"")).collect();
     let expect = expect.map_or_else(String::new, |expect| format!("expect = {expect}\n"));
+    let threads = |count| format!("replica_threads = {count}\nlink_threads = {count}\n");
+    let threads = std::env::var("BIFRUST_E2E_THREADS").map_or_else(|_| String::new(), threads);
     format!(
-        "[cluster]\nbind = \"{bind}\"\nkey = \"{key}\"\nseeds = [{}]\n{expect}",
+        "[cluster]\n{threads}bind = \"{bind}\"\nkey = \"{key}\"\nseeds = [{}]\n{expect}",
         seeds.join(", ")
     )
 }

@@ -154,6 +154,9 @@ impl Checks {
         }
         // A replica that has not fetched its first rows knows its keys from an invitation.
         let has_rows = !status.is_installing && status.applied > 0;
+        if status.has_deferred_rows {
+            return Ok(());
+        }
         let looked = self.looked.insert((node, view.range), status.applied);
         let is_due = status.applied.is_multiple_of(self.compares_one_in.max(1));
         if has_rows && is_due && looked != Some(status.applied) {

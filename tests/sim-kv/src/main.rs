@@ -111,12 +111,13 @@ fn seeds_for(
     use bifrust_planted::ranges::Fault;
     let known = match fault {
         Fault::CutPastApplied => 17,
-        Fault::LearnersVote => 24,
         Fault::FollowersSleepOn => 25,
-        Fault::ReadsUnconfirmed => 54,
-        Fault::VoteNotWritten => 76,
-        Fault::ReplacedEntriesStay => 292,
-        Fault::SnapshotOverNewerLog => 1_481,
+        Fault::SnapshotWithoutDeferredRows => 28,
+        Fault::LearnersVote => 65,
+        Fault::VoteNotWritten => 91,
+        Fault::ReadsUnconfirmed => 119,
+        Fault::ReplacedEntriesStay => 419,
+        Fault::SnapshotOverNewerLog => 1_665,
         _ => 0,
     };
     // Only with mixed logs can entries overtake a snapshot.

@@ -249,6 +249,7 @@ fn open_services(
     let damaged = |error: &dyn std::fmt::Display| OpenError::Damaged(error.to_string());
     let events = Events::new(vec![Box::new(Reports(running, ends.outbox.clone()))]);
     let registry = bifrust_registry::sim::open(&ranges).map_err(|error| damaged(&error))?;
+    registry.set_cluster_version(bifrust_retain::Retain::RULES_OUT_FROM);
     // Other tenants make the windows to ranges and nodes small.
     registry.weights().set_contended(seed % 7 == 6);
     let config = bifrust_dist::Config {
@@ -304,9 +305,7 @@ fn connect(services: &Services, ends: &Arc<Ends>, late: &LateAnswers) -> Observe
     dist.bind(live.clone(), durable.clone());
     inbox.share(services.node, ends.clone());
     inbox.bind(ends.mailboxes.clone(), wills.clone());
-    let answering = dict.clone();
-    let answers = move |_, from, question, done| answering.answer(from, question, done);
-    inbox.answer_questions(Arc::new(answers));
+    inbox.answer_claims(dict.clone(), &services.registry);
     let surroundings = Arc::downgrade(ends);
     ends.claims.connect(surroundings);
     dict.share(Arc::new(ends.claims.clone()));

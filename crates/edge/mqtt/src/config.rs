@@ -188,6 +188,9 @@ pub struct Config {
     pub max_queue_bytes: usize,
     /// Maximum bytes per shard of cached match results (the sessions that recent topics lead to).
     pub max_result_bytes: usize,
+    /// Turns off what trades latency for CPU time: passes of broadcasts, pauses of busy workers, acknowledgements that
+    /// wait for others, and workers that run several shards.
+    pub is_low_latency: bool,
 }
 
 impl Default for Config {
@@ -205,6 +208,7 @@ impl Default for Config {
             max_store_bytes: 32 << 20,
             max_queue_bytes: 128 << 20,
             max_result_bytes: 16 << 20,
+            is_low_latency: false,
         }
     }
 }

@@ -98,6 +98,8 @@ pub(crate) struct Context {
     pub(crate) dirty: Vec<u32>,
     pub(crate) broadcasts: Broadcasts,
     pub(crate) must_flush: bool,
+    /// Persistent sessions whose last acknowledgement is stored with the next tick at the latest.
+    pub(crate) held_acknowledgements: Vec<ConnectionId>,
     /// Connections to close after the current operation.
     pub(crate) to_close: Vec<(ConnectionId, Ending)>,
     /// The connection whose packets are being handled.
@@ -187,6 +189,7 @@ impl Context {
             dirty: Vec::new(),
             broadcasts: Broadcasts::default(),
             must_flush: false,
+            held_acknowledgements: Vec::new(),
             to_close: Vec::new(),
             reading: None,
             scheduler: Scheduler::new(weights.clone()),
@@ -249,6 +252,13 @@ impl Context {
 
     pub(crate) fn refresh_clock(&mut self) {
         self.now_ms = u64::try_from(self.edge.time.elapsed().as_millis()).unwrap_or(u64::MAX);
+    }
+
+    /// The stamp of a publish that is being read.
+    #[inline]
+    pub(crate) fn stamp_arrival(&mut self) -> Hlc {
+        let clock = &self.edge.services.clock;
+        clock.stamp_at(*self.arrived_ms.get_or_insert_with(|| clock.now_ms()))
     }
 
     /// The reference to a connection that services use.

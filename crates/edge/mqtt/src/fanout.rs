@@ -32,6 +32,9 @@ use series::Series;
 use unreached::Unreached;
 use writes::Writes;
 
+/// Number of held acknowledgements that are stored without waiting for the tick. More would save little.
+const HELD_ACKNOWLEDGEMENTS_MAX: usize = 64;
+
 /// The connections of a shard, while it works on them.
 pub(crate) struct Fanout<'a> {
     pub(crate) connections: &'a mut Connections,
@@ -193,10 +196,22 @@ impl Fanout<'_> {
             self.cx.dirty = dirty;
             self.cx.dirty.clear();
         }
+        if self.cx.held_acknowledgements.len() >= HELD_ACKNOWLEDGEMENTS_MAX {
+            self.release_acknowledgements();
+        }
         // Mail first, so that other shards can write their broadcasts while this one does.
         self.cx.post_all_outgoing();
         self.flush_broadcasts();
         self.close_marked();
+    }
+
+    /// Stores the acknowledgements that have waited for each other.
+    pub(crate) fn release_acknowledgements(&mut self) {
+        for id in std::mem::take(&mut self.cx.held_acknowledgements) {
+            if let Some(mut client) = self.in_flow(id) {
+                client.delivering().release_acknowledgement();
+            }
+        }
     }
 
     /// Lets the connection in a slot write. If it has ended, the write can be the last thing that it waits for.

@@ -186,6 +186,17 @@ impl Mailboxes {
         mails.clear(); // Not empty if the mailbox is closed.
     }
 
+    /// Adds the publishes of a parcel from another node, which are all of one tenant.
+    pub(crate) fn post_from_node(&self, shard: usize, mails: &mut Vec<Mail>) {
+        let publications = || mails.iter().filter_map(Mail::publication);
+        if let (Some(mailbox), Some(first)) = (self.boxes.get(shard), publications().next()) {
+            let bytes = publications().map(bytes_of).sum();
+            mailbox.of(first.tenant.number).add(mails.len(), bytes);
+            mailbox.all.add(mails.len(), bytes);
+            self.post_all(shard, mails);
+        }
+    }
+
     /// Whether publishers of this tenant must wait before they send more to this shard, because the
     /// tenant has reached its limit, or has a large part of a full mailbox. If so, the shard `from` is woken when
     /// there is room again.
@@ -288,8 +299,8 @@ impl Mailbox {
         if let Some(publication) = mail.publication() {
             let own = self.of(publication.tenant.number);
             let bytes = bytes_of(publication);
-            own.add(bytes);
-            self.all.add(bytes);
+            own.add(1, bytes);
+            self.all.add(1, bytes);
         }
     }
 

@@ -10,6 +10,7 @@ use bifrust_channel::Parcel;
 use bifrust_channel::publishes::Packed;
 use bifrust_dist::{LiveMember, LiveTarget, Matched, MemberId, Pick, Publication, PublishError};
 use bifrust_model::{Hlc, NodeRef, TenantNumber};
+use smallvec::SmallVec;
 
 use crate::mailbox::Then;
 use crate::session::share::Shared;
@@ -31,10 +32,11 @@ pub trait OtherNodes: Send + Sync {
     /// `done` gets whether their publishers [may be acknowledged](bifrust_channel::debts).
     fn publish(&self, to: NodeRef, parcels: Vec<Packed>, done: Then<bool>);
 
-    /// Sends a message for a member of a group to a node.
+    /// Sends messages for members of groups to a node.
     fn hand_over(&self, to: NodeRef, parcel: Parcel, done: Then<Handed>);
 
-    /// Whether all nodes recognise a repeated message by its routing key. Those of release a8edb4e do not.
+    /// Whether all nodes recognise a repeated message by its routing key, and take several messages for a member in one
+    /// parcel. Those of release a8edb4e do neither.
     fn recognise_repeats(&self) -> bool;
 
     /// Whether this incarnation of a node runs.
@@ -64,8 +66,8 @@ pub trait OtherNodes: Send + Sync {
 /// The receivers of a publish on other nodes.
 #[derive(Default)]
 pub(crate) struct Elsewhere {
-    pub(crate) live: Vec<LiveTarget>,
-    pub(crate) members: Vec<(LiveMember, Shared)>,
+    pub(crate) live: SmallVec<[LiveTarget; 2]>,
+    pub(crate) members: SmallVec<[(LiveMember, Shared); 1]>,
 }
 
 impl Elsewhere {

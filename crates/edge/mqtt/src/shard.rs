@@ -8,14 +8,17 @@ pub(crate) mod set;
 mod sweep;
 mod tick;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bifrust_transport::epoll::Epoll;
 
 use crate::connection::table::Connections;
 use crate::context::Context;
+use crate::context::timer::Timer;
 use crate::edge::Edge;
 use crate::fanout::{Fanout, Transit};
+use crate::id::ConnectionId;
 use crate::mailbox::Mail;
 use mail::Post;
 use read::Reader;
@@ -29,6 +32,8 @@ pub(crate) struct Shard {
     transit: Transit,
     post: Post,
     sweeps: Sweeps,
+    /// Timers that have fired and wait for a turn.
+    due_timers: VecDeque<(ConnectionId, Timer)>,
     /// Since the worker last measured its load.
     pub(crate) reports: Reports,
     /// Whether the shard has read, and has not written yet.
@@ -43,6 +48,7 @@ impl Shard {
             transit: Transit::default(),
             post: Post::default(),
             sweeps: Sweeps::default(),
+            due_timers: VecDeque::new(),
             reports: Reports::default(),
             is_in_turn: false,
         };

@@ -1,7 +1,7 @@
 //! A connection in memory. Towards the shard it behaves like a non-blocking TCP socket of Linux with edge-triggered
 //! reports, so a shard that misses a report hangs here too.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSlice};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -22,7 +22,14 @@ pub struct ServerEnd {
 
 /// The reports that the shards have not got yet, in the order of their causes. It stands for an epoll instance.
 #[derive(Clone, Default)]
-pub struct Reports(Arc<Mutex<Vec<(Source, EventFlags)>>>);
+pub struct Reports(Arc<Mutex<Waiting>>);
+
+/// Reports by their numbers.
+#[derive(Default)]
+struct Waiting {
+    reports: BTreeMap<u64, (Source, EventFlags)>,
+    last_number: u64,
+}
 
 struct Pipe {
     state: Mutex<State>,
@@ -37,6 +44,8 @@ struct State {
     room: usize,
     /// Set while a shard serves the connection.
     source: Option<Source>,
+    /// The number of its last report, which may have been taken; 0 before the first.
+    report: u64,
     has_write_reports: bool,
     /// Whether a write has found no room since the last report of room.
     was_full: bool,
@@ -64,12 +73,13 @@ impl Reports {
 
     /// Whether no report waits.
     pub fn is_empty(&self) -> bool {
-        lock(&self.0).is_empty()
+        lock(&self.0).reports.is_empty()
     }
 
     /// Takes the reports.
     pub fn take(&self) -> Vec<(Source, EventFlags)> {
-        std::mem::take(&mut lock(&self.0))
+        let reports = std::mem::take(&mut lock(&self.0).reports);
+        reports.into_values().collect()
     }
 }
 
@@ -101,11 +111,12 @@ impl Pipe {
         let Some(source) = state.source.filter(|_| !flags.is_empty()) else {
             return;
         };
-        let mut reports = lock(&self.reports.0);
-        match reports.iter_mut().find(|(of, _)| *of == source) {
-            Some((_, reported)) => *reported = flags,
-            None => reports.push((source, flags)),
+        let mut waiting = lock(&self.reports.0);
+        if !waiting.reports.contains_key(&state.report) {
+            waiting.last_number += 1;
+            state.report = waiting.last_number;
         }
+        waiting.reports.insert(state.report, (source, flags));
     }
 
     /// Takes as many bytes for the client as there is room for.
@@ -237,7 +248,8 @@ impl Drop for ServerEnd {
     fn drop(&mut self) {
         self.shutdown();
         // The next connection in this slot must not get the reports of this one.
-        let source = lock(&self.pipe.state).source.take();
-        lock(&self.pipe.reports.0).retain(|(of, _)| Some(*of) != source);
+        let mut state = lock(&self.pipe.state);
+        state.source = None;
+        lock(&self.pipe.reports.0).reports.remove(&state.report);
     }
 }

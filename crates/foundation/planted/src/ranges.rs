@@ -62,6 +62,12 @@ pub enum Fault {
     StreamsNotWritten,
     /// A snapshot does not say which commands of each stream were applied.
     SnapshotWithoutStreams,
+    /// A replica permits a read while rows are deferred.
+    DeferredRowsUnread,
+    /// A replica stores the index of an entry whose rows are deferred as applied.
+    DeferredRowsCounted,
+    /// A snapshot lacks the rows that are deferred.
+    SnapshotWithoutDeferredRows,
     /// A sender reports a command as not applied although a node may still apply it.
     DoubtForgotten,
     /// A queue stores a message again when its publisher sends it again.
@@ -140,7 +146,7 @@ pub enum Fault {
 
 impl Fault {
     /// All faults that the simulation of ranges has to find.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 36] = [
         Self::AnswersBeforeSync,
         Self::AnswersOvertakeSync,
         Self::VoteNotWritten,
@@ -174,6 +180,9 @@ impl Fault {
         Self::MessagesTakenAgain,
         Self::OlderMessagesWin,
         Self::RemovalsForgotten,
+        Self::DeferredRowsUnread,
+        Self::DeferredRowsCounted,
+        Self::SnapshotWithoutDeferredRows,
     ];
 
     /// Those of services on several nodes, which the simulation of ranges cannot notice.

@@ -174,6 +174,15 @@ impl Assembly<'_> {
         })
     }
 
+    /// The threads for replicas, and those for links.
+    fn cluster_threads(&self) -> (usize, usize) {
+        let (replicas, links) = Machine::of_process().cluster_threads();
+        (
+            size(self.values.number(keys::CLUSTER_REPLICA_THREADS, replicas)),
+            size(self.values.number(keys::CLUSTER_LINK_THREADS, links)),
+        )
+    }
+
     fn memory(&mut self, limit: u64, shards: usize) -> Memory {
         let mut memory = Memory::divide(limit, shards);
         let blocks = self.values.number(keys::STORAGE_CACHE_BYTES, memory.blocks);

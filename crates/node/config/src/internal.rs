@@ -4,6 +4,7 @@
 //! re-export these functions, except [`is_temporary`].
 
 use std::collections::{BTreeMap, HashMap};
+use std::num::NonZeroUsize;
 
 use bifrust_model::TenantName;
 use bifrust_mqtt::Habits;
@@ -79,6 +80,21 @@ pub fn tenant_api(config: &Config) -> Option<std::net::SocketAddr> {
 /// The node's zone, in lower case.
 pub fn zone(config: &Config) -> Option<&str> {
     config.chains.zone.as_deref()
+}
+
+/// The most threads that run the node's replicas.
+pub fn replica_threads(config: &Config) -> NonZeroUsize {
+    NonZeroUsize::new(config.chains.cluster_threads.0).unwrap_or(NonZeroUsize::MIN)
+}
+
+/// The threads that read the links to other nodes.
+pub fn link_threads(config: &Config) -> usize {
+    config.chains.cluster_threads.1
+}
+
+/// Whether the node does without the waits that save CPU time.
+pub fn is_low_latency(config: &Config) -> bool {
+    config.chains.is_low_latency
 }
 
 /// The event sinks and the OTLP export.

@@ -139,6 +139,11 @@ impl Machine {
         self.cores.min(limit / LIMIT_PER_SHARD).clamp(1, SHARDS_MAX)
     }
 
+    /// The number of threads for replicas, and that for links.
+    pub(crate) fn cluster_threads(self) -> (u64, u64) {
+        ((self.cores / 2).clamp(1, 16), (self.cores / 8).clamp(1, 4))
+    }
+
     /// The number of threads that hash passwords.
     pub(crate) fn hashing_threads(self) -> u64 {
         let by_memory = (self.bytes).map_or(u64::MAX, |bytes| bytes / HASH_PART / HASH_BYTES);

@@ -46,6 +46,7 @@ pub(crate) use self::surroundings::WhenEnded;
 use self::surroundings::{Links, Messages, Surroundings};
 use crate::config::{self, ClusterFiles};
 use crate::error::StartError;
+use crate::sharing::Runtime;
 
 /// Time between two updates of the cluster metrics and checks whether this node is alone.
 const LOOK: Duration = Duration::from_secs(1);
@@ -93,6 +94,8 @@ pub(crate) struct Part {
     address: SocketAddr,
     stop: Option<oneshot::Sender<Duration>>,
     thread: Option<JoinHandle<()>>,
+    /// Empty if that thread serves the links too.
+    _link_threads: Vec<Runtime>,
 }
 
 /// What the rest of the node provides to [`Part::start`].
@@ -111,6 +114,8 @@ pub(crate) struct Around<'a> {
     pub(crate) accepts_loss: bool,
     pub(crate) fingerprints: Fingerprints,
     pub(crate) weights: Weights,
+    /// Number of threads that read the links.
+    pub(crate) link_threads: usize,
 }
 
 /// What runs on the cluster thread.
@@ -139,7 +144,17 @@ impl Part {
             .enable_all()
             .build()
             .map_err(io)?;
-        let opened = runtime.block_on(open(config, certificates, around, runtime.handle()))?;
+        let numbers = (0..around.link_threads).filter(|_| around.link_threads > 1);
+        let link_threads = numbers.map(|number| Runtime::start(&format!("links-{number}")));
+        let link_threads = link_threads.collect::<io::Result<Vec<_>>>().map_err(io)?;
+        let opening = open(
+            config,
+            certificates,
+            around,
+            runtime.handle(),
+            &link_threads,
+        );
+        let opened = runtime.block_on(opening)?;
         let (cluster, address) = (opened.cluster.clone(), opened.address);
         let rpc = opened.rpc.clone();
         let (stop, stopped) = oneshot::channel();
@@ -153,6 +168,7 @@ impl Part {
             address,
             stop: Some(stop),
             thread: Some(thread),
+            _link_threads: link_threads,
         })
     }
 
@@ -230,6 +246,7 @@ async fn open(
     certificates: Option<Certificates>,
     around: Around<'_>,
     runtime: &tokio::runtime::Handle,
+    link_threads: &[Runtime],
 ) -> Result<Opened, StartError> {
     let named = ClusterId::new(around.store.manifest().cluster_id.0);
     let files =
@@ -254,6 +271,7 @@ async fn open(
         runtime: runtime.clone(),
     })
     .map_err(ClusterError::from)?;
+    rpc.spread_over(link_threads.iter().map(|it| it.handle.clone()).collect());
     let (socket, bound) = bind(&rpc, config.bind).await?;
     let advertised = match config.advertise.port() {
         0 => SocketAddr::new(config.advertise.ip(), bound.port()),

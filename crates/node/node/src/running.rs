@@ -168,6 +168,7 @@ impl RunningNode {
             shares_data,
             accepts_loss,
             weights: self.weights.clone(),
+            link_threads: bifrust_config::internal::link_threads(config),
             fingerprints: Arc::new(move || {
                 let users = parts.passwords.get().map(|users| users.fingerprint());
                 [users.unwrap_or_default(), settings.fingerprint(), chains]

@@ -228,9 +228,9 @@ impl Sharing {
             when_ended,
         ));
         services.inbox.share(self.node, self.clone());
-        let dict = services.dict.clone();
-        let answers = move |_, from, question, done| dict.answer(from, question, done);
-        services.inbox.answer_questions(Arc::new(answers));
+        services
+            .inbox
+            .answer_claims(services.dict.clone(), &services.registry);
         let own: Weak<Self> = self.own.clone();
         self.claims.connect(own);
         services.dict.share(Arc::new(self.claims.clone()));

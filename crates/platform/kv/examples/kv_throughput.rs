@@ -33,6 +33,7 @@ struct Replicas {
 }
 
 /// Messages are function calls, after encoding and decoding.
+#[derive(Clone)]
 struct Calls(NodeId, Arc<OnceLock<BTreeMap<NodeId, Driver>>>);
 
 impl Links for Calls {

@@ -2,7 +2,6 @@
 //! write: its log entry, and the rows that it changes unless these are deferred.
 
 pub(crate) mod client;
-mod deferral;
 pub(crate) mod log;
 pub(crate) mod node;
 pub(crate) mod range;

@@ -10,9 +10,11 @@ use bifrust_fair_queue::Weights;
 /// next start.
 #[derive(Clone)]
 pub struct Config {
-    /// Threads that apply commands; the ranges are spread over them. More threads than ranges or
+    /// Threads that apply commands on a node without a cluster; the ranges are spread over them. More threads than ranges or
     /// cores bring nothing. Sane: 1 to 8.
     pub workers: NonZeroUsize,
+    /// Threads that run the replicas of a node in a cluster. All but the first work only under load.
+    pub drivers: NonZeroUsize,
     /// Threads that run queries. With more threads, fewer quick queries wait behind slow scans.
     /// Sane: 1 to 8.
     pub readers: NonZeroUsize,
@@ -111,6 +113,7 @@ impl Default for Config {
         const TWO: NonZeroUsize = NonZeroUsize::new(2).expect("2 is not 0");
         Self {
             workers: TWO,
+            drivers: NonZeroUsize::MIN,
             readers: TWO,
             queue_commands_max: 65_536,
             queue_bytes_max: 128 * 1024 * 1024,
@@ -134,6 +137,7 @@ impl fmt::Debug for Config {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Config")
             .field("workers", &self.workers)
+            .field("drivers", &self.drivers)
             .field("readers", &self.readers)
             .field("queue_commands_max", &self.queue_commands_max)
             .field("queue_bytes_max", &self.queue_bytes_max)

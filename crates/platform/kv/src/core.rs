@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bifrust_model::NodeId;
 use bifrust_storage::WriteBatch;
@@ -20,9 +21,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::counts::Counters;
 use crate::descriptor::Descriptor;
 use crate::group::{Body, Message};
-use crate::replica::{AfterTurn, Disk, Driven, Output, Stopped, Wake};
+use crate::replica::{AfterTurn, Driven, Wake};
 use crate::rows::meta;
-use crate::{Bounds, ChangeError, Config, Hashing, RangeId, Replica, Role, SplitError, Status};
+use crate::{Bounds, ChangeError, Config, RangeId, Replica, Role, SplitError, Status};
 
 mod checks;
 mod eras;
@@ -35,6 +36,7 @@ mod services;
 mod size;
 mod sleep;
 mod survey;
+mod turn;
 
 pub use checks::{ChecksSummary, RangeChecks};
 pub use event::Event;
@@ -43,6 +45,7 @@ pub use recovery::Intent;
 pub use repair::{RepairError, RepairState};
 pub use report::{RecoveryError, RecoveryReport, Survivor};
 pub use survey::RangeInfo;
+pub use turn::{ReplicaTurn, Work};
 
 use checks::Checks;
 use eras::Arrivals;
@@ -64,7 +67,7 @@ pub struct Core {
     /// Number of the last batch; each turn writes one.
     batch_number: u64,
     /// Bytes of snapshot rows that replicas may still write or remove before the next tick.
-    copy_bytes_left: usize,
+    copy_bytes_left: Arc<AtomicUsize>,
     /// Number of replicas that were awake at the last tick.
     awake: usize,
     /// Replicas that wait for the sync of a turn, oldest turn first.
@@ -89,33 +92,6 @@ pub struct Core {
     counters: Arc<Counters>,
 }
 
-/// What a turn of all replicas produces. The driver sends the messages, writes the batch and then
-/// calls [`Work::finish`].
-pub struct Work {
-    /// Number of the batch, for [`Core::handle_synced`].
-    pub number: u64,
-    /// To be written before the next turn.
-    pub batch: WriteBatch,
-    /// Whether the batch has to be synced, followed by [`Core::handle_synced`].
-    pub needs_sync: bool,
-    /// To be sent. A message may be lost, delayed or duplicated.
-    pub messages: Vec<(NodeId, Message)>,
-    /// Events for the operator.
-    pub events: Vec<Event>,
-    /// Rows to be hashed, followed by [`Core::handle_hashed`]. Each replaces earlier ones of its range.
-    pub hashings: Vec<Hashing>,
-    then: Vec<Box<dyn FnOnce() + Send>>,
-}
-
-impl Work {
-    /// Delivers replies and effects. To be called once the batch can be read.
-    pub fn finish(self) {
-        for then in self.then {
-            then();
-        }
-    }
-}
-
 impl Core {
     /// The core of `node`, without replicas. The seed has to differ between starts of the node;
     /// other nodes may have the same one.
@@ -124,7 +100,7 @@ impl Core {
         let seed = xxh3_64_with_seed(&node.0.to_be_bytes(), seed);
         Self {
             node,
-            copy_bytes_left: config.replication.copy_bytes_per_tick,
+            copy_bytes_left: Arc::new(config.replication.copy_bytes_per_tick.into()),
             awake: 0,
             config: Arc::new(config),
             seed,
@@ -147,6 +123,11 @@ impl Core {
             events: Vec::new(),
             counters: Arc::default(),
         }
+    }
+
+    /// The settings of the ranges.
+    pub(crate) fn config(&self) -> &Config {
+        &self.config
     }
 
     /// Counts the commands that the replicas apply as leaders.
@@ -196,7 +177,8 @@ impl Core {
         self.tick_inquiries();
         self.tick_sizes();
         self.tick_early_requests();
-        self.copy_bytes_left = self.config.replication.copy_bytes_per_tick;
+        let copy_bytes = self.config.replication.copy_bytes_per_tick;
+        self.copy_bytes_left.store(copy_bytes, Ordering::Relaxed);
         let awake = self.sleepers.awake();
         self.awake = awake.len();
         for range in awake {
@@ -216,6 +198,12 @@ impl Core {
             }
         }
         self.recovered(batch_number);
+    }
+
+    /// Has the range's deferred rows stored in the next turn, for a reader of the whole store. Returns the index of the
+    /// last entry whose rows are stored already; `None` if the range is not here.
+    pub fn store_rows(&mut self, range: RangeId) -> Option<u64> {
+        self.with(range, |replica| replica.store_rows())
     }
 
     /// Makes another replica the leader of the range, if the one here leads and is not
@@ -281,93 +269,6 @@ impl Core {
         joins || says || !self.due.is_empty()
     }
 
-    /// Gives a turn to each replica that has work to do.
-    pub fn turn(&mut self, disk: &dyn Disk) -> Work {
-        self.batch_number += 1;
-        let number = self.batch_number;
-        let mut work = Work {
-            number,
-            batch: WriteBatch::new(),
-            needs_sync: false,
-            messages: std::mem::take(&mut self.sleepers.heartbeats),
-            events: Vec::new(),
-            hashings: Vec::new(),
-            then: Vec::new(),
-        };
-        let mut waiting = Vec::new();
-        self.join(disk.read(), &mut work.batch);
-        self.answer_vote_requests(disk.read(), &mut work.messages);
-        self.recover_due(disk.read(), &mut work);
-        self.measure(disk.read());
-        for range in std::mem::take(&mut self.due) {
-            let mut out = Output {
-                copy_bytes_left: self.copy_bytes_left,
-                log_bytes_held: self.config.replication.log_bytes_held / self.awake.max(1),
-                ..Output::default()
-            };
-            let next = self.with(range, |replica| {
-                let next = replica.turn(number, disk, &mut out)?;
-                // Checked for each range: the engine would refuse the batch of all ranges together.
-                out.batch.check()?;
-                Ok::<_, Stopped>(next)
-            });
-            self.copy_bytes_left = out.copy_bytes_left;
-            if let Some(Ok(next)) = next {
-                self.note_sleep(range, next);
-            }
-            match next {
-                Some(Ok(AfterTurn::Idle | AfterTurn::Asleep)) => {
-                    self.due.remove(&range);
-                }
-                Some(Ok(AfterTurn::More)) => {}
-                Some(Ok(AfterTurn::Deleted)) => {
-                    self.replicas.remove(&range);
-                    self.sleepers.forget(range);
-                    self.due.remove(&range);
-                    self.forget(range);
-                    self.checks.forget(range);
-                    self.repairs.forget(range);
-                    self.events.push(Event::Deleted(range));
-                }
-                Some(Err(error)) => {
-                    self.stop(range, error.to_string());
-                    continue;
-                }
-                None => continue, // A turn that panicked leaves no output.
-            }
-            if out.needs_sync {
-                waiting.push(range);
-            }
-            self.collect(range, out, &mut work);
-        }
-        self.note_ranges(&mut work.batch);
-        self.checks.flush(&mut work);
-        if !waiting.is_empty() {
-            work.needs_sync = true;
-            self.unsynced.push_back((number, waiting));
-        }
-        work.events = std::mem::take(&mut self.events);
-        let mismatches = work.events.iter().filter(|one| one.is_log_mismatch());
-        mismatches.for_each(|_| self.counters.log_mismatch());
-        work
-    }
-
-    /// Adds what a replica's turn has produced to the work of all.
-    fn collect(&mut self, range: RangeId, mut out: Output, work: &mut Work) {
-        work.batch.append(&mut out.batch);
-        work.messages.append(&mut out.messages);
-        work.then.append(&mut out.then);
-        self.events.append(&mut out.events);
-        out.applied
-            .iter()
-            .for_each(|commands| self.counters.batch(*commands));
-        self.register_split(range, out.split_off);
-        if let Some(hashing) = out.hashing {
-            self.begin_comparison(&hashing);
-            work.hashings.push(hashing);
-        }
-    }
-
     /// State of the range's replica; `None` if it is not here, or has stopped.
     pub fn status(&self, range: RangeId) -> Option<Status> {
         self.replicas.get(&range).map(|replica| replica.status())
@@ -383,18 +284,13 @@ impl Core {
     /// Runs `act` on a replica, which then gets a turn. A panic stops this replica alone.
     fn with<T>(&mut self, range: RangeId, act: impl FnOnce(&mut dyn Driven) -> T) -> Option<T> {
         let replica = self.replicas.get_mut(&range)?;
-        match catch_unwind(AssertUnwindSafe(|| act(&mut **replica))) {
+        match unless_panic(|| act(&mut **replica)) {
             Ok(done) => {
                 self.due.insert(range);
                 Some(done)
             }
-            Err(panic) => {
-                let text = panic.downcast_ref::<String>().map(String::as_str);
-                let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-                self.stop(
-                    range,
-                    format!("the replica panicked: {}", text.unwrap_or("")),
-                );
+            Err(why) => {
+                self.stop(range, why);
                 None
             }
         }
@@ -409,6 +305,15 @@ impl Core {
         self.sleepers.forget(range);
         self.events.push(Event::Stopped { range, why });
     }
+}
+
+/// Runs code of a replica. Returns the reason to stop the replica if it panics.
+fn unless_panic<T>(act: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(act)).map_err(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+        format!("the replica panicked: {}", text.unwrap_or(""))
+    })
 }
 
 #[cfg(test)]

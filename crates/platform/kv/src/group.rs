@@ -267,11 +267,16 @@ impl Group {
         })
     }
 
+    /// Whether this replica leads, and has committed entries since it last told the followers.
+    pub(crate) fn has_untold_commit(&self) -> bool {
+        self.leads() && self.state().commit > self.commit_told
+    }
+
     /// Tells the followers the commit index if the whole log is committed. To be called when no
     /// entry follows soon, because each entry tells them as well.
     pub(crate) fn tell_commit(&mut self) {
         let commit = self.state().commit;
-        if self.leads() && commit > self.commit_told && commit == self.last_index() {
+        if self.has_untold_commit() && commit == self.last_index() {
             self.commit_told = commit;
             self.raw.raft.bcast_append();
         }

@@ -27,7 +27,6 @@
 //! | `shell` | threads, links between nodes, and the router that reaches the leader of a key |
 //! | `balance` | what leaders do by themselves: replace lost replicas, spread leaders, split large ranges |
 //! | `backup` | all ranges of a node as a stream of bytes, and back |
-//! | `wakes` | wakes another thread after a burst of commands or replies, not after each |
 //! | `testing` | a harness for unit tests of coprocessors |
 //!
 //! # A command on a node without a cluster
@@ -36,7 +35,7 @@
 //! 2. `alone/worker.rs` wakes; `alone/range_task.rs` takes a batch of commands, in which tenants have
 //!    their turns (`queue.rs`).
 //! 3. `alone/range.rs` applies them over `rows.rs` and adds one log entry and the applied index.
-//!    All of it is one write. Short-lived rows may wait in memory instead (`alone/deferral.rs`).
+//!    All of it is one write. Short-lived rows may wait in memory instead (`rows/deferral.rs`).
 //! 4. The write is visible at once: `Applied` replies leave. After the sync follow effects and
 //!    `Durable` replies.
 //!
@@ -87,18 +86,20 @@ mod summary;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod timekeeper;
-mod wakes;
 mod wire;
 
 pub use balance::balancer::Balancer;
 pub use balance::load::{Hosted, Placement, Shares, Stores, hosting_row};
 pub use balance::rulebook::RuleBook;
+pub use bifrust_rpc::{gather_wakes, wake};
 pub use check::{Compared, Comparison, Comparisons, Digest, Hashing, Round};
 pub use clock::{Clock, Clocks};
 pub use config::{Config, Replication};
 pub use coprocessor::{Ack, Coprocessor, Then};
 pub use core::{ChecksSummary, RangeChecks, RepairError, RepairState};
-pub use core::{Core, Event, Intent, RangeInfo, RecoveryError, RecoveryReport, Survivor, Work};
+pub use core::{
+    Core, Event, Intent, RangeInfo, RecoveryError, RecoveryReport, ReplicaTurn, Survivor, Work,
+};
 pub use counts::Counts;
 pub use descriptor::{ChangeError, RangeId, Replica, Role, SplitError};
 pub use error::{ExecuteError, OpenError, QueryError};
@@ -120,7 +121,6 @@ pub use shell::router::{Router, Scanned};
 pub use shell::server::{CallHandler, Server};
 pub use summary::RangeSummary;
 pub use timekeeper::Timekeeper;
-pub use wakes::{gather_wakes, wake};
 pub use wire::Wire;
 
 use bifrust_model::TenantNumber;

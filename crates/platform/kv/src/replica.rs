@@ -23,6 +23,7 @@ use crate::{Config, Coprocessor, Hashing, OpenError, group};
 
 mod apply;
 mod check;
+mod deferred;
 mod frame;
 mod handle;
 mod incoming;
@@ -42,6 +43,7 @@ pub use handle::Handle;
 pub(crate) use install::is_under_way as is_installing;
 pub(crate) use outgoing::RowRecord;
 
+use deferred::Deferred;
 use incoming::Incoming;
 use install::Resume;
 use leadership::Leadership;
@@ -85,6 +87,9 @@ pub(crate) trait Driven: Send {
 
     /// Ends the replica's sleep.
     fn wake(&mut self, why: Wake);
+
+    /// Has deferred rows stored in the next turn. Returns the index of the last entry whose rows are stored already.
+    fn store_rows(&mut self) -> u64;
 
     /// Makes another replica the leader.
     fn transfer(&mut self, to: u64);
@@ -211,8 +216,10 @@ pub struct Status {
     pub leader: Option<u64>,
     /// Commit index, as far as the replica knows.
     pub commit: u64,
-    /// Index of the last entry whose changes are in the rows.
+    /// Index of the last entry that it has applied.
     pub applied: u64,
+    /// Whether the store lacks rows of applied entries, which are deferred.
+    pub has_deferred_rows: bool,
     /// Index of the last log entry.
     pub last: u64,
     /// Term of that entry.
@@ -254,8 +261,12 @@ pub(crate) struct Replica<C: Coprocessor> {
     proposed: VecDeque<Proposed<C>>,
     reads: Reads,
     sleep: Sleep,
-    /// Position of the last entry whose changes are in the rows, or will be after this turn.
+    /// Position of the last entry whose changes are in the rows or deferred, or will be after this turn.
     applied: Position,
+    deferred: Deferred,
+    /// Whether followers have to learn the commit index without waiting for the next entry. They need not hurry
+    /// to apply commands, so after those this is set only by a tick.
+    is_commit_urgent: bool,
     /// Index and content of the check entry that the last turn has applied.
     applied_check: Option<(u64, Check)>,
     /// The commands that were applied of each stream, as of that entry.
@@ -328,12 +339,23 @@ impl<C: Coprocessor> Replica<C> {
             || self.is_obsolete
             || self.applied_check.is_some()
             || self.has_gathered()
+            || self.has_unasked_reads()
+            || self.is_piece_wanted()
+            || self.must_catch_up()
             || !self.messages.is_empty()
             || !self.node_messages.is_empty();
         if has_more {
             AfterTurn::More
         } else {
             AfterTurn::Idle
+        }
+    }
+
+    /// Tells the followers an urgent commit index, unless the next entry will.
+    fn tell_commit(&mut self) {
+        if self.is_commit_urgent && !self.has_gathered() {
+            self.group.tell_commit();
+            self.is_commit_urgent = self.group.has_untold_commit();
         }
     }
 
@@ -405,6 +427,9 @@ impl<C: Coprocessor> Driven for Replica<C> {
                 gives_up = !self.campaigns_at_once;
             }
         }
+        self.deferred.tick();
+        self.is_commit_urgent = self.group.has_untold_commit();
+        self.tell_commit();
         self.tick_unsynced();
         self.tick_members();
         self.tick_outgoing();
@@ -447,8 +472,9 @@ impl<C: Coprocessor> Driven for Replica<C> {
         if let Some(ready) = self.group.ready() {
             self.perform(number, ready, read, out)?;
         }
-        if !self.has_gathered() {
-            self.group.tell_commit();
+        self.tell_commit();
+        if self.must_catch_up() {
+            self.catch_up(out);
         }
         self.permit_reads(out);
         Ok(self.sleep_or(self.next_turn(), out))
@@ -471,6 +497,11 @@ impl<C: Coprocessor> Driven for Replica<C> {
 
     fn wake(&mut self, why: Wake) {
         self.wake_up(why);
+    }
+
+    fn store_rows(&mut self) -> u64 {
+        self.deferred.await_rows();
+        self.progress.applied
     }
 
     fn transfer(&mut self, to: u64) {
@@ -551,6 +582,7 @@ impl<C: Coprocessor> Driven for Replica<C> {
             leader: self.group.leader().filter(|_| silent_for.is_none()),
             commit,
             applied: self.applied.index,
+            has_deferred_rows: self.deferred.has_rows(),
             last: self.group.last_index(),
             last_term: self.group.last().term,
             ticks_without_leader: match self.group.leader() {

@@ -241,11 +241,7 @@ impl Node {
             ranges: Arc::new(router.clone()),
             coverage: Arc::new(router.clone()),
         });
-        let leaders = Routed {
-            router,
-            server,
-            runtime: others.runtime.clone(),
-        };
+        let leaders = Routed { router, server };
         Ok(Client::new(leaders, owner.counters.clone()))
     }
 

@@ -3,6 +3,7 @@
 
 pub(crate) mod bounds;
 pub(crate) mod changes;
+pub(crate) mod deferral;
 pub(crate) mod log;
 pub(crate) mod loss;
 pub(crate) mod meta;

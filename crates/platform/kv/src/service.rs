@@ -355,7 +355,12 @@ where
 
     /// Asks the service itself on the node that leads the range of `key`, which may be this one. Fails if this node
     /// shares no ranges: then the caller knows all that there is to know.
-    pub fn call(&self, key: &[u8], question: Bytes, done: Then<Result<Bytes, QueryError>>) {
+    pub fn call(
+        &self,
+        key: &[u8],
+        question: Bytes,
+        done: Then<Result<InRange<Bytes>, QueryError>>,
+    ) {
         match &self.0 {
             Path::Alone(_) => done(Err(QueryError::Failed)),
             Path::Replicated(client) => client.call(Bytes::copy_from_slice(key), question, done),

@@ -29,6 +29,7 @@ mod service;
 mod shell;
 mod socket;
 mod tls;
+mod wakes;
 
 pub use config::{Config, Encryption};
 pub use error::{CallError, LinkError, Status};
@@ -41,3 +42,4 @@ pub use rpc::{Rpc, Setup, SetupError};
 pub use service::{HeldCredit, MessageCredit, NodeClock, Reply, Request, Service};
 pub use socket::{Segments, Socket};
 pub use tls::{Certificates, TlsError};
+pub use wakes::{gather_wakes, wake};

@@ -2,6 +2,7 @@
 
 mod absent;
 pub(crate) mod cluster_link;
+mod threads;
 
 use std::future::Future;
 use std::io;
@@ -29,6 +30,8 @@ use crate::node::Node;
 use crate::service::{NodeClock, Service};
 use crate::shell::{self, Clock, Dispatcher, LinkHandle};
 use crate::tls::{Tls, TlsError};
+
+use threads::LinkThreads;
 
 /// What [`Rpc::new`] needs.
 pub struct Setup {
@@ -71,6 +74,7 @@ pub(crate) struct Inner {
     tls: Option<Tls>,
     observer: Arc<dyn Observer>,
     runtime: Handle,
+    link_threads: OnceLock<LinkThreads>,
     peers: Mutex<HashMap<NodeRef, Arc<PeerLinks>>>,
     accepted: Mutex<Slab<Arc<LinkHandle>>>,
     tasks: Mutex<JoinSet<()>>,
@@ -133,7 +137,7 @@ impl Rpc {
         let inner = Inner {
             clock: Clock::new(),
             dispatcher: Dispatcher {
-                clock: OnceLock::new(),
+                clock: Arc::default(),
                 services: ArcSwap::default(),
                 metrics: Metrics::new(&*meters),
             },
@@ -143,6 +147,7 @@ impl Rpc {
             tls,
             observer,
             runtime,
+            link_threads: OnceLock::new(),
             peers: Mutex::default(),
             accepted: Mutex::default(),
             tasks: Mutex::default(),
@@ -156,6 +161,11 @@ impl Rpc {
         Ok(Self {
             inner: Arc::new(inner),
         })
+    }
+
+    /// Divides all later links among these runtimes, instead of serving them on that of the [`Setup`]. Call this once.
+    pub fn spread_over(&self, runtimes: Vec<Handle>) {
+        let _ = self.inner.link_threads.set(LinkThreads::new(runtimes));
     }
 
     /// Accepts links from other nodes. Returns the address, with the port that the system chose if
@@ -313,16 +323,31 @@ impl Inner {
         peers.insert(node, peer.clone());
         drop(peers);
         for link in &peer.links {
-            self.spawn(shell::dial(self.clone(), peer.clone(), link.clone()));
+            self.spawn_link(shell::dial(self.clone(), peer.clone(), link.clone()));
         }
         Ok(peer)
     }
 
     /// Starts a task that ends when the node stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_on(&self.runtime, task);
+    }
+
+    /// The same for the task of a link.
+    pub(crate) fn spawn_link(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let Some(counted) = self.link_threads.get().and_then(LinkThreads::take_emptiest) else {
+            return self.spawn(task);
+        };
+        self.spawn_on(&Handle::clone(&counted), async move {
+            task.await;
+            drop(counted);
+        });
+    }
+
+    fn spawn_on(&self, runtime: &Handle, task: impl Future<Output = ()> + Send + 'static) {
         let mut tasks = lock(&self.tasks);
         while tasks.try_join_next().is_some() {}
-        tasks.spawn_on(task, &self.runtime);
+        tasks.spawn_on(task, runtime);
     }
 
     pub(crate) fn identity(&self) -> Identity {

@@ -3,11 +3,12 @@
 mod accept;
 mod connection;
 mod dial;
+mod stream;
 mod wire;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::task::Waker;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::task::{Wake, Waker};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -18,11 +19,13 @@ use crate::config::Config;
 use crate::error::{CallError, Status};
 use crate::link::{Body, Effect, Incoming, Link};
 use crate::metrics::Metrics;
-use crate::service::{MessageCredit, NodeClock, Reply, Request, Service};
+use crate::service::{MessageCredit, Reply, Request, Service};
+use crate::wakes::{gather_wakes, wake};
 
 pub(crate) use accept::accept;
 pub(crate) use connection::Ended;
 pub(crate) use dial::{dial, identify};
+use stream::{ClockSlot, Stream};
 
 /// Called with the result of a request.
 pub(crate) type Waiter = Box<dyn FnOnce(Result<Body, CallError>) + Send>;
@@ -68,8 +71,12 @@ pub(crate) struct Core {
     pub(crate) link: Link<Waiter>,
     /// Wakes the task of the link.
     task: Option<Waker>,
-    /// Whether the task must be woken after a change.
+    /// Whether the task waits. Otherwise it sees each change by itself.
     is_asleep: bool,
+    /// The connection that the task serves; dangling without one.
+    stream: Weak<Mutex<Stream>>,
+    /// When a timer wakes the task of that connection.
+    timer_ms: u64,
     /// Until this time calls fail at once, because the last connection attempt failed.
     unreachable_until_ms: u64,
     /// Whether the peer's system refused the last connection attempt, because nothing listens on the port.
@@ -87,6 +94,8 @@ impl LinkHandle {
                 link: Link::weighted(config.bounds, &config.weights),
                 task: None,
                 is_asleep: false,
+                stream: Weak::new(),
+                timer_ms: 0,
                 unreachable_until_ms: 0,
                 is_port_closed: false,
                 ends: None,
@@ -95,18 +104,32 @@ impl LinkHandle {
         })
     }
 
-    /// Changes the link and wakes its task if it sleeps.
-    pub(crate) fn update<T>(&self, act: impl FnOnce(&mut Core) -> T) -> T {
-        let mut core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
-        let result = act(&mut core);
-        let sleeper = if std::mem::take(&mut core.is_asleep) {
-            core.task.clone()
-        } else {
-            None
-        };
-        drop(core);
-        sleeper.into_iter().for_each(Waker::wake);
+    /// Changes the link. If its task sleeps, what the change has made due is done at the end of this thread's
+    /// [burst](gather_wakes).
+    pub(crate) fn update<T>(self: &Arc<Self>, act: impl FnOnce(&mut Core) -> T) -> T {
+        let (result, is_due) =
+            self.update_from_task(|core| (act(core), core.has_work_for_sleeper()));
+        if is_due {
+            wake(self.clone().into());
+        }
         result
+    }
+
+    /// Writes the link's output on this thread. Returns false if the task has to write some of it.
+    fn write(&self) -> bool {
+        let Some(shared) = self.read(|core| core.stream.upgrade()) else {
+            return false;
+        };
+        let mut stream = stream::lock(&shared);
+        let is_current = self.update_from_task(|core| {
+            // Otherwise the output is for a later connection.
+            let is_current = std::ptr::eq(core.stream.as_ptr(), Arc::as_ptr(&shared));
+            if is_current {
+                stream.take(&mut core.link);
+            }
+            is_current
+        });
+        is_current && stream.try_write()
     }
 
     /// Reads the state of the link.
@@ -121,12 +144,34 @@ impl LinkHandle {
     }
 
     /// Ends the link after its open requests are answered. Queued calls fail.
-    pub(crate) fn close(&self) {
+    pub(crate) fn close(self: &Arc<Self>) {
         self.update(|core| core.is_closing = true);
     }
 }
 
+impl Wake for LinkHandle {
+    fn wake(self: Arc<Self>) {
+        let is_written = self.write();
+        let task = self.update_from_task(|core| {
+            let needs_task = !is_written || core.has_work_for_sleeper();
+            core.is_asleep &= !needs_task;
+            needs_task.then(|| core.task.clone())?
+        });
+        task.into_iter().for_each(Waker::wake);
+    }
+}
+
 impl Core {
+    /// Whether the task sleeps although there is something to connect, to write, to time or to close.
+    fn has_work_for_sleeper(&self) -> bool {
+        self.is_asleep
+            && (self.stream.strong_count() == 0
+                || self.link.has_output()
+                || self.link.next_due_ms() < self.timer_ms
+                || self.is_closing
+                || self.link.peer_is_leaving())
+    }
+
     /// Whether the link waits after a failed connection attempt.
     pub(crate) fn is_paused(&self, clock: Clock) -> bool {
         clock.now_ms() < self.unreachable_until_ms
@@ -156,8 +201,7 @@ pub(crate) type Services = ArcSwap<HashMap<(u16, u32), Arc<dyn Service>>>;
 
 /// Passes received messages to the services of the node. Shared by all its links.
 pub(crate) struct Dispatcher {
-    /// The clock that this node shares with others.
-    pub(crate) clock: OnceLock<Arc<dyn NodeClock>>,
+    pub(crate) clock: ClockSlot,
     pub(crate) services: Services,
     pub(crate) metrics: Metrics,
 }
@@ -166,6 +210,18 @@ impl Dispatcher {
     /// Performs the effects of a link, without holding its lock. Adds the credit of handled one-way
     /// messages to `done`.
     fn perform(
+        &self,
+        handle: &Arc<LinkHandle>,
+        peer: NodeRef,
+        effects: &mut Vec<Effect<Waiter>>,
+        done: &mut [u32; 3],
+    ) {
+        if !effects.is_empty() {
+            gather_wakes(|| self.perform_each(handle, peer, effects, done));
+        }
+    }
+
+    fn perform_each(
         &self,
         handle: &Arc<LinkHandle>,
         peer: NodeRef,

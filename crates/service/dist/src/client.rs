@@ -147,7 +147,7 @@ impl Dist {
             }
         })?;
         let leader = leading.clone();
-        range.answer_calls(Arc::new(move |range, from, question, done| {
+        range.answer_calls(Arc::new(move |range, _: &_, from, question, done| {
             match Question::decode(question) {
                 Ok(Question::AreAllInformed) => {
                     leader.wait(range, Box::new(move |()| done(Bytes::new())));
@@ -341,11 +341,7 @@ impl Dist {
         let done: Then<Result<Option<Bytes>, RouteError>> = Box::new(move |result| {
             if result.is_ok() && inner.range.is_replicated() && !planted(Fault::SubackUnannounced) {
                 // The leader's notice changes what this node holds, too.
-                let answered = move |answer: Result<_, _>| {
-                    done(answer.map(|_: Bytes| ()).map_err(|_| RouteError::Unknown));
-                };
-                let question = Question::AreAllInformed;
-                return (inner.range).ask_leader(&changed, question, Box::new(answered));
+                return inner.await_notices(vec![changed], done);
             }
             if !matches!(result, Err(RouteError::Refused(_))) {
                 // The index first: the cache may have a match that the index returned before.

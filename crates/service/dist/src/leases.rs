@@ -45,6 +45,11 @@ pub trait OtherNodes: Send + Sync {
     /// Whether a node runs and can be reached, as far as the cluster's members know.
     fn is_up(&self, node: &NodeRef) -> bool;
 
+    /// Whether all nodes announce the routes of a command that adds several: cluster version 4.
+    fn announce_several(&self) -> bool {
+        false
+    }
+
     /// Whether most nodes find the links of this one broken.
     fn is_excluded(&self, _node: &NodeRef) -> bool {
         false

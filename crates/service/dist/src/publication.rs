@@ -66,8 +66,8 @@ pub trait Deliverer: Send + Sync {
     /// kind either: the publisher will send the refused message again, and they would get it twice.
     fn admits(&self) -> bool;
 
-    /// A receiver whose queue is full, and which wants the publisher to be refused. As with [`Self::admits`], nobody may
-    /// get the message then.
+    /// A receiver whose queue is full, and which wants the publisher to be refused. As with [`Self::admits`], no
+    /// subscriber may get the message then.
     fn full_session(&self, _: &Publication, _: &Matched, _: &[Pick]) -> Option<ClientId> {
         None
     }

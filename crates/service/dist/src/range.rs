@@ -1,6 +1,6 @@
 //! Access to the range that stores the routes.
 
-use bifrust_kv::{Ack, Client, ExecuteError, QueryError, Then};
+use bifrust_kv::{Ack, Client, ExecuteError, InRange, QueryError, Then};
 use bifrust_model::TenantNumber;
 use bytes::Bytes;
 
@@ -42,7 +42,12 @@ pub(crate) trait RouteRange: Send + Sync {
     }
 
     /// Asks the node that leads the range of `key`, which other nodes share.
-    fn ask_leader(&self, key: &[u8], question: Question, done: Then<Result<Bytes, QueryError>>) {
+    fn ask_leader(
+        &self,
+        key: &[u8],
+        question: Question,
+        done: Then<Result<InRange<Bytes>, QueryError>>,
+    ) {
         let _ = (key, question);
         done(Err(QueryError::Failed));
     }
@@ -77,7 +82,12 @@ impl RouteRange for Client<Routes> {
         self.query_range(key, query, done);
     }
 
-    fn ask_leader(&self, key: &[u8], question: Question, done: Then<Result<Bytes, QueryError>>) {
+    fn ask_leader(
+        &self,
+        key: &[u8],
+        question: Question,
+        done: Then<Result<InRange<Bytes>, QueryError>>,
+    ) {
         self.call(key, question.encode(), done);
     }
 }

@@ -211,6 +211,15 @@ impl Coprocessor for Routes {
                 let (change, row) = set_shard(rows, &key, shard, stamp);
                 return self.finish(change, Some((key, Some(row))), effects);
             }
+            Command::SetShards { keys, shard, stamp } if self.changes.is_some() => {
+                let mut added = 0;
+                for key in keys {
+                    let (change, row) = set_shard(rows, &key, shard, stamp);
+                    self.tell(key, Some(row), effects);
+                    added += change;
+                }
+                (added, None)
+            }
             Command::SetShards { keys, shard, stamp } => {
                 let (change, masks) = set_shards(rows, keys, shard, stamp);
                 self.finish(change, None, effects);
@@ -283,18 +292,23 @@ impl Coprocessor for Routes {
 
     fn span(command: &Command) -> Option<Span> {
         match command {
-            Command::Sweep { keys } => Span::over(keys.iter().cloned()),
+            Command::SetShards { keys, .. } | Command::Sweep { keys } => {
+                Span::over(keys.iter().cloned())
+            }
             Command::Forget(removals) => Stamped::span(removals),
             _ => None,
         }
     }
 
     fn divide(command: Command, at: &[u8]) -> Option<[Command; 2]> {
+        let parts = |keys: Vec<Bytes>| -> [Vec<Bytes>; 2] {
+            keys.into_iter().partition(|key| **key < *at).into()
+        };
         match command {
-            Command::Sweep { keys } => {
-                let (before, behind) = keys.into_iter().partition(|key| **key < *at);
-                Some([before, behind].map(|keys| Command::Sweep { keys }))
+            Command::SetShards { keys, shard, stamp } => {
+                Some(parts(keys).map(|keys| Command::SetShards { keys, shard, stamp }))
             }
+            Command::Sweep { keys } => Some(parts(keys).map(|keys| Command::Sweep { keys })),
             Command::Forget(removals) => Some(Stamped::divide(removals, at).map(Command::Forget)),
             _ => None,
         }

@@ -16,10 +16,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 
 use bifrust_dist::{Deliverer, Dist};
-use bifrust_kv::{Ack, CallHandler, Client, Clock, ExecuteError, Node, Then};
+use bifrust_kv::{Ack, Client, Clock, ExecuteError, Node, Then};
 use bifrust_model::{Durability, NodeRef, SessionKey, Settings, TenantNumber};
 use bifrust_plugin_api::{Events, Meters};
 use bifrust_registry::Registry;
+use bifrust_session_dict::Dict;
+use bifrust_storage::Read;
 use bifrust_usage::{Stored, Usage};
 use bytes::Bytes;
 
@@ -223,13 +225,22 @@ impl Inbox {
     /// Asks the node that leads the session's range; `done` gets nothing if it did not answer.
     pub fn ask_leader(&self, session: &SessionKey, question: Bytes, done: Then<Option<Bytes>>) {
         let key = Prefix::new(session);
-        let answered = move |answer: Result<Bytes, _>| done(answer.ok());
+        let answered = move |answer: Result<_, _>| done(answer.ok().map(|(answer, _)| answer));
         (self.inner.client).call(key.as_bytes(), question, Box::new(answered));
     }
 
-    /// Sets what answers [`Self::ask_leader`] on this node.
-    pub fn answer_questions(&self, handler: CallHandler) {
-        self.inner.client.answer_calls(handler);
+    /// Lets the dictionary answer [`Self::ask_leader`] on this node.
+    pub fn answer_claims(&self, dict: Dict, registry: &Registry) {
+        let weights = registry.weights().clone();
+        let answer = move |_, read: &dyn Read, from, question, done| {
+            // This is the thread of the replicas, where one tenant's reads would delay the commands of others. If the
+            // rows are not read here, or an error occurs, the claimant sends a query.
+            let has_rows = |session: &_| {
+                weights.is_contended() || crate::store::has_rows(read, session).unwrap_or(true)
+            };
+            dict.answer(from, question, has_rows, done);
+        };
+        self.inner.client.answer_calls(Arc::new(answer));
     }
 
     /// Searches for connections that ended with their node, if this node leads the sessions.

@@ -24,6 +24,8 @@ pub struct Delivery {
     pub message: Arc<Message>,
     /// Whether an earlier connection may have sent the message. Sets the DUP flag.
     pub possibly_sent: bool,
+    /// Whether the session has limits of its own. Set only if the message is pushed from its queue.
+    pub has_own_limits: bool,
 }
 
 /// Why a session gets a message.

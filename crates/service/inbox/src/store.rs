@@ -47,7 +47,7 @@ pub(crate) use command::{
 pub(crate) use limits::QUEUE_BYTES_AT_QUOTA;
 #[cfg(feature = "testing")]
 pub(crate) use query::answer;
-pub(crate) use query::{Answer, Due, Page, Query, RouteChange};
+pub(crate) use query::{Answer, Due, Page, Query, RouteChange, has_rows};
 pub(crate) use wire::{Pushed, decode_pushes, encode_pushes};
 
 use heads::Heads;

@@ -21,6 +21,7 @@ use crate::{Cursor, OpenError, Page, PageLimit, RetainError, Then};
 
 mod quotas;
 mod remove;
+mod rule_out;
 #[cfg(test)]
 mod tests;
 
@@ -87,7 +88,7 @@ impl Retain {
             move || Last {
                 counted: storage.clone(),
                 prefixes: present.clone(),
-                keys: None,
+                keys: Default::default(),
             },
             move |range, effects| {
                 for effect in effects {

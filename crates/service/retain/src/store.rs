@@ -12,12 +12,13 @@ use bifrust_usage::RangeRows;
 use bytes::Bytes;
 
 use crate::PageLimit;
-use crate::bits::Bits;
 use crate::prefixes::Prefixes;
 use crate::schema::command::Command;
 use crate::schema::meta::Meta;
 use crate::schema::reply::Reply;
 
+mod keys;
+mod occupied;
 mod scan;
 mod sweep;
 mod usage_counters;
@@ -45,9 +46,7 @@ pub(crate) struct Last {
     /// Learns the topics that exist at the start. As effects, all their keys would be in memory at once.
     /// `None` in a cluster.
     pub(crate) prefixes: Option<Arc<Prefixes>>,
-    /// The keys of all meta rows, so that a new topic needs no read. `None` while they are not known: before `lead`, and in
-    /// a cluster, where commands run during the count and snapshots bring rows.
-    pub(crate) keys: Option<Bits>,
+    pub(crate) keys: keys::Keys,
 }
 
 /// Effects of commands, which only the leader handles.
@@ -91,6 +90,8 @@ pub(crate) enum Query {
         from: Bytes,
         before: Hlc,
     },
+    /// Asks which of these prefixes, in ascending order, begin the key of a topic. Needs cluster version 4.
+    Occupied(Vec<Bytes>),
 }
 
 /// The filter of a scan, and the page to read.
@@ -112,13 +113,14 @@ pub(crate) struct Found {
     pub(crate) expired: Vec<Stamped>,
     /// The key from which to continue; `None` after the last page of the range.
     pub(crate) next: Option<Bytes>,
+    /// The answer to `Query::Occupied`: positions of prefixes, in ascending order.
+    pub(crate) occupied: Vec<u32>,
 }
 
 impl Last {
     /// The meta row of a topic that is about to get one.
-    fn meta_before_write(&self, rows: &Rows<'_>, key: &[u8]) -> Option<Meta> {
-        let may_exist = self.keys.as_ref().is_none_or(|keys| keys.add(key));
-        may_exist.then(|| meta(rows, key))?
+    fn meta_before_write(&mut self, rows: &Rows<'_>, key: &[u8]) -> Option<Meta> {
+        self.keys.note_write(rows, key).then(|| meta(rows, key))?
     }
 
     /// Reports a change of a topic to its tenant's account, and returns it.
@@ -205,6 +207,7 @@ impl Coprocessor for Last {
                 from,
                 before,
             } => sweep::older(read, tenant, &from, before),
+            Query::Occupied(prefixes) => occupied::find(read, &prefixes),
         }
     }
 
@@ -214,7 +217,10 @@ impl Coprocessor for Last {
     }
 
     fn lead(&mut self, read: &dyn Read, effects: &mut Vec<Effect>) -> Result<(), StorageError> {
-        self.keys = self.prefixes.is_some().then(Bits::new);
+        // In a cluster, commands run during the count.
+        if self.prefixes.is_some() {
+            self.keys = keys::Keys::counted();
+        }
         let rows = (self.counted.as_ref()).map(|storage| RangeRows::new(storage, read));
         effects.extend(rows.map(Effect::Uncounted));
         Ok(())
@@ -232,9 +238,7 @@ impl Coprocessor for Last {
         for (key, value) in rows {
             let meta = Meta::decode(value).map_err(|error| damaged(&key, &error))?;
             latest = latest.max(meta.stamp);
-            if let Some(keys) = &self.keys {
-                keys.add(&key);
-            }
+            self.keys.add(&key);
             if meta.is_cleared {
                 let key = Bytes::copy_from_slice(&key);
                 let stamp = meta.stamp;

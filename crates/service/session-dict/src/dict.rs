@@ -35,6 +35,9 @@ pub enum Claim {
         /// Whether an older connection had to release the session first.
         took_over: bool,
     },
+    /// The claimant owns the session, which was free, and its client has neither a stored session nor a will. Only for a
+    /// claimant that [asks for rows](Claimant::asks_for_rows).
+    GrantedWithoutRows,
     /// Refused: the owner of the session has another user name.
     OtherUser,
     /// Not granted: a newer claim replaced this one, its connection withdrew it, or the session is not free.
@@ -128,6 +131,8 @@ pub struct Claimant {
     pub done: Then<Claim>,
     /// Whether the claim ends as [`Claim::Superseded`] if a connection owns the session, instead of kicking it.
     pub only_if_free: bool,
+    /// Whether another node that decides may answer [`Claim::GrantedWithoutRows`], which saves a query.
+    pub asks_for_rows: bool,
     /// The claim that is granted after this one. A newer claim replaces it.
     newest: Option<Box<Self>>,
 }
@@ -140,6 +145,7 @@ impl Claimant {
             stamp,
             done,
             only_if_free: false,
+            asks_for_rows: false,
             newest: None,
         }
     }

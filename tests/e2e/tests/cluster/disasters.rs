@@ -189,6 +189,44 @@ fn a_backup_without_rows_serves_in_a_cluster() {
     new.connect(&worker()).subscribe("jobs", 1);
 }
 
+/// While a connected session gets messages, replicas keep their latest rows in memory.
+#[test]
+fn the_backup_of_each_busy_node_has_what_was_acknowledged() {
+    let broker = Broker::builder().nodes(3).start();
+    wait_for_voters(&broker);
+    let mut busy = broker.connect(&Connect::persistent(Version::V5, "busy"));
+    busy.subscribe("busy", 1);
+    let mut absent = broker.connect(&worker());
+    absent.subscribe("jobs", 1);
+    absent.disconnect();
+    let mut publisher = broker.connect(&Connect::v5("publisher"));
+    let file = |node: usize| broker.home().join(format!("backup-{node}"));
+    for node in 0..3 {
+        let mut exchange = || {
+            publisher.publish(&Publish::new("busy", "x").qos(1));
+            busy.receive();
+        };
+        (0..3).for_each(|_| exchange());
+        let mut sender = broker.connect(&Connect::v5("sender"));
+        sender.publish(&Publish::new("jobs", node.to_string()).qos(1));
+        let (api, file) = (Api::at(broker.api_of(node)), file(node));
+        thread::scope(|scope| {
+            let backup = scope.spawn(|| succeeds(api.cli(&["backup", "--to", text(&file)], "")));
+            while !backup.is_finished() {
+                exchange();
+                thread::sleep(Duration::from_millis(20));
+            }
+        });
+    }
+    for node in 0..3 {
+        let data = broker.home().join(format!("restored-{node}"));
+        restore(&file(node), &data);
+        let restored = Broker::builder().nodes(1).data(data).start();
+        let texts = restored.connect(&worker()).receive_texts(node + 1);
+        assert_eq!(texts, ["0", "1", "2"][..=node]);
+    }
+}
+
 #[test]
 fn the_backup_of_a_killed_node_has_what_is_only_in_its_log() {
     let folder = released();

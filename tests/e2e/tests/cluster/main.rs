@@ -41,6 +41,7 @@ mod replicas;
 mod restore_tenant;
 mod roles;
 mod takeovers;
+mod threads;
 mod version;
 mod will_order;
 mod zones;

@@ -1,7 +1,8 @@
 //! Nodes that store many sessions are killed and restarted in turn, while the clients of the others stay connected.
 //!
 //! `BIFRUST_SESSIONS` sets the number of sessions, and `BIFRUST_NODE_KILLS` that of the kills, one every 25 s. Only with
-//! the latter do the limits for waits apply, because other tests share the processor otherwise.
+//! the latter do the limits for waits apply, because other tests share the processor otherwise. Likewise,
+//! `BIFRUST_MOVING_CLIENTS` sets the number of clients of a killed node, and limits the time until others serve them.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_e2e::nodes::wait_for_voters;
 use bifrust_e2e::wire::{self, AckKind, Filter, Packet};
-use bifrust_e2e::{Broker, Client, Connect, Publish, Version};
+use bifrust_e2e::{Broker, Client, Connect, Publish, Received, Version};
 
 /// Messages in each stored session.
 const MESSAGES: usize = 20;
@@ -172,4 +173,78 @@ fn clients_of_other_nodes_wait_briefly_and_nothing_stored_is_lost() {
         let is_brief = median <= Duration::from_secs(2) && longest <= Duration::from_secs(5);
         assert!(is_brief || kills.is_none());
     }
+}
+
+/// Connects these clients at once, to the nodes in turn, and repeats that for those that are refused.
+fn connect_all(nodes: &[SocketAddr], mut numbers: Vec<usize>) -> Vec<(usize, Client, bool)> {
+    let (deadline, mut connected) = (Instant::now() + Duration::from_secs(120), Vec::new());
+    while !numbers.is_empty() {
+        assert!(Instant::now() < deadline, "{} are refused", numbers.len());
+        let dial = |number: usize| {
+            let mut client = Client::dial(nodes[number % nodes.len()], Version::V5);
+            let will = wire::Will::new(format!("gone/{number}"), "offline");
+            let connect = persistent("moving", number).keep_alive(0).will(will);
+            let _ = client.try_send(&connect.encode()); // A refusal shows below.
+            (number, client)
+        };
+        for (number, mut client) in Vec::from_iter(numbers.drain(..).map(dial)) {
+            match client.poll(deadline) {
+                Received::Packet(Packet::Connack {
+                    code: 0,
+                    is_present,
+                    ..
+                }) => connected.push((number, client, is_present)),
+                _ => numbers.push(number),
+            }
+        }
+        sleep(Duration::from_millis(100) * u32::from(!numbers.is_empty()));
+    }
+    connected
+}
+
+#[test]
+fn the_clients_of_a_killed_node_are_served_by_the_others() {
+    let wanted = number("BIFRUST_MOVING_CLIENTS");
+    let topics = wanted.map_or(2, |all| all.div_ceil(PER_TOPIC));
+    let mut broker = Broker::builder().nodes(3).prepare();
+    (0..3).for_each(|node| broker.set_env(node, "BIFRUST_TEST_SPLIT_BYTES", ""));
+    broker.restart();
+    wait_for_voters(&broker);
+    let clients_of = |topic: usize| topic * PER_TOPIC..(topic + 1) * PER_TOPIC;
+    let (killed, others) = (broker.tcp_of(0), [1, 2].map(|node| broker.tcp_of(node)));
+    let mut before = Vec::new();
+    for topic in 0..topics {
+        let filters = [Filter::new(format!("moving/{topic}"), 1)];
+        let subscribe = wire::subscribe(Version::V5, 1, &filters, &Default::default());
+        let mut clients = connect_all(&[killed], clients_of(topic).collect());
+        clients.iter_mut().for_each(|it| it.1.send(&subscribe));
+        for (_, mut client, _) in clients {
+            assert!(matches!(client.next_packet(), Packet::Suback { .. }));
+            before.push(client);
+        }
+    }
+
+    let began = Instant::now();
+    broker.kill_nodes(&[0]);
+    before.into_iter().for_each(Client::cut);
+    let all = Vec::from_iter(0..topics * PER_TOPIC);
+    let mut clients: Vec<_> = scope(|scope| {
+        let parts = all.chunks(all.len().div_ceil(4));
+        let parts = parts.map(|part| scope.spawn(|| connect_all(&others, part.to_vec())));
+        let parts = Vec::from_iter(parts).into_iter();
+        parts.flat_map(|it| it.join().expect("clients")).collect()
+    });
+    let connected = began.elapsed();
+    let mut publisher = Client::connect(others[0], &Connect::v5("publisher"));
+    for topic in 0..topics {
+        publisher.send_publish(&Publish::new(format!("moving/{topic}"), "after").qos(1));
+    }
+    for (number, client, is_present) in &mut clients {
+        assert!(*is_present, "client {number} has lost its session");
+        assert_eq!(client.receive().text(), "after");
+    }
+    let served = began.elapsed();
+    println!("all are connected after {connected:.1?}, and have a new message after {served:.1?}");
+    assert!(wanted.is_none() || served <= Duration::from_secs(15));
+    clients.into_iter().for_each(|(_, client, _)| client.cut());
 }

@@ -135,7 +135,7 @@ impl Coprocessor for Registers {
         rows.put(SAYS, fence, done);
 
         let grain = |writes: u64| [&[write.register][..], &writes.to_be_bytes()].concat();
-        rows.put(DUST, grain(value.writes), bytes);
+        rows.put_brief(DUST, grain(value.writes), bytes);
         rows.delete(DUST, grain(value.writes.wrapping_sub(5)));
         effects.push(value.writes);
         Some(value)

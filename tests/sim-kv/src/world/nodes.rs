@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bifrust_kv::{Disk, Event as Told, Message, RangeId, Refusal, Work};
+use bifrust_kv::{Disk, Event as Told, Message, RangeId, Refusal, ReplicaTurn, Work};
 use bifrust_model::Hlc;
 use bifrust_storage::Engine;
 use bytes::Bytes;
@@ -17,6 +17,9 @@ use crate::service::Kind;
 
 /// Maximum number of turns until a node is idle.
 const TURNS_MAX: usize = 10_000;
+
+/// Number of threads that run the replicas of a node.
+const DRIVERS: usize = 4;
 
 impl World {
     pub(super) fn start(&mut self, node: usize) -> Result<(), Broken> {
@@ -166,7 +169,20 @@ impl World {
             let Some(life) = life.filter(|life| !life.is_busy && life.core.has_work()) else {
                 return self.checks.owners.check();
             };
-            let mut work = life.core.turn(&found.disk);
+            let (begun, mut turns) = life.core.begin_turn(&found.disk);
+            // Odd seeds divide the turns among threads, which write their batches in any order.
+            let mut works = Vec::new();
+            if self.seed % 2 == 1 && turns.len() > 1 {
+                self.rng.shuffle(&mut turns);
+                let share_len = turns.len().div_ceil(DRIVERS);
+                for share in turns.chunks_mut(share_len) {
+                    share.iter_mut().for_each(|turn| turn.run(&found.disk));
+                    works.push(ReplicaTurn::take_work(share));
+                }
+            } else {
+                turns.iter_mut().for_each(|turn| turn.run(&found.disk));
+            }
+            let work = life.core.end_turn(begun, turns);
             // The check of bounds has to see both parts of a split, and the next turn opens the new one.
             let has_split = (work.events.iter()).any(|one| matches!(one, Told::Split { .. }));
             let takes_time = !self.plan.turn.is_zero() && !has_split;
@@ -174,18 +190,12 @@ impl World {
             if work.needs_sync {
                 life.wanted = work.number;
             }
-            self.checks.batch(&work.batch)?;
-            let batch = std::mem::take(&mut work.batch);
-            let is_full = |fault: &Fault| *fault == Fault::FullDisk(node);
-            if !batch.is_empty() && self.present.values().any(is_full) {
-                self.crash(node, "the disk is full");
-                return Ok(());
+            for work in works.into_iter().chain([work]) {
+                if !self.perform(node, work)? {
+                    self.crash(node, "the disk is full");
+                    return Ok(());
+                }
             }
-            let found = &mut self.nodes[node];
-            let written = found.disk.0.write(batch);
-            written.map_err(|error| ("nothing stops", error.to_string()))?;
-            self.heed(node, &mut work)?;
-            work.finish();
             self.answer_queries(node);
             self.look(node)?;
             self.sync(node);
@@ -200,6 +210,21 @@ impl World {
             "nothing stops",
             format!("node {node} does not come to rest"),
         ))
+    }
+
+    /// Writes the batch, sends the messages and delivers the replies. Returns false if the disk is full.
+    fn perform(&mut self, node: usize, mut work: Work) -> Result<bool, Broken> {
+        self.checks.batch(&work.batch)?;
+        let batch = std::mem::take(&mut work.batch);
+        let is_full = |fault: &Fault| *fault == Fault::FullDisk(node);
+        if !batch.is_empty() && self.present.values().any(is_full) {
+            return Ok(false);
+        }
+        let written = self.nodes[node].disk.0.write(batch);
+        written.map_err(|error| ("nothing stops", error.to_string()))?;
+        self.heed(node, &mut work)?;
+        work.finish();
+        Ok(true)
     }
 
     /// Sends the messages of a turn, and handles its reports.

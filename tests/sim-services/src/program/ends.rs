@@ -150,6 +150,10 @@ impl NodeLease for Ends {
 }
 
 impl bifrust_dist::OtherNodes for Ends {
+    fn announce_several(&self) -> bool {
+        true
+    }
+
     fn send(&self, to: NodeRef, message: Bytes) {
         self.tell(to, Message::Routes(message));
     }

@@ -73,7 +73,7 @@ pub async fn create_session(
     claimant.only_if_free = true;
     services.dict.claim_for(key.clone(), user.clone(), claimant);
     match told.await {
-        Ok(Claim::Granted { .. }) => {}
+        Ok(Claim::Granted { .. } | Claim::GrantedWithoutRows) => {}
         Ok(Claim::OtherUser | Claim::Superseded) => return Err(Uncreated::InUse),
         Ok(Claim::Undecided) | Err(_) => return Err(Uncreated::Unavailable),
     }

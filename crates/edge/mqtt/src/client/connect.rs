@@ -151,6 +151,7 @@ impl Handshake<'_> {
             is_id_assigned,
             state: ConnectState::Authenticating(loan),
             is_kicked: false,
+            is_without_rows: false,
             judged_by: JudgedBy::new(edge.services.auth.version()),
         }));
         self.connection.pause(Pause::Connect, now_ms);

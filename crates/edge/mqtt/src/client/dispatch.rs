@@ -120,6 +120,7 @@ impl Client<'_> {
             Completion::RetainedPage(_, number, result) => {
                 self.delivering().retained_page(number, *result)
             }
+            Completion::RuledOut(_, numbers) => self.delivering().scans_ruled_out(&numbers),
             Completion::RetainedInserted(result) => self.delivering().retained_inserted(result)?,
         }
         Ok(Next::Continue)

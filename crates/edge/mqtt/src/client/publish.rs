@@ -204,8 +204,8 @@ impl Publishing<'_> {
         packet_id: u16,
         is_asked: bool,
     ) -> Option<Route> {
+        let stamp = self.cx.stamp_arrival();
         let clock = &self.cx.edge.services.clock;
-        let stamp = clock.stamp_at(*self.cx.arrived_ms.get_or_insert_with(|| clock.now_ms()));
         let session = self.connection.session()?;
         // Only clients with persistent sessions repeat publishes, and only those of QoS 1 and 2.
         let persistent = session.persistent.as_mut().filter(|_| token.is_some());

@@ -26,6 +26,8 @@ pub(crate) struct Connecting {
     pub(crate) exchange: Option<Box<Exchange>>,
     /// A newer connection claims the session.
     pub(crate) is_kicked: bool,
+    /// Whether the claim has shown that the connection neither finds nor stores any rows.
+    pub(crate) is_without_rows: bool,
     pub(crate) state: ConnectState,
 }
 

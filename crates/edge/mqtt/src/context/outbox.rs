@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use bifrust_channel::publishes::Batch;
-use bifrust_dist::{LiveMember, Matched, Pick, Publication, PublishError, share_done};
+use bifrust_channel::publishes::{Batch, Plain};
+use bifrust_dist::{LiveMember, LiveTarget, Matched, Pick, Publication, PublishError, share_done};
 use bifrust_model::{NodeRef, TenantNumber};
 
 use super::Context;
 use crate::mailbox::{Mail, Then};
 use crate::others::handover::Handover;
 use crate::others::parcels::key_of;
-use crate::others::{Elsewhere, outcome};
+use crate::others::{Elsewhere, OtherNodes, outcome};
 use crate::session::share::Shared;
 
 /// Maximum number of collected publishes for another shard; at this number they are sent before the
@@ -25,6 +25,16 @@ pub(crate) struct Outgoing {
     pub(crate) members: Vec<Handover>,
     /// Publishers that wait until the node has the other messages.
     waiting: Vec<Then<Result<(), PublishError>>>,
+    /// The tenant that has published last, and its backlog for the node. That grows only when the turn ends.
+    backlog: Option<(TenantNumber, Backlog)>,
+}
+
+impl Outgoing {
+    fn backlog_of(&mut self, tenant: TenantNumber, others: &dyn OtherNodes) -> Backlog {
+        self.backlog.take_if(|(known, _)| *known != tenant);
+        let ask = || (tenant, Backlog::of(others.must_wait(self.to, tenant)));
+        self.backlog.get_or_insert_with(ask).1
+    }
 }
 
 /// How much of a tenant waits for another shard or node.
@@ -73,7 +83,7 @@ impl Context {
         }
         let live = matched.live.iter().filter(|live| live.node != own);
         let live = live.copied().collect();
-        let members = Vec::new();
+        let members = Default::default();
         Elsewhere { live, members }.with_members(own, publication, matched, picks)
     }
 
@@ -84,44 +94,53 @@ impl Context {
         receivers: Elsewhere,
         done: Option<Then<Result<(), PublishError>>>,
     ) -> Backlog {
-        let edge = self.edge.clone();
-        let Some(others) = &edge.services.others else {
+        let Some(others) = &self.edge.services.others else {
             return Backlog::Short;
         };
         let tenant = publication.tenant.number;
         let key = key_of(publication, &**others);
         let parts = receivers.live.len() + receivers.members.len();
-        let mut dones = done.map(|done| share_done(done, parts));
-        let mut next = || dones.as_mut().and_then(Vec::pop);
-        let mut must_wait = false;
+        let (mut only, mut dones) = match done {
+            Some(done) if parts > 1 => (None, share_done(done, parts)),
+            done => (done, Vec::new()),
+        };
+        let mut next = || only.take().or_else(|| dones.pop());
+        let mut backlog = Backlog::Short;
         for live in receivers.live {
-            let outgoing = self.outgoing_to(live.node);
+            let outgoing = outgoing_to(&mut self.for_others, live.node);
             (outgoing.batch).add(tenant, live.shards, &publication.message, key);
             outgoing.waiting.extend(next());
-            must_wait |= others.must_wait(live.node, tenant);
+            backlog = backlog.max(outgoing.backlog_of(tenant, &**others));
         }
         for (live, shared) in receivers.members {
-            let outgoing = self.outgoing_to(live.node);
+            let outgoing = outgoing_to(&mut self.for_others, live.node);
             let (to, done) = (live, next());
             outgoing.members.push(Handover { to, shared, done });
-            must_wait |= others.must_wait(live.node, tenant);
+            backlog = backlog.max(outgoing.backlog_of(tenant, &**others));
         }
         self.request_flush();
-        Backlog::of(must_wait)
+        backlog
     }
 
-    fn outgoing_to(&mut self, to: NodeRef) -> &mut Outgoing {
-        let at = self.for_others.iter().position(|one| one.to == to);
-        let at = at.unwrap_or_else(|| {
-            self.for_others.push(Outgoing {
-                to,
-                batch: Batch::default(),
-                members: Vec::new(),
-                waiting: Vec::new(),
-            });
-            self.for_others.len() - 1
-        });
-        &mut self.for_others[at]
+    /// Adds a QoS 0 publish without RETAIN and properties to those for another node. Returns false, and adds nothing, if
+    /// its publisher has to wait.
+    #[inline]
+    pub(crate) fn forward_plain(
+        &mut self,
+        tenant: TenantNumber,
+        to: &LiveTarget,
+        plain: &Plain<'_>,
+    ) -> bool {
+        let Some(others) = &self.edge.services.others else {
+            return false;
+        };
+        let outgoing = outgoing_to(&mut self.for_others, to.node);
+        let has_room = outgoing.backlog_of(tenant, &**others) == Backlog::Short;
+        if has_room {
+            outgoing.batch.add_plain(tenant, to.shards, plain);
+            self.request_flush();
+        }
+        has_room
     }
 
     /// Sends a message to a member of a group on another node.
@@ -131,7 +150,9 @@ impl Context {
             shared: shared.clone(),
             done: None,
         };
-        self.outgoing_to(live.node).members.push(handover);
+        outgoing_to(&mut self.for_others, live.node)
+            .members
+            .push(handover);
         self.request_flush();
     }
 
@@ -150,12 +171,14 @@ impl Context {
                 mut batch,
                 members,
                 waiting,
+                ..
             } = outgoing;
-            let done = move |is_safe| waiting.into_iter().for_each(|done| done(outcome(is_safe)));
-            others.publish(to, batch.take().collect(), Box::new(done));
-            for member in members {
-                member.send(others, &edge.mailboxes);
+            if !batch.is_empty() {
+                let done =
+                    move |is_safe| waiting.into_iter().for_each(|done| done(outcome(is_safe)));
+                others.publish(to, batch.take().collect(), Box::new(done));
             }
+            Handover::send_all(members, to, &**others, &edge.mailboxes);
         }
     }
 
@@ -181,4 +204,19 @@ impl Context {
                 .must_wait(shard, tenant, self.shard.into()),
         )
     }
+}
+
+fn outgoing_to(all: &mut Vec<Outgoing>, to: NodeRef) -> &mut Outgoing {
+    let at = all.iter().position(|one| one.to == to);
+    let at = at.unwrap_or_else(|| {
+        all.push(Outgoing {
+            to,
+            batch: Batch::default(),
+            members: Vec::new(),
+            waiting: Vec::new(),
+            backlog: None,
+        });
+        all.len() - 1
+    });
+    &mut all[at]
 }

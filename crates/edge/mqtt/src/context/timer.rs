@@ -1,6 +1,8 @@
 //! A coarse timer wheel. Entries are never cancelled: the handler of a timer checks whether it
 //! still applies, and timers of ended connections are ignored.
 
+use std::collections::VecDeque;
+
 use crate::id::ConnectionId;
 
 /// Length of a step in milliseconds. Timers fire at most one step late.
@@ -74,7 +76,7 @@ impl Wheel {
     }
 
     /// Advances to `now_ms` and adds the timers that are due.
-    pub(crate) fn advance(&mut self, now_ms: u64, due: &mut Vec<(ConnectionId, Timer)>) {
+    pub(crate) fn advance(&mut self, now_ms: u64, due: &mut VecDeque<(ConnectionId, Timer)>) {
         let now = now_ms / STEP_MS;
         // After a long pause, one turn of the wheel covers every bucket.
         let first = (self.step + 1).max(now.saturating_sub(BUCKETS - 1));
@@ -83,7 +85,7 @@ impl Wheel {
             bucket.retain(|entry| {
                 let is_due = u64::from(entry.due) <= now;
                 if is_due {
-                    due.push((entry.id, entry.timer));
+                    due.push_back((entry.id, entry.timer));
                 }
                 !is_due
             });
@@ -107,7 +109,7 @@ mod tests {
     }
 
     fn due(wheel: &mut Wheel, now_ms: u64) -> Vec<u32> {
-        let mut due = Vec::new();
+        let mut due = VecDeque::new();
         wheel.advance(now_ms, &mut due);
         due.iter().map(|(id, _)| id.slot).collect()
     }

@@ -15,8 +15,9 @@ impl Fanout<'_> {
     /// Whether the copies of this message wait for the next pass. Not while tenants share the shard: one tenant's
     /// broadcasts would then delay another's.
     pub(super) fn begin_broadcast(&mut self, message: &Message, receivers: usize) -> bool {
-        let is_broadcast =
-            receivers >= RECEIVERS_MIN && !self.cx.scheduler.is_contended(self.cx.now_ms);
+        let is_broadcast = receivers >= RECEIVERS_MIN
+            && !self.cx.edge.config.is_low_latency
+            && !self.cx.scheduler.is_contended(self.cx.now_ms);
         if is_broadcast {
             let bytes =
                 message.topic.as_str().len() + message.properties.len() + message.payload.len();

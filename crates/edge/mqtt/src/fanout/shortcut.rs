@@ -6,6 +6,7 @@
 //! `fast_paths_change_no_packet` compares their results.
 
 use bifrust_dist::Matched;
+use bifrust_model::Qos;
 use bifrust_mqtt_codec::{PacketType, decode_plain_publish};
 
 use super::Fanout;
@@ -16,6 +17,7 @@ use crate::convert::model_qos;
 use crate::id::ConnectionId;
 use crate::session::LastTopic;
 
+const PUBLISH_QOS_0: u8 = (PacketType::Publish as u8) << 4;
 const PUBACK: u8 = (PacketType::Puback as u8) << 4;
 
 /// Maximum bytes that a delivered packet has beyond the body of the published one: the fixed header, and the length of
@@ -38,14 +40,16 @@ impl Fanout<'_> {
                 && session.shares.is_none()
                 && (session.window).finish_oldest(u16::from_be_bytes([high, low]));
         }
+        let may_forward = first == PUBLISH_QOS_0 && self.cx.edge.services.others.is_some();
         // It is taken out, because the receiver may be any connection, also this one.
         let Some(last_topic) = session
             .last_topic
-            .take_if(|last_topic| last_topic.local.is_some())
+            .take_if(|last_topic| last_topic.local.is_some() || may_forward)
         else {
             return false;
         };
-        let is_done = self.deliver_plain(id, &last_topic, first, body).is_some();
+        let is_done = self.deliver_plain(id, &last_topic, first, body).is_some()
+            || may_forward && self.forward_plain(id, &last_topic, body).is_some();
         if let Some(session) = self.connections.session(id) {
             session.last_topic = Some(last_topic);
         }
@@ -89,6 +93,32 @@ impl Fanout<'_> {
         self.cx.work += DELIVERY_WORK;
         self.in_flow(id)?.publishing().acknowledge_plain(&publish);
         Some(())
+    }
+
+    /// Passes a QoS 0 publish to the other node that has all its receivers, which are transient sessions.
+    fn forward_plain(
+        &mut self,
+        id: ConnectionId,
+        last_topic: &LastTopic,
+        body: &[u8],
+    ) -> Option<()> {
+        let matched = last_topic.matched.as_ref()?;
+        let [target] = &matched.live[..] else {
+            return None;
+        };
+        if target.node == self.cx.edge.services.node
+            || !matched.inboxes.is_empty()
+            || !matched.groups.is_empty()
+        {
+            return None;
+        }
+        let (topic, mut publisher) = (last_topic.topic.as_str(), self.in_flow(id)?);
+        let publish =
+            decode_plain_publish(publisher.connection.version, PUBLISH_QOS_0, body, topic)?;
+        let mut publishing = publisher.publishing();
+        (publishing.accepts_at_once(last_topic, Qos::AtMostOnce)
+            && publishing.forward_plain(target, topic, publish.payload))
+        .then(|| publishing.acknowledge_plain(&publish))
     }
 
     /// Whether all receivers are transient sessions of this shard.

@@ -23,9 +23,9 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// Counts a publish of this size.
-    pub(super) fn add(&self, bytes: usize) {
-        self.publishes.fetch_add(1, Ordering::Relaxed);
+    /// Counts publishes that have this size together.
+    pub(super) fn add(&self, publishes: usize, bytes: usize) {
+        self.publishes.fetch_add(publishes, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 

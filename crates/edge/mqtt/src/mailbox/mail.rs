@@ -157,6 +157,8 @@ pub(crate) enum Completion {
     /// The retained copies that a scan waited for are stored.
     ScanReady(u64),
     RetainedPage(TenantNumber, u64, Box<Result<Page, RetainError>>),
+    /// The scans with these numbers would find nothing.
+    RuledOut(TenantNumber, Vec<u64>),
     RetainedInserted(Result<Queued, InboxError>),
 }
 

@@ -29,9 +29,9 @@ impl Deliverer for LiveSessions {
         picks: &[Pick],
         done: Then<Result<(), PublishError>>,
     ) {
-        let (own, live): (Vec<_>, Vec<_>) =
+        let (own, live): (smallvec::SmallVec<_>, _) =
             (matched.live.iter().copied()).partition(|live| live.node == self.node);
-        let members = Vec::new();
+        let members = Default::default();
         let elsewhere = Elsewhere { live, members };
         let elsewhere = elsewhere.with_members(self.node, publication, matched, picks);
         let parts = 1 + elsewhere.live.len() + elsewhere.members.len();
@@ -51,9 +51,11 @@ impl Deliverer for LiveSessions {
         }
         for (to, shared) in elsewhere.members {
             let done = dones.pop();
-            Handover { to, shared, done }.send(&self.others, &self.mailboxes);
+            let handover = vec![Handover { to, shared, done }];
+            Handover::send_all(handover, to.node, &*self.others, &self.mailboxes);
         }
-        let here = Matched::new(own.into(), Vec::new()).with_groups(matched.groups.clone());
+        let here =
+            Matched::new(own.into_iter().collect(), Vec::new()).with_groups(matched.groups.clone());
         self.mailboxes
             .deliver_here(Some(self.node), publication, &here, picks);
         dones.into_iter().for_each(|done| done(Ok(())));

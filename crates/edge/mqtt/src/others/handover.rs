@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bifrust_dist::{LiveMember, PublishError, RoutingKey};
-use bifrust_model::Qos;
+use bifrust_model::{NodeRef, Qos};
 
-use super::parcels::{key_of, member_parcel};
+use super::parcels::pack_members;
 use super::{OtherNodes, outcome};
 use crate::mailbox::{Handoff, Mailboxes, Then};
 use crate::session::share::Shared;
@@ -45,33 +45,54 @@ pub(crate) struct Handover {
 }
 
 impl Handover {
-    /// Sends the message. It returns to a shard unless the node confirms it.
-    pub(crate) fn send(mut self, others: &Arc<dyn OtherNodes>, mailboxes: &Arc<Mailboxes>) {
-        let shared = &mut self.shared;
-        let is_exact = shared.publication.message.qos == Qos::ExactlyOnce;
-        if !others.is_live(self.to.node) {
-            // The choice of the first member is stored, so another connection of the publisher may have reached it.
-            let is_stored = (shared.publication.key).is_some_and(|key| key.will().is_none());
-            shared.is_in_doubt |= is_stored && shared.avoid.is_empty();
-            return self.finish(Handed::Returned, mailboxes);
+    /// Sends messages to the node of their members. They return to a shard unless the node confirms them.
+    pub(crate) fn send_all(
+        mut all: Vec<Self>,
+        node: NodeRef,
+        others: &dyn OtherNodes,
+        mailboxes: &Arc<Mailboxes>,
+    ) {
+        if all.is_empty() {
+            return;
         }
-        if is_exact && shared.publication.key.is_none() {
-            let publication = Arc::make_mut(&mut shared.publication);
-            // Only lets the other node recognise this message if it is sent again. No queue gets this key.
+        if !others.is_live(node) {
+            return all.into_iter().for_each(|one| one.return_unsent(mailboxes));
+        }
+        all.iter_mut().for_each(|one| one.give_key(mailboxes));
+        for (parcel, carried) in pack_members(all, others) {
+            let mailboxes = mailboxes.clone();
+            let answered = move |handed| {
+                for mut one in carried {
+                    one.shared.is_in_doubt |= one.is_exact() && handed != Handed::Unsent;
+                    one.finish(handed, &mailboxes);
+                }
+            };
+            others.hand_over(node, parcel, Box::new(answered));
+        }
+    }
+
+    fn is_exact(&self) -> bool {
+        self.shared.publication.message.qos == Qos::ExactlyOnce
+    }
+
+    fn return_unsent(mut self, mailboxes: &Mailboxes) {
+        let shared = &mut self.shared;
+        // The choice of the first member is stored, so another connection of the publisher may have reached it.
+        let is_stored = (shared.publication.key).is_some_and(|key| key.will().is_none());
+        shared.is_in_doubt |= is_stored && shared.avoid.is_empty();
+        self.finish(Handed::Returned, mailboxes);
+    }
+
+    /// Lets the other node recognise a QoS 2 message if it is sent again. No queue gets this key.
+    fn give_key(&mut self, mailboxes: &Mailboxes) {
+        if self.is_exact() && self.shared.publication.key.is_none() {
+            let publication = Arc::make_mut(&mut self.shared.publication);
             publication.key = Some(RoutingKey {
                 session: publication.message.stamp.0,
                 packet_id: 0,
                 generation: mailboxes.keys_given.fetch_add(1, Ordering::Relaxed),
             });
         }
-        let key = key_of(&shared.publication, &**others);
-        let parcel = member_parcel(self.to, shared, key);
-        let (node, mailboxes) = (self.to.node, mailboxes.clone());
-        let answered = move |handed| {
-            self.shared.is_in_doubt |= is_exact && handed != Handed::Unsent;
-            self.finish(handed, &mailboxes);
-        };
-        others.hand_over(node, parcel, Box::new(answered));
     }
 
     fn finish(self, handed: Handed, mailboxes: &Mailboxes) {

@@ -1,29 +1,37 @@
-//! The parcels in which live publishes travel between nodes. Most have the format of [`publishes`]. A message for a
-//! member of a group has a parcel of its own, which begins with a byte that no publish begins with:
+//! The parcels in which live publishes travel between nodes. Most have the format of [`publishes`]. Messages for a
+//! member of a group have a parcel of their own, which begins with a byte that no publish begins with:
 //!
 //! ```text
-//! MEMBER u8 | found_full u8 | length u32 | the member, then those that could not take it | publish
+//! MEMBER u8 | found_full u8 | length u32 | the member, then those that could not take them | publishes
 //! ```
+//!
+//! Release a8edb4e reads only the first publish.
 
 use std::sync::Arc;
 
-use bifrust_channel::publishes::{Batch, Key, Publish};
+use bifrust_channel::publishes::{HEAD_MAX, Key, Publish, Writer};
 use bifrust_channel::{Parcel, publishes};
 use bifrust_dist::{LiveMember, MemberId, Publication, RoutingKey, StoredPick};
 use bifrust_model::{NodeRef, Tenant};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use super::OtherNodes;
+use super::handover::Handover;
 use crate::mailbox::{Handoff, Mail, Mailboxes};
 use crate::session::share::Shared;
 
 /// First byte of a parcel for a member of a group.
 const MEMBER: u8 = 0x81;
 
+/// Size in bytes from which a parcel for a member takes no more messages.
+const MEMBER_BYTES: usize = 16 << 10;
+
+/// Number of the latest parcels among which a message looks for that of its member.
+const PARCELS_SEARCHED: usize = 16;
+
 /// The routing key that travels with a publication.
 pub(crate) fn key_of(publication: &Publication, others: &dyn OtherNodes) -> Option<Key> {
-    let key = publication.key.filter(|_| others.recognise_repeats())?;
-    Some((key.session, key.packet_id, key.generation))
+    (publication.key.filter(|_| others.recognise_repeats())).map(wire_key)
 }
 
 fn publication_of(tenant: &Arc<Tenant>, publish: Publish) -> Arc<Publication> {
@@ -42,42 +50,78 @@ fn publication_of(tenant: &Arc<Tenant>, publish: Publish) -> Arc<Publication> {
     })
 }
 
-/// A message for a member of a group on another node.
-pub(super) fn member_parcel(to: LiveMember, shared: &Shared, key: Option<Key>) -> Parcel {
+/// Packs messages for members of groups on one node. Returns each parcel with its messages; those of a member keep their
+/// order.
+pub(super) fn pack_members(
+    all: Vec<Handover>,
+    others: &dyn OtherNodes,
+) -> impl Iterator<Item = (Parcel, Vec<Handover>)> {
+    let is_current = others.recognise_repeats();
+    let mut parcels: Vec<(usize, Vec<Handover>)> = Vec::new();
+    for one in all {
+        let weight = one.shared.publication.message.weight() + HEAD_MAX;
+        let mut latest = parcels.iter_mut().rev().take(PARCELS_SEARCHED);
+        let of_member = latest.find(|(_, carried)| carried[0].to == one.to);
+        match of_member.filter(|(bytes, carried)| {
+            is_current
+                && bytes + weight <= MEMBER_BYTES
+                && has_same_head(&carried[0].shared, &one.shared)
+        }) {
+            Some((bytes, carried)) => {
+                *bytes += weight;
+                carried.push(one);
+            }
+            None => parcels.push((weight, vec![one])),
+        }
+    }
+    (parcels.into_iter())
+        .map(move |(bytes, carried)| (member_parcel(&carried, bytes, is_current), carried))
+}
+
+/// Whether two messages for a member can share a parcel.
+fn has_same_head(one: &Shared, other: &Shared) -> bool {
+    let is_first_choice = |shared: &Shared| shared.avoid.is_empty() && !shared.found_full;
+    one.filter == other.filter && is_first_choice(one) && is_first_choice(other)
+}
+
+/// Messages with [the same head](has_same_head) for one member, which have about this many bytes.
+fn member_parcel(carried: &[Handover], bytes: usize, has_keys: bool) -> Parcel {
+    let Handover { to, shared, .. } = &carried[0];
     // The other node may have to wait for a member that this one has not reached.
     let avoid = shared
         .avoid
         .iter()
         .filter(|it| Some(*it) != shared.unreached.as_deref());
-    let members = std::iter::once(to).chain(avoid.copied());
+    let members = std::iter::once(to).chain(avoid);
     let members: Vec<StoredPick> = members
         .map(|live| StoredPick {
             filter: shared.filter.clone(),
-            member: MemberId::Live(live),
+            member: MemberId::Live(*live),
             options: None,
         })
         .collect();
     let members = StoredPick::encode(&members);
-    let publication = &shared.publication;
-    let mut batch = Batch::default();
-    batch.add(publication.tenant.number, 0, &publication.message, key);
-    let mut body = BytesMut::new();
-    body.put_u8(MEMBER);
-    body.put_u8(shared.found_full.into());
-    body.put_u32_le(u32::try_from(members.len()).unwrap_or(u32::MAX));
-    body.put_slice(&members);
-    batch
-        .take()
-        .for_each(|packed| body.put_slice(&packed.parcel.body));
+    let mut head = BytesMut::with_capacity(6 + members.len() + bytes);
+    head.put_u8(MEMBER);
+    head.put_u8(shared.found_full.into());
+    head.put_u32_le(u32::try_from(members.len()).unwrap_or(u32::MAX));
+    head.put_slice(&members);
+    let mut writer = Writer::behind(shared.publication.tenant.number, head);
+    for Handover { shared, .. } in carried {
+        let key = shared.publication.key.filter(|_| has_keys).map(wire_key);
+        writer.add(0, &shared.publication.message, key);
+    }
     Parcel {
-        tenant: publication.tenant.number.0,
-        messages: 1,
-        body: body.freeze(),
-        waits: false, // Another member gets it instead.
+        waits: false, // Another member gets them instead.
+        ..writer.finish().parcel
     }
 }
 
-fn read_member(tenant: &Arc<Tenant>, mut body: Bytes) -> Option<(LiveMember, Shared)> {
+fn wire_key(key: RoutingKey) -> Key {
+    (key.session, key.packet_id, key.generation)
+}
+
+fn read_member(tenant: &Arc<Tenant>, mut body: Bytes) -> Option<(LiveMember, Vec<Shared>)> {
     if body.len() < 6 {
         return None;
     }
@@ -95,14 +139,17 @@ fn read_member(tenant: &Arc<Tenant>, mut body: Bytes) -> Option<(LiveMember, Sha
     });
     let mut members: Vec<LiveMember> = members.collect::<Option<_>>()?;
     let to = members.remove(0);
-    let publish = publishes::read(&body).next()?.ok()?;
-    let publication = publication_of(tenant, publish);
-    let shared = Shared {
-        avoid: members,
-        found_full,
-        ..Shared::new(&publication, &filter)
+    let shared = |publish: Result<Publish, _>| {
+        Some(Shared {
+            avoid: members.clone(),
+            found_full,
+            ..Shared::new(&publication_of(tenant, publish.ok()?), &filter)
+        })
     };
-    Some((to, shared))
+    Some((
+        to,
+        publishes::read(&body).map(shared).collect::<Option<_>>()?,
+    ))
 }
 
 /// Passes live publishes of another node to the shards of this one.
@@ -110,18 +157,19 @@ pub fn take_parcel(mailboxes: &Mailboxes, this: NodeRef, tenant: &Arc<Tenant>, b
     if body.first() != Some(&MEMBER) {
         return take_publishes(mailboxes, tenant, &body);
     }
-    let Some((to, shared)) = read_member(tenant, body) else {
+    let Some((to, messages)) = read_member(tenant, body) else {
         return tracing::error!(
             "could not decode a message of another node for a member of a shared subscription"
         );
     };
     let shard = usize::from(to.shard) % mailboxes.shards();
     let mail = if to.node == this {
-        Handoff::mail(to, shared)
+        Handoff::mail
     } else {
-        Handoff::refused(to, shared) // An earlier start of this node had that connection.
+        Handoff::refused // An earlier start of this node had that connection.
     };
-    mailboxes.post(shard, mail);
+    let mails = messages.into_iter().map(|shared| mail(to, shared));
+    mailboxes.post_from_node(shard, &mut mails.collect());
 }
 
 fn take_publishes(mailboxes: &Mailboxes, tenant: &Arc<Tenant>, body: &Bytes) {
@@ -143,6 +191,6 @@ fn take_publishes(mailboxes: &Mailboxes, tenant: &Arc<Tenant>, body: &Bytes) {
         }
     }
     for (shard, mut mails) in by_shard.into_iter().enumerate() {
-        mailboxes.post_publishes(shard, &mut mails);
+        mailboxes.post_from_node(shard, &mut mails);
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A thread that sleeps and wakes for every few packets spends most of its time in the kernel. So the first worker
 //! starts with all shards, a busy worker gives half of its shards to an unused one, and a calm worker gives its shards
-//! back ([`placement`]). A shard moves between two turns, with all its connections; clients notice nothing.
+//! back ([`placement`]). A shard moves between two turns, with all its connections; clients notice nothing. With
+//! [low latency](crate::Config::is_low_latency), each worker keeps one shard and never pauses.
 
 mod moderation;
 mod placement;
@@ -104,8 +105,17 @@ impl Workers {
         };
         let mut given: Vec<Vec<_>> = (0..count).map(|_| Vec::new()).collect();
         for id in 0..count {
-            let shard = Shard::new(id, edge.clone(), epolls[0].clone(), fastrand::Rng::new());
-            given[0].push(Box::new(shard));
+            let worker = if edge.config.is_low_latency { id } else { 0 };
+            let shard = Shard::new(
+                id,
+                edge.clone(),
+                epolls[worker].clone(),
+                fastrand::Rng::new(),
+            );
+            given[worker].push(Box::new(shard));
+        }
+        if edge.config.is_low_latency {
+            edge.active_workers.set(count as i64);
         }
         let placement = Placement::new(count);
         let workers = Arc::new(Self {
@@ -182,7 +192,9 @@ impl Worker {
             }
             self.resume_listeners(now);
             bifrust_kv::gather_wakes(|| self.run_shards(now));
-            self.rebalance(now);
+            if !self.workers.edge.config.is_low_latency {
+                self.rebalance(now);
+            }
         }
     }
 

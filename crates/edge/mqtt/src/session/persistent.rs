@@ -19,6 +19,12 @@ const SHORT_BYTES: usize = 32 << 10;
 /// More messages are loaded below this number.
 const READY_LOW: usize = 64;
 
+/// A message takes at most a sixteenth of a queue if it has up to this many bytes, whatever `SessionInboxBytes` is,
+const SLIGHT_BYTES: usize = 4 << 10;
+
+/// and if `SessionInboxSize` is at least this.
+const SLIGHT_OF_MESSAGES: u32 = 16;
+
 /// A request for messages from the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fetch {
@@ -56,6 +62,10 @@ pub(crate) struct Persistent {
     is_fetching: bool,
     gathered: Vec<Settle>,
     settling: Vec<Settle>,
+    /// Whether the shard's list of held acknowledgements has this session.
+    pub(crate) is_holding: bool,
+    /// Whether the last loaded entry was pushed, is small, and counts against the tenant's limits of a queue.
+    is_last_slight: bool,
     /// Later than all messages that this node has routed before it knew the connection.
     opened: Hlc,
     /// The newest QoS 0 message that came without a place in the queue.
@@ -83,6 +93,8 @@ impl Persistent {
             is_fetching: false,
             gathered: Vec::new(),
             settling: Vec::new(),
+            is_holding: false,
+            is_last_slight: false,
             opened,
             newest_unqueued: Hlc::default(),
         }
@@ -113,6 +125,8 @@ impl Persistent {
                 return;
             }
             self.next = delivery.seq + 1;
+            self.is_last_slight =
+                !delivery.has_own_limits && delivery.message.weight() <= SLIGHT_BYTES;
             self.push(delivery);
         }
     }
@@ -159,6 +173,7 @@ impl Persistent {
         self.is_behind |= more;
         for delivery in deliveries {
             if delivery.seq >= self.next {
+                self.is_last_slight = false;
                 self.push(delivery);
             }
         }
@@ -221,6 +236,16 @@ impl Persistent {
         self.gathered.push(settle);
     }
 
+    /// Whether the only result is the end of a message that takes little of the queue's room, and no other message is
+    /// known to wait.
+    pub(crate) fn has_lone_acknowledgement(&self) -> bool {
+        matches!(self.gathered[..], [Settle::Done(_)])
+            && self.is_last_slight
+            && self.session.tenant.settings.load().session_inbox_size >= SLIGHT_OF_MESSAGES
+            && self.settling.is_empty()
+            && self.waiting() == 0
+    }
+
     /// Takes all collected results for the next call. Only one call runs at a time.
     pub(crate) fn start_settle(&mut self) -> Option<Vec<Settle>> {
         if self.gathered.is_empty() || !self.settling.is_empty() {
@@ -278,6 +303,7 @@ mod tests {
             subscription_ids: Default::default(),
             message: Arc::new(message),
             possibly_sent: false,
+            has_own_limits: false,
         }
     }
 
@@ -297,6 +323,30 @@ mod tests {
             epoch: 1,
         };
         Persistent::new(session, 1, next, Hlc::from_millis(100), room.lend())
+    }
+
+    #[test]
+    fn an_acknowledgement_waits_only_if_its_message_takes_little_of_the_queue() {
+        let may_wait = |queue_size, change: fn(&mut Delivery)| {
+            let (mut persistent, mut delivery) = (persistent(1), delivery(1));
+            let settings = bifrust_model::Settings {
+                session_inbox_size: queue_size,
+                ..Default::default()
+            };
+            persistent.session.tenant.settings.store(settings.into());
+            persistent.is_behind = false;
+            change(&mut delivery);
+            persistent.take_push([delivery].into_iter(), Pace::KeepsUp);
+            persistent.ready.clear();
+            persistent.settle(Settle::Done(1));
+            persistent.has_lone_acknowledgement()
+        };
+        assert!(may_wait(16, |_| ()));
+        assert!(!may_wait(15, |_| ()));
+        assert!(!may_wait(16, |it| it.has_own_limits = true));
+        assert!(!may_wait(16, |it| {
+            Arc::make_mut(&mut it.message).payload = vec![0; SLIGHT_BYTES + 1].into();
+        }));
     }
 
     #[test]

@@ -37,6 +37,9 @@ const AWAITED_MAX: usize = 128;
 /// Number of completely read subscriptions after which the session's inbox is informed.
 const READ_MAX: usize = 1024;
 
+/// Maximum number of scans that one query may rule out.
+const RULED_OUT_MAX: usize = 256;
+
 /// A retained message and the options of its subscription.
 pub(crate) type Found = (Message, SubscriptionOptions);
 
@@ -63,6 +66,10 @@ pub(crate) struct Scans {
     pub(crate) is_reading: bool,
     /// Whether the next page waits for other pages of the tenant.
     pub(crate) is_queued: bool,
+    /// Whether a query that may rule out scans is under way.
+    is_ruling_out: bool,
+    /// Number of the last scan that was in such a query, or has read a page.
+    asked_to: u64,
     live: Live,
     awaited: Vec<Awaited>,
     /// Subscriptions that have been read completely. Once all their messages are in its queue, a
@@ -121,6 +128,8 @@ impl Scans {
             numbers: 0,
             is_reading: false,
             is_queued: false,
+            is_ruling_out: false,
+            asked_to: 0,
             live: Live::default(),
             awaited: Vec::new(),
             read: Vec::new(),
@@ -241,6 +250,32 @@ impl Scans {
         found
     }
 
+    /// The next scans with their filters, if there are several that have not begun. Pass the numbers of those without
+    /// messages to [`Self::ruled_out`]. Otherwise the first scan begins.
+    pub(crate) fn begin_ruling_out(&mut self) -> Option<Vec<(u64, TopicFilter)>> {
+        let (first, _) = self.waiting.first_key_value()?;
+        if *first <= self.asked_to {
+            return None;
+        }
+        let ready = self.waiting.iter().take_while(|(_, scan)| scan.is_ready);
+        let scans = ready.map(|(number, scan)| (*number, scan.filter.clone()));
+        let scans: Vec<_> = scans.take(RULED_OUT_MAX).collect();
+        self.asked_to = scans.last()?.0;
+        self.is_ruling_out = scans.len() > 1;
+        self.is_ruling_out.then_some(scans)
+    }
+
+    /// Ends the scans with these numbers, which would find nothing.
+    pub(crate) fn ruled_out(&mut self, numbers: &[u64]) {
+        self.is_ruling_out = false;
+        for number in numbers {
+            if let Some(Scan { filter, begun, .. }) = self.waiting.remove(number) {
+                self.by_filter.remove(&filter);
+                self.read.push((filter, begun));
+            }
+        }
+    }
+
     pub(crate) fn is_awaiting(&self) -> bool {
         !self.awaited.is_empty()
     }
@@ -307,7 +342,11 @@ impl Scans {
 
     /// Whether another page may be read now.
     pub(crate) fn may_read(&self) -> bool {
-        let is_busy = self.is_reading || self.is_queued || self.is_inserting || self.is_waiting;
+        let is_busy = self.is_reading
+            || self.is_ruling_out
+            || self.is_queued
+            || self.is_inserting
+            || self.is_waiting;
         !is_busy && self.held.is_empty() && self.awaited.len() < AWAITED_MAX
     }
 
@@ -319,7 +358,8 @@ impl Scans {
     /// Whether all messages have been sent or queued.
     pub(crate) fn is_done(&self) -> bool {
         let is_handed_over = self.held.is_empty() && !self.is_inserting;
-        self.waiting.is_empty() && self.awaited.is_empty() && is_handed_over
+        // Later scans must not get the answer of a query that is under way.
+        self.waiting.is_empty() && self.awaited.is_empty() && is_handed_over && !self.is_ruling_out
     }
 
     /// Whether all retained messages in the queue of a persistent session have been sent, given the

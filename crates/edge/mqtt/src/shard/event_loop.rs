@@ -47,6 +47,7 @@ impl Shard {
             || !self.cx.woken.is_empty()
             || self.cx.scheduler.has_waiting()
             || self.post.has_waiting()
+            || self.is_tick_unfinished()
             || self.cx.edge.mailboxes.has_mail(self.cx.shard.into(), waker)
     }
 
@@ -134,6 +135,8 @@ impl Shard {
         self.run_visits();
         if is_tick {
             self.tick();
+        } else if self.is_tick_unfinished() {
+            self.continue_tick();
         }
     }
 

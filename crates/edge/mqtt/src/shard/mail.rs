@@ -166,6 +166,7 @@ impl Shard {
                 let messages = (**page).as_ref().map_or(0, |page| page.messages.len());
                 self.fanout().page_ended(*tenant, messages);
             }
+            Completion::RuledOut(tenant, _) => self.fanout().page_ended(*tenant, 0),
             Completion::Attached(_) => {
                 let connecting = self.connections.get(to).and_then(Connection::connecting);
                 is_kicked = connecting.is_some_and(|connecting| connecting.is_kicked);

@@ -16,23 +16,57 @@ use crate::services::Services;
 /// Maximum number of clients and filters that are checked against new rules per tick, so that other work is not delayed.
 const REVIEWS_PER_TICK: usize = 8192;
 
+/// Maximum number of slots that are checked against changed tenants in one turn.
+const SLOTS_PER_TURN: usize = 4096;
+
+/// Maximum number of clients that a sweep disconnects in one turn.
+const CLOSES_PER_TURN: usize = 128;
+
 /// What a shard has applied so far.
 #[derive(Default)]
 pub(super) struct Sweeps {
-    /// The version of the tenants' settings that connections use.
-    settings_version: u64,
-    /// The version of the statuses of tenants at the last tick.
-    statuses_version: u64,
-    /// The sum of the versions of users, rules and chains at the last tick.
-    rules_version: u64,
-    /// The slot that was last checked against these,
-    reviewed: usize,
-    /// and the number of slots that are left.
-    reviews_left: usize,
+    /// Applies the settings and statuses of tenants.
+    tenants: Pass,
+    /// Applies users, rules and chains.
+    rules: Pass,
     /// The last slot for which the balancer was asked.
     balanced: usize,
     /// While this node is being drained.
     moving_out: Option<Moving>,
+    /// Whether the drain has to disconnect more clients before the next tick.
+    is_drain_behind: bool,
+}
+
+impl Sweeps {
+    /// Whether [`Sweeper::go_on`] has work.
+    pub(super) fn is_unfinished(&self) -> bool {
+        self.tenants.left > 0 || self.is_drain_behind
+    }
+}
+
+/// Visits each slot once after a version has changed. After another change it goes on from where it is, so that
+/// frequent changes do not keep it from the last slots.
+#[derive(Default)]
+struct Pass {
+    version: u64,
+    /// The number of slots at the last change. Later connections have the new version from their beginning.
+    slots: usize,
+    last: usize,
+    left: usize,
+}
+
+impl Pass {
+    fn follow(&mut self, version: u64, slots: usize) {
+        if std::mem::replace(&mut self.version, version) != version {
+            (self.slots, self.left) = (slots, slots);
+        }
+    }
+
+    fn next_slot(&mut self) -> Option<usize> {
+        self.left = self.left.checked_sub(1)?;
+        self.last = (self.last + 1) % self.slots;
+        Some(self.last)
+    }
 }
 
 /// Goes through the connections of a shard.
@@ -48,12 +82,22 @@ impl Sweeper<'_> {
         if !cx.edge.services.lease.is_held() && !cx.is_stopping {
             self.end_cut_off();
         }
-        self.follow_settings();
-        self.follow_statuses();
+        let registry = &self.services().registry;
+        let version = (registry.settings_version()).wrapping_add(registry.statuses_version());
+        (self.sweeps.tenants).follow(version, self.fanout.connections.slots());
+        self.follow_tenants();
         self.follow_limits();
         self.follow_auth();
         self.follow_balancer();
         self.follow_drain();
+    }
+
+    /// Runs in the turns between ticks, while a sweep is unfinished.
+    pub(super) fn go_on(&mut self) {
+        self.follow_tenants();
+        if self.sweeps.is_drain_behind {
+            self.follow_drain();
+        }
     }
 
     fn services(&self) -> &Services {
@@ -86,26 +130,21 @@ impl Sweeper<'_> {
         }
     }
 
-    /// Applies changed rate limits and `MessageOrigin` to connected clients.
-    fn follow_settings(&mut self) {
-        let version = self.services().registry.settings_version();
-        if std::mem::replace(&mut self.sweeps.settings_version, version) != version {
-            for id in self.fanout.connections.ids() {
-                self.fanout.with(id, |client| {
+    /// Applies changed rate limits and `MessageOrigin` to some clients, and disconnects those of tenants that were
+    /// suspended or deleted.
+    fn follow_tenants(&mut self) {
+        let mut work = 0;
+        while work < SLOTS_PER_TURN
+            && let Some(slot) = self.sweeps.tenants.next_slot()
+        {
+            work += 1;
+            if let Some(id) = self.fanout.connections.id_at(slot) {
+                self.fanout.serve(id, |client| {
                     client.follow_rate();
                     client.publishing().follow_origin();
+                    let status = client.handshake().check_tenant_status();
+                    status.inspect_err(|_| work += SLOTS_PER_TURN / CLOSES_PER_TURN)
                 });
-            }
-        }
-    }
-
-    /// Disconnects the clients of tenants that were suspended or deleted since the last tick.
-    fn follow_statuses(&mut self) {
-        let version = self.services().registry.statuses_version();
-        if std::mem::replace(&mut self.sweeps.statuses_version, version) != version {
-            for id in self.fanout.connections.ids() {
-                self.fanout
-                    .serve(id, |client| client.handshake().check_tenant_status());
             }
         }
     }
@@ -138,16 +177,13 @@ impl Sweeper<'_> {
         let version = chains.fold(self.services().auth.version(), |sum, chain| {
             sum.wrapping_add(chain.version())
         });
-        let (slots, sweeps) = (self.fanout.connections.slots(), &mut *self.sweeps);
-        if std::mem::replace(&mut sweeps.rules_version, version) != version {
-            sweeps.reviews_left = slots;
-        }
+        (self.sweeps.rules).follow(version, self.fanout.connections.slots());
         let mut work = 0;
-        while sweeps.reviews_left > 0 && work < REVIEWS_PER_TICK {
-            sweeps.reviews_left -= 1;
-            sweeps.reviewed = (sweeps.reviewed + 1) % slots;
+        while work < REVIEWS_PER_TICK
+            && let Some(slot) = self.sweeps.rules.next_slot()
+        {
             work += 1;
-            if let Some(id) = self.fanout.connections.id_at(sweeps.reviewed) {
+            if let Some(id) = self.fanout.connections.id_at(slot) {
                 self.fanout.serve(id, |client| {
                     client.note_acl();
                     client.subscribing().review().map(|filters| work += filters)
@@ -183,12 +219,14 @@ impl Sweeper<'_> {
     fn follow_drain(&mut self) {
         let cx = &self.fanout.cx;
         let (mailboxes, shard, now_ms) = (cx.edge.mailboxes.clone(), cx.shard, cx.now_ms);
+        self.sweeps.is_drain_behind = false;
         let Some(per_second) = self.services().drain.clients_per_second() else {
             self.sweeps.moving_out = None;
             return mailboxes.set_clients_left(shard, None);
         };
         let mut moving = (self.sweeps.moving_out).unwrap_or_else(|| Moving::new(now_ms));
-        let mut due = moving.due(now_ms, per_second, mailboxes.shards());
+        let owed = moving.due(now_ms, per_second, mailboxes.shards());
+        let mut due = owed.min(CLOSES_PER_TURN as u64);
         let slots = self.fanout.connections.slots();
         for _ in 0..slots {
             if due == 0 {
@@ -205,6 +243,7 @@ impl Sweeper<'_> {
             due -= 1;
         }
         self.sweeps.moving_out = Some(moving);
+        self.sweeps.is_drain_behind = due == 0 && owed > CLOSES_PER_TURN as u64;
         // Only when no client was left to disconnect, because counting visits all connections.
         let connections = self.fanout.connections.iter();
         let left = (due > 0).then(|| connections.filter(|it| it.phase.uses_session()).count());
@@ -281,5 +320,21 @@ impl Sweeper<'_> {
                 client.resume(Pause::Store);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pass_visits_all_slots_of_the_last_change_although_more_are_added() {
+        let mut pass = Pass::default();
+        pass.follow(1, 4);
+        assert_eq!([pass.next_slot(), pass.next_slot()], [Some(1), Some(2)]);
+        pass.follow(2, 4);
+        pass.follow(2, 8);
+        let rest = Vec::from_iter(std::iter::from_fn(|| pass.next_slot()));
+        assert_eq!(rest, [3, 0, 1, 2]);
     }
 }

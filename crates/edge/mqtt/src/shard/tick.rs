@@ -4,6 +4,9 @@ use super::Shard;
 use crate::context::timer::{STEP_MS, Timer};
 use crate::id::ConnectionId;
 
+/// Maximum number of timers that one turn handles. Clients that connected together have theirs at the same tick.
+const TIMERS_PER_TURN: usize = 512;
+
 impl Shard {
     pub(super) fn tick(&mut self) {
         let cx = &mut self.cx;
@@ -13,16 +16,14 @@ impl Shard {
         if cx.edge.services.registry.weights().is_contended() {
             cx.scheduler.note_others(cx.now_ms);
         }
-        let mut due = Vec::new();
         if !cx.standstill.holds(due_ms, cx.now_ms) {
-            cx.wheel.advance(cx.now_ms, &mut due);
+            cx.wheel.advance(cx.now_ms, &mut self.due_timers);
         }
-        for (id, timer) in due {
-            self.handle_timer(id, timer);
-        }
+        self.handle_due_timers();
         self.sweeper().follow_changes();
         self.cx.follow_traces();
         self.fanout().retry_unreached();
+        self.fanout().release_acknowledgements();
         self.fanout().close_marked();
         self.sweeper().resume_publishers(true);
         let cx = &mut self.cx;
@@ -37,6 +38,27 @@ impl Shard {
             cx.edge.refusals.advance(cx.now_ms);
             cx.edge.services.diagnosis.advance_log();
             cx.edge.services.dist.tidy(cx.now_ms);
+        }
+    }
+
+    /// Whether a tick has left work for the next turns.
+    pub(super) fn is_tick_unfinished(&self) -> bool {
+        !self.due_timers.is_empty() || self.sweeps.is_unfinished()
+    }
+
+    /// Does the next piece of that work.
+    pub(super) fn continue_tick(&mut self) {
+        self.handle_due_timers();
+        self.sweeper().go_on();
+        self.fanout().close_marked();
+    }
+
+    fn handle_due_timers(&mut self) {
+        for _ in 0..TIMERS_PER_TURN {
+            let Some((id, timer)) = self.due_timers.pop_front() else {
+                return self.due_timers.shrink_to(TIMERS_PER_TURN);
+            };
+            self.handle_timer(id, timer);
         }
     }
 

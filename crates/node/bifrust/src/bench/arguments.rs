@@ -99,7 +99,7 @@ pub(crate) struct Arguments {
     /// Filters of each client (`subscribe`)
     #[arg(short, long, default_value_t = 100)]
     pub(crate) filters: usize,
-    /// Whether the subscribers have persistent sessions (`subscribe`)
+    /// Whether the subscribers have persistent sessions (`subscribe`); with `churn`, each connection creates one and subscribes to a filter
     #[arg(long)]
     pub(crate) persistent: bool,
     /// Seconds from the last connection or filter to when memory is read (`connect`, `subscribe`)

@@ -88,8 +88,7 @@ pub(super) async fn churn(arguments: &Arguments) -> anyhow::Result<Report> {
                 };
                 while goes_on() {
                     started.set(started.get() + 1);
-                    let hello = Hello::transient(&arguments, "churn", index);
-                    Link::connect(&arguments, hello).await?.disconnect().await?;
+                    visit(&arguments, index, started.get()).await?;
                     progress.add(1);
                 }
                 anyhow::Ok(())
@@ -104,4 +103,17 @@ pub(super) async fn churn(arguments: &Arguments) -> anyhow::Result<Report> {
         scenario: "churn".to_owned(),
         phases: vec![phase],
     })
+}
+
+/// Makes the connection with this `number` for the client with this `index`, and closes it.
+async fn visit(arguments: &Arguments, index: usize, number: u64) -> anyhow::Result<()> {
+    if !arguments.persistent {
+        let hello = Hello::transient(arguments, "churn", index);
+        return Link::connect(arguments, hello).await?.disconnect().await;
+    }
+    let hello = Hello::persistent(arguments, &format!("churn{number}"), index);
+    let mut link = Link::connect(arguments, hello).await?;
+    let filter = format!("{}/{number}/commands", arguments.prefix);
+    link.subscribe(filter, arguments.qos).await?;
+    link.disconnect().await
 }

@@ -35,6 +35,10 @@ pub struct Chains {
     pub(crate) fingerprint: u64,
     /// `cluster.zone`, for the same reason.
     pub(crate) zone: Option<String>,
+    /// `cluster.replica_threads` and `cluster.link_threads`, for the same reason; 0 counts as 1.
+    pub(crate) cluster_threads: (usize, usize),
+    /// `limits.low_latency`, for the same reason.
+    pub(crate) is_low_latency: bool,
     /// `api.tenant_address`, for the same reason.
     pub(crate) tenant_api: Option<std::net::SocketAddr>,
 }
@@ -146,6 +150,8 @@ impl Assembly<'_> {
                 .filter(|(_, habits)| *habits != Habits::default())
                 .collect(),
             fingerprint: 0,
+            cluster_threads: self.cluster_threads(),
+            is_low_latency: self.values.switch(keys::LIMITS_LOW_LATENCY),
             tenant_api: self.values.address_if_given(keys::API_TENANT_ADDRESS),
             default: self.chain(&listener::for_all(listener::AUTH)),
             refuses_legacy_routes: !self.has_legacy_routes(),

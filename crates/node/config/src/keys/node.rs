@@ -53,6 +53,12 @@ keys! {
         "what this node does: \"mqtt\" serves clients, \"store\" stores data; both if left out. Instead of \"store\", \"sessions\", \"retained\" and \"routes\" store only this data";
     CLUSTER_ZONE = "cluster.zone", Zone,
         "the data centre or rack with which this node may fail; the copies of the data are spread over the zones";
+    CLUSTER_REPLICA_THREADS = "cluster.replica_threads", Number(1..=64),
+        "the most threads that run this node's replicas; all but the first work only under load",
+        default("one per 2 cores, from 1 to 16");
+    CLUSTER_LINK_THREADS = "cluster.link_threads", Number(1..=64),
+        "threads that read the links to other nodes",
+        default("one per 8 cores, from 1 to 4");
     CLUSTER_PROBE_MS = "cluster.probe_ms", Number(100..=10_000),
         "milliseconds between two probes of other nodes; must be the same on all nodes";
     CLUSTER_SUSPICION_MS = "cluster.suspicion_ms", Number(300..=60_000),
@@ -88,6 +94,8 @@ keys! {
     LIMITS_SHARDS = "limits.shards", Number(1..=memory::SHARDS_MAX),
         "connection shards, and the most threads that serve them",
         default("one per core, and at most one per 48 MiB of limits.memory_limit");
+    LIMITS_LOW_LATENCY = "limits.low_latency", Switch,
+        "whether the node spends CPU time to avoid waits: up to 20 ms for messages to many receivers, 1 ms for a sync, 0.2 ms under load, and 250 ms until an acknowledgement is stored; each shard then has a thread of its own";
     LIMITS_MAX_CONNECTIONS = "limits.max_connections", Number(1..=10_000_000),
         "maximum number of connections of one listener";
     LIMITS_MAX_TENANTS = "limits.max_tenants", Number(1..=10_000_000), "maximum number of tenants";

@@ -89,6 +89,10 @@ impl bifrust_dist::OtherNodes for Sharing {
         *node == self.node || self.cluster.landscape().topology().is_live(*node)
     }
 
+    fn announce_several(&self) -> bool {
+        self.has_version_0_2()
+    }
+
     fn is_excluded(&self, node: &NodeRef) -> bool {
         self.is_excluded(*node)
     }

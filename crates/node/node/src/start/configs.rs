@@ -4,6 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bifrust_config::internal;
 use bifrust_fair_queue::Weights;
 use bifrust_mqtt::ListenerKind;
 use bifrust_storage::{FreeSpaceFloor, FreshCluster, SyncMode};
@@ -34,6 +35,9 @@ pub(crate) fn storage_config(config: &Config) -> bifrust_storage::Config {
     if let Some(bytes) = config.storage.free_bytes_min {
         storage.free_space_floor = FreeSpaceFloor::Bytes(bytes);
     }
+    if internal::is_low_latency(config) {
+        storage.sync_gap = Duration::ZERO;
+    }
     if config.is_unsynced_for_tests {
         tracing::warn!(
             "BIFRUST_TEST_NO_FSYNC is set: acknowledged messages are NOT on disk and are lost with \
@@ -46,6 +50,7 @@ pub(crate) fn storage_config(config: &Config) -> bifrust_storage::Config {
 
 pub(super) fn kv_config(config: &Config, weights: &Weights) -> bifrust_kv::Config {
     bifrust_kv::Config {
+        drivers: internal::replica_threads(config),
         queue_bytes_max: size(config.memory.commands),
         weights: weights.clone(),
         ..bifrust_kv::Config::default()
@@ -145,6 +150,7 @@ pub(super) fn mqtt_config(
         max_store_bytes: size(config.memory.stores),
         max_queue_bytes: size(config.memory.queues),
         max_result_bytes: size(config.memory.results),
+        is_low_latency: internal::is_low_latency(config),
         ..bifrust_mqtt::Config::default()
     }
 }

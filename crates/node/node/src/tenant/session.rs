@@ -169,7 +169,7 @@ impl Claimed {
             services.dict.claim_for(key.clone(), user, claimant);
         })?;
         match claimed {
-            Claim::Granted { .. } => Ok(Some(Self {
+            Claim::Granted { .. } | Claim::GrantedWithoutRows => Ok(Some(Self {
                 services: services.clone(),
                 key: key.clone(),
                 connection,

@@ -7,8 +7,8 @@ use bifrust_model::record;
 use bifrust_storage::{Direction, Read, WriteBatch};
 use bytes::Bytes;
 
-use crate::alone::deferral::ENTRIES_MAX;
 use crate::descriptor::RangeId;
+use crate::rows::deferral::ENTRIES_MAX;
 use crate::rows::log::{ENTRY_VERSION, Entry, decode, key};
 use crate::rows::meta::Progress;
 use crate::{OpenError, RAFT_LOG, prefix_end};

@@ -1,4 +1,4 @@
-//! What a range writes to the store: its log, its rows and its progress. Rows may be [deferred](super::deferral), so
+//! What a range writes to the store: its log, its rows and its progress. Rows may be [deferred](crate::rows::deferral), so
 //! queries and backups have them stored first.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,9 +9,9 @@ use bifrust_storage::{StorageError, Store, WriteBatch};
 use bytes::Bytes;
 
 use crate::KV_META;
-use crate::alone::deferral::Deferral;
 use crate::alone::log::Log;
 use crate::rows::changes::Changes;
+use crate::rows::deferral::Deferral;
 use crate::rows::meta::{self, Progress};
 
 /// Builds the batches of one range. Write each of them before the next call.

@@ -9,9 +9,10 @@ use super::*;
 use crate::sender::Answer;
 use crate::stream::{Mark, Span, StreamId};
 use crate::testing::toy::{TOY, Text, Toy, all_keyspaces};
-use crate::{ExecuteError, Handle, RAFT_LOG};
+use crate::{Disk, ExecuteError, Handle, Hashing, RAFT_LOG};
 
 mod check;
+mod deferred;
 mod initial_scan;
 mod recovery;
 mod size;

@@ -6,7 +6,7 @@ use super::{Output, Replica, Stopped};
 use crate::group::{Entry, Position};
 use crate::queue::proposal::Replies;
 use crate::rows::log;
-use crate::{Coprocessor, Rows, Wire, stream};
+use crate::{Coprocessor, Wire, stream};
 
 impl<C: Coprocessor> Replica<C> {
     /// Applies committed entries. The callers receive their replies once the rows can be read.
@@ -23,13 +23,16 @@ impl<C: Coprocessor> Replica<C> {
             index: last.index,
             term: last.term,
         };
-        let mut rows = Rows::new(read, C::KEYSPACES);
-        rows.narrow(self.descriptor.bounds.clone());
+        let mut rows = self.take_rows(read);
+        let entry_bytes: usize = entries.iter().map(|entry| entry.body.len()).sum();
+        // Other entries concern the range itself, and are followed by reads of the stored rows.
+        let mut has_only_commands = true;
         let (mut effects, mut replies) = (Vec::new(), Replies::new());
         let mut led = 0; // Effects of the coprocessor that led until a split.
         for entry in entries {
             let index = entry.index;
             if entry.is_change {
+                has_only_commands = false;
                 self.change(entry, out)?;
                 continue;
             }
@@ -56,6 +59,7 @@ impl<C: Coprocessor> Replica<C> {
                 continue;
             }
             let entry = log::read(entry.body)?;
+            has_only_commands &= !entry.commands.is_empty();
             if let Some(check) = entry.check {
                 self.applied_check = Some((index, check));
                 continue;
@@ -80,9 +84,11 @@ impl<C: Coprocessor> Replica<C> {
                 self.coprocessor.apply(&mut rows, command, &mut effects);
             }
         }
-        self.written += rows.written().bytes as u64;
-        rows.finish(&mut out.batch)?;
-        self.streams.put(self.descriptor.id, &mut out.batch);
+        let mut written = rows.written();
+        self.written += written.bytes as u64;
+        written.bytes += entry_bytes;
+        self.defer_or_store(rows.into_changes()?, written, has_only_commands, out);
+        self.is_commit_urgent |= !has_only_commands;
         self.group.applied(applied.index);
         self.applied = applied;
         if !self.is_leading() {

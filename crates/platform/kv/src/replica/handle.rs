@@ -208,6 +208,10 @@ impl<C: Coprocessor> Handle<C> {
         waiting.call(Err(error));
     }
 
+    pub(super) fn has_reads(&self) -> bool {
+        !self.pending().waiting.is_empty()
+    }
+
     pub(super) fn take_reads(&self) -> Vec<PendingRead> {
         std::mem::take(&mut self.pending().waiting)
     }

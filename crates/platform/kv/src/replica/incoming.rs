@@ -203,6 +203,7 @@ impl<C: Coprocessor> Replica<C> {
         }
         install::begin(&mut out.batch, range, piece.applied, piece.descriptor);
         self.is_installing = true;
+        self.deferred = Default::default();
         Ok(true)
     }
 

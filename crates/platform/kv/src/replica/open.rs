@@ -51,6 +51,8 @@ impl<C: Coprocessor> Replica<C> {
             resume: None,
             handle: Handle::new(&config, &descriptor),
             applied: group.applied_position(),
+            deferred: Default::default(),
+            is_commit_urgent: false,
             applied_check: None,
             streams: Streams::load(read, range)?,
             queue: Queue::new(config.weights.clone()),

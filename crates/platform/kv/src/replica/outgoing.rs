@@ -95,12 +95,19 @@ impl<C: Coprocessor> Replica<C> {
         }
     }
 
-    /// Sends the requested pieces. The rows that can be read are those as of `self.applied`.
+    pub(super) fn is_piece_wanted(&self) -> bool {
+        self.outgoing.values().any(|one| one.wanted.is_some())
+    }
+
+    /// Sends the requested pieces, once the rows that can be read are those as of `self.applied`.
     pub(super) fn send_pieces(
         &mut self,
         disk: &dyn Disk,
         out: &mut Output,
     ) -> Result<(), StorageError> {
+        if self.deferred.has_rows() && !planted(Fault::SnapshotWithoutDeferredRows) {
+            return Ok(());
+        }
         let mut sent = Vec::new();
         let mut sources = self
             .outgoing

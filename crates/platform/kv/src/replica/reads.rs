@@ -9,8 +9,8 @@ use super::handle::PendingRead;
 use super::{Output, Replica};
 use crate::{Coprocessor, ExecuteError};
 
-/// Questions to the quorum that may be unanswered; later reads share the next one.
-const QUESTIONS_MAX: usize = 16;
+/// Questions to the quorum that may be unanswered; later reads share the next one. A question costs as much as many reads.
+const QUESTIONS_MAX: usize = 1;
 
 /// Waiting reads, grouped by the question that they share.
 #[derive(Default)]
@@ -65,6 +65,17 @@ impl<C: Coprocessor> Replica<C> {
         self.reads.last += 1;
         self.reads.questions.push_back((self.reads.last, waiting));
         self.group.confirm(self.reads.last);
+    }
+
+    /// Whether reads wait for a question that may be asked now.
+    pub(super) fn has_unasked_reads(&self) -> bool {
+        self.is_leading() && self.reads.questions.len() < QUESTIONS_MAX && self.handle.has_reads()
+    }
+
+    /// Whether [`Self::permit_reads`] would permit any.
+    pub(super) fn has_permitted_reads(&self) -> bool {
+        let mut confirmed = self.reads.confirmed.iter();
+        confirmed.any(|(index, _)| *index <= self.applied.index)
     }
 
     /// Permits the reads whose entries are in the rows.

@@ -153,6 +153,7 @@ impl<C: Coprocessor> Replica<C> {
         let is_done = self.proposed.is_empty()
             && self.queue.lanes.is_empty()
             && self.reads.is_empty()
+            && !self.deferred.has_rows()
             && self.unsynced.is_empty()
             && self.messages.is_empty()
             && self.node_messages.is_empty()

@@ -27,7 +27,7 @@ where
     loop {
         let position = router.position(TenantNumber(0), &from, deadline).await;
         let position = position.map_err(OpenError::Behind)?;
-        while applied(&driver, position.range).await? < position.applied {
+        while stored(&driver, position.range).await? < position.applied {
             if Instant::now() >= deadline {
                 return Err(OpenError::Behind(QueryError::NoLeader));
             }
@@ -40,12 +40,12 @@ where
     }
 }
 
-/// The position up to which the replica on this node has applied the log.
-async fn applied(driver: &Driver, range: RangeId) -> Result<u64, OpenError> {
+/// The position up to which the store has the rows of the replica on this node. Asks for those that are deferred.
+async fn stored(driver: &Driver, range: RangeId) -> Result<u64, OpenError> {
     let (tell, told) = oneshot::channel();
     driver.call(move |core| {
-        let _ = tell.send(core.status(range)); // Received below.
+        let _ = tell.send(core.store_rows(range)); // Received below.
     });
-    let status = told.await.map_err(|_| OpenError::Stopping)?;
-    Ok(status.ok_or(OpenError::NotHere)?.applied)
+    let stored = told.await.map_err(|_| OpenError::Stopping)?;
+    stored.ok_or(OpenError::NotHere)
 }

@@ -43,7 +43,7 @@ pub(crate) trait Leaders<C: Coprocessor>: Send + Sync {
         key: Bytes,
         question: Bytes,
         deadline: Instant,
-        done: Then<Result<Bytes, QueryError>>,
+        done: Then<Result<(Bytes, Option<Bounds>), QueryError>>,
     );
 
     /// Sets what answers [`Leaders::call`] on this node.
@@ -122,23 +122,32 @@ where
         done: Then<Result<InRange<C::Answer>, QueryError>>,
     ) {
         let deadline = self.leaders.now() + QUERY_PATIENCE;
-        let answered = move |asked: Result<(_, Option<Bounds>), _>| {
-            // Without its bounds, it is unknown where to go on.
-            done(
-                asked
-                    .and_then(|(answer, range)| Ok((answer, range.ok_or(QueryError::Failed)?.end))),
-            );
-        };
         let key = Bytes::copy_from_slice(key);
-        self.leaders.query(key, query, deadline, Box::new(answered));
+        self.leaders.query(key, query, deadline, with_end(done));
     }
 
-    pub(crate) fn call(&self, key: Bytes, question: Bytes, done: Then<Result<Bytes, QueryError>>) {
+    pub(crate) fn call(
+        &self,
+        key: Bytes,
+        question: Bytes,
+        done: Then<Result<InRange<Bytes>, QueryError>>,
+    ) {
         let deadline = self.leaders.now() + PATIENCE;
-        self.leaders.call(key, question, deadline, done);
+        self.leaders.call(key, question, deadline, with_end(done));
     }
 
     pub(crate) fn answer_calls(&self, handler: CallHandler) {
         self.leaders.answer_calls(handler);
     }
+}
+
+/// Passes an answer on with the end of its range.
+#[allow(clippy::type_complexity)]
+fn with_end<A: 'static>(
+    done: Then<Result<InRange<A>, QueryError>>,
+) -> Then<Result<(A, Option<Bounds>), QueryError>> {
+    Box::new(move |asked| {
+        // Without its bounds, it is unknown where to go on.
+        done(asked.and_then(|(answer, range)| Ok((answer, range.ok_or(QueryError::Failed)?.end))));
+    })
 }

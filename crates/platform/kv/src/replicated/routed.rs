@@ -3,18 +3,16 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use tokio::runtime::Handle;
 
 use super::client::Leaders;
 use crate::sender::Command;
 use crate::{
-    Bounds, CallHandler, Coprocessor, ExecuteError, QueryError, Router, Server, Then, Wire, lane_of,
+    Bounds, CallHandler, Coprocessor, ExecuteError, QueryError, Router, Server, Then, Wire,
 };
 
 pub(super) struct Routed<C: Coprocessor> {
     pub(super) router: Router<C>,
     pub(super) server: Server<C>,
-    pub(super) runtime: Handle,
 }
 
 impl<C> Leaders<C> for Routed<C>
@@ -36,10 +34,7 @@ where
         deadline: Instant,
         done: Then<Result<(C::Answer, Option<Bounds>), QueryError>>,
     ) {
-        let router = self.router.clone();
-        self.runtime.spawn(async move {
-            done(router.ask_range(lane_of(&key), &key, query, deadline).await);
-        });
+        self.router.send_query(key, &query, deadline, done);
     }
 
     fn call(
@@ -47,12 +42,9 @@ where
         key: Bytes,
         question: Bytes,
         deadline: Instant,
-        done: Then<Result<Bytes, QueryError>>,
+        done: Then<Result<(Bytes, Option<Bounds>), QueryError>>,
     ) {
-        let router = self.router.clone();
-        self.runtime.spawn(async move {
-            done(router.call(lane_of(&key), &key, question, deadline).await);
-        });
+        self.router.call(key, question, deadline, done);
     }
 
     fn answer_calls(&self, handler: CallHandler) {

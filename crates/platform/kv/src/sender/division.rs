@@ -1,6 +1,6 @@
 //! Divides commands whose keys are in several ranges. Their callers get one answer.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bifrust_fair_queue::Room;
@@ -27,7 +27,7 @@ pub(crate) fn divide_commands_of<C: Coprocessor>() -> Divide {
 pub(super) struct Division<R> {
     divide: Divide,
     /// Divided commands by token.
-    divided: HashMap<u64, Divided<R>>,
+    divided: BTreeMap<u64, Divided<R>>,
 }
 
 struct Divided<R> {
@@ -40,7 +40,7 @@ impl<R> Division<R> {
     pub(super) fn new(divide: Divide) -> Self {
         Self {
             divide,
-            divided: HashMap::new(),
+            divided: BTreeMap::new(),
         }
     }
 

@@ -3,17 +3,22 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::Wake;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use bifrust_model::NodeId;
 use bifrust_rpc::HeldCredit;
-use bifrust_storage::{Read, StorageError, Store};
+use bifrust_storage::{Done, Read, StorageError, Store};
 
 use crate::shell::event_log::EventLog;
 use crate::shell::hasher::Hasher;
 use crate::shell::join;
-use crate::{Core, Disk, Message, RangeId};
+use crate::{Core, Disk, Message, RangeId, Work, gather_wakes, wake};
+
+mod pool;
+
+use pool::Pool;
 
 /// Time between two ticks.
 const TICK: Duration = Duration::from_millis(100);
@@ -22,7 +27,7 @@ const TICK: Duration = Duration::from_millis(100);
 const MESSAGES_MAX: usize = 16_384;
 
 /// Sends messages to other nodes; [`RpcLinks`](crate::RpcLinks) is the real implementation.
-pub trait Links: Send + 'static {
+pub trait Links: Clone + Send + 'static {
     /// Sends a message, or drops it. Must not block.
     fn send(&mut self, to: NodeId, message: Message);
 }
@@ -87,10 +92,18 @@ impl Driver {
         let hasher = Hasher::start(store.clone(), move |hashing, digest| {
             hashed.call(move |core| core.handle_hashed(&hashing, digest));
         })?;
+        let shell = Shell {
+            mailbox: mailbox.clone(),
+            pool: Pool::start(core.config().drivers.get(), &store, &links)?,
+            store,
+            links,
+            hasher,
+            log: EventLog::default(),
+        };
         let thread = thread::Builder::new()
             .name("kv-replicas".to_owned())
             .spawn(move || {
-                run(&mailbox, &store, links, &hasher, core);
+                shell.run(core);
                 mailbox.close();
             })?;
         *driver.thread.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
@@ -150,14 +163,23 @@ impl Driver {
     }
 }
 
-impl Mailbox {
-    fn put(&self, note: impl FnOnce(&mut Mail)) {
-        let mut mail = self.lock();
-        note(&mut mail);
-        let is_awaited = std::mem::take(&mut mail.is_awaited);
-        drop(mail);
+impl Wake for Mailbox {
+    fn wake(self: Arc<Self>) {
+        let is_awaited = std::mem::take(&mut self.lock().is_awaited);
         if is_awaited {
             self.wake.notify_one(); // Only if the thread waits: this is a system call.
+        }
+    }
+}
+
+impl Mailbox {
+    fn put(self: &Arc<Self>, note: impl FnOnce(&mut Mail)) {
+        let mut mail = self.lock();
+        note(&mut mail);
+        let is_awaited = mail.is_awaited;
+        drop(mail);
+        if is_awaited {
+            wake(self.clone().into());
         }
     }
 
@@ -191,6 +213,25 @@ impl Mailbox {
 }
 
 impl Mail {
+    fn hand_to(self, core: &mut Core) {
+        if self.dropped > 0 {
+            tracing::warn!(
+                messages = self.dropped,
+                "dropped messages from other nodes: the thread of the replicas is overloaded"
+            );
+        }
+        self.calls.into_iter().for_each(|call| call(core));
+        for received in self.messages {
+            core.handle_message(received.from, received.message);
+        }
+        if let Some(batch_number) = self.synced {
+            core.handle_synced(batch_number);
+        }
+        for range in self.arrivals {
+            core.handle_arrivals(range);
+        }
+    }
+
     fn is_empty(&self) -> bool {
         self.messages.is_empty()
             && self.arrivals.is_empty()
@@ -200,79 +241,80 @@ impl Mail {
     }
 }
 
-fn run(
-    mailbox: &Arc<Mailbox>,
-    store: &Store,
-    mut links: impl Links,
-    hasher: &Hasher,
-    mut core: Core,
-) {
-    let mut tick = Instant::now() + TICK;
-    let mut log = EventLog::default();
-    loop {
-        let until = if core.has_work() {
-            Instant::now()
-        } else {
-            tick
-        };
-        let mail = mailbox.take(until);
-        if mail.dropped > 0 {
-            tracing::warn!(
-                messages = mail.dropped,
-                "dropped messages from other nodes: the thread of the replicas is overloaded"
-            );
+/// What the thread connects the core with.
+struct Shell<L> {
+    mailbox: Arc<Mailbox>,
+    store: Store,
+    links: L,
+    pool: Pool,
+    hasher: Hasher,
+    log: EventLog,
+}
+
+impl<L: Links> Shell<L> {
+    fn run(mut self, mut core: Core) {
+        let mut tick = Instant::now() + TICK;
+        loop {
+            let until = if core.has_work() {
+                Instant::now()
+            } else {
+                tick
+            };
+            let mail = self.mailbox.take(until);
+            if mail.is_stopping {
+                return core.close();
+            }
+            mail.hand_to(&mut core);
+            if Instant::now() >= tick {
+                // One tick, however late: time in which this thread did not run is no silence of other
+                // nodes.
+                core.handle_tick();
+                tick = Instant::now() + TICK;
+            }
+            if core.has_work()
+                && let Err(error) = self.turn(&mut core)
+            {
+                tracing::error!(%error, "all replicas on this node stop: their rows could not be written to disk");
+                return core.close();
+            }
         }
-        if mail.is_stopping {
-            return core.close();
-        }
-        mail.calls.into_iter().for_each(|call| call(&mut core));
-        for received in mail.messages {
-            core.handle_message(received.from, received.message);
-        }
-        if let Some(batch_number) = mail.synced {
-            core.handle_synced(batch_number);
-        }
-        for range in mail.arrivals {
-            core.handle_arrivals(range);
-        }
-        if Instant::now() >= tick {
-            // One tick, however late: time in which this thread did not run is no silence of other
-            // nodes.
-            core.handle_tick();
-            tick = Instant::now() + TICK;
-        }
-        if core.has_work()
-            && let Err(error) = turn(mailbox, store, &mut links, hasher, &mut core, &mut log)
-        {
-            tracing::error!(%error, "all replicas on this node stop: their rows could not be written to disk");
-            return core.close();
-        }
+    }
+
+    fn turn(&mut self, core: &mut Core) -> Result<(), StorageError> {
+        let (work, turns) = core.begin_turn(&self.store);
+        let turns = self.pool.run(turns, &self.store, &mut self.links)?;
+        let mut work = core.end_turn(work, turns);
+        let (events, hashings) = (
+            std::mem::take(&mut work.events),
+            std::mem::take(&mut work.hashings),
+        );
+        let synced = work.needs_sync.then(|| -> Done {
+            let (mailbox, number) = (self.mailbox.clone(), work.number);
+            Box::new(move || mailbox.put(|mail| mail.synced = Some(number)))
+        });
+        perform(work, &self.store, &mut self.links, synced)?;
+        events.iter().for_each(|event| self.log.write(event));
+        hashings.into_iter().for_each(|one| self.hasher.add(one));
+        Ok(())
     }
 }
 
-fn turn(
-    mailbox: &Arc<Mailbox>,
+/// Sends the messages, writes the batch and delivers the replies. `synced` is called after a sync.
+fn perform(
+    mut work: Work,
     store: &Store,
     links: &mut impl Links,
-    hasher: &Hasher,
-    core: &mut Core,
-    log: &mut EventLog,
+    synced: Option<Done>,
 ) -> Result<(), StorageError> {
-    let mut work = core.turn(store);
-    for (to, message) in std::mem::take(&mut work.messages) {
-        links.send(to, message);
-    }
+    // A burst of its own, because the write may wait for the disk.
+    gather_wakes(|| (work.messages.drain(..)).for_each(|(to, message)| links.send(to, message)));
     let batch = std::mem::take(&mut work.batch);
-    if work.needs_sync {
-        let (mailbox, number) = (mailbox.clone(), work.number);
-        let synced = move || mailbox.put(|mail| mail.synced = Some(number));
-        store.write(batch, Box::new(synced))?;
-    } else if !batch.is_empty() {
-        store.write_unsynced(batch)?;
+    match synced {
+        Some(synced) => store.write(batch, synced)?,
+        None if batch.is_empty() => {}
+        None => store.write_unsynced(batch)?,
     }
-    work.events.iter().for_each(|event| log.write(event));
-    work.hashings.drain(..).for_each(|one| hasher.add(one));
-    work.finish();
+    gather_wakes(|| work.finish());
     Ok(())
 }
 

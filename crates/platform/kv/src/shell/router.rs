@@ -2,39 +2,34 @@
 //!
 //! ```text
 //! Router::submit --> Commands, with the node's Sender ----> Server on the leader's node --> Handle
-//! Router::query  --> LeaderCache, Attempts: which node? --'
+//! Router::query  --> Requests, with LeaderCache, Attempts --'
 //! ```
-//!
-//! [`attempts`] and [`leaders`] decide for queries; this file sends them and waits.
 
 pub(crate) mod attempts;
 mod commands;
 mod export;
 pub(crate) mod frames;
 pub(crate) mod leaders;
+mod requests;
 mod scan;
 pub(crate) mod wire;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_model::{NodeId, TenantNumber};
-use bifrust_rpc::{Body, CallError, Node, Outgoing, Priority, Rpc, Status, Target};
+use bifrust_rpc::{CallError, Node, Rpc};
 use bytes::{Buf as _, Bytes};
 
 use crate::sender::Command;
 use crate::sender::divide_commands_of;
 use crate::stream::Span;
-use crate::{Bounds, Coprocessor, ExecuteError, Peers, QueryError, RangeId, Then, Wire};
+use crate::{Bounds, Coprocessor, ExecuteError, Peers, QueryError, RangeId, Then, Wire, lane_of};
 
-use attempts::{Attempts, Step};
 use commands::Commands;
-use leaders::LeaderCache;
+use requests::{Answered, Requests};
 pub use scan::Scanned;
-use wire::{AnswerHeader, Failure, Method, RequestHeader};
-
-/// Time between two checks whether the node that a call waits for gives way.
-const FITNESS_CHECK: Duration = Duration::from_millis(250);
+use wire::{Failure, Method};
 
 /// How long a request waits for a node that is unreachable. Others may name it as the leader until it has handed over.
 const UNREACHABLE_PATIENCE: Duration = Duration::from_millis(500);
@@ -51,21 +46,14 @@ pub(crate) struct Position {
 /// Sends commands and queries to the ranges of one service, on this node and on others; cheap to
 /// clone.
 pub struct Router<C: Coprocessor> {
-    inner: Arc<Inner>,
+    requests: Arc<Requests>,
     commands: Arc<Commands<C::Reply>>,
-}
-
-struct Inner {
-    service: u16,
-    rpc: Rpc,
-    peers: Arc<dyn Peers>,
-    leaders: Mutex<LeaderCache>,
 }
 
 impl<C: Coprocessor> Clone for Router<C> {
     fn clone(&self) -> Self {
         Self {
-            inner: self.inner.clone(),
+            requests: self.requests.clone(),
             commands: self.commands.clone(),
         }
     }
@@ -82,14 +70,8 @@ where
     pub fn new(service: u16, rpc: Rpc, peers: Arc<dyn Peers>) -> Self {
         let divide = divide_commands_of::<C>();
         let commands = Commands::new(service, rpc.clone(), peers.clone(), divide);
-        let inner = Inner {
-            service,
-            rpc,
-            peers,
-            leaders: Mutex::default(),
-        };
         Self {
-            inner: Arc::new(inner),
+            requests: Requests::new(service, rpc, peers),
             commands,
         }
     }
@@ -150,19 +132,31 @@ where
     }
 
     /// Asks the service itself, on the node that leads the range of `key`; see
-    /// [`Server::answer_calls`](crate::Server::answer_calls). The answer may take until the deadline.
-    pub async fn call(
+    /// [`Server::answer_calls`](crate::Server::answer_calls). The answer may take until the deadline. `done` also gets
+    /// the bounds of the range, if they could be decoded.
+    pub fn call(
         &self,
-        lane: TenantNumber,
-        key: &[u8],
+        key: Bytes,
         question: Bytes,
         deadline: Instant,
-    ) -> Result<Bytes, QueryError> {
-        let asked = self
-            .inner
-            .ask(Method::Call, question, lane, key, deadline)
-            .await;
-        asked.map(|(answer, _)| answer).map_err(query_error)
+        done: Then<Result<(Bytes, Option<Bounds>), QueryError>>,
+    ) {
+        let done = Box::new(move |answered: Answered| done(answered.map_err(query_error)));
+        (self.requests).send(Method::Call, question, lane_of(&key), key, deadline, done);
+    }
+
+    /// The same for a query.
+    #[allow(clippy::type_complexity)]
+    pub(crate) fn send_query(
+        &self,
+        key: Bytes,
+        query: &C::Query,
+        deadline: Instant,
+        done: Then<Result<(C::Answer, Option<Bounds>), QueryError>>,
+    ) {
+        let done = Box::new(move |answered| done(Self::read_answer(answered)));
+        let (lane, query) = (lane_of(&key), query.encode());
+        (self.requests).send(Method::Query, query, lane, key, deadline, done);
     }
 
     /// How far the range of `key` has come. Includes every command that any node acknowledged before the call.
@@ -173,7 +167,7 @@ where
         deadline: Instant,
     ) -> Result<Position, QueryError> {
         let asked = self
-            .inner
+            .requests
             .ask(Method::Position, Bytes::new(), lane, key, deadline);
         let (mut answer, bounds) = asked.await.map_err(query_error)?;
         let mut number = || answer.try_get_u64().map_err(|_| QueryError::Failed);
@@ -193,9 +187,13 @@ where
         deadline: Instant,
     ) -> Result<(C::Answer, Option<Bounds>), QueryError> {
         let asked = self
-            .inner
+            .requests
             .ask(Method::Query, query.encode(), lane, key, deadline);
-        let (answer, bounds) = asked.await.map_err(query_error)?;
+        Self::read_answer(asked.await)
+    }
+
+    fn read_answer(answered: Answered) -> Result<(C::Answer, Option<Bounds>), QueryError> {
+        let (answer, bounds) = answered.map_err(query_error)?;
         let answer = C::Answer::decode(answer).map_err(|_| QueryError::Failed)?;
         Ok((answer, bounds))
     }
@@ -211,121 +209,8 @@ pub(crate) fn query_error(why: Failure) -> QueryError {
     }
 }
 
-impl Inner {
-    fn outgoing(&self, method: Method, payload: Bytes, lane: TenantNumber, key: &[u8]) -> Outgoing {
-        let header = RequestHeader {
-            lane,
-            key: Bytes::copy_from_slice(key),
-        };
-        Outgoing {
-            target: Target {
-                service: self.service,
-                instance: 0,
-                method: method.number(),
-            },
-            priority: Priority::Data,
-            flow: lane.0,
-            lane: 0,
-            body: Body {
-                header: header.encode(),
-                payload,
-            },
-        }
-    }
-
-    async fn ask(
-        &self,
-        method: Method,
-        query: Bytes,
-        lane: TenantNumber,
-        key: &[u8],
-        deadline: Instant,
-    ) -> Result<(Bytes, Option<Bounds>), Failure> {
-        let outgoing = self.outgoing(method, query, lane, key);
-        let mut attempts = Attempts::new(self.leaders().leader(key), deadline);
-        if method == Method::Call {
-            attempts = attempts.with_patience(deadline.saturating_duration_since(Instant::now()));
-        }
-        let mut nodes = nodes(&self.rpc, &*self.peers);
-        // A call waits until its deadline, but not for a node whose disk hangs. Only once: the node may still lead.
-        let mut may_abandon = method == Method::Call;
-        loop {
-            match attempts.next(Instant::now(), &nodes) {
-                Step::Ask(node, until) => {
-                    let (answer, place) = tokio::select! {
-                        biased;
-                        answered = self.attempt(node, outgoing.clone(), until) => answered,
-                        () = self.until_it_gives_way(node), if may_abandon => {
-                            may_abandon = false;
-                            nodes = self::nodes(&self.rpc, &*self.peers);
-                            (Err(Failure::Unknown), None)
-                        }
-                        () = self.until_it_is_unreachable(node) => {
-                            (Err(Failure::Unknown), None)
-                        }
-                    };
-                    let (leader, bounds) = self.leaders().note(key, node, place);
-                    match answer {
-                        Ok(answer) => return Ok((answer, bounds)),
-                        Err(why) => attempts.handle_refusal(node, why, leader),
-                    }
-                }
-                Step::Pause(until) => {
-                    tokio::time::sleep_until(until.into()).await;
-                    nodes = self::nodes(&self.rpc, &*self.peers); // Nodes may have joined or left.
-                }
-                Step::GiveUp(why) => return Err(why),
-            }
-        }
-    }
-
-    async fn until_it_gives_way(&self, node: NodeId) {
-        loop {
-            tokio::time::sleep(FITNESS_CHECK).await;
-            if self.peers.gives_way(node) {
-                return;
-            }
-        }
-    }
-
-    async fn until_it_is_unreachable(&self, node: NodeId) {
-        loop {
-            tokio::time::sleep(UNREACHABLE_PATIENCE).await;
-            if self.peers.unreachable().contains(&node) {
-                return;
-            }
-        }
-    }
-
-    /// Sends the request to one node. Returns the answer, and what the node knows of the range.
-    async fn attempt(
-        &self,
-        node: NodeId,
-        outgoing: Outgoing,
-        until: Instant,
-    ) -> (Result<Bytes, Failure>, Option<AnswerHeader>) {
-        let node = locate(&self.rpc, &*self.peers, node);
-        let timeout = until.saturating_duration_since(Instant::now());
-        let answered = match node {
-            Ok(node) => node.call(outgoing, timeout).await,
-            Err(error) => Err(error),
-        };
-        match answered {
-            Ok(body) => (Ok(body.payload), AnswerHeader::decode(body.header).ok()),
-            Err(CallError::Refused { status, header }) => {
-                (Err(why(status)), AnswerHeader::decode(header).ok())
-            }
-            Err(CallError::Full) => (Err(Failure::Busy), None),
-            Err(CallError::TooLarge) => (Err(Failure::TooLarge), None),
-            Err(error) if error.is_without_effect() => (Err(Failure::Unavailable), None),
-            Err(_) => (Err(Failure::Unknown), None),
-        }
-    }
-
-    fn leaders(&self) -> MutexGuard<'_, LeaderCache> {
-        self.leaders.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+/// Maximum age of a list of [`nodes`].
+const NODES_AGE: Duration = Duration::from_millis(250);
 
 /// All nodes that may have a replica, this one first. Those that give way come last: they may never answer.
 fn nodes(rpc: &Rpc, peers: &dyn Peers) -> Vec<NodeId> {
@@ -343,17 +228,6 @@ fn locate(rpc: &Rpc, peers: &dyn Peers, node: NodeId) -> Result<Node, CallError>
     }
     let (node, address) = peers.find(node).ok_or(CallError::Unreachable)?;
     rpc.node(node, address)
-}
-
-/// What the status of a refused request means.
-fn why(status: Status) -> Failure {
-    match status {
-        Status::OVERLOADED => Failure::Busy,
-        Status::NO_SERVICE | Status::NO_METHOD | Status::LEAVING => Failure::Unavailable,
-        // The node runs another version; some other node may understand the request.
-        Status::MALFORMED => Failure::Unavailable,
-        status => Failure::of(status).unwrap_or(Failure::Unknown),
-    }
 }
 
 #[cfg(test)]

@@ -21,9 +21,9 @@ use crate::{
 
 mod export;
 
-/// Answers a question of another node to the service itself: the range, the node that asks, the question, and
-/// the callback for the answer. It must not block.
-pub type CallHandler = Arc<dyn Fn(RangeId, NodeRef, Bytes, Then<Bytes>) + Send + Sync>;
+/// Answers a question of another node to the service itself: the range, its rows, the node that asks, the
+/// question, and the callback for the answer. It must not block. No command changes the rows before it returns.
+pub type CallHandler = Arc<dyn Fn(RangeId, &dyn Read, NodeRef, Bytes, Then<Bytes>) + Send + Sync>;
 
 /// Gives routers access to the replicas of one service on this node; cheap to clone. It has to be
 /// registered with the node's links under the number of the service.
@@ -294,14 +294,20 @@ impl<C: Coprocessor> Inner<C> {
         let Some(handler) = self.calls.get().cloned() else {
             return done(Answer::refusal(Failure::Unavailable));
         };
-        let (node, handle) = (self.node, local.handle.clone());
+        let (node, handle, store) = (self.node, local.handle.clone(), self.store.clone());
         let may_ask = move |may: Result<(), ExecuteError>| {
             if let Err(error) = may {
                 return local.refuse(Failure::from(error), done);
             }
             let bounds = local.handle.bounds();
             let answered = move |answer| done(Answer::of(node, bounds, answer));
-            handler(local.range, from, question, Box::new(answered));
+            handler(
+                local.range,
+                store.read(),
+                from,
+                question,
+                Box::new(answered),
+            );
         };
         handle.read(key, Box::new(may_ask));
     }

@@ -318,14 +318,16 @@ impl Host {
         else {
             return done(Answered::unavailable());
         };
-        let (node, leader) = (self.0.node, replica.clone());
+        let (inner, leader) = (self.0.clone(), replica.clone());
         let may_ask = move |may: Result<(), ExecuteError>| {
             let bounds = leader.bounds();
             if let Err(error) = may {
                 return done(Answered::refusal(error.into(), range, bounds));
             }
-            let answered = move |answer| done(Answered::of(node, bounds, answer));
-            handler(range, from, question, Box::new(answered));
+            let node = inner.node;
+            let answered = Box::new(move |answer| done(Answered::of(node, bounds, answer)));
+            let ask: Query = Box::new(move |read| handler(range, read, from, question, answered));
+            lock(&inner.queries).push(ask);
         };
         replica.read(key, Box::new(may_ask));
     }
@@ -395,13 +397,13 @@ where
         key: Bytes,
         question: Bytes,
         deadline: Instant,
-        done: Then<Result<Bytes, QueryError>>,
+        done: Then<Result<(Bytes, Option<Bounds>), QueryError>>,
     ) {
         let want = Want::Ask {
             key,
             is_question: true,
             query: question,
-            done: Box::new(move |answer: Asked| done(answer.map(|(answer, _)| answer))),
+            done,
         };
         self.request(deadline, want);
     }

@@ -72,14 +72,17 @@ pub(crate) async fn accept(inner: Arc<Inner>, listener: TcpListener) {
                 continue;
             }
         };
-        let served = serve(
-            inner.clone(),
-            stream,
-            address,
-            handshakes.add(),
-            links.clone(),
-        );
-        inner.spawn(served);
+        // The socket has to report to the thread that serves it.
+        let (stream, evicted) = (stream.into_std(), handshakes.add());
+        let (served_by, links) = (inner.clone(), links.clone());
+        inner.spawn_link(async move {
+            match stream.and_then(TcpStream::from_std) {
+                Ok(stream) => serve(served_by, stream, address, evicted, links).await,
+                Err(error) => {
+                    tracing::warn!(%error, "accepting a connection from another node failed");
+                }
+            }
+        });
     }
 }
 
@@ -95,7 +98,7 @@ async fn serve(
         Err(error) => return inner.refused(address, &Refusal::own(Reason::Tls, error.to_string())),
     };
     let _ = stream.set_nodelay(true); // without it the link is only slower
-    let mut connection = Connection::new(stream, tls);
+    let mut connection = Connection::new(stream, tls, &inner.dispatcher.clock);
     let link = LinkSlot::take(&links, inner.config.accepted_max.get());
     let (timeout, identity) = (inner.config.hello_timeout, inner.identity());
     let handshake = async {

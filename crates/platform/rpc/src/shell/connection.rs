@@ -4,15 +4,16 @@ use std::collections::VecDeque;
 use std::future::{Future as _, poll_fn};
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bifrust_cluster::NodeRef;
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 
+use super::stream::{self, ClockSlot, Stream};
 use super::wire::{Read, Wire};
 use super::{Dispatcher, LinkHandle, Waiter};
 use crate::error::LinkError;
@@ -20,9 +21,6 @@ use crate::frame::Frame;
 use crate::hello::{Handshake, Identity, NONCE_BYTES, Peer, Reason, Refusal, Role};
 use crate::link::Effect;
 use crate::tls;
-
-/// Bytes taken from the link for one write. Urgent messages wait for at most this amount.
-const WRITE_BYTES: usize = 256 << 10;
 
 /// Limits on what is read and discarded from a peer after the end of the link.
 const DRAINED_MAX: usize = 1 << 20;
@@ -32,9 +30,8 @@ const DRAIN_TIME: Duration = Duration::from_secs(1);
 const ROUNDS_MAX: usize = 8;
 
 pub(super) struct Connection {
-    wire: Wire,
+    stream: Arc<Mutex<Stream>>,
     input: BytesMut,
-    out: VecDeque<Bytes>,
     timer: Pin<Box<Sleep>>,
     timer_ms: u64,
 }
@@ -45,8 +42,6 @@ struct Round {
     is_done: bool,
     /// The connection can be closed once everything is written.
     wants_close: bool,
-    /// Time of the next timer.
-    due_ms: u64,
 }
 
 /// Why a connection ended.
@@ -61,14 +56,34 @@ pub(crate) enum Ended {
 }
 
 impl Connection {
-    pub(super) fn new(stream: TcpStream, tls: Option<rustls::Connection>) -> Self {
-        Self {
-            wire: Wire::new(stream, tls),
-            input: BytesMut::new(),
+    pub(super) fn new(
+        socket: TcpStream,
+        tls: Option<rustls::Connection>,
+        clock: &ClockSlot,
+    ) -> Self {
+        let stream = Stream {
+            wire: Wire::new(socket, tls),
             out: VecDeque::new(),
+            clock: clock.clone(),
+        };
+        Self {
+            stream: Arc::new(Mutex::new(stream)),
+            input: BytesMut::new(),
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
             timer_ms: u64::MAX,
         }
+    }
+
+    fn stream(&self) -> MutexGuard<'_, Stream> {
+        stream::lock(&self.stream)
+    }
+
+    /// Writes these bytes behind those that wait.
+    async fn send(&mut self, bytes: BytesMut) -> io::Result<()> {
+        if !bytes.is_empty() {
+            self.stream().out.push_back(bytes.freeze());
+        }
+        self.flush().await
     }
 
     /// Performs the TLS and the cluster handshake. Before it returns a refusal, it has sent the
@@ -80,10 +95,8 @@ impl Connection {
         too_old: crate::hello::TooOld,
     ) -> Result<Peer, Refusal> {
         self.handshake_tls().await?;
-        let binding = match self.wire.tls() {
-            Some(connection) => Some(tls::binding(connection).map_err(refused_tls)?),
-            None => None,
-        };
+        let binding = self.stream().wire.tls().map(tls::binding).transpose();
+        let binding = binding.map_err(refused_tls)?;
         let mut nonce = [0; NONCE_BYTES];
         getrandom::fill(&mut nonce).map_err(|error| {
             Refusal::own(
@@ -96,9 +109,7 @@ impl Connection {
         handshake.start(&mut message);
         loop {
             let handled = handshake.handle(&mut self.input, &mut message);
-            self.out.push_back(message.split().freeze());
-            self.out.retain(|bytes| !bytes.is_empty());
-            let written = self.flush().await;
+            let written = self.send(message.split()).await;
             if let Some(peer) = handled? {
                 written.map_err(refused_io)?;
                 return Ok(peer);
@@ -114,9 +125,9 @@ impl Connection {
     }
 
     async fn handshake_tls(&mut self) -> Result<(), Refusal> {
-        while self.wire.is_handshaking() {
+        while self.stream().wire.is_handshaking() {
             self.flush().await.map_err(refused_tls)?;
-            if !self.wire.is_handshaking() {
+            if !self.stream().wire.is_handshaking() {
                 break;
             }
             match self.read().await {
@@ -132,19 +143,22 @@ impl Connection {
     }
 
     async fn read(&mut self) -> io::Result<Read> {
-        poll_fn(|context| self.wire.poll_read(context, &mut self.input)).await
+        poll_fn(|context| self.poll_read(context)).await
+    }
+
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Read>> {
+        (stream::lock(&self.stream).wire).poll_read(context, &mut self.input)
     }
 
     pub(super) async fn flush(&mut self) -> io::Result<()> {
-        poll_fn(|context| self.wire.poll_write(context, &mut self.out)).await
+        poll_fn(|context| self.stream().poll_write(context)).await
     }
 
     /// Sends the reason for a refusal to the peer.
     pub(super) async fn refuse(&mut self, reason: Reason, text: &str) {
         let mut message = BytesMut::new();
         crate::hello::refuse(reason, text, &mut message);
-        self.out.push_back(message.freeze());
-        let _ = self.flush().await; // the peer may have closed the connection
+        let _ = self.send(message).await; // the peer may have closed the connection
     }
 
     /// Refuses a peer without a handshake, because this node accepts no more links.
@@ -158,16 +172,16 @@ impl Connection {
     pub(super) async fn leave(&mut self) {
         let mut message = BytesMut::new();
         Frame::Leave.write(&mut message);
-        self.out.push_back(message.freeze());
-        let _ = self.flush().await; // the peer may have closed the connection
+        let _ = self.send(message).await; // the peer may have closed the connection
         self.close().await;
     }
 
     /// Closes the connection. Received bytes are read and discarded for a while, because closing a
     /// socket with unread bytes would discard what was just written to the peer.
     pub(super) async fn close(&mut self) {
-        self.wire.close();
-        if self.wire.shutdown().await.is_err() {
+        self.stream().wire.close();
+        let shutdown = poll_fn(|context| self.stream().wire.poll_shutdown(context));
+        if shutdown.await.is_err() {
             return;
         }
         let drained = async {
@@ -191,7 +205,14 @@ impl Connection {
         peer: NodeRef,
     ) -> Ended {
         let mut effects = Vec::new();
-        poll_fn(|context| self.poll_serve(context, handle, dispatcher, peer, &mut effects)).await
+        handle.update_from_task(|core| {
+            (core.stream, core.is_asleep) = (Arc::downgrade(&self.stream), false);
+        });
+        let served =
+            poll_fn(|context| self.poll_serve(context, handle, dispatcher, peer, &mut effects));
+        let ended = served.await;
+        handle.update_from_task(|core| core.stream = Weak::new());
+        ended
     }
 
     fn poll_serve(
@@ -222,27 +243,14 @@ impl Connection {
                     return Poll::Ready(Ended::Fault(error));
                 }
             }
-            let was_empty = self.out.is_empty();
             let round = self.take(context, handle, now_ms, is_idle, done, effects);
-            if was_empty
-                && !self.out.is_empty()
-                && let Some(clock) = dispatcher.clock.get()
-            {
-                let mut frame = BytesMut::new();
-                let stamp = clock.stamp(); // Later than everything that the messages tell of.
-                Frame::Clock { stamp }.write(&mut frame);
-                self.out.push_front(frame.freeze());
-            }
-            if !effects.is_empty() {
-                let mut done = [0; 3];
-                dispatcher.perform(handle, peer, effects, &mut done);
-            }
+            dispatcher.perform(handle, peer, effects, &mut [0; 3]);
             let round = match round {
                 Ok(round) => round,
                 Err(error) => return Poll::Ready(Ended::Fault(error)),
             };
-            self.set_timer(context, handle, round.due_ms);
-            match self.wire.poll_write(context, &mut self.out) {
+            let written = self.stream().poll_write(context);
+            match written {
                 Poll::Ready(Err(error)) => return Poll::Ready(Ended::Lost(error)),
                 Poll::Ready(Ok(())) if round.wants_close => return Poll::Ready(Ended::Closed),
                 Poll::Ready(Ok(())) if round.is_done => return Poll::Pending,
@@ -264,7 +272,7 @@ impl Connection {
         handle: &LinkHandle,
     ) -> Result<bool, Ended> {
         for has_read in [false, true] {
-            match self.wire.poll_read(context, &mut self.input) {
+            match self.poll_read(context) {
                 // Received bytes are handled first. The next read reports the end again.
                 Poll::Ready(Ok(Read::End)) if has_read => return Ok(false),
                 Poll::Ready(Ok(Read::End)) => return Err(end_of_stream(handle)),
@@ -278,17 +286,20 @@ impl Connection {
         Ok(false)
     }
 
-    /// One exchange with the link: returns credit, runs due timers and fetches output.
+    /// One exchange with the link: returns credit, runs due timers, fetches output and sets the next timer.
     fn take(
         &mut self,
-        context: &Context<'_>,
+        context: &mut Context<'_>,
         handle: &LinkHandle,
         now_ms: u64,
         is_idle: bool,
         done: [u32; 3],
         effects: &mut Vec<Effect<Waiter>>,
     ) -> Result<Round, LinkError> {
-        handle.update_from_task(|core| {
+        let is_elapsed = self.timer.is_elapsed();
+        let armed_ms = if is_elapsed { u64::MAX } else { self.timer_ms };
+        let mut stream = self.stream();
+        let (round, timer_ms) = handle.update_from_task(|core| {
             core.link.calls_done(done);
             if now_ms >= core.link.next_due_ms() {
                 core.link.tick(now_ms, effects)?;
@@ -298,35 +309,36 @@ impl Connection {
             if core.is_closing {
                 core.link.leave();
             }
-            if self.out.is_empty() && core.link.has_output() {
-                core.link.take(WRITE_BYTES, &mut self.out);
-            }
+            stream.take(&mut core.link);
             let ends = core.is_closing || core.link.peer_is_leaving();
             let wants_close = ends && core.link.is_drained();
-            let is_done = is_idle && (self.out.is_empty() || !core.link.has_output());
+            let is_done = is_idle && (stream.out.is_empty() || !core.link.has_output());
             if is_done {
                 core.sleep(context.waker());
             }
-            Ok(Round {
+            core.timer_ms = (core.link.next_due_ms().min(armed_ms)).min(now_ms + 60_000);
+            let round = Round {
                 is_done,
                 wants_close,
-                due_ms: core.link.next_due_ms(),
-            })
-        })
-    }
-
-    fn set_timer(&mut self, context: &mut Context<'_>, handle: &LinkHandle, due_ms: u64) {
-        let is_elapsed = self.timer.is_elapsed();
+            };
+            Ok::<_, LinkError>((round, core.timer_ms))
+        })?;
+        drop(stream);
         if is_elapsed && self.input.is_empty() {
             self.input = BytesMut::new(); // an idle link needs no buffer
         }
-        if due_ms < self.timer_ms || is_elapsed {
-            self.timer_ms = due_ms.min(handle.clock.now_ms() + 60_000);
-            let at = Instant::from_std(handle.clock.at_ms(self.timer_ms));
-            self.timer.as_mut().reset(at);
-            if self.timer.as_mut().poll(context).is_ready() {
-                context.waker().wake_by_ref();
-            }
+        if timer_ms < armed_ms {
+            self.set_timer(context, handle, timer_ms);
+        }
+        Ok(round)
+    }
+
+    fn set_timer(&mut self, context: &mut Context<'_>, handle: &LinkHandle, at_ms: u64) {
+        self.timer_ms = at_ms;
+        let at = Instant::from_std(handle.clock.at_ms(at_ms));
+        self.timer.as_mut().reset(at);
+        if self.timer.as_mut().poll(context).is_ready() {
+            context.waker().wake_by_ref();
         }
     }
 }

@@ -91,7 +91,7 @@ async fn connect(
         let _ = stream.set_nodelay(true); // without it the link is only slower
         let tls = inner.tls_for(address).map(|tls| tls.dial()).transpose();
         let tls = tls.map_err(|error| Refusal::own(Reason::Tls, error.to_string()))?;
-        let mut connection = Connection::new(stream, tls);
+        let mut connection = Connection::new(stream, tls, &inner.dispatcher.clock);
         let role = Role::Dialler(wanted);
         match connection
             .handshake(role, inner.identity(), inner.too_old())

@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 use std::future::Future as _;
 use std::io::{self, BufRead as _, IoSlice, Write};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use rustls::Connection;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 use tokio::net::TcpStream;
 
 /// Buffers passed to one vectored write.
@@ -111,7 +111,8 @@ impl Wire {
         }
     }
 
-    fn write(&mut self, out: &mut VecDeque<Bytes>) -> io::Result<()> {
+    /// The same without a wake-up. Fails with `WouldBlock` if the socket is full.
+    pub(super) fn write(&mut self, out: &mut VecDeque<Bytes>) -> io::Result<()> {
         let Some(tls) = &mut self.tls else {
             while let Some(first) = out.front() {
                 let written = match out.len() {
@@ -142,8 +143,8 @@ impl Wire {
         }
     }
 
-    pub(super) async fn shutdown(&mut self) -> io::Result<()> {
-        self.stream.shutdown().await
+    pub(super) fn poll_shutdown(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 
     /// Sends the TLS `close_notify` alert, if the socket takes it.

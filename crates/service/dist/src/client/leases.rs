@@ -14,7 +14,7 @@ use crate::leases::{Answered, Keys, Question, Step, Told, decode_change};
 use crate::schema::command::Command;
 use crate::schema::route_key;
 use crate::store::roster_key;
-use crate::{Then, share_done};
+use crate::{RouteError, Then, share_done};
 
 impl Dist {
     /// Whether [`Self::matched`] may be used for a message of this QoS. A node that shares its routes needs leases
@@ -131,11 +131,32 @@ impl Inner {
         }
     }
 
+    /// Calls `done` when every node with a lease has the changes of the routes with these keys, which have to be in
+    /// descending order. Asks the leader of each range once.
+    pub(super) fn await_notices(
+        self: Arc<Self>,
+        mut keys: Vec<Bytes>,
+        done: Then<Result<(), RouteError>>,
+    ) {
+        let Some(first) = keys.pop() else {
+            return done(Ok(()));
+        };
+        let inner = self.clone();
+        let answered = move |answer: Result<(_, Option<Bytes>), _>| match answer {
+            Ok((_, end)) => {
+                keys.retain(|key| end.as_ref().is_some_and(|end| key >= end));
+                inner.await_notices(keys, done);
+            }
+            Err(_) => done(Err(RouteError::Unknown)),
+        };
+        (self.range).ask_leader(&first, Question::AreAllInformed, Box::new(answered));
+    }
+
     /// Asks the leader of the range with this key. Without an answer, the next tick asks again.
     fn ask(self: &Arc<Self>, key: &[u8], question: Question) {
         let inner = self.clone();
-        let answered = move |answer: Result<Bytes, _>| {
-            if let Some(answer) = answer.ok().filter(|answer| !answer.is_empty()) {
+        let answered = move |answer: Result<(Bytes, _), _>| {
+            if let Some((answer, _)) = answer.ok().filter(|(answer, _)| !answer.is_empty()) {
                 inner.handle_answer(answer);
             }
         };

@@ -2,6 +2,7 @@
 
 use bifrust_kv::Ack;
 use bifrust_model::{TenantNumber, TopicFilter};
+use bifrust_planted::{planted, ranges::Fault};
 
 use super::Dist;
 use crate::schema::command::Command;
@@ -14,12 +15,12 @@ use crate::{RouteError, Then};
 const FILTER_BYTES_MAX: usize = 1024;
 
 impl Dist {
-    /// Whether [`Self::add_live_routes`] takes this filter. It takes none if nodes share the routes, because their ranges
-    /// may split between any two filters.
+    /// Whether [`Self::add_live_routes`] takes this filter. It takes none while a node of release a8edb4e may share the routes.
     pub fn can_add_together(&self, filter: &TopicFilter) -> bool {
         filter.as_str().len() <= FILTER_BYTES_MAX
             && !filter.is_shared()
-            && !self.0.range.is_replicated()
+            && (!self.0.range.is_replicated()
+                || (self.0.others.get()).is_some_and(|others| others.announce_several()))
     }
 
     /// Like [`Self::add_route`] for a shard of this node and several filters, which [`Self::can_add_together`] must
@@ -34,7 +35,7 @@ impl Dist {
         if shard >= SHARDS_MAX {
             return done(Err(RouteError::NoSuchShard(shard)));
         }
-        let keys = route_key::encode_all(tenant, &filters, &ReceiverKey::Live(self.0.this));
+        let mut keys = route_key::encode_all(tenant, &filters, &ReceiverKey::Live(self.0.this));
         let stamp = self.0.stamps.next();
         self.forget(self.0.removals.take_due(stamp));
         let command = Command::SetShards {
@@ -46,6 +47,11 @@ impl Dist {
         let applied = move |reply: Result<Reply, _>| {
             let result = reply.map(|reply| reply.row).map_err(RouteError::from);
             match &result {
+                // The leader's notice changes what this node holds, too.
+                Ok(_) if inner.range.is_replicated() && !planted(Fault::SubackUnannounced) => {
+                    keys.sort_unstable_by(|a, b| b.cmp(a));
+                    return inner.await_notices(keys, done);
+                }
                 Err(RouteError::Refused(_)) => return done(result.map(drop)),
                 // The index first: the cache may have a match that the index returned before.
                 Ok(Some(masks)) => {

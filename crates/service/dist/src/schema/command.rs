@@ -15,8 +15,8 @@ const VERSION: u8 = 1;
 pub(crate) enum Command {
     /// Adds a connection shard to the live route under `key`.
     SetShard { key: Bytes, shard: u16, stamp: Hlc },
-    /// The same for several routes; the reply has the mask of shards of each, in 8 bytes. Only for a node without a
-    /// cluster: the keys may lie in different ranges, and older nodes do not know this command.
+    /// The same for several routes; without a cluster, the reply has the mask of shards of each, in 8 bytes. A cluster
+    /// needs version 4, because release a8edb4e announces none of these routes.
     SetShards {
         keys: Vec<Bytes>,
         shard: u16,

@@ -65,7 +65,7 @@ impl Inbox {
 
     /// The result for a transient session without a will, of a client without a stored session or will.
     /// Nothing is stored for it.
-    fn without_rows(&self) -> Opened {
+    pub fn without_rows(&self) -> Opened {
         let epoch = self.hub().clock.stamp().0;
         Opened {
             session_present: false,

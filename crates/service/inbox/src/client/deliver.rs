@@ -383,6 +383,7 @@ fn unqueued(header: EntryHeader, message: Arc<Message>) -> Delivery {
         subscription_ids: header.ids,
         message,
         possibly_sent: false,
+        has_own_limits: false,
     }
 }
 

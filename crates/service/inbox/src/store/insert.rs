@@ -329,6 +329,7 @@ impl Place<'_> {
                 subscription_ids: header.ids,
                 message: message.clone(),
                 possibly_sent: false,
+                has_own_limits: self.head.meta.limits != Default::default(),
             },
         });
     }

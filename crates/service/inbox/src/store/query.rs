@@ -194,7 +194,7 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
     }
 }
 
-fn has_rows(read: &dyn Read, session: &SessionKey) -> Result<bool, StorageError> {
+pub(crate) fn has_rows(read: &dyn Read, session: &SessionKey) -> Result<bool, StorageError> {
     let prefix = Prefix::new(session);
     if read.get(META, &prefix.meta())?.is_some() {
         return Ok(true);
@@ -341,6 +341,7 @@ fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
             subscription_ids: header.ids,
             message,
             possibly_sent,
+            has_own_limits: false,
         });
     }
     Ok(Answer::Entries {

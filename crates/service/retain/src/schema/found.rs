@@ -19,6 +19,8 @@ struct Record {
     expired: Vec<ExpiredRecord>,
     #[prost(bytes = "bytes", optional, tag = "3")]
     next: Option<Bytes>,
+    #[prost(uint32, repeated, tag = "4")]
+    occupied: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -39,6 +41,7 @@ impl Wire for Found {
             messages: self.messages.iter().map(body::encode).collect(),
             expired: expired.collect(),
             next: self.next.clone(),
+            occupied: self.occupied.clone(),
         };
         record::encode(VERSION, &record)
     }
@@ -57,6 +60,7 @@ impl Wire for Found {
             messages: messages.collect::<Result<Vec<_>, _>>()?,
             expired: expired.collect(),
             next: record.next.map(copy),
+            occupied: record.occupied,
         })
     }
 }
@@ -94,6 +98,7 @@ mod tests {
             messages in prop::collection::vec(messages(), 0..4),
             expired in prop::collection::vec(any::<(Vec<u8>, u64)>(), 0..4),
             next in any::<Option<Vec<u8>>>(),
+            occupied in any::<Vec<u32>>(),
         ) {
             let expired = expired.into_iter().map(|(key, stamp)| Stamped {
                 key: key.into(),
@@ -103,6 +108,7 @@ mod tests {
                 messages,
                 expired: expired.collect(),
                 next: next.map(Bytes::from),
+                occupied,
             };
             prop_assert_eq!(Found::decode(found.encode()).unwrap(), found);
         }

@@ -28,12 +28,15 @@ struct Record {
     bytes_max: u64,
     #[prost(fixed64, tag = "8")]
     before: u64,
+    #[prost(bytes = "bytes", repeated, tag = "9")]
+    prefixes: Vec<Bytes>,
 }
 
 // Kinds on the wire; their numbers must not change.
 const SCAN: u32 = 1;
 const EXPIRED: u32 = 2;
 const OLDER: u32 = 3;
+const OCCUPIED: u32 = 4;
 
 impl Wire for Query {
     fn encode(&self) -> Bytes {
@@ -65,6 +68,11 @@ impl Wire for Query {
                 before: before.0,
                 ..Record::default()
             },
+            Self::Occupied(prefixes) => Record {
+                kind: OCCUPIED,
+                prefixes: prefixes.clone(),
+                ..Record::default()
+            },
         };
         record::encode(VERSION, &record)
     }
@@ -82,6 +90,7 @@ impl Wire for Query {
                 from: record.from.unwrap_or_default(),
                 before: Hlc(record.before),
             }),
+            OCCUPIED => Ok(Self::Occupied(record.prefixes)),
             _ => Err(RecordError::Invalid("query kind")),
         }
     }
@@ -130,6 +139,8 @@ mod tests {
         let expired = (any::<Option<Vec<u8>>>(), any::<u64>());
         prop_oneof![
             scans().prop_map(Query::Scan),
+            any::<Vec<Vec<u8>>>()
+                .prop_map(|all| Query::Occupied(all.into_iter().map(Bytes::from).collect())),
             expired.prop_map(|(from, now_ms)| Query::Expired {
                 from: from.map(Bytes::from),
                 now_ms,

@@ -413,3 +413,35 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_replica_knows_old_topics_while_and_after_it_reads_their_keys() {
+    let mut bed = Bed::new(Last::default());
+    // The keys of its first pages were written before it kept any.
+    for topic in 0..3_000 {
+        let (_, effects) = bed.apply(keep(&topic.to_string(), "new", 2));
+        assert_eq!(effects, [Effect::Topics(1)]);
+        let (reply, _) = bed.apply(keep(&(topic / 2).to_string(), "late", 1));
+        assert_eq!(reply, Reply(Some(Hlc(2))), "topic {topic}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_prefix_is_occupied_if_it_begins_a_key(
+        stored in prop::collection::vec("[ab]{0,2}(/[ab]{0,2}){0,2}b", 0..6),
+        filters in prop::collection::vec("([ab]{0,2}/){0,2}(#|\\+|[ab]{0,2}b)", 0..8),
+    ) {
+        let mut bed = Bed::new(Last::default());
+        stored.iter().for_each(|topic| drop(bed.apply(keep(topic, "x", 1))));
+        let prefixes = filters.iter().map(|filter| prefix(TENANT, &scan(filter).filter).into());
+        let mut prefixes: Vec<Bytes> = prefixes.collect();
+        prefixes.sort_unstable();
+        let begins_key = |prefix: &Bytes| {
+            (stored.iter()).any(|topic| schema::key(TENANT, topic).starts_with(prefix))
+        };
+        let expected = (0..).zip(&prefixes).filter(|(_, prefix)| begins_key(prefix));
+        let expected = Vec::from_iter(expected.map(|(at, _): (u32, _)| at));
+        prop_assert_eq!(bed.query(Query::Occupied(prefixes)).occupied, expected);
+    }
+}

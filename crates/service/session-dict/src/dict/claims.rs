@@ -99,7 +99,7 @@ impl Claims {
         let Some(claimed) = claims.get_mut(&connection) else {
             return false;
         };
-        claimed.is_granted = matches!(claim, Claim::Granted { .. });
+        claimed.is_granted = matches!(claim, Claim::Granted { .. } | Claim::GrantedWithoutRows);
         if !claimed.is_granted {
             claims.remove(&connection);
         }
@@ -251,6 +251,7 @@ impl Home for Claims {
             connection,
             stamp: claimant.stamp,
             only_if_free: claimant.only_if_free,
+            asks_for_rows: claimant.asks_for_rows,
         };
         let question = question.encode();
         let claimed = Claimed {
@@ -273,8 +274,15 @@ impl Home for Claims {
 }
 
 impl Dict {
-    /// Answers another node's question about a session about which this node decides.
-    pub fn answer(&self, from: NodeRef, question: Bytes, done: Then<Bytes>) {
+    /// Answers another node's question about a session about which this node decides. `has_rows` tells whether a client has
+    /// a stored session or a will.
+    pub fn answer(
+        &self,
+        from: NodeRef,
+        question: Bytes,
+        has_rows: impl FnOnce(&SessionKey) -> bool,
+        done: Then<Bytes>,
+    ) {
         match Question::decode(question) {
             Ok(Question::Claim {
                 key,
@@ -282,8 +290,16 @@ impl Dict {
                 connection,
                 stamp,
                 only_if_free,
+                asks_for_rows,
             }) => {
-                let done = Box::new(move |claim: Claim| done(claim.encode()));
+                // A free session is granted before this returns. Another one's owner may still store rows.
+                let is_without_rows = asks_for_rows && !has_rows(&key);
+                let done = Box::new(move |claim| match claim {
+                    Claim::Granted { took_over: false } if is_without_rows => {
+                        done(Claim::GrantedWithoutRows.encode());
+                    }
+                    claim => done(claim.encode()),
+                });
                 let mut claimant = Claimant::new(connection, stamp, done);
                 claimant.only_if_free = only_if_free;
                 self.claim_here(key, user, claimant);

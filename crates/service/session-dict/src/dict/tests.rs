@@ -327,6 +327,7 @@ fn racing_claims_are_each_answered_once_and_never_overlap() {
                         }
                         Claim::Superseded | Claim::Undecided => dict.release(&key("c"), me),
                         Claim::OtherUser => panic!("all claims have the same user name"),
+                        Claim::GrantedWithoutRows => panic!("no claim asks for rows"),
                     }
                     assert!(answered.recv().is_err(), "a claim is answered once");
                 }

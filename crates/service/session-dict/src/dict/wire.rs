@@ -25,6 +25,8 @@ pub enum Question {
         stamp: Hlc,
         /// Whether the claim kicks no other connection.
         only_if_free: bool,
+        /// Whether the claimant wants to know that its client has no rows.
+        asks_for_rows: bool,
     },
     /// The connection releases the session, or withdraws its claim.
     Release {
@@ -50,6 +52,9 @@ struct QuestionRecord {
     user: Option<String>,
     #[prost(bool, tag = "6")]
     only_if_free: bool,
+    /// Release a8edb4e ignores it.
+    #[prost(bool, tag = "7")]
+    asks_for_rows: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -97,24 +102,28 @@ impl TryFrom<ConnectionRecord> for ConnectionRef {
 impl Question {
     /// Encodes the question.
     pub fn encode(&self) -> Bytes {
-        let (key, connection, stamp, user, only_if_free) = match self {
-            Self::Claim {
-                key,
-                user,
-                connection,
-                stamp,
-                only_if_free,
-            } => (key, connection, Some(stamp.0), user.as_ref(), *only_if_free),
-            Self::Release { key, connection } => (key, connection, None, None, false),
-        };
-        let record = QuestionRecord {
+        let (Self::Claim {
+            key, connection, ..
+        }
+        | Self::Release { key, connection }) = self;
+        let mut record = QuestionRecord {
             tenant: key.tenant.0,
             client: key.client.to_string(),
             connection: connection.into(),
-            stamp,
-            user: user.map(ToString::to_string),
-            only_if_free,
+            ..QuestionRecord::default()
         };
+        if let Self::Claim {
+            user,
+            stamp,
+            only_if_free,
+            asks_for_rows,
+            ..
+        } = self
+        {
+            record.stamp = Some(stamp.0);
+            record.user = user.as_ref().map(ToString::to_string);
+            (record.only_if_free, record.asks_for_rows) = (*only_if_free, *asks_for_rows);
+        }
         record::encode(VERSION, &record)
     }
 
@@ -136,6 +145,7 @@ impl Question {
             connection,
             stamp: Hlc(stamp),
             only_if_free: record.only_if_free,
+            asks_for_rows: record.asks_for_rows,
         })
     }
 }
@@ -149,6 +159,7 @@ impl Claim {
             Self::OtherUser => &[VERSION, 3],
             Self::Superseded => &[VERSION, 4],
             Self::Undecided => &[VERSION, 5],
+            Self::GrantedWithoutRows => &[VERSION, 6],
         })
     }
 
@@ -161,6 +172,7 @@ impl Claim {
             [3] => Self::OtherUser,
             [4] => Self::Superseded,
             [5] => Self::Undecided,
+            [6] => Self::GrantedWithoutRows,
             _ => return Err(RecordError::Invalid("result of a claim")),
         })
     }
@@ -177,12 +189,12 @@ mod tests {
         fn questions_round_trip(
             tenant: u64, client in "[a-z]{1,9}", user in proptest::option::of("[a-z]{0,9}"),
             stamp: u64, id: u128, incarnation: u64, shard: u16, slot: u32, generation: u32,
-            only_if_free: bool,
+            only_if_free: bool, asks_for_rows: bool,
         ) {
             let key = SessionKey { tenant: TenantNumber(tenant), client: ClientId::new(&client).unwrap() };
             let node = NodeRef { id: NodeId(id), incarnation: Incarnation(incarnation) };
             let connection = ConnectionRef { node, shard, slot, generation };
-            let claim = Question::Claim { key: key.clone(), user: user.map(Into::into), connection, stamp: Hlc(stamp), only_if_free };
+            let claim = Question::Claim { key: key.clone(), user: user.map(Into::into), connection, stamp: Hlc(stamp), only_if_free, asks_for_rows };
             for question in [claim, Question::Release { key, connection }] {
                 prop_assert_eq!(Question::decode(question.encode()).unwrap(), question);
             }
@@ -204,6 +216,7 @@ mod tests {
             Claim::OtherUser,
             Claim::Superseded,
             Claim::Undecided,
+            Claim::GrantedWithoutRows,
         ] {
             assert_eq!(Claim::decode(claim.encode()).unwrap(), claim);
         }

@@ -7,7 +7,7 @@ use bifrust_model::{EventKind, Message, SessionKey, Tenant, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
-use bifrust_session_dict::Claim;
+use bifrust_session_dict::{Claim, Claimant};
 use bifrust_usage::Reservation;
 
 use super::refuse::Refused;
@@ -28,14 +28,15 @@ impl Handshake<'_> {
             return;
         };
         let (key, user) = (accepted.key(), accepted.client.user.clone());
+        let stores_nothing = accepted.expiry_seconds == 0 && connecting.connect.will.is_none();
         let since_ms = self.cx.now_ms;
         connecting.go_to(|accepted| ConnectState::Claiming { accepted, since_ms });
         let me = self.cx.reference(self.id);
         let done = self.cx.reply(self.id, Completion::Claimed);
         let services = &self.cx.edge.services;
-        services
-            .dict
-            .claim(key, user, me, services.clock.stamp(), done);
+        let mut claimant = Claimant::new(me, services.clock.stamp(), done);
+        claimant.asks_for_rows = stores_nothing;
+        services.dict.claim_for(key, user, claimant);
     }
 
     pub(crate) fn claimed(&mut self, claim: Claim) -> Result<(), Ending> {
@@ -44,6 +45,10 @@ impl Handshake<'_> {
         };
         let refused = match claim {
             Claim::Granted { took_over } => return self.admit_client(took_over),
+            Claim::GrantedWithoutRows => {
+                connecting.is_without_rows = true;
+                return self.admit_client(false);
+            }
             Claim::OtherUser => judge::other_user(),
             Claim::Undecided => Refused::new(
                 ReasonCode::SERVER_BUSY,
@@ -115,11 +120,16 @@ impl Handshake<'_> {
             will,
         };
         connecting.go_to(ConnectState::Attaching);
+        let is_without_rows = connecting.is_without_rows;
         let done = self.cx.reply(self.id, move |result| {
             drop(reserved);
             Completion::Attached(Box::new(result))
         });
-        inbox.attach(request, done);
+        if is_without_rows {
+            done(Ok(inbox.without_rows()));
+        } else {
+            inbox.attach(request, done);
+        }
         Ok(())
     }
 

@@ -183,6 +183,44 @@ impl Delivering<'_> {
     /// Requests more entries and stores the collected results, with one call of each kind at a
     /// time.
     pub(crate) fn pump_persistent(&mut self) {
+        if !self.hold_acknowledgement() {
+            self.call_inbox();
+        }
+    }
+
+    /// Lets the acknowledgement of an otherwise idle session wait for those of others. In a cluster, it would cost a log
+    /// entry and a sync on each replica. Returns whether it waits.
+    fn hold_acknowledgement(&mut self) -> bool {
+        let edge = &self.cx.edge;
+        if edge.services.others.is_none() || edge.config.is_low_latency {
+            return false;
+        }
+        let Some(session) = self.connection.session() else {
+            return false;
+        };
+        // The message keeps its place in the window until its end is stored.
+        let Some(persistent) = session.persistent.as_mut().filter(|persistent| {
+            persistent.has_lone_acknowledgement()
+                && session.window.in_flight() == 1
+                && session.window.has_room(persistent.next())
+        }) else {
+            return false;
+        };
+        if !std::mem::replace(&mut persistent.is_holding, true) {
+            self.cx.held_acknowledgements.push(self.id);
+        }
+        true
+    }
+
+    /// Stores an acknowledgement that has waited.
+    pub(crate) fn release_acknowledgement(&mut self) {
+        if let Some(persistent) = self.persistent() {
+            persistent.is_holding = false;
+            self.call_inbox();
+        }
+    }
+
+    fn call_inbox(&mut self) {
         if self.connection.is_retrying
             || self
                 .connection

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use bifrust_inbox::{InboxError, Queued};
 use bifrust_model::{
-    EventKind, Hlc, Message, Qos, RetainHandling, SubscriptionOptions, Tenant, TopicFilter,
+    EventKind, Hlc, Message, Qos, RetainHandling, SubscriptionOptions, Tenant, TenantNumber,
+    TopicFilter,
 };
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_registry::Quota;
-use bifrust_retain::{Page, PageLimit, RetainError};
+use bifrust_retain::{Page, PageLimit, Retain, RetainError};
 
 use super::Delivering;
 use crate::connection::ending::Ending;
@@ -188,6 +189,9 @@ impl Delivering<'_> {
             .cx
             .pace
             .begin(tenant, self.id, self.cx.page_window(tenant));
+        if may_read && self.rule_out_scans(tenant) {
+            return;
+        }
         let Some(scans) = self.scans() else {
             return;
         };
@@ -207,6 +211,28 @@ impl Delivering<'_> {
         });
         let retain = &self.cx.edge.services.retain;
         retain.scan(tenant, &filter, cursor, limit, now_ms, done);
+    }
+
+    /// Asks which of the next scans would find nothing, instead of reading a page. Returns false if that saves no query.
+    fn rule_out_scans(&mut self, tenant: TenantNumber) -> bool {
+        let services = &self.cx.edge.services;
+        let is_possible = services.retain.is_replicated()
+            && services.registry.cluster_version() >= Retain::RULES_OUT_FROM;
+        let scans = self.scans().filter(|_| is_possible);
+        let Some(scans) = scans.and_then(Scans::begin_ruling_out) else {
+            return false;
+        };
+        let done = (self.cx).reply(self.id, move |empty| Completion::RuledOut(tenant, empty));
+        let filters = scans.iter().map(|(number, filter)| (*number, filter));
+        (self.cx.edge.services.retain).rule_out(tenant, filters, done);
+        true
+    }
+
+    pub(crate) fn scans_ruled_out(&mut self, numbers: &[u64]) {
+        if let Some(scans) = self.scans() {
+            scans.ruled_out(numbers);
+            self.pump_scans();
+        }
     }
 
     pub(crate) fn retained_page(&mut self, number: u64, result: Result<Page, RetainError>) {

@@ -1,5 +1,7 @@
 //! The publisher's side of the [shortcut](crate::fanout): a publish that needs no decision.
 
+use bifrust_channel::publishes::Plain;
+use bifrust_dist::LiveTarget;
 use bifrust_model::Qos;
 use bifrust_mqtt_codec::{PlainPublish, ReasonCode};
 
@@ -35,6 +37,21 @@ impl Publishing<'_> {
                 || session.acks.is_empty()
                     && session.may_publish_more()
                     && allows_qos(&session.tenant.settings.load(), qos))
+    }
+
+    /// Adds such a publish of QoS 0 to those for another node. Returns false if it needs an origin, or has to wait.
+    #[inline]
+    pub(crate) fn forward_plain(&mut self, to: &LiveTarget, topic: &str, payload: &[u8]) -> bool {
+        let Some(session) = self.connection.session().filter(|it| !it.records_origin) else {
+            return false;
+        };
+        let plain = Plain {
+            stamp: self.cx.stamp_arrival(),
+            publisher: &session.client.client,
+            topic,
+            payload,
+        };
+        self.cx.forward_plain(session.tenant.number, to, &plain)
     }
 
     /// Counts such a publish after its delivery, and writes its PUBACK if it needs one.

@@ -102,6 +102,7 @@ fn a_retained_message_behind_a_newer_live_one_in_the_queue_is_skipped() {
         subscription_ids: Default::default(),
         message: Arc::new(value(stamp)),
         possibly_sent: false,
+        has_own_limits: false,
     };
     let mut scans = Scans::new(4);
     let (live, retained) = (
@@ -308,4 +309,27 @@ fn a_page_of_an_earlier_subscription_is_recognised_after_all_scans_have_ended() 
     let mut scans = Scans::new(0);
     scans.add(scan("b", 6));
     assert!(!scans.is_at_front(earlier));
+}
+
+#[test]
+fn scans_that_are_ruled_out_end_and_the_others_are_read() {
+    let mut scans = Scans::new(0);
+    let [a, b, c] = ["a", "b", "c"].map(|filter| scans.add(scan(filter, 1)));
+    assert_eq!(scans.begin_ruling_out().map(|all| all.len()), Some(3));
+    assert!(!scans.may_read());
+    scans.ruled_out(&[a, c]);
+    assert!(scans.may_read() && scans.is_at_front(b));
+    assert!(scans.begin_ruling_out().is_none(), "it was in a query");
+}
+
+#[test]
+fn cancelled_scans_wait_for_the_query_that_rules_them_out() {
+    let mut scans = Scans::new(0);
+    let numbers = ["a", "b"].map(|filter| scans.add(scan(filter, 1)));
+    scans.begin_ruling_out().unwrap();
+    scans.cancel(&filter("a"));
+    scans.cancel(&filter("b"));
+    assert!(!scans.is_done());
+    scans.ruled_out(&numbers);
+    assert!(scans.is_done());
 }

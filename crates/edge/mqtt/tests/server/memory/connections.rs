@@ -140,6 +140,41 @@ fn a_drained_node_closes_its_clients_at_the_next_tick() {
 }
 
 #[test]
+fn a_fast_drain_is_divided_into_turns() {
+    let node = Node::start();
+    let clients = Vec::from_iter((0..600).map(|number| node.client(&number.to_string())));
+    let is_told = |client: &&Client| !client.stream.socket.read(usize::MAX).is_empty();
+    node.drain.begin(NonZeroU32::MAX);
+    node.pass(TICK_MS);
+    assert_eq!(clients.iter().filter(is_told).count(), 2, "one per shard");
+    node.stand_still(TICK_MS);
+    let turns = [(); 4].map(|()| {
+        node.turn_once();
+        clients.iter().filter(is_told).count()
+    });
+    assert_eq!(turns, [256, 256, 86, 0]);
+}
+
+#[test]
+fn clients_that_fall_silent_together_are_closed_in_several_turns() {
+    let node = Node::start();
+    let silent = |number: usize| {
+        let mut connect = Connect::new(Version::V5, number.to_string());
+        connect.keep_alive = 1;
+        node.connect(connect).0
+    };
+    let clients = Vec::from_iter((0..1_200).map(silent));
+    node.pass(1_500 - TICK_MS);
+    node.stand_still(2 * TICK_MS);
+    let is_told = |client: &&Client| !client.stream.socket.read(usize::MAX).is_empty();
+    let turns = [(); 2].map(|()| {
+        node.turn_once();
+        clients.iter().filter(is_told).count()
+    });
+    assert_eq!(turns, [1_024, 176]);
+}
+
+#[test]
 fn a_stop_waits_for_the_disk_until_its_deadline() {
     let node = Node::start();
     let (mut client, _) = node.connect(staying(Version::V5, "device"));

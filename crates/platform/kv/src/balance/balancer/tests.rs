@@ -86,6 +86,7 @@ fn leading(count: u64) -> Vec<RangeInfo> {
         leader: Some(1),
         commit: 1,
         applied: 1,
+        has_deferred_rows: false,
         last: 1,
         last_term: 1,
         ticks_without_leader: Some(0),

@@ -18,6 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Where messages go: the drivers that run.
 type Network = Arc<Mutex<BTreeMap<NodeId, Driver>>>;
 
+#[derive(Clone)]
 struct Wires(NodeId, Network);
 
 impl Links for Wires {

@@ -1,19 +1,21 @@
 //! Drives the [sender](crate::sender) of a node: the callers' threads and the links put mail into a
-//! box, and whichever thread finds the sender free handles all of it.
+//! box. At the end of its [burst](crate::gather_wakes), whichever thread finds the sender free handles all of it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError, Weak};
+use std::task::Wake;
 use std::time::{Duration, Instant};
 
 use bifrust_model::{NodeId, TenantNumber};
 use bifrust_rpc::{Body, CallError, Node, Outgoing, Priority, Rpc, Target};
 use bytes::Bytes;
+use slab::Slab;
 
 use super::frames;
 use super::wire::{AnswerHeader, Method, RequestHeader};
 use crate::sender::{Answer, Command, Divide, Effect, Found, Frame, PATIENCE_MAX, Sender};
-use crate::{ExecuteError, Peers, Then, Wire};
+use crate::{ExecuteError, Peers, Then, Wire, gather_wakes, wake};
 
 /// Commands that may wait or be under way, and their bytes; a single tenant may fill half of it.
 const COMMANDS_MAX: usize = 65_536;
@@ -21,9 +23,6 @@ const BYTES_MAX: usize = 128 << 20;
 
 /// How long a node may take to say which range has a key.
 const FIND_PATIENCE: Duration = Duration::from_secs(2);
-
-/// Maximum age of the list of nodes.
-const NODES_AGE: Duration = Duration::from_millis(250);
 
 pub(super) struct Commands<R> {
     own: Weak<Self>,
@@ -38,9 +37,8 @@ pub(super) struct Commands<R> {
 
 struct State<R> {
     sender: Sender<R>,
-    callers: HashMap<u64, Then<Result<R, ExecuteError>>>,
-    /// Number of commands that were submitted.
-    submitted: u64,
+    /// By the tokens of their commands.
+    callers: Slab<Then<Result<R, ExecuteError>>>,
     nodes: Vec<NodeId>,
     unreachable: BTreeSet<NodeId>,
     /// The nodes that [lead slowly](Peers::leads_slowly).
@@ -66,6 +64,12 @@ enum Mail<R> {
     Wake(Instant),
 }
 
+impl<R: Wire> Wake for Commands<R> {
+    fn wake(self: Arc<Self>) {
+        self.handle_mail();
+    }
+}
+
 impl<R: Wire> Commands<R> {
     /// Has to be called in a `tokio` runtime, whose timers it uses.
     pub(super) fn new(service: u16, rpc: Rpc, peers: Arc<dyn Peers>, divide: Divide) -> Arc<Self> {
@@ -86,8 +90,7 @@ impl<R: Wire> Commands<R> {
                 )
                 .dividing(divide)
                 .weighted(weights),
-                callers: HashMap::new(),
-                submitted: 0,
+                callers: Slab::new(),
                 nodes: Vec::new(),
                 unreachable: BTreeSet::new(),
                 slow: BTreeSet::new(),
@@ -99,7 +102,7 @@ impl<R: Wire> Commands<R> {
         })
     }
 
-    pub(super) fn submit(&self, command: Command, done: Then<Result<R, ExecuteError>>) {
+    pub(super) fn submit(self: &Arc<Self>, command: Command, done: Then<Result<R, ExecuteError>>) {
         if command.bytes.len() > crate::COMMAND_BYTES_MAX {
             return done(Err(ExecuteError::TooLarge));
         }
@@ -110,8 +113,12 @@ impl<R: Wire> Commands<R> {
         self.mail.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn put(&self, mail: Mail<R>) {
+    fn put(self: &Arc<Self>, mail: Mail<R>) {
         self.mail().push(mail);
+        wake(self.clone().into());
+    }
+
+    fn handle_mail(&self) {
         // A thread that holds the sender looks for mail again after it has released it.
         while !self.mail().is_empty() {
             let mut state = match self.state.try_lock() {
@@ -119,11 +126,13 @@ impl<R: Wire> Commands<R> {
                 Err(TryLockError::Poisoned(state)) => state.into_inner(),
                 Err(TryLockError::WouldBlock) => return,
             };
-            let answers = self.turn(&mut state);
-            drop(state);
-            for (done, outcome) in answers {
-                done(outcome);
-            }
+            gather_wakes(|| {
+                let answers = self.turn(&mut state);
+                drop(state);
+                for (done, outcome) in answers {
+                    done(outcome);
+                }
+            });
         }
     }
 
@@ -132,9 +141,7 @@ impl<R: Wire> Commands<R> {
         for mail in mail {
             match mail {
                 Mail::Submit(mut command, done) => {
-                    state.submitted += 1;
-                    command.token = state.submitted;
-                    state.callers.insert(command.token, done);
+                    command.token = state.callers.insert(done) as u64;
                     state.sender.submit(command);
                 }
                 Mail::Found(node, key, found) => state.sender.handle_found(node, &key, found),
@@ -168,7 +175,7 @@ impl<R: Wire> Commands<R> {
         }
         if state
             .nodes_since
-            .is_none_or(|since| now >= since + NODES_AGE)
+            .is_none_or(|since| now >= since + super::NODES_AGE)
         {
             state.nodes = super::nodes(&self.rpc, &*self.peers);
             state.unreachable = self.peers.unreachable();
@@ -193,7 +200,7 @@ impl<R: Wire> Commands<R> {
                     self.send(state, node, frame, now + patience)
                 }
                 Effect::Answer(token, outcome) => {
-                    let caller = state.callers.remove(&token);
+                    let caller = state.callers.try_remove(token as usize);
                     answers.extend(caller.map(|done| (done, outcome)));
                 }
             }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 
 use super::wire::{Failure, Method};
-use super::{Inner, Router, query_error};
+use super::{Requests, Router, query_error};
 use crate::backup::RangeHeader;
 use crate::backup::exports::{self, Exported, KEEP_EVERY, Wanted};
 use crate::backup::part::{Page, Part, Place};
@@ -26,7 +26,7 @@ const LANE: TenantNumber = TenantNumber(0);
 
 /// The ranges of one service that other nodes keep for a backup, until soon after this is dropped.
 struct Kept {
-    router: Arc<Inner>,
+    requests: Arc<Requests>,
     runtime: Handle,
     backup: u64,
 }
@@ -45,7 +45,7 @@ impl<C: Coprocessor> Router<C> {
         backup: u64,
     ) -> Result<Vec<Box<dyn Part>>, QueryError> {
         let kept = Arc::new(Kept {
-            router: self.inner.clone(),
+            requests: self.requests.clone(),
             runtime: runtime.clone(),
             backup,
         });
@@ -54,7 +54,9 @@ impl<C: Coprocessor> Router<C> {
         let mut next = Some(Bytes::new());
         while let Some(key) = next {
             let wanted = kept.wanted(None, Place::default());
-            let asked = self.inner.ask(Method::Export, wanted, LANE, &key, deadline);
+            let asked = self
+                .requests
+                .ask(Method::Export, wanted, LANE, &key, deadline);
             let (answer, _) = runtime.block_on(asked).map_err(query_error)?;
             let Exported { node, range } =
                 exports::decode(answer).map_err(|_| QueryError::Failed)?;
@@ -81,8 +83,8 @@ impl Kept {
     }
 
     async fn ask(&self, node: NodeId, wanted: Bytes, until: Instant) -> Result<Bytes, Failure> {
-        let outgoing = (self.router).outgoing(Method::ExportedPage, wanted, LANE, &[]);
-        self.router.attempt(node, outgoing, until).await.0
+        let asked = (self.requests).ask_node(node, Method::ExportedPage, wanted, until);
+        asked.await
     }
 }
 

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Bound;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bifrust_cluster::{ClusterId, ClusterKey};
 use bifrust_model::record::RecordError;
 use bifrust_model::{Incarnation, NodeRef};
 use bifrust_rpc::hello::{Identity, Versions};
-use bifrust_rpc::{Limits, Logged, Setup};
+use bifrust_rpc::{Body, Limits, Logged, Outgoing, Setup, Target};
 use bifrust_storage::{Direction, FreeSpaceFloor, Keyspace, Read, StorageError, Store};
 
 use super::*;

@@ -17,8 +17,10 @@ const GROUP: u8 = 1 << 3;
 const WAS_RETAINED: u8 = 1 << 4;
 /// An earlier connection may have sent the message.
 const SENT: u8 = 1 << 5;
-/// These flags are 0.
-const UNUSED: u8 = 0b1100_0000;
+/// Release a8edb4e refuses this flag, but no session has limits while such a node runs.
+const OWN_LIMITS: u8 = 1 << 6;
+/// This flag is 0.
+const UNUSED: u8 = 1 << 7;
 
 impl Field for Delivery {
     fn put(&self, out: &mut BytesMut) {
@@ -40,7 +42,12 @@ pub(super) fn put_head(out: &mut BytesMut, delivery: &Delivery) {
         Source::Retained => WAS_RETAINED,
     };
     let sent = if delivery.possibly_sent { SENT } else { 0 };
-    out.put_u8(delivery.qos.level() | retain | source | sent);
+    let limits = if delivery.has_own_limits {
+        OWN_LIMITS
+    } else {
+        0
+    };
+    out.put_u8(delivery.qos.level() | retain | source | sent | limits);
     delivery.seq.put(out);
     delivery.subscription_ids.put(out);
 }
@@ -67,6 +74,7 @@ pub(super) fn take_delivery(
         subscription_ids: Field::take(from)?,
         message: take_message(from)?,
         possibly_sent: flags & SENT != 0,
+        has_own_limits: flags & OWN_LIMITS != 0,
     })
 }
 

@@ -40,17 +40,24 @@ pub(super) fn any_header() -> impl Strategy<Value = EntryHeader> {
 }
 
 pub(super) fn any_delivery() -> impl Strategy<Value = Delivery> {
-    (any::<u64>(), any_header(), any_message(), any::<bool>()).prop_map(
-        |(seq, header, message, possibly_sent)| Delivery {
-            seq,
-            qos: header.qos,
-            retain: header.retain,
-            source: header.source(),
-            subscription_ids: header.ids,
-            message: Arc::new(message),
-            possibly_sent,
-        },
+    (
+        any::<u64>(),
+        any_header(),
+        any_message(),
+        any::<(bool, bool)>(),
     )
+        .prop_map(
+            |(seq, header, message, (possibly_sent, has_own_limits))| Delivery {
+                seq,
+                qos: header.qos,
+                retain: header.retain,
+                source: header.source(),
+                subscription_ids: header.ids,
+                message: Arc::new(message),
+                possibly_sent,
+                has_own_limits,
+            },
+        )
 }
 
 pub(super) fn any_node() -> impl Strategy<Value = NodeRef> {

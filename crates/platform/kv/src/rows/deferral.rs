@@ -7,7 +7,7 @@
 use bifrust_fair_queue::Usage;
 
 /// Log entries after which a period ends. With [`BYTES_MAX`], this limits the work after a crash.
-pub(super) const ENTRIES_MAX: u64 = 1024;
+pub(crate) const ENTRIES_MAX: u64 = 1024;
 
 /// Bytes of commands and rows after which a period ends.
 const BYTES_MAX: usize = 8 << 20;
@@ -20,7 +20,7 @@ const ROWS_MAX: usize = 8192;
 const PAUSE_FACTOR: u64 = 16;
 
 #[derive(Default)]
-pub(super) struct Deferral {
+pub(crate) struct Deferral {
     period: Option<Period>,
     /// Batches that must be stored before the next period.
     pause: u64,
@@ -34,13 +34,13 @@ struct Period {
 
 impl Deferral {
     /// Whether the next batch may be deferred.
-    pub(super) fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.period.is_some()
     }
 
     /// Counts a batch that has written this many rows, and bytes of commands and rows. Returns whether the `left` rows
     /// can stay in memory. If not, call [`Self::stored`].
-    pub(super) fn add(&mut self, written: Usage, left: usize) -> bool {
+    pub(crate) fn add(&mut self, written: Usage, left: usize) -> bool {
         self.pause = self.pause.saturating_sub(1);
         let Some(period) = &mut self.period else {
             return false;
@@ -51,7 +51,7 @@ impl Deferral {
     }
 
     /// Ends the period, whose remaining rows were stored, and may begin the next one.
-    pub(super) fn stored(&mut self, rows: usize, had_brief_rows: bool) {
+    pub(crate) fn stored(&mut self, rows: usize, had_brief_rows: bool) {
         if let Some(period) = self.period.take()
             && 2 * rows > period.written.items
         {
