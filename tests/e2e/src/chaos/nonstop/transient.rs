@@ -88,13 +88,19 @@ impl Transient {
     /// Receives messages until no more come after `is_published` is set.
     pub(super) fn listen(&mut self, nodes: &Nodes, is_published: &AtomicBool) {
         let mut busy = Instant::now();
-        while busy.elapsed() < QUIET {
+        loop {
+            // Before the test for silence: while nodes fail, a SUBACK may take longer than `QUIET`.
             if !is_published.load(Ordering::Relaxed) {
                 busy = Instant::now();
+            } else if busy.elapsed() >= QUIET {
+                return;
             }
             let Some((client, subscriber)) = &mut self.client else {
                 thread::sleep(STEP);
                 self.client = self.subscribe(nodes);
+                if self.client.is_some() {
+                    busy = Instant::now();
+                }
                 continue;
             };
             match client.poll(Instant::now() + STEP) {
