@@ -64,7 +64,14 @@ fn main() -> Result<(), Error> {
 fn compare(few: &str, many: &str) -> Result<(), Error> {
     let mut missed = Vec::new();
     println!("| Per client | {few} | {many} | Ratio |\n|---|---|---|---|");
-    for ((name, few), (_, many)) in measure(few)?.into_iter().zip(measure(many)?) {
+    // The small size runs before and after the large one, because a machine's speed changes by the minute.
+    let (before, large, after) = (measure(few)?, measure(many)?, measure(few)?);
+    for (((name, many), (_, before)), (_, after)) in large.into_iter().zip(before).zip(after) {
+        let few = if name.ends_with(WAIT) {
+            before.max(after)
+        } else {
+            before.midpoint(after)
+        };
         let ratio = many / few;
         println!("| {name} | {few:.1} | {many:.1} | {ratio:.2} |");
         let differs = (name == MEMORY || name == TOTAL) && ratio.max(ratio.recip()) > RATIO_MAX;
@@ -101,7 +108,7 @@ fn measure(clients: &str) -> Result<Figures, Error> {
 }
 
 fn serve(clients: usize, folder: &Path) -> Result<(), Error> {
-    let mut crowd = Crowd::new(Node::open(folder, 1)?);
+    let mut crowd = Crowd::new(Node::open(folder, 1, clients)?);
     let before = resident_bytes()?;
     phase("connect", clients, &mut crowd, |it| it.connect(clients))?;
     phase("two idle minutes", clients, &mut crowd, |crowd| {
@@ -147,7 +154,7 @@ fn list(crowd: &mut Crowd) -> Result<(), Error> {
 }
 
 fn recover(clients: usize, folder: &Path) -> Result<(), Error> {
-    let mut crowd = Crowd::new(Node::open(folder, 2)?);
+    let mut crowd = Crowd::new(Node::open(folder, 2, clients)?);
     // After the start has read the journal, whose size has a limit.
     let begun = cpu_seconds();
     let wills = (clients / 2).saturating_sub(DRAINED_PER_TURN_MAX) as u64;

@@ -42,14 +42,18 @@ pub(crate) struct Rules {
 }
 
 impl Node {
-    /// Opens the folder for the node's start with this number.
-    pub(crate) fn open(folder: &Path, start: u64) -> Result<Self, Error> {
+    /// Opens the folder for the start with this number of a node that is sized for so many clients.
+    pub(crate) fn open(folder: &Path, start: u64, clients: usize) -> Result<Self, Error> {
         let this = NodeRef {
             id: NodeId(1),
             incarnation: Incarnation(start),
         };
         let (clock, events) = (Clock::new(), Events::new(Vec::new()));
-        let ranges = bifrust_kv::Node::open(store(folder)?, Default::default(), clock.clone())?;
+        let ranges = bifrust_kv::Node::open(
+            store(folder, clients as u64)?,
+            Default::default(),
+            clock.clone(),
+        )?;
         let registry = Registry::open(&ranges, Arc::new(DefaultSettings::default()))?;
         let (dist, usage) = (
             Dist::open(&ranges, this, &NoMeters)?,
@@ -101,7 +105,9 @@ impl Node {
     }
 }
 
-fn store(folder: &Path) -> Result<Store, Error> {
+/// The engine's buffers are in proportion to the clients, with the default sizes for a million. With the same buffers, the
+/// rows of few clients would never leave the memory, and these clients would be charged for the buffers.
+fn store(folder: &Path, clients: u64) -> Result<Store, Error> {
     let keyspaces = [
         bifrust_kv::keyspaces(),
         bifrust_inbox::keyspaces(),
@@ -109,7 +115,15 @@ fn store(folder: &Path) -> Result<Store, Error> {
         bifrust_retain::keyspaces(),
         bifrust_registry::keyspaces(),
     ];
-    let config = bifrust_storage::Config::new(folder.join("data"));
+    let mut config = bifrust_storage::Config::new(folder.join("data"));
+    let engine = &mut config.engine;
+    for bytes in [
+        &mut engine.cache_bytes,
+        &mut engine.memtable_bytes,
+        &mut engine.memtables_bytes_max,
+    ] {
+        *bytes = *bytes * clients / 1_000_000;
+    }
     Ok(Store::open(config, &keyspaces.concat())?)
 }
 
