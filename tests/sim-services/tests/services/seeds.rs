@@ -43,7 +43,7 @@ fn the_seeds_8_to_15_find_nothing() {
 
 #[test]
 fn a_seed_in_which_an_operator_changes_stored_sessions_finds_nothing() {
-    let seen = passed(19);
+    let seen = passed(83);
     let changes = [
         seen.added_subscriptions,
         seen.removed_subscriptions,
