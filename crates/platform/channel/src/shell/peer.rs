@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::Wake;
 use std::time::{Duration, Instant};
 
 use bifrust_model::{NodeRef, TenantNumber};
@@ -15,7 +16,7 @@ use crate::parcel::{Done, Outcome, Parcel};
 use crate::sender::{State, Transmission, TransmissionId};
 use crate::wire::Answer;
 
-/// Called once with the end of a parcel: during the call that sends it, or on a thread of the links. It must not block.
+/// Called once with the end of a parcel: on a thread that sends, or on one of the links. It must not block.
 pub type Waiter = Box<dyn FnOnce(Outcome) + Send>;
 
 /// Batches of a lane reach the other node in order. No other service uses these numbers.
@@ -42,6 +43,12 @@ struct Core {
 impl std::fmt::Debug for Peer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Peer").field(&self.node).finish()
+    }
+}
+
+impl Wake for Peer {
+    fn wake(self: Arc<Self>) {
+        self.timer.set(self.tick());
     }
 }
 
@@ -75,14 +82,18 @@ impl Peer {
     }
 
     /// Sends parcels: for publishes, all of a shard's turn at once. Each waiter learns that the other node has
-    /// handled the messages, or that it never will.
+    /// handled the messages, or that it never will. They leave at the end of this thread's
+    /// [burst](bifrust_rpc::gather_wakes), in one batch with its other parcels.
     pub fn send(self: &Arc<Self>, lane: Lane, parcels: impl IntoIterator<Item = (Parcel, Waiter)>) {
-        let due_ms = self.step(|channel, now_ms, done| {
-            for (parcel, waiter) in parcels {
-                channel.push(now_ms, lane, parcel, waiter, done);
-            }
-        });
-        self.timer.set(due_ms);
+        let mut refused = Vec::new();
+        let mut core = lock(&self.core);
+        let now_ms = now_ms();
+        for (parcel, waiter) in parcels {
+            (core.channel).push(now_ms, lane, parcel, waiter, &mut refused);
+        }
+        drop(core);
+        bifrust_rpc::wake(self.clone().into());
+        self.tell_waiters(refused);
     }
 
     /// Whether a tenant's publishers must wait, because too much of it is queued here or on the other node. If
@@ -131,6 +142,14 @@ impl Peer {
             core.is_sending = false;
         }
         let (due_ms, has_relief) = self.settle(core);
+        self.tell_waiters(done);
+        if has_relief {
+            self.arrivals.has_room();
+        }
+        due_ms
+    }
+
+    fn tell_waiters(&self, done: Vec<Done<Waiter>>) {
         for done in done {
             self.metrics.ended(done.outcome, done.messages);
             if done.waits {
@@ -138,10 +157,6 @@ impl Peer {
             }
             (done.waiter)(done.outcome);
         }
-        if has_relief {
-            self.arrivals.has_room();
-        }
-        due_ms
     }
 
     fn settle(&self, mut core: MutexGuard<'_, Core>) -> (u64, bool) {
