@@ -1,6 +1,6 @@
 //! Versioned records. Stored and transmitted data begins with its format version.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf as _, BufMut, Bytes, BytesMut};
 
 use crate::{ClientId, Hlc, Message, Qos, Topic};
 
@@ -43,8 +43,8 @@ pub fn open(mut bytes: Bytes, supported: u8) -> Result<(u8, Bytes), RecordError>
     if found == 0 || found > supported {
         return Err(RecordError::Newer { found, supported });
     }
-    let body = bytes.split_off(1);
-    Ok((found, body))
+    bytes.advance(1);
+    Ok((found, bytes))
 }
 
 /// Decodes a record whose format has had only one version. `Bytes` fields share the memory of the

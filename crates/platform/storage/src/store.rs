@@ -377,7 +377,7 @@ impl Inner {
             }
             // All unsynced bytes may come from `write_unsynced`, which does not request a sync.
             queue.wants_sync = true;
-            self.wake_writer(&mut queue);
+            self.work.notify_one();
             queue = self
                 .space_freed
                 .wait(queue)
@@ -428,14 +428,12 @@ impl Inner {
             None if queue.bytes >= SYNC_BYTES.min(self.unsynced_max / 2) => queue.wants_sync = true,
             None => return Ok(()),
         }
-        self.wake_writer(&mut queue);
-        Ok(())
-    }
-
-    fn wake_writer(&self, queue: &mut Queue) {
-        if mem::take(&mut queue.writer_sleeps) {
+        let writer_sleeps = mem::take(&mut queue.writer_sleeps);
+        drop(queue); // First, or the writer would wake only to wait for this lock.
+        if writer_sleeps {
             self.work.notify_one();
         }
+        Ok(())
     }
 
     /// Marks the store as failed: no further write is reported as durable.

@@ -29,6 +29,7 @@ impl<C: Coprocessor> Replica<C> {
         let mut has_only_commands = true;
         let (mut effects, mut replies) = (Vec::new(), Replies::new());
         let mut led = 0; // Effects of the coprocessor that led until a split.
+        let is_follower = !self.group.leads();
         for entry in entries {
             let index = entry.index;
             if entry.is_change {
@@ -82,6 +83,10 @@ impl<C: Coprocessor> Replica<C> {
                 }
                 let command = C::Command::decode(bytes)?;
                 self.coprocessor.apply(&mut rows, command, &mut effects);
+                if is_follower {
+                    // At once, so that the next command reuses their memory while it is in the processor's cache.
+                    effects.clear();
+                }
             }
         }
         let mut written = rows.written();

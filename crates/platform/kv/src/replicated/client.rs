@@ -50,6 +50,14 @@ pub(crate) trait Leaders<C: Coprocessor>: Send + Sync {
     fn answer_calls(&self, handler: CallHandler);
 }
 
+/// What replaces the reply to a command that was applied, if that reply is lost.
+enum LostReply<R, K> {
+    /// The [constant reply](Coprocessor::constant_reply). The command need not be kept for it.
+    Constant(R),
+    /// The reply to a [repetition](Coprocessor::repetition), for which this is kept.
+    Repeat(Box<K>),
+}
+
 pub(crate) struct Client<C: Coprocessor> {
     leaders: Arc<dyn Leaders<C>>,
     counters: Arc<Counters>,
@@ -86,7 +94,10 @@ where
         let keys = C::span(&command).unwrap_or_else(|| Span::of(Bytes::copy_from_slice(key)));
         let mut encoded = Command::new(lane, keys, command.encode(), self.leaders.now() + PATIENCE);
         encoded.rows = rows_of::<C>(&command, encoded.bytes.len());
-        let (leaders, again) = (self.leaders.clone(), encoded.clone());
+        let if_lost = match C::constant_reply(&command) {
+            Some(reply) => LostReply::Constant(reply),
+            None => LostReply::Repeat(Box::new((self.leaders.clone(), command, encoded.clone()))),
+        };
         encoded.chain = chain.cloned();
         let counters = self.counters.clone();
         let replied = move |result| {
@@ -96,9 +107,10 @@ where
                 }
                 return done(result);
             }
-            match C::constant_reply(&command) {
-                Some(reply) => done(Ok(reply)),
-                None => {
+            match if_lost {
+                LostReply::Constant(reply) => done(Ok(reply)),
+                LostReply::Repeat(kept) => {
+                    let (leaders, command, again) = *kept;
                     let repetition = C::repetition(command);
                     let bytes = repetition.encode();
                     let repeated = move |result: Result<C::Reply, ExecuteError>| {

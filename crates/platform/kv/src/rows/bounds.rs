@@ -18,7 +18,9 @@ pub struct Bounds {
 impl Bounds {
     /// Whether the span contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
-        *self.start <= *key && self.end.as_ref().is_none_or(|end| *key < **end)
+        // An empty slice points to unmapped memory, which makes glibc's `memcmp` slow on processors with AVX-512.
+        (self.start.is_empty() || *self.start <= *key)
+            && self.end.as_ref().is_none_or(|end| *key < **end)
     }
 
     /// Whether the span contains all keys of `others`.

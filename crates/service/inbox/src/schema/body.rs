@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bifrust_model::record::{self, RecordError};
-use bifrust_model::{ClientId, Hlc, Message, Qos, Topic};
+use bifrust_model::{Hlc, Message, Qos, Topic};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::field::varint_len;
@@ -62,8 +62,7 @@ fn read(mut reader: Reader) -> Result<Message, RecordError> {
         _ => Some(reader.number()?),
     };
     let topic = Topic::new(reader.text()?).map_err(|_| RecordError::Invalid("topic"))?;
-    let publisher =
-        ClientId::new(&reader.text()?).map_err(|_| RecordError::Invalid("publisher"))?;
+    let publisher = reader.client_id("publisher")?;
     let properties = reader.bytes()?;
     Ok(Message {
         topic,
@@ -79,6 +78,7 @@ fn read(mut reader: Reader) -> Result<Message, RecordError> {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use bifrust_model::ClientId;
     use proptest::prelude::*;
 
     use super::*;

@@ -1,5 +1,6 @@
 //! Fields of records without protobuf: variable-length integers and length-prefixed bytes.
 
+use bifrust_model::ClientId;
 use bifrust_model::record::RecordError;
 use bytes::{Buf as _, BufMut, Bytes, BytesMut};
 
@@ -88,6 +89,25 @@ impl Reader {
     /// Length-prefixed text.
     pub(crate) fn text(&mut self) -> Result<bytestring::ByteString, RecordError> {
         bytestring::ByteString::try_from(self.bytes()?).map_err(|_| RecordError::Invalid("text"))
+    }
+
+    /// A copy of length-prefixed bytes, which does not keep the record in memory.
+    pub(crate) fn copied_bytes(&mut self) -> Result<Bytes, RecordError> {
+        self.with_bytes(Bytes::copy_from_slice)
+    }
+
+    /// A length-prefixed client identifier. The error names the `field`.
+    pub(crate) fn client_id(&mut self, field: &'static str) -> Result<ClientId, RecordError> {
+        let id = self.with_bytes(|bytes| ClientId::new(str::from_utf8(bytes).ok()?).ok())?;
+        id.ok_or(RecordError::Invalid(field))
+    }
+
+    /// Lends length-prefixed bytes to `read`, which costs less than a reference to the record's memory.
+    fn with_bytes<T>(&mut self, read: impl FnOnce(&[u8]) -> T) -> Result<T, RecordError> {
+        let len: usize = self.number()?;
+        let value = read(self.0.get(..len).ok_or(RecordError::Invalid("length"))?);
+        self.0.advance(len);
+        Ok(value)
     }
 
     /// The number of items that follow. Each takes at least one byte, so a number above the

@@ -89,6 +89,11 @@ impl Prefix {
         &self.0
     }
 
+    /// The same, without a copy.
+    pub(crate) fn into_bytes(self) -> Bytes {
+        self.0.into()
+    }
+
     /// The lowest key that is higher than all keys of the session.
     pub(crate) fn after(&self) -> Vec<u8> {
         [&self.0[..self.0.len() - 1], &[1]].concat()

@@ -144,7 +144,7 @@ pub(crate) struct Insert {
 impl Insert {
     /// The key that all rows of the target's session begin with.
     pub(crate) fn key_of(&self, target: &Target) -> Bytes {
-        Bytes::copy_from_slice(Prefix::of(self.tenant, &target.client).as_bytes())
+        Prefix::of(self.tenant, &target.client).into_bytes()
     }
 }
 

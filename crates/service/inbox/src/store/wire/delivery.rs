@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bifrust_model::record::RecordError;
 use bifrust_model::{Message, Qos};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, BytesMut};
 use smallvec::SmallVec;
 
 use super::field::Field;
@@ -87,8 +87,7 @@ impl Field for Arc<Message> {
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
         // Copy the message, because a slice would keep all messages of the answer, frame or log entry in
         // memory until the client has acknowledged this one.
-        let bytes = Bytes::copy_from_slice(&from.bytes()?);
-        decode_message(bytes)
+        decode_message(from.copied_bytes()?)
     }
 }
 

@@ -14,6 +14,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::schema::{EntryHeader, Reader, WillRow, put_bytes, put_varint};
 
+/// Most values of a list for which memory is reserved. Its length is not trustworthy, and a value can be much larger than
+/// its shortest encoding.
+const RESERVED_MAX: usize = 16;
+
 /// A part of a command, reply, query or answer.
 pub(super) trait Field: Sized {
     /// Appends the encoded value.
@@ -31,9 +35,11 @@ pub(super) trait Field: Sized {
 
     /// Decodes the result of [`Self::put_list`] for a list of `count` values.
     fn take_list(from: &mut Reader, count: usize) -> Result<Vec<Self>, RecordError> {
-        // Do not reserve memory: a value can be much larger than its shortest encoding, and `count`
-        // is not trustworthy.
-        (0..count).map(|_| Self::take(from)).collect()
+        let mut values = Vec::with_capacity(count.min(RESERVED_MAX));
+        for _ in 0..count {
+            values.push(Self::take(from)?);
+        }
+        Ok(values)
     }
 }
 
@@ -138,7 +144,7 @@ impl Field for u64 {
     }
 
     fn take_list(from: &mut Reader, count: usize) -> Result<Vec<Self>, RecordError> {
-        let mut values = Vec::new();
+        let mut values = Vec::with_capacity(count.min(RESERVED_MAX));
         let mut last = 0u64;
         for _ in 0..count {
             last = last.wrapping_add(unzigzag(from.varint()?));
@@ -282,7 +288,7 @@ impl Field for ClientId {
     }
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
-        Self::new(&from.text()?).map_err(|_| RecordError::Invalid("client"))
+        from.client_id("client")
     }
 }
 
