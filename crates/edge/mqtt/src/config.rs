@@ -10,6 +10,7 @@ use bifrust_transport::{ListenerKind, Proxies, Tls, TransportConfig, WebSocketRu
 
 use crate::chain::AuthChain;
 use crate::habits::Habits;
+use crate::hosts::{HostTenant, HostTenants};
 
 /// The field of a client certificate that names the tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,8 +34,8 @@ pub struct Listener {
     /// The tenant of every client of this listener. With `None`, the fields below decide, then the
     /// user name.
     pub tenant: Option<TenantName>,
-    /// Tenants by the host name that the client sends in the TLS handshake (SNI), in lower case.
-    pub host_tenants: Vec<(String, TenantName)>,
+    /// Tenants by the host name that the client sends in the TLS handshake (SNI).
+    pub host_tenants: HostTenants,
     /// The certificate field that names a client's tenant; takes precedence over `host_tenants`.
     pub certificate_tenant: Option<CertificateTenant>,
     /// Accepted authentication methods, in the order in which they are tried.
@@ -61,7 +62,7 @@ impl Listener {
             kind,
             address,
             tenant: None,
-            host_tenants: Vec::new(),
+            host_tenants: HostTenants::default(),
             certificate_tenant: None,
             auth: vec![AuthMethod::Password],
             chain: None,
@@ -100,14 +101,16 @@ impl Listener {
                 CertificateTenant::OrganizationalUnit => certificate.organizational_unit.as_deref(),
             };
             let tenant = named.and_then(|name| TenantName::new(name).ok());
-            return tenant.map(Some).ok_or(NoTenant);
+            return tenant.map(Some).ok_or(NoTenant::InCertificate);
         }
         let Some(host) = tls.server_name.as_deref() else {
             return Ok(None);
         };
-        let mut tenants = self.host_tenants.iter();
-        let of_host = tenants.find(|(name, _)| name.eq_ignore_ascii_case(host));
-        Ok(of_host.map(|(_, tenant)| tenant.clone()))
+        match self.host_tenants.find(host) {
+            HostTenant::Unnamed => Ok(None),
+            HostTenant::Fixed(tenant) | HostTenant::Claimed(Some(tenant)) => Ok(Some(tenant)),
+            HostTenant::Claimed(None) => Err(NoTenant::InHost),
+        }
     }
 
     /// The user name that the first applicable authentication method would prove; empty if there is
@@ -127,9 +130,24 @@ impl Listener {
     }
 }
 
-/// The listener takes tenants from client certificates, and this certificate names no valid one.
+/// The source from which the listener takes the tenant names no valid one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoTenant;
+pub enum NoTenant {
+    /// The client's certificate.
+    InCertificate,
+    /// The first label of the requested host name.
+    InHost,
+}
+
+impl NoTenant {
+    /// Why the client is refused.
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::InCertificate => "the client's certificate names no tenant",
+            Self::InHost => "the first label of the requested host name is not a valid tenant name",
+        }
+    }
+}
 
 /// TCP keep-alive: probes to silent peers. They detect clients that lost power and use no MQTT keep
 /// alive.
@@ -224,7 +242,8 @@ mod tests {
         let tenant = |name: &str| TenantName::new(name).unwrap();
         let mut listener = Listener::new(ListenerKind::Tls, ([127, 0, 0, 1], 0).into());
         listener.certificate_tenant = Some(CertificateTenant::Organization);
-        listener.host_tenants = vec![("a.example".to_owned(), tenant("by-host"))];
+        listener.host_tenants =
+            HostTenants(vec![("a.example".to_owned(), Some(tenant("by-host")))]);
         let mut tls = PeerTls {
             server_name: Some("A.example".to_owned()),
             ..PeerTls::default()
@@ -236,7 +255,7 @@ mod tests {
                 organization,
                 ..PeerCertificate::default()
             });
-            assert_eq!(listener.tenant_of(Some(&tls)), Err(NoTenant));
+            assert_eq!(listener.tenant_of(Some(&tls)), Err(NoTenant::InCertificate));
         }
         tls.certificate = Some(PeerCertificate {
             organization: Some("by-certificate".to_owned()),

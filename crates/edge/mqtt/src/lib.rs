@@ -39,6 +39,7 @@ mod flapping;
 #[cfg(feature = "testing")]
 pub mod fuzz;
 mod habits;
+mod hosts;
 mod id;
 mod keeper;
 #[cfg(feature = "testing")]
@@ -79,6 +80,7 @@ pub use drain::Drain;
 pub use error::StartError;
 pub use exports::{Activity, ActivitySink, Exports, Request, Span, SpanSink, TraceParent};
 pub use habits::{Habits, foreign_filter, foreign_topic};
+pub use hosts::HostTenants;
 pub use mailbox::Mailboxes;
 pub use metrics::Durations;
 pub use operator::{Kick, SubscriptionChange, SubscriptionOutcome};

@@ -21,7 +21,8 @@ use crate::config::ListenerKind;
 pub struct TlsMaterial {
     /// The certificate and key for clients that send no host name (SNI), or none of `hosts`.
     pub default: Arc<CertifiedKey>,
-    /// Certificates and keys by the host name that the client sends (SNI).
+    /// Certificates and keys by the host name that the client sends (SNI). `*.DOMAIN` stands for the other names with one
+    /// label before the domain.
     pub hosts: Vec<(String, Arc<CertifiedKey>)>,
     /// Verifies client certificates; `None` does not request any.
     pub clients: Option<Arc<dyn ClientCertVerifier>>,
@@ -125,9 +126,11 @@ struct Certificates {
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let named = hello
-            .server_name()
-            .and_then(|name| self.hosts.get(&name.to_ascii_lowercase()));
+        let named = hello.server_name().and_then(|name| {
+            let name = name.to_ascii_lowercase();
+            let of_wildcard = || self.hosts.get(&format!("*.{}", name.split_once('.')?.1));
+            self.hosts.get(&name).or_else(of_wildcard)
+        });
         Some(named.unwrap_or(&self.default).clone())
     }
 }

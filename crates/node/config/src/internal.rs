@@ -116,3 +116,10 @@ pub fn is_temporary(problems: &Problems) -> bool {
             .ends_with(crate::assemble::cluster::TEMPORARY)
     })
 }
+
+/// The host names of a listener, with their tenants.
+pub fn host_tenants(listener: &crate::Listener) -> bifrust_mqtt::HostTenants {
+    let hosts = listener.tls.iter().flat_map(|files| &files.hosts);
+    let entries = hosts.map(|host| (host.name.clone(), host.tenant.clone()));
+    bifrust_mqtt::HostTenants(entries.collect())
+}

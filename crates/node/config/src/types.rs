@@ -147,11 +147,11 @@ pub struct IdentityFiles {
 /// A host name that clients ask for (SNI).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostFiles {
-    /// The host name in lower case.
+    /// The host name in lower case. `*.DOMAIN` stands for all names with one label before the domain.
     pub name: String,
     /// The host's own certificate; `None` uses the listener's.
     pub identity: Option<IdentityFiles>,
-    /// The tenant of clients that connect to this host name.
+    /// The tenant of clients that connect to this host name. With `None`, that of a wildcard is the first label.
     pub tenant: Option<TenantName>,
 }
 

@@ -46,6 +46,8 @@ pub(crate) enum ValueKind {
     Zone,
     /// A host name.
     Host,
+    /// A host name whose first label may be `*`.
+    HostPattern,
     /// A host name or address, with or without a port.
     Server,
     /// Networks, in a list or with commas between them.
@@ -113,6 +115,7 @@ impl fmt::Display for ValueKind {
                 "a name in quotes, of up to 63 ASCII letters, digits, dots, dashes and underscores",
             ),
             Self::Host => f.write_str("a host name in quotes"),
+            Self::HostPattern => f.write_str("a host name in quotes, or \"*.DOMAIN\""),
             Self::Server => f.write_str("\"HOST\" or \"HOST:PORT\""),
             Self::Networks => f.write_str("a list of networks, as [\"10.0.0.0/8\", \"::1\"]"),
             Self::AuthMethods => f.write_str(
@@ -230,7 +233,10 @@ impl ValueKind {
             Self::Zone if is_zone(text) => taken(),
             Self::Zone => Err(format!("{text:?} is not a zone; expected {self}")),
             Self::Host if is_host(text) => taken(),
-            Self::Host => Err(format!("{text:?} is not a host name; expected {self}")),
+            Self::HostPattern if is_host(text) || is_wildcard(text) => taken(),
+            Self::Host | Self::HostPattern => {
+                Err(format!("{text:?} is not a host name; expected {self}"))
+            }
             Self::Server if Advertised::parse(text).is_some() => taken(),
             Self::Server => Err(format!("{text:?} is not a server; expected {self}")),
             Self::Networks => {
@@ -313,6 +319,12 @@ pub fn auth_method(name: &str) -> Option<AuthMethod> {
 pub(crate) fn is_host(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     !text.is_empty() && text.bytes().all(is_plain)
+}
+
+/// `*.` and a domain without an empty label.
+fn is_wildcard(text: &str) -> bool {
+    let domain = text.strip_prefix("*.");
+    domain.is_some_and(|domain| domain.split('.').all(is_host))
 }
 
 /// An origin as browsers send it: scheme and host, with an optional port.

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bifrust_config::internal::{
-    ChainNames, all_chains, auth_method, check_listeners, listener_chain, named_methods,
-    tenant_chains,
+    ChainNames, all_chains, auth_method, check_listeners, host_tenants, listener_chain,
+    named_methods, tenant_chains,
 };
 use bifrust_fair_queue::Weights;
 
@@ -120,6 +120,8 @@ pub(crate) fn open_chains(
         chains.push(Arc::new(ListenerChain {
             listener: format!("{kind}://{}", listener.address).into(),
             steps,
+            hosts: listener.tenant.is_none().then(|| host_tenants(listener)),
+            has_certificate_tenant: listener.certificate_tenant.is_some(),
             common: common.clone(),
         }));
     }

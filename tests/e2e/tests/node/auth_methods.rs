@@ -11,6 +11,7 @@ mod outgoing;
 mod service;
 mod storm;
 mod warnings;
+mod wildcard;
 
 use std::time::{Duration, Instant, SystemTime};
 

@@ -25,10 +25,7 @@ async fn list_listeners(
             && (it.chain.is_some() || it.auth.contains(&AuthMethod::Password))
     });
     let items = usable.map(|it| {
-        let mut hosts = it.host_tenants.iter();
-        let host = hosts
-            .find(|(_, of)| *of == tenant)
-            .map(|(host, _)| host.clone());
+        let host = it.host_tenants.host_of(&tenant);
         let is_implied = it.tenant.is_some() || host.is_some();
         Listener {
             transport: scheme(it.kind).to_owned(),

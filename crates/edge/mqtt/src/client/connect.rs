@@ -111,14 +111,14 @@ impl Handshake<'_> {
         let loan = lend_for_waiting(self.cx, &mut self.connection.phase, peer, packet_len)?;
         let listener = edge.listeners.get(usize::from(self.connection.listener));
         let tenant = listener.map_or(Ok(None), |listener| listener.tenant_of(tls.as_ref()));
-        let Ok(listener_tenant) = tenant else {
+        let listener_tenant = tenant.map_err(|error| {
             let refused = Refused::new(
                 ReasonCode::NOT_AUTHORIZED,
                 EventKind::NotAuthorizedClient,
-                "the client's certificate names no tenant",
+                error.reason(),
             );
-            return Err(self.refuse(Some(&connect), &refused));
-        };
+            self.refuse(Some(&connect), &refused)
+        })?;
         let methods = listener.map_or_else(Vec::new, |listener| listener.auth.clone());
         let is_named = |name: &&ByteString| {
             // Many clients send an empty user name if none is configured.

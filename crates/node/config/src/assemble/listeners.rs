@@ -138,7 +138,7 @@ impl Assembly<'_> {
                            \"FILE.pem\", or remove this key";
             self.tell(&tenant_key, message.to_owned());
         }
-        Listener {
+        let listener = Listener {
             transport,
             address,
             auth: self.auth(entry, tls.as_ref()),
@@ -158,6 +158,23 @@ impl Assembly<'_> {
                 allowed_origins: self.list(entry, listener::ALLOWED_ORIGINS),
                 needs_protocol: self.option(entry, listener::SUBPROTOCOL) != Some("optional"),
             },
+        };
+        self.check_wildcards(entry, &listener);
+        listener
+    }
+
+    /// Refuses a wildcard by which the holder of any certificate could choose its tenant.
+    fn check_wildcards(&mut self, entry: &str, listener: &Listener) {
+        let is_wildcard = |host: &HostFiles| host.name.starts_with("*.") && host.tenant.is_none();
+        if let Some(tls) = listener.tls.as_ref().filter(|tls| tls.clients.is_some())
+            && listener.auth.contains(&AuthMethod::Certificate)
+            && listener.tenant.is_none()
+            && listener.certificate_tenant.is_none()
+            && let Some(index) = tls.hosts.iter().position(is_wildcard)
+        {
+            let message = "with this wildcard, one client certificate would open every tenant; add \
+                           certificate_tenant to the listener, or remove \"certificate\" from its auth";
+            self.tell(&format!("{entry}.hosts.{index}"), message.to_owned());
         }
     }
 
@@ -277,10 +294,10 @@ impl Assembly<'_> {
                 break;
             }
             let Some(name) = values.text(&join(&place, listener::NAME)) else {
-                self.tell(
-                    &place,
-                    "has no name; add for example name = \"mqtt.example.com\"".to_owned(),
-                );
+                if !self.has_problem(&join(&place, listener::NAME)) {
+                    let message = "has no name; add for example name = \"mqtt.example.com\"";
+                    self.tell(&place, message.to_owned());
+                }
                 continue;
             };
             hosts.push(HostFiles {

@@ -2,7 +2,8 @@
 
 use super::row::{Row, keys};
 use crate::value_kind::ValueKind::{
-    Address, AuthMethods, Host, Networks, Number, Origins, Path, Server, Switch, Tenant, Word,
+    Address, AuthMethods, HostPattern, Networks, Number, Origins, Path, Server, Switch, Tenant,
+    Word,
 };
 
 keys! {
@@ -55,7 +56,7 @@ keys! {
 keys! {
     /// An entry of `[[listeners.hosts]]`.
     HOST:
-    NAME = "name", Host, "a host name that clients request (SNI)";
+    NAME = "name", HostPattern, "a host name that clients request (SNI)";
     CERT, Path, "PEM file with the certificate for this host name";
     KEY, Path, "the private key of that certificate";
     TENANT, Tenant, "the tenant of its clients", restricting();

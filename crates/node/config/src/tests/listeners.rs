@@ -229,6 +229,36 @@ fn tenants_come_from_tls_only_where_it_is_spoken() {
 }
 
 #[test]
+fn a_wildcard_is_a_whole_first_label_and_lets_no_certificate_choose_its_tenant() {
+    let text = |more: &str, name: &str| {
+        format!(
+            "[[listeners]]\nkind = \"tls\"\naddress = \"127.0.0.1:1\"\ncert = \"c\"\nkey = \"k\"\n\
+             client_ca = \"ca\"\n{more}\n[[listeners.hosts]]\nname = \"{name}\"\n"
+        )
+    };
+    for name in [
+        "*",
+        "*.",
+        "a*.example",
+        "a.*.example",
+        "*.*.example",
+        "*.example.",
+    ] {
+        let told = problems(&text("", name));
+        assert!(told.len() == 1 && told[0].contains("*.DOMAIN"), "{told:?}");
+    }
+    let by_certificate = "auth = [\"certificate\"]\n";
+    let told = problems(&text(by_certificate, "*.example"));
+    assert!(told[0].contains("would open every tenant"), "{told:?}");
+    let certified = format!("{by_certificate}certificate_tenant = \"organization\"");
+    for more in ["", &certified] {
+        let listeners = config(&text(more, "*.Example")).listeners;
+        let files = listeners.into_iter().find_map(|it| it.tls).unwrap();
+        assert_eq!(files.hosts[0].name, "*.example");
+    }
+}
+
+#[test]
 fn clients_of_other_nodes_are_sent_to_an_advertised_address() {
     let listeners = "[listen]\ntcp = \"0.0.0.0:1\"\nws = \"off\"\nadvertise = \"a.example\"\n\
                      [[listeners]]\naddress = \"0.0.0.0:2\"\nadvertise = \"[::1]:7\"\n";

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use bifrust_api::types::MethodResult;
 use bifrust_model::{DEFAULT_TENANT, TenantName, tenant_of};
-use bifrust_mqtt::{AuthChain, ChainAnswer, Denial, Grant};
+use bifrust_mqtt::{AuthChain, ChainAnswer, Denial, Grant, HostTenants};
 use bifrust_mqtt_codec::UserProperties;
 use bifrust_plugin_api::{
     Answer, Auth, AuthError, AuthMethod, AuthRequest, ExchangeRequest, Exchanged, Granted, Later,
@@ -57,6 +57,10 @@ pub(crate) struct ListenerChain {
     pub(super) listener: Arc<str>,
     /// `None` if the listener has only built-in methods.
     pub(super) steps: Option<Arc<[Step]>>,
+    /// `None` if the listener has one tenant for all clients.
+    pub(super) hosts: Option<HostTenants>,
+    /// Whether certificates name the tenant, and so take precedence over host names.
+    pub(super) has_certificate_tenant: bool,
     pub(super) common: Arc<Common>,
 }
 
@@ -139,6 +143,8 @@ pub(super) struct Attempt {
     applicant: Applicant,
     /// The only tenant that the client may enter: that of its listener, or the one whose own chain it takes.
     bound: Option<TenantName>,
+    /// Whether the config names `bound` for this chain, so that the credentials need not prove it.
+    is_vouched_for: bool,
     exchange: Option<ExchangeRequest>,
 }
 
@@ -146,6 +152,15 @@ impl ListenerChain {
     /// Whether the listener's clients need more than the users.
     pub(crate) fn is_needed(&self) -> bool {
         self.steps.is_some() || !self.common.tenants.is_empty()
+    }
+
+    /// Whether the client has chosen its tenant by the first label of a host name.
+    fn is_claimed_by_host(&self, request: &AuthRequest) -> bool {
+        let (Some(hosts), Some(tls)) = (&self.hosts, &request.tls) else {
+            return false;
+        };
+        let is_certified = self.has_certificate_tenant && tls.certificate.is_some();
+        !is_certified && (tls.server_name.as_deref()).is_some_and(|host| hosts.is_claim(host))
     }
 
     pub(super) fn attempt(
@@ -167,6 +182,7 @@ impl ListenerChain {
         let user = (!user.is_empty()).then(|| user.to_owned());
         let own = self.common.tenants.get(&tenant);
         let bound = listener.or_else(|| own.map(|_| tenant.clone()));
+        let is_vouched_for = own.is_some() || !self.is_claimed_by_host(&request);
         let steps = own.or(self.steps.as_ref()).cloned();
         let mut all = steps.iter().flat_map(|steps| steps.iter());
         if all.any(|step| matches!(step, Step::BuiltIn(AuthMethod::Anonymous))) {
@@ -187,6 +203,7 @@ impl ListenerChain {
                 user,
             },
             bound,
+            is_vouched_for,
             exchange,
         }
     }
@@ -392,10 +409,10 @@ impl Attempt {
                 ));
             }
             (Some(proved), _) => proved,
-            (None, Some(bound)) => bound.clone(),
-            (None, None) if claimed.as_str() == DEFAULT_TENANT => claimed.clone(),
+            (None, Some(bound)) if self.is_vouched_for => bound.clone(),
+            (None, _) if claimed.as_str() == DEFAULT_TENANT => claimed.clone(),
             // Otherwise any valid password would open every tenant.
-            (None, None) => {
+            (None, _) => {
                 return Err(format!(
                     "the credentials do not prove the tenant {claimed}; list the method in tenants.{claimed}.auth"
                 ));

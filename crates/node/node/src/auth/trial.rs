@@ -95,7 +95,7 @@ fn request(
         client_id: client_id.as_str().to_owned(),
         peer: (Ipv4Addr::LOCALHOST, 0).into(),
         protocol: Protocol::V5,
-        listener_tenant: tenant.map_err(|_| "the listener takes the tenant from a field of the certificate, and this one names none")?,
+        listener_tenant: tenant.map_err(bifrust_mqtt::NoTenant::reason)?,
         tls,
         methods: listener.auth.clone(),
     })

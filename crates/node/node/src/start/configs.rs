@@ -98,17 +98,11 @@ pub(super) fn mqtt_listener(
         Transport::Ws => ListenerKind::Ws,
         Transport::Wss => ListenerKind::Wss,
     };
-    let (tls, hosts) = match &listener.tls {
-        Some(files) => (
-            Some(certificates.open(kind, files)?),
-            files.hosts.as_slice(),
-        ),
-        None => (None, [].as_slice()),
-    };
-    let host_tenant = |host: &config::HostFiles| Some((host.name.clone(), host.tenant.clone()?));
+    let open = |files| certificates.open(kind, files);
+    let tls = listener.tls.as_ref().map(open).transpose()?;
     Ok(bifrust_mqtt::Listener {
         tenant: listener.tenant.clone(),
-        host_tenants: hosts.iter().filter_map(host_tenant).collect(),
+        host_tenants: internal::host_tenants(listener),
         certificate_tenant: listener.certificate_tenant,
         auth: listener.auth.clone(),
         chain: chain.is_needed().then(|| chain.clone() as _),
