@@ -16,6 +16,8 @@ const QUESTIONS_MAX: usize = 1;
 #[derive(Default)]
 pub(super) struct Reads {
     last: u64,
+    /// The term in which the questions were asked; `None` if this replica does not lead.
+    term: Option<u64>,
     questions: VecDeque<(u64, Vec<PendingRead>)>,
     /// With the index that has to be applied first.
     confirmed: Vec<(u64, Vec<PendingRead>)>,
@@ -43,12 +45,16 @@ impl Reads {
 
 impl<C: Coprocessor> Replica<C> {
     pub(super) fn confirm_reads(&mut self) {
+        let term = self.group.leads().then(|| self.group.state().term);
+        if std::mem::replace(&mut self.reads.term, term) != term {
+            // The group has forgotten these questions, and an unanswered one would block all further reads.
+            self.reads.questions.clear();
+            self.reads.confirmed.clear();
+        }
         if self.is_about_to_lead() {
             return;
         }
         if !self.group.leads() {
-            self.reads.questions.clear();
-            self.reads.confirmed.clear();
             return self.handle.take_reads().into_iter().for_each(drop);
         }
         if !self.is_leading() || self.reads.questions.len() >= QUESTIONS_MAX {

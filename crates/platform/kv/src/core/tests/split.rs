@@ -244,3 +244,43 @@ fn a_replica_that_knows_only_former_replicas_finds_the_current_ones() {
     cluster.ticks(200);
     assert!(cluster.nodes[late].0.status(RANGE).is_none());
 }
+
+#[test]
+fn a_new_range_permits_reads_after_its_first_term_ended_with_an_open_question() {
+    use crate::group::{Body, Heartbeat};
+
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.leader();
+    let child = cluster.split(leader, "x");
+    cluster.settle();
+    let status = cluster.nodes[leader].0.status(child).unwrap();
+    assert!(status.is_leading);
+
+    cluster.away = Some(leader);
+    let (core, _, handles) = &mut cluster.nodes[leader];
+    handles.lock().unwrap()[&child].read(b"z", Box::new(|_| ()));
+    core.handle_arrivals(child);
+    cluster.settle();
+    cluster.away = None;
+
+    // A later term without a leader, before the first tick of the new range.
+    let other = (leader + 1) % 3;
+    let reply = Message {
+        range: child.0,
+        to: status.replica,
+        from: cluster.nodes[other].0.status(child).unwrap().replica,
+        term: status.term + 1,
+        body: Some(Body::HeartbeatReply(Heartbeat::default())),
+    };
+    // The followers have not heard of their leader for long enough to vote again.
+    cluster.dead = vec![leader];
+    cluster.ticks(10);
+    cluster.dead.clear();
+    (cluster.nodes[leader].0).handle_message(NodeId(other as u128 + 1), reply);
+    cluster.settle();
+    assert!(!cluster.nodes[leader].0.status(child).unwrap().is_leading);
+    cluster.nodes[leader].0.handle_tick();
+    cluster.settle();
+    assert!(cluster.nodes[leader].0.status(child).unwrap().is_leading);
+    assert_eq!(cluster.may_read(leader, child, "z"), Ok(()));
+}
