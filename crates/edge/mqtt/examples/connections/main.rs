@@ -54,8 +54,12 @@ type Figures = Vec<(String, f64)>;
 fn main() -> Result<(), Error> {
     let arguments = Vec::from_iter(std::env::args().skip(1));
     match Vec::from_iter(arguments.iter().map(String::as_str))[..] {
-        ["serve", clients, folder] => serve(clients.parse()?, Path::new(folder)),
-        ["recover", clients, folder] => recover(clients.parse()?, Path::new(folder)),
+        ["serve", clients, sized_for, folder] => {
+            serve(clients.parse()?, sized_for.parse()?, Path::new(folder))
+        }
+        ["recover", clients, sized_for, folder] => {
+            recover(clients.parse()?, sized_for.parse()?, Path::new(folder))
+        }
         [few, many] => compare(few, many),
         _ => Err("give two numbers of connections, such as 100000 1000000".into()),
     }
@@ -63,17 +67,21 @@ fn main() -> Result<(), Error> {
 
 fn compare(few: &str, many: &str) -> Result<(), Error> {
     let mut missed = Vec::new();
-    println!("| Per client | {few} | {many} | Ratio |\n|---|---|---|---|");
+    println!(
+        "| Per client | {few} | {many} | Ratio | {few}, with the buffers of {many} |\n|---|---|---|---|---|"
+    );
     // The small size runs before and after the large one, because a machine's speed changes by the minute.
-    let (before, large, after) = (measure(few)?, measure(many)?, measure(few)?);
-    for (((name, many), (_, before)), (_, after)) in large.into_iter().zip(before).zip(after) {
+    let (before, large, after) = (measure(few, few)?, measure(many, many)?, measure(few, few)?);
+    let oversized = measure(few, many)?;
+    for (row, (name, many)) in large.into_iter().enumerate() {
+        let [before, after, oversized] = [&before, &after, &oversized].map(|run| run[row].1);
         let few = if name.ends_with(WAIT) {
             before.max(after)
         } else {
             before.midpoint(after)
         };
         let ratio = many / few;
-        println!("| {name} | {few:.1} | {many:.1} | {ratio:.2} |");
+        println!("| {name} | {few:.1} | {many:.1} | {ratio:.2} | {oversized:.1} |");
         let differs = (name == MEMORY || name == TOTAL) && ratio.max(ratio.recip()) > RATIO_MAX;
         let is_limited = name.ends_with(WAIT) && !name.starts_with("connect");
         if differs || is_limited && few.max(many) > WAIT_MAX_MS {
@@ -86,12 +94,12 @@ fn compare(few: &str, many: &str) -> Result<(), Error> {
     }
 }
 
-/// Runs both processes for one size.
-fn measure(clients: &str) -> Result<Figures, Error> {
+/// Runs both processes for one number of clients, on a node whose buffers are sized for a second number.
+fn measure(clients: &str, sized_for: &str) -> Result<Figures, Error> {
     let (folder, mut figures) = (tempfile::tempdir()?, Figures::new());
     for part in ["serve", "recover"] {
         let mut command = Command::new(std::env::current_exe()?);
-        command.args([part, clients]).arg(folder.path());
+        command.args([part, clients, sized_for]).arg(folder.path());
         let output = command.stderr(Stdio::inherit()).output()?;
         if !output.status.success() {
             return Err(format!("`{part} {clients}` ended with {}", output.status).into());
@@ -107,8 +115,8 @@ fn measure(clients: &str) -> Result<Figures, Error> {
     Ok(figures)
 }
 
-fn serve(clients: usize, folder: &Path) -> Result<(), Error> {
-    let mut crowd = Crowd::new(Node::open(folder, 1, clients)?);
+fn serve(clients: usize, sized_for: usize, folder: &Path) -> Result<(), Error> {
+    let mut crowd = Crowd::new(Node::open(folder, 1, sized_for)?);
     let before = resident_bytes()?;
     phase("connect", clients, &mut crowd, |it| it.connect(clients))?;
     phase("two idle minutes", clients, &mut crowd, |crowd| {
@@ -153,8 +161,8 @@ fn list(crowd: &mut Crowd) -> Result<(), Error> {
     Ok(())
 }
 
-fn recover(clients: usize, folder: &Path) -> Result<(), Error> {
-    let mut crowd = Crowd::new(Node::open(folder, 2, clients)?);
+fn recover(clients: usize, sized_for: usize, folder: &Path) -> Result<(), Error> {
+    let mut crowd = Crowd::new(Node::open(folder, 2, sized_for)?);
     // After the start has read the journal, whose size has a limit.
     let begun = cpu_seconds();
     let wills = (clients / 2).saturating_sub(DRAINED_PER_TURN_MAX) as u64;

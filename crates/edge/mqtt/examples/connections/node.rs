@@ -42,7 +42,7 @@ pub(crate) struct Rules {
 }
 
 impl Node {
-    /// Opens the folder for the start with this number of a node that is sized for so many clients.
+    /// Opens the folder for the start with this number of a node that is sized for `clients`.
     pub(crate) fn open(folder: &Path, start: u64, clients: usize) -> Result<Self, Error> {
         let this = NodeRef {
             id: NodeId(1),
