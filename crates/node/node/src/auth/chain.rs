@@ -414,7 +414,7 @@ impl Attempt {
             // Otherwise any valid password would open every tenant.
             (None, _) => {
                 return Err(format!(
-                    "the credentials do not prove the tenant {claimed}; list the method in tenants.{claimed}.auth"
+                    "the credentials do not prove the tenant {claimed}; let them name it, or list the method in tenants.{claimed}.auth if all its users belong to this tenant"
                 ));
             }
         };

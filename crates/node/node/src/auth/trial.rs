@@ -78,8 +78,15 @@ fn request(
                 .to_owned(),
         );
     }
+    if let Some(host) = test.host.as_ref().filter(|host| host.contains([':', '/'])) {
+        return Err(format!(
+            "{host:?} is not a host name; leave out the scheme and the port"
+        ));
+    }
+    // As a handshake reports it.
+    let requested = |host: &str| host.trim_end_matches('.').to_ascii_lowercase();
     let tls = listener.kind.has_tls().then(|| PeerTls {
-        server_name: test.host.clone(),
+        server_name: test.host.as_deref().map(requested),
         certificate: test.common_name.is_some().then(|| PeerCertificate {
             common_name: test.common_name.clone(),
             ..PeerCertificate::default()

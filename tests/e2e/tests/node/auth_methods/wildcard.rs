@@ -61,6 +61,19 @@ fn the_first_label_names_the_tenant_and_the_credentials_have_to_prove_it() {
     let connected = ["default", "acme", "open", "retail"].map(|it| bed.users(it).len());
     assert_eq!(connected, [2, 1, 1, 1]);
 
+    let port = bed.broker.tls().port().to_string();
+    for (host, is_accepted) in [
+        ("default.mqtt.example.", true),
+        ("acme.mqtt.example.", false),
+        ("acme.mqtt.example:8883", false),
+    ] {
+        let test = [
+            "auth", "test", "--port", &port, "--host", host, "--user", "local",
+        ];
+        let tried = Api::of(&bed.broker).cli(&test, "secret");
+        assert_eq!(tried.code == 0, is_accepted, "{host}: {tried:?}");
+    }
+
     let listeners = Api::of(&bed.broker).list("/v1/tenants/acme/listeners");
     let tls = listeners
         .iter()
