@@ -102,7 +102,7 @@ GOALS: dict[str, dict[str, float]] = {
     "churn": {"mosquitto": 1.2},
 }
 UNBATCHED_P99_RATIO = 3.0
-# The largest values of a load with --short. The CPU clock ticks every 10 ms, and each phase must last several ticks.
+# The largest values of a load with --short.
 SHORT = {"--clients": 20, "--seconds": 1, "--warm-up": 0, "--messages": 20_000, "--filters": 500}
 # Minimum ratio to the throughput of an earlier build.
 AGAINST_LEAST = 0.9
@@ -130,6 +130,11 @@ class Broker:
         except subprocess.TimeoutExpired:
             self.process.kill()
             self.process.wait()
+
+
+def cpu_seconds(pid: int) -> float:
+    """The CPU time of a process, from its clock as in clock_getcpuclockid(3). The ticks in /proc last 10 ms."""
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 def free_port() -> int:

@@ -64,13 +64,6 @@ def metric(address: object, pattern: str) -> float:
     return sum(float(value) for value in re.findall(rf"^{pattern}\S* (\S+)$", text, re.M))
 
 
-def cpu_seconds(pid: int) -> float:
-    times = (path.read_text().split()[0] for path in pathlib.Path(f"/proc/{pid}/task").glob("*/schedstat"))
-    fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
-    # Only the ticks include threads that have ended, and only the nanoseconds resolve a short run.
-    return max(sum(map(int, times)) / 1e9, (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK"))
-
-
 def peak_mib(pid: int) -> float:
     return int(pathlib.Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0]) / 1024
 
@@ -116,7 +109,7 @@ def catch_up(
         delivered = r'bifrust_connect_messages_total\S*"delivered"'
         until(f"{kind} has all messages", lambda: metric(address, delivered) >= options.messages)
         print(f"{kind}: {time.monotonic() - began:.0f} s, with the start of the target", file=sys.stderr)
-        return options.messages / cpu_seconds(process.pid), peak_mib(process.pid)
+        return options.messages / compare.cpu_seconds(process.pid), peak_mib(process.pid)
 
 
 def mosquitto_catches_up(
@@ -137,11 +130,11 @@ def mosquitto_catches_up(
         cloud.process.send_signal(signal.SIGSTOP)
         try:
             fill(options, port)
-            spent = cpu_seconds(process.pid)
+            spent = compare.cpu_seconds(process.pid)
         finally:
             cloud.process.send_signal(signal.SIGCONT)
         until("the bridge has sent all", lambda: metric(cloud.api, received) >= before + options.messages)
-        return options.messages / (cpu_seconds(process.pid) - spent), peak_mib(process.pid)
+        return options.messages / (compare.cpu_seconds(process.pid) - spent), peak_mib(process.pid)
 
 
 def main() -> None:

@@ -69,17 +69,12 @@ def storm(options: argparse.Namespace, broker: compare.Broker) -> tuple[float, f
     pinger.start()
     what = ["connect", "--clients", str(options.clients), "--tenants", str(options.users)]
     what += ["--user", "bench", "--hold", "0"]
-    begun = cpu_seconds(broker.process.pid)
+    begun = compare.cpu_seconds(broker.process.pid)
     compare.run(options.program, broker, what, "bench", "5")
-    used = cpu_seconds(broker.process.pid) - begun
+    used = compare.cpu_seconds(broker.process.pid) - begun
     pinger.ends = True
     pinger.join()
     return used, pinger.longest * 1000
-
-
-def cpu_seconds(process: int) -> float:
-    fields = open(f"/proc/{process}/stat").read().rsplit(")", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def main() -> None:

@@ -27,6 +27,7 @@ import time
 from collections.abc import Callable, Iterator
 
 import command_line
+import compare
 from compare import Phase
 
 MIB = 1 << 20
@@ -104,10 +105,6 @@ class Broker:
 
     def most_resident(self) -> int:
         return self.resident("VmHWM")
-
-    def cpu_seconds(self) -> float:
-        fields = open(f"/proc/{self.pid}/stat").read().rsplit(")", 1)[1].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
     def bench(self, *arguments: object, kind: str = "tcp") -> list[Phase]:
         command = [str(self.program), "bench", *map(str, arguments), "--url", self.urls[kind]]
@@ -281,14 +278,14 @@ def idle(options: argparse.Namespace, results: Results) -> None:
 
 def ping(one: Broker, clients: list["Client"], seconds: float) -> float:
     """Lets each client send one PINGREQ within this time. Returns the broker's CPU time in percent of a core."""
-    spent, began = one.cpu_seconds(), time.monotonic()
+    spent, began = compare.cpu_seconds(one.pid), time.monotonic()
     for index, client in enumerate(clients):
         due = began + seconds * index / len(clients)
         time.sleep(max(0, due - time.monotonic()))
         client.socket.sendall(b"\xc0\x00")
         client.skip(2)
     time.sleep(max(0, began + seconds - time.monotonic()))
-    return (one.cpu_seconds() - spent) / (time.monotonic() - began) * 100
+    return (compare.cpu_seconds(one.pid) - spent) / (time.monotonic() - began) * 100
 
 
 class Client:

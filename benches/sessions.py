@@ -80,16 +80,11 @@ def use_sessions(port: int, first: int, count: int) -> None:
         stream.close()
 
 
-def cpu_seconds(broker: compare.Broker) -> float:
-    fields = open(f"/proc/{broker.process.pid}/stat").read().rsplit(")", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
 def wait_until_idle(broker: compare.Broker, seconds: float) -> None:
-    before = cpu_seconds(broker)
+    before = compare.cpu_seconds(broker.process.pid)
     while True:
         time.sleep(seconds)
-        now = cpu_seconds(broker)
+        now = compare.cpu_seconds(broker.process.pid)
         if now - before < 0.05:
             return
         before = now

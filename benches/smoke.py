@@ -73,7 +73,6 @@ def scale_lines() -> list[str]:
 
 
 def compare_runs(program: str) -> list[Run]:
-    # mosquitto may finish a short phase within one tick of the CPU clock, which gives the rate 0.
     rows = [f"| {name} | POSITIVE | NUMBER |" for name, *_ in compare.SCENARIOS]
     one, row = ["--only", "p2p-qos1"], "| p2p-qos1 | POSITIVE | POSITIVE |"
     runs = [

@@ -4,6 +4,8 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::Context;
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
 
 /// Measures the processes of a broker, one for each node.
 #[derive(Clone, Debug)]
@@ -45,26 +47,19 @@ impl Meter {
 
 impl Reading {
     fn of(pid: u32) -> anyhow::Result<Self> {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat"))
-            .with_context(|| format!("--pid {pid}: no such process, or its /proc is hidden"))?;
         let status = fs::read_to_string(format!("/proc/{pid}/status"))
             .with_context(|| format!("--pid {pid}: no such process, or its /proc is hidden"))?;
         Ok(Self {
-            cpu: cpu_of(&stat),
+            cpu: cpu_of(pid),
             resident: resident_of(&status),
         })
     }
 }
 
-fn cpu_of(stat: &str) -> Option<Duration> {
-    // The second field is a name in parentheses and may contain any character.
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_ascii_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(Duration::from_secs_f64(
-        (user + system) as f64 / rustix::param::clock_ticks_per_second() as f64,
-    ))
+/// The clock of a process counts nanoseconds. The ticks in `/proc` last 10 ms, in which a short phase can end.
+fn cpu_of(pid: u32) -> Option<Duration> {
+    let clock = clock_getcpuclockid(Pid::from_raw(pid.try_into().ok()?)).ok()?;
+    clock.now().ok().map(Into::into)
 }
 
 fn resident_of(status: &str) -> Option<u64> {
@@ -90,12 +85,9 @@ mod tests {
     }
 
     #[test]
-    fn a_name_with_parentheses_does_not_shift_the_fields() {
-        let stat = "1 (a) b) S 0 0 0 0 0 0 0 0 0 0 300 100 0";
-        let ticks = rustix::param::clock_ticks_per_second();
-        assert_eq!(
-            cpu_of(stat),
-            Some(Duration::from_secs_f64(400.0 / ticks as f64))
-        );
+    fn work_that_is_shorter_than_a_tick_is_measured() {
+        let meter = Meter::new(&[std::process::id()]).unwrap();
+        let times: Vec<_> = (0..5).map(|_| meter.read().unwrap().cpu.unwrap()).collect();
+        assert!(times.is_sorted_by(|one, next| one < next), "{times:?}");
     }
 }
