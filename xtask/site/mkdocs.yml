@@ -57,6 +57,10 @@ nav:
       - docs/operating/lost-majority.md
   - Tenants and security:
       - docs/tenants-and-security/tenants.md
+      - docs/tenants-and-security/provider.md
+      - docs/tenants-and-security/plans.md
+      - docs/tenants-and-security/objects.md
+      - docs/tenants-and-security/authorities.md
       - docs/tenants-and-security/users.md
       - docs/tenants-and-security/quotas.md
       - docs/tenants-and-security/metering.md

@@ -263,6 +263,7 @@ fn open_services(
     let services = Services {
         auth: Arc::new(Provider::new(running, ends.outbox.clone(), seed)),
         acls: None,
+        bans: None,
         balancer: Arc::new(NoRedirect),
         quotas: Arc::new(Unlimited),
         usage: Usage::new(registry.clone(), &NoMeters),

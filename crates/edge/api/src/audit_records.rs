@@ -1,11 +1,16 @@
 //! The newest records of this node's audit log, in memory, for `GET /v1/audit`.
 
+mod tenants;
+
 use std::collections::VecDeque;
 use std::future::ready;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use bifrust_model::TenantNumber;
 use serde::{Deserialize, Serialize};
 
+use self::tenants::OfTenants;
+pub(crate) use self::tenants::ReadTenantAudit;
 use crate::holder::{Account, Holder};
 use crate::nodes::{NodeRequest, Nodes};
 use crate::types::AuditRecord;
@@ -25,7 +30,7 @@ impl NodeRequest for ReadAudit {
 /// Changes of operators, changes of tenants, and all other records are kept apart, so that nobody can push out what needs
 /// more rights. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct AuditRecords(Arc<Mutex<[VecDeque<AuditRecord>; 3]>>);
+pub(crate) struct AuditRecords(Arc<Mutex<[VecDeque<AuditRecord>; 3]>>, OfTenants);
 
 impl AuditRecords {
     /// `author` is `None` for a request that has changed no data.
@@ -40,7 +45,14 @@ impl AuditRecords {
         kept.push_front(record);
     }
 
+    /// Adds a record that a tenant may read.
+    pub(crate) fn add_for(&self, tenant: TenantNumber, is_change: bool, record: AuditRecord) {
+        self.1.add(tenant, is_change, record);
+    }
+
     pub(crate) fn serve(&self, nodes: &Nodes) {
+        let of_tenants = self.1.clone();
+        nodes.serve(move |ReadTenantAudit(tenant)| ready(of_tenants.read(TenantNumber(tenant))));
         let own = self.clone();
         nodes.serve(move |ReadAudit| {
             let all = own.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -27,6 +27,8 @@ pub struct Broker {
     pub services: Services,
     /// What tenants use on this node.
     pub ledger: bifrust_usage::Ledger,
+    /// The objects of tenants on this node.
+    pub objects: Arc<bifrust_objects::Objects>,
     /// The way to the connections of this node.
     pub mailboxes: Arc<Mailboxes>,
     /// Requests to the nodes of the cluster.

@@ -1,6 +1,7 @@
 //! What the operations on tenants, users, keys and placement rules share: changing the registry, and listing it.
 
 pub(crate) mod fields;
+pub(crate) mod plans;
 #[cfg(test)]
 pub(crate) mod testing;
 
@@ -19,7 +20,7 @@ use crate::types::Page;
 const ANSWER_WITHIN: Duration = Duration::from_secs(25);
 
 /// Number of attempts for a change whose item someone else changes at the same time.
-const TRIES: u32 = 10;
+pub(crate) const TRIES: u32 = 10;
 
 /// Maximum number of tenants that one page of users or keys searches.
 const SEARCHED_MAX: usize = 2_000;
@@ -89,11 +90,21 @@ pub(crate) fn existing(registry: &Registry, target: &Target) -> Result<Item, Pro
     registry.get(target).ok_or_else(|| missing(target))
 }
 
+/// Like [`existing`], also for an item that another node has just created.
+pub(crate) async fn find(registry: &Registry, target: &Target) -> Result<Item, Problem> {
+    if registry.get(target).is_none() {
+        catch_up(registry).await?;
+    }
+    existing(registry, target)
+}
+
 pub(crate) fn missing(target: &Target) -> Problem {
     let hint = match target.kind {
         Kind::Tenant => "; `bifrust tenant create` creates it",
         Kind::User => " in the registry",
-        Kind::Key | Kind::Placement => "",
+        Kind::Plan => "; `bifrust plan set` creates it",
+        Kind::Chain => ", so the default order applies",
+        _ => "",
     };
     Problem::not_found(format!("there is no {target}{hint}"))
 }
@@ -132,6 +143,8 @@ impl From<ChangeError> for Problem {
             ChangeError::NoTenant(_) => Self::not_found(detail),
             ChangeError::OlderNode
             | ChangeError::Conflict(_)
+            | ChangeError::Quota(..)
+            | ChangeError::Taken(_)
             | ChangeError::TooManyTenants { .. }
             | ChangeError::TooManyDeletions(_)
             | ChangeError::Full { .. } => Self::conflict(detail),
@@ -143,6 +156,7 @@ impl From<ChangeError> for Problem {
 }
 
 /// A page of the items of one kind: those of the tenant `only`, or those of the cluster and then of each tenant.
+/// The cluster's bans are listed alone.
 /// Positions have the form `TENANT/NAME`.
 pub(crate) fn page<T: Serialize>(
     registry: &Registry,
@@ -182,7 +196,7 @@ pub(crate) fn page<T: Serialize>(
             }
         }
         let following = registry.tenants(at.tenant.as_ref(), 1).pop();
-        let Some(following) = following.filter(|_| only.is_none()) else {
+        let Some(following) = following.filter(|_| only.is_none() && kind != Kind::Ban) else {
             return Ok(Page { items, next: None });
         };
         at.tenant = Some(following.name.clone());

@@ -25,7 +25,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use bifrust_model::TenantName;
+use bifrust_model::{TenantName, TenantNumber};
 use bifrust_plugin_api::{Counter, Meter, Meters};
 
 pub(crate) use self::audit::Audit;
@@ -166,6 +166,23 @@ impl Guard {
         Ok(())
     }
 
+    /// The tenant whose audit log gets a request: that of its key, or else the one that it is allowed to act on.
+    fn reader(&self, caller: &Caller, parts: &Parts) -> Option<TenantNumber> {
+        let tenant = caller
+            .tenant
+            .as_ref()
+            .or_else(|| Some(&parts.extensions.get::<OfTenant>()?.0))?;
+        Some(
+            self.api
+                .broker
+                .get()?
+                .services
+                .registry
+                .known(tenant)?
+                .number,
+        )
+    }
+
     async fn serve(&self, peer: Peer, request: Request, next: Next) -> Response {
         let (mut parts, body) = request.into_parts();
         let mut record = Record::of(peer, &parts);
@@ -175,7 +192,9 @@ impl Guard {
         let allowed = async {
             let caller = admitted?;
             record.set_caller(&caller);
-            self.authorise(&caller, &mut parts).await?;
+            let authorised = self.authorise(&caller, &mut parts).await;
+            record.reader = self.reader(&caller, &parts);
+            authorised?;
             match &place {
                 Err(problem) if !parts.method.is_safe() => Err(problem.clone()),
                 _ => (Account::of(&caller).map(|it| self.running.enter(it))).transpose(),

@@ -259,7 +259,7 @@ fn symptom(config: &ApiState) -> Option<Symptom> {
 async fn metrics(State(config): State<ApiState>) -> impl IntoResponse {
     (config.before_scrape)();
     let metrics = scrape(&config.meters, &config.events, &config.broker);
-    let format = "text/plain; version=0.0.4; charset=utf-8";
+    let format = text::MEDIA_TYPE;
     ([(header::CONTENT_TYPE, format)], text::render(&metrics))
 }
 

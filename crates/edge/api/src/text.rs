@@ -5,6 +5,8 @@ use std::fmt::Write as _;
 use crate::metric::{Distribution, Metric, Samples};
 use crate::registry::Labels;
 
+pub(crate) const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
 /// Writes metrics. The name of a counter gets the suffix `_total`.
 pub(crate) fn render(metrics: &[Metric]) -> String {
     let mut text = String::with_capacity(16 << 10);

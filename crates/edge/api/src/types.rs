@@ -15,7 +15,9 @@ mod cluster;
 mod console;
 mod diagnosis;
 mod messages;
+mod objects;
 mod pages;
+mod plans;
 mod repairs;
 mod tenants;
 
@@ -26,9 +28,12 @@ pub use self::cluster::*;
 pub use self::console::*;
 pub use self::diagnosis::*;
 pub use self::messages::*;
+pub use self::objects::*;
 pub use self::pages::*;
+pub use self::plans::*;
 pub use self::repairs::*;
 pub use self::tenants::*;
 pub use crate::declared::fields::{
-    KeyName, NodeName, QuotaName, Rule, SettingName, Table, Tenant as CheckedTenant, Weight,
+    KeyName, LabelName, NodeName, PlanName, QuotaName, Rule, SettingName, Table,
+    Tenant as CheckedTenant, Weight,
 };

@@ -81,13 +81,20 @@ pub(crate) fn metrics(ledger: &Ledger) -> Vec<Metric> {
         let samples = Samples::Gauge(vec![(Vec::new(), all.amount(level) as f64)]);
         metrics.push(Metric::new(name, help, samples));
     }
+    metrics.extend(of_tenants(&shown));
+    metrics
+}
+
+/// The metrics with a series for each of these tenants.
+pub(crate) fn of_tenants(shown: &[Shown]) -> Vec<Metric> {
+    let mut metrics = Vec::new();
     for level in Level::ALL {
         let name = format!("bifrust_tenant_{}", level.name());
-        let samples = by_tenant(&shown, |it| it.levels.amount(*level) as f64);
+        let samples = by_tenant(shown, |it| it.levels.amount(*level) as f64);
         metrics.push(Metric::new(name, level.help(), Samples::Gauge(samples)));
     }
     for (name, help, value) in COUNTERS {
-        let samples = Samples::Counter(by_tenant(&shown, |it| value(&it.metered)));
+        let samples = Samples::Counter(by_tenant(shown, |it| value(&it.metered)));
         metrics.push(Metric::new(format!("bifrust_tenant_{name}"), help, samples));
     }
     metrics

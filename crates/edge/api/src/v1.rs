@@ -29,14 +29,19 @@ mod keys;
 mod listeners;
 mod login;
 mod messages;
+mod metrics;
+mod objects;
 mod other_node;
 mod placement;
+mod plans;
 mod queue;
 pub(crate) mod restore;
+mod restore_items;
 mod retained;
 mod retained_tree;
 mod selection;
 mod sessions;
+mod settings;
 pub(crate) mod state;
 mod subscriptions;
 mod tenants;
@@ -75,7 +80,12 @@ pub(crate) fn routes() -> Routes {
         listeners::routes(),
         login::routes(),
         messages::routes(),
+        metrics::routes(),
+        objects::routes(),
         other_node::routes(),
+        plans::routes(),
+        settings::routes(),
+        restore_items::routes(),
         placement::routes(),
         queue::routes(),
         recovery::routes(),
@@ -99,9 +109,10 @@ pub fn serve_diagnosis(nodes: &Nodes, diagnosis: &Diagnosis, mailboxes: &Arc<Mai
     traces::serve(nodes, diagnosis, mailboxes);
 }
 
-/// Lets this node answer the requests of all nodes for its rates, queues and audit records.
+/// Lets this node answer the requests of all nodes for its rates, queues, objects and audit records.
 pub fn serve_views(broker: &Broker, slot: &BrokerSlot) {
     activity::serve(&broker.nodes, &broker.ledger);
     queue::serve(&broker.nodes, &broker.mailboxes, &broker.services.clock);
+    objects::showing::serve(&broker.nodes, broker.objects.clone());
     slot.audit_records.serve(&broker.nodes);
 }

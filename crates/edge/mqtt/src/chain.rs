@@ -14,6 +14,7 @@ use bifrust_plugin_api::{
     Refusal, Review,
 };
 use bifrust_registry::Registry;
+use bifrust_transport::Offered;
 
 /// Authenticates the clients of a listener in place of [`Services::auth`](crate::Services::auth).
 pub trait AuthChain: fmt::Debug + Send + Sync {
@@ -22,6 +23,7 @@ pub trait AuthChain: fmt::Debug + Send + Sync {
         &self,
         request: AuthRequest,
         user_properties: UserProperties,
+        offered: Offered,
         registry: &Registry,
     ) -> Later<ChainAnswer>;
 
@@ -61,7 +63,7 @@ pub trait Permissions: Send {
     /// Whether the client may perform the action. Must not block.
     fn access(&self, client: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access>;
 
-    /// Whether [`access`](Self::access) always gives the same answer to the same question.
+    /// Whether [`access`](Self::access) gives the same answer to the same question until a review has news.
     fn are_fixed(&self) -> bool {
         false
     }

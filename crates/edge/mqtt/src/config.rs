@@ -10,7 +10,7 @@ use bifrust_transport::{ListenerKind, Proxies, Tls, TransportConfig, WebSocketRu
 
 use crate::chain::AuthChain;
 use crate::habits::Habits;
-use crate::hosts::{HostTenant, HostTenants};
+use crate::hosts::{GrantedHosts, HostTenant, HostTenants};
 
 /// The field of a client certificate that names the tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,11 +36,13 @@ pub struct Listener {
     pub tenant: Option<TenantName>,
     /// Tenants by the host name that the client sends in the TLS handshake (SNI).
     pub host_tenants: HostTenants,
+    /// Tenants of the host names to which `host_tenants` gives none.
+    pub granted_hosts: Option<Arc<dyn GrantedHosts>>,
     /// The certificate field that names a client's tenant; takes precedence over `host_tenants`.
     pub certificate_tenant: Option<CertificateTenant>,
     /// Accepted authentication methods, in the order in which they are tried.
     pub auth: Vec<AuthMethod>,
-    /// Set if the listener has named methods, or a tenant has methods of its own.
+    /// Set if the listener has named methods, or a tenant can have methods of its own.
     pub chain: Option<Arc<dyn AuthChain>>,
     /// The habits of other brokers that it takes on.
     pub habits: Habits,
@@ -63,6 +65,7 @@ impl Listener {
             address,
             tenant: None,
             host_tenants: HostTenants::default(),
+            granted_hosts: None,
             certificate_tenant: None,
             auth: vec![AuthMethod::Password],
             chain: None,
@@ -107,7 +110,10 @@ impl Listener {
             return Ok(None);
         };
         match self.host_tenants.find(host) {
-            HostTenant::Unnamed => Ok(None),
+            HostTenant::Unnamed => Ok(self
+                .granted_hosts
+                .as_ref()
+                .and_then(|it| it.tenant_of(host))),
             HostTenant::Fixed(tenant) | HostTenant::Claimed(Some(tenant)) => Ok(Some(tenant)),
             HostTenant::Claimed(None) => Err(NoTenant::InHost),
         }

@@ -10,6 +10,12 @@ const LABEL_BYTES_MAX: usize = 63;
 #[derive(Clone, Debug, Default)]
 pub struct HostTenants(pub Vec<(String, Option<TenantName>)>);
 
+/// The host names that the operator has granted to tenants in the registry.
+pub trait GrantedHosts: std::fmt::Debug + Send + Sync {
+    /// The tenant of a name in lower case. Must not block.
+    fn tenant_of(&self, host: &str) -> Option<TenantName>;
+}
+
 /// What a host name says about the tenant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum HostTenant {
@@ -43,9 +49,9 @@ impl HostTenants {
         found.map(|(_, tenant)| tenant.clone()).reduce(Option::or)
     }
 
-    /// Whether the first label of this name is the tenant. A client can name any tenant in this way.
-    pub fn is_claim(&self, host: &str) -> bool {
-        matches!(self.find(host), HostTenant::Claimed(_))
+    /// Whether the config names the tenant of this host. By other names, a client can claim any tenant.
+    pub fn is_fixed(&self, host: &str) -> bool {
+        matches!(self.find(host), HostTenant::Fixed(_))
     }
 
     /// A host name that leads to the tenant; an exact one if there is any.

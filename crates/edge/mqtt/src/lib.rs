@@ -32,6 +32,7 @@ mod diagnosis;
 mod drain;
 mod edge;
 mod error;
+mod event_type;
 mod exports;
 mod fanout;
 mod flapping;
@@ -69,7 +70,8 @@ pub use admin::stored::change_stored_subscription;
 pub use admin::sys::{SysConfig, SysTopics};
 pub use admin::{Admin, ConnectedClient, Selection, Stopping};
 pub use bifrust_transport::{
-    ListenerKind, Network, NetworkError, Proxies, Tls, TlsError, TlsMaterial, WebSocketRules,
+    ListenerKind, Network, NetworkError, Offered, Proxies, Tls, TlsError, TlsMaterial,
+    WebSocketRules,
 };
 pub use chain::{AuthChain, ChainAnswer, Denial, Grant, Permissions};
 pub use config::{CertificateTenant, Config, Listener, NoTenant, TcpKeepAlive};
@@ -78,13 +80,14 @@ pub use diagnosis::{
 };
 pub use drain::Drain;
 pub use error::StartError;
+pub use event_type::{DROPS, EventType, EventTypes};
 pub use exports::{Activity, ActivitySink, Exports, Request, Span, SpanSink, TraceParent};
 pub use habits::{Habits, foreign_filter, foreign_topic};
-pub use hosts::HostTenants;
+pub use hosts::{GrantedHosts, HostTenants};
 pub use mailbox::Mailboxes;
 pub use metrics::Durations;
 pub use operator::{Kick, SubscriptionChange, SubscriptionOutcome};
 pub use others::{Figures, Handed, LiveSessions, OtherNodes, take_parcel};
 pub use runtime::{Bound, Server, start};
-pub use services::{Acls, Services};
+pub use services::{Acls, Bans, Services};
 pub use will::will_sender;

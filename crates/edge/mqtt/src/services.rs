@@ -1,6 +1,8 @@
 //! The services that connections use.
 
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bifrust_dist::{Dist, Matched};
 use bifrust_inbox::Inbox;
@@ -27,6 +29,18 @@ pub trait Acls: Send + Sync {
     fn may_receive(&self, client: &ClientInfo, topic: &str) -> bool;
 }
 
+/// The clients that are neither accepted nor kept connected. No method may block.
+pub trait Bans: Send + Sync {
+    /// Increases when a ban is added.
+    fn version(&self) -> u64;
+
+    /// Whether a ban for all tenants covers the address.
+    fn covers_address(&self, address: IpAddr, now: SystemTime) -> bool;
+
+    /// Whether any ban covers the client.
+    fn covers(&self, client: &ClientInfo, now: SystemTime) -> bool;
+}
+
 /// Handles of all services.
 #[derive(Clone)]
 pub struct Services {
@@ -34,6 +48,8 @@ pub struct Services {
     pub auth: Arc<dyn Auth>,
     /// The ACLs of users; `None` if no user can have one.
     pub acls: Option<Arc<dyn Acls>>,
+    /// The bans; `None` if there can be none.
+    pub bans: Option<Arc<dyn Bans>>,
     /// Decides which clients should use another server.
     pub balancer: Arc<dyn Balancer>,
     /// Quotas that a plugin adds to those of the registry.

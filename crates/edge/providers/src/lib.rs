@@ -31,7 +31,7 @@ pub use event_log::EventLog;
 pub use methods::{
     Applicant, ClaimNames, DefaultRules, HttpAuth, HttpConfig, Identity, JwtAuth, JwtConfig,
     KeySource, KeyUrl, LdapAuth, LdapConfig, LdapEntry, Outcome, Rules, Secret, ServerLimits,
-    Surroundings,
+    Surroundings, TenantJwt, TenantKeys, TenantShare, TokenRules,
 };
 pub use password::{
     PasswordAuth, PasswordConfig, UserChange, check_file_hash, check_password_hash, hash_password,

@@ -13,6 +13,7 @@ mod http;
 mod jwt;
 mod ldap;
 mod pool;
+mod share;
 
 #[cfg(test)]
 mod tests;
@@ -29,8 +30,12 @@ use bifrust_mqtt_codec::UserProperties;
 use bifrust_plugin_api::{Action, AuthRequest, Meter, Meters, Refusal};
 
 pub use self::http::{HttpAuth, HttpConfig};
-pub use self::jwt::{ClaimNames, DefaultRules, JwtAuth, JwtConfig, KeySource, KeyUrl};
+pub use self::jwt::{
+    ClaimNames, DefaultRules, JwtAuth, JwtConfig, KeySource, KeyUrl, TenantJwt, TenantKeys,
+    TokenRules,
+};
 pub use self::ldap::{LdapAuth, LdapConfig, LdapEntry};
+pub use self::share::TenantShare;
 use crate::decode_text;
 use crate::rules::RuleSet;
 

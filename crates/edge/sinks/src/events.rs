@@ -9,6 +9,7 @@ use bifrust_plugin_api::{EventSet, EventSink};
 
 use crate::queue::Queue;
 use crate::record::{Record, Report};
+use crate::tenants::TenantSinks;
 use crate::{EventTypes, topic};
 
 /// The filter and the queue of one sink.
@@ -20,13 +21,14 @@ pub(crate) struct Inlet {
 }
 
 impl Inlet {
-    fn offer(&self, report: Report<'_>) {
+    fn wants(&self, report: Report<'_>) -> bool {
         let tenant = report.event.tenant.as_ref();
         let is_listed = |listed: &HashSet<_>| tenant.is_some_and(|name| listed.contains(name));
-        if !self.types.contains(report.event_type()) || !self.tenants.as_ref().is_none_or(is_listed)
-        {
-            return;
-        }
+        self.types.contains(report.event_type()) && self.tenants.as_ref().is_none_or(is_listed)
+    }
+
+    pub(crate) fn offer(&self, report: Report<'_>) {
+        let tenant = report.event.tenant.as_ref();
         // Anybody can claim a tenant's name, so such events neither take its room nor reach its clients.
         let lane = self.queue.lane_of(tenant.filter(|_| !report.is_claimed()));
         // Only the lanes of tenants have topics.
@@ -45,38 +47,52 @@ impl Inlet {
 
 /// The inlets of all sinks. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Inlets(pub(crate) Arc<[Inlet]>);
+pub(crate) struct Inlets {
+    pub(crate) configured: Arc<[Inlet]>,
+    pub(crate) of_tenants: Option<Arc<TenantSinks>>,
+}
+
+impl Inlets {
+    fn offer(&self, report: Report<'_>) {
+        let mut is_published = false;
+        for inlet in self.configured.iter().filter(|inlet| inlet.wants(report)) {
+            inlet.offer(report);
+            is_published |= inlet.is_topic;
+        }
+        if let Some(sinks) = &self.of_tenants {
+            sinks.offer(report, is_published);
+        }
+    }
+}
 
 impl EventSink for Inlets {
     fn interests(&self) -> EventSet {
-        let kinds = self.0.iter().map(|inlet| inlet.types.kinds);
-        kinds.fold(EventSet::NONE, EventSet::union)
+        let all = self
+            .configured
+            .iter()
+            .chain(self.of_tenants.as_ref().map(|it| &it.topics));
+        all.map(|inlet| inlet.types.kinds)
+            .fold(EventSet::NONE, EventSet::union)
     }
 
     fn accept(&self, event: &Event) {
         if event.kind == EventKind::ClientConnected {
             return; // It also arrives as an activity, which has the epoch.
         }
-        let (activity, epoch) = (None, None);
-        self.0.iter().for_each(|inlet| {
-            inlet.offer(Report {
-                event,
-                activity,
-                epoch,
-            })
+        self.offer(Report {
+            event,
+            activity: None,
+            epoch: None,
         });
     }
 }
 
 impl ActivitySink for Inlets {
     fn accept(&self, activity: Activity<'_>, epoch: Option<u64>, event: &Event) {
-        let activity = Some(activity);
-        self.0.iter().for_each(|inlet| {
-            inlet.offer(Report {
-                event,
-                activity,
-                epoch,
-            })
+        self.offer(Report {
+            event,
+            activity: Some(activity),
+            epoch,
         });
     }
 }

@@ -40,9 +40,14 @@ pub(crate) fn post(
 ) -> Result<Vec<u8>, Failure> {
     let response = client.post(headers, body);
     let response = response.map_err(|error| Failure::Passing(error.to_string()))?;
-    let why = || format!("the receiver answered with HTTP status {}", response.status);
-    match response.status {
-        200..300 => Ok(response.body),
+    judge(response.status, items, is_passing).map(|()| response.body)
+}
+
+/// The result of a request with this number of items.
+pub(crate) fn judge(status: u16, items: usize, is_passing: fn(u16) -> bool) -> Result<(), Failure> {
+    let why = || format!("the receiver answered with HTTP status {status}");
+    match status {
+        200..300 => Ok(()),
         status if is_passing(status) => Err(Failure::Passing(why())),
         _ => Err(Failure::Refused(items, why())),
     }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! events, activities -> filter -> a queue per sink -> its thread -> file, stdout, webhook, $events topics
+//!                    -> the sinks of their tenant -> a task each -> webhook; one thread for all -> $events topics
 //! sampled spans ------> limit --> queue ------------> its thread -> OTLP collector
 //! all metrics, once per interval -------------------> its thread -> OTLP collector
 //! ```
@@ -11,7 +12,6 @@
 
 mod config;
 mod counters;
-mod event_type;
 mod events;
 mod file;
 mod http;
@@ -20,15 +20,16 @@ mod pump;
 mod queue;
 mod record;
 mod sinks;
+mod tenants;
 mod topic;
 mod webhook;
 
 pub use bifrust_http_client::check_url;
+pub use bifrust_mqtt::EventTypes;
 pub use config::{
     Config, Destination, FileConfig, OtlpConfig, Secret, Service, SinkConfig, SinkError,
     SpanConfig, WebhookConfig,
 };
-pub use event_type::EventTypes;
 pub use sinks::Sinks;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

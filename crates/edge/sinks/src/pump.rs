@@ -11,7 +11,7 @@ use crate::counters::Counters;
 use crate::queue::{Queue, Queued};
 
 /// The pause after the first failure. It doubles with each further one.
-const BACKOFF_FIRST: Duration = Duration::from_millis(100);
+pub(crate) const BACKOFF_FIRST: Duration = Duration::from_millis(100);
 
 /// Maximum pause between two attempts.
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
@@ -99,6 +99,13 @@ pub(crate) fn finish(pumps: &[Pump], within: Duration) {
     }
 }
 
+/// The random part keeps the nodes of a cluster from retrying at the same moment.
+pub(crate) fn next_pause(backoff: &mut Duration) -> Duration {
+    let pause = backoff.mul_f64(0.5 + fastrand::f64() / 2.0);
+    *backoff = (*backoff * 2).min(BACKOFF_MAX);
+    pause
+}
+
 fn send<T>(
     queue: &Queue<T>,
     target: &mut impl Target<T>,
@@ -111,8 +118,7 @@ fn send<T>(
             Err(Failure::Passing(why)) => why,
             result => return result,
         };
-        // The random part keeps the nodes of a cluster from retrying at the same moment.
-        let pause = backoff.mul_f64(0.5 + fastrand::f64() / 2.0);
+        let pause = next_pause(&mut backoff);
         if began.elapsed() + pause > retry_for {
             return Err(Failure::Passing(why));
         }
@@ -120,6 +126,5 @@ fn send<T>(
         if !queue.pause(pause) {
             return Err(Failure::Passing(why));
         }
-        backoff = (backoff * 2).min(BACKOFF_MAX);
     }
 }

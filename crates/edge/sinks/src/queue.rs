@@ -23,7 +23,7 @@ pub(crate) struct Queued<T> {
     pub(crate) lane: Lane,
     /// Counts the items of the lane from 1, dropped ones included.
     pub(crate) seq: u64,
-    bytes: usize,
+    pub(crate) bytes: usize,
     pub(crate) item: T,
 }
 

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bifrust_model::{ClientId, ClientInfo, Event, EventKind, NodeRef, Protocol, Qos, TenantName};
-use bifrust_mqtt::Activity;
+use bifrust_mqtt::{Activity, EventType};
 use bifrust_mqtt_codec::ReasonCode;
 use serde::Serialize;
 
-use crate::event_type::EventType;
 use crate::queue::Queued;
 
 /// Bytes that an event counts besides its texts. This covers the rest of it, both in memory and as JSON.
@@ -113,6 +112,7 @@ impl Report<'_> {
             },
             reason: event.reason.map(ReasonCode),
             detail: self.detail().into(),
+            sink: None,
         }
     }
 }
@@ -155,6 +155,8 @@ pub(crate) struct Record {
     qos: Option<Qos>,
     reason: Option<ReasonCode>,
     detail: Box<str>,
+    /// The number of a tenant's sink, which has a stream of its own.
+    pub(crate) sink: Option<u64>,
 }
 
 impl Record {
@@ -215,9 +217,12 @@ pub(crate) fn write_json(event: &Queued<Record>, node: NodeRef, out: &mut Vec<u8
         event_type: record.event_type.name(),
         time: humantime::format_rfc3339_millis(time).to_string(),
         node: node.id.to_string(),
-        stream: match event.lane {
-            Some(tenant) => format!("{}-{}-{}", node.id, node.incarnation.0, tenant.0),
-            None => format!("{}-{}", node.id, node.incarnation.0),
+        stream: match (event.lane, record.sink) {
+            (Some(tenant), Some(sink)) => {
+                format!("{}-{}-{}-{sink}", node.id, node.incarnation.0, tenant.0)
+            }
+            (Some(tenant), None) => format!("{}-{}-{}", node.id, node.incarnation.0, tenant.0),
+            (None, _) => format!("{}-{}", node.id, node.incarnation.0),
         },
         seq: event.seq,
         tenant: record.tenant.as_ref().map(TenantName::as_str),

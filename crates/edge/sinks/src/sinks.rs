@@ -9,6 +9,7 @@ use bifrust_api::Metric;
 use bifrust_fair_queue::Weights;
 use bifrust_http_client::Client;
 use bifrust_mqtt::{ActivitySink, Exports, Mailboxes, Services, SpanSink};
+use bifrust_objects::Objects;
 use bifrust_plugin_api::{EventSink, Meters};
 
 use crate::counters::{self, Counters};
@@ -18,6 +19,7 @@ use crate::otlp::metrics::{self, MetricExport};
 use crate::otlp::spans::{self, SpanExport, SpanInlet};
 use crate::pump::{self, Pump};
 use crate::queue::{Batching, Queue};
+use crate::tenants::TenantSinks;
 use crate::topic::{self, Topics};
 use crate::webhook::{self, Webhook};
 use crate::{Config, Destination, FileConfig, SinkConfig, SinkError, WebhookConfig, http, otlp};
@@ -48,6 +50,7 @@ impl Sinks {
     /// Checks files and certificates, and makes the queues. Events wait there until [`start`](Self::start).
     pub fn open(
         config: &Config,
+        objects: &Arc<Objects>,
         weights: &Weights,
         meters: &dyn Meters,
     ) -> Result<Self, SinkError> {
@@ -64,7 +67,13 @@ impl Sinks {
             opened.push(destination);
         }
         let mut sinks = Self {
-            inlets: Inlets(inlets.into()),
+            inlets: Inlets {
+                configured: inlets.into(),
+                of_tenants: objects
+                    .opener()
+                    .is_ok()
+                    .then(|| TenantSinks::new(objects, weights, meters)),
+            },
             opened,
             attributes: Vec::new(),
             metrics: None,
@@ -99,7 +108,7 @@ impl Sinks {
 
     /// Receives the activities and spans of clients.
     pub fn exports(&self) -> Exports {
-        let has_sinks = !self.inlets.0.is_empty();
+        let has_sinks = !self.inlets.configured.is_empty() || self.inlets.of_tenants.is_some();
         Exports {
             activities: has_sinks.then(|| Arc::new(self.inlets.clone()) as Arc<dyn ActivitySink>),
             spans: (self.spans.as_ref()).map(|(inlet, _)| inlet.clone() as Arc<dyn SpanSink>),
@@ -114,7 +123,18 @@ impl Sinks {
         scrape: impl Fn() -> Vec<Metric> + Send + 'static,
     ) -> io::Result<()> {
         let (node, registry) = (services.node, &services.registry);
-        for (inlet, opened) in self.inlets.0.iter().zip(self.opened.drain(..)) {
+        let of_tenants = self
+            .inlets
+            .of_tenants
+            .as_ref()
+            .map(|it| (it.start(node), Opened::Topic));
+        for (inlet, opened) in self
+            .inlets
+            .configured
+            .iter()
+            .zip(self.opened.drain(..))
+            .chain(of_tenants)
+        {
             let queue = inlet.queue.clone();
             // No batch is the cause of a failed write, so giving one up would not help the next.
             let forever = Duration::MAX;
@@ -177,6 +197,10 @@ impl Sinks {
                 export,
             )?);
         }
+        self.watch_pumps()
+    }
+
+    fn watch_pumps(&mut self) -> io::Result<()> {
         let all = self.publishers.iter().chain(&self.pumps);
         let watched: Vec<_> = all.map(|pump| pump.counters.clone()).collect();
         if !watched.is_empty() {
@@ -192,7 +216,11 @@ impl Sinks {
 
     /// Sends what waits for the other destinations, for at most this time, and logs how much is left.
     pub fn stop(self, within: Duration) {
+        let began = std::time::Instant::now();
         pump::finish(&self.pumps, within);
+        if let Some(sinks) = &self.inlets.of_tenants {
+            sinks.finish(began + within);
+        }
     }
 }
 

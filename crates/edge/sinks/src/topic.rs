@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 
 use bifrust_dist::{Matched, Publication};
 use bifrust_model::{ClientId, EventKind, Message, Qos, TenantNumber, Topic};
-use bifrust_mqtt::{Mailboxes, Services};
+use bifrust_mqtt::{DROPS, EventType, Mailboxes, Services};
 
-use crate::event_type::{DROPS, EventType};
 use crate::pump::{Failure, Target};
 use crate::queue::{Batching, Queued};
 use crate::record::{Record, Report, write_json};

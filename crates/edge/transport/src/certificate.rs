@@ -13,7 +13,7 @@ use x509_parser::x509::AttributeTypeAndValue;
 const NAMES_MAX: usize = 64;
 
 /// The names in a certificate.
-pub(crate) fn read(der: &[u8]) -> PeerCertificate {
+pub fn read(der: &[u8]) -> PeerCertificate {
     let mut found = PeerCertificate {
         der: Bytes::copy_from_slice(der),
         ..PeerCertificate::default()

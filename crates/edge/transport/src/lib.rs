@@ -28,10 +28,12 @@ mod transport;
 mod wire;
 mod ws;
 
+pub use certificate::read as read_certificate;
 pub use config::{ListenerKind, Proxies, TransportConfig, WebSocketRules};
 pub use network::{Network, NetworkError, canonical};
 pub use out::Out;
 pub use readiness::Readiness;
 pub use refusal::{Refusal, Refused};
+pub use tls::choice::{Choice, Chooser, Offered};
 pub use tls::{Tls, TlsError, TlsMaterial};
 pub use transport::{Read, Stream, Transport};

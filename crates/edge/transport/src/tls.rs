@@ -1,6 +1,7 @@
 //! TLS settings of a listener. They can be replaced while the listener is running; later handshakes
 //! use the new ones.
 
+pub(crate) mod choice;
 mod hello;
 pub(crate) mod session;
 
@@ -11,9 +12,10 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ServerConfig, SupportedProtocolVersion};
 
+use self::choice::{AnyIssuer, Chooser};
 use crate::config::ListenerKind;
 
 /// The certificates and TLS options of a listener.
@@ -42,11 +44,39 @@ pub enum TlsError {
 #[derive(Clone)]
 pub struct Tls {
     inner: Arc<Inner>,
+    chooser: Option<Arc<dyn Chooser>>,
 }
 
 struct Inner {
     alpn: Vec<Vec<u8>>,
-    config: ArcSwap<ServerConfig>,
+    config: ArcSwap<Configs>,
+}
+
+struct Configs {
+    usual: Arc<ServerConfig>,
+    /// Asks for a certificate of any authority; `None` if the listener has authorities of its own.
+    asking: Option<Arc<ServerConfig>>,
+}
+
+impl Configs {
+    fn of(material: &TlsMaterial, alpn: &[Vec<u8>]) -> Result<Self, TlsError> {
+        let algorithms = bifrust_tls_files::crypto_provider().signature_verification_algorithms;
+        let asking = material.clients.is_none().then(|| {
+            let clients = Some(Arc::new(AnyIssuer(algorithms)) as _);
+            build(
+                &TlsMaterial {
+                    clients,
+                    ..material.clone()
+                },
+                alpn,
+            )
+            .map(Arc::new)
+        });
+        Ok(Self {
+            usual: Arc::new(build(material, alpn)?),
+            asking: asking.transpose()?,
+        })
+    }
 }
 
 impl fmt::Debug for Tls {
@@ -65,22 +95,54 @@ impl Tls {
             &[b"mqtt", b"x-amzn-mqtt-ca"]
         };
         let alpn: Vec<_> = protocols.iter().map(|name| name.to_vec()).collect();
-        let config = ArcSwap::from_pointee(build(material, &alpn)?);
+        let config = ArcSwap::from_pointee(Configs::of(material, &alpn)?);
         Ok(Self {
             inner: Arc::new(Inner { alpn, config }),
+            chooser: None,
         })
     }
 
     /// Uses new settings for later handshakes. If they are invalid, the old ones stay.
     pub fn replace(&self, material: &TlsMaterial) -> Result<(), TlsError> {
-        let config = build(material, &self.inner.alpn)?;
+        let config = Configs::of(material, &self.inner.alpn)?;
         self.inner.config.store(Arc::new(config));
         Ok(())
     }
 
     /// The settings for one handshake.
     pub fn config(&self) -> Arc<ServerConfig> {
-        self.inner.config.load_full()
+        self.inner.config.load().usual.clone()
+    }
+
+    /// Lets `chooser` adapt each handshake.
+    #[must_use]
+    pub fn with_chooser(self, chooser: Arc<dyn Chooser>) -> Self {
+        Self {
+            chooser: Some(chooser),
+            ..self
+        }
+    }
+
+    /// The settings for a client that requests this host name, and whether they accept a certificate of any authority.
+    fn choose(&self, host: Option<&str>) -> (Arc<ServerConfig>, bool) {
+        let choice = self
+            .chooser
+            .as_ref()
+            .map(|it| it.choose(host))
+            .unwrap_or_default();
+        let configs = self.inner.config.load();
+        let asking = configs
+            .asking
+            .as_ref()
+            .filter(|_| choice.asks_for_certificate);
+        let mut config = asking.unwrap_or(&configs.usual).clone();
+        if let Some(identity) = choice.identity {
+            let own = Arc::make_mut(&mut config);
+            own.cert_resolver = Arc::new(SingleCertAndKey::from(identity));
+            // The name may belong to another tenant by the time of a resumption.
+            forbid_resumption(own);
+        }
+        (config, asking.is_some())
     }
 }
 
@@ -109,12 +171,16 @@ fn build(material: &TlsMaterial, alpn: &[Vec<u8>]) -> Result<ServerConfig, TlsEr
     if material.clients.is_some() {
         // A resumed session would skip the check of the client's certificate, which may have
         // expired or been revoked meanwhile.
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
+        forbid_resumption(&mut config);
     } else {
         config.send_tls13_tickets = 1;
     }
     Ok(config)
+}
+
+fn forbid_resumption(config: &mut ServerConfig) {
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
 }
 
 /// Chooses the certificate by the host name that the client sends (SNI).

@@ -19,6 +19,7 @@ use crate::proxy;
 use crate::readiness::Readiness;
 use crate::refusal::{Refusal, Refused};
 use crate::socket::Socket;
+use crate::tls::choice::Offered;
 use crate::tls::session::TlsSession;
 use crate::wire::Wire;
 use crate::ws::{Fed, Ws};
@@ -90,9 +91,9 @@ impl Transport {
         source: Source,
     ) -> io::Result<Self> {
         let tls = match &config.tls {
-            Some(tls) if config.kind.has_tls() => Some(Box::new(
-                TlsSession::new(tls.config()).map_err(io::Error::other)?,
-            )),
+            Some(tls) if config.kind.has_tls() => {
+                Some(Box::new(TlsSession::new(tls).map_err(io::Error::other)?))
+            }
             _ => None,
         };
         let ws = (config.kind.is_websocket()).then(Ws::new);
@@ -269,6 +270,19 @@ impl Transport {
             Kind::Memory(_) => None,
             Kind::Layered(layers) => layers.wire.tls.as_ref().map(|tls| tls.facts()),
         }
+    }
+
+    /// The certificates that the client has offered without a check of their issuer. They are not among the facts.
+    pub fn offered_certificates(&self) -> Offered {
+        let Kind::Layered(layers) = &self.kind else {
+            return Offered::new();
+        };
+        layers
+            .wire
+            .tls
+            .as_ref()
+            .map(|tls| tls.offered())
+            .unwrap_or_default()
     }
 
     /// Prepares the closing messages of TLS and WebSocket; [`write`](Self::write) sends them.

@@ -84,7 +84,23 @@ pub(crate) enum Command {
     Auth(manage::auth::Arguments),
     /// List, create and delete API keys
     Key(manage::key::Arguments),
-    /// Print the tenants, users, API keys and placement rules as a file for `apply`
+    /// List, change and delete plans: named sets of settings and quotas
+    Plan(manage::plan::Arguments),
+    /// Grant host names to tenants, and set their certificates
+    Host(manage::object::Arguments<manage::object::Host>),
+    /// Register the certificate authorities of a tenant's devices, and revoke certificates
+    Authority(manage::object::Arguments<manage::object::Authority>),
+    /// Set up a tenant's own authentication by JWT or HTTP
+    Method(manage::object::Arguments<manage::object::Method>),
+    /// Send a tenant's events to a webhook or to $events topics
+    Sink(manage::object::Arguments<manage::object::Sink>),
+    /// Show and set the order of a tenant's authentication methods
+    Chain(manage::chain::Arguments),
+    /// Refuse and disconnect clients by identifier, user or network
+    Ban(manage::object::BanArguments),
+    /// Show the newest records of the audit log
+    Audit(manage::audit::Arguments),
+    /// Print the plans, tenants, users, API keys, objects and placement rules as a file for `apply`
     ///
     /// The output has the hashes of passwords and secrets.
     Get(manage::state::Get),
@@ -372,6 +388,9 @@ pub(crate) struct BackupArguments {
     /// File to write, or - for stdout
     #[arg(long, value_name = "FILE")]
     pub(crate) to: PathBuf,
+    /// Write only this tenant, with its users, keys, quotas and objects, for `restore --tenant`
+    #[arg(long, value_name = "NAME", value_parser = TenantName::new)]
+    pub(crate) tenant: Option<TenantName>,
     /// Highest number of MiB copied per second, so that the disk has time for clients [default: no
     /// limit]
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
@@ -419,6 +438,9 @@ pub(crate) struct RestoreArguments {
     /// messages
     #[arg(long, value_name = "NAME", value_parser = TenantName::new, conflicts_with_all = ["config", "data"])]
     pub(crate) tenant: Option<TenantName>,
+    /// Also restore the tenant's plan, settings, quotas, users, keys and objects, unless they exist
+    #[arg(long, requires = "tenant")]
+    pub(crate) all: bool,
     /// Config file of the new node, by default as for `bifrust start`
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,

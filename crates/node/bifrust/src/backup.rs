@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bifrust_kv::backup::{Next, Reader, Totals};
+use bifrust_node::TenantBackup;
 use ureq::http::Method;
 
 use crate::arguments::BackupArguments;
@@ -23,6 +24,8 @@ pub(crate) const TOLD_EVERY: Duration = Duration::from_secs(5);
 /// Longest pause that keeps the rate limit: the node waits a minute for the next request. The rest
 /// of a pause follows after the next part.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
+
+const NO_TENANT: &str = "there is no such tenant; `bifrust tenant list` shows the names";
 
 const MIB: u64 = 1024 * 1024;
 
@@ -40,6 +43,9 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<ExitCode> {
         in_words(totals),
         reader.header().node,
     );
+    if arguments.tenant.is_some() && reader.header().users.is_some() {
+        eprintln!("it has the tenant's users in the registry, but none of the users file");
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -52,9 +58,7 @@ fn copy_running(
     let mut reader = Reader::begin(&mut &head[..])?;
     let path = format!("backup/{}", reader.header().id);
     let piece = |number| node.bytes(Method::GET, &format!("{path}/{number}"), &[]);
-    let copied = target
-        .write(&head)
-        .and_then(|()| copy(piece, &mut reader, target, arguments.rate));
+    let copied = copy(&head, piece, &mut reader, target, arguments);
     let _ = node.delete::<crate::manage::Unread>(&path, &[]); // if this fails, the node gives up after a minute
     Ok((reader, copied?))
 }
@@ -66,36 +70,49 @@ fn copy_folder(
     let mut backup = folder::open(arguments)?;
     let head = backup.source.head();
     let mut reader = Reader::begin(&mut &head[..])?;
-    target.write(&head)?;
+
     let piece = |number| backup.source.piece(number)?.context("a piece is missing");
-    let totals = copy(piece, &mut reader, target, arguments.rate)?;
+    let totals = copy(&head, piece, &mut reader, target, arguments)?;
     Ok((reader, totals))
 }
 
 /// Checks and writes the pieces that `piece` returns by their number.
 fn copy<P: AsRef<[u8]>>(
+    head: &[u8],
     mut piece: impl FnMut(u64) -> anyhow::Result<P>,
     reader: &mut Reader,
     target: &mut Target,
-    rate: Option<u32>,
+    arguments: &BackupArguments,
 ) -> anyhow::Result<Totals> {
+    let (mut of_tenant, own_head) = arguments
+        .tenant
+        .as_ref()
+        .map(|it| TenantBackup::begin(reader.header(), it))
+        .unzip();
+    target.write(own_head.as_deref().unwrap_or(head))?;
     let began = Instant::now();
     let mut told = began;
     let mut written = 0;
     for number in 1_u64.. {
         let piece = piece(number)?;
         let piece = piece.as_ref();
-        let next = reader.read(&mut &*piece)?;
-        target.write(piece)?;
-        if let Next::End(totals) = next {
-            return Ok(totals);
+        match (reader.read(&mut &*piece)?, &mut of_tenant) {
+            (Next::Piece(_), None) => target.write(piece)?,
+            (Next::Piece(rows), Some(own)) => {
+                target.write(&own.piece(rows)?.context(NO_TENANT)?)?
+            }
+            (Next::End(totals), None) => return target.write(piece).map(|()| totals),
+            (Next::End(_), Some(_)) => {
+                let (totals, end) = of_tenant.and_then(TenantBackup::end).context(NO_TENANT)?;
+                return target.write(&end).map(|()| totals);
+            }
         }
         if told.elapsed() >= TOLD_EVERY {
             told = Instant::now();
             eprintln!("{} so far", in_words(reader.seen()));
         }
         written += piece.len() as u64;
-        if let Some(rate) = rate {
+        if let Some(rate) = arguments.rate {
             let due = Duration::from_millis(written * 1000 / (u64::from(rate) * MIB));
             thread::sleep(due.saturating_sub(began.elapsed()).min(PAUSE_MAX));
         }

@@ -6,7 +6,9 @@
 //! ```
 
 mod answer;
+pub(crate) mod audit;
 pub(crate) mod auth;
+pub(crate) mod chain;
 mod client;
 pub(crate) mod clients;
 mod confirm;
@@ -15,7 +17,9 @@ pub(crate) mod context;
 pub(crate) mod explain;
 pub(crate) mod health;
 pub(crate) mod key;
+pub(crate) mod object;
 mod output;
+pub(crate) mod plan;
 mod remote;
 pub(crate) mod retained;
 pub(crate) mod state;

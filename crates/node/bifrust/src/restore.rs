@@ -7,6 +7,8 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::Context as _;
+use bifrust_kv::backup::EXCERPT_KEYSPACE;
+use bifrust_kv::backup::RestoreError::UnknownKeyspace;
 use bifrust_node::{RestoreError, StartError, Users};
 
 use crate::arguments::RestoreArguments;
@@ -22,15 +24,18 @@ pub(crate) fn run(arguments: &RestoreArguments) -> anyhow::Result<ExitCode> {
         (name, Box::new(BufReader::new(file)))
     };
     let mut told = Instant::now();
-    let restored = bifrust_node::restore(&config, &mut *from, |totals| {
+    let restored = bifrust_node::restore_with_warnings(&config, &mut *from, |totals| {
         if told.elapsed() >= TOLD_EVERY {
             told = Instant::now();
             eprintln!("{} so far", in_words(totals));
         }
     });
-    let restored = restored.map_err(|error| match error {
+    let (restored, warnings) = restored.map_err(|error| match error {
         // The exit code is the same as for a start with such a folder.
         RestoreError::Folder(error) => anyhow::Error::new(StartError::from(error)),
+        RestoreError::Backup(UnknownKeyspace(it)) if it == EXCERPT_KEYSPACE => anyhow::anyhow!(
+            "{name} has only one tenant; restore it into a running node with --tenant NAME --all"
+        ),
         RestoreError::Backup(error) => anyhow::Error::new(error).context(name),
         error => anyhow::Error::new(error),
     })?;
@@ -50,6 +55,9 @@ pub(crate) fn run(arguments: &RestoreArguments) -> anyhow::Result<ExitCode> {
         Users::None => {
             eprintln!("the backup has no users file; only users in its registry can connect")
         }
+    }
+    for warning in warnings {
+        eprintln!("warning: {}", crate::escape::printable(&warning));
     }
     eprintln!("the config and certificates are not in a backup: copy them yourself");
     Ok(ExitCode::SUCCESS)

@@ -6,13 +6,23 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::{Context as _, bail};
-use bifrust_api::types::Began;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bifrust_api::types::{Began, RegistryRow, RegistryRows, RestoredItems};
 use bifrust_model::TenantName;
 use bifrust_node::{RestoredTenant, SelectError, Selection};
+use bytes::Bytes;
 use ureq::http::Method;
 
 use crate::arguments::RestoreArguments;
 use crate::backup::{TOLD_EVERY, in_words};
+use crate::escape::printable;
+use crate::manage::Client;
+
+/// A request ends with the row of the registry that makes it larger than this.
+const REQUEST_BYTES_FULL: usize = 256 << 10;
+
+const INCOMPLETE: &str = "the tenant is only restored in part; run the command again";
 
 pub(crate) fn run(arguments: &RestoreArguments, tenant: &TenantName) -> anyhow::Result<ExitCode> {
     if arguments.from == Path::new("-") {
@@ -30,13 +40,75 @@ pub(crate) fn run(arguments: &RestoreArguments, tenant: &TenantName) -> anyhow::
     let selection = selection.with_context(|| name.clone())?;
 
     let node = arguments.remote.client_of_own_node()?;
+    let [state, owned] = selection.registry_rows().with_context(|| name.clone())?;
+    if !arguments.all {
+        restore_data(&node, tenant, &selection, name)?;
+        if !owned.is_empty() {
+            eprintln!(
+                "{} users, keys and objects were left out: --all restores them",
+                owned.len()
+            );
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
+    // The settings decide how much a queue takes. Credentials come last, so that no client starts an empty session.
+    let node = node.with_v1();
+    restore_items(&node, tenant, &state)?;
+    restore_data(&node, tenant, &selection, name)?;
+    eprintln!(
+        "tenant {tenant}: {} of {} users, keys and objects",
+        restore_items(&node, tenant, &owned).context(INCOMPLETE)?,
+        owned.len()
+    );
+    if node
+        .get::<bifrust_api::types::Tenant>(&format!("tenants/{tenant}"), &[])?
+        .suspended
+    {
+        eprintln!("the tenant is suspended; `bifrust tenant resume {tenant}` accepts its clients");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the number of rows that the registry now has.
+fn restore_items(
+    node: &Client,
+    tenant: &TenantName,
+    all: &[(Bytes, Bytes)],
+) -> anyhow::Result<u64> {
+    let (mut rows, mut bytes, mut restored) = (Vec::new(), 0, 0);
+    for (number, (key, value)) in (1..).zip(all) {
+        rows.push(RegistryRow {
+            key: STANDARD.encode(key),
+            value: STANDARD.encode(value),
+        });
+        bytes += key.len() + value.len();
+        if bytes > REQUEST_BYTES_FULL || number == all.len() {
+            let done: RestoredItems =
+                node.post(&format!("tenants/{tenant}/restore"), &RegistryRows { rows })?;
+            done.warnings
+                .iter()
+                .for_each(|it| eprintln!("warning: {}", printable(it)));
+            (rows, bytes, restored) = (Vec::new(), 0, restored + done.restored);
+        }
+    }
+    Ok(restored)
+}
+
+/// Restores sessions and retained messages. `name` is that of the file.
+fn restore_data(
+    node: &Client,
+    tenant: &TenantName,
+    selection: &Selection,
+    name: String,
+) -> anyhow::Result<()> {
+    let mut told = Instant::now();
     let Began { id } = node.post(&format!("restore/{tenant}"), &())?;
     let mut number = 0_u64;
     let mut send = |piece: &[u8]| -> anyhow::Result<RestoredTenant> {
         number += 1;
         let answer = node.bytes(Method::PUT, &format!("restore/{id}/{number}"), piece);
         let answer = answer.and_then(|bytes| node.json(&bytes));
-        answer.context("the tenant is only restored in part; run the command again")
+        answer.context(INCOMPLETE)
     };
     let sent = selection.send(|piece| -> anyhow::Result<()> {
         let restored = send(&piece)?;
@@ -62,7 +134,7 @@ pub(crate) fn run(arguments: &RestoreArguments, tenant: &TenantName) -> anyhow::
     for line in left_out(&restored) {
         eprintln!("{line}");
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn counted(restored: &RestoredTenant) -> String {

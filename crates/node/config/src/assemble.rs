@@ -5,6 +5,7 @@ pub(crate) mod chains;
 pub(crate) mod cluster;
 pub(crate) mod export;
 mod listeners;
+mod self_service;
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddr};

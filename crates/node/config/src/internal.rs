@@ -123,3 +123,8 @@ pub fn host_tenants(listener: &crate::Listener) -> bifrust_mqtt::HostTenants {
     let entries = hosts.map(|host| (host.name.clone(), host.tenant.clone()));
     bifrust_mqtt::HostTenants(entries.collect())
 }
+
+/// What tenants may set up alone; `None` if that is turned off.
+pub fn self_service(config: &Config) -> Option<&bifrust_objects::Config> {
+    config.chains.self_service.as_ref()
+}

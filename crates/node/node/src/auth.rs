@@ -2,6 +2,7 @@
 
 mod chain;
 mod method;
+mod of_tenant;
 mod trial;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -47,6 +48,7 @@ pub fn check_auth(config: &Config) -> Result<(), StartError> {
 
 /// Like [`check_auth`]. The result lists what is unusual in the secrets and keys of the methods.
 pub fn auth_warnings(config: &Config) -> Result<Vec<String>, StartError> {
+    crate::self_service::keyring(config).map_err(mistake)?;
     let methods = open_methods(config, &Named::new(), &Weights::default(), &NoMeters)?;
     all_chains(config).try_for_each(|chain| steps(chain, &methods).map(drop))?;
     Ok((methods.values())
@@ -91,6 +93,7 @@ pub fn anonymous_warnings(
 pub(crate) fn open_chains(
     config: &Config,
     users: Users,
+    objects: &Arc<bifrust_objects::Objects>,
     providers: &Named,
     weights: &Weights,
     meters: &dyn Meters,
@@ -117,12 +120,17 @@ pub(crate) fn open_chains(
             Transport::Ws => "ws",
             Transport::Wss => "wss",
         };
+        let has_client_ca = listener.tls.as_ref().is_some_and(|it| it.clients.is_some());
         chains.push(Arc::new(ListenerChain {
             listener: format!("{kind}://{}", listener.address).into(),
             steps,
-            hosts: listener.tenant.is_none().then(|| host_tenants(listener)),
+            hosts: listener
+                .tenant
+                .is_none()
+                .then(|| host_tenants(listener).into()),
             has_certificate_tenant: listener.certificate_tenant.is_some(),
             common: common.clone(),
+            objects: (objects.opener().is_ok() && !has_client_ca).then(|| objects.clone()),
         }));
     }
     for method in methods.values() {
@@ -180,6 +188,6 @@ fn steps(
     chain.names.iter().map(step).collect()
 }
 
-fn mistake(why: String) -> StartError {
+pub(crate) fn mistake(why: String) -> StartError {
     StartError::service(SERVICE)(why)
 }

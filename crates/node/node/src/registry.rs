@@ -18,10 +18,11 @@ use removed_users::RemovedUsers;
 /// Interval between two attempts to read the registry.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Applies the registry's users, and the placement rule of this node, now and whenever they change. There are no
+/// Applies the registry's users and objects, and the placement rule of this node, now and whenever they change. There are no
 /// `passwords` in development mode. The result collects the users that are removed.
 pub(crate) fn watch(
     registry: &Registry,
+    objects: Arc<bifrust_objects::Objects>,
     passwords: Option<Arc<PasswordAuth>>,
     ranges: bifrust_kv::Node,
     this: NodeId,
@@ -30,6 +31,7 @@ pub(crate) fn watch(
     let removed = removed_users.clone();
     let own_rule = Target::placement(this);
     registry.watch(Box::new(move |changed| {
+        objects.follow(&changed);
         for (_, rule) in changed.iter().filter(|(target, _)| *target == own_rule) {
             ranges.set_placement(match rule {
                 Some(Item::Placement(rule)) => {

@@ -1,11 +1,12 @@
 //! Restores a backup into the data folder of a node that is not running.
 
 use std::io::Read;
+use std::ops::Bound::Unbounded;
 use std::sync::{Arc, OnceLock};
 
 use bifrust_kv::backup::{self, Header, Totals};
 use bifrust_providers::{UserFile, UserFileError};
-use bifrust_storage::{FatalHandler, Manifest, Restoring};
+use bifrust_storage::{Direction, FatalHandler, Manifest, Restoring, StorageError, Store};
 
 use crate::config::Config;
 use crate::start::{keyspaces, service_keyspaces, storage_config};
@@ -60,6 +61,15 @@ pub fn restore(
     from: &mut dyn Read,
     told: impl FnMut(Totals),
 ) -> Result<Restored, RestoreError> {
+    restore_with_warnings(config, from, told).map(|(restored, _)| restored)
+}
+
+/// Like [`restore`]. The result also names the objects of tenants whose secrets the configured keys cannot decrypt.
+pub fn restore_with_warnings(
+    config: &Config,
+    from: &mut dyn Read,
+    told: impl FnMut(Totals),
+) -> Result<(Restored, Vec<String>), RestoreError> {
     let failure = Arc::new(OnceLock::new());
     let mut storage = storage_config(config);
     let heard = failure.clone();
@@ -78,17 +88,45 @@ pub fn restore(
             Some(text) if file.make(text)? => Users::Restored,
             Some(_) => Users::Kept,
         };
+        let warnings =
+            unreadable_objects(config, restoring.store()).map_err(backup::RestoreError::from)?;
         let node = restoring.finish()?;
-        Ok(Restored {
-            backup,
-            totals,
-            node,
-            users,
-        })
+        Ok((
+            Restored {
+                backup,
+                totals,
+                node,
+                users,
+            },
+            warnings,
+        ))
     };
     let restored: Result<_, RestoreError> = fill();
     restored.map_err(|error| match failure.get() {
         Some(message) => RestoreError::Disk(message.clone()),
         None => error,
     })
+}
+
+fn unreadable_objects(config: &Config, store: &Store) -> Result<Vec<String>, StorageError> {
+    let mut warnings = Vec::new();
+    let keyring = crate::self_service::keyring(config)
+        .map_err(|why| warnings.push(why))
+        .unwrap_or_default();
+    for keyspace in bifrust_registry::keyspaces() {
+        for row in store
+            .read()
+            .range(*keyspace, Unbounded, Unbounded, Direction::Forward)
+        {
+            let (key, value) = row?;
+            // The start of the node reports a row that cannot be decoded.
+            if let Ok(Some((target, item))) = bifrust_registry::item_of_row(&key, value) {
+                warnings.extend(
+                    item.object()
+                        .and_then(|object| keyring.warning(&target, object)),
+                );
+            }
+        }
+    }
+    Ok(warnings)
 }

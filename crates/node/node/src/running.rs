@@ -55,6 +55,8 @@ pub struct RunningNode {
     pub(crate) metering: Option<Metering>,
     /// Runs the tasks of [`crate::registry`].
     pub(crate) registry_tasks: Option<Runtime>,
+    /// Runs the requests to the URLs of tenants.
+    pub(crate) egress: Option<Runtime>,
     pub(crate) when_ended: Arc<WhenEnded>,
     /// The weights of tenants. All queues share them; the registry sets them.
     pub(crate) weights: Weights,
@@ -102,6 +104,7 @@ impl RunningNode {
             management: None,
             metering: None,
             registry_tasks: None,
+            egress: None,
             when_ended: Arc::default(),
             weights: Weights::default(),
             settings,

@@ -98,7 +98,8 @@ fn open(
     let version = Meter::new("bifrust_build_info", "The version that runs.")
         .label("version", env!("CARGO_PKG_VERSION"));
     meters.gauge(version).set(1);
-    let (configured, exports) = node.open_sinks(&config, &meters)?;
+    let objects = crate::self_service::open(node, &config, &*meters)?;
+    let (configured, exports) = node.open_sinks(&config, &objects, &meters)?;
     let mut event_sinks: Vec<Box<dyn EventSink>> = vec![Box::new(EventLog), configured];
     event_sinks.extend(providers.event_sinks);
     let events = Events::new(event_sinks);
@@ -124,6 +125,7 @@ fn open(
     let chains = open_chains(
         &config,
         users,
+        &objects,
         &providers.named_auth,
         &node.weights,
         &*meters,
@@ -194,7 +196,13 @@ fn open(
         .map_err(StartError::service("registry"))?;
     registry.set_cluster_version(version::at_start(&store, shares));
     node.set_registry(registry.clone());
-    let removed_users = registry::watch(&registry, node.passwords(), ranges.clone(), this.id);
+    let removed_users = registry::watch(
+        &registry,
+        objects.clone(),
+        node.passwords(),
+        ranges.clone(),
+        this.id,
+    );
     let dist = Dist::open_with(&ranges, this, &dist_config(&config), &*meters)
         .map_err(StartError::service("dist"))?;
     node.set_dist(dist.clone());
@@ -254,6 +262,7 @@ fn open(
     let services = Services {
         auth,
         acls: node.passwords().map(crate::acls::of_users),
+        bans: Some(objects.bans()),
         balancer: providers.balancer,
         quotas: providers.quotas,
         usage,
@@ -423,6 +432,7 @@ fn open(
         mailboxes: mailboxes.clone(),
         nodes,
         ledger,
+        objects,
         rule_book: ranges.rule_book(),
     };
     bifrust_api::serve_views(&running, &broker);

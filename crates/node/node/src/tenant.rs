@@ -10,10 +10,12 @@
 //! Only clients' own changes reach the data: the node connects as the client of each session, fills the session, and
 //! disconnects. So ranges, leases and routes stay correct, and other nodes need not know of restores.
 
+mod backup;
 mod intake;
 mod selection;
 mod session;
 
+pub use backup::TenantBackup;
 pub use bifrust_api::Restored;
 use bytes::Bytes;
 

@@ -19,11 +19,11 @@ pub struct Location {
     /// The port; that of the scheme if the URL has none.
     pub port: u16,
     /// The host, and the port unless it is that of the scheme.
-    pub(crate) authority: String,
+    pub authority: String,
     /// The path and the query.
-    pub(crate) target: String,
+    pub target: String,
     /// The user and the password, as the value of a header.
-    pub(crate) credentials: Option<String>,
+    pub credentials: Option<String>,
 }
 
 impl Location {

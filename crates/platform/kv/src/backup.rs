@@ -8,6 +8,7 @@
 //!                    |
 //!                  restore  writes the rows of services into an empty store
 //!                  Contents finds some of them, such as those of one tenant
+//!                  Excerpt  writes some of them as a backup of their own
 //! ```
 //!
 //! A backup has the rows of services only. Logs, progress and replicas belong to the old node, and
@@ -15,6 +16,7 @@
 //! ranges anew.
 
 mod contents;
+mod excerpt;
 pub(crate) mod exports;
 mod format;
 pub(crate) mod part;
@@ -26,6 +28,7 @@ mod stopped;
 mod tests;
 
 pub use contents::{Contents, Rows};
+pub use excerpt::{EXCERPT_KEYSPACE, Excerpt};
 #[cfg(feature = "testing")]
 pub(crate) use format::check_parts;
 pub use format::{FORMAT_VERSION, Header, Next, Piece, RangeHeader, ReadError, Reader, Totals};

@@ -37,6 +37,20 @@ pub fn certificates(
     read(path, |bytes| each(path, bytes, purposes, keep))
 }
 
+/// The same for a text.
+pub(crate) fn of_text(
+    text: &str,
+    purposes: &[Purpose],
+) -> Result<Vec<CertificateDer<'static>>, String> {
+    let found = each(
+        crate::any_file(),
+        text.as_bytes(),
+        purposes,
+        |_, certificate| Ok(certificate),
+    );
+    found.map_err(|error| error.to_string())
+}
+
 /// The same as authorities that may have signed other certificates.
 pub fn authorities(path: &Path, purposes: &[Purpose]) -> Result<RootCertStore, FileError> {
     read(path, |bytes| {
@@ -66,7 +80,7 @@ pub fn subject_and_issuer(der: &[u8]) -> Option<(String, String)> {
 }
 
 /// Escapes values as in RFC 4514, so that one value cannot pose as several.
-fn distinguished_name(name: &X509Name<'_>) -> String {
+pub(crate) fn distinguished_name(name: &X509Name<'_>) -> String {
     let part = |part: &AttributeTypeAndValue<'_>| {
         let kind = oid2abbrev(part.attr_type(), oid_registry());
         let kind = kind.map_or_else(|_| part.attr_type().to_id_string(), str::to_owned);

@@ -2,16 +2,18 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
-use rustls::pki_types::PrivateKeyDer;
+use rustls::client::verify_server_name;
+use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::server::ParsedCertificate;
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{Error, InconsistentKeys};
 use x509_parser::parse_x509_certificate;
 
-use crate::certificates::certificates;
+use crate::certificates::{certificates, of_text};
 use crate::contents::{Wanted, instead_of};
-use crate::{FileError, pem, read};
+use crate::{FileError, any_file, invalid, pem, read};
 
 /// Labels of keys that are not encrypted; a block of the last two may be.
 const LABELS: [&str; 3] = ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY"];
@@ -20,16 +22,7 @@ const LABELS: [&str; 3] = ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY"];
 /// valid. It may be of X.509 version 1, which rustls itself refuses.
 pub fn identity(cert: &Path, key: &Path) -> Result<CertifiedKey, FileError> {
     let chain = certificates(cert, &[])?;
-    let der = read(key, |bytes| private_key(key, bytes))?;
-    let signing = crate::crypto_provider().key_provider.load_private_key(der);
-    let signing = signing.map_err(|error| {
-        let kinds =
-            "TLS takes RSA from 2048 bits on, EC on the curves P-256 and P-384, and Ed25519";
-        FileError::new(
-            key,
-            format!("this kind of key is not supported; {kinds} ({error})"),
-        )
-    })?;
+    let signing = read(key, |bytes| signing_key(key, bytes))?;
     let identity = CertifiedKey::new(chain, signing);
     if !is_of_one_key(&identity).map_err(|why| FileError::new(cert, why))? {
         let cert = cert.display();
@@ -52,6 +45,39 @@ pub fn node_identity(cert: &Path, key: &Path) -> Result<CertifiedKey, FileError>
         )
     })?;
     Ok(identity)
+}
+
+/// The same from texts, for a certificate that must be issued for `host`. Errors begin with the part at fault.
+pub fn host_identity(host: &str, certificate: &str, key: &str) -> Result<CertifiedKey, String> {
+    let in_certificate = |why: String| format!("certificate: {why}");
+    let chain = of_text(certificate, &[]).map_err(in_certificate)?;
+    let signing =
+        signing_key(any_file(), key.as_bytes()).map_err(|error| format!("key: {error}"))?;
+    let identity = CertifiedKey::new(chain, signing);
+    if !is_of_one_key(&identity).map_err(in_certificate)? {
+        return Err("key: it does not belong to the first certificate".to_owned());
+    }
+    let own = identity
+        .end_entity_cert()
+        .and_then(ParsedCertificate::try_from);
+    match (own, ServerName::try_from(host)) {
+        (Ok(own), Ok(name)) if verify_server_name(&own, &name).is_ok() => Ok(identity),
+        _ => Err(in_certificate(format!(
+            "the first one is not issued for {host}; it needs subjectAltName=DNS:{host}"
+        ))),
+    }
+}
+
+fn signing_key(path: &Path, bytes: &[u8]) -> io::Result<Arc<dyn SigningKey>> {
+    let der = private_key(path, bytes)?;
+    let signing = crate::crypto_provider().key_provider.load_private_key(der);
+    signing.map_err(|error| {
+        let kinds =
+            "TLS takes RSA from 2048 bits on, EC on the curves P-256 and P-384, and Ed25519";
+        invalid(format!(
+            "this kind of key is not supported; {kinds} ({error})"
+        ))
+    })
 }
 
 fn private_key(path: &Path, bytes: &[u8]) -> io::Result<PrivateKeyDer<'static>> {

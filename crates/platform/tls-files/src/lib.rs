@@ -9,9 +9,11 @@
 //! A certificate or list that cannot be read is an error with its line. Text outside blocks, blocks that are
 //! commented out and blocks of other kinds are skipped, as OpenSSL does.
 
+mod authority;
 mod certificates;
 mod contents;
 mod identity;
+mod issued;
 mod pem;
 mod public_keys;
 mod revocation;
@@ -25,10 +27,12 @@ use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 
+pub use self::authority::{Authority, Untrusted};
 pub use self::certificates::{
     Purpose, authorities, certificates, count_subjects, subject_and_issuer,
 };
-pub use self::identity::{identity, node_identity};
+pub use self::identity::{host_identity, identity, node_identity};
+pub use self::issued::{Issued, Issuer, Revoked, Serial};
 pub use self::public_keys::{KeyKind, PublicKey, public_keys};
 pub use self::revocation::{ClientCheck, RevocationList, client_check};
 pub use self::servers::ServerCheck;
@@ -63,6 +67,26 @@ impl FileError {
 /// Contents that cannot be used.
 fn invalid(cause: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, cause.into())
+}
+
+/// The name of a text that is no file, in the commands that errors suggest.
+fn any_file() -> &'static Path {
+    Path::new("FILE")
+}
+
+/// The blocks of a PEM text, without those that have a private key and without the text between them.
+pub fn without_private_keys(text: &str) -> String {
+    let text = pem::text(text.as_bytes());
+    let public = (pem::blocks(&text).into_iter()).filter(|it| !it.label.contains("PRIVATE KEY"));
+    let written = public.map(|block| {
+        let lines: Vec<_> = block.body.unwrap_or_default().split_whitespace().collect();
+        format!(
+            "-----BEGIN {0}-----\n{1}\n-----END {0}-----\n",
+            block.label,
+            lines.join("\n")
+        )
+    });
+    written.collect()
 }
 
 fn read<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T, io::Error>) -> Result<T, FileError> {

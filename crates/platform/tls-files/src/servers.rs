@@ -27,15 +27,34 @@ pub struct ServerCheck {
     /// The certificates of the user's file. A server may show one of them, whoever has signed it.
     listed: Vec<CertificateDer<'static>>,
     checks_name: bool,
+    chain_max: usize,
 }
 
 impl ServerCheck {
     /// Accepts the certificates in a file, and those that they have signed.
     pub fn of_file(path: &Path) -> Result<Self, FileError> {
         let listed = certificates(path, &[Purpose::ServerAuth])?;
-        let check = Self::of_authorities(listed.clone());
+        Self::of_listed(listed).map_err(|why| FileError::new(path, why))
+    }
+
+    /// The same for a text in PEM.
+    pub fn of_text(text: &str) -> Result<Self, String> {
+        Self::of_listed(certificates::of_text(text, &[Purpose::ServerAuth])?)
+    }
+
+    /// Ignores all but the first `count` of the authorities that a server sends. A longer chain can make the check try
+    /// a hundred signatures.
+    #[must_use]
+    pub fn with_chain_max(self, count: usize) -> Self {
+        Self {
+            chain_max: count,
+            ..self
+        }
+    }
+
+    fn of_listed(listed: Vec<CertificateDer<'static>>) -> Result<Self, String> {
         let check =
-            check.ok_or_else(|| FileError::new(path, "all its certificates are damaged"))?;
+            Self::of_authorities(listed.clone()).ok_or("all its certificates are damaged")?;
         Ok(Self { listed, ..check })
     }
 
@@ -60,6 +79,7 @@ impl ServerCheck {
             roots: None,
             listed: Vec::new(),
             checks_name: true,
+            chain_max: usize::MAX,
         }
     }
 
@@ -98,7 +118,12 @@ impl ServerCertVerifier for ServerCheck {
         // webpki cannot use authorities of X.509 version 1 that the server sends, and would report their version instead
         // of the unknown issuer. Those in the file may be of version 1.
         let is_usable = |one: &&CertificateDer<'_>| ParsedCertificate::try_from(*one).is_ok();
-        let chain: Vec<_> = chain.iter().filter(is_usable).cloned().collect();
+        let chain: Vec<_> = chain
+            .iter()
+            .filter(is_usable)
+            .take(self.chain_max)
+            .cloned()
+            .collect();
         let algorithms = self.algorithms.all;
         match verify_server_cert_signed_by_trust_anchor(&parsed, roots, &chain, now, algorithms) {
             // webpki refuses an authority as a server's certificate, and `openssl req -x509` makes such certificates. It

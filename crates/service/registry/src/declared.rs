@@ -1,12 +1,17 @@
-//! What operators declare: the state of tenants, users, API keys and placement rules, and changes of them.
+//! What operators declare: the state of tenants, users, API keys, objects and placement rules, and changes of them.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use bifrust_fair_queue::Weight;
 use bifrust_model::{NodeId, TenantName};
 
 use crate::schema::item;
-use crate::{ChangeError, ITEM_BYTES_MAX, Limits, Overrides};
+use crate::{
+    ChangeError, ITEM_BYTES_MAX, Limits, OBJECTS_PROTOCOL, ORIGIN_PROTOCOL, Overrides, PROTOCOL,
+    Plan, Quota,
+};
 
 /// What an operator has set for a tenant. A tenant that a client created has the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,6 +24,12 @@ pub struct TenantState {
     pub quotas: Limits,
     /// The tenant's share of each stage that is busy, relative to other tenants.
     pub weight: Weight,
+    /// The name of its plan; `None` for the default plan.
+    pub plan: Option<String>,
+    /// Settings that the tenant's admin has chosen. They apply as far as the plan allows them.
+    pub chosen: Overrides,
+    /// Texts of the operator, by name.
+    pub labels: BTreeMap<String, String>,
 }
 
 /// A user of MQTT clients. The fields mean the same as in the users file. The registry does not check them.
@@ -68,6 +79,15 @@ impl Placement {
     pub const ROLES: [&str; 4] = ["store", "sessions", "retained", "routes"];
 }
 
+/// Something that a tenant has entered. The registry does not read it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Object {
+    /// One of [`Kind::OBJECTS`].
+    pub kind: Kind,
+    /// Its fields, with encrypted secrets.
+    pub json: Arc<str>,
+}
+
 /// Anything that can be declared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
@@ -79,6 +99,10 @@ pub enum Item {
     Key(ApiKey),
     /// The placement rule of a node.
     Placement(Placement),
+    /// An object of a tenant, or a ban for all tenants.
+    Object(Object),
+    /// A plan.
+    Plan(Plan),
 }
 
 /// The kind of an [`Item`]. The numbers are stored and must not change.
@@ -92,6 +116,93 @@ pub enum Kind {
     Key = 3,
     /// [`Item::Placement`].
     Placement = 4,
+    /// A host name. No two tenants have the same.
+    Host = 5,
+    /// A certificate authority.
+    Authority = 6,
+    /// An authentication method.
+    Method = 7,
+    /// The order of a tenant's methods.
+    Chain = 8,
+    /// An event sink.
+    Sink = 9,
+    /// A ban.
+    Ban = 10,
+    /// [`Item::Plan`].
+    Plan = 11,
+}
+
+impl Kind {
+    /// The kinds of [`Item::Object`].
+    pub const OBJECTS: [Self; 6] = [
+        Self::Host,
+        Self::Authority,
+        Self::Method,
+        Self::Chain,
+        Self::Sink,
+        Self::Ban,
+    ];
+
+    /// All kinds.
+    pub fn all() -> impl Iterator<Item = Self> {
+        [
+            Self::Tenant,
+            Self::User,
+            Self::Key,
+            Self::Placement,
+            Self::Plan,
+        ]
+        .into_iter()
+        .chain(Self::OBJECTS)
+    }
+
+    /// The word for one item.
+    pub fn name(self) -> &'static str {
+        self.words().0
+    }
+
+    /// The word for all of them in paths and documents.
+    pub fn table(self) -> &'static str {
+        self.words().1
+    }
+
+    fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Tenant => ("tenant", "tenants"),
+            Self::User => ("user", "users"),
+            Self::Key => ("key", "keys"),
+            Self::Placement => ("placement", "placement"),
+            Self::Host => ("host", "hosts"),
+            Self::Authority => ("authority", "authorities"),
+            Self::Method => ("method", "methods"),
+            Self::Chain => ("chain", "chain"),
+            Self::Sink => ("sink", "sinks"),
+            Self::Ban => ("ban", "bans"),
+            Self::Plan => ("plan", "plans"),
+        }
+    }
+
+    /// The quota on the number of a tenant's items.
+    pub fn quota(self) -> Option<Quota> {
+        match self {
+            Self::User => Some(Quota::TotalUsers),
+            Self::Host => Some(Quota::TotalHosts),
+            Self::Authority => Some(Quota::TotalAuthorities),
+            Self::Method => Some(Quota::TotalMethods),
+            Self::Sink => Some(Quota::TotalSinks),
+            Self::Ban => Some(Quota::TotalBans),
+            Self::Tenant | Self::Key | Self::Placement | Self::Chain | Self::Plan => None,
+        }
+    }
+
+    /// Maximum size of an item in bytes. That of an authority has room for about 4,000 revoked certificates.
+    pub fn bytes_max(self) -> usize {
+        if self == Self::Authority {
+            256 << 10
+        } else {
+            ITEM_BYTES_MAX
+        }
+    }
 }
 
 impl Item {
@@ -102,6 +213,36 @@ impl Item {
             Self::User(_) => Kind::User,
             Self::Key(_) => Kind::Key,
             Self::Placement(_) => Kind::Placement,
+            Self::Object(object) => object.kind,
+            Self::Plan(_) => Kind::Plan,
+        }
+    }
+
+    /// The object, if the item is one.
+    pub fn object(&self) -> Option<&Object> {
+        match self {
+            Self::Object(object) => Some(object),
+            _ => None,
+        }
+    }
+
+    /// The lowest cluster version whose programs can all read it.
+    pub(crate) fn protocol(&self) -> u16 {
+        let is_extended = |state: &TenantState| {
+            let has_new_quota = state
+                .quotas
+                .iter()
+                .any(|(quota, _)| quota >= Quota::TotalInboundMessagesPerSecond);
+            has_new_quota
+                || state.plan.is_some()
+                || !state.chosen.is_empty()
+                || !state.labels.is_empty()
+        };
+        match self {
+            Self::Object(_) | Self::Plan(_) => OBJECTS_PROTOCOL,
+            Self::Tenant(state) if is_extended(state) => OBJECTS_PROTOCOL,
+            Self::Tenant(state) if state.settings.message_origin().is_some() => ORIGIN_PROTOCOL,
+            Self::Tenant(_) | Self::User(_) | Self::Key(_) | Self::Placement(_) => PROTOCOL,
         }
     }
 }
@@ -113,7 +254,7 @@ pub struct Target {
     pub tenant: Option<TenantName>,
     /// The kind of the item.
     pub kind: Kind,
-    /// The name of a user or key, or the id of a node. Empty for a tenant.
+    /// Its name, or the id of a node. Empty for a tenant and for a chain.
     pub name: String,
 }
 
@@ -138,6 +279,11 @@ impl Target {
         Self::new(None, Kind::Placement, &node.to_string())
     }
 
+    /// A plan.
+    pub fn plan(name: &str) -> Self {
+        Self::new(None, Kind::Plan, name)
+    }
+
     /// An item of any kind.
     pub fn new(tenant: Option<&TenantName>, kind: Kind, name: &str) -> Self {
         Self {
@@ -150,12 +296,12 @@ impl Target {
     /// Whether the kind has such an owner and such a name.
     pub(crate) fn is_valid(&self) -> bool {
         let has_owner = match self.kind {
-            Kind::Tenant | Kind::User => self.tenant.is_some(),
-            Kind::Key => true,
-            Kind::Placement => self.tenant.is_none(),
+            Kind::Key | Kind::Ban => true,
+            Kind::Placement | Kind::Plan => self.tenant.is_none(),
+            _ => self.tenant.is_some(),
         };
         has_owner
-            && self.name.is_empty() == (self.kind == Kind::Tenant)
+            && self.name.is_empty() == matches!(self.kind, Kind::Tenant | Kind::Chain)
             && self.name.len() <= NAME_BYTES_MAX
     }
 }
@@ -168,11 +314,10 @@ impl fmt::Display for Target {
         let name = self.name.escape_debug();
         match (self.kind, &self.tenant) {
             (Kind::Tenant, Some(tenant)) => write!(f, "tenant {tenant}"),
-            (Kind::User, Some(tenant)) => write!(f, "user {tenant}/{name}"),
-            (Kind::Key, Some(tenant)) => write!(f, "key {tenant}/{name}"),
-            (Kind::Key, None) => write!(f, "key {name}"),
+            (Kind::Chain, Some(tenant)) => write!(f, "chain of {tenant}"),
             (Kind::Placement, _) => write!(f, "placement rule of node {name}"),
-            (Kind::Tenant | Kind::User, None) => write!(f, "{name}"),
+            (kind, Some(tenant)) => write!(f, "{} {tenant}/{name}", kind.name()),
+            (kind, None) => write!(f, "{} {name}", kind.name()),
         }
     }
 }
@@ -200,7 +345,7 @@ impl Change {
         let mut items = self.before.iter().chain(&self.after);
         if !self.is_valid() {
             Err(ChangeError::Invalid)
-        } else if items.any(|item| item::size(item) > ITEM_BYTES_MAX) {
+        } else if items.any(|item| item::size(item) > item.kind().bytes_max()) {
             Err(ChangeError::TooLarge(self.target.clone()))
         } else {
             Ok(())

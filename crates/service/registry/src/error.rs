@@ -2,7 +2,7 @@
 
 use bifrust_kv::ExecuteError;
 
-use crate::{ITEM_BYTES_MAX, Target};
+use crate::{Kind, Quota, Target};
 
 /// Why a tenant was not found or created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -63,8 +63,16 @@ pub enum ChangeError {
         /// The limit in MiB.
         mib_max: u64,
     },
+    /// The tenant has as many items of this kind as its quota allows.
+    #[error(
+        "cannot create {0}: the tenant has reached its quota {1}; remove another one, or ask the operator for more"
+    )]
+    Quota(Target, Quota),
+    /// Another tenant has this host name.
+    #[error("cannot create {0}: another tenant has this name; remove it there first")]
+    Taken(Target),
     /// The item is too large.
-    #[error("{0} is larger than {ITEM_BYTES_MAX} bytes; use fewer or shorter rules")]
+    #[error("{} is larger than {} bytes; {}", .0, .0.kind.bytes_max(), way_to_shrink(.0.kind))]
     TooLarge(Target),
     /// A name is empty or too long, an item is not of its target's kind, or there are too many changes.
     #[error("the change is not valid")]
@@ -80,6 +88,18 @@ pub enum ChangeError {
         "the registry did not answer, so it is unknown whether the change was made; check, or try again"
     )]
     Unknown,
+}
+
+fn way_to_shrink(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Authority => {
+            "leave expired certificates out of its revocation list, or use fewer rules"
+        }
+        Kind::Host | Kind::Method | Kind::Sink => {
+            "give only the certificates, keys and rules that it needs"
+        }
+        _ => "use fewer or shorter rules",
+    }
 }
 
 /// Why the service could not be opened.

@@ -193,6 +193,9 @@ impl Follower {
     fn take(&self, (id, stored): Row) {
         let number = id.owner;
         let Some(stored) = stored else {
+            if id.kind == Kind::Plan {
+                self.tenants.set_plan(&id.name, None);
+            }
             if id.kind != Kind::Tenant {
                 return self.items.remove(&id);
             }
@@ -211,6 +214,9 @@ impl Follower {
             }
             (Item::Tenant(_), None) => {}
             (item, tenant) => {
+                if let Item::Plan(plan) = &item {
+                    self.tenants.set_plan(&id.name, Some(plan));
+                }
                 if number == CLUSTER || self.tenants.tenant_status(number) != TenantStatus::Deleted
                 {
                     self.items.put(id, tenant, item);

@@ -1,4 +1,4 @@
-//! The users, API keys and placement rules in memory.
+//! All items but tenants, in memory.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound;
@@ -9,7 +9,7 @@ use bifrust_model::{TenantName, TenantNumber};
 use crate::schema::item::Id;
 use crate::{ApiKey, Item, Kind, Target};
 
-/// Users, keys and placement rules that have changed, in the order of their changes; `None` if one was removed.
+/// Items that have changed, in the order of their changes; `None` if one was removed.
 pub type Changed = Vec<(Target, Option<Item>)>;
 
 /// Is told of changes, many at once.
@@ -26,6 +26,7 @@ pub(crate) struct Items {
 struct State {
     all: BTreeMap<Id, Owned>,
     keys: HashMap<[u8; 32], Id>,
+    counts: HashMap<(TenantNumber, Kind), u64>,
     /// What the watcher has not been told yet.
     changed: Changed,
 }
@@ -75,6 +76,10 @@ impl Items {
             .collect()
     }
 
+    pub(crate) fn count(&self, owner: TenantNumber, kind: Kind) -> u64 {
+        self.lock().counts.get(&(owner, kind)).copied().unwrap_or(0)
+    }
+
     pub(crate) fn key(&self, hash: &[u8; 32]) -> Option<(Target, ApiKey)> {
         let state = self.lock();
         let (id, owned) = state.all.get_key_value(state.keys.get(hash)?)?;
@@ -95,6 +100,7 @@ impl Items {
         }
         let owned = Owned { tenant, item };
         (state.changed).push((owned.target(&id), Some(owned.item.clone())));
+        *state.counts.entry((id.owner, id.kind)).or_default() += 1;
         state.all.insert(id, owned);
     }
 
@@ -131,6 +137,9 @@ impl State {
     fn take(&mut self, id: &Id) -> Option<Owned> {
         debug_assert_ne!(id.kind, Kind::Tenant);
         let owned = self.all.remove(id)?;
+        if let Some(count @ 2..) = self.counts.remove(&(id.owner, id.kind)) {
+            self.counts.insert((id.owner, id.kind), count - 1);
+        }
         if let Item::Key(key) = &owned.item
             && self.keys.get(&key.hash) == Some(id)
         {

@@ -21,6 +21,7 @@ mod client;
 mod config;
 mod declared;
 mod error;
+mod excerpt;
 mod follow;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
@@ -30,6 +31,7 @@ mod lease;
 mod maintenance;
 mod metering;
 mod overrides;
+mod plan;
 mod quota;
 mod schema;
 #[cfg(feature = "testing")]
@@ -41,19 +43,21 @@ mod tenants;
 pub use bifrust_fair_queue::{Weight, WeightError};
 pub use bifrust_kv::Then;
 pub use client::Registry;
-pub use client::declare::{Author, CHANGES_MAX, ITEM_BYTES_MAX};
+pub use client::declare::{Author, CHANGES_MAX, ITEM_BYTES_MAX, steps};
 pub use client::maintenance::MaintenanceError;
 pub use client::metering::MeteringError;
 pub use config::Config;
 pub use declared::{
-    ApiKey, Change, Item, Kind, NAME_BYTES_MAX, Placement, Role, Target, TenantState, User,
+    ApiKey, Change, Item, Kind, NAME_BYTES_MAX, Object, Placement, Role, Target, TenantState, User,
 };
 pub use error::{ChangeError, OpenError, RegistryError};
+pub use excerpt::{TenantRows, item_of_row};
 pub use items::{Changed, Watcher};
 pub use lease::{AlwaysHeld, NodeLease};
 pub use maintenance::{Maintenance, MaintenanceEntry};
 pub use metering::{Metered, Record, RecordsWanted, Report, TenantUse};
 pub use overrides::{OverrideError, Overrides};
+pub use plan::{Adjustable, DEFAULT_PLAN, Plan};
 pub use quota::{Limits, Quota, Unit, UnknownQuota};
 pub use store::metering::RECORDS_MAX;
 pub use tenants::TenantStatus;
@@ -71,6 +75,9 @@ pub const MAINTENANCE_PROTOCOL: u16 = 4;
 
 /// The cluster version that the setting `MessageOrigin` needs. Older programs can read neither it nor what it records.
 pub const ORIGIN_PROTOCOL: u16 = 4;
+
+/// The cluster version that objects, plans, labels and the quotas that BifroMQ lacks need.
+pub const OBJECTS_PROTOCOL: u16 = 4;
 
 /// Applies the commands of this service to its rows, for a backup of a node that is not running.
 pub fn coprocessor() -> impl bifrust_kv::Coprocessor {

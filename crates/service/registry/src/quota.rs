@@ -1,4 +1,4 @@
-//! The quotas that a tenant can have, and their limits. The names are those of BifroMQ.
+//! The quotas that a tenant can have, and their limits. The first 21 have the names of BifroMQ.
 
 use std::fmt;
 use std::str::FromStr;
@@ -77,6 +77,32 @@ quotas! {
     TotalRetainMatchPerSeconds in PerSecond,
     /// Retained messages that new subscriptions get.
     TotalRetainMatchBytesPerSecond in BytesPerSecond,
+    /// Messages that clients publish.
+    TotalInboundMessagesPerSecond in PerSecond,
+    /// Users in the registry.
+    TotalUsers in Count,
+    /// Host names.
+    TotalHosts in Count,
+    /// Certificate authorities.
+    TotalAuthorities in Count,
+    /// Authentication methods.
+    TotalMethods in Count,
+    /// Event sinks.
+    TotalSinks in Count,
+    /// Bans.
+    TotalBans in Count,
+}
+
+impl Quota {
+    /// The limit of a tenant that has none set. Replicas decide by these numbers, so they must not change.
+    pub fn default_limit(self) -> Option<u64> {
+        match self {
+            Self::TotalHosts | Self::TotalAuthorities => Some(10),
+            Self::TotalMethods | Self::TotalSinks => Some(4),
+            Self::TotalBans => Some(1000),
+            _ => None,
+        }
+    }
 }
 
 /// The unit of a limit. Totals apply to the whole cluster, rates to each node.
@@ -191,7 +217,7 @@ mod tests {
 
     #[test]
     fn names_are_read_in_several_spellings() {
-        assert_eq!(Quota::ALL.len(), 21);
+        assert_eq!(Quota::ALL.len(), 28);
         for quota in Quota::ALL {
             assert_eq!(quota.name().parse(), Ok(*quota));
         }

@@ -69,6 +69,8 @@ pub(crate) enum Refusal {
     TooManyDeletions = 4,
     TenantFull = 5,
     RegistryFull = 6,
+    Quota = 7,
+    Taken = 8,
 }
 
 /// An item; `None` if it was removed.

@@ -11,8 +11,8 @@ use bifrust_fair_queue::Weights;
 use bifrust_model::{Settings, Tenant, TenantName, TenantNumber};
 use bifrust_plugin_api::SettingsSource;
 
-use crate::TenantState;
 use crate::store::Known;
+use crate::{DEFAULT_PLAN, Plan, TenantState};
 
 type Map<K, V> = papaya::HashMap<K, V, RandomState>;
 
@@ -52,6 +52,8 @@ struct Entry {
     tenant: Arc<Tenant>,
     /// `None` stands for the default, which most tenants have.
     state: Option<Arc<TenantState>>,
+    /// The settings and limits of its state over those of its plan; `None` if there are none.
+    in_force: Option<Arc<Plan>>,
     is_deleted: bool,
 }
 
@@ -63,6 +65,30 @@ struct Index {
     deleted: BTreeSet<TenantNumber>,
     /// The follower has seen all tenants up to this number. Those of them that are missing were deleted.
     followed: u64,
+    plans: BTreeMap<String, Arc<Plan>>,
+}
+
+impl Index {
+    fn plan_of(&self, state: Option<&TenantState>) -> Option<Arc<Plan>> {
+        let named = state.and_then(|state| self.plans.get(state.plan.as_ref()?));
+        named.or_else(|| self.plans.get(DEFAULT_PLAN)).cloned()
+    }
+
+    /// Tenants that differ in nothing from their plan share it.
+    fn in_force(&self, state: Option<&TenantState>) -> Option<Arc<Plan>> {
+        let plan = self.plan_of(state);
+        let Some(state) = state
+            .filter(|it| !(it.settings.is_empty() && it.chosen.is_empty() && it.quotas.is_empty()))
+        else {
+            return plan;
+        };
+        let plan = plan.unwrap_or_default();
+        Some(Arc::new(Plan {
+            settings: plan.settings_of(state),
+            quotas: plan.limits_of(state),
+            ..Plan::default()
+        }))
+    }
 }
 
 impl Tenants {
@@ -88,6 +114,52 @@ impl Tenants {
     /// `None` if the tenant has the default state, or is unknown.
     pub(crate) fn state(&self, number: TenantNumber) -> Option<Arc<TenantState>> {
         self.by_number.pin().get(&number)?.state.clone()
+    }
+
+    pub(crate) fn in_force(&self, number: TenantNumber) -> Option<Arc<Plan>> {
+        self.by_number.pin().get(&number)?.in_force.clone()
+    }
+
+    pub(crate) fn plan_of(&self, state: &TenantState) -> Arc<Plan> {
+        self.lock().plan_of(Some(state)).unwrap_or_default()
+    }
+
+    /// Sets or removes a plan, and applies that to its tenants.
+    pub(crate) fn set_plan(&self, name: &str, plan: Option<&Plan>) {
+        let before = match plan {
+            Some(plan) => self
+                .lock()
+                .plans
+                .insert(name.to_owned(), Arc::new(plan.clone())),
+            None => self.lock().plans.remove(name),
+        };
+        if before.as_deref() == plan {
+            return;
+        }
+        for &number in self.by_number.pin().keys() {
+            let mut index = self.lock();
+            if let Some(entry) = self
+                .by_number
+                .pin()
+                .get(&number)
+                .filter(|it| !it.is_deleted)
+                && (name == DEFAULT_PLAN
+                    || entry
+                        .state
+                        .as_ref()
+                        .is_some_and(|it| it.plan.as_deref() == Some(name)))
+            {
+                let name = entry.tenant.name.clone();
+                self.put(
+                    &mut index,
+                    Known { name, number },
+                    entry.state.clone(),
+                    false,
+                );
+            }
+        }
+        self.versions.settings.fetch_add(1, Ordering::Release);
+        self.versions.quotas.fetch_add(1, Ordering::Release);
     }
 
     pub(crate) fn tenant_status(&self, number: TenantNumber) -> TenantStatus {
@@ -141,9 +213,11 @@ impl Tenants {
     pub(crate) fn set(&self, known: Known, state: TenantState) {
         let mut index = self.lock();
         let before = self.state(known.number).unwrap_or_default();
+        let old = self.in_force(known.number).unwrap_or_default();
+        let new = index.in_force(Some(&state)).unwrap_or_default();
         let changed = [
-            (&self.versions.settings, state.settings != before.settings),
-            (&self.versions.quotas, state.quotas != before.quotas),
+            (&self.versions.settings, new.settings != old.settings),
+            (&self.versions.quotas, new.quotas != old.quotas),
             (
                 &self.versions.statuses,
                 state.is_suspended && !before.is_suspended,
@@ -193,7 +267,7 @@ impl Tenants {
         for number in self.by_number.pin().keys() {
             let _index = self.lock();
             if let Some(entry) = self.by_number.pin().get(number) {
-                let settings = self.settings(&entry.tenant.name, entry.state.as_deref());
+                let settings = self.settings(&entry.tenant.name, entry.in_force.as_deref());
                 entry.tenant.settings.store(settings);
             }
         }
@@ -208,7 +282,8 @@ impl Tenants {
         state: Option<Arc<TenantState>>,
         is_deleted: bool,
     ) -> Arc<Tenant> {
-        let settings = self.settings(&name, state.as_deref());
+        let in_force = index.in_force(state.as_deref());
+        let settings = self.settings(&name, in_force.as_deref());
         let weight = state.as_ref().map(|state| state.weight);
         self.weights.set(number, &name, weight.unwrap_or_default());
         let tenant = match self.by_number(number) {
@@ -225,6 +300,7 @@ impl Tenants {
         let entry = Entry {
             tenant: tenant.clone(),
             state,
+            in_force,
             is_deleted,
         };
         self.by_number.pin().insert(number, entry);
@@ -244,10 +320,10 @@ impl Tenants {
     }
 
     /// Tenants without settings in the registry share those of the source.
-    fn settings(&self, name: &TenantName, state: Option<&TenantState>) -> Arc<Settings> {
+    fn settings(&self, name: &TenantName, in_force: Option<&Plan>) -> Arc<Settings> {
         let below = self.source.settings(name);
-        match state.filter(|state| !state.settings.is_empty()) {
-            Some(state) => Arc::new(state.settings.over(&below)),
+        match in_force.filter(|it| !it.settings.is_empty()) {
+            Some(own) => Arc::new(own.settings.over(&below)),
             None => below,
         }
     }

@@ -75,15 +75,15 @@ const QUOTAS_HEAD: &str = "\
 
 <!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test node reference:: -->
 
-A quota limits what one tenant may use. Tenants have no limits until an operator sets some; changes reach connected clients within a second.
+A quota limits what one tenant may use. Tenants have no limits until an operator sets some, for one tenant or in a [plan](plans.md); changes reach connected clients within a second.
 
 ```console
 $ bifrust tenant set acme --quota TotalConnections=1000 --quota TotalInboundBytesPerSecond=1000000
 $ bifrust usage --tenant acme
 ```
 
-Totals hold for the whole cluster, and rates for each node. A rate allows one second's worth at once. The names are BifroMQ's.
-Each refusal and each pause is an event `OUT_OF_TENANT_RESOURCE` with the name of the quota, and is counted in `bifrust_quota_exceeded_total`.
+Totals hold for the whole cluster, and rates for each node. A rate allows one second's worth at once. The first 21 names are BifroMQ's.
+Each refusal and each pause of a client is an event `OUT_OF_TENANT_RESOURCE` with the name of the quota, and is counted in `bifrust_quota_exceeded_total`.
 
 | Quota | Unit | What counts | When it is exceeded |
 |---|---|---|---|
@@ -118,7 +118,7 @@ so the client may reconnect, and its own queue may reach its limit.
 The limits of retained topics and bytes also hold for wills. [Messages of the API](../operating/managing-messages.md) count like those of clients; where a client
 would pause or get 0x97, the API answers 429.
 
-`tests/e2e/tests/cluster/quotas.rs` exceeds each quota.
+`tests/e2e/tests/cluster/quotas.rs` and `self_service/` beside it exceed each quota.
 ";
 
 const EVENTS_HEAD: &str = "\
@@ -316,12 +316,14 @@ fn when_exceeded(quota: Quota) -> &'static str {
         TotalTransientFanOutBytesPerSeconds
         | TotalPersistentFanOutBytesPerSeconds
         | TotalRetainedMessagesPerSeconds
-        | TotalRetainedBytesPerSecond => "the publisher pauses",
+        | TotalInboundMessagesPerSecond | TotalRetainedBytesPerSecond => "the publisher pauses",
         TotalRetainMessageSpaceBytes | TotalRetainTopics => {
             "PUBACK or PUBREC 0x97; no subscriber gets the message. A will or a message of QoS 0 is delivered, but \
              not retained"
         }
         TotalRetainMatchBytesPerSecond => "further retained messages are sent later",
+TotalUsers => "the API answers 409",
+TotalHosts | TotalAuthorities | TotalMethods | TotalSinks | TotalBans => "the API answers 409; [there is a limit even if none is set](objects.md)",
     }
 }
 

@@ -8,10 +8,14 @@ use std::time::{Duration, SystemTime};
 
 use bifrust_model::TenantName;
 use bifrust_providers::{AccessRule, ScramVerifier, check_password_hash};
-use bifrust_registry::{NAME_BYTES_MAX, Overrides, Placement, Quota, Registry, TenantState};
+use bifrust_registry::{Limits, NAME_BYTES_MAX, Overrides, Placement, Quota, TenantState};
 use serde::de::{DeserializeSeed, Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
+
+/// Maximum number of a tenant's labels, and length of their texts.
+const LABELS_MAX: usize = 32;
+const LABEL_BYTES_MAX: usize = 256;
 
 /// Defines texts that are valid if their function, which may also change the spelling, succeeds.
 macro_rules! checked_texts {
@@ -39,10 +43,11 @@ checked_texts! {
         is_valid.then_some(name).ok_or_else(error)
     };
     /// The name of an API key.
-    pub KeyName: |name| match TenantName::new(&name) {
-        Ok(_) => Ok(name),
-        Err(error) => Err(error.to_string().replacen("a tenant name", "a name for a key", 1)),
-    };
+    pub KeyName: |name| like_a_tenant(name, "a name for a key");
+    /// The name of a plan.
+    pub PlanName: |name| like_a_tenant(name, "a name for a plan");
+    /// The name of a label.
+    pub LabelName: |name| like_a_tenant(name, "a name for a label");
     /// The id of a node, in lower case.
     pub NodeName: |id| hex(id, 32, "the id of a node has 32 hex digits; `bifrust cluster status --json` shows it");
     pub(crate) NodeRole: |role| {
@@ -84,6 +89,13 @@ impl TryFrom<u64> for Weight {
 impl From<Weight> for u64 {
     fn from(weight: Weight) -> Self {
         weight.0.get().into()
+    }
+}
+
+fn like_a_tenant(name: String, what: &str) -> Result<String, String> {
+    match TenantName::new(&name) {
+        Ok(_) => Ok(name),
+        Err(error) => Err(error.to_string().replacen("a tenant name", what, 1)),
     }
 }
 
@@ -194,6 +206,17 @@ impl<V> Key<V> for Tenant {}
 impl<V> Key<V> for UserName {}
 impl<V> Key<V> for KeyName {}
 impl<V> Key<V> for NodeName {}
+impl<V> Key<V> for PlanName {}
+impl<V> Key<V> for String {}
+
+impl Key<Option<String>> for LabelName {
+    fn check(&self, text: &Option<String>) -> Result<(), String> {
+        let is_valid = text.as_ref().is_none_or(|it| it.len() <= LABEL_BYTES_MAX);
+        is_valid
+            .then_some(())
+            .ok_or_else(|| format!("a label has at most {LABEL_BYTES_MAX} bytes"))
+    }
+}
 
 impl Key<Value> for SettingName {
     fn check(&self, value: &Value) -> Result<(), String> {
@@ -285,44 +308,59 @@ pub(crate) type Settings = Table<SettingName, Value>;
 /// Limits by the name of their quota. `null` removes one.
 pub(crate) type Quotas = Table<QuotaName, Value>;
 
+/// Texts by the name of their label. `null` removes one.
+pub(crate) type Labels = Table<LabelName, Option<String>>;
+
 impl Settings {
-    pub(crate) fn of(state: &TenantState) -> Self {
+    pub(crate) fn of(settings: &Overrides) -> Self {
         let entry = |(name, value): (&str, Value)| (SettingName(name.to_owned()), value);
-        state.settings.iter().map(entry).collect()
+        settings.iter().map(entry).collect()
     }
 
-    /// Changes the settings of a tenant. Fails if they then contradict each other or this node's config.
-    pub(crate) fn apply(
-        &self,
-        state: &mut TenantState,
-        tenant: &TenantName,
-        registry: &Registry,
-    ) -> Result<(), String> {
-        for (name, value) in &self.0 {
-            (state.settings.set(&name.0, value)).map_err(|error| error.to_string())?;
-        }
-        let present = registry.known(tenant).map(|it| registry.state(it.number));
-        // A contradiction that a later config has caused must not keep an operator from other changes.
-        if state.settings == present.unwrap_or_default().settings {
-            return Ok(());
-        }
-        let settings = state.settings.over(&registry.settings_below(tenant));
-        (settings.check()).map_err(|error| format!("{error}; change both settings together"))
+    pub(crate) fn apply(&self, settings: &mut Overrides) -> Result<(), String> {
+        (self
+            .0
+            .iter()
+            .try_for_each(|(name, value)| settings.set(&name.0, value)))
+        .map_err(|error| error.to_string())
     }
 }
 
 impl Quotas {
-    pub(crate) fn of(state: &TenantState) -> Self {
+    pub(crate) fn of(limits: &Limits) -> Self {
         let entry = |(quota, limit): (Quota, u64)| (QuotaName(quota.to_string()), limit.into());
-        state.quotas.iter().map(entry).collect()
+        limits.iter().map(entry).collect()
     }
 
-    pub(crate) fn apply(&self, state: &mut TenantState) {
+    pub(crate) fn apply(&self, limits: &mut Limits) {
         for quota in Quota::ALL {
             if let Some(limit) = self.0.get(&QuotaName(quota.to_string())) {
-                state.quotas.set(*quota, limit.as_u64());
+                limits.set(*quota, limit.as_u64());
             }
         }
+    }
+}
+
+impl Labels {
+    pub(crate) fn of(state: &TenantState) -> Self {
+        (state
+            .labels
+            .iter()
+            .map(|(name, text)| (LabelName(name.clone()), Some(text.clone()))))
+        .collect()
+    }
+
+    pub(crate) fn apply(&self, state: &mut TenantState) -> Result<(), String> {
+        for (name, text) in &self.0 {
+            state.labels.remove(&name.0);
+            state
+                .labels
+                .extend(text.clone().map(|text| (name.0.clone(), text)));
+        }
+        if state.labels.len() > LABELS_MAX {
+            return Err(format!("a tenant has at most {LABELS_MAX} labels"));
+        }
+        Ok(())
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
+use bifrust_model::TenantNumber;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
@@ -18,7 +19,7 @@ use super::denials::Denials;
 use super::identity::LOGIN_PATH;
 use crate::audit_records::AuditRecords;
 use crate::caller::Caller;
-use crate::holder::Holder;
+use crate::holder::{Account, Holder};
 use crate::listener::Peer;
 use crate::problem::Problem;
 use crate::types::{AuditRecord, Role};
@@ -43,6 +44,9 @@ const PERIOD: Duration = Duration::from_secs(10);
 pub(super) struct Record {
     #[serde(skip)]
     holder: Holder,
+    /// The tenant that may read the record.
+    #[serde(skip)]
+    pub(super) reader: Option<TenantNumber>,
     time: String,
     caller: Option<String>,
     role: Option<Role>,
@@ -72,6 +76,7 @@ impl Record {
         let tenant = request.headers.get("tenant_id");
         Self {
             holder: peer.stranger(),
+            reader: None,
             time: now(),
             caller: None,
             role: None,
@@ -106,6 +111,19 @@ impl Record {
             path: cut(&self.path),
             status: self.status,
             error: self.error.as_deref().map(cut),
+        }
+    }
+
+    /// A tenant learns neither the names nor the addresses of the operator's keys.
+    fn summary_for_tenant(&self) -> AuditRecord {
+        if matches!(self.holder, Holder::Account(Account::Tenant(_))) {
+            return self.summary();
+        }
+        AuditRecord {
+            caller: Some("operator".to_owned()),
+            from: String::new(),
+            error: None,
+            ..self.summary()
         }
     }
 
@@ -204,6 +222,10 @@ impl Audit {
         );
         self.newest
             .add(is_change.then_some(&record.holder), record.summary());
+        if let Some(tenant) = record.reader {
+            self.newest
+                .add_for(tenant, is_change, record.summary_for_tenant());
+        }
         if let (Some(place), Ok(mut line)) = (place, serde_json::to_vec(&record)) {
             line.push(b'\n');
             place.send(line);
@@ -275,6 +297,7 @@ mod tests {
         };
         let write = |key: &str, status| {
             let record = Record {
+                reader: None,
                 holder: Holder::Account(Account::Key(key.to_owned())),
                 time: now(),
                 caller: None,

@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 use std::collections::BTreeMap;
 
-use crate::declared::fields::{self, Quotas, Settings, Weight};
+use crate::declared::fields::{self, Labels, PlanName, Quotas, Settings, Table, Weight};
 use serde_json::Value;
 
 /// A tenant.
@@ -23,6 +23,12 @@ pub struct Tenant {
     pub settings: BTreeMap<String, Value>,
     /// The quotas that have a limit.
     pub quotas: BTreeMap<String, u64>,
+    /// The name of its plan. Left out: the plan `default`, if that exists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: Option<String>,
+    /// Left out if it has none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
 }
 
 /// A tenant to create.
@@ -45,6 +51,14 @@ pub struct NewTenant {
     #[serde(default)]
     #[schema(value_type = BTreeMap<String, Option<u64>>, example = json!({"TotalConnections": 1000}))]
     pub quotas: Quotas,
+    /// The name of its plan; `default` for the plan of all tenants without another one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "default")]
+    pub plan: Option<PlanName>,
+    /// Texts by name, which the tenant can read too.
+    #[serde(default, skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, Option<String>>, example = json!({"customer": "4711"}))]
+    pub labels: Labels,
 }
 
 /// Changes of a tenant. What is left out stays as it is.
@@ -64,6 +78,14 @@ pub struct TenantChanges {
     #[serde(default)]
     #[schema(value_type = BTreeMap<String, Option<u64>>, example = json!({"TotalConnections": 1000}))]
     pub quotas: Quotas,
+    /// The name of its plan; `default` for the plan of all tenants without another one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "default")]
+    pub plan: Option<PlanName>,
+    /// Texts by name, which the tenant can read too. Null removes one.
+    #[serde(default, skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, Option<String>>, example = json!({"customer": "4711"}))]
+    pub labels: Labels,
 }
 
 /// The layer that a setting's value comes from. A value in the config that equals the default counts as `default`.
@@ -72,6 +94,9 @@ pub struct TenantChanges {
 pub enum SettingLayer {
     Default,
     Config,
+    Plan,
+    /// Chosen by the tenant's admin.
+    Tenant,
     Registry,
 }
 
@@ -81,6 +106,9 @@ pub struct Setting {
     pub name: String,
     pub value: Value,
     pub layer: SettingLayer,
+    /// Set if the tenant's admin may change it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub adjustable: Option<super::Bounds>,
     pub description: String,
 }
 
@@ -185,17 +213,17 @@ pub struct DifferenceList {
 pub struct Difference {
     /// `create`, `change` or `delete`.
     pub action: String,
-    /// `tenant`, `user`, `key` or `placement`.
+    /// `tenant`, `user`, `key`, `placement`, `plan`, `host`, `authority`, `method`, `chain`, `sink` or `ban`.
     pub kind: String,
     /// The tenant that owns the item; null for the cluster.
     pub tenant: Option<String>,
-    /// The name of the tenant, user or key, or the id of the node.
+    /// The name of the item, or the id of the node.
     pub name: String,
     /// The fields that differ; empty if the item is deleted.
     pub fields: Vec<FieldDifference>,
 }
 
-/// A field that differs. Null stands for a field that is not set, `"(hidden)"` for a hash.
+/// A field that differs. Null stands for a field that is not set, `"(hidden)"` for a hash or a secret.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct FieldDifference {
     pub name: String,

@@ -1,6 +1,7 @@
 //! Tells tenants where their clients can connect.
 
 use bifrust_plugin_api::AuthMethod;
+use bifrust_registry::Kind;
 use utoipa_axum::routes;
 
 use crate::clients::scheme;
@@ -24,8 +25,16 @@ async fn list_listeners(
             && it.certificate_tenant.is_none()
             && (it.chain.is_some() || it.auth.contains(&AuthMethod::Password))
     });
+    let owned = broker.objects.of(&tenant);
     let items = usable.map(|it| {
-        let host = it.host_tenants.host_of(&tenant);
+        let granted = owned
+            .all(Kind::Host)
+            .first()
+            .filter(|_| it.granted_hosts.is_some() && it.kind.has_tls());
+        let host = it
+            .host_tenants
+            .host_of(&tenant)
+            .or_else(|| Some(granted?.name.to_string()));
         let is_implied = it.tenant.is_some() || host.is_some();
         Listener {
             transport: scheme(it.kind).to_owned(),

@@ -1,14 +1,15 @@
 //! The registry as one document: read it, compare it with a file, make it equal to the file.
 
+mod comparison;
 mod difference;
 pub(crate) mod document;
-mod plan;
 
 use axum::extract::{DefaultBodyLimit, FromRequest as _, Request, State};
 use axum::http::header;
 use axum::response::IntoResponse;
-use bifrust_registry::{CHANGES_MAX, Change, Kind, Registry};
+use bifrust_registry::{Change, Kind, steps};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use utoipa::IntoParams;
@@ -17,6 +18,7 @@ use utoipa_axum::routes;
 
 use self::difference::difference_of;
 use self::document::{DeclaredState, Source};
+use crate::broker::Broker;
 use crate::caller::Caller;
 use crate::declared;
 use crate::declared::fields::Time;
@@ -27,6 +29,9 @@ use crate::types::DifferenceList;
 
 /// Maximum size of a document. That is enough for about 100,000 users.
 const DOCUMENT_BYTES_MAX: usize = 32 << 20;
+
+/// Maximum number of changed URLs in a document whose addresses are looked up.
+const CHECKED_URLS_MAX: usize = 256;
 
 /// One document is handled at a time, because it can take several times its size in memory.
 static HANDLING: Semaphore = Semaphore::const_new(1);
@@ -52,7 +57,7 @@ struct Options {
 
 /// Show everything that is declared
 ///
-/// The document has the hashes of passwords and secrets.
+/// The document has the hashes of passwords and of the secrets of keys. The secrets of objects are shown as `(hidden)`.
 #[utoipa::path(get, path = "/v1/state", tag = "state", security(("key" = ["admin"])),
     responses((status = 200, description = "The declared state", body = DeclaredState)))]
 async fn get_state(Running(broker): Running) -> Result<impl IntoResponse, Problem> {
@@ -74,7 +79,7 @@ async fn diff_state(
 ) -> Result<impl IntoResponse, Problem> {
     let _permit = permit().await?;
     let Body(body) = Body::from_request(request, &api).await?;
-    differences(changes(&broker.services.registry, body, options).await?).await
+    differences(changes(&broker, body, options).await?).await
 }
 
 /// Make the registry as a document says
@@ -92,7 +97,7 @@ async fn apply_state(
 ) -> Result<impl IntoResponse, Problem> {
     let (_permit, registry) = (permit().await?, &broker.services.registry);
     let Body(body) = Body::from_request(request, &api).await?;
-    let changes = changes(registry, body, options).await?;
+    let changes = changes(&broker, body, options).await?;
     let now = Time::now();
     caller.confirm(registry, now)?;
     (changes.iter()).try_for_each(|change| caller.check_grant(change, now))?;
@@ -106,33 +111,56 @@ async fn apply_state(
             caller.name
         )));
     }
-    for (step, some) in changes.chunks(CHANGES_MAX).enumerate() {
+    let (mut made, all) = (0, changes.len());
+    for some in steps(&changes) {
         if let Err(error) =
             declared::commit(bifrust_registry::Author::Operator, registry, some.to_vec()).await
         {
             let Problem { status, detail } = error.into();
-            let (made, all) = (step * CHANGES_MAX, changes.len());
+
             let detail = format!("{detail} ({made} of {all} changes were made before)");
             return Err(Problem::new(status, detail));
         }
+        made += some.len();
     }
     differences(changes).await
 }
 
 /// The changes that make the registry as the document says.
-async fn changes(
-    registry: &Registry,
-    body: Bytes,
-    options: Options,
-) -> Result<Vec<Change>, Problem> {
-    declared::catch_up(registry).await?;
-    let registry = registry.clone();
+async fn changes(broker: &Broker, body: Bytes, options: Options) -> Result<Vec<Change>, Problem> {
+    let (registry, objects) = (broker.services.registry.clone(), broker.objects.clone());
+    declared::catch_up(&registry).await?;
     let planned = aside(move || {
         let source = Source::decode(body.into())?;
-        let changes = plan::changes(&source.parse()?, &registry, options.prune);
-        changes.map_err(|mistake| source.locate(&mistake))
+        let changes = comparison::changes(&source.parse()?, &registry, &objects, options.prune);
+        changes
+            .map_err(|mistake| source.locate(&mistake))
+            .map(|it| (it, source))
     });
-    planned.await?.map_err(Problem::invalid)
+    let ((changes, urls), source) = planned.await?.map_err(Problem::invalid)?;
+    // Each connection is checked anyway. This only reports a mistake early, and must not hold up a large document.
+    let checks = urls
+        .iter()
+        .take(CHECKED_URLS_MAX)
+        .map(async |(target, url)| {
+            let why = broker
+                .objects
+                .opener()
+                .ok()?
+                .check_url(target, url)
+                .await
+                .err()?;
+            Some(comparison::mistake(target, why))
+        });
+    match join_all(checks.collect::<Vec<_>>())
+        .await
+        .into_iter()
+        .flatten()
+        .next()
+    {
+        Some(mistake) => Err(Problem::invalid(source.locate(&mistake))),
+        None => Ok(changes),
+    }
 }
 
 async fn differences(changes: Vec<Change>) -> Result<impl IntoResponse, Problem> {

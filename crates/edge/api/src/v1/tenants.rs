@@ -1,23 +1,20 @@
 //! Tenants with their settings and quotas.
 
-use std::collections::BTreeMap;
-
 use axum::http::StatusCode;
 use bifrust_model::TenantName;
-use bifrust_registry::{Change, Item, Quota, Registry, Target, TenantState};
-use serde_json::json;
+use bifrust_registry::{Change, DEFAULT_PLAN, Item, Quota, Registry, Target, TenantState};
+use serde::Deserialize;
+use utoipa::IntoParams;
 use utoipa_axum::routes;
 
 use crate::caller::Caller;
+use crate::declared::plans::check_settings;
 use crate::declared::{self, update};
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::Routes;
 use crate::page::Paging;
 use crate::problem::Problem;
-use crate::types::{
-    NewTenant, Page, QuotaLimit, QuotaLimitList, Setting, SettingLayer, SettingList, Tenant,
-    TenantChanges,
-};
+use crate::types::{NewTenant, Page, QuotaLimit, QuotaLimitList, Tenant, TenantChanges};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -25,7 +22,6 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(get_tenant, change_tenant, delete_tenant))
         .routes(routes!(suspend_tenant))
         .routes(routes!(resume_tenant))
-        .routes(routes!(get_settings))
         .routes(routes!(get_quotas))
 }
 
@@ -34,6 +30,8 @@ fn tenant_of(name: &TenantName, state: &TenantState) -> Tenant {
         name: name.to_string(),
         suspended: state.is_suspended,
         weight: state.weight.get(),
+        plan: state.plan.clone(),
+        labels: state.labels.clone(),
         settings: (state.settings.iter())
             .map(|(name, value)| (name.to_string(), value))
             .collect(),
@@ -63,8 +61,19 @@ async fn make(
         state = before.clone().unwrap_or_default();
         state.is_suspended = changes.suspended.unwrap_or(state.is_suspended);
         state.weight = changes.weight.map_or(state.weight, |weight| weight.0);
-        changes.quotas.apply(&mut state);
-        (changes.settings.apply(&mut state, name, registry)).map_err(Problem::invalid)?;
+        if let Some(plan) = &changes.plan {
+            state.plan = plan.stored();
+            (state.plan.iter())
+                .try_for_each(|it| declared::existing(registry, &Target::plan(it)).map(drop))?;
+        }
+        changes.quotas.apply(&mut state.quotas);
+        changes.labels.apply(&mut state).map_err(Problem::invalid)?;
+        changes
+            .settings
+            .apply(&mut state.settings)
+            .map_err(Problem::invalid)?;
+        check_settings(&state, &registry.plan_of(&state), name, registry)
+            .map_err(Problem::invalid)?;
         Ok(vec![Change {
             target: Target::tenant(name),
             before: before.map(Item::Tenant),
@@ -86,17 +95,39 @@ async fn apply(
     .await
 }
 
-fn state_of(registry: &Registry, name: &TenantName) -> Result<TenantState, Problem> {
+pub(super) fn state_of(registry: &Registry, name: &TenantName) -> Result<TenantState, Problem> {
     let state = registry.known(name).map(|it| registry.state(it.number));
     state.ok_or_else(|| declared::missing(&Target::tenant(name)))
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Only {
+    /// Only tenants with this label: `NAME`, or `NAME=TEXT`.
+    label: Option<String>,
+    /// Only tenants with this plan.
+    plan: Option<String>,
+}
+
+impl Only {
+    fn has(&self, tenant: &Tenant) -> bool {
+        let has_label = |label: &str| match label.split_once('=') {
+            Some((name, text)) => tenant.labels.get(name).is_some_and(|it| it == text),
+            None => tenant.labels.contains_key(label),
+        };
+        let plan = tenant.plan.as_deref().unwrap_or(DEFAULT_PLAN);
+        self.label.as_deref().is_none_or(has_label)
+            && self.plan.as_ref().is_none_or(|it| it == plan)
+    }
+}
+
 /// List the tenants
-#[utoipa::path(get, path = "/v1/tenants", tag = "tenants", security(("key" = ["viewer", "filtered"])), params(Paging),
+#[utoipa::path(get, path = "/v1/tenants", tag = "tenants", security(("key" = ["viewer", "filtered"])), params(Only, Paging),
     responses((status = 200, description = "Tenants in the order of their names", body = Page<Tenant>)))]
 async fn list_tenants(
     Running(broker): Running,
     caller: Caller,
+    Query(only): Query<Only>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<Tenant>>, Problem> {
     let (registry, limit) = (&broker.services.registry, paging.limit()?);
@@ -109,7 +140,7 @@ async fn list_tenants(
     let last = tenants.last().filter(|_| tenants.len() == limit);
     let items = (tenants.iter()).map(|it| tenant_of(&it.name, &registry.state(it.number)));
     Ok(Json(Page {
-        items: items.collect(),
+        items: items.filter(|it| only.has(it)).collect(),
         next: last.map(|tenant| tenant.name.to_string()),
     }))
 }
@@ -128,6 +159,8 @@ async fn create_tenant(
         weight: new.weight,
         settings: new.settings,
         quotas: new.quotas,
+        plan: new.plan,
+        labels: new.labels,
     };
     let before = || match registry.known(name) {
         None => Ok(None),
@@ -150,7 +183,7 @@ async fn get_tenant(
     Ok(Json(tenant_of(&name, &state)))
 }
 
-/// Change the settings, quotas, weight or suspension of a tenant
+/// Change the plan, settings, quotas, labels, weight or suspension of a tenant
 ///
 /// The change is durable and in effect on this node when it is answered, and on all nodes within a second.
 #[utoipa::path(patch, path = "/v1/tenants/{tenant}", tag = "tenants", security(("key" = ["admin", "unscoped"])),
@@ -187,7 +220,7 @@ async fn resume_tenant(
 
 /// Delete a tenant with everything that it owns
 ///
-/// Its clients are disconnected, and its users, keys, sessions and retained messages are removed. The name is free at
+/// Its clients are disconnected, and its users, keys, objects, sessions and retained messages are removed. The name is free at
 /// once; a later tenant of that name sees nothing of this one.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant}", tag = "tenants", security(("key" = ["admin", "unscoped"])),
     responses((status = 204, description = "The tenant was deleted")))]
@@ -199,37 +232,6 @@ async fn delete_tenant(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// List the settings that are in effect for a tenant on this node
-#[utoipa::path(get, path = "/v1/tenants/{tenant}/settings", tag = "tenants", security(("key" = ["viewer"])),
-    responses((status = 200, description = "All settings", body = SettingList)))]
-async fn get_settings(
-    Running(broker): Running,
-    OfTenant(name): OfTenant,
-) -> Result<Json<SettingList>, Problem> {
-    let registry = &broker.services.registry;
-    let mut own: BTreeMap<_, _> = state_of(registry, &name)?.settings.iter().collect();
-    let default = json!(bifrust_model::Settings::default());
-    let config = json!(*registry.settings_below(&name));
-    let items = bifrust_registry::Overrides::known().iter().map(|known| {
-        let value_in =
-            |all: &serde_json::Value| all.get(known.name).cloned().unwrap_or_else(|| false.into());
-        let below = value_in(&config);
-        let (value, layer) = match own.remove(known.name) {
-            Some(value) => (value, SettingLayer::Registry),
-            None if below == value_in(&default) => (below, SettingLayer::Default),
-            None => (below, SettingLayer::Config),
-        };
-        Setting {
-            name: known.name.to_owned(),
-            value,
-            layer,
-            description: known.help.trim().to_owned(),
-        }
-    });
-    let items = items.collect();
-    Ok(Json(SettingList { items }))
-}
-
 /// List the quotas of a tenant with their limits
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/quotas", tag = "tenants", security(("key" = ["viewer"])),
     responses((status = 200, description = "All quotas", body = QuotaLimitList)))]
@@ -237,10 +239,14 @@ async fn get_quotas(
     Running(broker): Running,
     OfTenant(name): OfTenant,
 ) -> Result<Json<QuotaLimitList>, Problem> {
-    let limits = state_of(&broker.services.registry, &name)?.quotas;
+    let registry = &broker.services.registry;
+    let tenant = registry
+        .known(&name)
+        .ok_or_else(|| declared::missing(&Target::tenant(&name)))?;
+    let limits = registry.limits(tenant.number);
     let items = Quota::ALL.iter().map(|quota| QuotaLimit {
         name: quota.name().to_owned(),
-        limit: limits.get(*quota),
+        limit: limits.get(*quota).or_else(|| quota.default_limit()),
         unit: quota.unit().name().to_owned(),
         description: quota.help().to_owned(),
     });

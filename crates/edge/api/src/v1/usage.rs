@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bifrust_model::{TenantName, TenantNumber};
-use bifrust_registry::{Quota, RECORDS_MAX, Record, RecordsWanted, Registry};
+use bifrust_registry::{Kind, Quota, RECORDS_MAX, Record, RecordsWanted, Registry};
 use bifrust_usage::Level;
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
@@ -22,7 +22,7 @@ use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{CurrentUse, MeteredUse, Page, QuotaUse, Usage, UsageRecord};
 
-const HOUR_SECONDS: u64 = 3600;
+pub(super) const HOUR_SECONDS: u64 = 3600;
 
 /// The last hour that RFC 3339 can express: the end of the year 9999.
 const HOUR_MAX: u32 = 70_389_527;
@@ -107,7 +107,9 @@ async fn get_usage(
         name: quota.name().to_owned(),
         unit: quota.unit().name().to_owned(),
         limit,
-        used: Level::of(quota).map(of),
+        used: Level::of(quota).map(of).or_else(|| {
+            Some(registry.count(tenant, Kind::all().find(|it| it.quota() == Some(quota))?))
+        }),
     };
     Ok(Json(Usage {
         tenant: name.to_string(),
@@ -275,7 +277,10 @@ impl Selection {
     }
 }
 
-async fn read(registry: &Registry, wanted: RecordsWanted) -> Result<Vec<Record>, Problem> {
+pub(super) async fn read(
+    registry: &Registry,
+    wanted: RecordsWanted,
+) -> Result<Vec<Record>, Problem> {
     let (tell, told) = oneshot::channel();
     registry.records(wanted, Box::new(|result| drop(tell.send(result))));
     match tokio::time::timeout(READ_WITHIN, told).await {
@@ -284,7 +289,7 @@ async fn read(registry: &Registry, wanted: RecordsWanted) -> Result<Vec<Record>,
     }
 }
 
-fn number_of(registry: &Registry, name: &TenantName) -> Result<TenantNumber, Problem> {
+pub(super) fn number_of(registry: &Registry, name: &TenantName) -> Result<TenantNumber, Problem> {
     let tenant = registry.known(name).map(|tenant| tenant.number);
     tenant.ok_or_else(|| Problem::not_found(format!("there is no tenant {name}")))
 }

@@ -190,11 +190,7 @@ async fn get_user(
     Path(named): Path<Named>,
 ) -> Result<Json<Option<User>>, Problem> {
     let target = Target::user(&tenant, &named.user.0);
-    if broker.services.registry.get(&target).is_none() {
-        // Another node may just have created it.
-        broker.read_registry().await?;
-    }
-    let item = declared::existing(&broker.services.registry, &target)?;
+    let item = declared::find(&broker.services.registry, &target).await?;
     Ok(Json(user_of(target, item)))
 }
 

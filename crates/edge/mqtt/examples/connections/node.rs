@@ -79,6 +79,7 @@ impl Node {
             auth: rules.clone(),
             events: events.clone(),
             acls: None,
+            bans: None,
             others: None,
             balancer: Arc::new(NoRedirect),
             quotas: Arc::new(Unlimited),

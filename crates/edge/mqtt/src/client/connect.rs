@@ -2,6 +2,7 @@
 //!
 //! Each step may be answered later by mail. Packets behind the CONNECT wait meanwhile.
 
+mod ban;
 mod chained;
 mod claim;
 mod enhanced;
@@ -91,6 +92,9 @@ impl Handshake<'_> {
             );
             return Err(self.refuse(Some(&connect), &refused));
         }
+        if self.is_address_banned() {
+            return Err(self.refuse(Some(&connect), &ban::refusal()));
+        }
         self.authenticate(connect, client_id, is_id_assigned, frame.total_len())
     }
 
@@ -107,7 +111,7 @@ impl Handshake<'_> {
             return Ok(());
         };
         let peer = transport.peer;
-        let tls = transport.tls_facts();
+        let (tls, offered) = (transport.tls_facts(), transport.offered_certificates());
         let loan = lend_for_waiting(self.cx, &mut self.connection.phase, peer, packet_len)?;
         let listener = edge.listeners.get(usize::from(self.connection.listener));
         let tenant = listener.map_or(Ok(None), |listener| listener.tenant_of(tls.as_ref()));
@@ -159,7 +163,8 @@ impl Handshake<'_> {
             return self.begin_exchange(data);
         }
         if let Some(chain) = listener.and_then(|listener| listener.chain.as_ref()) {
-            let later = chain.authenticate(request, user_properties, &edge.services.registry);
+            let later =
+                chain.authenticate(request, user_properties, offered, &edge.services.registry);
             self.cx.ask(self.id, later, |answer| {
                 Completion::Chained(Box::new(answer))
             });
@@ -322,7 +327,8 @@ impl Handshake<'_> {
         let habits = edge.habits(listener);
         let of_user = habits.user_as_client_id.then_some(&connecting.client_id);
         let named_id = of_user.or_else(|| grant.as_ref()?.client_id.as_ref());
-        let judged = judge::settings(connect, named_id, connecting.packet_len, &settings)
+        let judged = ban::judge(&edge, &client)
+            .and_then(|()| judge::settings(connect, named_id, connecting.packet_len, &settings))
             .and_then(|()| judge::will_prefix(connect, habits))
             .and_then(|()| judge::quotas(&edge.services, &tenant))
             .and_then(|()| judge::server(&edge.services, &client, listener, self.id.generation));

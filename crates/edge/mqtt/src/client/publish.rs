@@ -127,6 +127,7 @@ impl Publishing<'_> {
     ) -> Result<Option<(Option<u64>, Verdict)>, Ending> {
         let (now_ms, qos) = (self.cx.now_ms, model_qos(publish.qos));
         let is_timed = self.count_publish(qos);
+        self.charge_publish();
         let is_v5 = self.connection.is_v5();
         if let Some(rate) = &mut self.connection.rate
             && let Some(until_ms) = rate.published(now_ms)

@@ -39,6 +39,8 @@ pub(crate) struct UsageCounter {
     limits: Option<Arc<Limits>>,
     /// Whether each copy for a transient session has to be charged. No other quota has a part in such a delivery.
     limits_copies: bool,
+    /// Whether each publish has to be charged.
+    limits_messages: bool,
     /// Number of connections that have its index.
     holders: u32,
     /// Bytes that connections hold beyond the estimates: as the account has them, and so far in the present pass.
@@ -78,6 +80,9 @@ impl UsageCounter {
         self.read_max = per_tick.map(|bytes| bytes.max(READ_MIN));
         let copies = Quota::TotalTransientFanOutBytesPerSeconds;
         self.limits_copies = limits.as_ref().is_some_and(|it| it.get(copies).is_some());
+        self.limits_messages = limits
+            .as_ref()
+            .is_some_and(|it| it.get(Quota::TotalInboundMessagesPerSecond).is_some());
         self.limits = limits;
     }
 
@@ -124,6 +129,12 @@ impl UsageCounters {
     #[inline]
     pub(crate) fn limits_copies(&self, id: CounterId) -> bool {
         self.has_limits() && self.all[id.0 as usize].limits_copies
+    }
+
+    /// Whether this tenant has a quota on the number of its publishes.
+    #[inline]
+    pub(crate) fn limits_messages(&self, id: CounterId) -> bool {
+        self.has_limits() && self.all[id.0 as usize].limits_messages
     }
 
     /// Counts a write to a connection that had `unsent` bytes of MQTT before it.

@@ -27,7 +27,7 @@ const CLOSES_PER_TURN: usize = 128;
 pub(super) struct Sweeps {
     /// Applies the settings and statuses of tenants.
     tenants: Pass,
-    /// Applies users, rules and chains.
+    /// Applies users, rules, chains and bans.
     rules: Pass,
     /// The last slot for which the balancer was asked.
     balanced: usize,
@@ -170,14 +170,15 @@ impl Sweeper<'_> {
         }
     }
 
-    /// Checks connected clients again after users or rules have changed.
+    /// Checks connected clients again after users, rules or bans have changed.
     fn follow_auth(&mut self) {
         let listeners = self.fanout.cx.edge.listeners.iter();
         let chains = listeners.filter_map(|listener| listener.chain.as_ref());
         let version = chains.fold(self.services().auth.version(), |sum, chain| {
             sum.wrapping_add(chain.version())
         });
-        (self.sweeps.rules).follow(version, self.fanout.connections.slots());
+        let bans = self.services().bans.as_ref().map_or(0, |it| it.version());
+        (self.sweeps.rules).follow(version.wrapping_add(bans), self.fanout.connections.slots());
         let mut work = 0;
         while work < REVIEWS_PER_TICK
             && let Some(slot) = self.sweeps.rules.next_slot()
@@ -185,6 +186,7 @@ impl Sweeper<'_> {
             work += 1;
             if let Some(id) = self.fanout.connections.id_at(slot) {
                 self.fanout.serve(id, |client| {
+                    client.handshake().check_bans()?;
                     client.note_acl();
                     client.subscribing().review().map(|filters| work += filters)
                 });

@@ -221,6 +221,7 @@ impl Broker {
         let mailboxes = Mailboxes::new(shards);
         let services = Services {
             acls: None,
+            bans: None,
             auth: Arc::new(AllClients {
                 gate: gate.clone(),
                 asked: asked.clone(),

@@ -1,18 +1,23 @@
 //! Asks an HTTP service whether a client may connect, publish and subscribe.
 
 mod format;
+mod tenant;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use bifrust_http_client::{Client, RequestError};
+use bifrust_egress::Endpoint;
+use bifrust_http_client::{Client, RequestError, Response};
 use bifrust_model::ClientInfo;
-use bifrust_plugin_api::{Access, Action, Answer, AuthError, Refusal};
+use bifrust_plugin_api::{Access, Action, Answer, AuthError, Later, Refusal};
 
+use self::tenant::TenantServer;
 use super::cache::Cache;
 use super::pool::{Failure, Lane, Pool};
-use super::{Applicant, INPUT_BYTES_MAX, Identity, Outcome, Secret, ServerLimits, Surroundings};
+use super::{
+    Applicant, INPUT_BYTES_MAX, Identity, Outcome, Secret, ServerLimits, Surroundings, TenantShare,
+};
 
 /// Maximum size of a check. Services limit the size of a request.
 const CHECK_BYTES_MAX: usize = 32 << 10;
@@ -40,12 +45,31 @@ pub struct HttpConfig {
 
 /// An HTTP method.
 pub struct HttpAuth {
-    /// A check is its JSON text. An invalid result fails only its own check.
-    pool: Pool<Vec<u8>, Result<Outcome, String>>,
-    connects: Cache<Arc<Identity>>,
+    server: Server,
+    /// Part of each key in the caches, which the methods of tenants share.
+    number: [u8; 8],
+    connects: Arc<Cache<Arc<Identity>>>,
     /// A cache of its own, so that clients with many topics do not evict the answers to CONNECT.
     topics: Arc<Cache<bool>>,
     checks_topics: bool,
+}
+
+/// The result of one check. An invalid result fails only its own check.
+type Checked = Result<Outcome, String>;
+
+enum Server {
+    OfOperator(Pool<Vec<u8>, Checked>),
+    OfTenant(Arc<TenantServer>),
+}
+
+impl Server {
+    /// A check is its JSON text.
+    fn submit(&self, lane: Lane, check: Vec<u8>) -> Later<Result<Checked, AuthError>> {
+        match self {
+            Self::OfOperator(pool) => Box::pin(pool.submit(lane, check.len(), check)),
+            Self::OfTenant(server) => Box::pin(server.clone().ask(check)),
+        }
+    }
 }
 
 impl HttpConfig {
@@ -71,14 +95,31 @@ impl HttpAuth {
         });
         let client = client.map_err(|error| error.to_string())?;
         Ok(Self {
-            pool: Pool::for_server(limits, config.batch_max, around, move || {
-                let client = client.clone();
-                Box::new(move |checks| ask(&client, checks))
-            }),
-            connects: Cache::new(limits, around)?,
+            number: [0; 8],
+            server: Server::OfOperator(Pool::for_server(
+                limits,
+                config.batch_max,
+                around,
+                move || {
+                    let client = client.clone();
+                    Box::new(move |checks| ask(&client, checks))
+                },
+            )),
+            connects: Arc::new(Cache::new(limits, around)?),
             topics: Arc::new(Cache::new(limits, around)?),
             checks_topics: config.checks_topics,
         })
+    }
+
+    /// A method of a tenant. It sends each check in a request of its own, and has no thread.
+    pub fn of_tenant(endpoint: Endpoint, checks_topics: bool, share: &TenantShare) -> Self {
+        Self {
+            server: Server::OfTenant(TenantServer::new(endpoint)),
+            number: share.number_method().to_le_bytes(),
+            connects: share.connects.clone(),
+            topics: share.topics.clone(),
+            checks_topics,
+        }
     }
 
     /// Asks whether the client may connect. Only acceptances are cached, so that a new user works at once.
@@ -90,12 +131,16 @@ impl HttpAuth {
             return Ok(Outcome::Deny(Refusal::BadUserOrPassword, why));
         }
         // The answer may name any tenant, and its number is not known before the client is accepted.
-        let key = (self.connects).key(&[&check, &applicant.deletions_version.to_le_bytes()]);
+        let key = (self.connects).key(&[
+            &self.number,
+            &check,
+            &applicant.deletions_version.to_le_bytes(),
+        ]);
         if let Some(identity) = self.connects.get(&key, Instant::now()) {
             return Ok(Outcome::Allow(identity));
         }
         let lane = Lane::Connect(applicant.lane.clone());
-        let answer = self.pool.submit(lane, check.len(), check);
+        let answer = self.server.submit(lane, check);
         let outcome = answer.await?.map_err(AuthError::Failed)?;
         let Outcome::Allow(told) = outcome else {
             return Ok(outcome);
@@ -133,11 +178,15 @@ impl HttpAuth {
             return Answer::Now(Ok(false));
         }
         let number = client.tenant.number().map_or(0, |number| number.0);
-        let key = self.topics.key(&[&check, &number.to_le_bytes()]);
+        let key = self
+            .topics
+            .key(&[&self.number, &check, &number.to_le_bytes()]);
         if let Some(is_allowed) = self.topics.get(&key, Instant::now()) {
             return Answer::Now(Ok(is_allowed));
         }
-        let answer = (self.pool).submit(Lane::Topic(client.tenant.clone()), check.len(), check);
+        let answer = self
+            .server
+            .submit(Lane::Topic(client.tenant.clone()), check);
         let topics = self.topics.clone();
         Answer::Later(Box::pin(async move {
             let outcome = answer.await?.map_err(AuthError::Failed)?;
@@ -148,7 +197,7 @@ impl HttpAuth {
     }
 }
 
-fn ask(client: &Client, checks: &[Vec<u8>]) -> Result<Vec<Result<Outcome, String>>, Failure> {
+fn ask(client: &Client, checks: &[Vec<u8>]) -> Result<Vec<Checked>, Failure> {
     let body = format::request(checks);
     let post = || client.post(&[("content-type", "application/json")], &body);
     let response = match post() {
@@ -162,9 +211,13 @@ fn ask(client: &Client, checks: &[Vec<u8>]) -> Result<Vec<Result<Outcome, String
             Failure::Outage(error.to_string())
         }
     })?;
+    results(&response, checks.len())
+}
+
+fn results(response: &Response, count: usize) -> Result<Vec<Checked>, Failure> {
     let unexpected = |status| format!("the response has the status {status}, not 200");
     match response.status {
-        200 => format::results(&response.body, checks.len()).map_err(Failure::Rejected),
+        200 => format::results(&response.body, count).map_err(Failure::Rejected),
         // The service is overloaded, or a proxy cannot reach it.
         status @ (429 | 502..=504) => Err(Failure::Outage(unexpected(status))),
         status => Err(Failure::Rejected(unexpected(status))),

@@ -5,12 +5,13 @@ mod crypto;
 mod fetch;
 mod keys;
 mod source;
+mod tenant;
 mod token;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use bifrust_plugin_api::{AuthError, Refusal};
+use bifrust_plugin_api::{AuthError, ExchangeRequest, Refusal};
 use bytes::Bytes;
 use serde_json::Value;
 
@@ -20,6 +21,7 @@ pub use self::fetch::KeyUrl;
 use self::keys::Key;
 pub use self::source::KeySource;
 use self::source::Source;
+pub use self::tenant::{TenantJwt, TenantKeys};
 use self::token::Token;
 use super::pool::{Lane, Pool, Size};
 use super::{Applicant, Outcome, Surroundings};
@@ -32,6 +34,17 @@ const NICENESS: i32 = 5;
 pub struct JwtConfig {
     /// Where the keys come from.
     pub keys: KeySource,
+    /// What a token must say.
+    pub rules: TokenRules,
+    /// Maximum number of threads.
+    pub threads: usize,
+    /// Maximum number of waiting tokens.
+    pub queue_max: usize,
+}
+
+/// What a token must say, and what its claims mean.
+#[derive(Clone, Debug)]
+pub struct TokenRules {
     /// The required `iss`. Tokens of other issuers go on to the next method.
     pub issuer: Option<String>,
     /// A value that `aud` must contain. Without it, tokens that have an `aud` are refused (RFC 7519, 4.1.3).
@@ -44,10 +57,6 @@ pub struct JwtConfig {
     pub claims: ClaimNames,
     /// The rules of tokens that have none.
     pub default_rules: DefaultRules,
-    /// Maximum number of threads.
-    pub threads: usize,
-    /// Maximum number of waiting tokens.
-    pub queue_max: usize,
 }
 
 /// What the keys at hand say about a token.
@@ -78,11 +87,10 @@ impl JwtAuth {
             queue: config.queue_max,
         };
         let source = Source::open(&config.keys, around)?;
-        let config = Arc::new(config.clone());
+        let config = Arc::new(config.rules.clone());
         let notices = Arc::new(Notices::of_method(around.name));
         let pool = Pool::new(size, around, move || {
-            // Linux has a niceness per thread. If this fails, verifying competes with connections.
-            let _ = rustix::process::setpriority_process(None, NICENESS);
+            yield_to_connections();
             let (config, notices) = (config.clone(), notices.clone());
             Box::new(move |tokens: &[(Bytes, Arc<Vec<Key>>)]| {
                 let outcomes = tokens
@@ -112,6 +120,21 @@ impl JwtAuth {
         header.is_some_and(|header| matches!(header.trim_ascii(), [b'{', .., b'}']))
     }
 
+    /// The token in a CONNECT or in a step of enhanced authentication, or why there is none.
+    pub fn token_of<'a>(
+        applicant: &'a Applicant,
+        exchange: Option<&'a ExchangeRequest>,
+    ) -> Result<&'a [u8], &'static str> {
+        let password = applicant.request.credentials.password.as_deref();
+        match exchange {
+            Some(it) if *it.method == *Self::METHOD => Ok(it.data.as_deref().unwrap_or_default()),
+            Some(_) => Err("it does not support the client's authentication method"),
+            None => password
+                .filter(|it| Self::is_token(it))
+                .ok_or("the password is no token"),
+        }
+    }
+
     /// Verifies a token. If none of the keys has signed it, fetches them again first.
     pub async fn authenticate(
         &self,
@@ -134,16 +157,27 @@ impl JwtAuth {
                 Err(_) => {}
             }
         }
-        Ok(match verified {
-            Verified::Done(outcome) => outcome,
-            Verified::Unsigned {
+        Ok(verified.outcome())
+    }
+}
+
+impl Verified {
+    fn outcome(self) -> Outcome {
+        match self {
+            Self::Done(outcome) => outcome,
+            Self::Unsigned {
                 has_fitting_key: true,
             } => wrong("the token's signature is wrong".to_owned()),
-            Verified::Unsigned { .. } => {
+            Self::Unsigned { .. } => {
                 wrong("no key has the token's key id (kid) and algorithm".to_owned())
             }
-        })
+        }
     }
+}
+
+/// Linux has a niceness per thread. If this fails, verifying competes with connections.
+pub(super) fn yield_to_connections() {
+    let _ = rustix::process::setpriority_process(None, NICENESS);
 }
 
 fn wrong(why: String) -> Outcome {
@@ -151,7 +185,7 @@ fn wrong(why: String) -> Outcome {
 }
 
 /// The chain checks the expiry, so that it can report an expired token for its tenant.
-fn verify(config: &JwtConfig, keys: &[Key], token: &[u8], notices: &Notices) -> Verified {
+fn verify(config: &TokenRules, keys: &[Key], token: &[u8], notices: &Notices) -> Verified {
     let Some(token) = Token::parse(token) else {
         return Verified::Done(wrong("the token is malformed".to_owned()));
     };
@@ -175,7 +209,7 @@ fn verify(config: &JwtConfig, keys: &[Key], token: &[u8], notices: &Notices) -> 
 }
 
 /// Checks the claims of a token with a right signature.
-fn judge(config: &JwtConfig, token: &Token<'_>, notices: &Notices) -> Result<Outcome, String> {
+fn judge(config: &TokenRules, token: &Token<'_>, notices: &Notices) -> Result<Outcome, String> {
     if not_before(&token.claims)? > Some(SystemTime::now() + config.leeway) {
         let why = "the token is not valid yet (nbf); compare the clocks, or set leeway_seconds";
         return Ok(Outcome::Deny(Refusal::NotAuthorized, why.to_owned()));

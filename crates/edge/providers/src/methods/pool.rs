@@ -34,7 +34,14 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    fn error(&self) -> AuthError {
+    pub(super) fn outage(&self) -> Option<&str> {
+        match self {
+            Self::Outage(why) => Some(why),
+            Self::Rejected(_) => None,
+        }
+    }
+
+    pub(super) fn error(&self) -> AuthError {
         let (Self::Outage(why) | Self::Rejected(why)) = self;
         AuthError::Failed(why.clone())
     }
@@ -284,10 +291,7 @@ impl<C, A> Inner<C, A> {
                 "the answer could not be processed".to_owned(),
             ))
         });
-        let error = match &result {
-            Err(Failure::Outage(why)) => Some(why.as_str()),
-            _ => None,
-        };
+        let error = result.as_ref().err().and_then(Failure::outage);
         let change = self.state().server.as_mut().and_then(|server| {
             server.failures.add(result.is_err().into());
             server.end(error)

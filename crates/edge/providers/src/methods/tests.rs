@@ -42,18 +42,20 @@ fn bytes_until_busy<F: Future<Output = Result<Outcome, AuthError>>>(ask: impl Fn
 fn a_waiting_token_is_charged_for_its_client_id() {
     let config = JwtConfig {
         keys: KeySource::Secret(Secret::Text("s".repeat(32))),
-        issuer: None,
-        audience: None,
-        leeway: Duration::ZERO,
-        required: Vec::new(),
-        claims: ClaimNames {
-            tenant: "tenant".to_owned(),
-            user: "sub".to_owned(),
-            client_id: "clientid".to_owned(),
-            publish: None,
-            subscribe: None,
+        rules: TokenRules {
+            issuer: None,
+            audience: None,
+            leeway: Duration::ZERO,
+            required: Vec::new(),
+            claims: ClaimNames {
+                tenant: None,
+                user: "sub".to_owned(),
+                client_id: "clientid".to_owned(),
+                publish: None,
+                subscribe: None,
+            },
+            default_rules: DefaultRules::default(),
         },
-        default_rules: DefaultRules::default(),
         // Without threads, all checks stay in the queue.
         threads: 0,
         queue_max: 20_000,

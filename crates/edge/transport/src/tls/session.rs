@@ -5,8 +5,11 @@ use std::sync::Arc;
 
 use bifrust_plugin_api::PeerTls;
 use bytes::BytesMut;
+use rustls::server::{Accepted, Acceptor};
 use rustls::{ServerConfig, ServerConnection};
 
+use super::Tls;
+use super::choice::Offered;
 use super::hello::{self, Hello};
 use crate::certificate;
 use crate::out::Sink as _;
@@ -15,13 +18,44 @@ use crate::socket::Socket;
 /// Maximum bytes that are encrypted before the socket accepts them.
 const AHEAD: usize = 64 << 10;
 
+/// Maximum bytes before the end of the ClientHello, as in rustls.
+const HELLO_BYTES_MAX: usize = 64 << 10;
+
 /// Size of the header of a record, which rustls counts toward its limit.
 const HEADER_BYTES: usize = 5;
 
 pub(crate) struct TlsSession {
     connection: ServerConnection,
-    /// Until the ClientHello is complete: the listener's settings, and the bytes so far.
-    start: Option<Box<(Arc<ServerConfig>, Vec<u8>)>>,
+    /// Until the ClientHello is complete.
+    start: Option<Box<Start>>,
+    accepts_any_issuer: bool,
+}
+
+/// Reads the ClientHello, on which the settings of the connection depend.
+struct Start {
+    tls: Tls,
+    acceptor: Acceptor,
+    /// All bytes so far.
+    bytes: Vec<u8>,
+}
+
+impl Start {
+    fn feed(&mut self, mut wire: &[u8]) -> io::Result<Option<Accepted>> {
+        self.bytes.extend_from_slice(wire);
+        while !wire.is_empty() && self.acceptor.read_tls(&mut wire)? > 0 {
+            if let Some(accepted) = self
+                .acceptor
+                .accept()
+                .map_err(|(error, _)| io::Error::other(error))?
+            {
+                return Ok(Some(accepted));
+            }
+        }
+        if self.bytes.len() > HELLO_BYTES_MAX {
+            return Err(io::Error::other("the ClientHello is too large"));
+        }
+        Ok(None)
+    }
 }
 
 fn connection(config: Arc<ServerConfig>) -> Result<ServerConnection, rustls::Error> {
@@ -31,10 +65,16 @@ fn connection(config: Arc<ServerConfig>) -> Result<ServerConnection, rustls::Err
 }
 
 impl TlsSession {
-    pub(crate) fn new(config: Arc<ServerConfig>) -> Result<Self, rustls::Error> {
+    pub(crate) fn new(tls: &Tls) -> Result<Self, rustls::Error> {
+        let start = Start {
+            tls: tls.clone(),
+            acceptor: Acceptor::default(),
+            bytes: Vec::new(),
+        };
         Ok(Self {
-            connection: connection(config.clone())?,
-            start: Some(Box::new((config, Vec::new()))),
+            connection: connection(tls.config())?,
+            start: Some(Box::new(start)),
+            accepts_any_issuer: false,
         })
     }
 
@@ -43,26 +83,42 @@ impl TlsSession {
         let Some(mut start) = self.start.take() else {
             return self.decrypt(wire, plain);
         };
-        let (config, first) = &mut *start;
-        first.extend_from_slice(wire);
-        match hello::read(first) {
-            Hello::Incomplete => {
+        match start.feed(wire) {
+            Ok(None) => {
                 self.start = Some(start);
                 return Ok(true);
             }
-            Hello::RecordLimit(None) => {}
-            Hello::RecordLimit(Some(bytes)) => {
-                let mut config = ServerConfig::clone(config);
-                config.max_fragment_size = Some(bytes + HEADER_BYTES);
-                self.connection = connection(config.into()).map_err(io::Error::other)?;
+            Ok(Some(accepted)) => {
+                let (mut config, accepts_any_issuer) =
+                    start.tls.choose(accepted.client_hello().server_name());
+                if let Hello::RecordLimit(Some(bytes)) = hello::read(&start.bytes) {
+                    Arc::make_mut(&mut config).max_fragment_size = Some(bytes + HEADER_BYTES);
+                }
+                self.connection = connection(config).map_err(io::Error::other)?;
+                self.accepts_any_issuer = accepts_any_issuer;
             }
+            // The connection finds the same fault in these bytes, and prepares the alert for it.
+            Err(error) => return self.decrypt(&start.bytes, plain).and(Err(error)),
         }
-        self.decrypt(first, plain)
+        self.decrypt(&start.bytes, plain)
+    }
+
+    /// The certificates of a client whose issuer the handshake has not checked.
+    pub(crate) fn offered(&self) -> Offered {
+        let chain = self
+            .connection
+            .peer_certificates()
+            .filter(|_| self.accepts_any_issuer);
+        chain.unwrap_or_default().to_vec()
     }
 
     /// Whether the peer has sent a part of the handshake, but not all of it.
     pub(crate) fn is_within_handshake(&self) -> bool {
-        self.is_handshaking() && self.start.as_ref().is_none_or(|start| !start.1.is_empty())
+        self.is_handshaking()
+            && self
+                .start
+                .as_ref()
+                .is_none_or(|start| !start.bytes.is_empty())
     }
 
     fn decrypt(&mut self, mut wire: &[u8], plain: &mut BytesMut) -> io::Result<bool> {
@@ -125,6 +181,7 @@ impl TlsSession {
         let certificate = self
             .connection
             .peer_certificates()
+            .filter(|_| !self.accepts_any_issuer)
             .and_then(|chain| chain.first())
             .map(|leaf| certificate::read(leaf));
         PeerTls {

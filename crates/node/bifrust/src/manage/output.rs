@@ -93,7 +93,7 @@ impl Output {
     }
 }
 
-fn aligned(rows: impl Iterator<Item = Vec<String>>) -> anyhow::Result<()> {
+pub(super) fn aligned(rows: impl Iterator<Item = Vec<String>>) -> anyhow::Result<()> {
     let mut table = TabWriter::new(io::stdout().lock()).padding(2);
     for row in rows {
         writeln!(table, "{}", row.join("\t"))?;

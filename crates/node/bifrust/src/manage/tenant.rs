@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use bifrust_api::types::{
-    CheckedTenant, NewTenant, QuotaLimit, QuotaLimitList, Setting, SettingLayer, SettingList,
-    Table, Tenant, TenantChanges, Weight,
+    Bounds, CheckedTenant, ChosenSettings, NewTenant, ProofName, QuotaLimit, QuotaLimitList,
+    Setting, SettingLayer, SettingList, Table, Tenant, TenantChanges, Weight,
 };
 use bifrust_model::TenantName;
 use clap::{ArgGroup, Args, Subcommand};
@@ -26,7 +26,14 @@ pub(crate) struct Arguments {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// List the tenants
-    List,
+    List {
+        /// Only those with this label
+        #[arg(long, value_name = "NAME[=TEXT]")]
+        label: Option<String>,
+        /// Only those with this plan
+        #[arg(long, value_name = "NAME")]
+        plan: Option<String>,
+    },
     /// Show a tenant with its settings and quotas
     Show {
         #[command(flatten)]
@@ -44,10 +51,10 @@ enum Command {
         #[command(flatten)]
         values: Values,
     },
-    /// Change settings, quotas and the weight of a tenant
+    /// Change the plan, settings, quotas, labels and weight of a tenant
     ///
     /// The change is in effect on all nodes within a second. `bifrust tenant show NAME --all` lists the names.
-    #[command(group(ArgGroup::new("change").args(["setting", "quota", "weight"]).required(true).multiple(true)))]
+    #[command(group(ArgGroup::new("change").args(["setting", "quota", "weight", "plan", "label"]).required(true).multiple(true)))]
     #[command(after_help = "Examples:
   bifrust tenant set acme --setting RetainEnabled=false --quota TotalConnections=5000
   bifrust tenant set acme --setting RetainEnabled=     the config applies again
@@ -58,11 +65,22 @@ enum Command {
         #[command(flatten)]
         values: Values,
     },
+    /// Change the settings that a tenant's plan leaves to its admin
+    #[command(after_help = "Example: bifrust tenant adjust acme --setting MaxInflight=32")]
+    Adjust {
+        #[command(flatten)]
+        tenant: Named,
+        /// A setting; NAME= returns to the value of the plan; may be given more than once
+        #[arg(long, value_name = "NAME=VALUE", value_parser = assignment, required = true)]
+        setting: Vec<(String, Value)>,
+    },
+    /// Print the common name of the certificate by which a tenant proves that it has the key of an authority
+    ProofName(Named),
     /// Disconnect and refuse the clients of a tenant, and keep its data
     Suspend(Named),
     /// Accept the clients of a suspended tenant again
     Resume(Named),
-    /// Delete a tenant with its users, keys, sessions and retained messages
+    /// Delete a tenant with its users, keys, objects, sessions and retained messages
     Delete {
         #[command(flatten)]
         tenant: Named,
@@ -95,22 +113,57 @@ struct Values {
     /// The tenant's share of a busy broker, relative to other tenants: 1 to 100; new tenants have 1
     #[arg(long, value_name = "NUMBER")]
     weight: Option<u64>,
+    /// Its plan; new tenants have `default`
+    #[arg(long, value_name = "NAME")]
+    plan: Option<String>,
+    /// A text that the tenant can read too; NAME= removes it; may be given more than once
+    #[arg(long, value_name = "NAME=TEXT", value_parser = label)]
+    label: Vec<(String, Option<String>)>,
 }
 
 impl Values {
+    fn new_tenant(&self, name: &TenantName) -> anyhow::Result<NewTenant> {
+        let changes = self.changes()?;
+        Ok(NewTenant {
+            name: CheckedTenant(name.clone()),
+            suspended: false,
+            weight: changes.weight,
+            settings: changes.settings,
+            quotas: changes.quotas,
+            plan: changes.plan,
+            labels: changes.labels,
+        })
+    }
+
     fn changes(&self) -> anyhow::Result<TenantChanges> {
         Ok(TenantChanges {
             suspended: None,
             weight: self.weight.map(Weight::try_from).transpose()?,
             settings: table(&self.setting)?,
             quotas: table(&self.quota)?,
+            plan: self.plan.as_deref().map(checked).transpose()?,
+            labels: table(&self.label)?,
         })
     }
 }
 
-fn table<K: Ord + TryFrom<String, Error = String>>(
-    pairs: &[(String, Value)],
-) -> anyhow::Result<Table<K, Value>> {
+fn label(text: &str) -> Result<(String, Option<String>), &'static str> {
+    let (name, text) = text
+        .split_once('=')
+        .ok_or("write NAME=TEXT, or NAME= to remove it")?;
+    Ok((name.to_owned(), (!text.is_empty()).then(|| text.to_owned())))
+}
+
+pub(super) fn in_words(bounds: Bounds) -> String {
+    bounds
+        .min
+        .zip(bounds.max)
+        .map_or_else(|| "any".to_owned(), |(min, max)| format!("{min}..{max}"))
+}
+
+pub(super) fn table<K: Ord + TryFrom<String, Error = String>, V: Clone>(
+    pairs: &[(String, V)],
+) -> anyhow::Result<Table<K, V>> {
     (pairs
         .iter()
         .map(|(name, value)| Ok((checked(name)?, value.clone()))))
@@ -118,7 +171,7 @@ fn table<K: Ord + TryFrom<String, Error = String>>(
 }
 
 /// Reads `NAME=VALUE`. An empty value becomes null, which removes the setting or limit.
-fn assignment(text: &str) -> Result<(String, Value), &'static str> {
+pub(super) fn assignment(text: &str) -> Result<(String, Value), &'static str> {
     let (name, value) = (text.split_once('=')).ok_or("write NAME=VALUE, or NAME= to remove it")?;
     let value = match value.trim() {
         "" => Value::Null,
@@ -133,22 +186,28 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         output.done(&answer, &format!("{what} {}", tenant.name))
     };
     match &arguments.command {
-        Command::List => list(&client, output),
+        Command::List { label, plan } => list(
+            &client,
+            output,
+            &[("label", label.as_deref()), ("plan", plan.as_deref())],
+        ),
+        Command::Adjust { tenant, setting } => {
+            let settings = table(setting)?;
+            let answer = client.send(
+                Method::PATCH,
+                &tenant.path("/settings"),
+                &[],
+                &ChosenSettings { settings },
+            );
+            done(answer?, "changed", tenant)
+        }
+        Command::ProofName(tenant) => {
+            let name: Answer<ProofName> = client.get(&tenant.path("/proof-name"), &[])?;
+            output.done(&name, &name.common_name)
+        }
         Command::Show { tenant, all } => show(&client, output, tenant, *all),
         Command::Create { tenant, values } => {
-            let TenantChanges {
-                weight,
-                settings,
-                quotas,
-                ..
-            } = values.changes()?;
-            let new = NewTenant {
-                name: CheckedTenant(tenant.name.clone()),
-                suspended: false,
-                weight,
-                settings,
-                quotas,
-            };
+            let new = values.new_tenant(&tenant.name)?;
             done(client.post("tenants", &new)?, "created", tenant)
         }
         Command::Set { tenant, values } => {
@@ -176,20 +235,30 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn list(client: &Client, output: &Output) -> anyhow::Result<()> {
-    let tenants: Vec<Answer<Tenant>> = client.list("tenants", &[], None)?;
+fn labels(tenant: &Tenant) -> Option<Vec<String>> {
+    let all = tenant
+        .labels
+        .iter()
+        .map(|(name, text)| format!("{name}={text}"));
+    (!tenant.labels.is_empty()).then(|| all.collect())
+}
+
+fn list(client: &Client, output: &Output, only: super::client::Query<'_>) -> anyhow::Result<()> {
+    let tenants: Vec<Answer<Tenant>> = client.list("tenants", only, None)?;
     let columns = columns!(|it: Tenant|
         "NAME" => it.name,
         "SUSPENDED" => it.suspended,
         "WEIGHT" => it.weight,
         "SETTINGS" => Vec::from_iter(it.settings.iter().map(|(name, value)| format!("{name}={}", plain(value)))),
         "QUOTAS" => Vec::from_iter(it.quotas.iter().map(|(name, limit)| format!("{name}={limit}"))),
+        "PLAN" => it.plan,
+        "LABELS" => labels(it),
     );
     output.table(&tenants, columns, "there are no tenants")
 }
 
 /// A value as `--setting` takes it.
-fn plain(value: &Value) -> String {
+pub(super) fn plain(value: &Value) -> String {
     (value.as_bool()).map_or_else(|| cell(value), |is_on| is_on.to_string())
 }
 
@@ -209,15 +278,19 @@ fn show(client: &Client, output: &Output, tenant: &Named, is_all: bool) -> anyho
         (all["all_settings"], all["all_quotas"]) = (json!(settings), json!(quotas));
         return output.done(&all, "");
     }
-    settings.retain(|setting| is_all || !matches!(setting.layer, SettingLayer::Default));
+    settings.retain(|setting| {
+        is_all || setting.adjustable.is_some() || !matches!(setting.layer, SettingLayer::Default)
+    });
     quotas.retain(|quota| is_all || quota.limit.is_some());
-    let lines = columns!(|it: Tenant| "Name" => it.name, "Suspended" => it.suspended, "Weight" => it.weight);
+    let lines = columns!(|it: Tenant| "Name" => it.name, "Suspended" => it.suspended, "Weight" => it.weight,
+        "Plan" => it.plan, "Labels" => labels(it));
     output.lines(&*shown, lines)?;
     // An empty line goes before each table; the note on an empty one goes to stderr and needs none.
     if !settings.is_empty() {
         output.done(&(), "")?;
     }
-    let columns = columns!(|it: Setting| "SETTING" => it.name, "VALUE" => plain(&it.value), "FROM" => it.layer);
+    let columns = columns!(|it: Setting| "SETTING" => it.name, "VALUE" => plain(&it.value), "FROM" => it.layer,
+        "ADJUSTABLE" => it.adjustable.map(in_words));
     output.table(&settings, columns, "all settings have their default values")?;
     if !quotas.is_empty() {
         output.done(&(), "")?;

@@ -41,12 +41,14 @@ pub struct Chains {
     pub(crate) is_low_latency: bool,
     /// `api.tenant_address`, for the same reason.
     pub(crate) tenant_api: Option<std::net::SocketAddr>,
+    /// `[self_service]`, if it is turned on.
+    pub(crate) self_service: Option<bifrust_objects::Config>,
 }
 
 impl Chains {
     /// Whether a chain has a method that can accept clients without an entry among the users.
     pub fn has_named_methods(&self) -> bool {
-        self.all().any(ChainNames::has_named_method)
+        self.self_service.is_some() || self.all().any(ChainNames::has_named_method)
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &ChainNames> {
@@ -150,6 +152,7 @@ impl Assembly<'_> {
                 .filter(|(_, habits)| *habits != Habits::default())
                 .collect(),
             fingerprint: 0,
+            self_service: self.self_service(),
             cluster_threads: self.cluster_threads(),
             is_low_latency: self.values.switch(keys::LIMITS_LOW_LATENCY),
             tenant_api: self.values.address_if_given(keys::API_TENANT_ADDRESS),
@@ -197,6 +200,12 @@ impl Assembly<'_> {
         lines.extend(
             (chains.tenants.iter())
                 .map(|(tenant, chain)| format!("tenant {tenant} {:?}", chain.names)),
+        );
+        lines.extend(
+            chains
+                .self_service
+                .as_ref()
+                .map(|_| "self_service".to_owned()),
         );
         for (name, config) in &chains.methods {
             let path = format!("auth.{}.{name}", config.kind());

@@ -4,8 +4,8 @@ use super::row::{Row, keys};
 use crate::memory;
 use crate::value_kind::GIB;
 use crate::value_kind::ValueKind::{
-    AddressOrOff, Bytes, Host, Hosts, Node, Nodes, Number, Path, Roles, Secret, Switch, Tenant,
-    Word, Zone,
+    AddressOrOff, Bytes, Host, Hosts, List, Networks, Node, Nodes, Number, Path, Roles, Secret,
+    Switch, Tenant, Word, Zone,
 };
 
 /// Maximum number of seconds that Linux accepts for TCP keep-alive times.
@@ -130,4 +130,20 @@ keys! {
     TENANTS_MUST_EXIST = "tenants.must_exist", Switch,
         "whether clients of a tenant that does not exist are refused; otherwise the first one creates it",
         restricting();
+}
+
+keys! {
+    /// What tenants may set up alone.
+    SELF_SERVICE:
+    SELF_SERVICE_ENABLED = "self_service.enabled", Switch,
+        "whether tenants can have hosts, authorities, methods and sinks of their own; they apply at each listener without client_ca";
+    SELF_SERVICE_KEY_FILE = "self_service.key_file", Path,
+        "a file with the keys that encrypt the private keys and secrets of tenants, one per line and the same on all nodes; the first one encrypts";
+    SELF_SERVICE_ALLOWED_NETWORKS = "self_service.allowed_networks", Networks,
+        "networks that the URLs of all tenants may lead to, although they are not public";
+    SELF_SERVICE_NAME_SERVERS = "self_service.name_servers", List("a list of addresses, with or without a port"),
+        "the name servers for the URLs of tenants; those of the system if left out";
+    SELF_SERVICE_MAX_REQUESTS = "self_service.max_requests", Number(2..=1_000_000),
+        "maximum number of simultaneous requests of all tenants' methods, and again of their webhooks; until half as many tenants wait for a server, no other tenant does",
+        default("4096");
 }

@@ -10,23 +10,27 @@ use std::time::SystemTime;
 
 use bifrust_api::types::MethodResult;
 use bifrust_model::{DEFAULT_TENANT, TenantName, tenant_of};
-use bifrust_mqtt::{AuthChain, ChainAnswer, Denial, Grant, HostTenants};
+use bifrust_mqtt::{AuthChain, ChainAnswer, Denial, Grant, HostTenants, Offered};
 use bifrust_mqtt_codec::UserProperties;
+use bifrust_objects::{Objects, Unidentified};
 use bifrust_plugin_api::{
     Answer, Auth, AuthError, AuthMethod, AuthRequest, ExchangeRequest, Exchanged, Granted, Later,
     Refusal,
 };
-use bifrust_providers::Applicant;
+use bifrust_providers::{Applicant, JwtAuth};
 use bifrust_registry::Registry;
 use bytes::Bytes;
 
 use super::Users;
 use super::method::Method;
+use super::of_tenant::{self, Identified, TenantStep};
 
 /// A method in a chain.
+#[derive(Clone)]
 pub(super) enum Step {
     BuiltIn(AuthMethod),
     Named(Arc<Method>),
+    OfTenant(TenantStep),
 }
 
 impl Step {
@@ -36,11 +40,23 @@ impl Step {
             Self::BuiltIn(AuthMethod::Password) => "password",
             Self::BuiltIn(AuthMethod::Anonymous) => "anonymous",
             Self::Named(method) => &method.name,
+            Self::OfTenant(step) => step.name(),
         }
     }
 
     fn is_named(&self) -> bool {
-        matches!(self, Self::Named(_))
+        matches!(self, Self::Named(_) | Self::OfTenant(TenantStep::Method(_)))
+    }
+
+    /// Whether it is known to support this authentication method of MQTT 5.
+    fn speaks(&self, method: &str) -> bool {
+        match self {
+            Self::Named(named) => named.speaks(method),
+            Self::OfTenant(TenantStep::Method(asked)) => {
+                asked.is_jwt() && method == JwtAuth::METHOD
+            }
+            _ => false,
+        }
     }
 }
 
@@ -52,16 +68,19 @@ pub(super) struct Common {
     pub(super) providers: Vec<Arc<dyn Auth>>,
 }
 
+#[derive(Clone)]
 pub(crate) struct ListenerChain {
     /// Such as `tls://0.0.0.0:8883`.
     pub(super) listener: Arc<str>,
     /// `None` if the listener has only built-in methods.
     pub(super) steps: Option<Arc<[Step]>>,
     /// `None` if the listener has one tenant for all clients.
-    pub(super) hosts: Option<HostTenants>,
+    pub(super) hosts: Option<Arc<HostTenants>>,
     /// Whether certificates name the tenant, and so take precedence over host names.
     pub(super) has_certificate_tenant: bool,
     pub(super) common: Arc<Common>,
+    /// Set if the objects of tenants apply at the listener.
+    pub(crate) objects: Option<Arc<Objects>>,
 }
 
 impl fmt::Debug for ListenerChain {
@@ -151,16 +170,47 @@ pub(super) struct Attempt {
 impl ListenerChain {
     /// Whether the listener's clients need more than the users.
     pub(crate) fn is_needed(&self) -> bool {
-        self.steps.is_some() || !self.common.tenants.is_empty()
+        self.steps.is_some() || self.objects.is_some() || !self.common.tenants.is_empty()
     }
 
-    /// Whether the client has chosen its tenant by the first label of a host name.
+    /// Whether a tenant from the TLS handshake is one that the client has chosen, and not one that the config names.
     fn is_claimed_by_host(&self, request: &AuthRequest) -> bool {
         let (Some(hosts), Some(tls)) = (&self.hosts, &request.tls) else {
             return false;
         };
         let is_certified = self.has_certificate_tenant && tls.certificate.is_some();
-        !is_certified && (tls.server_name.as_deref()).is_some_and(|host| hosts.is_claim(host))
+        !is_certified && (tls.server_name.as_deref()).is_none_or(|host| !hosts.is_fixed(host))
+    }
+
+    /// Verifies an offered certificate. Its authority decides the tenant, unless the client has asked for one.
+    async fn identify(
+        &self,
+        objects: &Arc<Objects>,
+        request: &mut AuthRequest,
+        offered: Offered,
+    ) -> Result<Identified, AuthError> {
+        let name = request
+            .credentials
+            .user_name
+            .as_deref()
+            .filter(|name| name.contains('/'));
+        let asked = request
+            .listener_tenant
+            .clone()
+            .or_else(|| Some(tenant_of(name?, None)?.tenant));
+        let identified = objects.identify(offered, asked.as_ref()).await?;
+        if let Ok(device) = &identified {
+            let tenant = &device.entry.tenant;
+            if self.common.tenants.contains_key(tenant) {
+                return Ok(Err(Unidentified::Unknown(
+                    "the config has a chain for its tenant".to_owned(),
+                )));
+            }
+            if asked.is_none() {
+                request.listener_tenant = Some(tenant.clone());
+            }
+        }
+        Ok(identified)
     }
 
     pub(super) fn attempt(
@@ -168,6 +218,7 @@ impl ListenerChain {
         mut request: AuthRequest,
         user_properties: UserProperties,
         exchange: Option<ExchangeRequest>,
+        identified: Option<Identified>,
         registry: &Registry,
     ) -> Attempt {
         let listener = request.listener_tenant.clone();
@@ -183,7 +234,12 @@ impl ListenerChain {
         let own = self.common.tenants.get(&tenant);
         let bound = listener.or_else(|| own.map(|_| tenant.clone()));
         let is_vouched_for = own.is_some() || !self.is_claimed_by_host(&request);
-        let steps = own.or(self.steps.as_ref()).cloned();
+        let of_listener = || match &self.steps {
+            Some(steps) => steps.to_vec(),
+            None => request.methods.iter().copied().map(Step::BuiltIn).collect(),
+        };
+        let entered = || of_tenant::steps(self.objects.as_ref()?, &tenant, identified, of_listener);
+        let steps = own.cloned().or_else(entered).or_else(|| self.steps.clone());
         let mut all = steps.iter().flat_map(|steps| steps.iter());
         if all.any(|step| matches!(step, Step::BuiltIn(AuthMethod::Anonymous))) {
             // Many clients send an empty user name if none is configured.
@@ -212,27 +268,52 @@ impl ListenerChain {
 impl AuthChain for ListenerChain {
     fn authenticate(
         &self,
-        request: AuthRequest,
+        mut request: AuthRequest,
         user_properties: UserProperties,
+        offered: Offered,
         registry: &Registry,
     ) -> Later<ChainAnswer> {
-        Box::pin(
-            self.attempt(request, user_properties, None, registry)
-                .run(count),
-        )
+        let Some(objects) = self
+            .objects
+            .as_ref()
+            .filter(|_| !offered.is_empty())
+            .cloned()
+        else {
+            return Box::pin(
+                self.attempt(request, user_properties, None, None, registry)
+                    .run(count),
+            );
+        };
+        let (chain, registry) = (self.clone(), registry.clone());
+        Box::pin(async move {
+            let identified = chain.identify(&objects, &mut request, offered).await?;
+            chain
+                .attempt(request, user_properties, None, Some(identified), &registry)
+                .run(count)
+                .await
+        })
     }
 
     fn exchange(&self, request: ExchangeRequest, registry: &Registry) -> Later<ChainAnswer> {
         let connect = request.connect.clone();
         Box::pin(
-            self.attempt(connect, UserProperties::new(), Some(request), registry)
-                .run(count),
+            self.attempt(
+                connect,
+                UserProperties::new(),
+                Some(request),
+                None,
+                registry,
+            )
+            .run(count),
         )
     }
 
     fn version(&self) -> u64 {
         let versions = self.common.providers.iter().map(|auth| auth.version());
-        versions.fold(0, u64::wrapping_add)
+        versions.fold(
+            self.objects.as_ref().map_or(0, |it| it.version()),
+            u64::wrapping_add,
+        )
     }
 }
 
@@ -264,6 +345,7 @@ impl Attempt {
             }
             let reply = match step {
                 Step::BuiltIn(method) => self.ask_built_in(*method, &steps, index).await,
+                Step::OfTenant(step) => step.ask(&self.applicant, self.exchange.as_ref()).await,
                 Step::Named(method) => method.ask(&self.applicant, self.exchange.as_ref()).await,
             };
             let name = step.name();
@@ -357,11 +439,8 @@ impl Attempt {
 
     /// The refusal of a client that each method has passed on.
     fn refusal_by_none(&self, steps: &[Step]) -> Refusal {
-        let is_spoken = |exchange: &ExchangeRequest| {
-            let speaks =
-                |step: &Step| matches!(step, Step::Named(it) if it.speaks(&exchange.method));
-            steps.iter().any(speaks)
-        };
+        let is_spoken =
+            |exchange: &ExchangeRequest| steps.iter().any(|step| step.speaks(&exchange.method));
         if self.exchange.as_ref().is_none_or(is_spoken) {
             Refusal::BadUserOrPassword
         } else {
@@ -435,8 +514,12 @@ fn note_last(step: &Step, answer: &ChainAnswer, mut note: impl FnMut(&Step, Meth
     }
 }
 
-fn count(step: &Step, result: MethodResult, _reason: &str) {
-    let Step::Named(method) = step else { return };
+fn count(step: &Step, result: MethodResult, reason: &str) {
+    let method = match step {
+        Step::Named(method) => method,
+        Step::OfTenant(step) => return step.count(result, reason),
+        Step::BuiltIn(_) => return,
+    };
     match result {
         MethodResult::Accepted => method.counts.accepted.add(1),
         MethodResult::Refused => method.counts.refused.add(1),

@@ -106,17 +106,12 @@ impl Method {
         let pass = |why: &str| Outcome::Pass(why.to_owned());
         let outcome = match (&self.kind, exchange) {
             (Kind::Provider(auth), _) => return self.ask_provider(auth, applicant, exchange).await,
-            (Kind::Jwt(jwt), Some(exchange)) if self.speaks(&exchange.method) => {
-                let token = exchange.data.as_deref().unwrap_or_default();
-                jwt.authenticate(applicant, token).await?
-            }
-            (_, Some(_)) => pass("it does not support the client's authentication method"),
-            (Kind::Jwt(jwt), None) => match applicant.request.credentials.password.as_deref() {
-                Some(token) if JwtAuth::is_token(token) => {
-                    jwt.authenticate(applicant, token).await?
-                }
-                _ => pass("the password is no token"),
+            (Kind::Jwt(jwt), _) => match JwtAuth::token_of(applicant, exchange) {
+                Ok(token) => jwt.authenticate(applicant, token).await?,
+                Err(why) => pass(why),
             },
+            (_, Some(_)) => pass("it does not support the client's authentication method"),
+
             (Kind::Http(http), None) => http.authenticate(applicant).await?,
             (Kind::Ldap(ldap), None) => ldap.authenticate(applicant).await?,
         };

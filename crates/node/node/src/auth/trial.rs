@@ -35,7 +35,7 @@ pub(crate) fn tester(
         let client_id = client_id.map_err(|error| error.to_string())?;
         let request = request(&test, listener, &client_id)?;
         let asked = Asked::of(&test, listener.habits)?;
-        let attempt = chain.attempt(request, UserProperties::new(), None, &registry);
+        let attempt = chain.attempt(request, UserProperties::new(), None, None, &registry);
         let (name, users) = (chain.listener.to_string(), chain.common.users.auth.clone());
         Ok(Box::pin(report(name, attempt, users, asked, client_id)))
     })

@@ -25,9 +25,10 @@ impl RunningNode {
     pub(crate) fn open_sinks(
         &mut self,
         config: &Config,
+        objects: &Arc<bifrust_objects::Objects>,
         meters: &MeterRegistry,
     ) -> Result<(Box<dyn EventSink>, Exports), StartError> {
-        let sinks = Sinks::open(internal::sinks(config), &self.weights, meters);
+        let sinks = Sinks::open(internal::sinks(config), objects, &self.weights, meters);
         let sinks = self
             .sinks
             .insert(sinks.map_err(StartError::service("export"))?);
@@ -66,5 +67,6 @@ impl RunningNode {
         if let Some(sinks) = self.sinks.take() {
             sinks.stop(left.clamp(FLUSH_MIN, FLUSH_MAX));
         }
+        self.egress = None;
     }
 }

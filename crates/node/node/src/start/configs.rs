@@ -100,7 +100,7 @@ pub(super) fn mqtt_listener(
     };
     let open = |files| certificates.open(kind, files);
     let tls = listener.tls.as_ref().map(open).transpose()?;
-    Ok(bifrust_mqtt::Listener {
+    let mut served = bifrust_mqtt::Listener {
         tenant: listener.tenant.clone(),
         host_tenants: internal::host_tenants(listener),
         certificate_tenant: listener.certificate_tenant,
@@ -112,7 +112,11 @@ pub(super) fn mqtt_listener(
         proxies: listener.proxies.clone(),
         websocket: listener.websocket.clone(),
         ..bifrust_mqtt::Listener::new(kind, listener.address)
-    })
+    };
+    if let Some(objects) = &chain.objects {
+        objects.serve_at(&mut served);
+    }
+    Ok(served)
 }
 
 /// The listeners, with the addresses for clients of other nodes. A port that the config leaves out is the bound one.

@@ -6,6 +6,7 @@ use bifrust_inbox::saved::{self, SavedMessage, SavedSession};
 use bifrust_kv::backup::{Contents, Header, ReadError, RestoreError, Rows, Totals};
 use bifrust_model::record::RecordError;
 use bifrust_model::{TenantName, TenantNumber};
+use bifrust_registry::Item;
 use bytes::Bytes;
 use prost::Message as _;
 
@@ -48,6 +49,7 @@ impl From<ReadError> for SelectError {
 /// The rows of one tenant in a backup file.
 pub struct Selection {
     contents: Contents,
+    name: TenantName,
     tenant: TenantNumber,
 }
 
@@ -66,7 +68,11 @@ impl Selection {
                     let (key, value) = row?;
                     match bifrust_registry::tenant_of_row(&key, value)? {
                         Some((found, tenant)) if found == *name => {
-                            return Ok(Self { contents, tenant });
+                            return Ok(Self {
+                                contents,
+                                name: found,
+                                tenant,
+                            });
                         }
                         found => names.extend(found.map(|(name, _)| name)),
                     }
@@ -82,6 +88,27 @@ impl Selection {
     /// The header of the backup.
     pub fn header(&self) -> &Header {
         self.contents.header()
+    }
+
+    /// The keys and values of the tenant's rows in the registry: those of its plan and state, and those of what it owns.
+    pub fn registry_rows(&self) -> Result<[Vec<(Bytes, Bytes)>; 2], SelectError> {
+        let (mut own, mut rows) = (bifrust_registry::TenantRows::of(&self.name), Vec::new());
+        for keyspace in bifrust_registry::keyspaces() {
+            for range in self.contents.ranges(*keyspace, &[]) {
+                for row in self.contents.rows(range, *keyspace, &[]) {
+                    let (key, value) = row?;
+                    rows.extend(own.select(key, value)?);
+                }
+            }
+        }
+        let mut parts = [Vec::new(), Vec::new()];
+        for (key, value) in rows {
+            if let Some((_, item)) = bifrust_registry::item_of_row(&key, value.clone())? {
+                parts[usize::from(!matches!(item, Item::Plan(_) | Item::Tenant(_)))]
+                    .push((key, value));
+            }
+        }
+        Ok(parts)
     }
 
     /// Passes the tenant's rows to `send`, in pieces of about 1 MiB for the node.

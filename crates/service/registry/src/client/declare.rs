@@ -9,22 +9,42 @@ use bifrust_model::{Settings, Tenant, TenantName, TenantNumber};
 
 use super::OWN_LANE;
 use crate::schema::command::{Bounds, Command};
-use crate::schema::item::{CLUSTER, Id};
+use crate::schema::item::{self, CLUSTER, Id};
 use crate::schema::tenant;
 use crate::store::{Refusal, Reply};
 use crate::{
-    ApiKey, Change, ChangeError, Item, Kind, Limits, PROTOCOL, Registry, Target, TenantState,
+    ApiKey, Change, ChangeError, Item, Kind, Limits, PROTOCOL, Plan, Registry, Target, TenantState,
     TenantStatus, Then, Watcher,
 };
 
-/// Maximum size of one item in bytes. A user of this size has about a thousand rules.
+/// Maximum size of most items in bytes. A user of this size has about a thousand rules.
 pub const ITEM_BYTES_MAX: usize = 32 << 10;
 
-/// Maximum number of changes in one call of [`Registry::change`]. That many of the largest items fit into a command.
+/// Maximum number of changes in one call of [`Registry::change`]. That many items of that size fit into a command.
 pub const CHANGES_MAX: usize = 200;
 
 /// A tenant whose users and keys take at most this part of its maximum is small: 1 MiB by default.
 const SMALL_PART: u64 = 128;
+
+/// Divides changes into steps, each of which fits into one call of [`Registry::change`].
+pub fn steps(mut changes: &[Change]) -> impl Iterator<Item = &[Change]> {
+    std::iter::from_fn(move || {
+        let mut bytes = 0;
+        let fitting = changes.iter().take(CHANGES_MAX).take_while(|change| {
+            let has_room = bytes < 2 * CHANGES_MAX * ITEM_BYTES_MAX;
+            bytes += change
+                .before
+                .iter()
+                .chain(&change.after)
+                .map(item::size)
+                .sum::<usize>();
+            has_room
+        });
+        changes
+            .split_off(..fitting.count())
+            .filter(|step| !step.is_empty())
+    })
+}
 
 /// On whose behalf changes are made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,8 +75,8 @@ impl Registry {
         if let Err(error) = changes.iter().try_for_each(Change::check) {
             return done(Err(error));
         }
-        let names_origin = |change: &Change| matches!(&change.after, Some(Item::Tenant(state)) if state.settings.message_origin().is_some());
-        if self.cluster_version() < crate::ORIGIN_PROTOCOL && changes.iter().any(names_origin) {
+        let mut stored = changes.iter().flat_map(|change| &change.after);
+        if stored.any(|item| item.protocol() > self.cluster_version()) {
             return done(Err(ChangeError::OlderNode));
         }
         let bounds = Bounds {
@@ -162,7 +182,7 @@ impl Registry {
         Some(Item::Tenant(self.state(id.owner)))
     }
 
-    /// Up to `limit` users, keys or placement rules with their names: those of the owner and kind of `after` whose names
+    /// Up to `limit` items with their names: those of the owner and kind of `after` whose names
     /// follow its name. An empty name starts the list.
     pub fn list(&self, after: &Target, limit: usize) -> Vec<(String, Item)> {
         (self.id(after)).map_or_else(Vec::new, |after| self.items.page(&after, limit))
@@ -190,8 +210,19 @@ impl Registry {
 
     /// Whether the tenant's setting `MessageOrigin` is on. A change increases [`Self::settings_version`].
     pub fn records_origin(&self, tenant: TenantNumber) -> bool {
-        let state = self.tenants.state(tenant);
-        state.is_some_and(|state| state.settings.message_origin() == Some(true))
+        self.tenants
+            .in_force(tenant)
+            .is_some_and(|it| it.settings.message_origin() == Some(true))
+    }
+
+    /// The plan of a tenant with this state; an empty one if there is not even a default plan.
+    pub fn plan_of(&self, state: &TenantState) -> Arc<Plan> {
+        self.tenants.plan_of(state)
+    }
+
+    /// The number of a tenant's items of one kind.
+    pub fn count(&self, tenant: TenantNumber, kind: Kind) -> u64 {
+        self.items.count(tenant, kind)
     }
 
     /// The settings that a tenant has where the registry sets none.
@@ -220,9 +251,9 @@ impl Registry {
         self.tenants.versions.statuses.load(Ordering::Acquire)
     }
 
-    /// The limits of a tenant's quotas. Takes no lock, and allocates only if the tenant has limits.
+    /// The limits of a tenant and its plan. Takes no lock, and allocates only if the tenant has limits.
     pub fn limits(&self, tenant: TenantNumber) -> Limits {
-        (self.tenants.state(tenant)).map_or_else(Limits::default, |state| state.quotas.clone())
+        (self.tenants.in_force(tenant)).map_or_else(Limits::default, |it| it.quotas.clone())
     }
 
     /// Increases when the limits of any tenant change.
@@ -230,7 +261,7 @@ impl Registry {
         self.tenants.versions.quotas.load(Ordering::Acquire)
     }
 
-    /// Tells `watcher` of all users, keys and placement rules, and from then on of their changes. There is one watcher.
+    /// Tells `watcher` of all items but tenants, and from then on of their changes. There is one watcher.
     pub fn watch(&self, watcher: Watcher) {
         self.items.watch(watcher);
     }
@@ -250,6 +281,10 @@ impl Registry {
 fn refused(target: Target, why: Refusal, bounds: Bounds) -> ChangeError {
     match why {
         Refusal::Conflict => ChangeError::Conflict(target),
+        Refusal::Taken => ChangeError::Taken(target),
+        Refusal::Quota => (target.kind.quota()).map_or(ChangeError::Damaged, |quota| {
+            ChangeError::Quota(target, quota)
+        }),
         Refusal::NoTenant => ChangeError::NoTenant(target),
         Refusal::TooManyTenants => ChangeError::TooManyTenants {
             target,

@@ -186,7 +186,8 @@ mod tests {
         parts.prop_map(|(tenant, name, item, [was, is])| Change {
             target: match item.kind() {
                 Kind::Tenant => Target::tenant(&tenant),
-                Kind::Placement => Target::new(None, Kind::Placement, &name),
+                Kind::Chain => Target::new(Some(&tenant), Kind::Chain, ""),
+                kind @ (Kind::Placement | Kind::Plan) => Target::new(None, kind, &name),
                 kind => Target::new(Some(&tenant), kind, &name),
             },
             before: was.then(|| item.clone()),

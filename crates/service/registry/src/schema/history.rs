@@ -64,6 +64,18 @@ pub(crate) fn size_key(owner: TenantNumber) -> Bytes {
     [&[super::SIZE][..], &owner.key()].concat().into()
 }
 
+/// The key of the number of an owner's items of one kind, in the same format.
+pub(crate) fn count_key(owner: TenantNumber, kind: crate::Kind) -> Bytes {
+    [&[super::COUNT][..], &owner.key(), &[kind as u8]]
+        .concat()
+        .into()
+}
+
+/// The key of the number of the tenant that has a host name, in the same format.
+pub(crate) fn host_key(name: &str) -> Bytes {
+    [&[super::HOST][..], name.as_bytes()].concat().into()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -1,13 +1,18 @@
 //! The row of a declared item. Its key begins with the number of its tenant, so that the rows of a deleted tenant
 //! never belong to a later one of the same name.
 
+use std::collections::BTreeMap;
+
 use bifrust_model::record::{self, RecordError};
 use bifrust_model::{TenantName, TenantNumber};
 use bytes::Bytes;
 use serde_json::Value;
 
 use crate::overrides::SettingValue;
-use crate::{ApiKey, Item, Kind, Overrides, Placement, Quota, Role, TenantState, User, Weight};
+use crate::{
+    Adjustable, ApiKey, Item, Kind, Limits, Object, Overrides, Placement, Plan, Quota, Role,
+    TenantState, User, Weight,
+};
 
 const VERSION: u8 = 1;
 
@@ -59,8 +64,7 @@ pub(crate) fn prefix(owner: TenantNumber) -> Vec<u8> {
 }
 
 pub(super) fn kind(number: u32) -> Result<Kind, RecordError> {
-    let mut kinds = [Kind::Tenant, Kind::User, Kind::Key, Kind::Placement].into_iter();
-    (kinds.find(|kind| *kind as u32 == number)).ok_or(RecordError::Invalid("item kind"))
+    (Kind::all().find(|kind| *kind as u32 == number)).ok_or(RecordError::Invalid("item kind"))
 }
 
 /// The value of a row.
@@ -113,6 +117,46 @@ pub(super) struct ItemRecord {
     /// Missing for the default.
     #[prost(uint64, optional, tag = "13")]
     weight: Option<u64>,
+    #[prost(string, optional, tag = "14")]
+    plan: Option<String>,
+    #[prost(message, repeated, tag = "15")]
+    chosen: Vec<Named>,
+    #[prost(btree_map = "string, string", tag = "16")]
+    labels: BTreeMap<String, String>,
+    #[prost(message, repeated, tag = "17")]
+    adjustable: Vec<AdjustableRecord>,
+    #[prost(string, tag = "18")]
+    json: String,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct AdjustableRecord {
+    #[prost(string, tag = "1")]
+    name: String,
+    /// The lowest and the highest value, or nothing.
+    #[prost(uint64, repeated, tag = "2")]
+    bounds: Vec<u64>,
+}
+
+impl AdjustableRecord {
+    fn of((name, adjustable): (&String, &Adjustable)) -> Self {
+        let bounds = match *adjustable {
+            Adjustable::Freely => Vec::new(),
+            Adjustable::Between(min, max) => vec![min, max],
+        };
+        Self {
+            name: name.clone(),
+            bounds,
+        }
+    }
+
+    fn read(self) -> Result<(String, Adjustable), RecordError> {
+        match self.bounds[..] {
+            [] => Ok((self.name, Adjustable::Freely)),
+            [min, max] => Ok((self.name, Adjustable::Between(min, max))),
+            _ => Err(RecordError::Invalid("bounds of a setting")),
+        }
+    }
 }
 
 /// A setting or quota. Its value is the switch or the word if there is one, else the number.
@@ -177,13 +221,18 @@ impl From<&Item> for ItemRecord {
                 record.is_suspended = state.is_suspended;
                 record.weight =
                     (state.weight != Weight::default()).then(|| state.weight.get().into());
-                let settings = state.settings.values();
-                record.settings = settings.map(|(name, value)| named(name, value)).collect();
-                let quota = |(quota, limit): (Quota, u64)| {
-                    named(quota.name(), &SettingValue::Number(limit))
-                };
-                record.quotas = state.quotas.iter().map(quota).collect();
+                record.settings = named_settings(&state.settings);
+                record.quotas = named_limits(&state.quotas);
+                record.plan = state.plan.clone();
+                record.chosen = named_settings(&state.chosen);
+                record.labels = state.labels.clone();
             }
+            Item::Plan(plan) => {
+                record.settings = named_settings(&plan.settings);
+                record.quotas = named_limits(&plan.quotas);
+                record.adjustable = plan.adjustable.iter().map(AdjustableRecord::of).collect();
+            }
+            Item::Object(object) => record.json = object.json.to_string(),
             Item::User(user) => {
                 record.password_hash = user.password_hash.clone();
                 record.scram = user.scram.clone();
@@ -200,6 +249,20 @@ impl From<&Item> for ItemRecord {
         }
         record
     }
+}
+
+fn named_settings(settings: &Overrides) -> Vec<Named> {
+    settings
+        .values()
+        .map(|(name, value)| named(name, value))
+        .collect()
+}
+
+fn named_limits(limits: &Limits) -> Vec<Named> {
+    limits
+        .iter()
+        .map(|(quota, limit)| named(quota.name(), &SettingValue::Number(limit)))
+        .collect()
 }
 
 fn named(name: &str, value: &SettingValue) -> Named {
@@ -226,6 +289,24 @@ impl TryFrom<ItemRecord> for Item {
                 is_suspended: record.is_suspended,
                 settings: settings(record.settings)?,
                 quotas: (record.quotas.iter().map(quota)).collect::<Result<_, _>>()?,
+                plan: record.plan,
+                chosen: settings(record.chosen)?,
+                labels: record.labels,
+            }),
+            Kind::Plan => Self::Plan(Plan {
+                settings: settings(record.settings)?,
+                quotas: (record.quotas.iter().map(quota)).collect::<Result<_, _>>()?,
+                adjustable: (record.adjustable.into_iter().map(AdjustableRecord::read))
+                    .collect::<Result<_, _>>()?,
+            }),
+            kind @ (Kind::Host
+            | Kind::Authority
+            | Kind::Method
+            | Kind::Chain
+            | Kind::Sink
+            | Kind::Ban) => Self::Object(Object {
+                kind,
+                json: record.json.into(),
             }),
             Kind::User => Self::User(User {
                 password_hash: record.password_hash,
@@ -283,20 +364,28 @@ pub(super) mod tests {
             0..4,
         );
         let quotas = prop::collection::vec((prop::sample::select(Quota::ALL), any::<u64>()), 0..3);
-        (any::<bool>(), settings, quotas, 1..=3u64).prop_map(
-            |(is_suspended, values, quotas, weight)| {
+        (
+            any::<bool>(),
+            settings,
+            quotas,
+            1..=3u64,
+            prop::option::of("[a-z]{1,3}"),
+        )
+            .prop_map(|(is_suspended, values, quotas, weight, plan)| {
                 let mut settings = Overrides::default();
                 for (name, value) in values {
                     settings.set(name, &value).unwrap();
                 }
                 TenantState {
                     is_suspended,
+                    chosen: settings.clone(),
+                    labels: plan.iter().map(|it| (it.clone(), it.repeat(2))).collect(),
+                    plan,
                     settings,
                     quotas: quotas.into_iter().collect(),
                     weight: Weight::new(weight).unwrap(),
                 }
-            },
-        )
+            })
     }
 
     pub(crate) fn items() -> impl Strategy<Value = Item> {
@@ -306,6 +395,21 @@ pub(super) mod tests {
         let key = (any::<[u8; 32]>(), 0..ROLES.len(), any::<Option<u64>>());
         prop_oneof![
             states().prop_map(Item::Tenant),
+            (states(), any::<Option<(u64, u64)>>()).prop_map(|(state, bounds)| {
+                let bounds =
+                    bounds.map_or(Adjustable::Freely, |it| Adjustable::Between(it.0, it.1));
+                Item::Plan(Plan {
+                    settings: state.settings,
+                    quotas: state.quotas,
+                    adjustable: [("MaxInflight".to_owned(), bounds)].into(),
+                })
+            }),
+            (prop::sample::select(&Kind::OBJECTS[..]), ".{0,9}").prop_map(|(kind, json)| {
+                Item::Object(Object {
+                    kind,
+                    json: json.into(),
+                })
+            }),
             user.prop_map(
                 |(password_hash, scram, publish, subscribe)| Item::User(User {
                     password_hash,

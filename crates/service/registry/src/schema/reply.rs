@@ -27,13 +27,15 @@ const DONE: u32 = 4;
 const MORE: u32 = 5;
 const REFUSED: u32 = 6;
 
-const REFUSALS: [Refusal; 6] = [
+const REFUSALS: [Refusal; 8] = [
     Refusal::Conflict,
     Refusal::NoTenant,
     Refusal::TooManyTenants,
     Refusal::TooManyDeletions,
     Refusal::TenantFull,
     Refusal::RegistryFull,
+    Refusal::Quota,
+    Refusal::Taken,
 ];
 
 impl Wire for Reply {

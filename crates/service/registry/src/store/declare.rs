@@ -1,5 +1,7 @@
 //! Applies declared changes, and records each in the history that the nodes follow.
 
+mod admission;
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -98,10 +100,15 @@ impl<'a, 'b> Draft<'a, 'b> {
         let (first, end) = (Bound::Excluded(&first[..]), end.as_ref().map(Vec::as_slice));
         let owned = self.rows.range(REGISTRY, first, end, Direction::Forward);
         // The history leaves these out: the nodes dropped them when they saw the deletion.
-        for (key, _) in owned.take(REMOVED_MAX) {
-            self.writes.insert(Bytes::copy_from_slice(&key), None);
+        let keys: Vec<_> = owned
+            .take(REMOVED_MAX)
+            .map(|(key, _)| Bytes::copy_from_slice(&key))
+            .collect();
+        for key in &keys {
+            self.release_host(&Id::of_key(key)?)?;
+            self.writes.insert(key.clone(), None);
         }
-        if self.writes.len() == REMOVED_MAX {
+        if keys.len() == REMOVED_MAX {
             self.commit();
             return Ok(Reply::More);
         }
@@ -109,6 +116,7 @@ impl<'a, 'b> Draft<'a, 'b> {
         self.head.bytes = self.head.bytes.saturating_sub(self.counter(&size)?);
         self.head.unfinished = self.head.unfinished.saturating_sub(1);
         self.writes.insert(size, None);
+        self.remove_counts(number);
         self.write(&id, None);
         self.commit();
         Ok(Reply::Done)
@@ -178,7 +186,7 @@ impl<'a, 'b> Draft<'a, 'b> {
         Ok(None)
     }
 
-    /// Changes a user, key or placement rule. Only growth is refused, so that an operator can always make room.
+    /// Changes any item but a tenant. Only growth is refused, so that an operator can always make room.
     fn change_owned(
         &mut self,
         id: &Id,
@@ -190,6 +198,15 @@ impl<'a, 'b> Draft<'a, 'b> {
             (value.as_ref()).map_or(0, |value| (key.len() + value.len() + ITEM_OVERHEAD) as u64)
         };
         let (old, new) = (size(&self.get(&key)), size(&value));
+        match (old, new) {
+            (0, _) => {
+                if let Some(refusal) = self.admit(id)? {
+                    return Ok(Some(refusal));
+                }
+            }
+            (_, 0) => self.release(id)?,
+            _ => {}
+        }
         let size_key = history::size_key(id.owner);
         let of_owner = (self.counter(&size_key)? + new).saturating_sub(old);
         self.head.bytes = (self.head.bytes + new).saturating_sub(old);

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bifrust_objects::{SECRET_FIELDS, stored_fields};
 use bifrust_registry::{Change, Item, Kind};
 use serde_json::{Value, json};
 
 use crate::declared::fields::{Time, Weight};
-use crate::types::{Difference, FieldDifference, Role};
+use crate::types::{Difference, FieldDifference, PlanFields, Role};
 
 /// The fields whose values are not shown.
 const HIDDEN: [&str; 3] = ["password_hash", "scram", "secret_sha256"];
@@ -17,7 +18,12 @@ pub(super) fn difference_of(change: &Change) -> Difference {
     let names: BTreeSet<_> = before.keys().chain(after.keys()).collect();
     let differing = (names.into_iter()).filter(|name| before.get(*name) != after.get(*name));
     let shown = |name: &str, value: Option<&Value>| match value {
-        Some(_) if HIDDEN.contains(&name) => "(hidden)".into(),
+        Some(_) if HIDDEN.contains(&name) || SECRET_FIELDS.contains(&name) => {
+            bifrust_objects::HIDDEN.into()
+        }
+        Some(Value::String(text)) if text.contains("-----BEGIN") => {
+            format!("({} bytes of PEM)", text.len()).into()
+        }
         value => value.cloned().unwrap_or_default(),
     };
     let fields = differing.map(|name| FieldDifference {
@@ -33,13 +39,7 @@ pub(super) fn difference_of(change: &Change) -> Difference {
             _ => "change",
         }
         .to_owned(),
-        kind: match target.kind {
-            Kind::Tenant => "tenant",
-            Kind::User => "user",
-            Kind::Key => "key",
-            Kind::Placement => "placement",
-        }
-        .to_owned(),
+        kind: target.kind.name().to_owned(),
         name: match &tenant {
             Some(tenant) if target.kind == Kind::Tenant => tenant.clone(),
             _ => target.name.clone(),
@@ -62,6 +62,13 @@ fn fields(item: Option<&Item>) -> BTreeMap<String, Value> {
         Some(Item::Tenant(state)) => {
             add("suspended", state.is_suspended.then_some(true).into());
             add("weight", json!(Weight::of(state)));
+            add("plan", json!(state.plan));
+            for (name, text) in &state.labels {
+                add(&format!("labels.{name}"), json!(text));
+            }
+            for (name, value) in state.chosen.iter() {
+                add(&format!("chosen_settings.{name}"), value);
+            }
             for (name, value) in state.settings.iter() {
                 add(&format!("settings.{name}"), value);
             }
@@ -79,6 +86,20 @@ fn fields(item: Option<&Item>) -> BTreeMap<String, Value> {
             add("role", json!(Role::from(key.role)));
             add("secret_sha256", json!(key.hash));
             add("expires_at", json!(key.expires_at.map(Time)));
+        }
+        Some(Item::Object(object)) => stored_fields(object)
+            .into_iter()
+            .for_each(|(name, value)| add(&name, value)),
+        Some(Item::Plan(plan)) => {
+            for (table, entries) in json!(PlanFields::of(plan))
+                .as_object()
+                .into_iter()
+                .flatten()
+            {
+                for (name, value) in entries.as_object().into_iter().flatten() {
+                    add(&format!("{table}.{name}"), value.clone());
+                }
+            }
         }
         Some(Item::Placement(rule)) => add("roles", json!(rule.roles)),
     }

@@ -1,20 +1,29 @@
 //! The document of the declared state, in TOML or JSON.
 
 use bifrust_model::TenantName;
+use bifrust_objects::fields::{
+    AuthorityFields, BanFields, ChainFields, HostFields, MethodFields, SinkFields,
+};
+use bifrust_objects::{Fields, shown_fields};
 use bifrust_providers::{decode_text, explain_lookalike};
-use bifrust_registry::{Item, Registry, Target};
+use bifrust_registry::{Item, Kind, Registry, Target};
 use serde::{Deserialize, Serialize};
 use toml::de::DeTable;
 use utoipa::ToSchema;
 
 use crate::declared::fields::{
-    KeyHash, KeyName, NodeName, NodeRole, PasswordHash, Quotas, Rule, Scram, Settings, Table,
-    Tenant, Time, UserName, Weight,
+    KeyHash, KeyName, Labels, NodeName, NodeRole, PasswordHash, PlanName, Quotas, Rule, Scram,
+    Settings, Table, Tenant, Time, UserName, Weight,
 };
-use crate::types::Role;
+use crate::types::{PlanFields, Role};
 use crate::v1::placement::{self, PlacementRoles};
+use crate::v1::plans;
 
-/// Tenants, users, API keys and placement rules. What a document leaves out stays as it is, unless it is pruned.
+/// The objects of one kind, by name.
+pub(super) type Objects = Table<String, Fields>;
+
+/// Plans, tenants, users, API keys, objects and placement rules.
+/// What a document leaves out stays as it is, unless it is pruned.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(
     default,
@@ -34,6 +43,14 @@ pub(crate) struct DeclaredState {
     #[serde(skip_serializing_if = "Table::is_empty")]
     #[schema(value_type = BTreeMap<String, PlacementRoles>)]
     pub(super) placement: Table<NodeName, PlacementRoles>,
+    /// Plans by name.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, PlanFields>)]
+    pub(super) plans: Table<PlanName, PlanFields>,
+    /// Bans for all tenants, by name.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, BanFields>)]
+    pub(super) bans: Objects,
 }
 
 /// A tenant with what it owns.
@@ -63,6 +80,41 @@ pub(super) struct DeclaredTenant {
     #[serde(skip_serializing_if = "Table::is_empty")]
     #[schema(value_type = BTreeMap<String, DeclaredKey>)]
     pub(super) keys: Table<KeyName, DeclaredKey>,
+    /// The name of its plan; `default` for the plan of all tenants without another one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "default")]
+    pub(super) plan: Option<PlanName>,
+    /// Texts by name, which the tenant can read too.
+    #[serde(default, skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, Option<String>>, example = json!({"customer": "4711"}))]
+    pub(super) labels: Labels,
+    /// The settings that its admin has chosen.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = Object)]
+    pub(super) chosen_settings: Settings,
+    /// Host names.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, HostFields>)]
+    pub(super) hosts: Objects,
+    /// Certificate authorities by name.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, AuthorityFields>)]
+    pub(super) authorities: Objects,
+    /// Authentication methods by name.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, MethodFields>)]
+    pub(super) methods: Objects,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<ChainFields>)]
+    pub(super) chain: Option<Fields>,
+    /// Event sinks by name.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, SinkFields>)]
+    pub(super) sinks: Objects,
+    /// Bans by name.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, BanFields>)]
+    pub(super) bans: Objects,
 }
 
 /// A user with its topic rules.
@@ -108,11 +160,22 @@ impl DeclaredState {
         let tenants = registry.tenants(None, usize::MAX).into_iter();
         let tenants = tenants.map(|tenant| {
             let state = registry.state(tenant.number);
+            let own = |kind| objects(registry, Some(&tenant.name), kind);
+            let chain = registry.get(&Target::new(Some(&tenant.name), Kind::Chain, ""));
             let declared = DeclaredTenant {
                 suspended: state.is_suspended.then_some(true),
                 weight: Weight::of(&state),
-                settings: Settings::of(&state),
-                quotas: Quotas::of(&state),
+                settings: Settings::of(&state.settings),
+                quotas: Quotas::of(&state.quotas),
+                plan: state.plan.clone().map(PlanName),
+                labels: Labels::of(&state),
+                chosen_settings: Settings::of(&state.chosen),
+                hosts: own(Kind::Host),
+                authorities: own(Kind::Authority),
+                methods: own(Kind::Method),
+                chain: chain.as_ref().and_then(Item::object).map(shown_fields),
+                sinks: own(Kind::Sink),
+                bans: own(Kind::Ban),
                 users: users(registry, &tenant.name),
                 keys: keys(registry, Some(&tenant.name)),
             };
@@ -126,12 +189,25 @@ impl DeclaredState {
             let roles = rule.roles.into_iter().map(NodeRole).collect();
             Some((NodeName(node), PlacementRoles { roles }))
         });
+        let plans = registry.list(&Target::plan(""), usize::MAX).into_iter();
         Self {
+            plans: plans
+                .map(|(name, item)| (PlanName(name), PlanFields::of(&plans::stored(Some(&item)))))
+                .collect(),
+            bans: objects(registry, None, Kind::Ban),
             tenants: tenants.collect(),
             keys: keys(registry, None),
             placement: rules.collect(),
         }
     }
+}
+
+fn objects(registry: &Registry, owner: Option<&TenantName>, kind: Kind) -> Objects {
+    let all = registry
+        .list(&Target::new(owner, kind, ""), usize::MAX)
+        .into_iter();
+    all.filter_map(|(name, item)| Some((name, shown_fields(item.object()?))))
+        .collect()
 }
 
 fn users(registry: &Registry, tenant: &TenantName) -> Table<UserName, DeclaredUser> {

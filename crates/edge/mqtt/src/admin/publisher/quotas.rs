@@ -31,6 +31,7 @@ impl Publisher<'_> {
         let weight = message.weight();
         let charges = [
             (true, Quota::TotalInboundBytesPerSecond, weight),
+            (true, Quota::TotalInboundMessagesPerSecond, 1),
             (message.retain, Quota::TotalRetainedMessagesPerSeconds, 1),
             (message.retain, Quota::TotalRetainedBytesPerSecond, weight),
             (

@@ -133,6 +133,7 @@ impl Handshake<'_> {
         }
         self.client().subscribing().review()?;
         self.check_tenant_status()?;
+        self.check_bans()?;
         self.check_expiry()?;
         self.client().resume(Pause::Connect);
         self.client().mark_dirty();

@@ -22,6 +22,10 @@ impl Publishing<'_> {
             || self
                 .cx
                 .usage_counters
+                .limits_messages(self.connection.counter)
+            || self
+                .cx
+                .usage_counters
                 .limits_copies(self.connection.counter)
         {
             return false;

@@ -1,4 +1,4 @@
-//! The quotas on the copies of a publish.
+//! The quotas on a publish and its copies.
 
 use std::sync::Arc;
 
@@ -12,6 +12,18 @@ use crate::mailbox::{Completion, PublishStep};
 use crate::session::inbound::Stage;
 
 impl Publishing<'_> {
+    #[inline]
+    pub(super) fn charge_publish(&mut self) {
+        if self
+            .cx
+            .usage_counters
+            .limits_messages(self.connection.counter)
+        {
+            self.client()
+                .charge(Quota::TotalInboundMessagesPerSecond, 1);
+        }
+    }
+
     /// Charges a retained message that a client publishes.
     #[cold]
     pub(super) fn charge_retained(&mut self, message: &Message) {

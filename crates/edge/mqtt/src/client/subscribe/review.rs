@@ -34,6 +34,9 @@ impl Subscribing<'_> {
             None if before == version => Review::Same,
             None => auth.review(&session.client, before),
         };
+        if let (Review::NewRules, Some(last_topic)) = (&review, &mut session.last_topic) {
+            last_topic.access = (0, 0);
+        }
         match review {
             Review::Same => Ok(0),
             Review::NewRules if session.persistent.is_some() => {
@@ -52,7 +55,11 @@ impl Subscribing<'_> {
             Review::Revoked => Err(Ending::of(
                 EventKind::NotAuthorizedClient,
                 ReasonCode::NOT_AUTHORIZED,
-                "the user is gone or has another password",
+                if session.grant().is_some() {
+                    "the credentials are no longer accepted"
+                } else {
+                    "the user is gone or has another password"
+                },
             )),
         }
     }

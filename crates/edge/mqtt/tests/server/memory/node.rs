@@ -111,6 +111,7 @@ impl Node {
         let services = Services {
             auth: provider.clone(),
             acls: None,
+            bans: None,
             balancer: Arc::new(NoRedirect),
             quotas: Arc::new(Unlimited),
             usage: Usage::new(registry.clone(), &NoMeters),

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use bifrust_model::{ClientId, TenantName};
 use serde_json::{Map, Value};
 
-use super::JwtConfig;
+use super::TokenRules;
 use crate::methods::{Identity, Rules, unix_time, user_name};
 
 /// The claim in which tokens for EMQX have their rules. The issuer of such a token means to restrict it.
@@ -18,8 +18,8 @@ pub(super) type Claims = Map<String, Value>;
 /// The names of the claims that describe a client.
 #[derive(Clone, Debug)]
 pub struct ClaimNames {
-    /// Its tenant.
-    pub tenant: String,
+    /// Its tenant; `None` for a method that belongs to one tenant.
+    pub tenant: Option<String>,
     /// Its user.
     pub user: String,
     /// Its client identifier.
@@ -53,6 +53,14 @@ struct Notice {
 }
 
 impl Notices {
+    /// For the method of a tenant, which must not write to the operator's log.
+    pub(super) fn none() -> Self {
+        let notices = Self::of_method("");
+        notices.publish.is_logged.call_once(|| {});
+        notices.subscribe.is_logged.call_once(|| {});
+        notices
+    }
+
     pub(super) fn of_method(name: &str) -> Self {
         let [publish, subscribe] = ["publish", "subscribe"].map(|direction| Notice {
             method: name.to_owned(),
@@ -65,7 +73,7 @@ impl Notices {
 
 /// The identity in verified claims.
 pub(super) fn identity(
-    config: &JwtConfig,
+    config: &TokenRules,
     claims: &Claims,
     notices: &Notices,
 ) -> Result<Identity, String> {
@@ -90,8 +98,10 @@ pub(super) fn identity(
         .as_deref(),
     );
     Ok(Identity {
-        tenant: claim(claims, &names.tenant, |value| {
-            TenantName::new(&text(value)?).map_err(|error| error.to_string())
+        tenant: names.tenant.as_ref().map_or(Ok(None), |name| {
+            claim(claims, name, |value| {
+                TenantName::new(&text(value)?).map_err(|error| error.to_string())
+            })
         })?,
         user: claim(claims, &names.user, |value| user_name(&text(value)?))?,
         client_id: claim(claims, &names.client_id, |value| {

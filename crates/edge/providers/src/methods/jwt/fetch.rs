@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use bifrust_http_client::{Client, Config, Location};
+use bifrust_http_client::{Client, Config, Location, Response};
 use serde::Deserialize;
 
 use super::keys::{self, Found};
@@ -11,7 +11,7 @@ use crate::decode_text;
 use crate::methods::{INPUT_BYTES_MAX, short};
 
 /// What follows an issuer's URL in that of its metadata.
-const METADATA: &str = "/.well-known/openid-configuration";
+pub(super) const METADATA: &str = "/.well-known/openid-configuration";
 
 /// Where a JWKS is.
 #[derive(Clone, Debug)]
@@ -54,7 +54,7 @@ impl Fetcher {
         let config = Config {
             url: match &url {
                 KeyUrl::Direct(url) => url.clone(),
-                KeyUrl::OfIssuer(issuer) => format!("{}{METADATA}", issuer.trim_end_matches('/')),
+                KeyUrl::OfIssuer(issuer) => metadata_url(issuer),
             },
             ca_file,
             headers: Vec::new(),
@@ -112,21 +112,7 @@ impl Discovery {
         if self.done.is_some_and(|done| done.elapsed() < self.interval) {
             return Ok(());
         }
-        let Metadata {
-            issuer,
-            jwks_uri: url,
-        } = serde_json::from_str(&get(&self.client)?)
-            .map_err(|error| format!("it is no OpenID metadata: {}", short(&error.to_string())))?;
-        if issuer != self.issuer {
-            return Err(format!(
-                "it is for the issuer {:?}; the key issuer must have exactly that text",
-                short(&issuer)
-            ));
-        }
-        let has_tls = |url| Location::of_http(url).is_ok_and(|it| it.has_tls);
-        if has_tls(&self.issuer) && !has_tls(&url) {
-            return Err("its jwks_uri does not begin with https://".to_owned());
-        }
+        let url = jwks_url(&self.issuer, &get(&self.client)?)?;
         if keys.as_ref().is_none_or(|(known, _)| *known != url) {
             let client = Client::new(&Config {
                 url: url.clone(),
@@ -140,10 +126,38 @@ impl Discovery {
 }
 
 fn get(client: &Client) -> Result<String, String> {
-    let response = client.get().map_err(|error| error.to_string())?;
+    text_of(client.get().map_err(|error| error.to_string())?)
+}
+
+pub(super) fn text_of(response: Response) -> Result<String, String> {
     if response.status != 200 {
         let status = response.status;
         return Err(format!("the response has the status {status}, not 200"));
     }
     decode_text(response.body).map_err(|_| "the response is no text".to_owned())
+}
+
+/// The URL of an issuer's metadata.
+pub(super) fn metadata_url(issuer: &str) -> String {
+    format!("{}{METADATA}", issuer.trim_end_matches('/'))
+}
+
+/// The URL of the keys in the metadata of the issuer `expected`.
+pub(super) fn jwks_url(expected: &str, metadata: &str) -> Result<String, String> {
+    let Metadata {
+        issuer,
+        jwks_uri: url,
+    } = serde_json::from_str(metadata)
+        .map_err(|error| format!("it is no OpenID metadata: {}", short(&error.to_string())))?;
+    if issuer != expected {
+        return Err(format!(
+            "it is for the issuer {:?}; the key issuer must have exactly that text",
+            short(&issuer)
+        ));
+    }
+    let has_tls = |url| Location::of_http(url).is_ok_and(|it| it.has_tls);
+    if has_tls(expected) && !has_tls(&url) {
+        return Err("its jwks_uri does not begin with https://".to_owned());
+    }
+    Ok(url)
 }

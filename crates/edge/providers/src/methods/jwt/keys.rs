@@ -109,6 +109,21 @@ pub(super) fn of_file(bytes: Vec<u8>) -> Result<Found, String> {
     limited(found.iter().map(of_public_key).collect::<Result<_, _>>()?)
 }
 
+/// The keys in a text that is no secret; at least one.
+pub(super) fn of_public_text(text: &str) -> Result<Found, String> {
+    if text.contains("PRIVATE KEY") || text.contains("\"d\"") || text.contains("\"oct\"") {
+        return Err("it has a private key or a secret, which every viewer could read; give only public keys".to_owned());
+    }
+    let found = if text.trim().is_empty() {
+        Found::default()
+    } else {
+        of_file(text.into())?
+    };
+    Some(found)
+        .filter(|it| !it.keys.is_empty())
+        .ok_or_else(|| "it has no key".to_owned())
+}
+
 /// A public key or a certificate in Base64 without a BEGIN line, as the consoles of identity providers show them.
 fn bare_key(text: &[u8]) -> Option<PublicKey> {
     PublicKey::of_der(&decode(text)?)

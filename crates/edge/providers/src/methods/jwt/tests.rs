@@ -8,7 +8,7 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::json;
 
 use super::*;
-use crate::methods::{Identity, Secret};
+use crate::methods::Identity;
 
 const SECRET: &str = "a secret of at least thirty-two bytes";
 
@@ -31,27 +31,24 @@ fn with(claims: &str) -> Vec<u8> {
     token(&format!(r#"{{"sub":"bob","exp":1,{claims}}}"#))
 }
 
-fn config() -> JwtConfig {
-    JwtConfig {
-        keys: KeySource::Secret(Secret::Text(SECRET.to_owned())),
+fn config() -> TokenRules {
+    TokenRules {
         issuer: None,
         audience: None,
         leeway: Duration::from_secs(3600),
         required: vec!["exp".to_owned()],
         claims: ClaimNames {
-            tenant: "tenant".to_owned(),
+            tenant: Some("tenant".to_owned()),
             user: "sub".to_owned(),
             client_id: "clientid".to_owned(),
             publish: None,
             subscribe: None,
         },
         default_rules: DefaultRules::default(),
-        threads: 1,
-        queue_max: 1,
     }
 }
 
-fn accepted_by(config: &JwtConfig, keys: &[Key], token: &[u8]) -> Option<Arc<Identity>> {
+fn accepted_by(config: &TokenRules, keys: &[Key], token: &[u8]) -> Option<Arc<Identity>> {
     crypto::install();
     match verify(config, keys, token, &Notices::of_method("t")) {
         Verified::Done(Outcome::Allow(identity)) => Some(identity),
@@ -59,7 +56,7 @@ fn accepted_by(config: &JwtConfig, keys: &[Key], token: &[u8]) -> Option<Arc<Ide
     }
 }
 
-fn accepted(config: &JwtConfig, token: &[u8]) -> Option<Arc<Identity>> {
+fn accepted(config: &TokenRules, token: &[u8]) -> Option<Arc<Identity>> {
     accepted_by(config, &keys::of_secret(SECRET).unwrap().keys, token)
 }
 
@@ -115,7 +112,7 @@ fn claims_are_read_as_issuers_write_them() {
     let audience = Some("mqtt".to_owned());
     assert!(
         accepted(
-            &JwtConfig {
+            &TokenRules {
                 audience,
                 ..config()
             },

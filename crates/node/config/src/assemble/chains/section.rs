@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bifrust_providers::{
     ClaimNames, DefaultRules, HttpConfig, JwtConfig, KeySource, KeyUrl, LdapConfig, LdapEntry,
-    Location, Rules, Secret, ServerLimits,
+    Location, Rules, Secret, ServerLimits, TokenRules,
 };
 
 use crate::assemble::{Assembly, size};
@@ -57,18 +57,20 @@ impl Section<'_, '_> {
             .text_or(&self.key(method::REQUIRED_CLAIMS), || "exp".to_owned());
         Some(JwtConfig {
             keys,
-            issuer: self.text(method::ISSUER),
-            audience: self.text(method::AUDIENCE),
-            leeway: Duration::from_secs(self.number(method::LEEWAY_SECONDS)),
-            required: items(&required),
-            claims: ClaimNames {
-                tenant: self.text_or_default(method::TENANT_CLAIM),
-                user: self.text_or_default(method::USER_CLAIM),
-                client_id: self.text_or_default(method::CLIENT_ID_CLAIM),
-                publish: self.text(method::PUBLISH_CLAIM),
-                subscribe: self.text(method::SUBSCRIBE_CLAIM),
+            rules: TokenRules {
+                issuer: self.text(method::ISSUER),
+                audience: self.text(method::AUDIENCE),
+                leeway: Duration::from_secs(self.number(method::LEEWAY_SECONDS)),
+                required: items(&required),
+                claims: ClaimNames {
+                    tenant: Some(self.text_or_default(method::TENANT_CLAIM)),
+                    user: self.text_or_default(method::USER_CLAIM),
+                    client_id: self.text_or_default(method::CLIENT_ID_CLAIM),
+                    publish: self.text(method::PUBLISH_CLAIM),
+                    subscribe: self.text(method::SUBSCRIBE_CLAIM),
+                },
+                default_rules: DefaultRules { publish, subscribe },
             },
-            default_rules: DefaultRules { publish, subscribe },
             threads,
             queue_max: size(self.number(method::QUEUE)),
         })

@@ -46,6 +46,9 @@ fn a_change_is_in_effect_when_it_is_answered() {
     let mut settings = Overrides::default();
     settings.set("MaxInflight", &7.into()).unwrap();
     let state = TenantState {
+        plan: None,
+        chosen: Default::default(),
+        labels: Default::default(),
         weight: crate::Weight::new(2).unwrap(),
         is_suspended: true,
         settings,

@@ -1,21 +1,31 @@
 //! Compares a document with the registry.
 
-use std::collections::HashSet;
+mod objects;
+
+use std::collections::{HashMap, HashSet};
 
 use bifrust_model::TenantName;
-use bifrust_registry::{ApiKey, Change, Item, Kind, Registry, Target, TenantState, User};
+use bifrust_objects::Objects;
+use bifrust_registry::{
+    ApiKey, Change, DEFAULT_PLAN, Item, Kind, Plan, Quota, Registry, Target, TenantState, User,
+};
 
 use super::document::{DeclaredKey, DeclaredState, DeclaredTenant, DeclaredUser, Mistake};
-use crate::declared::fields::{KeyName, NodeName, Table, Tenant, UserName, texts};
-use crate::v1::placement;
+use crate::declared::fields::{KeyName, NodeName, PlanName, Table, Tenant, UserName, texts};
+use crate::declared::plans::check_settings;
+use crate::v1::{placement, plans};
+
+/// The URLs of changed objects. Their addresses have yet to be checked.
+pub(super) type Urls = Vec<(Target, String)>;
 
 /// The changes that make the registry as the document says. Tenants are deleted last, so that a failure on the way
 /// loses no messages.
 pub(super) fn changes(
     state: &DeclaredState,
     registry: &Registry,
+    objects: &Objects,
     prunes: bool,
-) -> Result<Vec<Change>, Mistake> {
+) -> Result<(Vec<Change>, Urls), Mistake> {
     if prunes && state.tenants.is_empty() && registry.tenant_count() > 0 {
         // That is what a command leaves behind that failed to write the file.
         let message = "the document names no tenant, so pruning would delete all of them; \
@@ -25,62 +35,130 @@ pub(super) fn changes(
             message: message.to_owned(),
         });
     }
-    let mut plan = Plan {
+    let mut comparison = Comparison {
         registry,
         prunes,
         changes: Vec::new(),
         secrets: HashSet::new(),
+        objects,
+        plans: HashMap::new(),
+        urls: Urls::new(),
     };
+    comparison.plans(state)?;
     for (name, tenant) in &state.tenants.0 {
-        plan.tenant(&name.0, tenant)?;
+        comparison.tenant(&name.0, tenant)?;
     }
-    plan.keys(None, &state.keys)?;
+    comparison.keys(None, &state.keys)?;
+    comparison.objects(None, Kind::Ban, &state.bans)?;
     for (node, roles) in &state.placement.0 {
-        plan.set(placement::target(&node.0), |_| Ok(roles.item()))?;
+        comparison.set(placement::target(&node.0), |_| Ok(roles.item()))?;
     }
     let is_named = |node: &str| state.placement.0.contains_key(&NodeName(node.to_owned()));
-    plan.prune(&placement::target(""), is_named);
+    comparison.prune(&placement::target(""), is_named);
+    comparison.prune(&Target::plan(""), |name| {
+        state.plans.0.contains_key(&PlanName(name.to_owned()))
+    });
     for tenant in registry.tenants(None, if prunes { usize::MAX } else { 0 }) {
         if !state.tenants.0.contains_key(&Tenant(tenant.name.clone())) {
-            plan.changes.push(Change {
+            comparison.changes.push(Change {
                 target: Target::tenant(&tenant.name),
                 before: Some(Item::Tenant(registry.state(tenant.number))),
                 after: None,
             });
         }
     }
-    Ok(plan.changes)
+    // A host name is given up before another tenant gets it.
+    (comparison.changes).sort_by_key(|it| it.target.kind != Kind::Host || it.after.is_some());
+    Ok((comparison.changes, comparison.urls))
 }
 
-struct Plan<'a> {
+struct Comparison<'a> {
     registry: &'a Registry,
     prunes: bool,
     changes: Vec<Change>,
     /// The hashes that the document has given to keys so far.
     secrets: HashSet<[u8; 32]>,
+    objects: &'a Objects,
+    /// The plans as they will be.
+    plans: HashMap<String, Plan>,
+    urls: Urls,
 }
 
-impl Plan<'_> {
+impl Comparison<'_> {
+    fn plans(&mut self, state: &DeclaredState) -> Result<(), Mistake> {
+        let kept = self
+            .registry
+            .list(&Target::plan(""), if self.prunes { 0 } else { usize::MAX });
+        self.plans.extend(
+            kept.into_iter()
+                .map(|(name, item)| (name, plans::stored(Some(&item)))),
+        );
+        for (name, fields) in &state.plans.0 {
+            let (target, old) = (
+                Target::plan(&name.0),
+                self.plans.remove(&name.0).unwrap_or_default(),
+            );
+            let plan = fields
+                .over(old, self.registry)
+                .map_err(|message| mistake(&target, message))?;
+            self.plans.insert(name.0.clone(), plan.clone());
+            self.set(target, |_| Ok(Item::Plan(plan)))?;
+        }
+        Ok(())
+    }
+
+    fn state(
+        &self,
+        name: &TenantName,
+        tenant: &DeclaredTenant,
+        before: Option<&Item>,
+    ) -> Result<Item, String> {
+        let mut state = match before {
+            Some(Item::Tenant(state)) if !self.prunes => state.clone(),
+            _ => TenantState::default(),
+        };
+        state.is_suspended = tenant.suspended.unwrap_or(state.is_suspended);
+        state.weight = tenant.weight.map_or(state.weight, |weight| weight.0);
+        if let Some(plan) = &tenant.plan {
+            state.plan = plan.stored();
+            if state.plan.is_some() && !self.plans.contains_key(&plan.0) {
+                return Err(format!("there is no plan {0}; add [plans.{0}]", plan.0));
+            }
+        }
+        tenant.quotas.apply(&mut state.quotas);
+        tenant.labels.apply(&mut state)?;
+        tenant.settings.apply(&mut state.settings)?;
+        tenant.chosen_settings.apply(&mut state.chosen)?;
+        let (plan, none) = (
+            self.plans
+                .get(state.plan.as_deref().unwrap_or(DEFAULT_PLAN)),
+            Plan::default(),
+        );
+        check_settings(&state, plan.unwrap_or(&none), name, self.registry)?;
+        Ok(Item::Tenant(state))
+    }
+
     fn tenant(&mut self, name: &TenantName, tenant: &DeclaredTenant) -> Result<(), Mistake> {
-        let (registry, prunes) = (self.registry, self.prunes);
-        self.set(Target::tenant(name), |before| {
-            let mut state = match before {
-                Some(Item::Tenant(state)) if !prunes => state.clone(),
-                _ => TenantState::default(),
-            };
-            state.is_suspended = tenant.suspended.unwrap_or(state.is_suspended);
-            state.weight = tenant.weight.map_or(state.weight, |weight| weight.0);
-            tenant.quotas.apply(&mut state);
-            tenant.settings.apply(&mut state, name, registry)?;
-            Ok(Item::Tenant(state))
-        })?;
+        let (before, prunes) = (self.registry.get(&Target::tenant(name)), self.prunes);
+        let after = self.state(name, tenant, before.as_ref());
+        self.replace(Target::tenant(name), before, after)?;
+        let first = self.changes.len();
         for (user, declared) in &tenant.users.0 {
             let target = Target::user(name, &user.0);
             self.set(target, |before| declared.item(before, prunes))?;
         }
         let is_named = |user: &str| tenant.users.0.contains_key(&UserName(user.to_owned()));
         self.prune(&Target::user(name, ""), is_named);
-        self.keys(Some(name), &tenant.keys)
+        if self.registry.known(name).is_some_and(|it| {
+            self.registry
+                .limits(it.number)
+                .get(Quota::TotalUsers)
+                .is_some()
+        }) {
+            self.changes[first..].sort_by_key(|it| it.after.is_some()); // Removals make room.
+        }
+        self.keys(Some(name), &tenant.keys)?;
+        self.objects_of(name, tenant)
     }
 
     fn keys(
@@ -110,7 +188,17 @@ impl Plan<'_> {
         after: impl FnOnce(Option<&Item>) -> Result<Item, String>,
     ) -> Result<(), Mistake> {
         let before = self.registry.get(&target);
-        let after = after(before.as_ref()).map_err(|message| mistake(&target, message))?;
+        let after = after(before.as_ref());
+        self.replace(target, before, after)
+    }
+
+    fn replace(
+        &mut self,
+        target: Target,
+        before: Option<Item>,
+        after: Result<Item, String>,
+    ) -> Result<(), Mistake> {
+        let after = after.map_err(|message| mistake(&target, message))?;
         let change = Change {
             target,
             before,
@@ -180,16 +268,15 @@ impl DeclaredKey {
     }
 }
 
-fn mistake(target: &Target, message: String) -> Mistake {
+pub(super) fn mistake(target: &Target, message: String) -> Mistake {
     let tenant = target.tenant.iter();
     let owner = tenant.flat_map(|tenant| ["tenants", tenant.as_str()]);
-    let table = match target.kind {
-        Kind::Tenant => None,
-        Kind::User => Some("users"),
-        Kind::Key => Some("keys"),
-        Kind::Placement => Some("placement"),
-    };
+    let table = (target.kind != Kind::Tenant).then(|| target.kind.table());
     let own = table.into_iter().flat_map(|table| [table, &target.name]);
-    let path = owner.chain(own).map(str::to_owned).collect();
+    let path = owner
+        .chain(own)
+        .filter(|it| !it.is_empty())
+        .map(str::to_owned)
+        .collect();
     Mistake { path, message }
 }

@@ -1,16 +1,22 @@
 //! The types by which sinks choose events: the kinds of events, and the activities of clients.
 
 use bifrust_model::EventKind;
-use bifrust_mqtt::Activity;
 use bifrust_plugin_api::EventSet;
+
+use crate::exports::Activity;
 
 /// The value of the field `type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EventType {
+pub enum EventType {
+    /// An event of this kind.
     Kind(EventKind),
+    /// [`Activity::Refused`].
     Refused,
+    /// [`Activity::Disconnected`].
     Disconnected,
+    /// [`Activity::Subscribed`].
     Subscribed,
+    /// [`Activity::Unsubscribed`].
     Unsubscribed,
 }
 
@@ -25,7 +31,7 @@ const DEFAULT: [EventType; 6] = [
 ];
 
 /// The kinds that say that a message did not reach a receiver.
-pub(crate) const DROPS: [EventKind; 12] = [
+pub const DROPS: [EventKind; 12] = [
     EventKind::Qos0Dropped,
     EventKind::Qos1Dropped,
     EventKind::Qos2Dropped,
@@ -55,7 +61,8 @@ impl EventType {
             .chain(activities)
     }
 
-    pub(crate) fn of(activity: Activity<'_>) -> Self {
+    /// The type of an activity.
+    pub fn of(activity: Activity<'_>) -> Self {
         match activity {
             Activity::Refused { .. } => Self::Refused,
             Activity::Connected => Self::Kind(EventKind::ClientConnected),
@@ -65,7 +72,8 @@ impl EventType {
         }
     }
 
-    pub(crate) fn name(self) -> &'static str {
+    /// Its name in events and in lists of types.
+    pub fn name(self) -> &'static str {
         match self {
             Self::Kind(kind) => kind.name(),
             Self::Refused => "CLIENT_REFUSED",
@@ -79,7 +87,8 @@ impl EventType {
 /// A set of event types.
 #[derive(Clone, Debug, Default)]
 pub struct EventTypes {
-    pub(crate) kinds: EventSet,
+    /// The kinds of events in it.
+    pub kinds: EventSet,
     activities: Vec<EventType>,
 }
 
@@ -108,12 +117,31 @@ impl EventTypes {
         for one in types {
             match one {
                 EventType::Kind(kind) => self.kinds = self.kinds.with(kind),
+                activity if self.activities.contains(&activity) => {}
                 activity => self.activities.push(activity),
             }
         }
     }
 
-    pub(crate) fn contains(&self, one: EventType) -> bool {
+    /// The types that tenants can choose. None occurs for a message that is delivered: a node makes the events of these
+    /// types for all tenants.
+    pub fn of_tenants() -> Self {
+        let mut types = Self::default();
+        types.add(DEFAULT);
+        types.add(DROPS.map(EventType::Kind));
+        types.add(
+            [EventKind::PubActionDisallow, EventKind::OutOfTenantResource].map(EventType::Kind),
+        );
+        types
+    }
+
+    /// The types in the set.
+    pub fn iter(&self) -> impl Iterator<Item = EventType> {
+        EventType::all().filter(|one| self.contains(*one))
+    }
+
+    /// Whether the set has this type.
+    pub fn contains(&self, one: EventType) -> bool {
         match one {
             EventType::Kind(kind) => self.kinds.contains(kind),
             activity => self.activities.contains(&activity),

@@ -1,0 +1,60 @@
+//! The objects of tenants, and their way back from a backup.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use utoipa::ToSchema;
+
+/// A host, authority, method, chain, sink or ban. Its figures are those of the nodes that answer, since each started.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct TenantObject {
+    /// Empty for a chain.
+    pub name: String,
+    /// The fields that are set. A secret is shown as `(hidden)`.
+    #[schema(value_type = Object)]
+    pub fields: Map<String, Value>,
+    /// What its certificates say: `expires_at`; for an authority also `subject`, the number `revoked`, and the issuers of
+    /// its lists in `revoked_by`.
+    #[schema(value_type = Object)]
+    pub facts: Value,
+    /// Why at least one node cannot use it.
+    pub problem: Option<String>,
+    /// Accepted clients, or sent events.
+    pub succeeded: u64,
+    /// Clients that were refused or could not be checked, or dropped events.
+    pub failed: u64,
+    /// Why the last client was refused, or the last request failed.
+    pub last_error: Option<String>,
+    #[schema(format = DateTime)]
+    pub last_error_at: Option<String>,
+}
+
+/// What the proof of an authority must say.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct ProofName {
+    /// The common name of the certificate that the authority has to sign.
+    pub common_name: String,
+}
+
+/// Rows of the registry from a backup.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RegistryRows {
+    pub rows: Vec<RegistryRow>,
+}
+
+/// A row in Base64.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RegistryRow {
+    pub key: String,
+    pub value: String,
+}
+
+/// What was restored of a tenant's plan, state, users, keys and objects.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+pub struct RestoredItems {
+    /// Items that are now as in the backup.
+    pub restored: u64,
+    /// Each item that was left out or has to be entered again, with the reason.
+    pub warnings: Vec<String>,
+}

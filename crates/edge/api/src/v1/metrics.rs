@@ -1,0 +1,111 @@
+//! The metrics of one tenant, for its own Prometheus.
+
+use axum::http::header;
+use axum::response::IntoResponse;
+use bifrust_model::{TenantName, TenantNumber};
+use bifrust_objects::Report;
+use bifrust_registry::{Metered, RECORDS_MAX, RecordsWanted, Registry};
+use bifrust_usage::Shown;
+use utoipa_axum::routes;
+
+use super::objects::showing::reports;
+use super::usage::{HOUR_SECONDS, number_of, read};
+use crate::broker::Broker;
+use crate::declared::fields::Time;
+use crate::extract::{OfTenant, Running};
+use crate::handler::Routes;
+use crate::metric::{Metric, Samples};
+use crate::problem::Problem;
+use crate::{text, usage};
+
+const DAY_HOURS: u32 = 24;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(get_tenant_metrics))
+}
+
+/// Scrape the metrics of a tenant
+///
+/// Any node answers for the whole cluster, in the text format of Prometheus. The counters of traffic come from metering,
+/// and begin at 0 each midnight in UTC.
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/metrics", tag = "usage", security(("key" = ["viewer"])),
+    responses((status = 200, description = "The metrics", content((String = "text/plain")))))]
+async fn get_tenant_metrics(
+    Running(broker): Running,
+    OfTenant(name): OfTenant,
+) -> Result<impl IntoResponse, Problem> {
+    let registry = &broker.services.registry;
+    let number = number_of(registry, &name)?;
+    let mut metrics = usage::of_tenants(&[Shown {
+        tenant: Some(name.clone()),
+        levels: broker.services.usage.total(number),
+        metered: metered_today(registry, number).await?,
+    }]);
+    let limits = registry.limits(number);
+    let limits = (limits.iter()).map(|(quota, limit)| {
+        (
+            vec![("quota", quota.to_string()), ("tenant", name.to_string())],
+            limit as f64,
+        )
+    });
+    metrics.push(Metric::new(
+        "bifrust_tenant_quota",
+        "The limit of a quota.",
+        Samples::Gauge(limits.collect()),
+    ));
+    metrics.extend(of_objects(&broker, &name).await);
+    Ok((
+        [(header::CONTENT_TYPE, text::MEDIA_TYPE)],
+        text::render(&metrics),
+    ))
+}
+
+async fn metered_today(registry: &Registry, tenant: TenantNumber) -> Result<Metered, Problem> {
+    let midnight = (Time::now().0 / HOUR_SECONDS) as u32 / DAY_HOURS * DAY_HOURS;
+    let wanted = RecordsWanted {
+        first: (midnight, TenantNumber(0)),
+        until: midnight + DAY_HOURS,
+        tenant: Some(tenant),
+        limit: RECORDS_MAX,
+    };
+    let mut sum = Metered::default();
+    read(registry, wanted)
+        .await?
+        .iter()
+        .for_each(|(_, used)| sum.add(&used.metered));
+    Ok(sum)
+}
+
+/// Each node has series of its own, because a sum would fall when one of them does not answer.
+async fn of_objects(broker: &Broker, tenant: &TenantName) -> [Metric; 3] {
+    let reports = reports(broker, tenant).await;
+    let samples = |value: fn(&Report) -> u64| {
+        let all = reports.iter().map(|(node, it)| {
+            let labels = vec![
+                ("kind", it.kind.clone()),
+                ("name", it.name.clone()),
+                ("node", node.to_string()),
+                ("tenant", tenant.to_string()),
+            ];
+            (labels, value(&it.report) as f64)
+        });
+        all.collect()
+    };
+    [
+        Metric::new(
+            "bifrust_tenant_object_successes",
+            "Clients that an object accepted, or events that it sent.",
+            Samples::Counter(samples(|it| it.succeeded)),
+        ),
+        Metric::new(
+            "bifrust_tenant_object_failures",
+            "Clients that an object refused or could not check, or events that it dropped.",
+            Samples::Counter(samples(|it| it.failed)),
+        ),
+        Metric::new(
+            "bifrust_tenant_object_usable",
+            "0 if the node cannot use the object.",
+            Samples::Gauge(samples(|it| it.problem.is_none().into())),
+        ),
+    ]
+}

@@ -1,0 +1,185 @@
+//! Creates, changes and deletes objects.
+
+use axum::http::StatusCode;
+use bifrust_objects::{BUILT_IN, Entered, Fields, stored_fields};
+use bifrust_registry::{CHANGES_MAX, Change, ChangeError, Item, Kind, Object, Target};
+use serde_json::Value;
+use tokio::sync::Semaphore;
+
+use super::showing;
+use crate::broker::Broker;
+use crate::caller::Caller;
+use crate::declared::fields::Time;
+use crate::declared::{self, TRIES};
+use crate::extract::Json;
+use crate::problem::Problem;
+use crate::types::TenantObject;
+
+/// One object is checked at a time, so that tenants cannot take more than one core from the connections.
+static CHECKING: Semaphore = Semaphore::const_new(1);
+
+pub(super) async fn put(
+    broker: &Broker,
+    caller: &Caller,
+    target: Target,
+    mut fields: Fields,
+) -> Result<(StatusCode, Json<TenantObject>), Problem> {
+    let registry = &broker.services.registry;
+    if target.kind != Kind::Ban {
+        broker.objects.opener().map_err(Problem::conflict)?;
+    }
+    if convert_expiry(&mut fields)
+        .map_err(Problem::invalid)?
+        .is_some_and(|at| at <= Time::now())
+    {
+        return Err(Problem::invalid("expires_at: this time has passed"));
+    }
+    for _ in 0..TRIES {
+        declared::catch_up(registry).await?;
+        (target.tenant.iter())
+            .try_for_each(|it| declared::existing(registry, &Target::tenant(it)).map(drop))?;
+        let before = registry.get(&target);
+        if target.kind == Kind::Host && before.is_none() && caller.tenant.is_some() {
+            return Err(Problem::forbidden(format!(
+                "the operator has not granted the host name {} to this tenant",
+                target.name
+            )));
+        }
+        let status = before
+            .as_ref()
+            .map_or(StatusCode::CREATED, |_| StatusCode::OK);
+        let object = enter(broker, &target, fields.clone(), before.clone()).await?;
+        caller.confirm(registry, Time::now())?;
+        let mut changes = expired_bans(broker, &target);
+        changes.push(Change {
+            target: target.clone(),
+            before,
+            after: Some(Item::Object(object.clone())),
+        });
+        match declared::commit(caller.author(), registry, changes).await {
+            Ok(()) => {
+                let shown = showing::with_reports(broker, target.clone(), &object).await;
+                // Other nodes may still report the version before this one.
+                return Ok((
+                    status,
+                    Json(TenantObject {
+                        problem: broker.objects.problem(&target),
+                        ..shown
+                    }),
+                ));
+            }
+            Err(ChangeError::Conflict(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(ChangeError::Conflict(target).into())
+}
+
+async fn enter(
+    broker: &Broker,
+    target: &Target,
+    fields: Fields,
+    before: Option<Item>,
+) -> Result<Object, Problem> {
+    let (objects, own, permit) = (
+        broker.objects.clone(),
+        target.clone(),
+        CHECKING.acquire().await,
+    );
+    let entered = tokio::task::spawn_blocking(move || {
+        objects.enter(&own, &fields, before.as_ref().and_then(Item::object), true)
+    })
+    .await;
+    drop(permit);
+    let entered = entered
+        .map_err(|error| Problem::unavailable(format!("the object was not checked: {error}")))?;
+    let Entered { object, url } = entered.map_err(Problem::invalid)?;
+    if let Some((opener, url)) = broker.objects.opener().ok().zip(url) {
+        opener
+            .check_url(target, &url)
+            .await
+            .map_err(Problem::invalid)?;
+    }
+    let exists = |name: &str| {
+        broker
+            .services
+            .registry
+            .get(&Target::new(target.tenant.as_ref(), Kind::Method, name))
+            .is_some()
+    };
+    check_chain(&object, exists).map_err(Problem::invalid)?;
+    Ok(object)
+}
+
+/// The removals of the owner's expired bans, which make room for a new one.
+fn expired_bans(broker: &Broker, new: &Target) -> Vec<Change> {
+    let limit = if new.kind == Kind::Ban {
+        CHANGES_MAX - 1
+    } else {
+        0
+    };
+    let expired = broker
+        .objects
+        .expired_bans(new.tenant.as_ref(), limit)
+        .into_iter();
+    let removals = expired.filter(|it| it != new).filter_map(|target| {
+        // It may have been renewed just now.
+        let before = broker.services.registry.get(&target)?;
+        let end = convert_expiry(&mut stored_fields(before.object()?)).ok()??;
+        (end <= Time::now()).then_some(Change {
+            target,
+            before: Some(before),
+            after: None,
+        })
+    });
+    removals.collect()
+}
+
+/// Writes the field `expires_at` in UTC, and returns it.
+pub(crate) fn convert_expiry(fields: &mut Fields) -> Result<Option<Time>, String> {
+    let Some(value) = fields.get_mut("expires_at").filter(|it| !it.is_null()) else {
+        return Ok(None);
+    };
+    let time = Time::try_from(value.take()).map_err(|why| format!("expires_at: {why}"))?;
+    *value = time.to_string().into();
+    Ok(Some(time))
+}
+
+/// Fails if the object is a chain that names a method which does not exist.
+pub(crate) fn check_chain(object: &Object, exists: impl Fn(&str) -> bool) -> Result<(), String> {
+    if object.kind != Kind::Chain {
+        return Ok(());
+    }
+    let fields = Value::from(stored_fields(object));
+    let mut names = fields["methods"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str);
+    match names.find(|name| !BUILT_IN.contains(name) && !exists(name)) {
+        Some(name) => Err(format!(
+            "methods: the tenant has no method {name:?}; create it first, or use one of {}",
+            BUILT_IN.join(", ")
+        )),
+        None => Ok(()),
+    }
+}
+
+pub(super) async fn delete(broker: &Broker, target: Target) -> Result<StatusCode, Problem> {
+    let registry = &broker.services.registry;
+    if let (Kind::Method, Some(tenant)) = (target.kind, &target.tenant) {
+        declared::catch_up(registry).await?;
+        if broker
+            .objects
+            .of(tenant)
+            .chain()
+            .is_some_and(|names| names.contains(&target.name))
+        {
+            return Err(Problem::conflict(format!(
+                "the tenant's chain names the {target}; change or delete the chain first"
+            )));
+        }
+    }
+    declared::remove(registry, target).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

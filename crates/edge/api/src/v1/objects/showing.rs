@@ -1,0 +1,129 @@
+//! Shows objects without their secrets, and with what the nodes report of them.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bifrust_model::{NodeId, TenantName};
+use bifrust_objects::{Objects, Report, shown_fields};
+use bifrust_registry::{Item, Kind, Object, Target};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::broker::Broker;
+use crate::declared;
+use crate::declared::fields::Tenant;
+use crate::nodes::{NodeRequest, Nodes};
+use crate::page::Paging;
+use crate::problem::Problem;
+use crate::types::{Page, TenantObject};
+
+/// Asks a node how the objects of a tenant fare.
+#[derive(Serialize, Deserialize)]
+struct ReadReports(Tenant);
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Reported {
+    pub(crate) kind: String,
+    pub(crate) name: String,
+    pub(crate) report: Report,
+}
+
+impl NodeRequest for ReadReports {
+    const NAME: &'static str = "objects.reports";
+    /// Short, because the answer to a change waits for it.
+    const TIMEOUT: Duration = Duration::from_millis(500);
+    type Answer = Vec<Reported>;
+}
+
+pub(crate) fn serve(nodes: &Nodes, objects: Arc<Objects>) {
+    nodes.serve(move |ReadReports(tenant)| {
+        let owned = objects.of(&tenant.0);
+        let all = Kind::OBJECTS.into_iter().flat_map(|kind| owned.all(kind));
+        ready(
+            all.map(|it| Reported {
+                kind: it.kind.name().to_owned(),
+                name: it.name.to_string(),
+                report: it.report(),
+            })
+            .collect(),
+        )
+    });
+}
+
+/// The reports of the nodes that answer.
+pub(crate) async fn reports(broker: &Broker, tenant: &TenantName) -> Vec<(NodeId, Reported)> {
+    let answers = broker
+        .nodes
+        .ask_all(&ReadReports(Tenant(tenant.clone())))
+        .await
+        .answered;
+    (answers
+        .into_iter()
+        .flat_map(|(node, all)| all.into_iter().map(move |it| (node, it))))
+    .collect()
+}
+
+async fn reports_of(
+    broker: &Broker,
+    owner: Option<&TenantName>,
+    kind: Kind,
+) -> Vec<(NodeId, Reported)> {
+    match owner {
+        Some(tenant) if kind != Kind::Ban => reports(broker, tenant).await,
+        _ => Vec::new(),
+    }
+}
+
+pub(super) async fn page(
+    broker: &Broker,
+    owner: Option<TenantName>,
+    kind: Kind,
+    paging: &Paging,
+) -> Result<Page<TenantObject>, Problem> {
+    let registry = &broker.services.registry;
+    (owner.iter())
+        .try_for_each(|it| declared::existing(registry, &Target::tenant(it)).map(drop))?;
+    let reports = reports_of(broker, owner.as_ref(), kind).await;
+    let show = |target, item: Item| Some(shown(broker, target, item.object()?, &reports));
+    declared::page(registry, kind, owner.as_ref(), paging, show)
+}
+
+pub(super) async fn one(broker: &Broker, target: Target) -> Result<TenantObject, Problem> {
+    let item = declared::find(&broker.services.registry, &target).await?;
+    let object = item.object().ok_or_else(|| declared::missing(&target))?;
+    Ok(with_reports(broker, target, object).await)
+}
+
+pub(super) async fn with_reports(broker: &Broker, target: Target, object: &Object) -> TenantObject {
+    let reports = reports_of(broker, target.tenant.as_ref(), target.kind).await;
+    shown(broker, target, object, &reports)
+}
+
+fn shown(
+    broker: &Broker,
+    Target { tenant, kind, name }: Target,
+    object: &Object,
+    reports: &[(NodeId, Reported)],
+) -> TenantObject {
+    let own = reports
+        .iter()
+        .filter(|(_, it)| it.kind == kind.name() && it.name == name);
+    let own: Vec<_> = own.map(|(_, it)| &it.report).collect();
+    let (last_error_at, last_error) = own
+        .iter()
+        .filter_map(|it| it.last_error.clone())
+        .max()
+        .unzip();
+    let facts = tenant.and_then(|it| Some(broker.objects.of(&it).find(kind, &name)?.facts()));
+    TenantObject {
+        name,
+        fields: shown_fields(object),
+        facts: facts.unwrap_or_else(|| json!({})),
+        problem: own.iter().find_map(|it| it.problem.clone()),
+        succeeded: own.iter().map(|it| it.succeeded).sum(),
+        failed: own.iter().map(|it| it.failed).sum(),
+        last_error,
+        last_error_at,
+    }
+}

@@ -1,0 +1,96 @@
+//! Compares the objects in a document with the registry.
+
+use std::collections::BTreeMap;
+
+use bifrust_model::TenantName;
+use bifrust_objects::{Fields, check_name};
+use bifrust_registry::{Change, Item, Kind, Target};
+
+use super::{Comparison, mistake};
+use crate::v1::objects::changing::{check_chain, convert_expiry};
+use crate::v1::state::document::{DeclaredTenant, Mistake, Objects};
+
+impl Comparison<'_> {
+    pub(super) fn objects_of(
+        &mut self,
+        name: &TenantName,
+        tenant: &DeclaredTenant,
+    ) -> Result<(), Mistake> {
+        let owner = Some(name);
+        self.objects(owner, Kind::Host, &tenant.hosts)?;
+        self.objects(owner, Kind::Authority, &tenant.authorities)?;
+        self.objects(owner, Kind::Method, &tenant.methods)?;
+        self.objects(owner, Kind::Sink, &tenant.sinks)?;
+        self.objects(owner, Kind::Ban, &tenant.bans)?;
+        let (target, registry, prunes) = (
+            Target::new(owner, Kind::Chain, ""),
+            self.registry,
+            self.prunes,
+        );
+        let Some(chain) = &tenant.chain else {
+            let before = registry.get(&target).filter(|_| prunes);
+            self.changes.extend(before.is_some().then_some(Change {
+                target,
+                before,
+                after: None,
+            }));
+            return Ok(());
+        };
+        self.object(target, chain.clone(), |method| {
+            tenant.methods.0.contains_key(method)
+                || !prunes
+                    && registry
+                        .get(&Target::new(owner, Kind::Method, method))
+                        .is_some()
+        })
+    }
+
+    pub(super) fn objects(
+        &mut self,
+        owner: Option<&TenantName>,
+        kind: Kind,
+        objects: &Objects,
+    ) -> Result<(), Mistake> {
+        let mut named = BTreeMap::new();
+        for (name, fields) in &objects.0 {
+            let wrong = |message| mistake(&Target::new(owner, kind, name), message);
+            if named
+                .insert(check_name(kind, name).map_err(wrong)?, fields)
+                .is_some()
+            {
+                return Err(wrong(
+                    "appears a second time in another spelling; keep only one".to_owned(),
+                ));
+            }
+        }
+        // First, because it makes room within the quota.
+        self.prune(&Target::new(owner, kind, ""), |name| {
+            named.contains_key(name)
+        });
+        (named.into_iter()).try_for_each(|(name, fields)| {
+            self.object(Target::new(owner, kind, &name), fields.clone(), |_| true)
+        })
+    }
+
+    fn object(
+        &mut self,
+        target: Target,
+        mut fields: Fields,
+        has_method: impl Fn(&str) -> bool,
+    ) -> Result<(), Mistake> {
+        let before = self.registry.get(&target);
+        let after = convert_expiry(&mut fields).and_then(|_| {
+            let entered = self.objects.enter(
+                &target,
+                &fields,
+                before.as_ref().and_then(Item::object),
+                !self.prunes,
+            )?;
+            check_chain(&entered.object, has_method)?;
+            self.urls
+                .extend(entered.url.map(|url| (target.clone(), url)));
+            Ok(Item::Object(entered.object))
+        });
+        self.replace(target, before, after)
+    }
+}

@@ -1,0 +1,241 @@
+//! Turns the fields of a request into an object for the registry, and back.
+
+use bifrust_model::TenantName;
+use bifrust_registry::{Kind, Object, Target};
+use bifrust_tls_files::without_private_keys;
+use rustls::pki_types::DnsName;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::bans::Ban;
+use crate::{BUILT_IN, Objects, Opener, authority, fields};
+
+/// The fields of an object, by name.
+pub type Fields = serde_json::Map<String, Value>;
+
+/// The fields that are stored encrypted and never shown.
+pub const SECRET_FIELDS: [&str; 3] = ["key", "secret", "token"];
+
+/// What is shown for a secret. In a request, it keeps the secret.
+pub const HIDDEN: &str = "(hidden)";
+
+/// The fields with PEM that every viewer can read. People often keep a private key in the same file.
+const PEM_FIELDS: [&str; 4] = ["certificate", "proof", "revocation_list", "ca"];
+
+/// An object that can be stored.
+pub struct Entered {
+    /// The object.
+    pub object: Object,
+    /// The URL that it sends requests to, unless the object is unchanged.
+    pub url: Option<String>,
+}
+
+/// Checks the name of an object, and returns it as it is stored.
+pub fn check_name(kind: Kind, name: &str) -> Result<String, String> {
+    match kind {
+        Kind::Chain => Ok(String::new()),
+        Kind::Host => {
+            let host = name.trim_end_matches('.').to_ascii_lowercase();
+            let is_valid = DnsName::try_from(host.as_str()).is_ok();
+            let why = "a host is a name such as mqtt.example.com, in ASCII and without a port or a wildcard";
+            is_valid.then_some(host).ok_or_else(|| why.to_owned())
+        }
+        Kind::Method if BUILT_IN.contains(&name) => {
+            Err(format!("{name} is a built-in method; choose another name"))
+        }
+        _ => match TenantName::new(name) {
+            Ok(_) => Ok(name.to_owned()),
+            Err(error) => Err(error.to_string().replacen(
+                "a tenant name",
+                &format!("a name for {}", kind.table()),
+                1,
+            )),
+        },
+    }
+}
+
+/// The fields of an object, with encrypted secrets.
+pub fn stored_fields(object: &Object) -> Fields {
+    serde_json::from_str(&object.json).unwrap_or_default()
+}
+
+/// The fields of an object, with [`HIDDEN`] for its secrets.
+pub fn shown_fields(object: &Object) -> Fields {
+    let mut fields = stored_fields(object);
+    for field in SECRET_FIELDS {
+        fields
+            .entry(field)
+            .and_modify(|value| *value = HIDDEN.into());
+    }
+    fields
+}
+
+/// Reads fields as their type. The error names the field, which serde does not do within a tagged enum.
+pub(crate) fn parse<T: DeserializeOwned>(fields: &Fields) -> Result<T, String> {
+    let only = |name: &str| {
+        let some = fields.iter().filter(|it| it.0 == name || it.0 == "kind");
+        T::deserialize(
+            some.map(|(name, value)| (name.clone(), value.clone()))
+                .collect::<Fields>(),
+        )
+        .err()
+    };
+    T::deserialize(fields).map_err(|error| {
+        let mut names = ["kind"]
+            .into_iter()
+            .chain(fields.keys().map(String::as_str));
+        let located = names.find_map(|name| Some(format!("{name}: {}", only(name)?)));
+        located.unwrap_or_else(|| error.to_string())
+    })
+}
+
+/// Runs before nulls are dropped, so that the removal of a misspelt field is an error.
+fn check_types(kind: Kind, all: &Fields) -> Result<(), String> {
+    match kind {
+        Kind::Method if !all.contains_key("kind") => {
+            Err("the field kind is missing; give jwt or http".to_owned())
+        }
+        Kind::Sink if !all.contains_key("kind") => {
+            Err("the field kind is missing; give webhook or topic".to_owned())
+        }
+        Kind::Host => parse::<fields::HostFields>(all).map(drop),
+        Kind::Authority => parse::<fields::AuthorityFields>(all).map(drop),
+        Kind::Method => parse::<fields::MethodFields>(all).map(drop),
+        Kind::Sink => parse::<fields::SinkFields>(all).map(drop),
+        _ => Ok(()),
+    }
+}
+
+impl Objects {
+    /// Checks and encrypts the object that results from a request. Null removes a field. With `keeps_others`, fields that
+    /// `given` leaves out stay, unless its field `kind` changes or the object is a ban. Takes up to some milliseconds.
+    pub fn enter(
+        &self,
+        target: &Target,
+        given: &Fields,
+        before: Option<&Object>,
+        keeps_others: bool,
+    ) -> Result<Entered, String> {
+        let old = before.map(shown_fields).unwrap_or_default();
+        let has_same_kind = given
+            .get("kind")
+            .is_none_or(|it| Some(it) == old.get("kind"));
+        let mut fields = if keeps_others && has_same_kind && target.kind != Kind::Ban {
+            old.clone()
+        } else {
+            Fields::new()
+        };
+        fields.extend(given.clone());
+        check_types(target.kind, &fields)?;
+        fields.retain(|_, value| !value.is_null());
+        let max = target.kind.bytes_max();
+        if object(target.kind, fields.clone()).json.len() > max {
+            return Err(bifrust_registry::ChangeError::TooLarge(target.clone()).to_string());
+        }
+        if target.kind == Kind::Ban {
+            Ban::open(&fields)?;
+            return Ok(Entered {
+                object: object(Kind::Ban, fields),
+                url: None,
+            });
+        }
+        let unchanged = before.filter(|_| fields == old).cloned();
+        let entered = self
+            .opener()
+            .and_then(|opener| opener.enter(target, fields, before));
+        // An object that has stopped working must not keep a document that names it from being applied.
+        entered.or_else(|why| {
+            unchanged
+                .map(|object| Entered { object, url: None })
+                .ok_or(why)
+        })
+    }
+}
+
+impl Opener {
+    fn enter(
+        &self,
+        target: &Target,
+        mut fields: Fields,
+        before: Option<&Object>,
+    ) -> Result<Entered, String> {
+        self.reveal_kept_secrets(
+            target,
+            &mut fields,
+            &before.map(stored_fields).unwrap_or_default(),
+        )?;
+        self.open(target, &fields)?;
+        if let (Kind::Authority, Some(tenant)) = (target.kind, &target.tenant) {
+            authority::check_proof(&parse(&fields)?, tenant)?;
+        }
+        for (field, value) in &mut fields {
+            match value {
+                Value::String(text) if SECRET_FIELDS.contains(&field.as_str()) => {
+                    *text = self.keyring.encrypt(target, field, text)?
+                }
+                Value::String(text)
+                    if PEM_FIELDS.contains(&field.as_str()) && text.contains("PRIVATE KEY") =>
+                {
+                    *text = without_private_keys(text);
+                }
+                _ => {}
+            }
+        }
+        let has_keys = fields.contains_key("secret") || fields.contains_key("public_keys");
+        let url = (fields.get("url").or_else(|| fields.get("jwks_url")))
+            .or_else(|| fields.get("issuer").filter(|_| !has_keys));
+        let url = url.and_then(Value::as_str).map(str::to_owned);
+        let object = object(target.kind, fields);
+        Ok(Entered {
+            url: url.filter(|_| before != Some(&object)),
+            object,
+        })
+    }
+
+    fn reveal_kept_secrets(
+        &self,
+        target: &Target,
+        fields: &mut Fields,
+        old: &Fields,
+    ) -> Result<(), String> {
+        let has_same_server = ["url", "ca"]
+            .iter()
+            .all(|it| fields.get(*it) == old.get(*it));
+        for field in SECRET_FIELDS {
+            let Some(value) = fields
+                .get_mut(field)
+                .filter(|it| **it == HIDDEN || **it == "")
+            else {
+                continue;
+            };
+            *value = match old.get(field).and_then(Value::as_str) {
+                _ if *value == "" => {
+                    return Err(format!(
+                        "{field}: it is empty; give it, or remove the field"
+                    ));
+                }
+                None => {
+                    return Err(format!(
+                        "{field}: there is none to keep; give it in place of {HIDDEN}"
+                    ));
+                }
+                // Otherwise an admin could have the token sent to a server of their own.
+                Some(_) if field == "token" && !has_same_server => {
+                    return Err(
+                        "token: give it again, or remove it, when url or ca changes".to_owned()
+                    );
+                }
+                Some(stored) => self.keyring.decrypt(target, field, stored)?.into(),
+            };
+        }
+        Ok(())
+    }
+}
+
+fn object(kind: Kind, mut fields: Fields) -> Object {
+    fields.sort_keys();
+    Object {
+        kind,
+        json: Value::Object(fields).to_string().into(),
+    }
+}

@@ -1,0 +1,149 @@
+//! One object on one node, and how it fares there.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
+
+use bifrust_model::TenantName;
+use bifrust_registry::Kind;
+use bifrust_tls_files::Issued;
+use rustls::sign::CertifiedKey;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::authority::DeviceAuthority;
+use crate::method::Method;
+use crate::{Sink, time};
+
+/// Maximum number of characters of an error that are kept.
+const ERROR_CHARS_MAX: usize = 400;
+
+static NUMBERS: AtomicU64 = AtomicU64::new(1);
+
+pub(crate) enum Opened {
+    Host(Option<Arc<CertifiedKey>>),
+    Authority(Arc<DeviceAuthority>),
+    Method(Method),
+    Chain(Vec<String>),
+    Sink(Box<Sink>),
+}
+
+/// One version of an object.
+pub struct Entry {
+    /// Its owner.
+    pub tenant: TenantName,
+    /// Its kind.
+    pub kind: Kind,
+    /// Its name.
+    pub name: Arc<str>,
+    /// The same in all its versions, and in no other object of this process.
+    pub number: u64,
+    pub(crate) opened: Result<Opened, String>,
+    /// Shared by all its versions.
+    history: Arc<Mutex<History>>,
+}
+
+#[derive(Default)]
+struct History {
+    report: Report,
+    events: u64,
+}
+
+/// How an object has fared on one node since that started.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Report {
+    /// Accepted clients, or sent events.
+    pub succeeded: u64,
+    /// Clients that were refused or could not be checked, or dropped events.
+    pub failed: u64,
+    /// The time of the last error as in RFC 3339, and its text.
+    pub last_error: Option<(String, String)>,
+    /// Why the node cannot use the object.
+    pub problem: Option<String>,
+}
+
+impl Entry {
+    pub(crate) fn new(
+        tenant: &TenantName,
+        (kind, name): (Kind, &str),
+        opened: Result<Opened, String>,
+        before: Option<&Self>,
+    ) -> Self {
+        Self {
+            tenant: tenant.clone(),
+            kind,
+            name: name.into(),
+            number: before.map_or_else(|| NUMBERS.fetch_add(1, Ordering::Relaxed), |it| it.number),
+            opened,
+            history: before.map(|it| it.history.clone()).unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn authority(&self) -> Option<&Arc<DeviceAuthority>> {
+        match &self.opened {
+            Ok(Opened::Authority(authority)) => Some(authority),
+            _ => None,
+        }
+    }
+
+    /// The sink, if this is one that works.
+    pub fn sink(&self) -> Option<&Sink> {
+        match &self.opened {
+            Ok(Opened::Sink(sink)) => Some(sink),
+            _ => None,
+        }
+    }
+
+    /// Counts accepted clients or sent events.
+    pub fn count_success(&self, count: usize) {
+        self.history().report.succeeded += count as u64;
+    }
+
+    /// Counts refused clients or dropped events.
+    pub fn count_failure(&self, count: usize) {
+        self.history().report.failed += count as u64;
+    }
+
+    /// Keeps an error for the tenant to read.
+    pub fn note_error(&self, why: &str) {
+        let now = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+        self.history().report.last_error = Some((now, why.chars().take(ERROR_CHARS_MAX).collect()));
+    }
+
+    /// Numbers the events of a sink, from 1.
+    pub fn next_seq(&self) -> u64 {
+        let mut history = self.history();
+        history.events += 1;
+        history.events
+    }
+
+    /// How it has fared on this node.
+    pub fn report(&self) -> Report {
+        Report {
+            problem: self.opened.as_ref().err().cloned(),
+            ..self.history().report.clone()
+        }
+    }
+
+    /// What its certificates and lists say.
+    pub fn facts(&self) -> Value {
+        let written = |seconds| humantime::format_rfc3339_seconds(time(seconds)).to_string();
+        match &self.opened {
+            Ok(Opened::Host(Some(identity))) => {
+                let own = identity.cert.first().and_then(|der| Issued::read(der));
+                json!({"expires_at": own.map(|it| written(it.expires_at))})
+            }
+            Ok(Opened::Authority(it)) => json!({
+                "subject": it.signer.subject(),
+                "expires_at": written(it.signer.expires_at()),
+                "revoked": it.revoked.count(),
+                "revoked_by": it.revoked.issuers(),
+            }),
+            _ => json!({}),
+        }
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,149 @@
+//! The fields of each kind of object, as the API takes them and as the registry stores them.
+//!
+//! The comments are the descriptions in the OpenAPI document. All fields are optional here, because a request may change
+//! only some. A node refuses an object with a field that it does not know, so a new field needs a new cluster version.
+
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+/// A host name. Without a certificate, its clients get that of the listener.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct HostFields {
+    /// The server's certificate, followed by those of intermediate authorities, in PEM.
+    pub(crate) certificate: Option<String>,
+    /// Its private key in PEM. A secret.
+    pub(crate) key: Option<String>,
+}
+
+/// A certificate authority whose devices need no user.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AuthorityFields {
+    /// The certificate of the authority, in PEM. Required.
+    pub(crate) certificate: Option<String>,
+    /// A certificate in PEM that the authority has signed for the tenant's proof name. Required.
+    pub(crate) proof: Option<String>,
+    /// Revocation lists in PEM, of the authority and of intermediate ones.
+    pub(crate) revocation_list: Option<String>,
+    /// Topic filters that its devices may publish to; `%u` is the common name. Default: all topics.
+    pub(crate) publish: Option<Vec<String>>,
+    /// Topic filters that its devices may subscribe to. Default: all topics.
+    pub(crate) subscribe: Option<Vec<String>>,
+}
+
+/// An authentication method.
+#[derive(Deserialize, ToSchema)]
+#[serde(tag = "kind", rename_all = "lowercase")]
+pub enum MethodFields {
+    /// Verifies tokens.
+    Jwt(Box<JwtFields>),
+    /// Asks an HTTP service.
+    Http(HttpFields),
+}
+
+/// A method that verifies tokens.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct JwtFields {
+    /// The required claim `iss`. Without `jwks_url`, `public_keys` and `secret`, the keys are found by OpenID discovery.
+    pub(crate) issuer: Option<String>,
+    /// The URL of a JWKS.
+    pub(crate) jwks_url: Option<String>,
+    /// Public keys or certificates in PEM, or a JWKS.
+    pub(crate) public_keys: Option<String>,
+    /// The key of HS256, HS384 and HS512, at least 32 bytes. A secret.
+    pub(crate) secret: Option<String>,
+    /// The authorities that may sign the server's certificate, in PEM. Default: the public ones.
+    pub(crate) ca: Option<String>,
+    /// A value that the claim `aud` must contain. Without it, tokens with an `aud` are refused.
+    pub(crate) audience: Option<String>,
+    /// The tolerance for the claims `exp` and `nbf`. Default: 0.
+    pub(crate) leeway_seconds: Option<u16>,
+    /// Claims that a token must have, besides the user. Default: `exp`.
+    pub(crate) required_claims: Option<Vec<String>>,
+    /// The claim with the user. Default: `sub`.
+    pub(crate) user_claim: Option<String>,
+    /// The claim with the only client id that may be used. Default: `clientid`.
+    pub(crate) client_id_claim: Option<String>,
+    /// The claim with the topic rules for publishing. Default: the optional claim `publish`.
+    pub(crate) publish_claim: Option<String>,
+    /// The claim with the topic rules for subscribing. Default: the optional claim `subscribe`.
+    pub(crate) subscribe_claim: Option<String>,
+    /// Topic filters that a token without rules for publishing may publish to.
+    pub(crate) publish: Option<Vec<String>>,
+    /// Topic filters that a token without rules for subscribing may subscribe to.
+    pub(crate) subscribe: Option<Vec<String>>,
+}
+
+/// A method that asks an HTTP service.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct HttpFields {
+    /// The URL that gets all checks. Required.
+    pub(crate) url: Option<String>,
+    /// The bearer token of each request. A secret.
+    pub(crate) token: Option<String>,
+    /// The authorities that may sign the server's certificate, in PEM. Default: the public ones.
+    pub(crate) ca: Option<String>,
+    /// Whether the service is asked about topics for which it gave no rules; otherwise they are permitted. Default: true.
+    pub(crate) check_topics: Option<bool>,
+}
+
+/// The order in which a tenant's clients are authenticated.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ChainFields {
+    /// Names of the tenant's methods, `certificate` for its authorities, `password` and `anonymous`. Required.
+    pub(crate) methods: Option<Vec<String>>,
+}
+
+/// A receiver of the tenant's events.
+#[derive(Deserialize, ToSchema)]
+#[serde(tag = "kind", rename_all = "lowercase")]
+pub enum SinkFields {
+    /// Posts them to a URL.
+    Webhook(WebhookFields),
+    /// Publishes them below `$events/`.
+    Topic(TopicFields),
+}
+
+/// A sink that posts events to a URL.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WebhookFields {
+    /// The URL. Required.
+    pub(crate) url: Option<String>,
+    /// Types of events, or the groups `default`, `drops` and `all`. Default: `default`.
+    pub(crate) types: Option<Vec<String>>,
+    /// The key of the header `Bifrust-Signature`. A secret.
+    pub(crate) secret: Option<String>,
+    /// The bearer token of each request. A secret.
+    pub(crate) token: Option<String>,
+    /// The authorities that may sign the server's certificate, in PEM. Default: the public ones.
+    pub(crate) ca: Option<String>,
+}
+
+/// A sink that publishes events below `$events/`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TopicFields {
+    /// Types of events, or the groups `default`, `drops` and `all`. Default: `default`.
+    pub(crate) types: Option<Vec<String>>,
+}
+
+/// A ban. It has exactly one of `client_id`, `user` and `network`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BanFields {
+    /// A client identifier.
+    pub(crate) client_id: Option<String>,
+    /// A user within its tenant, or the common name of a device.
+    pub(crate) user: Option<String>,
+    /// An address, or a network such as `203.0.113.0/24`.
+    pub(crate) network: Option<String>,
+    /// When the ban ends, as in RFC 3339. Default: never.
+    pub(crate) expires_at: Option<String>,
+    /// A note for other admins. Clients do not see it.
+    pub(crate) reason: Option<String>,
+}

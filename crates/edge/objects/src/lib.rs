@@ -1,0 +1,58 @@
+//! The objects that tenants enter: hosts, authorities, methods with their chain, sinks and bans.
+//!
+//! ```text
+//! API -> entering: merges, checks, encrypts secrets -> registry
+//! registry -> opening -> Objects, on each node -> handshakes, logins, reviews of connections, sinks
+//! ```
+//!
+//! Entering opens an object with the same code as each node does later. An object that a node cannot open accepts no client
+//! there. Nothing that a tenant enters gets a thread or a series of metrics.
+
+mod authority;
+mod bans;
+mod devices;
+mod entering;
+mod entry;
+pub mod fields;
+mod hosts;
+mod method;
+mod objects;
+mod opening;
+mod secrets;
+mod sink;
+
+pub use authority::proof_name;
+pub use devices::{Device, Unidentified};
+pub use entering::{
+    Entered, Fields, HIDDEN, SECRET_FIELDS, check_name, shown_fields, stored_fields,
+};
+pub use entry::{Entry, Report};
+pub use method::Asked;
+pub use objects::{Objects, Owned};
+pub use opening::{Config, Opener};
+pub use secrets::Keyring;
+pub use sink::{Sink, Webhook};
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// In a chain: the tenant's authorities.
+pub const CERTIFICATE: &str = "certificate";
+
+/// The names in a chain that are not those of a tenant's methods.
+pub const BUILT_IN: [&str; 3] = [CERTIFICATE, "password", "anonymous"];
+
+/// Converts seconds since 1970. Later times than RFC 3339 can write become its last.
+fn time(seconds: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_secs(seconds.min(253_402_300_799))
+}
+
+/// Puts the name of a field before an error.
+fn in_field<E: std::fmt::Display>(field: &str) -> impl Fn(E) -> String {
+    move |error| format!("{field}: {error}")
+}
+
+fn required<'a>(field: &str, value: &'a Option<String>) -> Result<&'a str, String> {
+    value
+        .as_deref()
+        .ok_or_else(|| format!("the field {field} is missing"))
+}

@@ -1,0 +1,184 @@
+//! A tenant's JWT or HTTP method, and the rights of the connections that it has accepted.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bifrust_model::ClientInfo;
+use bifrust_mqtt::{Grant, Permissions};
+use bifrust_plugin_api::{Access, Action, Answer, AuthError, ExchangeRequest, Refusal, Review};
+use bifrust_providers::{
+    Applicant, ClaimNames, DefaultRules, HttpAuth, Identity, JwtAuth, Outcome, Rules, TenantJwt,
+    TenantKeys, TokenRules,
+};
+use bifrust_registry::{Kind, Target};
+
+use crate::entry::Opened;
+use crate::fields::{JwtFields, MethodFields};
+use crate::{Entry, Objects, Opener, in_field, required};
+
+pub(crate) enum Method {
+    Jwt(Arc<TenantJwt>),
+    Http(HttpAuth),
+}
+
+impl Method {
+    pub(crate) fn open(
+        fields: MethodFields,
+        target: &Target,
+        opener: &Opener,
+    ) -> Result<Self, String> {
+        match fields {
+            MethodFields::Jwt(fields) => open_jwt(*fields, target, opener).map(Self::Jwt),
+            MethodFields::Http(it) => {
+                let endpoint = opener.endpoint(
+                    target,
+                    ("url", required("url", &it.url)?),
+                    it.ca.as_deref(),
+                    it.token.as_deref(),
+                )?;
+                Ok(Self::Http(HttpAuth::of_tenant(
+                    endpoint,
+                    it.check_topics != Some(false),
+                    &opener.share,
+                )))
+            }
+        }
+    }
+}
+
+fn open_jwt(fields: JwtFields, target: &Target, opener: &Opener) -> Result<Arc<TenantJwt>, String> {
+    let endpoint =
+        |field, url: &str| opener.endpoint(target, (field, url), fields.ca.as_deref(), None);
+    let (field, keys) = match (fields.jwks_url, fields.public_keys, fields.secret, &fields.issuer) {
+        (Some(url), None, None, _) => ("jwks_url", TenantKeys::Url(endpoint("jwks_url", &url)?)),
+        (None, Some(text), None, _) => ("public_keys", TenantKeys::Text(text)),
+        (None, None, Some(secret), _) => ("secret", TenantKeys::Secret(secret)),
+        (None, None, None, Some(url)) => ("issuer", TenantKeys::OfIssuer(endpoint("issuer", url)?)),
+        _ => return Err("give one of jwks_url, public_keys and secret, or else the issuer of an OpenID provider".to_owned()),
+    };
+    Rules::new(fields.publish.as_deref(), fields.subscribe.as_deref())?;
+    let rules = TokenRules {
+        issuer: fields.issuer,
+        audience: fields.audience,
+        leeway: Duration::from_secs(fields.leeway_seconds.unwrap_or(0).into()),
+        required: fields
+            .required_claims
+            .unwrap_or_else(|| vec!["exp".to_owned()]),
+        claims: ClaimNames {
+            tenant: None,
+            user: fields.user_claim.unwrap_or_else(|| "sub".to_owned()),
+            client_id: fields
+                .client_id_claim
+                .unwrap_or_else(|| "clientid".to_owned()),
+            publish: fields.publish_claim,
+            subscribe: fields.subscribe_claim,
+        },
+        default_rules: DefaultRules {
+            publish: fields.publish,
+            subscribe: fields.subscribe,
+        },
+    };
+    // The errors are written for the config, where public keys have another name.
+    (TenantJwt::new(rules, keys, &opener.share)
+        .map_err(|why| why.replace("key_file", "public_keys")))
+    .map_err(in_field(field))
+}
+
+/// A method of a tenant as a step of a chain.
+#[derive(Clone)]
+pub struct Asked {
+    /// The method.
+    pub entry: Arc<Entry>,
+    objects: Arc<Objects>,
+}
+
+impl Asked {
+    /// `entry` is one of these objects.
+    pub fn new(objects: &Arc<Objects>, entry: &Arc<Entry>) -> Self {
+        Self {
+            entry: entry.clone(),
+            objects: objects.clone(),
+        }
+    }
+
+    /// Whether it verifies tokens.
+    pub fn is_jwt(&self) -> bool {
+        matches!(self.method(), Ok(Method::Jwt(_)))
+    }
+
+    fn method(&self) -> Result<&Method, AuthError> {
+        match &self.entry.opened {
+            Ok(Opened::Method(method)) => Ok(method),
+            other => Err(AuthError::Failed(
+                other.as_ref().err().cloned().unwrap_or_default(),
+            )),
+        }
+    }
+
+    /// Asks about a CONNECT, or about a step of enhanced authentication. It never accepts a client for another tenant.
+    pub async fn ask(
+        &self,
+        applicant: &Applicant,
+        exchange: Option<&ExchangeRequest>,
+    ) -> Result<Outcome, AuthError> {
+        let outcome = match (self.method()?, JwtAuth::token_of(applicant, exchange)) {
+            (Method::Jwt(jwt), Ok(token)) => jwt.authenticate(applicant, token).await?,
+            (Method::Jwt(_), Err(why)) => return Ok(Outcome::Pass(why.to_owned())),
+            (Method::Http(http), _) if exchange.is_none() => http.authenticate(applicant).await?,
+            (Method::Http(_), _) => {
+                return Ok(Outcome::Pass(
+                    "it has no enhanced authentication".to_owned(),
+                ));
+            }
+        };
+        match &outcome {
+            Outcome::Allow(identity)
+                if identity
+                    .tenant
+                    .as_ref()
+                    .is_some_and(|it| *it != self.entry.tenant) =>
+            {
+                return Ok(Outcome::Deny(
+                    Refusal::NotAuthorized,
+                    "the service names another tenant".to_owned(),
+                ));
+            }
+            Outcome::Pass(why) if self.is_jwt() => self.entry.note_error(why),
+            _ => {}
+        }
+        Ok(outcome)
+    }
+
+    /// The rights of a client that it has accepted. They end when the method is changed, removed or taken out of the chain.
+    pub fn grant(&self, identity: &Arc<Identity>) -> Grant {
+        Grant {
+            client_id: identity.client_id.clone(),
+            expires: identity.expires,
+            permissions: Box::new(ByMethod(self.clone(), identity.clone())),
+        }
+    }
+}
+
+struct ByMethod(Asked, Arc<Identity>);
+
+impl Permissions for ByMethod {
+    fn access(&self, client: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access> {
+        match self.0.method() {
+            Ok(Method::Http(http)) => http.access(&self.1, client, action),
+            _ => Answer::Now(Ok(self.1.rules.allow(client, action).unwrap_or(true))),
+        }
+    }
+
+    fn are_fixed(&self) -> bool {
+        self.0.is_jwt()
+    }
+
+    fn review(&mut self, _: &Arc<ClientInfo>) -> Review {
+        let Asked { entry, objects } = &self.0;
+        let owned = objects.of(&entry.tenant);
+        match owned.find(Kind::Method, &entry.name) {
+            Some(present) if Arc::ptr_eq(present, entry) && owned.uses(&entry.name) => Review::Same,
+            _ => Review::Revoked,
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! The objects of all tenants on one node.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bifrust_model::TenantName;
+use bifrust_registry::{Item, Kind, Object, Target};
+
+use crate::bans::BanLists;
+use crate::devices::Issuers;
+use crate::entry::Opened;
+use crate::{Entry, Opener};
+
+/// Follows the registry. Lookups never wait for an object that is being opened.
+pub struct Objects {
+    opener: Option<Opener>,
+    tenants: papaya::HashMap<TenantName, Owned>,
+    pub(crate) hosts: papaya::HashMap<Arc<str>, Arc<Entry>>,
+    pub(crate) issuers: Issuers,
+    bans: Arc<BanLists>,
+    version: AtomicU64,
+}
+
+impl std::fmt::Debug for Objects {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Objects").finish_non_exhaustive()
+    }
+}
+
+/// The objects of one tenant at one moment, without its bans, in the order of kinds and names.
+#[derive(Clone, Default)]
+pub struct Owned(Arc<[Arc<Entry>]>);
+
+impl Owned {
+    /// Those of one kind.
+    pub fn all(&self, kind: Kind) -> &[Arc<Entry>] {
+        let start = self.0.partition_point(|it| it.kind < kind);
+        &self.0[start..self.0.partition_point(|it| it.kind <= kind)]
+    }
+
+    /// The one of this kind and name.
+    pub fn find(&self, kind: Kind, name: &str) -> Option<&Arc<Entry>> {
+        self.position(kind, name).ok().map(|at| &self.0[at])
+    }
+
+    fn position(&self, kind: Kind, name: &str) -> Result<usize, usize> {
+        self.0
+            .binary_search_by(|it| (it.kind, &*it.name).cmp(&(kind, name)))
+    }
+
+    /// The names in its chain, if it has set one. A chain that cannot be opened has none.
+    pub fn chain(&self) -> Option<&[String]> {
+        match &self.find(Kind::Chain, "")?.opened {
+            Ok(Opened::Chain(names)) => Some(names),
+            _ => Some(&[]),
+        }
+    }
+
+    /// Whether its chain asks the method.
+    pub(crate) fn uses(&self, method: &str) -> bool {
+        self.chain()
+            .is_none_or(|names| names.iter().any(|name| name == method))
+    }
+}
+
+impl Objects {
+    /// Without an opener, only bans are in force.
+    pub fn new(opener: Option<Opener>) -> Arc<Self> {
+        Arc::new(Self {
+            opener,
+            tenants: papaya::HashMap::new(),
+            hosts: papaya::HashMap::new(),
+            issuers: Issuers::default(),
+            bans: Arc::default(),
+            version: AtomicU64::new(0),
+        })
+    }
+
+    /// Fails if self-service is turned off on this node.
+    pub fn opener(&self) -> Result<&Opener, String> {
+        let why = "hosts, authorities, methods and sinks of tenants are turned off until the operator sets self_service.enabled";
+        self.opener.as_ref().ok_or_else(|| why.to_owned())
+    }
+
+    /// The bans of the operator and of all tenants.
+    pub fn bans(&self) -> Arc<dyn bifrust_mqtt::Bans> {
+        self.bans.clone()
+    }
+
+    /// Up to `limit` bans of a tenant, or of the operator, that have ended.
+    pub fn expired_bans(&self, owner: Option<&TenantName>, limit: usize) -> Vec<Target> {
+        let names = self
+            .bans
+            .expired(owner, std::time::SystemTime::now(), limit);
+        names
+            .iter()
+            .map(|name| Target::new(owner, Kind::Ban, name))
+            .collect()
+    }
+
+    /// Why this node cannot use a stored object.
+    pub fn problem(&self, target: &Target) -> Option<String> {
+        let owned = self.of(target.tenant.as_ref()?);
+        owned.find(target.kind, &target.name)?.report().problem
+    }
+
+    /// The objects of a tenant.
+    pub fn of(&self, tenant: &TenantName) -> Owned {
+        self.tenants.pin().get(tenant).cloned().unwrap_or_default()
+    }
+
+    /// Increases when a connected client may have lost rights.
+    pub fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Takes over the objects among changes of the registry. Only one thread calls this.
+    pub fn follow(&self, changed: &[(Target, Option<Item>)]) {
+        for (target, item) in changed
+            .iter()
+            .filter(|it| Kind::OBJECTS.contains(&it.0.kind))
+        {
+            let object = item.as_ref().and_then(Item::object);
+            match &target.tenant {
+                Some(tenant) if target.kind != Kind::Ban => self.replace(tenant, target, object),
+                _ => self.bans.replace(target, object),
+            }
+        }
+    }
+
+    fn replace(&self, tenant: &TenantName, target: &Target, object: Option<&Object>) {
+        let (owned, kind, name) = (self.of(tenant), target.kind, target.name.as_str());
+        let (mut entries, position) = (owned.0.to_vec(), owned.position(kind, name));
+        let old = position.ok().map(|at| entries.remove(at));
+        let new = object.map(|object| {
+            Arc::new(Entry::new(
+                tenant,
+                (kind, name),
+                self.open(target, object),
+                old.as_deref(),
+            ))
+        });
+        if let Some(new) = &new {
+            entries.insert(position.unwrap_or_else(|at| at), new.clone());
+        }
+        if entries.is_empty() {
+            self.tenants.pin().remove(tenant);
+        } else {
+            self.tenants
+                .pin()
+                .insert(tenant.clone(), Owned(entries.into()));
+        }
+        match (kind, new) {
+            (Kind::Host, Some(new)) => drop(self.hosts.pin().insert(new.name.clone(), new)),
+            // A node that catches up may hear of the name's next tenant first.
+            (Kind::Host, None) => drop(
+                self.hosts
+                    .pin()
+                    .remove_if(name, |_, it| it.tenant == *tenant),
+            ),
+            (Kind::Authority, new) => self.issuers.replace(old.as_deref(), new.as_ref()),
+            _ => {}
+        }
+        let concerns_clients = matches!(kind, Kind::Authority | Kind::Method | Kind::Chain);
+        self.version
+            .fetch_add(concerns_clients.into(), Ordering::Release);
+    }
+
+    fn open(&self, target: &Target, object: &Object) -> Result<Opened, String> {
+        let opener = self.opener()?;
+        let opened = (opener.keyring.plain_fields(target, object))
+            .and_then(|fields| opener.open(target, &fields));
+        opened.inspect_err(|why| tracing::warn!(why, "this node cannot use the {target}"))
+    }
+}

@@ -1,0 +1,142 @@
+//! Makes working objects of their fields. Opening connects to no server.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use bifrust_egress::{Egress, Endpoint, Lane, RequestError, Slots};
+use bifrust_model::TenantName;
+use bifrust_providers::TenantShare;
+use bifrust_registry::{Kind, Target};
+
+use crate::authority::DeviceAuthority;
+use crate::entering::parse;
+use crate::entry::Opened;
+use crate::fields::ChainFields;
+use crate::method::Method;
+use crate::{Fields, Keyring, Sink, hosts, in_field};
+
+/// Maximum number of names in a chain.
+const CHAIN_MAX: usize = 32;
+
+/// The section `[self_service]` of a node that has it turned on.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The file with the keys that encrypt secrets.
+    pub key_file: Option<PathBuf>,
+    /// Where the requests of tenants may go.
+    pub egress: bifrust_egress::Config,
+    /// Maximum number of simultaneous requests of all methods, and again of all webhooks.
+    pub requests_max: usize,
+}
+
+/// What the objects of all tenants share.
+pub struct Opener {
+    pub(crate) keyring: Keyring,
+    pub(crate) share: Arc<TenantShare>,
+    egress: Arc<Egress>,
+    method_slots: Arc<Slots>,
+    /// Apart from those of methods, so that events never delay logins.
+    sink_slots: Arc<Slots>,
+    /// A lane lives as long as any request in it, so that a tenant gains no slots by replacing its objects.
+    lanes: Mutex<HashMap<Owner, Weak<Lane>>>,
+}
+
+/// A tenant, and the kind of its objects that share a lane.
+type Owner = (Option<TenantName>, Kind);
+
+impl Opener {
+    /// Reads the file of keys.
+    pub fn new(
+        config: &Config,
+        egress: Arc<Egress>,
+        share: Arc<TenantShare>,
+    ) -> Result<Self, String> {
+        Ok(Self {
+            keyring: Keyring::read(config.key_file.as_deref())?,
+            share,
+            egress,
+            method_slots: Slots::new(config.requests_max),
+            sink_slots: Slots::new(config.requests_max),
+            lanes: Mutex::default(),
+        })
+    }
+
+    /// Fails if the URL leads to a forbidden address at present. A name without an address may get one later.
+    pub async fn check_url(&self, target: &Target, url: &str) -> Result<(), String> {
+        if self
+            .endpoint(target, ("url", url), None, None)?
+            .is_forbidden()
+            .await
+        {
+            return Err(RequestError::Forbidden.to_string());
+        }
+        Ok(())
+    }
+
+    /// `fields` has the secrets in plain text.
+    pub(crate) fn open(&self, target: &Target, fields: &Fields) -> Result<Opened, String> {
+        Ok(match target.kind {
+            Kind::Host => Opened::Host(hosts::open(&target.name, &parse(fields)?)?),
+            Kind::Authority => Opened::Authority(Arc::new(DeviceAuthority::open(&parse(fields)?)?)),
+            Kind::Method => Opened::Method(Method::open(parse(fields)?, target, self)?),
+            Kind::Chain => Opened::Chain(open_chain(parse(fields)?)?),
+            Kind::Sink => Opened::Sink(Box::new(Sink::open(parse(fields)?, target, self)?)),
+            other => return Err(format!("a {} cannot be opened", other.name())),
+        })
+    }
+
+    /// The endpoint of the URL in a field.
+    pub(crate) fn endpoint(
+        &self,
+        target: &Target,
+        (field, url): (&str, &str),
+        ca: Option<&str>,
+        token: Option<&str>,
+    ) -> Result<Endpoint, String> {
+        let mut endpoint =
+            Endpoint::new(&self.egress, &self.lane(target), url).map_err(in_field(field))?;
+        ca.map_or(Ok(()), |ca| endpoint.trust(ca))
+            .map_err(in_field("ca"))?;
+        token
+            .map_or(Ok(()), |token| endpoint.set_token(token))
+            .map_err(in_field("token"))?;
+        Ok(endpoint)
+    }
+
+    fn lane(&self, target: &Target) -> Arc<Lane> {
+        let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
+        if lanes.len() == lanes.capacity() {
+            lanes.retain(|_, lane| lane.strong_count() > 0);
+            let kept = lanes.len();
+            lanes.reserve(kept);
+        }
+        let known = lanes
+            .entry((target.tenant.clone(), target.kind))
+            .or_default();
+        let slots = if target.kind == Kind::Sink {
+            &self.sink_slots
+        } else {
+            &self.method_slots
+        };
+        let lane = known.upgrade().unwrap_or_else(|| slots.lane());
+        *known = Arc::downgrade(&lane);
+        lane
+    }
+}
+
+fn open_chain(fields: ChainFields) -> Result<Vec<String>, String> {
+    let names = fields.methods.unwrap_or_default();
+    if !(1..=CHAIN_MAX).contains(&names.len()) {
+        return Err(format!(
+            "methods: a chain has 1 to {CHAIN_MAX} names; delete it to get the default order"
+        ));
+    }
+    match (1..names.len()).find(|at| names[..*at].contains(&names[*at])) {
+        Some(at) => Err(format!(
+            "methods: {:?} appears a second time; keep only one",
+            names[at]
+        )),
+        None => Ok(names),
+    }
+}

@@ -1,0 +1,66 @@
+//! The HTTP service of a tenant, behind a circuit breaker of its own.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use bifrust_egress::{Endpoint, RequestError};
+use bifrust_plugin_api::AuthError;
+
+use super::{Checked, format, results};
+use crate::methods::breaker::Breaker;
+use crate::methods::pool::Failure;
+use crate::methods::share::LIMITS;
+
+pub(super) struct TenantServer {
+    endpoint: Endpoint,
+    breaker: Mutex<Breaker>,
+}
+
+impl TenantServer {
+    pub(super) fn new(endpoint: Endpoint) -> Arc<Self> {
+        let breaker = Breaker::new(LIMITS.breaker_failures, LIMITS.breaker_pause).into();
+        Arc::new(Self { endpoint, breaker })
+    }
+
+    pub(super) async fn ask(self: Arc<Self>, check: Vec<u8>) -> Result<Checked, AuthError> {
+        self.breaker()
+            .check(Instant::now())
+            .map_err(AuthError::Failed)?;
+        let egress = self.endpoint.egress().clone();
+        egress
+            .run(self.request(check))
+            .await
+            .ok_or(AuthError::Busy)?
+    }
+
+    async fn request(self: Arc<Self>, check: Vec<u8>) -> Result<Checked, AuthError> {
+        let turn = self
+            .endpoint
+            .turn(check.len())
+            .await
+            .ok_or(AuthError::Busy)?;
+        self.breaker()
+            .begin(Instant::now())
+            .map_err(AuthError::Failed)?;
+        let body = format::request(&[check]);
+        let result = match turn
+            .post(&[("content-type", "application/json")], body)
+            .await
+        {
+            Ok(response) => results(&response, 1),
+            Err(error @ RequestError::TooLarge { .. }) => Err(Failure::Rejected(error.to_string())),
+            Err(error) => Err(Failure::Outage(error.to_string())),
+        };
+        self.breaker().end(
+            Instant::now(),
+            result.as_ref().err().and_then(Failure::outage),
+        );
+        result
+            .map(|mut one| one.remove(0))
+            .map_err(|failure| failure.error())
+    }
+
+    fn breaker(&self) -> MutexGuard<'_, Breaker> {
+        self.breaker.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,186 @@
+//! `bifrust host`, `authority`, `method`, `sink` and `ban`. They differ only in their flags and columns.
+
+mod flags;
+
+use std::process::ExitCode;
+
+use bifrust_api::types::TenantObject;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use self::flags::Ban;
+pub(crate) use self::flags::{Authority, Host, Method, Sink};
+use super::output::{Column, aligned, cell};
+use super::{Answer, Client, Common, InTenant, Unread, segment};
+use crate::escape::printable;
+
+/// The flags of one kind of object. They serialise to its fields, with null for a flag that is not given.
+pub(crate) trait Flags: Args + Serialize {
+    /// The word for one object, and for all of them.
+    const WORDS: (&str, &str);
+    /// What a list shows.
+    const COLUMNS: &[Column<TenantObject>];
+    /// The end of the help of `set`.
+    const EXAMPLES: &str;
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Arguments<F: Flags> {
+    #[command(subcommand)]
+    command: Command<F>,
+    #[command(flatten)]
+    tenant: InTenant,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct BanArguments {
+    /// The operator's bans, which apply to all tenants
+    #[arg(long, global = true, conflicts_with = "tenant")]
+    all_tenants: bool,
+    #[command(flatten)]
+    arguments: Arguments<Ban>,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command<F: Flags> {
+    /// List all of a tenant
+    List,
+    /// Show one, with its last error
+    Show {
+        /// Its name
+        name: String,
+    },
+    /// Create or change one
+    #[command(after_help = F::EXAMPLES)]
+    Set {
+        /// Its name
+        name: String,
+        #[command(flatten)]
+        flags: Box<F>,
+        /// Remove a field, by the name that `show` prints; may be given more than once
+        #[arg(long, value_name = "FIELD")]
+        unset: Vec<String>,
+    },
+    /// Delete one
+    Delete {
+        /// Its name
+        name: String,
+    },
+}
+
+impl BanArguments {
+    pub(crate) fn run(&self) -> anyhow::Result<ExitCode> {
+        if self.all_tenants {
+            // clap misses the conflict if the verb stands between the flags.
+            anyhow::ensure!(
+                self.arguments.tenant.tenant.is_none(),
+                "give --all-tenants or --tenant, not both"
+            );
+            return self.arguments.run_at(
+                &self.arguments.common.remote.client()?,
+                "bans",
+                "for all tenants",
+            );
+        }
+        self.arguments.run()
+    }
+}
+
+impl<F: Flags> Arguments<F> {
+    pub(crate) fn run(&self) -> anyhow::Result<ExitCode> {
+        let client = self.common.remote.client()?;
+        let tenant = self.tenant.name(&client)?;
+        self.run_at(
+            &client,
+            &format!("tenants/{tenant}/{}", F::WORDS.1),
+            &format!("of the tenant {tenant}"),
+        )
+    }
+
+    fn run_at(&self, client: &Client, list: &str, owner: &str) -> anyhow::Result<ExitCode> {
+        let (output, (one, all)) = (&self.common.output, F::WORDS);
+        let path = |name| format!("{list}/{}", segment(name));
+        match &self.command {
+            Command::List => {
+                let objects: Vec<Answer<TenantObject>> = client.list(list, &[], None)?;
+                objects.iter().for_each(|it| warn(it));
+                output.table(&objects, F::COLUMNS, &format!("there are no {all} {owner}"))
+            }
+            Command::Show { name } => match client.get::<Answer<TenantObject>>(&path(name), &[])? {
+                object if output.is_json() => output.done(&object, ""),
+                object => show(&object),
+            },
+            Command::Set { name, flags, unset } => {
+                let mut fields: Map<_, _> = serde_json::from_value(serde_json::to_value(flags)?)?;
+                fields.retain(|_, value| !value.is_null());
+                fields.extend(
+                    unset
+                        .iter()
+                        .map(|field| (field.replace('-', "_"), Value::Null)),
+                );
+                let object: Answer<TenantObject> =
+                    client.send(ureq::http::Method::PUT, &path(name), &[], &fields)?;
+                warn(&object);
+                output.done(
+                    &object,
+                    &format!("stored the {one} {} {owner}", object.name),
+                )
+            }
+            Command::Delete { name } => output.done(
+                &client.delete::<Unread>(&path(name), &[])?,
+                &format!("deleted the {one} {name} {owner}"),
+            ),
+        }?;
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+fn warn(object: &TenantObject) {
+    let name = printable(&object.name);
+    if let Some(problem) = &object.problem {
+        eprintln!("warning: {name}: {}", printable(problem));
+    }
+    let issuers = object.facts["revoked_by"].as_array().into_iter().flatten();
+    for issuer in issuers.filter(|it| **it != object.facts["subject"]) {
+        eprintln!(
+            "note: {name}: a revocation list is from {}, and revokes only what that authority has issued",
+            cell(issuer)
+        );
+    }
+}
+
+fn show(object: &TenantObject) -> anyhow::Result<()> {
+    let rest = json!(object);
+    let own = object
+        .fields
+        .iter()
+        .chain(object.facts.as_object().into_iter().flatten());
+    let rest = [
+        "problem",
+        "succeeded",
+        "failed",
+        "last_error",
+        "last_error_at",
+    ]
+    .map(|name| (name, &rest[name]));
+    let all = own
+        .map(|(name, value)| (name.as_str(), value))
+        .chain(rest.into_iter().filter(|it| !it.1.is_null() && *it.1 != 0));
+    let lines = all.map(|(name, value)| {
+        let text = match value {
+            Value::String(text) if text.contains("-----BEGIN") => {
+                format!("({} bytes of PEM; -o json shows them)", text.len())
+            }
+            value => cell(value),
+        };
+        vec![format!("{}:", printable(name)), text]
+    });
+    aligned(
+        [vec!["name:".to_owned(), printable(&object.name)]]
+            .into_iter()
+            .chain(lines),
+    )
+}

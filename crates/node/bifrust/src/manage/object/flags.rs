@@ -1,0 +1,285 @@
+//! The flags and columns of each kind of object.
+
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use bifrust_api::types::TenantObject;
+use bifrust_providers::decode_text;
+use clap::Args;
+use serde::ser::Error;
+use serde::{Serialize, Serializer};
+
+use super::Flags;
+use crate::manage::output::Column;
+use crate::manage::{columns, whole_seconds};
+
+/// Maximum size of a file. The node has a lower limit for each kind of object.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+#[derive(Args, Debug, Serialize)]
+pub(crate) struct Host {
+    /// The server's certificate, followed by those of intermediate authorities
+    #[arg(long, value_name = "FILE")]
+    #[serde(serialize_with = "contents")]
+    certificate: Option<PathBuf>,
+    /// Its private key
+    #[arg(long, value_name = "FILE")]
+    #[serde(serialize_with = "contents")]
+    key: Option<PathBuf>,
+}
+
+impl Flags for Host {
+    const WORDS: (&str, &str) = ("host", "hosts");
+    const COLUMNS: &[Column<TenantObject>] = columns!(|it: TenantObject|
+        "NAME" => it.name,
+        "EXPIRES" => it.facts["expires_at"],
+    );
+    const EXAMPLES: &str = "What is left out stays as it is. Examples:
+  bifrust host set mqtt.acme.example --tenant acme      the operator grants the name
+  bifrust host set mqtt.acme.example --certificate fullchain.pem --key privkey.pem";
+}
+
+#[derive(Args, Debug, Serialize)]
+pub(crate) struct Authority {
+    /// The certificate of the authority
+    #[arg(long, value_name = "FILE")]
+    #[serde(serialize_with = "contents")]
+    certificate: Option<PathBuf>,
+    /// A certificate that it has signed for the name that `bifrust tenant proof-name` prints
+    #[arg(long, value_name = "FILE")]
+    #[serde(serialize_with = "contents")]
+    proof: Option<PathBuf>,
+    /// Revocation lists, of the authority and of intermediate ones
+    #[arg(long, value_name = "FILE")]
+    #[serde(serialize_with = "contents")]
+    revocation_list: Option<PathBuf>,
+    /// A topic filter that its devices may publish to, with %u for the common name; '' for none [default: all topics]
+    #[arg(long, value_name = "FILTER")]
+    #[serde(serialize_with = "list")]
+    publish: Option<Vec<String>>,
+    /// A topic filter that its devices may subscribe to; both flags may be given more than once
+    #[arg(long, value_name = "FILTER")]
+    #[serde(serialize_with = "list")]
+    subscribe: Option<Vec<String>>,
+}
+
+impl Flags for Authority {
+    const WORDS: (&str, &str) = ("authority", "authorities");
+    const COLUMNS: &[Column<TenantObject>] = columns!(|it: TenantObject|
+        "NAME" => it.name,
+        "SUBJECT" => it.facts["subject"],
+        "EXPIRES" => it.facts["expires_at"],
+        "REVOKED" => it.facts["revoked"],
+        "ACCEPTED" => it.succeeded,
+        "REFUSED" => it.failed,
+    );
+    const EXAMPLES: &str = "What is left out stays as it is. Examples:
+  bifrust authority set devices --certificate ca.pem --proof proof.pem --publish 'devices/%u/#'
+  bifrust authority set devices --revocation-list crl.pem";
+}
+
+#[derive(Args, Debug, Serialize)]
+pub(crate) struct Method {
+    /// Whether it verifies tokens or asks a service
+    #[arg(long, value_parser = ["jwt", "http"])]
+    kind: Option<String>,
+    /// jwt: the required claim iss; without other keys, those of this OpenID provider are used
+    #[arg(long, value_name = "URL")]
+    issuer: Option<String>,
+    /// jwt: the URL of a JWKS
+    #[arg(long, value_name = "URL")]
+    jwks_url: Option<String>,
+    /// jwt: public keys in PEM, or a JWKS
+    #[arg(long, value_name = "FILE")]
+    #[serde(serialize_with = "contents")]
+    public_keys: Option<PathBuf>,
+    /// jwt: the secret of HS256, HS384 and HS512
+    #[arg(long, value_name = "FILE")]
+    #[serde(rename = "secret", serialize_with = "secret")]
+    secret_file: Option<PathBuf>,
+    /// jwt: a value that the claim aud must contain
+    #[arg(long, value_name = "TEXT")]
+    audience: Option<String>,
+    /// jwt: the tolerance for the claims exp and nbf
+    #[arg(long, value_name = "SECONDS")]
+    leeway_seconds: Option<u16>,
+    /// jwt: claims that a token must have [default: exp]
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
+    #[serde(serialize_with = "list")]
+    required_claims: Option<Vec<String>>,
+    /// jwt: the claim with the user [default: sub]
+    #[arg(long, value_name = "CLAIM")]
+    user_claim: Option<String>,
+    /// jwt: the claim with the only client id that may be used [default: clientid]
+    #[arg(long, value_name = "CLAIM")]
+    client_id_claim: Option<String>,
+    /// jwt: the claim with the rules for publishing
+    #[arg(long, value_name = "CLAIM")]
+    publish_claim: Option<String>,
+    /// jwt: the claim with the rules for subscribing
+    #[arg(long, value_name = "CLAIM")]
+    subscribe_claim: Option<String>,
+    /// jwt: a topic filter that tokens without rules may publish to; '' for none
+    #[arg(long, value_name = "FILTER")]
+    #[serde(serialize_with = "list")]
+    publish: Option<Vec<String>>,
+    /// jwt: a topic filter that they may subscribe to; both flags may be given more than once
+    #[arg(long, value_name = "FILTER")]
+    #[serde(serialize_with = "list")]
+    subscribe: Option<Vec<String>>,
+    /// http: the URL that gets all checks
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// http: the bearer token of each request
+    #[arg(long, value_name = "FILE")]
+    #[serde(rename = "token", serialize_with = "secret")]
+    token_file: Option<PathBuf>,
+    /// http: whether the service is asked about topics for which it gave no rules [default: true]
+    #[arg(long, value_name = "BOOL")]
+    check_topics: Option<bool>,
+    /// The authorities that may sign the server's certificate [default: the public ones]
+    #[arg(long, value_name = "FILE")]
+    #[serde(serialize_with = "contents")]
+    ca: Option<PathBuf>,
+}
+
+impl Flags for Method {
+    const WORDS: (&str, &str) = ("method", "methods");
+    const COLUMNS: &[Column<TenantObject>] = columns!(|it: TenantObject|
+        "NAME" => it.name,
+        "KIND" => it.fields.get("kind"),
+        "ACCEPTED" => it.succeeded,
+        "REFUSED" => it.failed,
+        "LAST ERROR" => it.last_error,
+    );
+    const EXAMPLES: &str = "What is left out stays as it is. Examples:
+  bifrust method set login --kind jwt --issuer https://id.acme.example --audience mqtt
+  bifrust method set backend --kind http --url https://acme.example/mqtt --token-file token.txt";
+}
+
+#[derive(Args, Debug, Serialize)]
+pub(crate) struct Sink {
+    /// Whether events go to a URL or to the topics below $events/
+    #[arg(long, value_parser = ["webhook", "topic"])]
+    kind: Option<String>,
+    /// Types of events, or the groups default, drops and all
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
+    #[serde(serialize_with = "list")]
+    types: Option<Vec<String>>,
+    /// The URL of the webhook
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// The key that signs requests
+    #[arg(long, value_name = "FILE")]
+    #[serde(rename = "secret", serialize_with = "secret")]
+    secret_file: Option<PathBuf>,
+    /// The bearer token of each request
+    #[arg(long, value_name = "FILE")]
+    #[serde(rename = "token", serialize_with = "secret")]
+    token_file: Option<PathBuf>,
+    /// The authorities that may sign the server's certificate [default: the public ones]
+    #[arg(long, value_name = "FILE")]
+    #[serde(serialize_with = "contents")]
+    ca: Option<PathBuf>,
+}
+
+impl Flags for Sink {
+    const WORDS: (&str, &str) = ("sink", "sinks");
+    const COLUMNS: &[Column<TenantObject>] = columns!(|it: TenantObject|
+        "NAME" => it.name,
+        "KIND" => it.fields.get("kind"),
+        "SENT" => it.succeeded,
+        "DROPPED" => it.failed,
+        "LAST ERROR" => it.last_error,
+    );
+    const EXAMPLES: &str = "What is left out stays as it is. Examples:
+  bifrust sink set backend --kind webhook --url https://acme.example/events --secret-file secret.txt
+  bifrust sink set live --kind topic --types default,drops";
+}
+
+#[derive(Args, Debug, Serialize)]
+pub(crate) struct Ban {
+    /// Ban this client identifier
+    #[arg(long, value_name = "ID")]
+    client_id: Option<String>,
+    /// Ban this user, or the device with this common name
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Ban this address, or a network such as 203.0.113.0/24
+    #[arg(long, value_name = "NETWORK")]
+    network: Option<String>,
+    /// Time after which the ban ends, such as 30m or 7d [default: never]
+    #[arg(long, value_name = "DURATION", value_parser = whole_seconds)]
+    #[serde(rename = "expires_at", serialize_with = "from_now")]
+    expires: Option<Duration>,
+    /// A note for other admins
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+}
+
+impl Flags for Ban {
+    const WORDS: (&str, &str) = ("ban", "bans");
+    const COLUMNS: &[Column<TenantObject>] = columns!(|it: TenantObject|
+        "NAME" => it.name,
+        "CLIENT ID" => it.fields.get("client_id"),
+        "USER" => it.fields.get("user"),
+        "NETWORK" => it.fields.get("network"),
+        "EXPIRES" => it.fields.get("expires_at"),
+        "REASON" => it.fields.get("reason"),
+    );
+    const EXAMPLES: &str = "A ban is replaced as a whole. Examples:
+  bifrust ban set stolen --user pump-7
+  bifrust ban set scanner --all-tenants --network 203.0.113.0/24 --expires 1d";
+}
+
+fn read<E: Error>(path: &Path) -> Result<String, E> {
+    let (mut bytes, name) = (Vec::new(), path.display());
+    let read = std::fs::File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| E::custom(format!("cannot read {name}: {error}")))? as u64
+        > FILE_BYTES_MAX
+    {
+        return Err(E::custom(format!(
+            "{name} is larger than {FILE_BYTES_MAX} bytes"
+        )));
+    }
+    // A SEQUENCE with a long length begins all files in DER, and no text.
+    if matches!(bytes[..], [0x30, 0x81..=0x83, ..]) {
+        return Err(E::custom(format!(
+            "{name} is in DER or PKCS#12; convert it to PEM with openssl x509, crl, pkey or pkcs12"
+        )));
+    }
+    // Comments around PEM may be in any encoding.
+    let pem =
+        Some(String::from_utf8_lossy(&bytes).into_owned()).filter(|it| it.contains("-----BEGIN"));
+    decode_text(bytes)
+        .or_else(|error| pem.ok_or_else(|| E::custom(format!("{name}:{}: {error}", error.line))))
+}
+
+fn contents<S: Serializer>(path: &Option<PathBuf>, out: S) -> Result<S::Ok, S::Error> {
+    path.as_deref().map(read).transpose()?.serialize(out)
+}
+
+/// Editors end a file with a line break, which is not part of the secret.
+fn secret<S: Serializer>(path: &Option<PathBuf>, out: S) -> Result<S::Ok, S::Error> {
+    let text = path.as_deref().map(read).transpose()?;
+    text.as_deref()
+        .map(|it| it.trim_end_matches(['\n', '\r']))
+        .serialize(out)
+}
+
+/// An empty text gives an empty list.
+fn list<S: Serializer>(texts: &Option<Vec<String>>, out: S) -> Result<S::Ok, S::Error> {
+    texts
+        .as_ref()
+        .map(|all| Vec::from_iter(all.iter().filter(|it| !it.is_empty())))
+        .serialize(out)
+}
+
+/// Rounds up, so that the time is never shorter than asked.
+fn from_now<S: Serializer>(time: &Option<Duration>, out: S) -> Result<S::Ok, S::Error> {
+    let end = time.map(|it| SystemTime::now() + it + Duration::from_secs(1));
+    end.map(|it| humantime::format_rfc3339_seconds(it).to_string())
+        .serialize(out)
+}

@@ -1,0 +1,183 @@
+//! One connection to a tenant's server. It goes to an address that was checked, never to a name.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bifrust_http_client::{Location, Response};
+use bytes::Bytes;
+use futures_util::future::select_ok;
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use hyper::Request;
+use hyper::client::conn::http1::{Builder, SendRequest};
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use self::budget::Budget;
+use crate::endpoint::{RESPONSE_BYTES_MAX, RequestError, failed};
+use crate::{Egress, Task};
+
+mod budget;
+
+/// Maximum number of a name's addresses that are tried.
+const ADDRESSES_MAX: usize = 3;
+
+/// Time after which the next address is tried too (RFC 8305, 5).
+const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
+
+/// Maximum size of the headers of a response.
+const HEAD_BYTES_MAX: usize = 16 << 10;
+
+/// Maximum bytes from the socket for a handshake or a response, with everything that TLS and HTTP add.
+const WIRE_BYTES_MAX: usize = 2 * RESPONSE_BYTES_MAX;
+
+/// Dropping it closes the socket.
+pub(crate) struct Connection {
+    sender: SendRequest<Full<Bytes>>,
+    budget: Budget,
+    _driver: Task<()>,
+}
+
+/// The addresses of a URL that may be connected to; at least one.
+pub(crate) async fn addresses(
+    egress: &Egress,
+    location: &Location,
+) -> Result<Vec<SocketAddr>, RequestError> {
+    let host = &location.host;
+    let found: Vec<IpAddr> = match (host.parse(), &egress.resolver) {
+        (Ok(address), _) => vec![address],
+        (Err(_), None) => return Err(failed("this node has no name server")),
+        // The last dot keeps the operator's search domains out.
+        (Err(_), Some(resolver)) => match resolver
+            .lookup_ip(format!("{}.", host.trim_end_matches('.')))
+            .await
+        {
+            Ok(found) => found.iter().collect(),
+            Err(error) if error.is_no_records_found() => {
+                return Err(failed(format!("{host} has no address")));
+            }
+            Err(_) => {
+                return Err(failed(format!(
+                    "the name servers gave no answer for {host}"
+                )));
+            }
+        },
+    };
+    let all = found
+        .into_iter()
+        .map(|ip| SocketAddr::new(ip.to_canonical(), location.port));
+    let permitted = all
+        .take(ADDRESSES_MAX)
+        .filter(|it| egress.policy.permits(it.ip(), || is_own(*it)));
+    Some(Vec::from_iter(permitted))
+        .filter(|it| !it.is_empty())
+        .ok_or(RequestError::Forbidden)
+}
+
+/// The kernel takes an address of this machine as the source of packets to that address. Asking for it sends nothing.
+fn is_own(address: SocketAddr) -> bool {
+    let any: IpAddr = if address.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
+    let source = UdpSocket::bind((any, 0)).and_then(|socket| {
+        socket.connect(address)?;
+        socket.local_addr()
+    });
+    source.is_ok_and(|source| source.ip() == address.ip())
+}
+
+impl Connection {
+    pub(crate) async fn open(
+        egress: &Egress,
+        location: &Location,
+        tls: Option<Arc<ClientConfig>>,
+    ) -> Result<Self, RequestError> {
+        let attempts = (0..)
+            .zip(addresses(egress, location).await?)
+            .map(|(index, address)| {
+                Box::pin(async move {
+                    if index > 0 {
+                        tokio::time::sleep(NEXT_ADDRESS_AFTER * index).await;
+                    }
+                    TcpStream::connect(address).await
+                })
+            });
+        let stream = select_ok(attempts)
+            .await
+            .map(|(stream, _)| stream)
+            .map_err(failed)?;
+        stream.set_nodelay(true).map_err(failed)?;
+        let budget = Budget::default();
+        budget.set(WIRE_BYTES_MAX);
+        let stream = budget.limit(stream);
+        let Some(tls) = tls else {
+            return Self::over(egress, stream, budget).await;
+        };
+        let name = ServerName::try_from(location.host.clone()).map_err(failed)?;
+        let stream = Box::pin(TlsConnector::from(tls).connect(name, stream)).await;
+        let stream = stream.map_err(|error| failed(format!("TLS: {error}")))?;
+        Self::over(egress, Box::new(stream), budget).await
+    }
+
+    async fn over(
+        egress: &Egress,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        budget: Budget,
+    ) -> Result<Self, RequestError> {
+        let opened = Builder::new()
+            .max_buf_size(HEAD_BYTES_MAX)
+            .handshake(TokioIo::new(stream))
+            .await;
+        let (sender, driver) = opened.map_err(failed)?;
+        // Its errors also reach the request.
+        let _driver = egress.run(async { drop(driver.await) });
+        Ok(Self {
+            sender,
+            budget,
+            _driver,
+        })
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+
+    pub(crate) async fn exchange(
+        &mut self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response, RequestError> {
+        self.budget.set(WIRE_BYTES_MAX);
+        self.sender.ready().await.map_err(|error| broken(&error))?;
+        let response = self
+            .sender
+            .send_request(request)
+            .await
+            .map_err(|error| broken(&error))?;
+        let status = response.status().as_u16();
+        match Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
+            .collect()
+            .await
+        {
+            Ok(body) => Ok(Response {
+                status,
+                body: body.to_bytes().into(),
+            }),
+            Err(error) if error.is::<LengthLimitError>() => Err(RequestError::TooLarge { status }),
+            Err(error) => Err(broken(&*error)),
+        }
+    }
+}
+
+/// The texts of hyper's errors leave out their causes.
+fn broken(error: &dyn std::error::Error) -> RequestError {
+    match error.source() {
+        Some(cause) => failed(format!("{error}: {cause}")),
+        None => failed(error),
+    }
+}

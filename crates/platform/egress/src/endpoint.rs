@@ -1,0 +1,268 @@
+//! One URL of a tenant, with its idle connections.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bifrust_http_client::{Location, Response};
+use bifrust_tls_files::ServerCheck;
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::header::{AUTHORIZATION, HOST, HeaderValue, USER_AGENT};
+use hyper::{Method, Request, Uri};
+use rustls::ClientConfig;
+use rustls::client::Resumption;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::{Instant, timeout};
+
+use crate::connection::{Connection, addresses};
+use crate::slots::{Lane, Slot};
+use crate::{Egress, Task};
+
+/// Maximum size of the body of a response.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 10;
+
+/// Time limit of a request, from the resolution of its name to the last byte of the response.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long an idle connection stays open.
+const IDLE_FOR: Duration = Duration::from_secs(15);
+
+/// Maximum length of a URL.
+const URL_BYTES_MAX: usize = 2048;
+
+/// Maximum number of the authorities in a server's chain that are used.
+const CHAIN_MAX: usize = 3;
+
+/// Why a request has no response. The texts are for the tenant, so they name no address.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RequestError {
+    /// The policy of addresses refuses it.
+    #[error(
+        "the URL leads to an address that is not public; use a public one, or ask the operator to allow its network"
+    )]
+    Forbidden,
+    /// The time limit has passed.
+    #[error("no response within {} s", TIMEOUT.as_secs())]
+    Timeout,
+    /// The body is too large.
+    #[error("the response is larger than {} KiB", RESPONSE_BYTES_MAX >> 10)]
+    TooLarge {
+        /// The status of the response.
+        status: u16,
+    },
+    /// The connection failed, or the server does not speak HTTP.
+    #[error("{0}")]
+    Failed(String),
+}
+
+pub(crate) fn failed(why: impl ToString) -> RequestError {
+    RequestError::Failed(why.to_string())
+}
+
+/// Sends requests to one URL.
+pub struct Endpoint {
+    egress: Arc<Egress>,
+    lane: Arc<Lane>,
+    location: Location,
+    /// TLS that trusts the tenant's authorities instead of the system's.
+    own_tls: Option<Arc<ClientConfig>>,
+    authorization: Option<HeaderValue>,
+    /// Whether the server answered the last request.
+    answers: watch::Sender<bool>,
+    /// The oldest first.
+    idle: Arc<Mutex<Vec<Idle>>>,
+}
+
+struct Idle {
+    connection: Connection,
+    until: Instant,
+    _place: OwnedSemaphorePermit,
+    _expiry: Task<()>,
+}
+
+impl Endpoint {
+    /// Checks the form of the URL; does not connect yet.
+    pub fn new(egress: &Arc<Egress>, lane: &Arc<Lane>, url: &str) -> Result<Self, String> {
+        if url.len() > URL_BYTES_MAX {
+            return Err(format!("the URL is longer than {URL_BYTES_MAX} bytes"));
+        }
+        let location = Location::of_http(url).map_err(|error| error.to_string())?;
+        if location.credentials.is_some() {
+            return Err(
+                "the URL has a user or password, which every viewer could read; use a token"
+                    .to_owned(),
+            );
+        }
+        (location.target.parse::<Uri>())
+            .map_err(|_| "the URL has a character that must be percent-encoded")?;
+        Ok(Self {
+            egress: egress.clone(),
+            lane: lane.clone(),
+            location,
+            own_tls: None,
+            authorization: None,
+            answers: watch::Sender::new(false),
+            idle: Arc::default(),
+        })
+    }
+
+    /// Trusts the certificates in this PEM text instead of the system's authorities.
+    pub fn trust(&mut self, authorities: &str) -> Result<(), String> {
+        self.own_tls = Some(tls_config(ServerCheck::of_text(authorities)?));
+        Ok(())
+    }
+
+    /// Sends this bearer token with each request.
+    pub fn set_token(&mut self, token: &str) -> Result<(), String> {
+        let value = HeaderValue::try_from(format!("Bearer {token}"));
+        self.authorization = Some(
+            value
+                .map_err(|_| "it has a character that HTTP does not allow, such as a line break")?,
+        );
+        Ok(())
+    }
+
+    /// An endpoint of the same tenant with the same trust, and without the token.
+    pub fn sibling(&self, url: &str) -> Result<Self, String> {
+        let own_tls = self.own_tls.clone();
+        Ok(Self {
+            own_tls,
+            ..Self::new(&self.egress, &self.lane, url)?
+        })
+    }
+
+    /// What it shares with all endpoints.
+    pub fn egress(&self) -> &Arc<Egress> {
+        &self.egress
+    }
+
+    /// Whether the URL leads only to forbidden addresses at present. Each connection is checked again.
+    pub fn is_forbidden(&self) -> impl Future<Output = bool> + use<> {
+        let (egress, location) = (self.egress.clone(), self.location.clone());
+        let found = self
+            .egress
+            .run(async move { timeout(TIMEOUT, addresses(&egress, &location)).await });
+        async { matches!(found.await, Some(Ok(Err(RequestError::Forbidden)))) }
+    }
+
+    /// Waits until a request may be sent, which holds `bytes` meanwhile. `None` if too many of the tenant's requests wait.
+    pub async fn turn(&self, bytes: usize) -> Option<Turn<'_>> {
+        let _slot = self.lane.take(bytes, self.answers.subscribe()).await?;
+        Some(Turn {
+            endpoint: self,
+            _slot,
+        })
+    }
+
+    fn tls(&self) -> Result<Arc<ClientConfig>, RequestError> {
+        let of_system = || {
+            self.egress
+                .system_tls
+                .get_or_init(|| ServerCheck::of_system().map(tls_config))
+                .clone()
+        };
+        (self.own_tls.clone().or_else(of_system)).ok_or_else(|| {
+            failed("this node knows no public certificate authorities; give the server's in ca")
+        })
+    }
+
+    async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Response, RequestError> {
+        let mut newest = std::iter::from_fn(|| Some(lock(&self.idle).pop()?.connection));
+        if let Some(mut connection) = newest.find(|it| !it.is_closed()) {
+            match connection.exchange(request.clone()).await {
+                Err(RequestError::Failed(_)) => {} // The server may have closed it just now.
+                result => return result.inspect(|_| self.keep(connection)),
+            }
+        }
+        let tls = self.location.has_tls.then(|| self.tls()).transpose()?;
+        let mut connection = Connection::open(&self.egress, &self.location, tls).await?;
+        connection
+            .exchange(request)
+            .await
+            .inspect(|_| self.keep(connection))
+    }
+
+    fn keep(&self, connection: Connection) {
+        let Ok(_place) = self.egress.idle.clone().try_acquire_owned() else {
+            return;
+        };
+        let idle = Arc::downgrade(&self.idle);
+        let until = Instant::now() + IDLE_FOR;
+        let _expiry = self.egress.run(async move {
+            tokio::time::sleep_until(until).await;
+            if let Some(idle) = idle.upgrade() {
+                lock(&idle).retain(|it| it.until > until);
+            }
+        });
+        lock(&self.idle).push(Idle {
+            connection,
+            until,
+            _place,
+            _expiry,
+        });
+    }
+}
+
+/// The right to send one request.
+pub struct Turn<'a> {
+    endpoint: &'a Endpoint,
+    _slot: Slot<'a>,
+}
+
+impl Turn<'_> {
+    /// Sends a GET request.
+    pub async fn get(self) -> Result<Response, RequestError> {
+        self.send(Method::GET, &[], Bytes::new()).await
+    }
+
+    /// Sends a POST request with further headers.
+    pub async fn post(
+        self,
+        headers: &[(&str, &str)],
+        body: Vec<u8>,
+    ) -> Result<Response, RequestError> {
+        self.send(Method::POST, headers, body.into()).await
+    }
+
+    async fn send(
+        self,
+        method: Method,
+        headers: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<Response, RequestError> {
+        let Endpoint {
+            location,
+            authorization,
+            answers,
+            ..
+        } = self.endpoint;
+        let mut request = (Request::builder().method(method).uri(&location.target))
+            .header(HOST, &location.authority)
+            .header(USER_AGENT, concat!("bifrust/", env!("CARGO_PKG_VERSION")));
+        if let Some(value) = authorization {
+            request = request.header(AUTHORIZATION, value);
+        }
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let request = request.body(Full::new(body)).map_err(failed)?;
+        // Boxed, so that a request that waits for its turn stays small.
+        let result = timeout(TIMEOUT, Box::pin(self.endpoint.exchange(request))).await;
+        let result = result.unwrap_or(Err(RequestError::Timeout));
+        answers.send_if_modified(|it| std::mem::replace(it, result.is_ok()) != *it);
+        result
+    }
+}
+
+fn tls_config(check: ServerCheck) -> Arc<ClientConfig> {
+    let mut config = check
+        .with_chain_max(CHAIN_MAX)
+        .builder()
+        .with_no_client_auth();
+    config.resumption = Resumption::disabled(); // Tenants share no TLS sessions.
+    Arc::new(config)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

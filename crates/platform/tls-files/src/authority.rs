@@ -1,0 +1,167 @@
+//! One certificate authority that signs the certificates of clients.
+
+use std::sync::{Arc, LazyLock};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA384, SHA512, digest};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{CertificateError, Error, RootCertStore};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::ParsedExtension;
+use x509_parser::parse_x509_certificate;
+
+use crate::certificates::{Purpose, distinguished_name, of_text};
+use crate::issued::Issuer;
+
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(crate::crypto_provider);
+
+/// Minimum length of a key identifier for which no second key can be found, in bytes.
+const KEY_ID_BYTES_MIN: usize = 16;
+
+/// The name and the public key of an authority.
+#[derive(Debug)]
+pub struct Authority {
+    roots: Arc<RootCertStore>,
+    issuers: Vec<Issuer>,
+    subject: String,
+    expires_at: u64,
+}
+
+/// Why an authority does not vouch for a certificate.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Untrusted {
+    /// It has not signed it.
+    Foreign,
+    /// No authority could, for this reason.
+    Invalid(String),
+}
+
+impl Authority {
+    /// Reads a PEM text with one certificate.
+    pub fn of_text(text: &str) -> Result<Self, String> {
+        let all = of_text(text, &[Purpose::ClientAuth])?;
+        let [der] = &all[..] else {
+            return Err(format!(
+                "it has {} certificates; register each authority under a name of its own",
+                all.len()
+            ));
+        };
+        let certificate = parse(der)?;
+        if matches!(certificate.basic_constraints(), Ok(Some(it)) if !it.value.ca) {
+            return Err("it is not the certificate of an authority (CA:FALSE)".to_owned());
+        }
+        let mut roots = RootCertStore::empty();
+        roots
+            .add(der.clone())
+            .map_err(|error| format!("it is damaged ({error})"))?;
+        roots.roots.shrink_to_fit();
+        let key_ids = [&[][..]].into_iter().chain(derived_key_id(&certificate));
+        Ok(Self {
+            roots: Arc::new(roots),
+            issuers: key_ids
+                .map(|id| Issuer::of(certificate.subject(), id))
+                .collect(),
+            subject: distinguished_name(certificate.subject()),
+            expires_at: certificate
+                .validity()
+                .not_after
+                .timestamp()
+                .try_into()
+                .unwrap_or(0),
+        })
+    }
+
+    /// Checks that the authority in `text` has signed the first certificate in `proof`, and that this has the common name.
+    pub fn check_proof(text: &str, proof: &str, common_name: &str) -> Result<(), String> {
+        let (own, proof) = (of_text(text, &[Purpose::ClientAuth])?, of_text(proof, &[])?);
+        let (own, proof) = (parse(&own[0])?, parse(&proof[0])?);
+        if !proof
+            .subject()
+            .iter_common_name()
+            .map(|it| it.as_str().ok())
+            .eq([Some(common_name)])
+        {
+            return Err("it has another common name".to_owned());
+        }
+        (proof.verify_signature(Some(own.public_key()))).map_err(|_| {
+            "the authority has not signed it, or not with RSA from 2048 bits on, P-256, P-384 or Ed25519".to_owned()
+        })
+    }
+
+    /// How the certificates that it signs may name it.
+    pub fn issuers(&self) -> &[Issuer] {
+        &self.issuers
+    }
+
+    /// Its name, like `O=Acme, CN=Devices`.
+    pub fn subject(&self) -> &str {
+        &self.subject
+    }
+
+    /// The end of the validity of its certificate, in seconds since 1970.
+    pub fn expires_at(&self) -> u64 {
+        self.expires_at
+    }
+
+    /// Whether both have the same name, key and constraints, as after a renewal.
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        self.roots.roots == other.roots.roots
+    }
+
+    /// Verifies a client's certificate, which is followed by those of intermediate authorities.
+    pub fn verify(&self, chain: &[CertificateDer<'_>], now: SystemTime) -> Result<(), Untrusted> {
+        use CertificateError as E;
+        let (own, intermediates) = chain.split_first().ok_or(Untrusted::Foreign)?;
+        let invalid = |why: &str| Untrusted::Invalid(why.to_owned());
+        ParsedCertificate::try_from(own).map_err(|_| {
+            invalid("it is not of X.509 version 3, or has an unknown critical extension; sign it with extensions, \
+                such as extendedKeyUsage=clientAuth")
+        })?;
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(self.roots.clone(), PROVIDER.clone());
+        let verifier = verifier
+            .build()
+            .map_err(|error| invalid(&error.to_string()))?;
+        let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
+        match verifier.verify_client_cert(own, intermediates, now) {
+            Ok(_) => Ok(()),
+            Err(Error::InvalidCertificate(
+                E::UnknownIssuer
+                | E::BadSignature
+                | E::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+            )) => Err(Untrusted::Foreign),
+            Err(Error::InvalidCertificate(E::UnsupportedSignatureAlgorithmContext { .. })) => {
+                Err(invalid(
+                    "the algorithm of its signature is not supported; sign it with SHA-256 or SHA-384",
+                ))
+            }
+            Err(Error::InvalidCertificate(error)) => Err(invalid(&error.to_string())),
+            Err(error) => Err(invalid(&error.to_string())),
+        }
+    }
+}
+
+fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
+    let parsed = parse_x509_certificate(der).map_err(|error| format!("it is damaged ({error})"));
+    Ok(parsed?.1)
+}
+
+/// The subject key identifier, if it is a hash of the key (RFC 5280, 4.2.1.2; RFC 7093). Any other could be a copy of
+/// another authority's identifier.
+fn derived_key_id<'a>(certificate: &X509Certificate<'a>) -> Option<&'a [u8]> {
+    let id = certificate
+        .iter_extensions()
+        .find_map(|it| match it.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
+            _ => None,
+        })?;
+    let key = certificate.public_key();
+    let is_hash = |bytes: &[u8]| {
+        let mut algorithms = [&SHA1_FOR_LEGACY_USE_ONLY, &SHA256, &SHA384, &SHA512].into_iter();
+        algorithms.any(|algorithm| digest(algorithm, bytes).as_ref().starts_with(id))
+    };
+    (id.len() >= KEY_ID_BYTES_MIN && (is_hash(&key.subject_public_key.data) || is_hash(key.raw)))
+        .then_some(id)
+}
