@@ -34,7 +34,7 @@ pub struct Issued {
     pub cert: String,
     /// Its key as PEM.
     pub key: String,
-    der: (CertificateDer<'static>, Vec<u8>),
+    der: (Vec<CertificateDer<'static>>, Vec<u8>),
 }
 
 impl Issued {
@@ -42,7 +42,7 @@ impl Issued {
         Self {
             cert: certificate.pem(),
             key: key.serialize_pem(),
-            der: (certificate.der().clone(), key.serialize_der()),
+            der: (vec![certificate.der().clone()], key.serialize_der()),
         }
     }
 
@@ -50,7 +50,14 @@ impl Issued {
     pub fn identity(&self) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
         let (cert, key) = &self.der;
         let key = PrivateKeyDer::try_from(key.clone()).expect("a key in PKCS#8");
-        (vec![cert.clone()], key)
+        (cert.clone(), key)
+    }
+
+    /// The same, followed in a handshake by the certificate of this authority.
+    #[must_use]
+    pub fn followed_by(mut self, authority: &Authority) -> Self {
+        self.der.0.push(authority.der());
+        self
     }
 
     /// Writes both files; the second is the key.
@@ -73,10 +80,38 @@ pub struct Authority {
 impl Authority {
     /// Creates a new authority.
     pub fn new(name: &str) -> Self {
+        Self::self_signed(Self::params(name))
+    }
+
+    /// An authority with the name and the key identifier of this one, and another key.
+    pub fn lookalike(&self, name: &str) -> Self {
+        let mut params = Self::params(name);
+        params.key_identifier_method =
+            KeyIdMethod::PreSpecified(params.key_identifier(self.issuer.key()));
+        Self::self_signed(params)
+    }
+
+    /// An intermediate authority below this one.
+    pub fn below(&self, name: &str, serial: u64) -> Self {
+        let mut params = Self::params(name);
+        params.serial_number = Some(serial.into());
+        params.use_authority_key_identifier_extension = true;
+        let issuer =
+            CertifiedIssuer::signed_by(params, KeyPair::generate().expect("a key"), &self.issuer);
+        Self {
+            issuer: issuer.expect("a certificate"),
+        }
+    }
+
+    fn params(name: &str) -> CertificateParams {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        params
+    }
+
+    fn self_signed(params: CertificateParams) -> Self {
         let key = KeyPair::generate().expect("a key");
         Self {
             issuer: CertifiedIssuer::self_signed(params, key).expect("a certificate"),

@@ -46,6 +46,15 @@ impl Secure {
     /// Opens a connection, or returns the error. In TLS 1.3, the refusal of a client's certificate
     /// arrives only with the first read.
     pub fn try_open(stream: TcpStream, options: &Options<'_>) -> io::Result<Self> {
+        Self::with_config(
+            stream,
+            Self::config(options)?.into(),
+            options.host.unwrap_or("localhost"),
+        )
+    }
+
+    /// The config of such a client, for several connections that may resume a session.
+    pub fn config(options: &Options<'_>) -> io::Result<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots
             .add(Authority::of_servers().der())
@@ -75,10 +84,17 @@ impl Secure {
             .iter()
             .map(|name| name.as_bytes().to_vec())
             .collect();
-        let host = options.host.unwrap_or("localhost").to_owned();
-        let host = ServerName::try_from(host).map_err(io::Error::other)?;
-        let mut connection =
-            ClientConnection::new(Arc::new(config), host).map_err(io::Error::other)?;
+        Ok(config)
+    }
+
+    /// Opens a connection with this config.
+    pub fn with_config(
+        stream: TcpStream,
+        config: Arc<ClientConfig>,
+        host: &str,
+    ) -> io::Result<Self> {
+        let host = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let mut connection = ClientConnection::new(config, host).map_err(io::Error::other)?;
         connection.set_buffer_limit(None);
         let mut secure = Self { stream, connection };
         let deadline = Instant::now() + HANDSHAKE_WITHIN;
@@ -96,6 +112,11 @@ impl Secure {
     pub fn alpn(&self) -> Option<String> {
         let agreed = self.connection.alpn_protocol()?;
         Some(String::from_utf8_lossy(agreed).into_owned())
+    }
+
+    /// Whether the handshake has resumed a session.
+    pub fn is_resumed(&self) -> bool {
+        self.connection.handshake_kind() == Some(rustls::HandshakeKind::Resumed)
     }
 
     /// The server's certificate.

@@ -2,7 +2,7 @@
 
 mod cluster;
 mod keys;
-mod scale;
+pub(crate) mod scale;
 mod state;
 mod tenants;
 mod users;
@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use bifrust_e2e::client::PATIENCE;
 use bifrust_e2e::{Api, Broker, Client, Connect};
 
-const WRONG_PASSWORD: u8 = 0x86;
-const NOT_AUTHORIZED: u8 = 0x87;
-const BANNED: u8 = 0x8A;
-const ADMINISTRATIVE_ACTION: u8 = 0x98;
+pub(crate) const WRONG_PASSWORD: u8 = 0x86;
+pub(crate) const NOT_AUTHORIZED: u8 = 0x87;
+pub(crate) const BANNED: u8 = 0x8A;
+pub(crate) const ADMINISTRATIVE_ACTION: u8 = 0x98;
 
 /// A node in development mode, with its API.
 fn start() -> (Broker, Api) {
@@ -27,7 +27,7 @@ fn start() -> (Broker, Api) {
 
 /// Runs a command that must succeed, and returns its output. Its arguments have no spaces.
 #[track_caller]
-fn run(api: &Api, command: &str, input: &str) -> String {
+pub(crate) fn run(api: &Api, command: &str, input: &str) -> String {
     let output = api.cli(&Vec::from_iter(command.split(' ')), input);
     assert_eq!(output.code, 0, "{command}: {output:?}");
     output.stdout
@@ -35,18 +35,18 @@ fn run(api: &Api, command: &str, input: &str) -> String {
 
 /// Runs a command that must fail with these words.
 #[track_caller]
-fn fails(api: &Api, command: &str, input: &str, words: &str) {
+pub(crate) fn fails(api: &Api, command: &str, input: &str, words: &str) {
     let output = api.cli(&Vec::from_iter(command.split(' ')), input);
     let has_failed = output.code > 0 && output.stderr.contains(words);
     assert!(has_failed, "{command}: {words:?}: {output:?}");
 }
 
-fn login(id: &str, user: &str, password: &str) -> Connect {
+pub(crate) fn login(id: &str, user: &str, password: &str) -> Connect {
     Connect::v5(id).user(user).password(password)
 }
 
 #[track_caller]
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !is_so() {
         assert!(Instant::now() < deadline, "never: {what}");
@@ -55,6 +55,6 @@ fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 }
 
 /// The reason code of a new connection's CONNACK.
-fn code(node: SocketAddr, connect: &Connect) -> u8 {
+pub(crate) fn code(node: SocketAddr, connect: &Connect) -> u8 {
     Client::dial(node, connect.version).greet(connect)
 }

@@ -316,14 +316,17 @@ fn when_exceeded(quota: Quota) -> &'static str {
         TotalTransientFanOutBytesPerSeconds
         | TotalPersistentFanOutBytesPerSeconds
         | TotalRetainedMessagesPerSeconds
-        | TotalInboundMessagesPerSecond | TotalRetainedBytesPerSecond => "the publisher pauses",
+        | TotalInboundMessagesPerSecond
+        | TotalRetainedBytesPerSecond => "the publisher pauses",
         TotalRetainMessageSpaceBytes | TotalRetainTopics => {
             "PUBACK or PUBREC 0x97; no subscriber gets the message. A will or a message of QoS 0 is delivered, but \
              not retained"
         }
         TotalRetainMatchBytesPerSecond => "further retained messages are sent later",
-TotalUsers => "the API answers 409",
-TotalHosts | TotalAuthorities | TotalMethods | TotalSinks | TotalBans => "the API answers 409; [there is a limit even if none is set](objects.md)",
+        TotalUsers => "the API answers 409",
+        TotalHosts | TotalAuthorities | TotalMethods | TotalSinks | TotalBans => {
+            "the API answers 409; [there is a limit even if none is set](objects.md)"
+        }
     }
 }
 

@@ -11,7 +11,7 @@ const START_WITHIN: Duration = Duration::from_secs(10);
 const BYTES_PER_TENANT_MAX: u64 = 1024;
 
 /// The memory of the process that no file backs, in bytes.
-fn memory(broker: &Broker) -> u64 {
+pub(crate) fn memory(broker: &Broker) -> u64 {
     let status =
         std::fs::read_to_string(format!("/proc/{}/status", broker.pid())).expect("it runs");
     let line = status

@@ -1,0 +1,172 @@
+//! Which tenant a certificate opens, and for how long.
+
+use std::sync::Arc;
+
+use bifrust_e2e::authority::{Authority, Subject};
+use bifrust_e2e::secure::{Options, Secure};
+use bifrust_e2e::{Client, Connect, Filter, Publish, Version};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use serde_json::json;
+
+use super::{KEY, NO_HOST, Service, issue};
+use crate::registry::{NOT_AUTHORIZED, WRONG_PASSWORD, login, until};
+
+#[test]
+fn an_authority_of_two_tenants_needs_the_name_of_one() {
+    let (service, authority) = (Service::start(1), Authority::new("devices"));
+    let ([acme, other], device) = (
+        ["acme", "other"].map(|it| service.tenant(it)),
+        issue(&authority, "pump", 1),
+    );
+    acme.register(&authority);
+    other.register(&authority);
+    assert_eq!(service.device(NO_HOST, &device).err(), Some(WRONG_PASSWORD));
+    let _named = service
+        .connect(
+            0,
+            NO_HOST,
+            Some(&device),
+            &Connect::v5("c").user("other/any"),
+        )
+        .unwrap();
+    assert_eq!(other.get("clients/c")["user"], "pump");
+    // Only its own list counts for a tenant.
+    other.put(
+        "authorities/devices",
+        json!({"revocation_list": authority.revoke(&[1])}),
+    );
+    assert!(service.device("acme.mqtt.test", &device).is_ok());
+    service.operator.delete("/v1/tenants/other").ok();
+    service.tenant("other");
+    assert!(service.device("other.mqtt.test", &device).is_err());
+    assert!(service.device(NO_HOST, &device).is_ok());
+}
+
+#[test]
+fn a_certificate_without_its_key_ends_the_handshake() {
+    let (service, authority) = (Service::start(1), Authority::new("devices"));
+    service.tenant("acme").register(&authority);
+    let (chain, _) = issue(&authority, "pump", 1).identity();
+    for is_old in [false, true] {
+        let mut config = Secure::config(&Options {
+            is_old,
+            ..Options::default()
+        })
+        .unwrap();
+        let (_, other) = issue(&authority, "pump", 2).identity();
+        let key = config
+            .crypto_provider()
+            .key_provider
+            .load_private_key(other)
+            .unwrap();
+        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::new(
+            chain.clone(),
+            key,
+        )));
+        // A client of TLS 1.3 learns it only with its next read.
+        if let Ok(secure) = Secure::with_config(service.socket(0), config.into(), "acme.mqtt.test")
+        {
+            let mut client = Client::over(Box::new(secure), Version::V5);
+            let _ = client.try_send(&Connect::v5("c").encode());
+            assert_eq!(client.expect_refusal(), None);
+        }
+    }
+}
+
+#[test]
+fn a_certificate_that_no_authority_has_verified_names_no_user_to_the_operators_chain() {
+    let service = Service::with(
+        1,
+        KEY,
+        "[tenants.pinned]\nauth = [\"certificate\", \"password\"]",
+    );
+    let (pinned, authority) = (service.tenant("pinned"), Authority::new("devices"));
+    pinned.put("users/pump", json!({"password": "secret"}));
+    pinned.register(&authority);
+    for (host, name) in [("pinned.mqtt.test", "pump"), (NO_HOST, "pinned/pump")] {
+        let device = issue(&authority, name, 1);
+        assert_eq!(service.device(host, &device).err(), Some(WRONG_PASSWORD));
+        assert!(
+            service
+                .connect(0, host, Some(&device), &login("", name, "secret"))
+                .is_ok()
+        );
+    }
+}
+
+#[test]
+fn a_list_revokes_a_device_or_all_below_an_intermediate_authority() {
+    let (service, root) = (Service::start(1), Authority::new("root"));
+    let (acme, factory) = (service.tenant("acme"), root.below("factory", 200));
+    acme.register(&root);
+    acme.put("users/bob", json!({"password": "secret"}));
+    acme.put("chain", json!({"methods": ["password", "certificate"]}));
+    let devices = [
+        issue(&factory, "a", 1),
+        issue(&factory, "b", 2),
+        issue(&root, "c", 1),
+    ]
+    .map(|it| it.followed_by(&factory));
+    let [mut a, mut b, mut c] = devices
+        .each_ref()
+        .map(|it| service.device(NO_HOST, it).unwrap());
+    acme.put(
+        "authorities/devices",
+        json!({"revocation_list": factory.revoke(&[1])}),
+    );
+    a.expect_disconnect(NOT_AUTHORIZED);
+    b.ping();
+    let both = acme.put(
+        "authorities/devices",
+        json!({"revocation_list": factory.revoke(&[1]) + &root.revoke(&[200])}),
+    );
+    assert_eq!(both["facts"]["revoked"], 2);
+    b.expect_disconnect(NOT_AUTHORIZED);
+    c.ping();
+    let with_password = service.connect(
+        0,
+        NO_HOST,
+        Some(&devices[1]),
+        &login("", "acme/bob", "secret"),
+    );
+    assert_eq!(with_password.err(), Some(NOT_AUTHORIZED));
+    acme.expect_error("authorities/devices", "is revoked");
+    let expired = root.issue(&Subject {
+        common_name: "old",
+        is_expired: true,
+        ..Subject::default()
+    });
+    assert!(service.device("acme.mqtt.test", &expired).is_err());
+    acme.expect_error("authorities/devices", "expired");
+    acme.register(&Authority::new("root"));
+    c.expect_disconnect(NOT_AUTHORIZED);
+}
+
+#[test]
+fn changed_rules_apply_to_connected_devices() {
+    let (service, authority) = (Service::start(1), Authority::new("devices"));
+    let acme = service.tenant("acme");
+    acme.register(&authority);
+    let mut device = service
+        .device(NO_HOST, &issue(&authority, "pump", 1))
+        .unwrap();
+    device.subscribe("#", 1);
+    // The connection remembers the permission for its last topic.
+    let publish = |device: &mut Client, topic| device.publish(&Publish::new(topic, "").qos(1));
+    for _ in 0..3 {
+        assert_ne!(publish(&mut device, "$other"), NOT_AUTHORIZED);
+    }
+    acme.put(
+        "authorities/devices",
+        json!({"publish": ["own/%u"], "subscribe": []}),
+    );
+    until("the rules apply", || {
+        publish(&mut device, "$other") == NOT_AUTHORIZED
+    });
+    assert_ne!(publish(&mut device, "own/pump"), NOT_AUTHORIZED);
+    device.expect_silence();
+    assert_eq!(
+        device.subscribe_all(&[Filter::new("own/pump", 1)]),
+        [NOT_AUTHORIZED]
+    );
+}

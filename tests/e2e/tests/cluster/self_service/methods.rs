@@ -1,0 +1,139 @@
+//! The JWT and HTTP methods of tenants, and their chain.
+
+use bifrust_e2e::Publish;
+use bifrust_e2e::web::{Reply, WebServer};
+use serde_json::{Value, json};
+
+use super::{SECRET, Service, UNAVAILABLE, result, token};
+use crate::registry::{NOT_AUTHORIZED, WRONG_PASSWORD, code, fails, login, run};
+
+#[test]
+fn a_method_accepts_clients_only_for_its_tenant() {
+    let service = Service::start(1);
+    let ([acme, _], broker) = (
+        ["acme", "other"].map(|it| service.tenant(it)),
+        &service.broker,
+    );
+    let server = WebServer::start(|_| result(&json!({"result": "allow", "tenant": "other"})));
+    acme.put("methods/tokens", json!({"kind": "jwt", "secret": SECRET}));
+    acme.put(
+        "methods/backend",
+        json!({"kind": "http", "url": server.url("/")}),
+    );
+    let token = token(SECRET, json!({"tenant": "other"}));
+    let _client = broker.connect(&login("c", "acme/any", &token));
+    assert_eq!(acme.get("clients/c")["user"], "bob");
+    assert_eq!(
+        broker.refuse(&login("c", "other/any", &token)),
+        WRONG_PASSWORD
+    );
+    assert_eq!(
+        broker.refuse(&login("c", "acme/any", "password")),
+        NOT_AUTHORIZED
+    );
+    acme.expect_error("methods/backend", "names another tenant");
+}
+
+#[test]
+fn a_service_decides_about_topics_and_its_answers_end_with_a_change() {
+    let service = Service::start(1);
+    let server = WebServer::start(|request| {
+        let check = &serde_json::from_slice::<Value>(&request.body).unwrap()["checks"][0];
+        let allows =
+            request.header("authorization") == Some("Bearer right") && check["topic"] != "closed";
+        result(&json!({"result": if allows { "allow" } else { "deny" }}))
+    });
+    let (acme, connect) = (service.tenant("acme"), login("c", "acme/bob", "password"));
+    acme.put(
+        "methods/backend",
+        json!({"kind": "http", "url": server.url("/"), "token": "right"}),
+    );
+    let mut client = service.broker.connect(&connect);
+    assert_eq!(
+        ["open", "closed"].map(|it| client.publish(&Publish::new(it, "").qos(1)) == NOT_AUTHORIZED),
+        [false, true]
+    );
+    assert_eq!(server.connections(), 1);
+    acme.is_refused(
+        "methods/backend",
+        json!({"url": server.url("/elsewhere")}),
+        400,
+        "token: give it again",
+    );
+    acme.put("methods/backend", json!({"token": "wrong"}));
+    client.expect_disconnect(NOT_AUTHORIZED);
+    assert_eq!(service.broker.refuse(&connect), WRONG_PASSWORD);
+}
+
+#[test]
+fn odd_answers_refuse_the_client_and_open_only_the_breaker_of_their_method() {
+    let service = Service::start(1);
+    let server = WebServer::start(|request| match request.path.as_str() {
+        "/large" => Reply::Status(200, vec![b' '; 70_000]),
+        "/moved" => Reply::Raw(
+            b"HTTP/1.1 307 Moved\r\nLocation: /good\r\nContent-Length: 0\r\n\r\n".to_vec(),
+        ),
+        "/endless" => Reply::Raw(b"HTTP/1.1 100 Continue\r\n\r\n".repeat(20_000)),
+        "/silent" => Reply::Hang,
+        "/down" => Reply::empty(503),
+        _ => result(&json!({"result": "allow"})),
+    });
+    let (acme, connect) = (service.tenant("acme"), login("c", "acme/bob", "password"));
+    for (path, times, words) in [
+        ("/large", 1, "larger than 64 KiB"),
+        ("/moved", 1, "307"),
+        ("/endless", 1, "sends too much"),
+        ("/silent", 1, "within 3 s"),
+        ("/down", 6, "breaker is open"),
+    ] {
+        acme.put(
+            "methods/odd",
+            json!({"kind": "http", "url": server.url(path)}),
+        );
+        (0..times).for_each(|_| assert_eq!(service.broker.refuse(&connect), UNAVAILABLE));
+        acme.expect_error("methods/odd", words);
+    }
+    acme.put(
+        "methods/good",
+        json!({"kind": "http", "url": server.url("/good")}),
+    );
+    service.broker.connect(&connect);
+}
+
+#[test]
+fn a_chain_chooses_the_methods_but_adds_none_that_the_listener_lacks() {
+    let service = Service::start(1);
+    let (acme, api) = (service.tenant("acme"), &service.operator);
+    acme.put("users/bob", json!({"password": "secret"}));
+    acme.put("users/anonymous", json!({"password": "secret"}));
+    let secret = service.file("secret", &format!("{SECRET}\r\n"));
+    run(
+        api,
+        &format!("method set tokens --tenant acme --kind jwt --secret-file {secret}"),
+        "",
+    );
+    let logins = [
+        login("", "acme/bob", &token(SECRET, json!({}))),
+        login("", "acme/bob", "secret"),
+    ];
+    let codes = || logins.each_ref().map(|it| code(service.broker.tcp(), it));
+    assert_eq!(codes(), [0, 0]);
+    fails(
+        api,
+        "chain set token --tenant acme",
+        "",
+        "has no method \"token\"",
+    );
+    run(api, "chain set tokens anonymous --tenant acme", "");
+    assert_eq!(codes(), [0, WRONG_PASSWORD]);
+    assert!(
+        service
+            .connect(0, "acme.mqtt.test", None, &bifrust_e2e::Connect::v5(""))
+            .is_err()
+    );
+    fails(api, "method delete tokens --tenant acme", "", "chain names");
+    let mut client = service.broker.connect(&logins[0]);
+    run(api, "chain set password --tenant acme", "");
+    client.expect_disconnect(NOT_AUTHORIZED);
+    assert_eq!(codes(), [WRONG_PASSWORD, 0]);
+}
