@@ -1,9 +1,13 @@
 // Opens the console in Chromium.
 
+import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
+import axe from "axe-core";
 import { chromium } from "playwright-core";
 
-/** Each page of the console, with a text that it shows once it has the data of `sample`. */
+export const HOSTILE = `<img src=x onerror="alert(1)"><script>alert(2)</script>'"&amp;`;
+
+/** Each page but those of objects.test.js, with a text that it shows once it has the data of `sample`. */
 export const PAGES = [
   ["t/acme/overview", "TotalRetainTopics"],
   ["t/acme/problems", "plant/pump-8/pressure"],
@@ -23,6 +27,16 @@ export const PAGES = [
   ["keys", "root"],
   ["audit", "POST /v1/"],
 ];
+
+export async function assertAccessible(tab, what) {
+  await tab.evaluate(`window.axe || (() => { ${axe.source} })()`);
+  const { violations } = await tab.evaluate(() => window.axe.run({ resultTypes: ["violations"] }));
+  const serious = violations.filter((it) => ["serious", "critical"].includes(it.impact));
+  assert.deepEqual(
+    serious.map((it) => `${what}: ${it.id} at ${it.nodes[0].html}`),
+    [],
+  );
+}
 
 export function launch() {
   const found = execFileSync("sh", ["-c", 'command -v "${CHROMIUM:-chromium}"'], { encoding: "utf8" });

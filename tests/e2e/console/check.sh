@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the web console: its format, lints and types, and then all its pages in a browser against three nodes.
+# Checks the web console: its format, lints and types, and then all its pages in a browser against running nodes.
 # BIFRUST_BIN names the program. With --fix, it first formats the files. Exit code 77: this machine lacks something.
 set -uo pipefail
 cd "$(dirname "$0")/../../.." || exit
@@ -26,4 +26,6 @@ node "$here/openapi.js" && tsc --project "$here" || status=1
 command -v "${CHROMIUM:-chromium}" >/dev/null || lacks "Chromium (Debian: chromium), or CHROMIUM with its path"
 command -v mosquitto_pub >/dev/null || lacks "mosquitto_pub (Debian: mosquitto-clients)"
 /usr/bin/python3 -c 'import paho.mqtt' 2>/dev/null || lacks "Paho (Debian: python3-paho-mqtt)"
-node --test-reporter spec "$here/console.test.js"
+command -v openssl >/dev/null || lacks "OpenSSL 3 (Debian: openssl)"
+for tests in objects console; do node --test-reporter spec "$here/$tests.test.js" || status=1; done
+exit "$status"

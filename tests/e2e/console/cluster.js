@@ -23,10 +23,10 @@ export async function until(what, check, seconds = 90) {
 }
 
 /** A password that the nodes accept for this user. Tokens are checked much faster than passwords. */
-export function token(tenant, sub, claims = {}) {
+export function token(tenant, sub, claims = {}, secret = SECRET) {
   const encode = (value) => Buffer.from(JSON.stringify(value)).toString("base64url");
   const signed = `${encode({ alg: "HS256" })}.${encode({ tenant, sub, exp: Date.now() / 1000 + 86_400, ...claims })}`;
-  return `${signed}.${createHmac("sha256", SECRET).update(signed).digest("base64url")}`;
+  return `${signed}.${createHmac("sha256", secret).update(signed).digest("base64url")}`;
 }
 
 function config(node, all) {
@@ -43,6 +43,10 @@ subscribe = ["#"]
 address = "${node.api}"
 tenant_address = "${node.host}:${node.tcp + 4}"
 requests_per_second = 100000
+[self_service]
+enabled = true
+key_file = "${node.folder}.key"
+allowed_networks = ["${node.host}/32"]
 `;
   const cluster = `[cluster]
 bind = "${node.bind}"
@@ -68,7 +72,11 @@ export class Cluster {
       return { host, tcp, api, bind, ...urls, folder: join(folder, `node-${at}`), zone: `zone-${"abc"[at]}` };
     });
     process.on("exit", () => cluster.nodes.forEach((node) => node.child?.kill("SIGKILL")));
-    for (const node of cluster.nodes) writeFileSync(`${node.folder}.toml`, config(node, cluster.nodes));
+    const key = randomBytes(32).toString("base64");
+    for (const node of cluster.nodes) {
+      writeFileSync(`${node.folder}.toml`, config(node, cluster.nodes));
+      writeFileSync(`${node.folder}.key`, key, { mode: 0o600 });
+    }
     await Promise.all(cluster.nodes.map((node) => cluster.startNode(node)));
     cluster.key = cluster.cli("key", "create", "root", "--role", "admin");
     if (count > 1) await until("a node may fail", async () => (await cluster.api("GET", "/v1/cluster")).may_fail);

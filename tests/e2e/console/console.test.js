@@ -7,24 +7,11 @@ import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { after, afterEach, before, describe, it } from "node:test";
-import axe from "axe-core";
-import { PAGES, launch, open } from "./browser.js";
+import { HOSTILE, PAGES, assertAccessible, launch, open } from "./browser.js";
 import { Cluster, until } from "./cluster.js";
 import { closeDevices, device, fleet, sample } from "./devices.js";
 
-const HOSTILE = `<img src=x onerror="alert(1)"><script>alert(2)</script>'"&amp;`;
-
 let cluster, browser, gateway, tab;
-
-async function assertAccessible(what) {
-  await tab.evaluate(`window.axe || (() => { ${axe.source} })()`);
-  const { violations } = await tab.evaluate(() => window.axe.run({ resultTypes: ["violations"] }));
-  const serious = violations.filter((it) => ["serious", "critical"].includes(it.impact));
-  assert.deepEqual(
-    serious.map((it) => `${what}: ${it.id} at ${it.nodes[0].html}`),
-    [],
-  );
-}
 
 async function logIn(key, url = cluster.nodes[1].url) {
   const own = await open(browser, `${url}/console`);
@@ -54,7 +41,7 @@ describe("the console", () => {
     await tab.getByLabel("API key").fill("bfr_wrong");
     await tab.click("Log in");
     await tab.sees("This API key is unknown");
-    await assertAccessible("login");
+    await assertAccessible(tab, "login");
     const link = cluster.cli("console");
     await tab.goto(link);
     await tab.sees("What each one uses now");
@@ -84,7 +71,7 @@ describe("the console", () => {
       await tab.setViewportSize({ width, height: 900 });
       for (const [page, text] of PAGES) {
         await tab.visit(page, text);
-        await assertAccessible(page);
+        await assertAccessible(tab, page);
         assert.ok(await tab.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${page} is too wide`);
       }
     }
@@ -111,7 +98,7 @@ describe("the console", () => {
     await tab.getByLabel("Name", { exact: true }).fill("o'neil $HOME");
     await tab.getByLabel("Password").fill(`"it's" \\ $(true)`);
     await tab.getByLabel("May publish to").fill("lab/%c/#");
-    await assertAccessible("the dialog");
+    await assertAccessible(tab, "the dialog");
     await tab.click("Save", "dialog");
     const programs = {
       mosquitto_pub: ["sh", "-c"],
@@ -147,7 +134,7 @@ describe("the console", () => {
     await tab.sees(HOSTILE, "table");
     await gateway.publishAsync("web/2", Buffer.alloc(200_000, 0xfe), { qos: 1 });
     await tab.sees(/fe fe .*195\.3 KiB/, "table");
-    await assertAccessible("the connected client");
+    await assertAccessible(tab, "the connected client");
   });
 
   it("publishes with QoS 0 and without retain for a tenant that allows no more", async () => {
@@ -178,10 +165,10 @@ describe("the console", () => {
 
   it("follows a login in another tab", async () => {
     const first = await open(browser, cluster.cli("console"));
-    await first.sees("Audit log");
+    await first.sees("All API keys");
     await (await first.context().newPage()).goto(cluster.cli("console", "--tenant", "small"));
     await first.getByRole("link", { name: "Overview" }).waitFor();
-    assert.doesNotMatch(await first.innerText("nav"), /Audit log/);
+    assert.doesNotMatch(await first.innerText("nav"), /All API keys/);
     await first.context().close();
   });
 
@@ -207,7 +194,7 @@ describe("the console", () => {
     await gateway.publishAsync("telemetry/1", `${HOSTILE.slice(0, 30)}\u001b[2J`, { qos: 1 });
     await tab.sees("delivered", "table");
     await tab.sees(`${HOSTILE.slice(0, 30)}\\u{1b}[2J`, "table");
-    await assertAccessible("the trace");
+    await assertAccessible(tab, "the trace");
     await tab.click("Stop");
     await tab.click("Stop", "dialog");
     await tab.sees("ended", "main");

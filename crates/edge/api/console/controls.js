@@ -50,6 +50,16 @@ export function button(label, action, kind) {
 }
 
 /**
+ * A button in a row of a table. Screen readers also say what it acts on.
+ * @param {string} label
+ * @param {string} subject
+ * @param {() => unknown} action
+ * @param {"danger"} [kind]
+ */
+export const buttonFor = (label, subject, action, kind) =>
+  Object.assign(button(label, action, kind), { ariaLabel: `${label} ${subject}` });
+
+/**
  * @param {string} label
  * @param {HTMLElement} control
  */
@@ -87,7 +97,7 @@ export function form(fields, label, action, { kind = "primary", beside } = {}) {
   element.onsubmit = (event) => {
     event.preventDefault();
     element.querySelector(":scope > .note")?.remove();
-    void press(submit, action, (why) => element.append(note("bad", why)));
+    void press(submit, action, (why) => element.appendChild(note("bad", why)).scrollIntoView({ block: "nearest" }));
   };
   return element;
 }

@@ -2,6 +2,15 @@
 
 /** @import { Parameters, Route } from "./types.js" */
 
+/** @typedef {keyof typeof import("./kinds.js").KINDS} KindName */
+
+/** @type {(name: string, title: string, main: KindName, single?: KindName) => Route} */
+const objects = (name, title, main, single) => ({
+  name,
+  title,
+  load: () => import("./pages/objects.js").then((it) => it.page(name, main, single)),
+});
+
 /** @type {Route[]} */
 export const OF_TENANT = [
   { name: "overview", title: "Overview", load: () => import("./pages/overview.js") },
@@ -14,14 +23,22 @@ export const OF_TENANT = [
   { name: "trace", title: "Trace", role: "operator", load: () => import("./pages/trace.js") },
   { name: "mqtt", title: "MQTT client", load: () => import("./pages/mqtt.js") },
   { name: "users", title: "Users", load: () => import("./pages/users.js") },
+  objects("authorities", "Authorities", "authorities"),
+  objects("methods", "Methods", "methods", "chain"),
+  objects("bans", "Bans", "bans"),
+  objects("hosts", "Hosts", "hosts"),
+  objects("sinks", "Sinks", "sinks"),
   { name: "keys", title: "API keys", load: () => import("./pages/keys.js") },
   { name: "usage", title: "Usage", load: () => import("./pages/usage.js") },
   { name: "settings", title: "Quotas and settings", load: () => import("./pages/settings.js") },
+  { name: "audit", title: "Audit log", role: "admin", load: () => import("./pages/audit.js") },
 ];
 
 /** @type {Route[]} */
 export const OF_OPERATOR = [
   { name: "tenants", title: "Tenants", load: () => import("./pages/tenants.js") },
+  objects("plans", "Plans", "plans"),
+  objects("bans", "Bans for all tenants", "globalBans"),
   { name: "nodes", title: "Nodes", load: () => import("./pages/nodes.js") },
   { name: "keys", title: "All API keys", load: () => import("./pages/keys.js") },
   { name: "audit", title: "Audit log", role: "admin", load: () => import("./pages/audit.js") },

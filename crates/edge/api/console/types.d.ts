@@ -25,9 +25,10 @@ type Content<R> = R extends { content: { "application/json": infer B } }
     ? string
     : undefined;
 
-export type Input<M extends Method, P extends keyof paths> = InPath<paths[P][M]> &
-  InQuery<paths[P][M]> &
-  InBody<paths[P][M]> & { bearer?: string };
+/** Takes one operation at a time: the product of three unions over all operations is too large for the compiler. */
+type InputOf<O> = O extends unknown ? InPath<O> & InQuery<O> & InBody<O> & { bearer?: string } : never;
+
+export type Input<M extends Method, P extends keyof paths> = InputOf<paths[P][M]>;
 
 export type Output<M extends Method, P extends keyof paths> = paths[P][M] extends { responses: infer R }
   ? Content<R[keyof R & (200 | 201 | 204)]>
@@ -71,4 +72,64 @@ export interface Route {
   /** The entry of the menu that stands for a page without one. */
   parent?: string;
   load(): Promise<{ render(view: View): Child }>;
+}
+
+export interface Editor {
+  element: Child;
+  /** The new value, or a promise of it. Undefined keeps the field, and null removes it. */
+  read(): unknown;
+}
+
+/** The value is undefined if the field is not set. */
+export interface FieldType<T> {
+  show(value: T | undefined): Child;
+  edit(label: string, value: T | undefined, hint?: string): Editor;
+}
+
+/** A label, a type, and a default or an example. */
+export type Field = [string, FieldType<unknown>, string?];
+
+/** Makes the type check fail if the API has a field that the console lacks, or the reverse. */
+export type FieldsOf<S extends keyof Schemas> = Record<keyof Schemas[S], Field>;
+
+export interface Form {
+  /** The value of the field `kind` that selects this form. */
+  kind?: string;
+  help: string;
+  fields: Record<string, Field>;
+}
+
+/** An object or a plan. */
+export type Item = Pick<Schemas["TenantObject"], "name" | "fields"> & Partial<Schemas["TenantObject"]>;
+
+type Named = { tenant: string; name: string };
+
+/** The operations of a kind. */
+export interface Store {
+  list(tenant: string, after?: string): Promise<{ items: Item[]; next?: string | null }>;
+  get(path: Named): Promise<Item>;
+  put(path: Named, fields: Record<string, unknown>): Promise<unknown>;
+  remove(path: Named): Promise<unknown>;
+}
+
+export interface Kind {
+  title: string;
+  noun: string;
+  about: string;
+  /** What a deletion causes. */
+  onDelete: string;
+  store: Store;
+  forms: [Form, ...Form[]];
+  /** Only the operator adds and deletes one. */
+  isGranted?: boolean;
+  /** A tenant has at most one, without a name. */
+  isSingle?: boolean;
+  /** The API does not keep the fields that a request leaves out. */
+  isReplaced?: boolean;
+  /** The nodes report its problem and its last error. */
+  hasState?: boolean;
+  /** The headings of its successes and failures. */
+  counts?: [string, string];
+  /** What an admin needs before adding one. */
+  guide?(view: View): Child;
 }

@@ -1,4 +1,4 @@
-// The newest records of the audit log.
+// The newest records of the audit log, of one tenant or of the cluster.
 
 import { call } from "../api.js";
 import { time } from "../format.js";
@@ -7,10 +7,14 @@ import { badge, card, empty, header, incomplete, muted, name, table } from "../p
 
 /** @param {import("../types.js").View} view */
 export function render(view) {
+  const [tenant, query] = [view.tenant, { limit: 300 }];
   const list = live(
     view,
     10,
-    () => call("get", "/v1/audit", { query: { limit: 300 } }),
+    () =>
+      tenant
+        ? call("get", "/v1/tenants/{tenant}/audit", { path: { tenant }, query })
+        : call("get", "/v1/audit", { query }),
     ({ items, missing_nodes }) => [
       incomplete(missing_nodes),
       table(
@@ -30,7 +34,9 @@ export function render(view) {
   return [
     header(
       "Audit log",
-      "Recent changes and denied requests, since each node's start. The file in api.audit_file has all of them.",
+      tenant
+        ? "Recent changes, logins and denied requests of this tenant, since each node's start."
+        : "Recent changes and denied requests, since each node's start. The file in api.audit_file has all of them.",
     ),
     card(null, list),
   ];

@@ -1,8 +1,9 @@
-// The quotas and settings of a tenant. Only an admin of all tenants can change them.
+// The plan, labels, quotas and settings of a tenant. Its own admin can change only what the plan makes adjustable.
 
-import { call } from "../api.js";
-import { ask, button, field, input, select, toast } from "../controls.js";
+import { call, unlessMissing } from "../api.js";
+import { ask, button, buttonFor, field, input, select, toast } from "../controls.js";
 import { h } from "../dom.js";
+import { LABELS, WHOLE, scalar } from "../fields.js";
 import { amount } from "../format.js";
 import { live } from "../live.js";
 import { badge, card, facts, header, muted, row, table, withCode } from "../parts.js";
@@ -11,33 +12,44 @@ import { href } from "../routes.js";
 /** @import { Schemas, View } from "../types.js" */
 /** @typedef {((changes: Schemas["TenantChanges"]) => Promise<void>) | null} Change null if the reader may not */
 
-/** Not `type: "number"`: such a field drops letters, so that 10k would be saved as 10. */
-const WHOLE = { inputmode: "numeric", pattern: "[0-9]{1,15}", title: "a whole number, in digits only" };
+/** @type {Record<Schemas["SettingLayer"], string>} */
+const LAYERS = { default: "default", config: "config", plan: "plan", tenant: "tenant's admin", registry: "operator" };
 
-/** @param {string} tenant */
-async function load(tenant) {
+/** Some settings take `none` for no limit. */
+const WHOLE_OR_NONE = { pattern: `${WHOLE.pattern}|none`, title: WHOLE.title };
+
+/** @param {Schemas["SettingLayer"]} layer */
+const source = (layer) => (layer === "default" ? muted(LAYERS[layer]) : badge("good", LAYERS[layer]));
+
+/** @param {Schemas["Bounds"]} bounds */
+const range = ({ min, max }) => (typeof min === "number" ? `${min} to ${max}` : "any value");
+
+/** @param {View} view */
+async function load({ tenant, caller }) {
   const path = { tenant };
   const [state, quotas, settings] = await Promise.all([
     call("get", "/v1/tenants/{tenant}", { path }),
     call("get", "/v1/tenants/{tenant}/quotas", { path }),
     call("get", "/v1/tenants/{tenant}/settings", { path }),
   ]);
-  return { state, quotas: quotas.items, settings: settings.items };
+  // A tenant cannot read plans.
+  const plan = caller.tenant
+    ? undefined
+    : await unlessMissing(call("get", "/v1/plans/{name}", { path: { name: state.plan ?? "default" } }));
+  return { state, plan, quotas: quotas.items, settings: settings.items };
 }
 
 /**
- * @param {string} subject
- * @param {() => void} action
- */
-const editButton = (subject, action) => Object.assign(button("Edit", action), { ariaLabel: `Edit ${subject}` });
-
-/**
- * @param {Schemas["QuotaLimit"][]} quotas
+ * @param {Awaited<ReturnType<typeof load>>} loaded
  * @param {Change} change
  */
-function quotaCard(quotas, change) {
-  const edit = (/** @type {Schemas["QuotaLimit"]} */ { name, limit, unit, description }) => {
-    const value = input(String(limit ?? ""), { ...WHOLE, placeholder: "no limit" });
+function quotaCard({ state, plan, quotas }, change) {
+  const from = (/** @type {string} */ name) => {
+    if (name in state.quotas) return source("registry");
+    return plan === undefined ? muted("plan or default") : source(plan && name in plan.quotas ? "plan" : "default");
+  };
+  const edit = (/** @type {Schemas["QuotaLimit"]} */ { name, unit, description }) => {
+    const value = input(String(state.quotas[name] ?? ""), { ...WHOLE, placeholder: "as in the plan, or the default" });
     ask(
       { title: name, text: withCode(description), fields: field(`Limit (${unit})`, value), label: "Save" },
       async () => change?.({ quotas: { [name]: value.value ? Number(value.value) : null } }),
@@ -46,8 +58,9 @@ function quotaCard(quotas, change) {
   const rows = table(quotas, [
     ["Quota", (it) => it.name],
     ["Limit", (it) => (typeof it.limit === "number" ? h("b", {}, amount(it.limit, it.unit)) : muted("none")), "number"],
+    ["From", (it) => typeof it.limit === "number" && from(it.name)],
     ["Meaning", (it) => muted(withCode(it.description)), "text"],
-    ["Actions", (it) => change && editButton(it.name, () => edit(it)), "actions"],
+    ["Actions", (it) => change && buttonFor("Edit", it.name, () => edit(it)), "actions"],
   ]);
   return card("Quotas", rows);
 }
@@ -55,32 +68,33 @@ function quotaCard(quotas, change) {
 /**
  * @param {Schemas["Setting"][]} settings
  * @param {Change} change
+ * @param {"registry" | "tenant"} own the layer that the reader changes
  */
-function settingCard(settings, change) {
-  const edit = (/** @type {Schemas["Setting"]} */ { name, value, layer, description }) => {
-    const [own, inherited] = [layer === "registry" ? String(value) : "", "as in the config"];
-    const isNumber = typeof value === "number";
+function settingCard(settings, change, own) {
+  const edit = (/** @type {Schemas["Setting"]} */ { name, value, layer, adjustable, description }) => {
+    const shown = layer === own ? String(value) : "";
+    const inherited =
+      own === "tenant" ? "as in the plan or the config" : "as the tenant, its plan or the config has it";
     const control =
       typeof value === "boolean"
-        ? select({ "": inherited, true: "true", false: "false" }, own)
-        : input(own, { ...(isNumber && WHOLE), placeholder: inherited });
-    const read = () =>
-      typeof value === "boolean" ? control.value === "true" : isNumber ? Number(control.value) : control.value;
-    ask(
-      { title: name, text: withCode(description), fields: field("Value for this tenant", control), label: "Save" },
-      async () => change?.({ settings: { [name]: control.value ? read() : null } }),
+        ? select({ "": inherited, true: "true", false: "false" }, shown)
+        : input(shown, { ...(typeof value === "number" && WHOLE_OR_NONE), placeholder: inherited });
+    const label = own === "tenant" && adjustable ? `Value (${range(adjustable)})` : "Value for this tenant";
+    ask({ title: name, text: withCode(description), fields: field(label, control), label: "Save" }, async () =>
+      change?.({ settings: { [name]: control.value ? scalar(control.value) : null } }),
     );
   };
   const rows = table(settings, [
     ["Setting", (it) => it.name],
     ["Value", (it) => h("code", {}, JSON.stringify(it.value)), "number"],
-    [
-      "From",
-      (it) =>
-        it.layer === "default" ? muted("default") : badge("good", it.layer === "config" ? "config" : "this tenant"),
-    ],
+    ["From", (it) => source(it.layer)],
+    ["Adjustable", (it) => it.adjustable && range(it.adjustable)],
     ["Meaning", (it) => muted(withCode(it.description)), "text"],
-    ["Actions", (it) => change && editButton(it.name, () => edit(it)), "actions"],
+    [
+      "Actions",
+      (it) => change && (own === "registry" || it.adjustable) && buttonFor("Edit", it.name, () => edit(it)),
+      "actions",
+    ],
   ]);
   return card("Settings", rows);
 }
@@ -89,7 +103,21 @@ function settingCard(settings, change) {
  * @param {Schemas["Tenant"]} tenant
  * @param {NonNullable<Change>} change
  */
-function actions({ name, suspended, weight }, change) {
+function actions({ name, suspended, weight, plan = "default", labels }, change) {
+  const choosePlan = async () => {
+    const { items } = await call("get", "/v1/plans", { query: { limit: 1000 } });
+    const names = ["default", String(plan), ...items.map((it) => it.name)];
+    const choice = select(Object.fromEntries(names.map((it) => [it, it])), String(plan));
+    const text = "Quotas and settings that the operator has set for this tenant come before those of its plan.";
+    ask({ title: `Plan of ${name}`, text, fields: field("Plan", choice), label: "Save" }, () =>
+      change({ plan: choice.value }),
+    );
+  };
+  const editLabels = () => {
+    const { element, read } = LABELS.edit("Labels", labels, "such as customer=4711");
+    const text = "One NAME=TEXT per line. The tenant can read them.";
+    ask({ title: `Labels of ${name}`, text, fields: element, label: "Save" }, () => change({ labels: read() }));
+  };
   const suspend = () =>
     ask(
       {
@@ -114,7 +142,7 @@ function actions({ name, suspended, weight }, change) {
   };
   const remove = () => {
     const typed = input("", { required: true });
-    const text = "Its users, keys, sessions and retained messages are deleted for good.";
+    const text = "Its users, keys, objects, sessions and retained messages are deleted for good.";
     ask(
       {
         title: `Delete ${name}?`,
@@ -133,39 +161,52 @@ function actions({ name, suspended, weight }, change) {
   const toggle = suspended
     ? button("Resume", () => change({ suspended: false }))
     : button("Suspend", suspend, "danger");
-  return row(button("Change weight", weigh), toggle, button("Delete tenant", remove, "danger"));
+  return row(
+    button("Change plan", choosePlan),
+    button("Edit labels", editLabels),
+    button("Change weight", weigh),
+    toggle,
+    button("Delete tenant", remove, "danger"),
+  );
 }
 
 /** @param {View} view */
 export function render(view) {
+  const [path, isOperator] = [{ tenant: view.tenant }, !view.caller.tenant];
   /** @type {NonNullable<Change>} */
   const save = async (body) => {
-    await call("patch", "/v1/tenants/{tenant}", { path: { tenant: view.tenant }, body });
+    if (isOperator) await call("patch", "/v1/tenants/{tenant}", { path, body });
+    else await call("patch", "/v1/tenants/{tenant}/settings", { path, body: { settings: body.settings ?? {} } });
     toast("good", "The change is in effect.");
     void page.refresh();
   };
-  const change = view.may("admin") && !view.caller.tenant ? save : null;
+  const change = view.may("admin") && isOperator ? save : null;
   /** @type {ReturnType<typeof live>} */
   const page = live(
     view,
     0,
-    () => load(view.tenant),
-    ({ state, quotas, settings }) => {
+    () => load(view),
+    (loaded) => {
+      const { state, settings } = loaded;
       const summary = facts({
         State: state.suspended ? badge("warning", "suspended") : badge("good", "active"),
+        Plan: state.plan ?? "default",
+        Labels: LABELS.show(state.labels),
         Weight: state.weight,
       });
       return [
         card(null, h("div", { class: "heading" }, summary, change && actions(state, change))),
-        quotaCard(quotas, change),
-        settingCard(settings, change),
+        quotaCard(loaded, change),
+        settingCard(settings, view.may("admin") ? save : null, isOperator ? "registry" : "tenant"),
       ];
     },
   );
   return [
     header(
       "Quotas and settings",
-      change ? "Changes reach all nodes within a second." : "An admin of the whole broker can change them.",
+      change
+        ? "Changes reach all nodes within a second."
+        : "The tenant's admin can change the adjustable settings, and an admin of the whole broker everything.",
     ),
     page,
   ];

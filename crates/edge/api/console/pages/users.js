@@ -2,43 +2,18 @@
 
 import { call, unlessMissing } from "../api.js";
 import { ask, button, copyable, dialog, field, input, toast } from "../controls.js";
-import { h } from "../dom.js";
+import { ruleField, rules } from "../fields.js";
 import { live } from "../live.js";
-import { badge, card, empty, header, link, muted, name, note, pager, row, table } from "../parts.js";
+import { card, empty, header, link, muted, name, note, pager, row, table } from "../parts.js";
 import { snippets } from "../snippets.js";
 
 /** @import { Schemas, View } from "../types.js" */
-
-const RULES_SHOWN = 4;
 
 /** Of 120 random bits. */
 const newPassword = () =>
   btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(15))))
     .replaceAll("+", "x")
     .replaceAll("/", "y");
-
-/** @param {string[] | null | undefined} filters */
-function rules(filters) {
-  if (!filters) return badge("warning", "all topics");
-  const lines = filters.slice(0, RULES_SHOWN).map((it) => h("div", {}, name(it)));
-  return filters.length
-    ? [lines, filters.length > RULES_SHOWN && muted(`and ${filters.length - RULES_SHOWN} more`)]
-    : muted("none");
-}
-
-/**
- * Edits a list of rules. `*` stands for all topics, which `#` does not: it leaves out those that begin with `$`.
- * @param {string} label
- * @param {string[] | null | undefined} filters
- */
-function ruleField(label, filters) {
-  const area = Object.assign(h("textarea", { rows: 3, spellcheck: "false" }), { value: filters?.join("\n") ?? "*" });
-  const shown = area.value;
-  const lines = () => area.value.split("\n").filter((it) => it.trim());
-  // Rules that were not edited are not sent: somebody else may have changed them since the list was loaded.
-  const read = () => (area.value === shown ? undefined : area.value.trim() === "*" ? null : lines());
-  return { element: field(label, area), read };
-}
 
 /**
  * @param {View} view

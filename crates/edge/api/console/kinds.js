@@ -1,0 +1,246 @@
+// The kinds of objects with their fields. pages/objects.js lists and edits all of them.
+
+import { call, unlessMissing } from "./api.js";
+import { copyable } from "./controls.js";
+import * as types from "./fields.js";
+import { live } from "./live.js";
+import { card, muted } from "./parts.js";
+
+/** @import { Field, FieldsOf, Kind, Schemas, Store, View } from "./types.js" */
+
+/**
+ * @param {`/v1/tenants/{tenant}/${"hosts" | "authorities" | "methods" | "sinks" | "bans"}` | "/v1/bans"} all
+ * @returns {Store}
+ */
+function storeAt(all) {
+  const one = /** @type {const} */ (`${all}/{name}`);
+  return {
+    list: (tenant, after) => call("get", all, { path: { tenant }, query: { after } }),
+    get: (path) => call("get", one, { path }),
+    put: (path, body) => call("put", one, { path, body }),
+    remove: (path) => call("delete", one, { path }),
+  };
+}
+
+/** @type {Store} */
+const CHAIN = {
+  async list(tenant) {
+    const chain = await unlessMissing(CHAIN.get({ tenant, name: "" }));
+    return { items: chain ? [chain] : [] };
+  },
+  get: (path) => call("get", "/v1/tenants/{tenant}/chain", { path }),
+  put: (path, body) => call("put", "/v1/tenants/{tenant}/chain", { path, body }),
+  remove: (path) => call("delete", "/v1/tenants/{tenant}/chain", { path }),
+};
+
+/** @param {Schemas["Plan"]} plan */
+const itemOf = ({ name, ...fields }) => ({ name, fields });
+
+/** @type {Store} */
+const PLANS = {
+  async list(_, after) {
+    const { items, next } = await call("get", "/v1/plans", { query: { after } });
+    return { items: items.map(itemOf), next };
+  },
+  get: (path) => call("get", "/v1/plans/{name}", { path }).then(itemOf),
+  put: (path, body) => call("put", "/v1/plans/{name}", { path, body }),
+  remove: (path) => call("delete", "/v1/plans/{name}", { path }),
+};
+
+/** @param {View} view */
+function proofCard(view) {
+  const load = () => call("get", "/v1/tenants/{tenant}/proof-name", { path: { tenant: view.tenant } });
+  return card(
+    "Prove that an authority is yours",
+    muted("Let it sign a certificate for this tenant's proof name. Never sign such a name for somebody else."),
+    live(view, 0, load, ({ common_name }) => [
+      copyable("Proof name", common_name),
+      copyable(
+        "Command that writes proof.pem",
+        `openssl req -new -newkey rsa:2048 -nodes -keyout /dev/null -subj /CN=${common_name} \\\n` +
+          "  -CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE -out proof.pem",
+      ),
+    ]),
+  );
+}
+
+/** @type {Field} */
+const CA = ["Authorities of the server", types.PEM, "the public ones"];
+
+/** @type {Field} */
+const TYPES = ["Types of events", types.WORDS, "default"];
+
+/** @type {FieldsOf<"JwtFields">} */
+const JWT = {
+  issuer: ["Issuer", types.TEXT, "without one, it decides on every token"],
+  audience: ["Audience", types.TEXT],
+  jwks_url: ["URL of a JWKS", types.TEXT],
+  public_keys: ["Public keys", types.PEM, "PEM or a JWKS"],
+  secret: ["Secret", types.SECRET, "at least 32 bytes"],
+  publish: ["Without rules, may publish to", types.FALLBACK_RULES],
+  subscribe: ["Without rules, may subscribe to", types.FALLBACK_RULES],
+  user_claim: ["Claim with the user", types.TEXT, "sub"],
+  client_id_claim: ["Claim with the client id", types.TEXT, "clientid"],
+  publish_claim: ["Claim with rules to publish", types.TEXT, "publish, if the token has it"],
+  subscribe_claim: ["Claim with rules to subscribe", types.TEXT, "subscribe, if the token has it"],
+  required_claims: ["Required claims", types.WORDS, "exp"],
+  leeway_seconds: ["Leeway in seconds", types.NUMBER, "0"],
+  ca: CA,
+};
+
+const TOKEN_AGAIN = "Enter the token again if you change the URL or the authorities.";
+const GROUPS = "The groups of types are `default`, `drops` and `all`.";
+
+/** @type {Kind} */
+const BANS = {
+  title: "Bans",
+  noun: "ban",
+  about: "Clients that match a ban are disconnected and refused.",
+  onDelete: "Its clients can connect again.",
+  store: storeAt("/v1/tenants/{tenant}/bans"),
+  isReplaced: true,
+  forms: [
+    {
+      help: "Give exactly one of client id, user and network.",
+      /** @type {FieldsOf<"BanFields">} */
+      fields: {
+        client_id: ["Client id", types.TEXT],
+        user: ["User", types.TEXT, "or the common name of a device"],
+        network: ["Network", types.TEXT, "an address, or such as 203.0.113.0/24"],
+        expires_at: ["Expires", types.EXPIRY],
+        reason: ["Reason", types.TEXT, "clients do not see it"],
+      },
+    },
+  ],
+};
+
+/** @satisfies {Record<string, Kind>} */
+export const KINDS = {
+  hosts: {
+    title: "Hosts",
+    noun: "host",
+    about: "A client that requests one of these names by TLS logs in to this tenant. Only the operator grants a name.",
+    onDelete: "The name no longer leads to this tenant, and its certificate and key are deleted.",
+    store: storeAt("/v1/tenants/{tenant}/hosts"),
+    isGranted: true,
+    hasState: true,
+    forms: [
+      {
+        help: "Without a certificate and its key, clients get those of the listener. Put intermediate authorities after the certificate.",
+        /** @type {FieldsOf<"HostFields">} */
+        fields: { certificate: ["Certificate", types.PEM], key: ["Private key", types.SECRET_PEM] },
+      },
+    ],
+  },
+  authorities: {
+    title: "Authorities",
+    noun: "authority",
+    about: "A device with a certificate of one of these authorities connects without a user.",
+    onDelete: "Its devices are disconnected.",
+    store: storeAt("/v1/tenants/{tenant}/authorities"),
+    hasState: true,
+    counts: ["Accepted", "Refused"],
+    guide: proofCard,
+    forms: [
+      {
+        help: "The command on this page makes the proof. Rules are one topic filter per line, with %u for the common name. A star allows all topics, an empty field none.",
+        /** @type {FieldsOf<"AuthorityFields">} */
+        fields: {
+          certificate: ["Certificate", types.PEM],
+          proof: ["Proof", types.PEM],
+          publish: ["May publish to", types.RULES],
+          subscribe: ["May subscribe to", types.RULES],
+          revocation_list: ["Revocation list", types.PEM],
+        },
+      },
+    ],
+  },
+  methods: {
+    title: "Methods",
+    noun: "method",
+    about: "Authenticate clients by tokens or by your HTTP service. Changing a method disconnects its clients.",
+    onDelete: "The clients that it has accepted are disconnected.",
+    store: storeAt("/v1/tenants/{tenant}/methods"),
+    hasState: true,
+    counts: ["Accepted", "Refused"],
+    forms: [
+      {
+        kind: "jwt",
+        help: "Give one of a JWKS, public keys and a secret, or else the issuer of an OpenID provider. Rules are one topic filter per line, and an empty field allows none. A star allows all topics, unless you name a claim for the rules or the token has the claim `acl`.",
+        fields: JWT,
+      },
+      {
+        kind: "http",
+        help: TOKEN_AGAIN,
+        /** @type {FieldsOf<"HttpFields">} */
+        fields: {
+          url: ["URL", types.TEXT],
+          token: ["Bearer token", types.SECRET],
+          check_topics: ["Ask about topics without rules", types.YES_OR_NO],
+          ca: CA,
+        },
+      },
+    ],
+  },
+  chain: {
+    title: "Chain",
+    noun: "chain",
+    about:
+      "The order in which a client is tried. Without a chain: authorities, JWT methods, the listener's methods, HTTP methods.",
+    onDelete: "The default order applies again.",
+    store: CHAIN,
+    isSingle: true,
+    hasState: true,
+    forms: [
+      {
+        help: "Names of methods, `certificate` for the authorities, `password` and `anonymous`. Clients of an authority or method that you leave out are disconnected.",
+        /** @type {FieldsOf<"ChainFields">} */
+        fields: { methods: ["Order", types.WORDS] },
+      },
+    ],
+  },
+  sinks: {
+    title: "Sinks",
+    noun: "sink",
+    about: "Where the events of this tenant go.",
+    onDelete: "The events that wait for it are dropped.",
+    store: storeAt("/v1/tenants/{tenant}/sinks"),
+    hasState: true,
+    counts: ["Sent", "Dropped"],
+    forms: [
+      {
+        kind: "webhook",
+        help: `${GROUPS} ${TOKEN_AGAIN}`,
+        /** @type {FieldsOf<"WebhookFields">} */
+        fields: {
+          url: ["URL", types.TEXT],
+          types: TYPES,
+          secret: ["Secret", types.SECRET, "the key of the signature"],
+          token: ["Bearer token", types.SECRET],
+          ca: CA,
+        },
+      },
+      { kind: "topic", help: `Events are published to \`$events/TYPE\`. ${GROUPS}`, fields: { types: TYPES } },
+    ],
+  },
+  bans: BANS,
+  globalBans: { ...BANS, title: "Bans for all tenants", store: storeAt("/v1/bans") },
+  plans: {
+    title: "Plans",
+    noun: "plan",
+    about: "Named sets of quotas and settings. The plan `default` applies to each tenant without another one.",
+    onDelete: "Its quotas and settings no longer apply. A plan that a tenant names cannot be deleted.",
+    store: PLANS,
+    forms: [
+      {
+        help: 'One NAME=VALUE per line. The page "Quotas and settings" of any tenant has the names. An adjustable setting has bounds, or only its name.',
+        /** @type {FieldsOf<"PlanFields">} */
+        fields: {
+          quotas: ["Quotas", types.VALUES, "such as TotalConnections=5000"],
+          settings: ["Settings", types.VALUES, "such as RetainEnabled=false"],
+          adjustable: ["Tenants may adjust", types.BOUNDS, "such as MaxInflight=1..64"],
+        },
+      },
+    ],
+  },
+};
