@@ -21,6 +21,7 @@ import time
 from collections.abc import Iterator
 
 import command_line
+import compare
 import scale
 
 LEAST = 100_000
@@ -69,9 +70,9 @@ def load(
     broker: scale.Broker,
 ) -> float:
     """Publishes for some seconds; messages per CPU-second."""
-    count, spent, began = 0, broker.cpu_seconds(), time.monotonic()
+    count, spent, began = 0, compare.cpu_seconds(broker.pid), time.monotonic()
     # A rate needs at least one tick of the CPU clock.
-    while time.monotonic() - began < seconds or broker.cpu_seconds() == spent:
+    while time.monotonic() - began < seconds or compare.cpu_seconds(broker.pid) == spent:
         packets = bytearray()
         for _ in range(WINDOW):
             for number in range(len(subscribers)):
@@ -80,7 +81,7 @@ def load(
         for subscriber in subscribers:
             subscriber.drain(WINDOW)
         count += WINDOW * len(subscribers)
-    return count / (broker.cpu_seconds() - spent)
+    return count / (compare.cpu_seconds(broker.pid) - spent)
 
 
 def new_topics(number: int, unique: Iterator[int]) -> Iterator[bytes]:

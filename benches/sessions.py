@@ -12,7 +12,6 @@ failed.
 """
 
 import argparse
-import os
 import pathlib
 import resource
 import socket

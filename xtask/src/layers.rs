@@ -9,7 +9,7 @@ use cargo_metadata::{DependencyKind, Metadata, Package};
 const FLOORS: [&str; 5] = ["foundation", "platform", "service", "edge", "node"];
 
 /// All allowed dependencies within a floor. A new one needs a reason in `docs/internals/design/`.
-const ARROWS: [(&str, &[&str]); 15] = [
+const ARROWS: [(&str, &[&str]); 17] = [
     ("bifrust-fair-queue", &["bifrust-model"]),
     ("bifrust-plugin-api", &["bifrust-model"]),
     ("bifrust-rpc", &["bifrust-cluster"]),
@@ -33,8 +33,22 @@ const ARROWS: [(&str, &[&str]); 15] = [
     ("bifrust-retain", &["bifrust-registry", "bifrust-usage"]),
     ("bifrust-usage", &["bifrust-registry"]),
     ("bifrust-mqtt", &["bifrust-transport"]),
-    ("bifrust-api", &["bifrust-mqtt", "bifrust-providers"]),
-    ("bifrust-sinks", &["bifrust-api", "bifrust-mqtt"]),
+    (
+        "bifrust-egress",
+        &["bifrust-http-client", "bifrust-tls-files"],
+    ),
+    (
+        "bifrust-objects",
+        &["bifrust-mqtt", "bifrust-providers", "bifrust-transport"],
+    ),
+    (
+        "bifrust-api",
+        &["bifrust-mqtt", "bifrust-objects", "bifrust-providers"],
+    ),
+    (
+        "bifrust-sinks",
+        &["bifrust-api", "bifrust-mqtt", "bifrust-objects"],
+    ),
     ("bifrust-node", &["bifrust-config"]),
     ("bifrust", &["bifrust-node"]),
 ];

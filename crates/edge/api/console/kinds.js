@@ -72,7 +72,7 @@ const TYPES = ["Types of events", types.WORDS, "default"];
 
 /** @type {FieldsOf<"JwtFields">} */
 const JWT = {
-  issuer: ["Issuer", types.TEXT, "without one, it decides on every token"],
+  issuer: ["Issuer", types.TEXT, "the required claim iss"],
   audience: ["Audience", types.TEXT],
   jwks_url: ["URL of a JWKS", types.TEXT],
   public_keys: ["Public keys", types.PEM, "PEM or a JWKS"],

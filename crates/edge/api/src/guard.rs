@@ -22,7 +22,7 @@ use axum::extract::connect_info::ConnectInfo;
 use axum::extract::{FromRequestParts as _, MatchedPath, RawPathParams, Request, State};
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bifrust_model::{TenantName, TenantNumber};
@@ -167,11 +167,8 @@ impl Guard {
     }
 
     /// The tenant whose audit log gets a request: that of its key, or else the one that it is allowed to act on.
-    fn reader(&self, caller: &Caller, parts: &Parts) -> Option<TenantNumber> {
-        let tenant = caller
-            .tenant
-            .as_ref()
-            .or_else(|| Some(&parts.extensions.get::<OfTenant>()?.0))?;
+    fn reader(&self, of_key: Option<&TenantName>, extensions: &Extensions) -> Option<TenantNumber> {
+        let tenant = of_key.or_else(|| Some(&extensions.get::<OfTenant>()?.0))?;
         Some(
             self.api
                 .broker
@@ -193,7 +190,7 @@ impl Guard {
             let caller = admitted?;
             record.set_caller(&caller);
             let authorised = self.authorise(&caller, &mut parts).await;
-            record.reader = self.reader(&caller, &parts);
+            record.reader = self.reader(caller.tenant.as_ref(), &parts.extensions);
             authorised?;
             match &place {
                 Err(problem) if !parts.method.is_safe() => Err(problem.clone()),
@@ -207,6 +204,9 @@ impl Guard {
             Err(problem) => problem.into_response(),
         };
         if is_change || is_denial(response.status()) {
+            record.reader = record
+                .reader
+                .or_else(|| self.reader(None, response.extensions()));
             record.set_response(&response);
             self.audit.write(record, place.ok().flatten());
         }

@@ -34,6 +34,12 @@ pub(crate) fn document() -> Value {
             `filtered`.",
     });
     components["schemas"]["Problem"] = json!(problem::Document::schema());
+    for name in ["MethodFields", "SinkFields"] {
+        merge_tags(&mut components["schemas"], name);
+    }
+    // utoipa cannot say that the values of a map are a schema or null.
+    let bounds = &mut components["schemas"]["PlanFields"]["properties"]["adjustable"]["additionalProperties"];
+    *bounds = json!({"oneOf": [{"type": "null"}, bounds.take()]});
     let mut sent: Value = serde_json::from_str(WEBHOOKS).expect("a test reads the document");
     for (name, schema) in sent["schemas"].as_object().into_iter().flatten() {
         components["schemas"][name] = schema.clone();
@@ -48,6 +54,26 @@ pub(crate) fn document() -> Value {
         }
     }
     document
+}
+
+/// utoipa writes a variant of a tagged enum as all of its fields and its tag. Nothing satisfies that if the fields allow no
+/// others, so the tag becomes one of them.
+fn merge_tags(schemas: &mut Value, name: &str) {
+    let variants = schemas[name]["oneOf"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|variant| {
+            let (reference, tag) = (
+                variant["allOf"][0]["$ref"].as_str().unwrap_or_default(),
+                &variant["allOf"][1],
+            );
+            let mut merged = schemas[reference.rsplit('/').next().unwrap_or_default()].clone();
+            merged["properties"]["kind"] = tag["properties"]["kind"].clone();
+            merged["required"] = tag["required"].clone();
+            merged
+        });
+    schemas[name]["oneOf"] = variants.collect();
 }
 
 fn complete_operation(path: &str, operation: &mut Value) {

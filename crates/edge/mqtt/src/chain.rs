@@ -28,7 +28,12 @@ pub trait AuthChain: fmt::Debug + Send + Sync {
     ) -> Later<ChainAnswer>;
 
     /// One step of enhanced authentication (MQTT-5 4.12).
-    fn exchange(&self, request: ExchangeRequest, registry: &Registry) -> Later<ChainAnswer>;
+    fn exchange(
+        &self,
+        request: ExchangeRequest,
+        offered: Offered,
+        registry: &Registry,
+    ) -> Later<ChainAnswer>;
 
     /// Changes whenever [`Permissions::review`] may have news for a connected client.
     fn version(&self) -> u64;
@@ -66,6 +71,11 @@ pub trait Permissions: Send {
     /// Whether [`access`](Self::access) gives the same answer to the same question until a review has news.
     fn are_fixed(&self) -> bool {
         false
+    }
+
+    /// The memory of the rules that only this connection has, in bytes.
+    fn bytes(&self) -> usize {
+        0
     }
 
     /// What has changed for the client since its authentication or last review. Must not block.

@@ -54,6 +54,15 @@ impl HostTenants {
         matches!(self.find(host), HostTenant::Fixed(_))
     }
 
+    /// The tenant that a name leads to.
+    pub fn tenant_of(&self, host: &str) -> Option<TenantName> {
+        match self.find(host) {
+            HostTenant::Fixed(tenant) => Some(tenant),
+            HostTenant::Claimed(tenant) => tenant,
+            HostTenant::Unnamed => None,
+        }
+    }
+
     /// A host name that leads to the tenant; an exact one if there is any.
     pub fn host_of(&self, tenant: &TenantName) -> Option<String> {
         let label = tenant.as_str();
@@ -63,9 +72,9 @@ impl HostTenants {
             .map(|(name, _)| name.clone());
         let below_wildcards = (self.0.iter().filter(|_| is_label))
             .filter_map(|(name, _)| Some(format!("{label}.{}", name.strip_prefix("*.")?)));
-        exact.chain(below_wildcards).find(|host| {
-            matches!(self.find(host), HostTenant::Fixed(of) | HostTenant::Claimed(Some(of)) if of == *tenant)
-        })
+        exact
+            .chain(below_wildcards)
+            .find(|host| self.tenant_of(host).as_ref() == Some(tenant))
     }
 }
 

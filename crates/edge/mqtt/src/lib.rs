@@ -88,6 +88,7 @@ pub use mailbox::Mailboxes;
 pub use metrics::Durations;
 pub use operator::{Kick, SubscriptionChange, SubscriptionOutcome};
 pub use others::{Figures, Handed, LiveSessions, OtherNodes, take_parcel};
+pub use runtime::listener::first_reserved;
 pub use runtime::{Bound, Server, start};
 pub use services::{Acls, Bans, Services};
 pub use will::will_sender;

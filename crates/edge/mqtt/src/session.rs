@@ -179,7 +179,7 @@ impl Session {
         self.acks.oldest_ms().into_iter().chain(operator).min()
     }
 
-    /// The memory of its messages, names and lists, without its subscriptions, in bytes.
+    /// The memory of its messages, names, rules and lists, without its subscriptions, in bytes.
     pub(crate) fn held_bytes(&self) -> usize {
         let ready = self.persistent.as_ref().map_or(0, |it| it.held_bytes());
         let shares = self
@@ -194,7 +194,8 @@ impl Session {
                 .as_ref()
                 .map_or(0, |it| it.topic.as_str().len())
             + self.topic_aliases.as_ref().map_or(0, |it| it.bytes());
-        let lists = self.window.len() * IN_FLIGHT_BYTES
+        let lists = self.grant().map_or(0, |it| it.permissions.bytes())
+            + self.window.len() * IN_FLIGHT_BYTES
             + self.acks.len() * ANSWER_BYTES
             + self.queue.len() * QUEUED_BYTES
             + self.inbound.id_bytes();

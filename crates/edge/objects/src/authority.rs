@@ -60,3 +60,21 @@ pub(crate) fn check_proof(fields: &AuthorityFields, tenant: &TenantName) -> Resu
         )
     })
 }
+
+/// Fails if a change would accept revoked certificates again by mistake, as an old file for `apply` would.
+pub(crate) fn check_lists(new: &AuthorityFields, old: &AuthorityFields) -> Result<(), String> {
+    let read = |fields: &AuthorityFields| Revoked::of_text(fields.revocation_list.as_deref()?).ok();
+    let lists = read(new)
+        .zip(read(old))
+        .filter(|_| new.certificate == old.certificate);
+    match lists
+        .as_ref()
+        .and_then(|(new, old)| new.outdated_issuer(old))
+    {
+        None => Ok(()),
+        Some(issuer) => Err(format!(
+            "revocation_list: it lacks the list of {issuer}, or has an older one, so revoked certificates would be accepted \
+             again; give the newest lists of all issuers together, or remove the field first"
+        )),
+    }
+}

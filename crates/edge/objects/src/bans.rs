@@ -11,8 +11,8 @@ use bifrust_model::{ClientId, ClientInfo, TenantName};
 use bifrust_mqtt::Bans;
 use bifrust_registry::{Object, Target};
 
-use crate::entering::parse;
 use crate::fields::BanFields;
+use crate::objects::entering::parse;
 use crate::{Fields, in_field, stored_fields, time};
 
 /// Maximum length of the reason of a ban.

@@ -10,11 +10,8 @@
 
 mod authority;
 mod bans;
-mod devices;
-mod entering;
 mod entry;
 pub mod fields;
-mod hosts;
 mod method;
 mod objects;
 mod opening;
@@ -22,12 +19,12 @@ mod secrets;
 mod sink;
 
 pub use authority::proof_name;
-pub use devices::{Device, Unidentified};
-pub use entering::{
-    Entered, Fields, HIDDEN, SECRET_FIELDS, check_name, shown_fields, stored_fields,
-};
 pub use entry::{Entry, Report};
 pub use method::Asked;
+pub use objects::devices::{Device, Unidentified};
+pub use objects::entering::{
+    Entered, Fields, HIDDEN, SECRET_FIELDS, check_name, shown_fields, stored_fields,
+};
 pub use objects::{Objects, Owned};
 pub use opening::{Config, Opener};
 pub use secrets::Keyring;

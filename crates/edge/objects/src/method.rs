@@ -169,6 +169,10 @@ impl Permissions for ByMethod {
         }
     }
 
+    fn bytes(&self) -> usize {
+        self.1.bytes()
+    }
+
     fn are_fixed(&self) -> bool {
         self.0.is_jwt()
     }

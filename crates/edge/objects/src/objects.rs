@@ -1,13 +1,17 @@
 //! The objects of all tenants on one node.
 
+pub(crate) mod devices;
+pub(crate) mod entering;
+pub(crate) mod hosts;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bifrust_model::TenantName;
 use bifrust_registry::{Item, Kind, Object, Target};
 
+use self::devices::Issuers;
 use crate::bans::BanLists;
-use crate::devices::Issuers;
 use crate::entry::Opened;
 use crate::{Entry, Opener};
 
@@ -15,8 +19,8 @@ use crate::{Entry, Opener};
 pub struct Objects {
     opener: Option<Opener>,
     tenants: papaya::HashMap<TenantName, Owned>,
-    pub(crate) hosts: papaya::HashMap<Arc<str>, Arc<Entry>>,
-    pub(crate) issuers: Issuers,
+    hosts: papaya::HashMap<Arc<str>, Arc<Entry>>,
+    issuers: Issuers,
     bans: Arc<BanLists>,
     version: AtomicU64,
 }
@@ -57,7 +61,7 @@ impl Owned {
     }
 
     /// Whether its chain asks the method.
-    pub(crate) fn uses(&self, method: &str) -> bool {
+    pub fn uses(&self, method: &str) -> bool {
         self.chain()
             .is_none_or(|names| names.iter().any(|name| name == method))
     }

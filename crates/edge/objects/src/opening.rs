@@ -10,11 +10,12 @@ use bifrust_providers::TenantShare;
 use bifrust_registry::{Kind, Target};
 
 use crate::authority::DeviceAuthority;
-use crate::entering::parse;
 use crate::entry::Opened;
 use crate::fields::ChainFields;
 use crate::method::Method;
-use crate::{Fields, Keyring, Sink, hosts, in_field};
+use crate::objects::entering::parse;
+use crate::objects::hosts;
+use crate::{Fields, Keyring, Sink, in_field};
 
 /// Maximum number of names in a chain.
 const CHAIN_MAX: usize = 32;

@@ -113,12 +113,24 @@ impl Keyring {
     /// The fields of a stored object, with its secrets in plain text.
     pub(crate) fn plain_fields(&self, target: &Target, object: &Object) -> Result<Fields, String> {
         let mut fields = stored_fields(object);
+        let secrets: Vec<_> = SECRET_FIELDS
+            .into_iter()
+            .filter(|it| fields.contains_key(*it))
+            .collect();
+        let together = |why| {
+            if secrets.len() > 1 {
+                format!("{why}; give {} together", secrets.join(" and "))
+            } else {
+                why
+            }
+        };
         for (field, value) in fields
             .iter_mut()
             .filter(|it| SECRET_FIELDS.contains(&it.0.as_str()))
         {
             *value = self
-                .decrypt(target, field, value.as_str().unwrap_or_default())?
+                .decrypt(target, field, value.as_str().unwrap_or_default())
+                .map_err(together)?
                 .into();
         }
         Ok(fields)

@@ -102,7 +102,7 @@ pub struct Identity {
 
 impl Identity {
     /// The approximate memory of the parts whose size a client or a service chooses.
-    fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         let texts = [self.user.as_deref(), self.context.as_deref()];
         texts.into_iter().flatten().map(str::len).sum::<usize>() + self.rules.bytes()
     }

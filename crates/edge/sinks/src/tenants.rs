@@ -5,7 +5,7 @@ mod backlog;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use bifrust_egress::RequestError;
+use bifrust_egress::{Cause, RequestError};
 use bifrust_fair_queue::Weights;
 use bifrust_model::NodeRef;
 use bifrust_objects::{Entry, Objects, Webhook};
@@ -156,11 +156,7 @@ impl TenantSinks {
         tokio::time::sleep(BATCH_WAIT).await;
         let (number, mut backoff, mut answered) = (first.number, BACKOFF_FIRST, Instant::now());
         while !lock(&self.backlogs).end_if_empty(number) {
-            let present = self
-                .objects
-                .of(&first.tenant)
-                .find(Kind::Sink, &first.name)
-                .cloned();
+            let present = self.present(&first);
             let webhook = present
                 .as_ref()
                 .filter(|it| it.number == number)
@@ -181,11 +177,27 @@ impl TenantSinks {
             if let Some(why) = retry {
                 first.note_error(&why);
                 self.counters.count_retry(&why);
-                tokio::time::sleep(next_pause(&mut backoff)).await;
+                let until = Instant::now() + next_pause(&mut backoff);
+                // A change of the sink ends the pause.
+                while let Some(left) = until.checked_duration_since(Instant::now())
+                    && self
+                        .present(&first)
+                        .zip(present.as_ref())
+                        .is_some_and(|(new, old)| Arc::ptr_eq(&new, old))
+                {
+                    tokio::time::sleep(left.min(SLOW)).await;
+                }
             } else {
                 (backoff, answered) = (BACKOFF_FIRST, Instant::now());
             }
         }
+    }
+
+    fn present(&self, sink: &Entry) -> Option<Arc<Entry>> {
+        self.objects
+            .of(&sink.tenant)
+            .find(Kind::Sink, &sink.name)
+            .cloned()
     }
 
     /// Fails if the batch has to be sent again.
@@ -197,7 +209,7 @@ impl TenantSinks {
     ) -> Result<(), String> {
         let turn = webhook
             .endpoint
-            .turn(0)
+            .turn(Cause::Tenant, 0)
             .await
             .ok_or("too many requests of the tenant wait")?;
         let batch = lock(&self.backlogs).take_batch(entry.number);

@@ -7,6 +7,7 @@ use bifrust_egress::Egress;
 use bifrust_objects::{Keyring, Objects, Opener};
 use bifrust_plugin_api::Meters;
 use bifrust_providers::{Surroundings, TenantShare};
+use rustix::process::{Resource, getrlimit};
 
 use crate::auth::mistake;
 use crate::sharing::Runtime;
@@ -14,6 +15,9 @@ use crate::{Config, RunningNode, StartError};
 
 /// The name of all methods of tenants in metrics and threads.
 const NAME: &str = "(tenants)";
+
+/// Three sockets for a method and three for a webhook, so that a quarter of the descriptors stays for clients.
+const FILES_PER_REQUEST: u64 = 8;
 
 /// The objects are empty until they follow the registry.
 pub(crate) fn open(
@@ -24,8 +28,22 @@ pub(crate) fn open(
     let Some(own) = internal::self_service(config) else {
         return Ok(Objects::new(None));
     };
+    let (files, mut own) = (getrlimit(Resource::Nofile).current, own.clone());
+    if let Some(most) = files
+        .and_then(|it| usize::try_from(it / FILES_PER_REQUEST).ok())
+        .filter(|it| *it < own.requests_max)
+    {
+        tracing::warn!(
+            "self_service.max_requests is lowered to {most}, because each needs {FILES_PER_REQUEST} in the limit of open files; raise that limit"
+        );
+        own.requests_max = most;
+    }
     let runtime = Runtime::start("egress").map_err(StartError::service("egress"))?;
-    let egress = Egress::new(&own.egress, node.egress.insert(runtime).handle.clone());
+    let egress = Egress::new(
+        &own.egress,
+        bifrust_mqtt::first_reserved(files),
+        node.egress.insert(runtime).handle.clone(),
+    );
     let share = TenantShare::new(
         config.auth.threads,
         Surroundings {
@@ -34,7 +52,7 @@ pub(crate) fn open(
             meters,
         },
     );
-    let opener = share.and_then(|share| Opener::new(own, egress, share));
+    let opener = share.and_then(|share| Opener::new(&own, egress, share));
     Ok(Objects::new(Some(opener.map_err(mistake)?)))
 }
 

@@ -1,10 +1,11 @@
 //! One connection to a tenant's server. It goes to an address that was checked, never to a name.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use bifrust_http_client::{Location, Response};
+use bifrust_http_client::{Location, Response, pause_of};
 use bytes::Bytes;
 use futures_util::future::select_ok;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
@@ -39,6 +40,8 @@ const WIRE_BYTES_MAX: usize = 2 * RESPONSE_BYTES_MAX;
 pub(crate) struct Connection {
     sender: SendRequest<Full<Bytes>>,
     budget: Budget,
+    /// The pause that the last response has asked for.
+    pub(crate) pause: Option<Duration>,
     _driver: Task<()>,
 }
 
@@ -47,6 +50,11 @@ pub(crate) async fn addresses(
     egress: &Egress,
     location: &Location,
 ) -> Result<Vec<SocketAddr>, RequestError> {
+    // The kernel gives out the lowest free descriptor.
+    let lowest = std::os::unix::net::UnixDatagram::unbound().map(|it| it.as_raw_fd() as u64);
+    if !lowest.is_ok_and(|it| it < egress.first_reserved) {
+        return Err(failed("this node has no file descriptor to spare"));
+    }
     let host = &location.host;
     let found: Vec<IpAddr> = match (host.parse(), &egress.resolver) {
         (Ok(address), _) => vec![address],
@@ -85,10 +93,10 @@ fn is_own(address: SocketAddr) -> bool {
     } else {
         Ipv6Addr::UNSPECIFIED.into()
     };
-    let source = UdpSocket::bind((any, 0)).and_then(|socket| {
-        socket.connect(address)?;
-        socket.local_addr()
-    });
+    let Ok(socket) = UdpSocket::bind((any, 0)) else {
+        return true; // What cannot be checked is refused.
+    };
+    let source = socket.connect(address).and_then(|()| socket.local_addr());
     source.is_ok_and(|source| source.ip() == address.ip())
 }
 
@@ -121,7 +129,17 @@ impl Connection {
         };
         let name = ServerName::try_from(location.host.clone()).map_err(failed)?;
         let stream = Box::pin(TlsConnector::from(tls).connect(name, stream)).await;
-        let stream = stream.map_err(|error| failed(format!("TLS: {error}")))?;
+        let stream = stream.map_err(|error| {
+            let is_unknown = error.to_string().contains("UnknownIssuer");
+            failed(format!(
+                "TLS: {error}{}",
+                if is_unknown {
+                    "; give the server's authority in ca"
+                } else {
+                    ""
+                }
+            ))
+        })?;
         Self::over(egress, Box::new(stream), budget).await
     }
 
@@ -140,6 +158,7 @@ impl Connection {
         Ok(Self {
             sender,
             budget,
+            pause: None,
             _driver,
         })
     }
@@ -160,6 +179,8 @@ impl Connection {
             .await
             .map_err(|error| broken(&error))?;
         let status = response.status().as_u16();
+        self.pause =
+            pause_of(response.headers(), SystemTime::now()).filter(|_| matches!(status, 429 | 503));
         match Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
             .collect()
             .await

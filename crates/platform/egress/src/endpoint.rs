@@ -11,11 +11,11 @@ use hyper::header::{AUTHORIZATION, HOST, HeaderValue, USER_AGENT};
 use hyper::{Method, Request, Uri};
 use rustls::ClientConfig;
 use rustls::client::Resumption;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 
 use crate::connection::{Connection, addresses};
-use crate::slots::{Lane, Slot};
+use crate::slots::{Cause, Gate, Lane, Slot};
 use crate::{Egress, Task};
 
 /// Maximum size of the body of a response.
@@ -67,8 +67,9 @@ pub struct Endpoint {
     /// TLS that trusts the tenant's authorities instead of the system's.
     own_tls: Option<Arc<ClientConfig>>,
     authorization: Option<HeaderValue>,
-    /// Whether the server answered the last request.
-    answers: watch::Sender<bool>,
+    gate: Gate,
+    /// The end of the pause that the server has asked for with `Retry-After`.
+    paused_until: Mutex<Option<Instant>>,
     /// The oldest first.
     idle: Arc<Mutex<Vec<Idle>>>,
 }
@@ -101,7 +102,8 @@ impl Endpoint {
             location,
             own_tls: None,
             authorization: None,
-            answers: watch::Sender::new(false),
+            gate: Gate::new(false),
+            paused_until: Mutex::default(),
             idle: Arc::default(),
         })
     }
@@ -146,8 +148,8 @@ impl Endpoint {
     }
 
     /// Waits until a request may be sent, which holds `bytes` meanwhile. `None` if too many of the tenant's requests wait.
-    pub async fn turn(&self, bytes: usize) -> Option<Turn<'_>> {
-        let _slot = self.lane.take(bytes, self.answers.subscribe()).await?;
+    pub async fn turn(&self, cause: Cause, bytes: usize) -> Option<Turn<'_>> {
+        let _slot = self.lane.take(cause, bytes, &self.gate).await?;
         Some(Turn {
             endpoint: self,
             _slot,
@@ -183,6 +185,9 @@ impl Endpoint {
     }
 
     fn keep(&self, connection: Connection) {
+        if let Some(pause) = connection.pause {
+            *lock(&self.paused_until) = Some(Instant::now() + pause);
+        }
         let Ok(_place) = self.egress.idle.clone().try_acquire_owned() else {
             return;
         };
@@ -233,9 +238,14 @@ impl Turn<'_> {
         let Endpoint {
             location,
             authorization,
-            answers,
+            gate,
+            lane,
+            paused_until,
             ..
         } = self.endpoint;
+        if *lock(paused_until) > Some(Instant::now()) {
+            return Err(failed(bifrust_http_client::RequestError::Paused));
+        }
         let mut request = (Request::builder().method(method).uri(&location.target))
             .header(HOST, &location.authority)
             .header(USER_AGENT, concat!("bifrust/", env!("CARGO_PKG_VERSION")));
@@ -247,9 +257,14 @@ impl Turn<'_> {
         }
         let request = request.body(Full::new(body)).map_err(failed)?;
         // Boxed, so that a request that waits for its turn stays small.
-        let result = timeout(TIMEOUT, Box::pin(self.endpoint.exchange(request))).await;
+        let result = timeout(
+            TIMEOUT,
+            lane.pace.run(Box::pin(self.endpoint.exchange(request))),
+        )
+        .await;
         let result = result.unwrap_or(Err(RequestError::Timeout));
-        answers.send_if_modified(|it| std::mem::replace(it, result.is_ok()) != *it);
+        gate.answers
+            .send_if_modified(|it| std::mem::replace(it, result.is_ok()) != *it);
         result
     }
 }

@@ -9,6 +9,7 @@
 
 mod connection;
 mod endpoint;
+mod pace;
 mod policy;
 mod slots;
 
@@ -29,7 +30,7 @@ use tokio::task::JoinHandle;
 pub use self::endpoint::{Endpoint, RequestError, Turn};
 use self::policy::Policy;
 pub use self::policy::network;
-pub use self::slots::{Lane, Slots};
+pub use self::slots::{Cause, Lane, Slots};
 pub use bifrust_http_client::Response;
 
 /// Maximum number of idle connections of all endpoints.
@@ -53,11 +54,13 @@ pub struct Egress {
     /// TLS that trusts the authorities of the system; `None` if it has none.
     system_tls: OnceLock<Option<Arc<ClientConfig>>>,
     idle: Arc<Semaphore>,
+    first_reserved: u64,
 }
 
 impl Egress {
-    /// Reads the name servers of the system, unless the config has some.
-    pub fn new(config: &Config, runtime: Handle) -> Arc<Self> {
+    /// Reads the name servers of the system, unless the config has some. No connection is opened while the lowest
+    /// free file descriptor is `first_reserved` or higher.
+    pub fn new(config: &Config, first_reserved: u64, runtime: Handle) -> Arc<Self> {
         let resolver = resolver(&config.name_servers).inspect_err(|error| {
             tracing::warn!(error, "host names in the URLs of tenants cannot be resolved; set self_service.name_servers");
         });
@@ -65,6 +68,7 @@ impl Egress {
             runtime,
             policy: Policy::allowing(config.allowed_networks.clone()),
             resolver: resolver.ok(),
+            first_reserved,
             system_tls: OnceLock::new(),
             idle: Arc::new(Semaphore::new(IDLE_MAX)),
         })
@@ -100,7 +104,8 @@ fn resolver(servers: &[SocketAddr]) -> Result<TokioResolver, String> {
         TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
     };
     let options = builder.options_mut();
-    // One question at a time, so that a request has one socket.
+    // One question to one server at a time. With its repetitions, a request still has up to three sockets.
+    options.num_concurrent_reqs = 1;
     options.ip_strategy = LookupIpStrategy::Ipv4thenIpv6;
     // The slots limit the questions. A lower limit here would let some tenants take all of it.
     options.max_active_requests = u16::MAX.into();

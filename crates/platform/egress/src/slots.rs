@@ -7,11 +7,40 @@ use std::sync::Arc;
 
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
+use crate::pace::Pace;
+
 /// Maximum number of simultaneous requests of a tenant, besides its first.
 const FURTHER_MAX: usize = 31;
 
-/// Maximum size of the requests of a tenant that wait for a slot, in KiB. Each counts as at least 1 KiB.
+/// Maximum size of the requests of a tenant that wait for a slot, in KiB for each [`Cause`].
+/// Each counts as at least 1 KiB.
 const WAITING_KIB_MAX: usize = 4096;
+
+/// Who has caused a request. Anybody can claim a tenant in a CONNECT, so the two share no room, and take turns.
+#[derive(Clone, Copy)]
+pub enum Cause {
+    /// A client that is not authenticated.
+    Stranger,
+    /// The tenant's clients, or the node.
+    Tenant,
+}
+
+/// What decides about the slots for one URL.
+pub(crate) struct Gate {
+    /// Whether the server answered the last request.
+    pub(crate) answers: watch::Sender<bool>,
+    /// Only one request of each cause waits for the slots themselves.
+    heads: [Semaphore; 2],
+}
+
+impl Gate {
+    pub(crate) fn new(answers: bool) -> Self {
+        Self {
+            answers: watch::Sender::new(answers),
+            heads: [1; 2].map(Semaphore::new),
+        }
+    }
+}
 
 /// The slots of all tenants.
 pub struct Slots {
@@ -36,7 +65,8 @@ impl Slots {
                 first: Semaphore::new(1),
                 further: Semaphore::new(FURTHER_MAX),
             },
-            waiting: Semaphore::new(WAITING_KIB_MAX),
+            waiting: [WAITING_KIB_MAX; 2].map(Semaphore::new),
+            pace: Pace::new(),
         })
     }
 }
@@ -45,23 +75,21 @@ impl Slots {
 pub struct Lane {
     all: Arc<Slots>,
     own: Slots,
-    waiting: Semaphore,
+    waiting: [Semaphore; 2],
+    pub(crate) pace: Pace,
 }
 
 /// One slot of the tenant and one of all.
 pub(crate) type Slot<'a> = [SemaphorePermit<'a>; 2];
 
 impl Lane {
-    /// Waits for a slot; `None` if too many requests wait. `answers` says whether the server answered its last request.
-    pub(crate) async fn take(
-        &self,
-        bytes: usize,
-        mut answers: watch::Receiver<bool>,
-    ) -> Option<Slot<'_>> {
-        let _waiting = self
-            .waiting
+    /// Waits for a slot; `None` if too many requests wait.
+    pub(crate) async fn take(&self, cause: Cause, bytes: usize, gate: &Gate) -> Option<Slot<'_>> {
+        let _waiting = self.waiting[cause as usize]
             .try_acquire_many(u32::try_from(bytes / 1024 + 1).ok()?)
             .ok()?;
+        let _head = gate.heads[cause as usize].acquire().await.ok()?;
+        let mut answers = gate.answers.subscribe();
         let further = async {
             loop {
                 answers.wait_for(|answers| *answers).await.ok()?;
@@ -90,8 +118,8 @@ mod tests {
     use super::*;
 
     fn take_all(lane: &Lane, answers: bool) -> Vec<Slot<'_>> {
-        let answers = watch::Sender::new(answers);
-        std::iter::from_fn(|| lane.take(0, answers.subscribe()).now_or_never()?).collect()
+        let gate = Gate::new(answers);
+        std::iter::from_fn(|| lane.take(Cause::Tenant, 0, &gate).now_or_never()?).collect()
     }
 
     #[test]
@@ -105,14 +133,22 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_with_too_many_waiting_bytes_is_refused_at_once() {
-        let (lane, answers) = (Slots::new(2).lane(), watch::Sender::new(false));
-        let _held = take_all(&lane, false);
-        let mut waiting = Box::pin(lane.take(3 << 20, answers.subscribe()));
-        assert!((&mut waiting).now_or_never().is_none());
+    fn strangers_take_neither_the_room_nor_the_turns_of_the_tenant() {
+        let (lane, gate) = (Slots::new(2).lane(), Gate::new(false));
+        let held = take_all(&lane, false);
+        let mut waiting = [Cause::Stranger, Cause::Stranger, Cause::Tenant]
+            .map(|it| Box::pin(lane.take(it, 2_000_000, &gate)));
+        assert!(waiting.iter_mut().all(|it| it.now_or_never().is_none()));
         assert!(matches!(
-            lane.take(3 << 20, answers.subscribe()).now_or_never(),
+            lane.take(Cause::Stranger, 2_000_000, &gate).now_or_never(),
             Some(None)
         ));
+        drop(held);
+        assert_eq!(
+            waiting
+                .each_mut()
+                .map(|it| it.now_or_never().flatten().is_some()),
+            [true, false, true]
+        );
     }
 }

@@ -125,7 +125,7 @@ pub fn tls_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, ConfigErr
 }
 
 /// The pause that a `Retry-After` asks for, in seconds or as a date (RFC 9110, 10.2.3).
-fn pause_of(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+pub fn pause_of(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     let text = |name| headers.get(name)?.to_str().ok();
     let asked = text(header::RETRY_AFTER)?.trim();
     let date = |text| httpdate::parse_http_date(text).ok();

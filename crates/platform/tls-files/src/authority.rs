@@ -13,7 +13,7 @@ use x509_parser::extensions::ParsedExtension;
 use x509_parser::parse_x509_certificate;
 
 use crate::certificates::{Purpose, distinguished_name, of_text};
-use crate::issued::Issuer;
+use crate::issued::{Issued, Issuer, Serial};
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(crate::crypto_provider);
 
@@ -26,6 +26,7 @@ pub struct Authority {
     roots: Arc<RootCertStore>,
     issuers: Vec<Issuer>,
     subject: String,
+    serial: Option<Serial>,
     expires_at: u64,
 }
 
@@ -60,6 +61,7 @@ impl Authority {
         let key_ids = [&[][..]].into_iter().chain(derived_key_id(&certificate));
         Ok(Self {
             roots: Arc::new(roots),
+            serial: Issued::read(der).and_then(|it| it.serial_below_root()),
             issuers: key_ids
                 .map(|id| Issuer::of(certificate.subject(), id))
                 .collect(),
@@ -86,13 +88,18 @@ impl Authority {
             return Err("it has another common name".to_owned());
         }
         (proof.verify_signature(Some(own.public_key()))).map_err(|_| {
-            "the authority has not signed it, or not with RSA from 2048 bits on, P-256, P-384 or Ed25519".to_owned()
+            "the authority has not signed it, or not with RSA from 2048 bits on, P-256, P-384 or Ed25519, and SHA-256 or SHA-384".to_owned()
         })
     }
 
     /// How the certificates that it signs may name it.
     pub fn issuers(&self) -> &[Issuer] {
         &self.issuers
+    }
+
+    /// What a revocation list calls it, if it is an intermediate authority.
+    pub fn serial(&self) -> Option<Serial> {
+        self.serial
     }
 
     /// Its name, like `O=Acme, CN=Devices`.
@@ -137,6 +144,9 @@ impl Authority {
                     "the algorithm of its signature is not supported; sign it with SHA-256 or SHA-384",
                 ))
             }
+            Err(_) if parse(own).is_ok_and(|it| it.is_ca()) => Err(invalid(
+                "it is that of an authority; sign it with basicConstraints=CA:FALSE",
+            )),
             Err(Error::InvalidCertificate(error)) => Err(invalid(&error.to_string())),
             Err(error) => Err(invalid(&error.to_string())),
         }

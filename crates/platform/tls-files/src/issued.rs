@@ -1,5 +1,7 @@
 //! What a certificate says about its issuer, and the certificates that revocation lists name.
 
+use std::collections::BTreeMap;
+
 use ring::digest::{Context, SHA256};
 use rustls::pki_types::CertificateRevocationListDer;
 use x509_parser::extensions::ParsedExtension;
@@ -57,6 +59,11 @@ pub struct Issued {
 }
 
 impl Issued {
+    /// Its serial number, unless it is a root. Tools often give a root and its first certificate the same number.
+    pub fn serial_below_root(&self) -> Option<Serial> {
+        (self.subject != self.issuer).then_some(self.serial)
+    }
+
     /// `None` if this is no certificate in DER.
     pub fn read(der: &[u8]) -> Option<Self> {
         let (_, certificate) = parse_x509_certificate(der).ok()?;
@@ -88,7 +95,8 @@ impl Issued {
 pub struct Revoked {
     /// Sorted.
     serials: Vec<Serial>,
-    issuers: Vec<String>,
+    /// When the newest list of each issuer was made, in seconds since 1970.
+    issuers: BTreeMap<String, i64>,
 }
 
 impl Revoked {
@@ -103,7 +111,11 @@ impl Revoked {
             let entries = (list.iter_revoked_certificates())
                 .filter(|it| !matches!(it.reason_code(), Some((_, ReasonCode::RemoveFromCRL))));
             (revoked.serials).extend(entries.map(|it| Serial::of(list.issuer(), it.raw_serial())));
-            revoked.issuers.push(distinguished_name(list.issuer()));
+            let newest = revoked
+                .issuers
+                .entry(distinguished_name(list.issuer()))
+                .or_default();
+            *newest = list.last_update().timestamp().max(*newest);
         }
         if revoked.issuers.is_empty() {
             return Err(instead_of(
@@ -130,7 +142,17 @@ impl Revoked {
     }
 
     /// The issuer of each list, like `O=Acme, CN=Devices`.
-    pub fn issuers(&self) -> &[String] {
-        &self.issuers
+    pub fn issuers(&self) -> Vec<&str> {
+        self.issuers.keys().map(String::as_str).collect()
+    }
+
+    /// An issuer whose list in `earlier` is missing here or newer, if certificates are no longer revoked.
+    pub fn outdated_issuer<'a>(&self, earlier: &'a Self) -> Option<&'a str> {
+        earlier.serials.iter().find(|it| !self.contains(it))?;
+        let found = earlier
+            .issuers
+            .iter()
+            .find(|(issuer, made)| self.issuers.get(*issuer) < Some(*made));
+        found.map(|(issuer, _)| issuer.as_str())
     }
 }

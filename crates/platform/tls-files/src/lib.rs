@@ -79,7 +79,7 @@ pub fn without_private_keys(text: &str) -> String {
     let text = pem::text(text.as_bytes());
     let public = (pem::blocks(&text).into_iter()).filter(|it| !it.label.contains("PRIVATE KEY"));
     let written = public.map(|block| {
-        let lines: Vec<_> = block.body.unwrap_or_default().split_whitespace().collect();
+        let lines: Vec<_> = pem::base64_lines(block.body.unwrap_or_default()).collect();
         format!(
             "-----BEGIN {0}-----\n{1}\n-----END {0}-----\n",
             block.label,

@@ -44,9 +44,7 @@ impl Block<'_> {
                 "{BEGIN}{own}{DASHES} or {END}{own}{DASHES} is missing"
             ))
         })?;
-        // Lines with a colon are headers (RFC 1421), such as `Comment: ...`.
-        let lines = body.split(['\n', '\r']).filter(|line| !line.contains(':'));
-        let body: String = lines.flat_map(str::split_whitespace).collect();
+        let body: String = base64_lines(body).collect();
         let pem = format!("{BEGIN}{label}{DASHES}\n{body}\n{END}{label}{DASHES}\n");
         T::from_pem_slice(pem.as_bytes()).map_err(|error| self.damaged(&error.to_string()))
     }
@@ -63,6 +61,12 @@ impl Block<'_> {
             "this {label} is damaged, copy it again whole ({why})"
         ))
     }
+}
+
+/// Lines with a colon are headers (RFC 1421), such as `Comment: ...`.
+pub(crate) fn base64_lines(body: &str) -> impl Iterator<Item = &str> {
+    let lines = body.split(['\n', '\r']).filter(|line| !line.contains(':'));
+    lines.flat_map(str::split_whitespace)
 }
 
 /// All blocks, in order.
@@ -156,9 +160,16 @@ fn markers(text: &str) -> Vec<Marker<'_>> {
     };
     let mut found: Vec<_> = find(BEGIN).chain(find(END)).collect();
     found.sort_unstable_by_key(|marker| marker.start);
-    let mut last_end = 0;
+    let (mut last_end, mut last_start) = (0, 0);
     for marker in &mut found {
-        marker.is_text = !may_precede(&text[last_end..marker.start], marker.is_begin);
+        // A BEGIN behind another on its line is text, whatever precedes that. Looking further back would take quadratic time.
+        let from = if marker.is_begin {
+            last_end.max(last_start)
+        } else {
+            last_end
+        };
+        last_start = marker.start;
+        marker.is_text = !may_precede(&text[from..marker.start], marker.is_begin);
         if !marker.is_begin {
             last_end = marker.end;
         }
@@ -211,6 +222,14 @@ mod tests {
             "\n# -----BEGIN CERTIFICATE-----\nQUJDREVGR0hJSktMTU5PUFFSU1RVVldYWVphYmNkZWZn\n-----END CERTIFICATE-----",
             "\nThe line \"-----BEGIN CERTIFICATE-----\" begins one.\n",
         ])
+    }
+
+    #[test]
+    fn many_markers_on_one_line_take_linear_time() {
+        let began = std::time::Instant::now();
+        assert!(blocks(&format!("x{}", BEGIN.repeat(40_000))).is_empty());
+        // Quadratic time would be minutes.
+        assert!(began.elapsed().as_secs() < 20);
     }
 
     proptest! {

@@ -27,7 +27,7 @@ pub struct ServerCheck {
     /// The certificates of the user's file. A server may show one of them, whoever has signed it.
     listed: Vec<CertificateDer<'static>>,
     checks_name: bool,
-    chain_max: usize,
+    chain_max: Option<usize>,
 }
 
 impl ServerCheck {
@@ -37,17 +37,24 @@ impl ServerCheck {
         Self::of_listed(listed).map_err(|why| FileError::new(path, why))
     }
 
-    /// The same for a text in PEM.
+    /// The same for a text in PEM that is not trusted. Each authority with the name of an issuer costs a signature, so at most
+    /// two may have the same.
     pub fn of_text(text: &str) -> Result<Self, String> {
-        Self::of_listed(certificates::of_text(text, &[Purpose::ServerAuth])?)
+        let listed = certificates::of_text(text, &[Purpose::ServerAuth])?;
+        let mut names: Vec<_> = listed.iter().filter_map(|it| subject(it)).collect();
+        names.sort_unstable();
+        if names.windows(3).any(|three| three[0] == three[2]) {
+            return Err("more than two of its certificates have the same subject".to_owned());
+        }
+        Self::of_listed(listed)
     }
 
-    /// Ignores all but the first `count` of the authorities that a server sends. A longer chain can make the check try
-    /// a hundred signatures.
+    /// Uses only the first `count` of the authorities that a server sends, and one of each name. Other chains can make the
+    /// check try a hundred signatures.
     #[must_use]
     pub fn with_chain_max(self, count: usize) -> Self {
         Self {
-            chain_max: count,
+            chain_max: Some(count),
             ..self
         }
     }
@@ -79,7 +86,7 @@ impl ServerCheck {
             roots: None,
             listed: Vec::new(),
             checks_name: true,
-            chain_max: usize::MAX,
+            chain_max: None,
         }
     }
 
@@ -118,12 +125,11 @@ impl ServerCertVerifier for ServerCheck {
         // webpki cannot use authorities of X.509 version 1 that the server sends, and would report their version instead
         // of the unknown issuer. Those in the file may be of version 1.
         let is_usable = |one: &&CertificateDer<'_>| ParsedCertificate::try_from(*one).is_ok();
-        let chain: Vec<_> = chain
-            .iter()
-            .filter(is_usable)
-            .take(self.chain_max)
-            .cloned()
-            .collect();
+        let mut chain: Vec<_> = chain.iter().filter(is_usable).cloned().collect();
+        if let Some(count) = self.chain_max {
+            let mut names = std::collections::BTreeSet::new();
+            chain.retain(|it| names.len() < count && names.insert(subject(it)));
+        }
         let algorithms = self.algorithms.all;
         match verify_server_cert_signed_by_trust_anchor(&parsed, roots, &chain, now, algorithms) {
             // webpki refuses an authority as a server's certificate, and `openssl req -x509` makes such certificates. It
@@ -174,6 +180,10 @@ impl ServerCertVerifier for ServerCheck {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
     }
+}
+
+fn subject(certificate: &[u8]) -> Option<crate::Issuer> {
+    Some(crate::Issued::read(certificate)?.subject)
 }
 
 /// Whether the certificate of an authority has name constraints, or cannot be read.

@@ -491,3 +491,29 @@ fn an_unanswered_auth_closes_the_connection() {
     peer.auth(CONTINUE);
     peer.told_to_go(NOT_AUTHORIZED);
 }
+
+#[test]
+fn scram_does_not_get_around_the_chain_that_a_tenant_has_entered() {
+    let broker = Broker::builder()
+        .strict()
+        .nodes(1)
+        .config("[self_service]\nenabled = true\n")
+        .start();
+    let api = Api::of(&broker);
+    api.put(
+        "/v1/tenants/acme/users/bob",
+        &serde_json::json!({"password": "pencil", "scram": true}),
+    )
+    .ok();
+    let_in(&broker, "before", "acme/bob");
+    api.put(
+        "/v1/tenants/acme/chain",
+        &serde_json::json!({"methods": ["certificate"]}),
+    )
+    .ok();
+    let (mut peer, mut scram) = (Peer::dial(&broker), Scram::new("acme/bob", "pencil"));
+    peer.send(&connect("after", Some(METHOD), Some(&scram.first())));
+    let challenge = peer.auth(CONTINUE);
+    peer.send(&auth(CONTINUE, METHOD, &scram.answer(&challenge)));
+    peer.refused(NOT_AUTHORIZED);
+}

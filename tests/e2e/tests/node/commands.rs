@@ -38,6 +38,37 @@ const CALLS: &[(&str, &str, i32)] = &[
     ("user remove", "--tenant acme --user a", 0),
     ("key create", "k --role viewer", 0),
     ("key list", "", 0),
+    ("plan set", "default --adjustable MaxInflight", 0),
+    ("plan list", "", 0),
+    ("plan show", "default", 0),
+    ("tenant adjust", "acme --setting MaxInflight=5", 0),
+    ("plan delete", "default", 0),
+    ("tenant proof-name", "acme", 0),
+    ("tenant reencrypt", "", 0),
+    ("audit", "", 0),
+    ("chain set", "password", 0),
+    ("chain show", "", 0),
+    ("chain delete", "", 0),
+    ("host set", "a.test", 0),
+    ("host list", "", 0),
+    ("host show", "a.test", 0),
+    ("host delete", "a.test", 0),
+    ("authority set", "a.test", 1),
+    ("authority list", "", 0),
+    ("authority show", "a.test", 1),
+    ("authority delete", "a.test", 1),
+    ("method set", "a.test --kind jwt --secret-file key", 0),
+    ("method list", "", 0),
+    ("method show", "a.test", 0),
+    ("method delete", "a.test", 0),
+    ("sink set", "a.test --kind topic", 0),
+    ("sink list", "", 0),
+    ("sink show", "a.test", 0),
+    ("sink delete", "a.test", 0),
+    ("ban set", "a.test --user eve", 0),
+    ("ban list", "", 0),
+    ("ban show", "a.test", 0),
+    ("ban delete", "a.test", 0),
     ("key delete", "k", 0),
     ("console", "--tenant acme", 0),
     ("auth test", "--user a --password-file key", 0),
@@ -102,9 +133,12 @@ fn every_command_for_a_running_node_works_with_only_a_key_and_documented_operati
         let is_called = CALLS.iter().any(|(called, ..)| *called == command);
         assert!(is_local || is_called, "add `{command}` to one of the lists");
     }
-    let broker = Broker::builder().nodes(1).start();
-    let _client = broker.connect(&Connect::new(Version::V5, "c"));
     let place = TempDir::new().expect("a folder");
+    let key_file = place.path().join("tenants.key");
+    fs::write(&key_file, "k".repeat(32)).expect("our own");
+    let config = format!("[self_service]\nenabled = true\nkey_file = {key_file:?}\n");
+    let broker = Broker::builder().nodes(1).config(config).start();
+    let _client = broker.connect(&Connect::new(Version::V5, "c"));
     fs::write(
         place.path().join("key"),
         Api::of(&broker).create_key("admin", None),

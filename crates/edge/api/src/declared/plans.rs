@@ -40,38 +40,39 @@ impl From<Adjustable> for Bounds {
     }
 }
 
-impl PlanFields {
-    pub(crate) fn of(plan: &Plan) -> Self {
-        let adjustable = plan.adjustable.iter();
-        Self {
-            settings: Settings::of(&plan.settings),
-            quotas: Quotas::of(&plan.quotas),
-            adjustable: adjustable
-                .map(|(name, it)| (SettingName(name.clone()), Some((*it).into())))
-                .collect(),
-        }
+pub(crate) fn fields_of(plan: &Plan) -> PlanFields {
+    let adjustable = plan.adjustable.iter();
+    PlanFields {
+        settings: Settings::of(&plan.settings),
+        quotas: Quotas::of(&plan.quotas),
+        adjustable: adjustable
+            .map(|(name, it)| (SettingName(name.clone()), Some((*it).into())))
+            .collect(),
     }
+}
 
-    /// The plan with these changes.
-    pub(crate) fn over(&self, mut plan: Plan, registry: &Registry) -> Result<Plan, String> {
-        self.quotas.apply(&mut plan.quotas);
-        self.settings.apply(&mut plan.settings)?;
-        for (name, bounds) in &self.adjustable.0 {
-            let between = |it: Bounds| Some(Adjustable::Between(it.min?, it.max?));
-            plan.adjustable.remove(&name.0);
-            (plan.adjustable).extend(
-                bounds.map(|it| (name.0.clone(), between(it).unwrap_or(Adjustable::Freely))),
-            );
-        }
-        if !self.settings.is_empty() {
-            check_over_config(
-                &plan.settings,
-                &TenantName::new(DEFAULT_TENANT).map_err(|it| it.to_string())?,
-                registry,
-            )?;
-        }
-        Ok(plan)
+/// The plan with these changes.
+pub(crate) fn changed_plan(
+    fields: &PlanFields,
+    mut plan: Plan,
+    registry: &Registry,
+) -> Result<Plan, String> {
+    fields.quotas.apply(&mut plan.quotas);
+    fields.settings.apply(&mut plan.settings)?;
+    for (name, bounds) in &fields.adjustable.0 {
+        let between = |it: Bounds| Some(Adjustable::Between(it.min?, it.max?));
+        plan.adjustable.remove(&name.0);
+        (plan.adjustable)
+            .extend(bounds.map(|it| (name.0.clone(), between(it).unwrap_or(Adjustable::Freely))));
     }
+    if !fields.settings.is_empty() {
+        check_over_config(
+            &plan.settings,
+            &TenantName::new(DEFAULT_TENANT).map_err(|it| it.to_string())?,
+            registry,
+        )?;
+    }
+    Ok(plan)
 }
 
 impl PlanName {

@@ -58,3 +58,14 @@ pub struct RestoredItems {
     /// Each item that was left out or has to be entered again, with the reason.
     pub warnings: Vec<String>,
 }
+
+/// What was encrypted again.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+pub struct Reencrypted {
+    /// Objects whose secrets had another key than the first.
+    pub changed: u64,
+    /// Each object that this node cannot use, with the reason.
+    pub warnings: Vec<String>,
+    /// `after` for the next tenants; null when all are done.
+    pub next: Option<String>,
+}

@@ -21,7 +21,7 @@ pub struct Tenant {
     /// The settings that the registry has for it. They replace those of the config.
     #[schema(value_type = Object)]
     pub settings: BTreeMap<String, Value>,
-    /// The quotas that have a limit.
+    /// The limits that are set for it. They replace those of its plan.
     pub quotas: BTreeMap<String, u64>,
     /// The name of its plan. Left out: the plan `default`, if that exists.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -70,7 +70,7 @@ pub struct TenantChanges {
     /// Its share of a busy broker, relative to other tenants.
     #[schema(value_type = Option<u8>, minimum = 1, maximum = 100)]
     pub weight: Option<Weight>,
-    /// Settings by name. Null removes one, so that the config applies again.
+    /// Settings by name. Null removes one, so that the plan or the config applies again.
     #[serde(default)]
     #[schema(value_type = Object, example = json!({"MaxInflight": 16}))]
     pub settings: Settings,

@@ -32,7 +32,7 @@ async fn list_audit_records(
 
 /// List the newest records of a tenant's audit log
 ///
-/// It has the requests of the tenant's keys, and the operator's changes whose path names the tenant. Until it restarts,
+/// It has the requests of the tenant's keys, and the operator's changes of the tenant, except by a document. Until it restarts,
 /// each node keeps up to 200 changes and 200 logins and denials of a tenant. The list has only one page.
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/audit", tag = "keys", security(("key" = ["admin"])), params(Longest),
     responses((status = 200, description = "The records, newest first", body = ClusterPage<AuditRecord>)))]

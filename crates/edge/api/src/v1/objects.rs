@@ -18,7 +18,7 @@ use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::Routes;
 use crate::page::Paging;
 use crate::problem::Problem;
-use crate::types::{Page, ProofName, TenantObject};
+use crate::types::{Page, ProofName, Reencrypted, TenantObject};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -36,6 +36,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(get_global_ban, put_global_ban, delete_global_ban))
         .routes(routes!(get_chain, put_chain, delete_chain))
         .routes(routes!(get_proof_name))
+        .routes(routes!(reencrypt_secrets))
 }
 
 /// The tenant in the path; `None` for the bans of the operator.
@@ -106,10 +107,11 @@ macro_rules! operations {
             responses((status = 204, description = "The object was deleted")))]
         async fn $delete(
             Running(broker): Running,
+            caller: Caller,
             owner: Owner,
             Path(named): Path<Named>,
         ) -> Result<StatusCode, Problem> {
-            changing::delete(&broker, named.target(owner, Kind::$kind)?).await
+            changing::delete(&broker, &caller, named.target(owner, Kind::$kind)?).await
         }
     };
 }
@@ -233,8 +235,12 @@ async fn put_chain(
 /// That is: the tenant's authorities, its JWT methods, the methods of the listener, its HTTP methods.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant}/chain", tag = "objects", security(("key" = ["admin"])),
     responses((status = 204, description = "The chain was deleted")))]
-async fn delete_chain(Running(broker): Running, tenant: OfTenant) -> Result<StatusCode, Problem> {
-    changing::delete(&broker, chain_of(tenant)).await
+async fn delete_chain(
+    Running(broker): Running,
+    caller: Caller,
+    tenant: OfTenant,
+) -> Result<StatusCode, Problem> {
+    changing::delete(&broker, &caller, chain_of(tenant)).await
 }
 
 /// Show the name by which a tenant proves that it has the key of an authority
@@ -244,4 +250,26 @@ async fn get_proof_name(OfTenant(tenant): OfTenant) -> Json<ProofName> {
     Json(ProofName {
         common_name: proof_name(&tenant),
     })
+}
+
+/// Encrypt the secrets of some tenants with the first key of this node
+///
+/// Repeat it with `next` until that is null. The clients of a method whose secret had another key are disconnected.
+#[utoipa::path(post, path = "/v1/secrets/reencrypt", tag = "objects", security(("key" = ["admin"])), params(Paging),
+    responses((status = 200, description = "What was changed", body = Reencrypted)))]
+async fn reencrypt_secrets(
+    Running(broker): Running,
+    Query(paging): Query<Paging>,
+) -> Result<Json<Reencrypted>, Problem> {
+    let after = paging.position(|it| bifrust_model::TenantName::new(it).ok())?;
+    broker.read_registry().await?;
+    changing::reencrypt(
+        &broker,
+        &broker
+            .services
+            .registry
+            .tenants(after.as_ref(), paging.limit()?),
+    )
+    .await
+    .map(Json)
 }

@@ -7,6 +7,7 @@ use utoipa::IntoParams;
 use utoipa_axum::routes;
 
 use crate::declared::fields::PlanName;
+use crate::declared::plans::changed_plan;
 use crate::declared::{self, update};
 use crate::extract::{Json, Path, Query, Running};
 use crate::handler::Routes;
@@ -110,9 +111,8 @@ async fn put_plan(
         status = before
             .as_ref()
             .map_or(StatusCode::CREATED, |_| StatusCode::OK);
-        plan = fields
-            .over(stored(before.as_ref()), registry)
-            .map_err(Problem::invalid)?;
+        plan =
+            changed_plan(&fields, stored(before.as_ref()), registry).map_err(Problem::invalid)?;
         Ok(vec![Change {
             target: target.clone(),
             before,

@@ -38,7 +38,13 @@ async fn restore_items(
         .ok_or_else(|| Problem::invalid("a row is not an item of this tenant"))?;
     declared::catch_up(registry).await?;
     let (mut changes, mut done) = (Vec::new(), RestoredItems::default());
-    for (target, item) in items.iter().cloned() {
+    for (target, mut item) in items.iter().cloned() {
+        // A repeated restore must not suspend a tenant that was resumed.
+        if let (Item::Tenant(state), Some(known)) = (&mut item, registry.known(&tenant))
+            && Kind::all().any(|kind| registry.count(known.number, kind) > 0)
+        {
+            state.is_suspended = registry.state(known.number).is_suspended;
+        }
         let change = Change {
             before: registry.get(&target),
             target,

@@ -151,7 +151,7 @@ impl Acceptor {
 
 /// The lowest file descriptor that no MQTT connection gets, given the limit of open files. The kernel gives out the lowest
 /// free one, so the rest stays for storage, links and the API. Without them the node would fail.
-fn first_reserved(limit: Option<u64>) -> u64 {
+pub fn first_reserved(limit: Option<u64>) -> u64 {
     limit.map_or(u64::MAX, |limit| {
         limit - (limit / 16).clamp(128, 2048).min(limit / 2)
     })

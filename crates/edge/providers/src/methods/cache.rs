@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use bifrust_model::TenantName;
 use bifrust_plugin_api::Counter;
 
 use super::{ServerLimits, Surroundings};
@@ -19,7 +20,15 @@ pub(super) struct Cache<T> {
     weight_max: usize,
     generations: Mutex<Generations<T>>,
     hits: Counter,
+    /// Set if the methods of tenants share the cache.
+    added: Option<Mutex<Added>>,
 }
+
+/// The weight that each tenant has added since a time.
+type Added = (Instant, HashMap<TenantName, usize>);
+
+/// While its answers are kept, a tenant may add this part of a generation to a shared cache.
+const TENANT_PART: usize = 8;
 
 /// New entries go to `new`. When that is full, it replaces `old`, so eviction needs no search.
 struct Generations<T> {
@@ -34,6 +43,7 @@ impl<T: Clone> Cache<T> {
         getrandom::fill(&mut hash_key).map_err(|error| error.to_string())?;
         Ok(Self {
             hash_key,
+            added: None,
             keep_for: limits.cache_for,
             weight_max: limits.cache_max / 2,
             generations: Mutex::new(Generations {
@@ -45,6 +55,27 @@ impl<T: Clone> Cache<T> {
                 "bifrust_auth_cache_hits",
                 "Checks that a named method answered from its cache.",
             )),
+        })
+    }
+
+    /// Lets no tenant evict the answers of the others.
+    pub(super) fn shared(self) -> Self {
+        Self {
+            added: Some(Mutex::new((Instant::now(), HashMap::new()))),
+            ..self
+        }
+    }
+
+    /// Whether a tenant may add an answer of this weight.
+    pub(super) fn admits(&self, tenant: &TenantName, weight: usize, now: Instant) -> bool {
+        self.added.as_ref().is_none_or(|added| {
+            let mut added = added.lock().unwrap_or_else(PoisonError::into_inner);
+            if now >= added.0 + self.keep_for {
+                *added = (now, HashMap::new());
+            }
+            let own = added.1.entry(tenant.clone()).or_default();
+            *own += weight;
+            *own <= self.weight_max / TENANT_PART
         })
     }
 
@@ -102,6 +133,26 @@ impl<T: Clone> Cache<T> {
 mod tests {
     use super::*;
     use crate::methods::pool::tests::{limits, with_surroundings};
+
+    #[test]
+    fn a_tenant_adds_only_its_part_to_a_shared_cache() {
+        let limits = ServerLimits {
+            cache_max: 160,
+            ..limits()
+        };
+        let cache = with_surroundings(|around| Cache::<()>::new(&limits, around))
+            .unwrap()
+            .shared();
+        let (now, [a, b]) = (
+            Instant::now(),
+            ["a", "b"].map(|it| TenantName::new(it).unwrap()),
+        );
+        assert_eq!(
+            [&a, &a, &b].map(|it| cache.admits(it, 10, now)),
+            [true, false, true]
+        );
+        assert!(cache.admits(&a, 10, now + limits.cache_for));
+    }
 
     #[test]
     fn answers_expire_and_old_ones_make_room() {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use bifrust_egress::Endpoint;
+use bifrust_egress::{Cause, Endpoint};
 use bifrust_http_client::{Client, RequestError, Response};
 use bifrust_model::ClientInfo;
 use bifrust_plugin_api::{Access, Action, Answer, AuthError, Later, Refusal};
@@ -67,7 +67,13 @@ impl Server {
     fn submit(&self, lane: Lane, check: Vec<u8>) -> Later<Result<Checked, AuthError>> {
         match self {
             Self::OfOperator(pool) => Box::pin(pool.submit(lane, check.len(), check)),
-            Self::OfTenant(server) => Box::pin(server.clone().ask(check)),
+            Self::OfTenant(server) => {
+                let cause = match lane {
+                    Lane::Connect(_) => Cause::Stranger,
+                    Lane::Topic(_) => Cause::Tenant,
+                };
+                Box::pin(server.clone().ask(cause, check))
+            }
         }
     }
 }
@@ -158,7 +164,12 @@ impl HttpAuth {
             (expires.duration_since(SystemTime::now())).unwrap_or_default()
         });
         let weight = 1 + identity.bytes() / ENTRY_BYTES;
-        (self.connects).put(key, identity.clone(), weight, valid_for, Instant::now());
+        if self
+            .connects
+            .admits(&applicant.tenant, weight, Instant::now())
+        {
+            (self.connects).put(key, identity.clone(), weight, valid_for, Instant::now());
+        }
         Ok(Outcome::Allow(identity))
     }
 
@@ -187,11 +198,13 @@ impl HttpAuth {
         let answer = self
             .server
             .submit(Lane::Topic(client.tenant.clone()), check);
-        let topics = self.topics.clone();
+        let (topics, tenant) = (self.topics.clone(), client.tenant.clone());
         Answer::Later(Box::pin(async move {
             let outcome = answer.await?.map_err(AuthError::Failed)?;
             let is_allowed = matches!(outcome, Outcome::Allow(_));
-            topics.put(key, is_allowed, 1, Duration::MAX, Instant::now());
+            if topics.admits(&tenant, 1, Instant::now()) {
+                topics.put(key, is_allowed, 1, Duration::MAX, Instant::now());
+            }
             Ok(is_allowed)
         }))
     }

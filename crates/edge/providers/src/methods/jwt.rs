@@ -157,21 +157,18 @@ impl JwtAuth {
                 Err(_) => {}
             }
         }
-        Ok(verified.outcome())
+        Ok(match verified {
+            Verified::Done(outcome) => outcome,
+            Verified::Unsigned { has_fitting_key } => wrong(why_unsigned(has_fitting_key)),
+        })
     }
 }
 
-impl Verified {
-    fn outcome(self) -> Outcome {
-        match self {
-            Self::Done(outcome) => outcome,
-            Self::Unsigned {
-                has_fitting_key: true,
-            } => wrong("the token's signature is wrong".to_owned()),
-            Self::Unsigned { .. } => {
-                wrong("no key has the token's key id (kid) and algorithm".to_owned())
-            }
-        }
+fn why_unsigned(has_fitting_key: bool) -> String {
+    if has_fitting_key {
+        "the token's signature is wrong".to_owned()
+    } else {
+        "no key has the token's key id (kid) and algorithm".to_owned()
     }
 }
 

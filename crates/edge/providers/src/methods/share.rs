@@ -56,8 +56,8 @@ impl TenantShare {
         });
         Ok(Arc::new(Self {
             pool,
-            connects: Arc::new(Cache::new(&LIMITS, around)?),
-            topics: Arc::new(Cache::new(&LIMITS, around)?),
+            connects: Arc::new(Cache::new(&LIMITS, around)?.shared()),
+            topics: Arc::new(Cache::new(&LIMITS, around)?.shared()),
             methods: AtomicU64::new(0),
         }))
     }

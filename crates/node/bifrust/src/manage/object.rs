@@ -4,7 +4,7 @@ mod flags;
 
 use std::process::ExitCode;
 
-use bifrust_api::types::TenantObject;
+use bifrust_api::types::{Reencrypted, TenantObject};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use self::flags::Ban;
 pub(crate) use self::flags::{Authority, Host, Method, Sink};
 use super::output::{Column, aligned, cell};
-use super::{Answer, Client, Common, InTenant, Unread, segment};
+use super::{Answer, Client, Common, InTenant, Output, Unread, segment};
 use crate::escape::printable;
 
 /// The flags of one kind of object. They serialise to its fields, with null for a flag that is not given.
@@ -138,10 +138,51 @@ impl<F: Flags> Arguments<F> {
     }
 }
 
+/// `bifrust tenant reencrypt`. It fails if an object stays unusable, so that no script goes on to remove a key.
+pub(super) fn reencrypt(client: &Client, output: &Output) -> anyhow::Result<()> {
+    let mut all = Reencrypted::default();
+    loop {
+        let some: Reencrypted = client.send(
+            ureq::http::Method::POST,
+            "secrets/reencrypt",
+            &[("after", all.next.as_deref())],
+            &(),
+        )?;
+        some.warnings
+            .iter()
+            .for_each(|it| eprintln!("warning: {}", printable(it)));
+        (all.changed, all.next) = (all.changed + some.changed, some.next);
+        all.warnings.extend(some.warnings);
+        if all.next.is_none() {
+            break;
+        }
+    }
+    output.done(
+        &all,
+        &format!("encrypted the secrets of {} objects again", all.changed),
+    )?;
+    anyhow::ensure!(
+        all.warnings.is_empty(),
+        "{} objects cannot be used",
+        all.warnings.len()
+    );
+    Ok(())
+}
+
 fn warn(object: &TenantObject) {
     let name = printable(&object.name);
     if let Some(problem) = &object.problem {
         eprintln!("warning: {name}: {}", printable(problem));
+    }
+    if object
+        .fields
+        .get("user")
+        .and_then(Value::as_str)
+        .is_some_and(|it| it.contains('/'))
+    {
+        eprintln!(
+            "note: {name}: the slash counts as part of the user; a client that logs in as acme/bob is the user bob"
+        );
     }
     let issuers = object.facts["revoked_by"].as_array().into_iter().flatten();
     for issuer in issuers.filter(|it| **it != object.facts["subject"]) {

@@ -68,7 +68,9 @@ fn adjustable(text: &str) -> Result<(String, Option<Bounds>), &'static str> {
             let bounds = range
                 .split_once("..")
                 .and_then(|(min, max)| min.parse().ok().zip(max.parse().ok()));
-            let (min, max) = bounds.ok_or("write NAME, NAME=MIN..MAX, or NAME= to remove it")?;
+            let (min, max) = bounds.filter(|(min, max)| min <= max).ok_or(
+                "write NAME, NAME=MIN..MAX with the lower number first, or NAME= to remove it",
+            )?;
             (
                 name,
                 Some(Bounds {

@@ -76,6 +76,8 @@ enum Command {
     },
     /// Print the common name of the certificate by which a tenant proves that it has the key of an authority
     ProofName(Named),
+    /// Encrypt the secrets of all tenants with the first key in self_service.key_file
+    Reencrypt,
     /// Disconnect and refuse the clients of a tenant, and keep its data
     Suspend(Named),
     /// Accept the clients of a suspended tenant again
@@ -205,6 +207,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             let name: Answer<ProofName> = client.get(&tenant.path("/proof-name"), &[])?;
             output.done(&name, &name.common_name)
         }
+        Command::Reencrypt => super::object::reencrypt(&client, output),
         Command::Show { tenant, all } => show(&client, output, tenant, *all),
         Command::Create { tenant, values } => {
             let new = values.new_tenant(&tenant.name)?;

@@ -12,6 +12,8 @@ use bifrust_registry::Kind;
 
 use super::chain::{Reply, Step};
 
+pub(super) const REVOKED: &str = "the certificate is revoked";
+
 /// What the authorities of tenants say about the certificate that a client has offered.
 pub(super) type Identified = Result<Device, Unidentified>;
 
@@ -92,10 +94,9 @@ impl TenantStep {
                 device.grant(),
             ),
             Self::Certificate(Err(Unidentified::Unknown(why))) => Reply::Pass(why.clone()),
-            Self::Certificate(Err(Unidentified::Revoked)) => Reply::Deny(
-                Refusal::NotAuthorized,
-                "the certificate is revoked".to_owned(),
-            ),
+            Self::Certificate(Err(Unidentified::Revoked)) => {
+                Reply::Deny(Refusal::NotAuthorized, REVOKED.to_owned())
+            }
             Self::Method(asked) => match asked.ask(applicant, exchange).await? {
                 Outcome::Allow(identity) => accept(
                     &asked.entry.tenant,

@@ -6,7 +6,7 @@ use bifrust_inbox::saved::{self, SavedMessage, SavedSession};
 use bifrust_kv::backup::{Contents, Header, ReadError, RestoreError, Rows, Totals};
 use bifrust_model::record::RecordError;
 use bifrust_model::{TenantName, TenantNumber};
-use bifrust_registry::Item;
+use bifrust_registry::Kind as ItemKind;
 use bytes::Bytes;
 use prost::Message as _;
 
@@ -101,14 +101,20 @@ impl Selection {
                 }
             }
         }
-        let mut parts = [Vec::new(), Vec::new()];
+        let mut parts = [Vec::new(), Vec::new(), Vec::new()];
         for (key, value) in rows {
             if let Some((_, item)) = bifrust_registry::item_of_row(&key, value.clone())? {
-                parts[usize::from(!matches!(item, Item::Plan(_) | Item::Tenant(_)))]
-                    .push((key, value));
+                let part = match item.kind() {
+                    ItemKind::Plan | ItemKind::Tenant => 0,
+                    ItemKind::Ban | ItemKind::Chain => 1,
+                    _ => 2,
+                };
+                parts[part].push((key, value));
             }
         }
-        Ok(parts)
+        // No client may get in before what would refuse it is there.
+        let [state, restrictions, others] = parts;
+        Ok([state, [restrictions, others].concat()])
     }
 
     /// Passes the tenant's rows to `send`, in pieces of about 1 MiB for the node.

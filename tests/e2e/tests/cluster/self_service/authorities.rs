@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bifrust_e2e::authority::{Authority, Subject};
 use bifrust_e2e::secure::{Options, Secure};
-use bifrust_e2e::{Client, Connect, Filter, Publish, Version};
+use bifrust_e2e::{Client, Connect, Filter, Property, Publish, Version};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use serde_json::json;
 
-use super::{KEY, NO_HOST, Service, issue};
+use super::{KEY, NO_HOST, SECRET, Service, issue, token};
 use crate::registry::{NOT_AUTHORIZED, WRONG_PASSWORD, login, until};
 
 #[test]
@@ -131,6 +131,20 @@ fn a_list_revokes_a_device_or_all_below_an_intermediate_authority() {
     );
     assert_eq!(with_password.err(), Some(NOT_AUTHORIZED));
     acme.expect_error("authorities/devices", "is revoked");
+    acme.is_refused(
+        "authorities/devices",
+        json!({"revocation_list": factory.revoke(&[1])}),
+        400,
+        "lacks the list of CN=root",
+    );
+    acme.put(
+        "authorities/factory",
+        super::proved(&acme.api, "acme", &factory),
+    );
+    assert_eq!(
+        service.device(NO_HOST, &issue(&factory, "alone", 3)).err(),
+        Some(NOT_AUTHORIZED)
+    );
     let expired = root.issue(&Subject {
         common_name: "old",
         is_expired: true,
@@ -169,4 +183,30 @@ fn changed_rules_apply_to_connected_devices() {
         device.subscribe_all(&[Filter::new("own/pump", 1)]),
         [NOT_AUTHORIZED]
     );
+}
+
+#[test]
+fn a_revoked_certificate_also_fails_enhanced_authentication() {
+    let (service, authority) = (Service::start(1), Authority::new("devices"));
+    let acme = service.tenant("acme");
+    acme.register(&authority);
+    acme.put(
+        "authorities/devices",
+        json!({"revocation_list": authority.revoke(&[1])}),
+    );
+    acme.put("methods/tokens", json!({"kind": "jwt", "secret": SECRET}));
+    let connect = Connect::v5("")
+        .property(Property::AuthMethod("JWT".into()))
+        .property(Property::AuthData(token(SECRET, json!({})).into()));
+    let codes = [1, 2].map(|serial| {
+        service
+            .connect(
+                0,
+                "acme.mqtt.test",
+                Some(&issue(&authority, "pump", serial)),
+                &connect,
+            )
+            .err()
+    });
+    assert_eq!(codes, [Some(NOT_AUTHORIZED), None]);
 }

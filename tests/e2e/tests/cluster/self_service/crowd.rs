@@ -129,6 +129,20 @@ fn imitate(service: &Service, (authority, device): &(Authority, Issued)) {
     for number in 0..10 {
         thief.put(&format!("authorities/a{number}"), own.clone());
     }
+    // Text that the check of the proof skips must not become part of what is stored.
+    let stolen: String = authority
+        .pem()
+        .lines()
+        .filter(|it| !it.starts_with('-'))
+        .collect();
+    let hiding = lookalike
+        .pem()
+        .replacen('\n', &format!("\nComment: {stolen}\n"), 1)
+        + "PRIVATE KEY";
+    assert_eq!(
+        thief.put("authorities/a1", json!({"certificate": hiding}))["fields"]["certificate"],
+        lookalike.pem()
+    );
     thief.is_refused(
         "authorities/a0",
         json!({"certificate": authority.pem()}),

@@ -101,6 +101,10 @@ fn secrets_survive_a_change_of_the_key_and_refuse_clients_without_one() {
         let api = Api::of(&service.broker);
         let problem = api.get("/v1/tenants/acme/methods/tokens").ok()["problem"].to_string();
         assert_eq!(problem.contains("has to be entered again"), expected != 0);
-        run(&api, "apply -f -", &run(&api, "get", ""));
+        assert_eq!(
+            api.cli(&["tenant", "reencrypt"], "").code == 0,
+            expected == 0
+        );
+        run(&api, "diff --exit-code -f -", &run(&api, "get", ""));
     }
 }

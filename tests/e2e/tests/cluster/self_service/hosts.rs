@@ -46,6 +46,12 @@ fn a_granted_name_leads_to_one_tenant_and_has_its_certificate() {
         400,
         "does not belong",
     );
+    fails(
+        &service.operator,
+        "host set acme.mqtt.test --tenant other",
+        "",
+        "to another tenant",
+    );
     let both = format!("{}{}", own.key, own.cert);
     let shown = acme.put(&path, json!({"certificate": both, "key": both}));
     assert_eq!(

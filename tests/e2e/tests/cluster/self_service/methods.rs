@@ -1,11 +1,17 @@
 //! The JWT and HTTP methods of tenants, and their chain.
 
+use std::io::{self, Read as _, Write as _};
+use std::net::TcpListener;
+use std::sync::Arc;
+
 use bifrust_e2e::Publish;
+use bifrust_e2e::authority::Authority;
 use bifrust_e2e::web::{Reply, WebServer};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
 
 use super::{SECRET, Service, UNAVAILABLE, result, token};
-use crate::registry::{NOT_AUTHORIZED, WRONG_PASSWORD, code, fails, login, run};
+use crate::registry::{NOT_AUTHORIZED, WRONG_PASSWORD, code, fails, login, run, until};
 
 #[test]
 fn a_method_accepts_clients_only_for_its_tenant() {
@@ -19,6 +25,16 @@ fn a_method_accepts_clients_only_for_its_tenant() {
     acme.put(
         "methods/backend",
         json!({"kind": "http", "url": server.url("/")}),
+    );
+    acme.put(
+        "methods/earlier",
+        json!({"kind": "jwt", "secret": SECRET.to_uppercase()}),
+    );
+    service.tenant("default").is_refused(
+        "chain",
+        json!({"methods": ["password"]}),
+        403,
+        "only the operator",
     );
     let token = token(SECRET, json!({"tenant": "other"}));
     let _client = broker.connect(&login("c", "acme/any", &token));
@@ -74,6 +90,7 @@ fn odd_answers_refuse_the_client_and_open_only_the_breaker_of_their_method() {
             b"HTTP/1.1 307 Moved\r\nLocation: /good\r\nContent-Length: 0\r\n\r\n".to_vec(),
         ),
         "/endless" => Reply::Raw(b"HTTP/1.1 100 Continue\r\n\r\n".repeat(20_000)),
+        "/later" => Reply::Raw(b"HTTP/1.0 429 Later\r\nRetry-After: 300\r\n\r\n".to_vec()),
         "/silent" => Reply::Hang,
         "/down" => Reply::empty(503),
         _ => result(&json!({"result": "allow"})),
@@ -83,6 +100,7 @@ fn odd_answers_refuse_the_client_and_open_only_the_breaker_of_their_method() {
         ("/large", 1, "larger than 64 KiB"),
         ("/moved", 1, "307"),
         ("/endless", 1, "sends too much"),
+        ("/later", 2, "Retry-After"),
         ("/silent", 1, "within 3 s"),
         ("/down", 6, "breaker is open"),
     ] {
@@ -136,4 +154,75 @@ fn a_chain_chooses_the_methods_but_adds_none_that_the_listener_lacks() {
     run(api, "chain set password --tenant acme", "");
     client.expect_disconnect(NOT_AUTHORIZED);
     assert_eq!(codes(), [WRONG_PASSWORD, 0]);
+}
+
+/// Serves HTTPS for `localhost`, and accepts each client. Returns the URL.
+fn secure_service(authority: &Authority) -> String {
+    let (chain, key) = authority.of_localhost().identity();
+    let config = ServerConfig::builder()
+        .with_no_client_auth()
+        .with_single_cert(chain, key);
+    let (config, listener) = (
+        Arc::new(config.expect("a config")),
+        TcpListener::bind("127.0.0.1:0").expect("a port"),
+    );
+    let port = listener.local_addr().expect("it is bound").port();
+    let serve = move |socket| {
+        let mut stream = StreamOwned::new(
+            ServerConnection::new(config.clone()).expect("a connection"),
+            socket,
+        );
+        let body = json!({"results": [{"result": "allow"}]}).to_string();
+        stream.read_exact(&mut [0])?;
+        write!(
+            stream,
+            "HTTP/1.0 200 OK\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        )?;
+        io::copy(&mut stream, &mut io::sink())
+    };
+    std::thread::spawn(move || listener.incoming().flatten().map(serve).for_each(drop));
+    format!("https://localhost:{port}/")
+}
+
+#[test]
+fn a_service_with_tls_needs_a_certificate_of_the_given_authority() {
+    let (service, authorities) = (Service::start(1), ["servers"; 3].map(Authority::new));
+    let (acme, url) = (service.tenant("acme"), secure_service(&authorities[0]));
+    let pems = authorities.each_ref().map(Authority::pem);
+    for (ca, expected) in [
+        (None, UNAVAILABLE),
+        (Some(&pems[1]), UNAVAILABLE),
+        (Some(&pems[0]), 0),
+    ] {
+        acme.put(
+            "methods/backend",
+            json!({"kind": "http", "url": url, "ca": ca}),
+        );
+        assert_eq!(
+            code(service.broker.tcp(), &login("", "acme/bob", "password")),
+            expected
+        );
+    }
+    acme.is_refused(
+        "methods/backend",
+        json!({"ca": pems.concat()}),
+        400,
+        "same subject",
+    );
+}
+
+#[test]
+fn the_rules_of_a_token_count_as_memory_of_the_tenant() {
+    let service = Service::start(1);
+    let acme = service.tenant("acme");
+    acme.put("methods/tokens", json!({"kind": "jwt", "secret": SECRET}));
+    let _client = service.broker.connect(&login(
+        "",
+        "acme/bob",
+        &token(SECRET, json!({"publish": ["x".repeat(40_000)]})),
+    ));
+    until("they are counted", || {
+        acme.get("usage")["current"]["session_memory_bytes"].as_u64() > Some(40_000)
+    });
 }

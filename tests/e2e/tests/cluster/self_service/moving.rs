@@ -143,6 +143,7 @@ fn a_restore_says_what_it_leaves_out_and_what_has_to_be_entered_again() {
         Service::with(1, &KEY.to_uppercase(), LOOPBACK),
     );
     furnish(&old, "acme", &Authority::new("devices"));
+    run(&old.operator, "tenant suspend acme", "");
     let [whole, part] = ["whole", "part"].map(|name| old.file(name, ""));
     run(&old.operator, &format!("backup --to {whole}"), "");
     run(
@@ -191,6 +192,11 @@ fn a_restore_says_what_it_leaves_out_and_what_has_to_be_entered_again() {
     ] {
         assert!(output.stderr.contains(words), "{words}: {output:?}");
     }
+    assert_eq!(
+        new.operator.get("/v1/tenants/acme").ok()["suspended"],
+        false,
+        "it was in use"
+    );
     acme.put("methods/tokens", json!({"secret": SECRET}));
     new.broker
         .connect(&login("", "acme/any", &token(SECRET, json!({}))));

@@ -177,7 +177,7 @@ fn a_tenant_reads_only_its_own_audit_log_and_metrics() {
         .iter()
         .map(|it| it["caller"].as_str().unwrap().split('/').next().unwrap())
         .collect();
-    assert_eq!(callers, ["operator", "acme"]);
+    assert_eq!(callers, ["operator", "acme", "operator"]);
     let metrics = || acme.api.get(&acme.path("metrics")).text();
     until("the connect is metered", || {
         metrics().contains("bifrust_tenant_connects_total{tenant=\"acme\"} 1\n")
@@ -187,5 +187,10 @@ fn a_tenant_reads_only_its_own_audit_log_and_metrics() {
             && !metrics().contains("\"other\"")
     );
     service.operator.delete("/v1/tenants/acme").ok();
-    assert_eq!(service.tenant("acme").get("audit")["items"], json!([]));
+    let later = service.tenant("acme");
+    assert_eq!(
+        later.api.list(&later.path("audit")).len(),
+        1,
+        "only its own key"
+    );
 }

@@ -1,8 +1,13 @@
 //! Creates, changes and deletes objects.
 
+use std::sync::Arc;
+
 use axum::http::StatusCode;
+use bifrust_model::{DEFAULT_TENANT, Tenant};
 use bifrust_objects::{BUILT_IN, Entered, Fields, stored_fields};
-use bifrust_registry::{CHANGES_MAX, Change, ChangeError, Item, Kind, Object, Target};
+use bifrust_registry::{
+    Author, CHANGES_MAX, Change, ChangeError, Item, Kind, Object, Target, steps,
+};
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
@@ -13,7 +18,7 @@ use crate::declared::fields::Time;
 use crate::declared::{self, TRIES};
 use crate::extract::Json;
 use crate::problem::Problem;
-use crate::types::TenantObject;
+use crate::types::{Reencrypted, TenantObject};
 
 /// One object is checked at a time, so that tenants cannot take more than one core from the connections.
 static CHECKING: Semaphore = Semaphore::const_new(1);
@@ -25,6 +30,8 @@ pub(super) async fn put(
     mut fields: Fields,
 ) -> Result<(StatusCode, Json<TenantObject>), Problem> {
     let registry = &broker.services.registry;
+    check_author(caller, &target)?;
+    check_host(broker, &target)?;
     if target.kind != Kind::Ban {
         broker.objects.opener().map_err(Problem::conflict)?;
     }
@@ -73,6 +80,81 @@ pub(super) async fn put(
         }
     }
     Err(ChangeError::Conflict(target).into())
+}
+
+/// All clients that name no tenant take the chain of `default`, also with the operator's tokens for other tenants.
+fn check_author(caller: &Caller, target: &Target) -> Result<(), Problem> {
+    if matches!(target.kind, Kind::Method | Kind::Chain)
+        && caller
+            .tenant
+            .as_ref()
+            .is_some_and(|it| it.as_str() == DEFAULT_TENANT)
+    {
+        return Err(Problem::forbidden(
+            "the methods and the chain of the tenant default get all clients that name no tenant, so only the operator can change them",
+        ));
+    }
+    Ok(())
+}
+
+/// Fails for a host name that this node's config leads to another tenant.
+fn check_host(broker: &Broker, target: &Target) -> Result<(), Problem> {
+    let mut tenants = broker
+        .listeners
+        .iter()
+        .filter_map(|it| it.host_tenants.tenant_of(&target.name));
+    if target.kind == Kind::Host && tenants.any(|it| Some(&it) != target.tenant.as_ref()) {
+        return Err(Problem::conflict(format!(
+            "a listener's config leads {} to another tenant; choose another name",
+            target.name
+        )));
+    }
+    Ok(())
+}
+
+/// Encrypts the secrets of these tenants with the first key. An object that somebody changes meanwhile is not overwritten.
+pub(super) async fn reencrypt(
+    broker: &Broker,
+    tenants: &[Arc<Tenant>],
+) -> Result<Reencrypted, Problem> {
+    let (registry, mut changes, mut warnings) = (&broker.services.registry, Vec::new(), Vec::new());
+    for (tenant, kind) in tenants
+        .iter()
+        .flat_map(|it| [Kind::Host, Kind::Method, Kind::Sink].map(|kind| (&it.name, kind)))
+    {
+        for (name, before) in registry.list(&Target::new(Some(tenant), kind, ""), usize::MAX) {
+            let target = Target::new(Some(tenant), kind, &name);
+            warnings.extend(
+                broker
+                    .objects
+                    .problem(&target)
+                    .map(|why| format!("{target}: {why}")),
+            );
+            let after =
+                Item::Object(enter(broker, &target, Fields::new(), Some(before.clone())).await?);
+            changes.extend((after != before).then_some(Change {
+                target,
+                before: Some(before),
+                after: Some(after),
+            }));
+        }
+    }
+    let mut changed = 0;
+    for mut step in steps(&changes).map(<[_]>::to_vec) {
+        // The other change has used the first key too.
+        while let Err(error) = declared::commit(Author::Operator, registry, step.clone()).await {
+            let ChangeError::Conflict(target) = error else {
+                return Err(error.into());
+            };
+            step.retain(|it| it.target != target);
+        }
+        changed += step.len() as u64;
+    }
+    Ok(Reencrypted {
+        changed,
+        warnings,
+        next: tenants.last().map(|it| it.name.to_string()),
+    })
 }
 
 async fn enter(
@@ -165,7 +247,12 @@ pub(crate) fn check_chain(object: &Object, exists: impl Fn(&str) -> bool) -> Res
     }
 }
 
-pub(super) async fn delete(broker: &Broker, target: Target) -> Result<StatusCode, Problem> {
+pub(super) async fn delete(
+    broker: &Broker,
+    caller: &Caller,
+    target: Target,
+) -> Result<StatusCode, Problem> {
+    check_author(caller, &target)?;
     let registry = &broker.services.registry;
     if let (Kind::Method, Some(tenant)) = (target.kind, &target.tenant) {
         declared::catch_up(registry).await?;

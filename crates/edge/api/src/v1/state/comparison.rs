@@ -12,7 +12,7 @@ use bifrust_registry::{
 
 use super::document::{DeclaredKey, DeclaredState, DeclaredTenant, DeclaredUser, Mistake};
 use crate::declared::fields::{KeyName, NodeName, PlanName, Table, Tenant, UserName, texts};
-use crate::declared::plans::check_settings;
+use crate::declared::plans::{changed_plan, check_settings};
 use crate::v1::{placement, plans};
 
 /// The URLs of changed objects. Their addresses have yet to be checked.
@@ -98,8 +98,7 @@ impl Comparison<'_> {
                 Target::plan(&name.0),
                 self.plans.remove(&name.0).unwrap_or_default(),
             );
-            let plan = fields
-                .over(old, self.registry)
+            let plan = changed_plan(fields, old, self.registry)
                 .map_err(|message| mistake(&target, message))?;
             self.plans.insert(name.0.clone(), plan.clone());
             self.set(target, |_| Ok(Item::Plan(plan)))?;

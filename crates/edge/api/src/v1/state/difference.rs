@@ -7,7 +7,8 @@ use bifrust_registry::{Change, Item, Kind};
 use serde_json::{Value, json};
 
 use crate::declared::fields::{Time, Weight};
-use crate::types::{Difference, FieldDifference, PlanFields, Role};
+use crate::declared::plans::fields_of;
+use crate::types::{Difference, FieldDifference, Role};
 
 /// The fields whose values are not shown.
 const HIDDEN: [&str; 3] = ["password_hash", "scram", "secret_sha256"];
@@ -91,11 +92,7 @@ fn fields(item: Option<&Item>) -> BTreeMap<String, Value> {
             .into_iter()
             .for_each(|(name, value)| add(&name, value)),
         Some(Item::Plan(plan)) => {
-            for (table, entries) in json!(PlanFields::of(plan))
-                .as_object()
-                .into_iter()
-                .flatten()
-            {
+            for (table, entries) in json!(fields_of(plan)).as_object().into_iter().flatten() {
                 for (name, value) in entries.as_object().into_iter().flatten() {
                     add(&format!("{table}.{name}"), value.clone());
                 }

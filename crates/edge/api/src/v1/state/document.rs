@@ -15,6 +15,7 @@ use crate::declared::fields::{
     KeyHash, KeyName, Labels, NodeName, NodeRole, PasswordHash, PlanName, Quotas, Rule, Scram,
     Settings, Table, Tenant, Time, UserName, Weight,
 };
+use crate::declared::plans::fields_of;
 use crate::types::{PlanFields, Role};
 use crate::v1::placement::{self, PlacementRoles};
 use crate::v1::plans;
@@ -192,7 +193,7 @@ impl DeclaredState {
         let plans = registry.list(&Target::plan(""), usize::MAX).into_iter();
         Self {
             plans: plans
-                .map(|(name, item)| (PlanName(name), PlanFields::of(&plans::stored(Some(&item)))))
+                .map(|(name, item)| (PlanName(name), fields_of(&plans::stored(Some(&item)))))
                 .collect(),
             bans: objects(registry, None, Kind::Ban),
             tenants: tenants.collect(),

@@ -50,7 +50,16 @@ impl Handshake<'_> {
             return self.exchanged(Ok(Err(Refusal::NotAuthorized)), None);
         }
         if let Some(chain) = self.chain() {
-            let later = chain.exchange(request, &edge.services.registry);
+            let offered = self
+                .connection
+                .transport
+                .as_ref()
+                .map(|it| it.offered_certificates());
+            let later = chain.exchange(
+                request,
+                offered.unwrap_or_default(),
+                &edge.services.registry,
+            );
             self.cx.ask(self.id, later, |answer| {
                 Completion::Chained(Box::new(answer))
             });

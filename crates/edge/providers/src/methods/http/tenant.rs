@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use bifrust_egress::{Endpoint, RequestError};
+use bifrust_egress::{Cause, Endpoint, RequestError};
 use bifrust_plugin_api::AuthError;
 
 use super::{Checked, format, results};
@@ -22,21 +22,25 @@ impl TenantServer {
         Arc::new(Self { endpoint, breaker })
     }
 
-    pub(super) async fn ask(self: Arc<Self>, check: Vec<u8>) -> Result<Checked, AuthError> {
+    pub(super) async fn ask(
+        self: Arc<Self>,
+        cause: Cause,
+        check: Vec<u8>,
+    ) -> Result<Checked, AuthError> {
         self.breaker()
             .check(Instant::now())
             .map_err(AuthError::Failed)?;
         let egress = self.endpoint.egress().clone();
         egress
-            .run(self.request(check))
+            .run(self.request(cause, check))
             .await
             .ok_or(AuthError::Busy)?
     }
 
-    async fn request(self: Arc<Self>, check: Vec<u8>) -> Result<Checked, AuthError> {
+    async fn request(self: Arc<Self>, cause: Cause, check: Vec<u8>) -> Result<Checked, AuthError> {
         let turn = self
             .endpoint
-            .turn(check.len())
+            .turn(cause, check.len())
             .await
             .ok_or(AuthError::Busy)?;
         self.breaker()

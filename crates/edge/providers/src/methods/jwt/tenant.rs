@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bifrust_egress::Endpoint;
+use bifrust_egress::{Cause, Endpoint};
 use bifrust_plugin_api::AuthError;
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use super::claims::Notices;
 use super::fetch::{METADATA, jwks_url, metadata_url, text_of};
 use super::keys::{self, Found, Key};
-use super::{TokenRules, Verified, crypto, verify};
+use super::{TokenRules, Verified, crypto, verify, why_unsigned};
 use crate::methods::breaker::Breaker;
 use crate::methods::share::LIMITS;
 use crate::methods::{Applicant, Outcome, TenantShare};
@@ -93,12 +93,24 @@ impl TenantJwt {
         }))
     }
 
-    /// Verifies a token. Fetches the keys first if they are old, or if none of them has signed it.
+    /// Verifies a token. Fetches the keys first if they are old, or if none of them has signed it. A token that they have
+    /// not signed goes on to the next method, so that two methods can overlap while a secret is changed.
     pub async fn authenticate(
         self: &Arc<Self>,
         applicant: &Applicant,
         token: &[u8],
     ) -> Result<Outcome, AuthError> {
+        Ok(match self.verify(applicant, token).await? {
+            Verified::Done(outcome) => outcome,
+            Verified::Unsigned { has_fitting_key } => Outcome::Pass(why_unsigned(has_fitting_key)),
+        })
+    }
+
+    async fn verify(
+        self: &Arc<Self>,
+        applicant: &Applicant,
+        token: &[u8],
+    ) -> Result<Verified, AuthError> {
         let token = Bytes::copy_from_slice(token);
         let bytes = token.len() + crate::request_bytes(&applicant.request);
         let verify_with = |keys: Arc<Vec<Key>>| {
@@ -108,18 +120,18 @@ impl TenantJwt {
             })
         };
         let fetched = match &self.keys {
-            Keys::Fixed(keys) => return Ok(verify_with(keys.clone()).await?.outcome()),
+            Keys::Fixed(keys) => return verify_with(keys.clone()).await,
             Keys::Fetched(fetched) => fetched,
         };
         let (keys, is_old) = fetched.keys();
         let verified = verify_with(keys).await?;
         match verified {
             Verified::Done(Outcome::Allow(_)) if is_old => {}
-            Verified::Done(outcome) => return Ok(outcome),
+            Verified::Done(_) => return Ok(verified),
             Verified::Unsigned { .. } => {}
         }
         match (fetched.refresh().await, verified) {
-            (Ok(()), _) => Ok(verify_with(fetched.keys().0).await?.outcome()),
+            (Ok(()), _) => verify_with(fetched.keys().0).await,
             (
                 Err(why),
                 Verified::Unsigned {
@@ -127,7 +139,7 @@ impl TenantJwt {
                 },
             ) => Err(AuthError::Failed(why)),
             // The last keys stay in force.
-            (Err(_), verified) => Ok(verified.outcome()),
+            (Err(_), verified) => Ok(verified),
         }
     }
 }
@@ -213,7 +225,7 @@ impl Fetched {
 
 async fn get(endpoint: &Endpoint) -> Result<String, String> {
     let turn = endpoint
-        .turn(0)
+        .turn(Cause::Tenant, 0)
         .await
         .ok_or("too many requests of the tenant wait")?;
     text_of(turn.get().await.map_err(|error| error.to_string())?)

@@ -222,3 +222,33 @@ proptest! {
         node.stop();
     }
 }
+
+#[test]
+fn objects_plans_labels_and_new_quotas_wait_until_all_nodes_can_read_them() {
+    let node = node();
+    let (registry, tenant) = (open(&node), Target::tenant(&name("a")));
+    let [mut limited, mut labelled] = <[TenantState; 2]>::default();
+    limited
+        .quotas
+        .set(Quota::TotalInboundMessagesPerSecond, Some(1));
+    labelled.labels.insert("a".to_owned(), String::new());
+    let (kind, json) = (crate::Kind::Ban, "{}".into());
+    for (target, item) in [
+        (tenant.clone(), Item::Tenant(limited)),
+        (tenant, Item::Tenant(labelled)),
+        (Target::plan("p"), Item::Plan(crate::Plan::default())),
+        (
+            Target::new(None, kind, "b"),
+            Item::Object(crate::Object { kind, json }),
+        ),
+    ] {
+        registry.set_cluster_version(crate::OBJECTS_PROTOCOL - 1);
+        assert_eq!(
+            set(&registry, target.clone(), Some(item.clone())),
+            Err(ChangeError::OlderNode)
+        );
+        registry.set_cluster_version(crate::OBJECTS_PROTOCOL);
+        set(&registry, target, Some(item)).unwrap();
+    }
+    node.stop();
+}

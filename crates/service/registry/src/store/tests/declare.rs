@@ -134,3 +134,72 @@ fn the_history_is_bounded() {
     assert!(matches!(bed.query(Query::Changes(1)), Answer::Items(_)));
     assert_eq!(bed.rows(REGISTRY).len() as u64, HISTORY_MAX + 4);
 }
+
+#[test]
+fn a_quota_counts_earlier_users_and_those_of_its_own_command() {
+    let (mut bed, of_a) = (Bed::new(Names), |name| user("a", name, "p"));
+    declare(&mut bed, ROOMY, [tenant("a"), of_a("1"), of_a("2")]);
+    let count = crate::schema::history::count_key(TenantNumber(1), Kind::User);
+    assert!(
+        bed.rows(REGISTRY).iter().all(|(key, _)| *key != count),
+        "older programs write no count"
+    );
+    let mut plan = crate::Plan::default();
+    plan.quotas.set(crate::Quota::TotalUsers, Some(4));
+    let limit = Change {
+        target: Target::plan(crate::DEFAULT_PLAN),
+        before: None,
+        after: Some(Item::Plan(plan)),
+    };
+    let changes = [
+        undo(of_a("1")),
+        of_a("3"),
+        of_a("4"),
+        limit,
+        of_a("5"),
+        of_a("6"),
+    ];
+    assert_eq!(
+        declare(&mut bed, ROOMY, changes.clone()),
+        refused(5, Refusal::Quota)
+    );
+    assert_eq!(declare(&mut bed, ROOMY, &changes[..5]), Reply::Done);
+    assert_eq!(
+        declare(&mut bed, ROOMY, [of_a("6")]),
+        refused(0, Refusal::Quota)
+    );
+}
+
+#[test]
+fn the_end_of_a_deletion_does_not_free_a_host_that_has_a_new_tenant() {
+    let host = |tenant| Change {
+        target: Target::new(Some(&TenantName::new(tenant).unwrap()), Kind::Host, "h"),
+        before: None,
+        after: Some(Item::Object(crate::Object {
+            kind: Kind::Host,
+            json: "{}".into(),
+        })),
+    };
+    let mut bed = Bed::new(Names);
+    let changes = [
+        tenant("a"),
+        tenant("b"),
+        tenant("c"),
+        host("a"),
+        undo(tenant("a")),
+        host("b"),
+    ];
+    assert_eq!(declare(&mut bed, ROOMY, changes), Reply::Done);
+    assert_eq!(
+        bed.apply(Command::FinishDeletion(TenantNumber(1))).0,
+        Reply::Done
+    );
+    assert_eq!(
+        declare(&mut bed, ROOMY, [host("c")]),
+        refused(0, Refusal::Taken)
+    );
+    assert_eq!(
+        declare(&mut bed, ROOMY, [undo(host("b")), host("c")]),
+        Reply::Done
+    );
+}

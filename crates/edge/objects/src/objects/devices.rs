@@ -48,10 +48,10 @@ impl Issuers {
     }
 
     /// The authorities that may have signed a certificate of the chain, the nearest first; more than [`CANDIDATES_MAX`] if
-    /// there are too many. Any tenant can copy a name but not a key, so names count only if no key is known.
+    /// there are too many. Any tenant can copy a name but not a key, so once a key is known, only the names of its tenant count.
     fn candidates(&self, chain: &[Issued], only: Option<&TenantName>) -> Vec<Arc<Entry>> {
         let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        let named = |issuer: Issuer| {
+        let named = |issuer: Issuer, only: Option<&TenantName>| {
             let from = all.range((issuer, only.cloned(), 0)..);
             let found = from.take_while(|(key, it)| {
                 key.0 == issuer && only.is_none_or(|only| *only == it.tenant)
@@ -63,14 +63,25 @@ impl Issuers {
             found.sort_by(|one, other| one.name.cmp(&other.name)); // Numbers differ between nodes.
             found
         };
-        let by = |name: fn(&Issued) -> Option<Issuer>| {
-            let mut issuers: Vec<_> = chain.iter().filter_map(name).collect();
-            issuers.dedup(); // A root names itself.
-            Vec::from_iter(issuers.into_iter().flat_map(named))
+        let by_key = |it: &Issued| {
+            it.issuer_key
+                .map(|key| named(key, only))
+                .filter(|it| !it.is_empty())
         };
-        Some(by(|it| it.issuer_key))
-            .filter(|it| !it.is_empty())
-            .unwrap_or_else(|| by(|it| Some(it.issuer)))
+        let known = chain
+            .iter()
+            .find_map(by_key)
+            .map(|found| found[0].tenant.clone());
+        let mut found: Vec<Arc<Entry>> = Vec::new();
+        // A root names only itself.
+        for (_, it) in chain
+            .iter()
+            .enumerate()
+            .filter(|(at, it)| *at == 0 || it.subject != it.issuer)
+        {
+            found.extend(by_key(it).unwrap_or_else(|| named(it.issuer, only.or(known.as_ref()))));
+        }
+        found
     }
 }
 
@@ -131,7 +142,12 @@ impl Objects {
         issued: &[Issued],
     ) -> Result<Device, Unidentified> {
         let owned = self.of(&entry.tenant);
-        let serials: Box<[_]> = issued.iter().map(|it| it.serial).collect();
+        let serials: Box<[_]> = issued[1..]
+            .iter()
+            .filter_map(Issued::serial_below_root)
+            .chain([issued[0].serial])
+            .chain(authority.signer.serial())
+            .collect();
         let user = read_certificate(certificate).common_name;
         if is_revoked(&owned, &serials) {
             refuse(

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::bans::Ban;
-use crate::{BUILT_IN, Objects, Opener, authority, fields};
+use crate::{BUILT_IN, Keyring, Objects, Opener, authority, fields};
 
 /// The fields of an object, by name.
 pub type Fields = serde_json::Map<String, Value>;
@@ -26,7 +26,7 @@ const PEM_FIELDS: [&str; 4] = ["certificate", "proof", "revocation_list", "ca"];
 pub struct Entered {
     /// The object.
     pub object: Object,
-    /// The URL that it sends requests to, unless the object is unchanged.
+    /// The URL that it sends requests to, if that has changed.
     pub url: Option<String>,
 }
 
@@ -142,7 +142,7 @@ impl Objects {
         let unchanged = before.filter(|_| fields == old).cloned();
         let entered = self
             .opener()
-            .and_then(|opener| opener.enter(target, fields, before));
+            .and_then(|opener| check_and_encrypt(opener, target, fields, before));
         // An object that has stopped working must not keep a document that names it from being applied.
         entered.or_else(|why| {
             unchanged
@@ -152,84 +152,91 @@ impl Objects {
     }
 }
 
-impl Opener {
-    fn enter(
-        &self,
-        target: &Target,
-        mut fields: Fields,
-        before: Option<&Object>,
-    ) -> Result<Entered, String> {
-        self.reveal_kept_secrets(
-            target,
-            &mut fields,
-            &before.map(stored_fields).unwrap_or_default(),
-        )?;
-        self.open(target, &fields)?;
-        if let (Kind::Authority, Some(tenant)) = (target.kind, &target.tenant) {
-            authority::check_proof(&parse(&fields)?, tenant)?;
+fn check_and_encrypt(
+    opener: &Opener,
+    target: &Target,
+    mut fields: Fields,
+    before: Option<&Object>,
+) -> Result<Entered, String> {
+    let old = before.map(stored_fields).unwrap_or_default();
+    // Before all checks, which have to see exactly the text that is stored.
+    drop_private_keys(&mut fields)?;
+    reveal_kept_secrets(&opener.keyring, target, &mut fields, &old)?;
+    opener.open(target, &fields)?;
+    if let (Kind::Authority, Some(tenant)) = (target.kind, &target.tenant) {
+        let new = parse(&fields)?;
+        authority::check_proof(&new, tenant)?;
+        authority::check_lists(&new, &parse(&old)?)?;
+    }
+    for field in SECRET_FIELDS {
+        if let Some(Value::String(text)) = fields.get_mut(field) {
+            *text = opener.keyring.encrypt(target, field, text)?;
         }
-        for (field, value) in &mut fields {
-            match value {
-                Value::String(text) if SECRET_FIELDS.contains(&field.as_str()) => {
-                    *text = self.keyring.encrypt(target, field, text)?
-                }
-                Value::String(text)
-                    if PEM_FIELDS.contains(&field.as_str()) && text.contains("PRIVATE KEY") =>
-                {
-                    *text = without_private_keys(text);
-                }
-                _ => {}
+    }
+    let url = url_of(&fields)
+        .filter(|url| Some(*url) != url_of(&old))
+        .map(str::to_owned);
+    Ok(Entered {
+        url,
+        object: object(target.kind, fields),
+    })
+}
+
+fn url_of(fields: &Fields) -> Option<&str> {
+    let has_keys = fields.contains_key("secret") || fields.contains_key("public_keys");
+    let url = fields.get("url").or_else(|| fields.get("jwks_url"));
+    url.or_else(|| fields.get("issuer").filter(|_| !has_keys))?
+        .as_str()
+}
+
+fn drop_private_keys(fields: &mut Fields) -> Result<(), String> {
+    for field in PEM_FIELDS {
+        if let Some(Value::String(text)) = fields.get_mut(field)
+            && text.contains("PRIVATE KEY")
+        {
+            *text = without_private_keys(text);
+            if text.is_empty() {
+                return Err(format!(
+                    "{field}: it has only a private key, which does not belong into this field"
+                ));
             }
         }
-        let has_keys = fields.contains_key("secret") || fields.contains_key("public_keys");
-        let url = (fields.get("url").or_else(|| fields.get("jwks_url")))
-            .or_else(|| fields.get("issuer").filter(|_| !has_keys));
-        let url = url.and_then(Value::as_str).map(str::to_owned);
-        let object = object(target.kind, fields);
-        Ok(Entered {
-            url: url.filter(|_| before != Some(&object)),
-            object,
-        })
     }
+    Ok(())
+}
 
-    fn reveal_kept_secrets(
-        &self,
-        target: &Target,
-        fields: &mut Fields,
-        old: &Fields,
-    ) -> Result<(), String> {
-        let has_same_server = ["url", "ca"]
-            .iter()
-            .all(|it| fields.get(*it) == old.get(*it));
-        for field in SECRET_FIELDS {
-            let Some(value) = fields
-                .get_mut(field)
-                .filter(|it| **it == HIDDEN || **it == "")
-            else {
+fn reveal_kept_secrets(
+    keyring: &Keyring,
+    target: &Target,
+    fields: &mut Fields,
+    old: &Fields,
+) -> Result<(), String> {
+    let has_same_server = ["url", "ca"]
+        .iter()
+        .all(|it| fields.get(*it) == old.get(*it));
+    for field in SECRET_FIELDS {
+        let Some(Value::String(text)) = fields.get_mut(field) else {
+            continue;
+        };
+        let why = match old.get(field).and_then(Value::as_str) {
+            _ if text.is_empty() => "it is empty; give it, or remove the field",
+            _ if field != "key" && text.trim() != text => {
+                "it begins or ends with white space; remove that"
+            }
+            _ if text != HIDDEN => continue,
+            None => "there is none to keep; give the secret itself",
+            // Otherwise an admin could have the token sent to a server of their own.
+            Some(_) if field == "token" && !has_same_server => {
+                "give it again, or remove it, when url or ca changes"
+            }
+            Some(stored) => {
+                *text = keyring.decrypt(target, field, stored)?;
                 continue;
-            };
-            *value = match old.get(field).and_then(Value::as_str) {
-                _ if *value == "" => {
-                    return Err(format!(
-                        "{field}: it is empty; give it, or remove the field"
-                    ));
-                }
-                None => {
-                    return Err(format!(
-                        "{field}: there is none to keep; give it in place of {HIDDEN}"
-                    ));
-                }
-                // Otherwise an admin could have the token sent to a server of their own.
-                Some(_) if field == "token" && !has_same_server => {
-                    return Err(
-                        "token: give it again, or remove it, when url or ca changes".to_owned()
-                    );
-                }
-                Some(stored) => self.keyring.decrypt(target, field, stored)?.into(),
-            };
-        }
-        Ok(())
+            }
+        };
+        return Err(format!("{field}: {why}"));
     }
+    Ok(())
 }
 
 fn object(kind: Kind, mut fields: Fields) -> Object {

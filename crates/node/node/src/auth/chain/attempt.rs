@@ -1,0 +1,219 @@
+//! Takes one client through the steps of its chain.
+
+use std::time::SystemTime;
+
+use bifrust_api::types::MethodResult;
+use bifrust_model::{DEFAULT_TENANT, TenantName};
+use bifrust_mqtt::{ChainAnswer, Denial, Grant};
+use bifrust_plugin_api::{
+    AuthError, AuthMethod, AuthRequest, ExchangeRequest, Exchanged, Granted, Refusal,
+};
+
+use super::{Attempt, Reply, Step, ask, common_name, denial};
+
+impl Attempt {
+    /// The names of the methods that may be asked.
+    pub(in crate::auth) fn methods(&self) -> Vec<String> {
+        let built_in: Vec<_> = (self.applicant.request.methods.iter())
+            .map(|it| Step::BuiltIn(*it))
+            .collect();
+        let steps = self.steps.as_deref().unwrap_or(&built_in);
+        steps.iter().map(|step| step.name().to_owned()).collect()
+    }
+
+    /// Calls `note` with the result of each method that is asked, and its reason.
+    pub(in crate::auth) async fn run(
+        mut self,
+        mut note: impl FnMut(&Step, MethodResult, &str),
+    ) -> ChainAnswer {
+        let Some(steps) = self.steps.clone() else {
+            return self.run_built_in(note).await;
+        };
+        // The state of an exchange begins with the position of the method that made the challenge.
+        let state = self.exchange.as_mut().and_then(|it| it.state.as_mut());
+        let challenger = state.map(|state| usize::from(state.split_to(1)[0]));
+        let mut passes = Vec::new();
+        for (index, step) in steps.iter().enumerate() {
+            if challenger.is_some_and(|challenger| challenger != index) {
+                continue;
+            }
+            let reply = match step {
+                Step::BuiltIn(method) => self.ask_built_in(*method, &steps, index).await,
+                Step::OfTenant(step) => step.ask(&self.applicant, self.exchange.as_ref()).await,
+                Step::Named(method) => method.ask(&self.applicant, self.exchange.as_ref()).await,
+            };
+            let name = step.name();
+            let answer = match reply {
+                Ok(Reply::Pass(why)) => {
+                    note(step, MethodResult::Passed, &why);
+                    passes.push(format!("{name}: {why}"));
+                    continue;
+                }
+                Ok(Reply::Challenge { data, state }) => {
+                    // The config limits the length of a chain.
+                    let state = [&[index as u8], &*state].concat().into();
+                    return Ok(Ok((Exchanged::Challenge { data, state }, None)));
+                }
+                Ok(reply) => Ok(self.conclude(name, reply)),
+                Err(AuthError::Failed(why)) => Err(AuthError::Failed(format!("{name}: {why}"))),
+                Err(AuthError::Busy) => Err(AuthError::Busy),
+            };
+            note_last(step, &answer, note);
+            return answer;
+        }
+        let why = format!("no method accepts the client ({})", passes.join("; "));
+        Ok(Err(denial(self.refusal_by_none(&steps), why)))
+    }
+
+    /// A listener with only built-in methods leaves the choice among them to the users, as it does without a chain.
+    async fn run_built_in(self, mut note: impl FnMut(&Step, MethodResult, &str)) -> ChainAnswer {
+        let request = &self.applicant.request;
+        let users = &*self.common.users.auth;
+        let reply = ask(users, request.clone(), self.exchange.as_ref()).await;
+        let method = request.methods.iter().copied().find(|method| {
+            let objection = self.objection_to(*method);
+            objection
+                .inspect(|why| note(&Step::BuiltIn(*method), MethodResult::Passed, why))
+                .is_none()
+        });
+        let step = Step::BuiltIn(method.unwrap_or(AuthMethod::Password));
+        let answer = reply.map(|reply| self.conclude(step.name(), reply));
+        note_last(&step, &answer, note);
+        answer
+    }
+
+    /// Why a built-in method does not apply to the client; `None` if it does.
+    fn objection_to(&self, method: AuthMethod) -> Option<&'static str> {
+        let request = &self.applicant.request;
+        let has_name = request.credentials.user_name.is_some();
+        match method {
+            AuthMethod::Password if self.exchange.is_some() => None,
+            _ if self.exchange.is_some() => Some("it has no enhanced authentication"),
+            AuthMethod::Certificate => (common_name(request).is_none())
+                .then_some("the client has no certificate with a common name"),
+            AuthMethod::Password => (!has_name).then_some("the client has no user name"),
+            AuthMethod::Anonymous => has_name.then_some("the client has a user name"),
+        }
+    }
+
+    async fn ask_built_in(
+        &self,
+        method: AuthMethod,
+        steps: &[Step],
+        index: usize,
+    ) -> Result<Reply, AuthError> {
+        let (applicant, users) = (&self.applicant, &self.common.users);
+        let request = &applicant.request;
+        let objection = self.objection_to(method).or_else(|| match method {
+            // A token that no method accepts must not count as no credentials.
+            AuthMethod::Anonymous if steps.iter().any(Step::is_named) => {
+                let password = request.credentials.password.as_ref();
+                (password.is_some_and(|it| !it.is_empty())).then_some("the client has a password")
+            }
+            AuthMethod::Password
+                if self.exchange.is_none() && steps[index..].iter().any(Step::is_named) =>
+            {
+                let user = applicant.named_user().unwrap_or_default();
+                // Development mode would accept the client, with a forged token too, before a named method sees it.
+                let is_unknown =
+                    users.is_dev || !users.file.as_ref()?.has_user(&applicant.tenant, user);
+                is_unknown.then_some("there is no such user")
+            }
+            _ => None,
+        });
+        if let Some(objection) = objection {
+            return Ok(Reply::Pass(objection.to_owned()));
+        }
+        let request = AuthRequest {
+            methods: vec![method],
+            ..request.clone()
+        };
+        ask(&*users.auth, request, self.exchange.as_ref()).await
+    }
+
+    /// The refusal of a client that each method has passed on.
+    fn refusal_by_none(&self, steps: &[Step]) -> Refusal {
+        let is_spoken =
+            |exchange: &ExchangeRequest| steps.iter().any(|step| step.speaks(&exchange.method));
+        if self.exchange.as_ref().is_none_or(is_spoken) {
+            Refusal::BadUserOrPassword
+        } else {
+            Refusal::BadMethod
+        }
+    }
+
+    /// Checks the tenant and the expiry in the last reply, which is that of the method `name`.
+    fn conclude(&self, name: &str, reply: Reply) -> Result<(Exchanged, Option<Grant>), Denial> {
+        let refuse = |refusal, why| denial(refusal, format!("{name}: {why}"));
+        match reply {
+            Reply::Pass(why) => Err(refuse(Refusal::BadMethod, why)),
+            Reply::Deny(refusal, why) => Err(refuse(refusal, why)),
+            Reply::Challenge { data, state } => Ok((Exchanged::Challenge { data, state }, None)),
+            Reply::Accept {
+                tenant,
+                user,
+                data,
+                grant,
+            } => {
+                let tenant = self.tenant(name, tenant);
+                let tenant = tenant.map_err(|why| refuse(Refusal::NotAuthorized, why))?;
+                let granted = Granted { tenant, user };
+                let expires = grant.as_ref().and_then(|grant| grant.expires);
+                if let Some(ago) = expires.and_then(|it| SystemTime::now().duration_since(it).ok())
+                {
+                    let why = format!("the credentials expired {} s ago", ago.as_secs());
+                    return Err(Denial {
+                        identity: Some(granted),
+                        ..refuse(Refusal::NotAuthorized, why)
+                    });
+                }
+                Ok((Exchanged::Granted { granted, data }, grant))
+            }
+        }
+    }
+
+    /// The tenant of a client that the method `name` has accepted, or why it may not enter.
+    fn tenant(&self, name: &str, proved: Option<TenantName>) -> Result<TenantName, String> {
+        let claimed = &self.applicant.tenant;
+        let tenant = match (proved, &self.bound) {
+            (Some(proved), Some(bound)) if proved != *bound => {
+                return Err(format!(
+                    "the credentials are for the tenant {proved}, but the client connects to {bound}"
+                ));
+            }
+            (Some(proved), _) => proved,
+            (None, Some(bound)) if self.is_vouched_for => bound.clone(),
+            (None, _) if claimed.as_str() == DEFAULT_TENANT => claimed.clone(),
+            // Otherwise any valid password would open every tenant.
+            (None, _) => {
+                return Err(format!(
+                    "the credentials do not prove the tenant {claimed}; let them name it, or list the method in tenants.{claimed}.auth if all its users belong to this tenant"
+                ));
+            }
+        };
+        let own = self.common.tenants.get(&tenant);
+        if own.is_some_and(|steps| steps.iter().all(|step| step.name() != name)) {
+            return Err(format!("tenants.{tenant}.auth does not list this method"));
+        }
+        // SCRAM names its user, and so the tenant, only after the chain was chosen.
+        let entered = self
+            .objects
+            .as_ref()
+            .filter(|_| own.is_none() && name == "password");
+        if entered.is_some_and(|objects| !objects.of(&tenant).uses(name)) {
+            return Err(format!(
+                "the chain of the tenant {tenant} does not list this method"
+            ));
+        }
+        Ok(tenant)
+    }
+}
+
+/// Notes the result of the method that ends a chain.
+fn note_last(step: &Step, answer: &ChainAnswer, mut note: impl FnMut(&Step, MethodResult, &str)) {
+    match answer {
+        Ok(Ok(_)) => note(step, MethodResult::Accepted, ""),
+        Ok(Err(denial)) => note(step, MethodResult::Refused, &denial.why),
+        Err(error) => note(step, MethodResult::Failed, &error.to_string()),
+    }
+}
