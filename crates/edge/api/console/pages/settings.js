@@ -1,6 +1,6 @@
 // The plan, labels, quotas and settings of a tenant. Its own admin can change only what the plan makes adjustable.
 
-import { call, unlessMissing } from "../api.js";
+import { call } from "../api.js";
 import { ask, button, buttonFor, field, input, select, toast } from "../controls.js";
 import { h } from "../dom.js";
 import { LABELS, WHOLE, scalar } from "../fields.js";
@@ -25,28 +25,28 @@ const source = (layer) => (layer === "default" ? muted(LAYERS[layer]) : badge("g
 const range = ({ min, max }) => (typeof min === "number" ? `${min} to ${max}` : "any value");
 
 /** @param {View} view */
-async function load({ tenant, caller }) {
+async function load({ tenant }) {
   const path = { tenant };
   const [state, quotas, settings] = await Promise.all([
     call("get", "/v1/tenants/{tenant}", { path }),
     call("get", "/v1/tenants/{tenant}/quotas", { path }),
     call("get", "/v1/tenants/{tenant}/settings", { path }),
   ]);
-  // A tenant cannot read plans.
-  const plan = caller.tenant
-    ? undefined
-    : await unlessMissing(call("get", "/v1/plans/{name}", { path: { name: state.plan ?? "default" } }));
-  return { state, plan, quotas: quotas.items, settings: settings.items };
+  return { state, quotas: quotas.items, settings: settings.items };
 }
 
 /**
  * @param {Awaited<ReturnType<typeof load>>} loaded
  * @param {Change} change
  */
-function quotaCard({ state, plan, quotas }, change) {
-  const from = (/** @type {string} */ name) => {
-    if (name in state.quotas) return source("registry");
-    return plan === undefined ? muted("plan or default") : source(plan && name in plan.quotas ? "plan" : "default");
+function quotaCard({ state, quotas }, change) {
+  const limitOf = (/** @type {Schemas["QuotaLimit"]} */ it) => {
+    const limit = it.limit ?? it.default_limit;
+    return typeof limit === "number" ? h("b", {}, amount(limit, it.unit)) : muted("none");
+  };
+  const from = (/** @type {Schemas["QuotaLimit"]} */ it) => {
+    if (typeof it.limit === "number") return source(it.name in state.quotas ? "registry" : "plan");
+    return typeof it.default_limit === "number" && source("default");
   };
   const edit = (/** @type {Schemas["QuotaLimit"]} */ { name, unit, description }) => {
     const value = input(String(state.quotas[name] ?? ""), { ...WHOLE, placeholder: "as in the plan, or the default" });
@@ -57,8 +57,8 @@ function quotaCard({ state, plan, quotas }, change) {
   };
   const rows = table(quotas, [
     ["Quota", (it) => it.name],
-    ["Limit", (it) => (typeof it.limit === "number" ? h("b", {}, amount(it.limit, it.unit)) : muted("none")), "number"],
-    ["From", (it) => typeof it.limit === "number" && from(it.name)],
+    ["Limit", limitOf, "number"],
+    ["From", from],
     ["Meaning", (it) => muted(withCode(it.description)), "text"],
     ["Actions", (it) => change && buttonFor("Edit", it.name, () => edit(it)), "actions"],
   ]);

@@ -121,8 +121,11 @@ pub struct SettingList {
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct QuotaLimit {
     pub name: String,
-    /// Null if there is no limit. Totals apply to the cluster, rates to each node.
+    /// Null if neither the tenant nor its plan sets a limit. Totals apply to the cluster, rates to each node.
     pub limit: Option<u64>,
+    /// What applies while `limit` is null. Only the quotas of objects have one; the others are then unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_limit: Option<u64>,
     pub unit: String,
     pub description: String,
 }

@@ -246,7 +246,8 @@ async fn get_quotas(
     let limits = registry.limits(tenant.number);
     let items = Quota::ALL.iter().map(|quota| QuotaLimit {
         name: quota.name().to_owned(),
-        limit: limits.get(*quota).or_else(|| quota.default_limit()),
+        limit: limits.get(*quota),
+        default_limit: quota.default_limit(),
         unit: quota.unit().name().to_owned(),
         description: quota.help().to_owned(),
     });

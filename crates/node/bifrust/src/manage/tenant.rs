@@ -298,7 +298,6 @@ fn show(client: &Client, output: &Output, tenant: &Named, is_all: bool) -> anyho
     if !quotas.is_empty() {
         output.done(&(), "")?;
     }
-    let columns =
-        columns!(|it: QuotaLimit| "QUOTA" => it.name, "LIMIT" => it.limit, "UNIT" => it.unit);
+    let columns = columns!(|it: QuotaLimit| "QUOTA" => it.name, "LIMIT" => it.limit.or(it.default_limit), "UNIT" => it.unit);
     output.table(&quotas, columns, "no quota has a limit")
 }
