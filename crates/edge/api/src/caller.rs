@@ -100,12 +100,19 @@ impl Caller {
         }
     }
 
+    /// The caller with the rights that it has now. Fails if its key or its tenant was deleted.
+    pub(crate) fn present(&self, registry: &Registry, now: Time) -> Result<Self, Problem> {
+        let present = match (&self.login, &self.key) {
+            (Some(login), _) => Self::of_login(registry, login.clone(), now),
+            (None, Some(hash)) => Self::with_hash(registry, hash, now),
+            (None, None) => Some(self.clone()),
+        };
+        present.ok_or(UNKNOWN_KEY)
+    }
+
     /// Fails if the caller has lost the right to a change since the guard saw it. For requests that have waited.
     pub(crate) fn confirm(&self, registry: &Registry, now: Time) -> Result<(), Problem> {
-        let Some(hash) = &self.key else {
-            return self.check_active(registry);
-        };
-        let present = Self::with_hash(registry, hash, now).ok_or(UNKNOWN_KEY)?;
+        let present = self.present(registry, now)?;
         if present.role < self.role || !present.reaches(self) {
             return Err(Problem::forbidden(format!(
                 "the rights of the key {} changed during this request; send it again",

@@ -12,6 +12,7 @@ use bifrust_registry::{Author, Change, ChangeError, Item, Kind, Registry, Target
 use serde::Serialize;
 
 use crate::broker::answer;
+use crate::caller::Caller;
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::Page;
@@ -57,8 +58,13 @@ pub(crate) async fn update_as(
 }
 
 /// Removes an item; 404 if it does not exist.
-pub(crate) async fn remove(registry: &Registry, target: Target) -> Result<(), Problem> {
+pub(crate) async fn remove(
+    registry: &Registry,
+    caller: &Caller,
+    target: Target,
+) -> Result<(), Problem> {
     let plan = || {
+        caller.confirm(registry, fields::Time::now())?;
         Ok(vec![Change {
             before: Some(existing(registry, &target)?),
             target: target.clone(),

@@ -25,7 +25,7 @@ use axum::http::uri::Authority;
 use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use bifrust_model::{TenantName, TenantNumber};
+use bifrust_model::{Tenant, TenantName, TenantNumber};
 use bifrust_plugin_api::{Counter, Meter, Meters};
 
 pub(crate) use self::audit::Audit;
@@ -37,7 +37,8 @@ use self::rate::Rates;
 pub(crate) use self::rule::{Rule, Rules};
 use self::under_way::UnderWay;
 use crate::broker::Broker;
-use crate::caller::Caller;
+use crate::caller::{Caller, UNKNOWN_KEY};
+use crate::declared::fields::Time;
 use crate::extract::{OfTenant, Running};
 use crate::handler::ApiState;
 
@@ -155,6 +156,7 @@ impl Guard {
         }
         rule.check_query(&parts.uri)?;
         if let Some((broker, tenant)) = self.api.broker.get().zip(tenant.as_ref())
+            && caller.tenant.is_none()
             && broker.services.registry.known(tenant).is_none()
         {
             self.catch_up(&broker).await;
@@ -166,18 +168,29 @@ impl Guard {
         Ok(())
     }
 
-    /// The tenant whose audit log gets a request: that of its key, or else the one that it is allowed to act on.
-    fn reader(&self, of_key: Option<&TenantName>, extensions: &Extensions) -> Option<TenantNumber> {
-        let tenant = of_key.or_else(|| Some(&extensions.get::<OfTenant>()?.0))?;
-        Some(
-            self.api
-                .broker
-                .get()?
-                .services
-                .registry
-                .known(tenant)?
-                .number,
-        )
+    /// The tenant of the caller's key. A node that has missed its deletion would act on a later tenant of the same name.
+    async fn own_tenant(&self, caller: &Caller) -> Result<Option<Arc<Tenant>>, Problem> {
+        let Some(name) = &caller.tenant else {
+            return Ok(None);
+        };
+        let Running(broker) = Running::of(&self.api)?;
+        if self.catch_up.is_due() {
+            self.catch_up(&broker).await;
+        }
+        let registry = &broker.services.registry;
+        let tenant = registry.known(name).ok_or(UNKNOWN_KEY)?;
+        caller.present(registry, Time::now())?;
+        Ok(Some(tenant))
+    }
+
+    fn number_of(&self, tenant: &TenantName) -> Option<TenantNumber> {
+        let broker = self.api.broker.get()?;
+        Some(broker.services.registry.known(tenant)?.number)
+    }
+
+    /// The tenant whose audit log gets a request of the operator.
+    fn reader(&self, extensions: &Extensions) -> Option<TenantNumber> {
+        self.number_of(&extensions.get::<OfTenant>()?.0)
     }
 
     async fn serve(&self, peer: Peer, request: Request, next: Next) -> Response {
@@ -186,11 +199,14 @@ impl Guard {
         let admitted = self.admit(peer, &parts).await;
         // Reserved before the operation, so that no change happens without its record.
         let place = self.audit.reserve();
+        let mut own = None;
         let allowed = async {
             let caller = admitted?;
             record.set_caller(&caller);
+            own = self.own_tenant(&caller).await?;
             let authorised = self.authorise(&caller, &mut parts).await;
-            record.reader = self.reader(caller.tenant.as_ref(), &parts.extensions);
+            record.reader =
+                (own.as_ref().map(|it| it.number)).or_else(|| self.reader(&parts.extensions));
             authorised?;
             match &place {
                 Err(problem) if !parts.method.is_safe() => Err(problem.clone()),
@@ -203,10 +219,12 @@ impl Guard {
             Ok(_running) => next.run(Request::from_parts(parts, body)).await,
             Err(problem) => problem.into_response(),
         };
+        // Operations find a tenant by its name, which a later tenant may have by now.
+        if own.is_some_and(|own| self.number_of(&own.name) != Some(own.number)) {
+            response = UNKNOWN_KEY.into_response();
+        }
         if is_change || is_denial(response.status()) {
-            record.reader = record
-                .reader
-                .or_else(|| self.reader(None, response.extensions()));
+            record.reader = record.reader.or_else(|| self.reader(response.extensions()));
             record.set_response(&response);
             self.audit.write(record, place.ok().flatten());
         }

@@ -64,9 +64,12 @@ pub(crate) fn check_proof(fields: &AuthorityFields, tenant: &TenantName) -> Resu
 /// Fails if a change would accept revoked certificates again by mistake, as an old file for `apply` would.
 pub(crate) fn check_lists(new: &AuthorityFields, old: &AuthorityFields) -> Result<(), String> {
     let read = |fields: &AuthorityFields| Revoked::of_text(fields.revocation_list.as_deref()?).ok();
-    let lists = read(new)
-        .zip(read(old))
-        .filter(|_| new.certificate == old.certificate);
+    let signer = |fields: &AuthorityFields| Authority::of_text(fields.certificate.as_deref()?).ok();
+    let lists = read(new).zip(read(old)).filter(|_| {
+        signer(new)
+            .zip(signer(old))
+            .is_some_and(|(new, old)| new.is_same_as(&old))
+    });
     match lists
         .as_ref()
         .and_then(|(new, old)| new.outdated_issuer(old))

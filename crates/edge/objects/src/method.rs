@@ -131,21 +131,18 @@ impl Asked {
                 ));
             }
         };
-        match &outcome {
-            Outcome::Allow(identity)
-                if identity
-                    .tenant
-                    .as_ref()
-                    .is_some_and(|it| *it != self.entry.tenant) =>
-            {
-                return Ok(Outcome::Deny(
-                    Refusal::NotAuthorized,
-                    "the service names another tenant".to_owned(),
-                ));
-            }
-            Outcome::Pass(why) if self.is_jwt() => self.entry.note_error(why),
-            _ => {}
+        if let Outcome::Allow(identity) = &outcome
+            && identity
+                .tenant
+                .as_ref()
+                .is_some_and(|it| *it != self.entry.tenant)
+        {
+            return Ok(Outcome::Deny(
+                Refusal::NotAuthorized,
+                "the service names another tenant".to_owned(),
+            ));
         }
+
         Ok(outcome)
     }
 

@@ -47,6 +47,11 @@ pub struct Opener {
 type Owner = (Option<TenantName>, Kind);
 
 impl Opener {
+    /// Hashes of the keys for secrets. The first one encrypts.
+    pub fn key_fingerprints(&self) -> Vec<String> {
+        self.keyring.fingerprints()
+    }
+
     /// Reads the file of keys.
     pub fn new(
         config: &Config,

@@ -136,6 +136,12 @@ impl Keyring {
         Ok(fields)
     }
 
+    /// Identifies the keys to other nodes, in the order of the file.
+    pub(crate) fn fingerprints(&self) -> Vec<String> {
+        let all = self.0.iter().map(|key| blake3::hash(&key.of_nonces));
+        all.map(|hash| hash.to_string()).collect()
+    }
+
     /// What to tell the operator if these keys cannot decrypt the secrets of an object.
     pub fn warning(&self, target: &Target, object: &Object) -> Option<String> {
         (self.plain_fields(target, object).err()).map(|why| format!("{target}: {why}"))

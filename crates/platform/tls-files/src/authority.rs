@@ -10,10 +10,11 @@ use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, Error, RootCertStore};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
+use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::parse_x509_certificate;
 
 use crate::certificates::{Purpose, distinguished_name, of_text};
-use crate::issued::{Issued, Issuer, Serial};
+use crate::issued::{Issuer, Serial};
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(crate::crypto_provider);
 
@@ -61,7 +62,7 @@ impl Authority {
         let key_ids = [&[][..]].into_iter().chain(derived_key_id(&certificate));
         Ok(Self {
             roots: Arc::new(roots),
-            serial: Issued::read(der).and_then(|it| it.serial_below_root()),
+            serial: Serial::below_root(der),
             issuers: key_ids
                 .map(|id| Issuer::of(certificate.subject(), id))
                 .collect(),
@@ -87,7 +88,11 @@ impl Authority {
         {
             return Err("it has another common name".to_owned());
         }
-        (proof.verify_signature(Some(own.public_key()))).map_err(|_| {
+        // The parser accepts SHA-1, also with keys of 1024 bits.
+        let is_weak = [OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA]
+            .contains(&proof.signature_algorithm.algorithm);
+        let is_signed = !is_weak && proof.verify_signature(Some(own.public_key())).is_ok();
+        is_signed.then_some(()).ok_or_else(|| {
             "the authority has not signed it, or not with RSA from 2048 bits on, P-256, P-384 or Ed25519, and SHA-256 or SHA-384".to_owned()
         })
     }

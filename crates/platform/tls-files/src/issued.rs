@@ -28,6 +28,14 @@ impl Issuer {
 }
 
 impl Serial {
+    /// That of a certificate in DER, unless it has signed itself: tools often give a root and its first certificate the same
+    /// number. Names do not tell, because the next key of an authority keeps its name.
+    pub fn below_root(der: &[u8]) -> Option<Self> {
+        let (_, it) = parse_x509_certificate(der).ok()?;
+        let is_root = it.subject() == it.issuer() && it.verify_signature(None).is_ok();
+        (!is_root).then(|| Self::of(it.issuer(), it.raw_serial()))
+    }
+
     fn of(issuer: &X509Name<'_>, number: &[u8]) -> Self {
         let zeros = number.iter().take_while(|byte| **byte == 0).count();
         Self(hash(issuer, &number[zeros..]))
@@ -59,11 +67,6 @@ pub struct Issued {
 }
 
 impl Issued {
-    /// Its serial number, unless it is a root. Tools often give a root and its first certificate the same number.
-    pub fn serial_below_root(&self) -> Option<Serial> {
-        (self.subject != self.issuer).then_some(self.serial)
-    }
-
     /// `None` if this is no certificate in DER.
     pub fn read(der: &[u8]) -> Option<Self> {
         let (_, certificate) = parse_x509_certificate(der).ok()?;

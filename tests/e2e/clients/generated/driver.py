@@ -77,5 +77,8 @@ table = call("export_usage_records", format_=models.ExportUsageRecordsFormat.CSV
 assert int(next(csv.DictReader(table.splitlines()))["connects"]) > 0
 assert len(call("get_rates", "acme").connections) == 120
 assert [it.tenant for it in call("list_largest_tenants", prefix="ac").items] == ["acme"]
+assert 'bifrust_tenant_connections{tenant="acme"} 0' in call("get_tenant_metrics", "acme")
+chosen = models.ChosenSettings.from_dict({"settings": {"MaxInflight": None}})
+assert "MaxInflight" in [it.name for it in call("choose_settings", "acme", body=chosen).items]
 call("delete_tenant", "acme")
 assert not uncalled, f"not called: {uncalled}"

@@ -9,6 +9,7 @@ mod journey;
 mod methods;
 mod moving;
 mod plans;
+mod sick_nodes;
 mod sinks;
 mod urls;
 

@@ -505,7 +505,19 @@ fn scram_does_not_get_around_the_chain_that_a_tenant_has_entered() {
         &serde_json::json!({"password": "pencil", "scram": true}),
     )
     .ok();
-    let_in(&broker, "before", "acme/bob");
+    api.post("/v1/tenants", &serde_json::json!({"name": "default"}))
+        .ok();
+    // The chain that the exchange takes changes in its middle.
+    let (mut peer, mut scram) = (Peer::dial(&broker), Scram::new("acme/bob", "pencil"));
+    peer.send(&connect("before", Some(METHOD), Some(&scram.first())));
+    let challenge = peer.auth(CONTINUE);
+    api.put(
+        "/v1/tenants/default/chain",
+        &serde_json::json!({"methods": ["certificate", "password"]}),
+    )
+    .ok();
+    peer.send(&auth(CONTINUE, METHOD, &scram.answer(&challenge)));
+    scram.check(&peer.let_in());
     api.put(
         "/v1/tenants/acme/chain",
         &serde_json::json!({"methods": ["certificate"]}),

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bifrust_kv::Then;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::broker::answer;
@@ -18,38 +18,51 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of requests that wait. Further ones are answered at once from what the node has.
 const WAITING_MAX: usize = 128;
 
+/// The time within which a deleted key stops working on all nodes.
+const AGE_MAX: Duration = Duration::from_secs(1);
+
 pub(super) struct CatchUp {
     waiting: Semaphore,
-    /// When the last finished read began. Locked during a read.
-    last: Mutex<Option<Instant>>,
+    reading: Mutex<()>,
+    /// When the last finished read began.
+    last: watch::Sender<Option<Instant>>,
 }
 
 impl Default for CatchUp {
     fn default() -> Self {
         Self {
             waiting: Semaphore::new(WAITING_MAX),
-            last: Mutex::default(),
+            reading: Mutex::default(),
+            last: watch::Sender::default(),
         }
     }
 }
 
 impl CatchUp {
+    /// Whether the node may lack older changes than it promises to have, as after a pause of its process.
+    pub(super) fn is_due(&self) -> bool {
+        self.last
+            .borrow()
+            .is_none_or(|last| last.elapsed() > AGE_MAX)
+    }
+
     /// Waits for the end of a read that has begun after this call.
     pub(super) async fn wait(&self, read: impl FnOnce(Then<bool>)) {
         let Ok(_place) = self.waiting.try_acquire() else {
             return;
         };
         let asked = Instant::now();
-        let Ok(mut last) = timeout(WAIT_MAX, self.last.lock()).await else {
+        let Ok(_reading) = timeout(WAIT_MAX, self.reading.lock()).await else {
             return;
         };
-        if *last > Some(asked) {
+        let last = *self.last.borrow();
+        if last > Some(asked) {
             return;
         }
         sleep_until(last.map_or(asked, |last| last + PAUSE)).await;
         let begun = Instant::now();
         answer(WAIT_MAX.saturating_sub(asked.elapsed()), read).await;
-        *last = Some(begun);
+        self.last.send_replace(Some(begun));
     }
 }
 

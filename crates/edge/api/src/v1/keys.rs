@@ -148,6 +148,6 @@ async fn delete_key(
     Query(named): Query<Scope>,
 ) -> Result<(Concerned, StatusCode), Problem> {
     let target = Target::key(scope(&caller, named.tenant)?.as_ref(), &name.0);
-    declared::remove(&broker.services.registry, target.clone()).await?;
+    declared::remove(&broker.services.registry, &caller, target.clone()).await?;
     Ok((concerned(&target), StatusCode::NO_CONTENT))
 }

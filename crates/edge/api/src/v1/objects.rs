@@ -1,6 +1,7 @@
 //! The operations on hosts, authorities, methods, chains, sinks and bans. All kinds share their handlers.
 
 pub(super) mod changing;
+pub(super) mod key_files;
 pub(super) mod showing;
 
 use axum::Extension;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
+use crate::caller::Caller;
 use crate::declared::fields::{NodeName, NodeRole};
 use crate::declared::{self, update};
 use crate::extract::{Json, Path, Running};
@@ -105,8 +106,9 @@ async fn put_placement_rule(
     responses((status = 204, description = "The rule was removed")))]
 async fn delete_placement_rule(
     Running(broker): Running,
+    caller: Caller,
     Path(named): Path<Named>,
 ) -> Result<StatusCode, Problem> {
-    declared::remove(&broker.services.registry, target(&named.node.0)).await?;
+    declared::remove(&broker.services.registry, &caller, target(&named.node.0)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
+use crate::caller::Caller;
 use crate::declared::fields::PlanName;
 use crate::declared::plans::changed_plan;
 use crate::declared::{self, update};
@@ -128,6 +129,7 @@ async fn put_plan(
     responses((status = 204, description = "The plan was deleted"), (status = 409, description = "A tenant names it")))]
 async fn delete_plan(
     Running(broker): Running,
+    caller: Caller,
     Path(Named { name }): Path<Named>,
 ) -> Result<StatusCode, Problem> {
     let (registry, name) = (&broker.services.registry, name.0);
@@ -140,6 +142,6 @@ async fn delete_plan(
             tenant.name
         )));
     }
-    declared::remove(registry, Target::plan(&name)).await?;
+    declared::remove(registry, &caller, Target::plan(&name)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -8,6 +8,8 @@ use bifrust_registry::{
 };
 use utoipa_axum::routes;
 
+use super::objects::changing::check_host;
+use crate::Broker;
 use crate::caller::Caller;
 use crate::declared;
 use crate::declared::fields::Time;
@@ -43,14 +45,20 @@ async fn restore_items(
         if let (Item::Tenant(state), Some(known)) = (&mut item, registry.known(&tenant))
             && Kind::all().any(|kind| registry.count(known.number, kind) > 0)
         {
-            state.is_suspended = registry.state(known.number).is_suspended;
+            let is_suspended = registry.state(known.number).is_suspended;
+            if state.is_suspended && !is_suspended {
+                done.warnings.push(format!(
+                    "{target}: suspended in the backup, but in use here, so it stays active"
+                ));
+            }
+            state.is_suspended = is_suspended;
         }
         let change = Change {
             before: registry.get(&target),
             target,
             after: Some(item),
         };
-        match objection(registry, &caller, &change) {
+        match objection(&broker, &caller, &change) {
             Some(why) => done
                 .warnings
                 .push(format!("{}: left out, because {why}", change.target)),
@@ -76,7 +84,8 @@ fn decode(row: &RegistryRow, tenant: &TenantName) -> Option<(Target, Item)> {
     found.filter(|(target, _)| target.kind == Kind::Plan || target.tenant.as_ref() == Some(tenant))
 }
 
-fn objection(registry: &Registry, caller: &Caller, change: &Change) -> Option<String> {
+fn objection(broker: &Broker, caller: &Caller, change: &Change) -> Option<String> {
+    let registry = &broker.services.registry;
     match (&change.before, &change.after) {
         (before, after) if before == after => None,
         (Some(Item::Tenant(state)), _) if *state == TenantState::default() => None,
@@ -86,6 +95,7 @@ fn objection(registry: &Registry, caller: &Caller, change: &Change) -> Option<St
         }
         (None, _) => caller
             .check_grant(change, Time::now())
+            .and_then(|()| check_host(broker, &change.target))
             .err()
             .map(|it| it.detail.into_owned()),
     }

@@ -98,6 +98,7 @@ async fn apply_state(
     let (_permit, registry) = (permit().await?, &broker.services.registry);
     let Body(body) = Body::from_request(request, &api).await?;
     let changes = changes(&broker, body, options).await?;
+    super::objects::key_files::check(&broker, &changes).await?;
     let now = Time::now();
     caller.confirm(registry, now)?;
     (changes.iter()).try_for_each(|change| caller.check_grant(change, now))?;
@@ -138,6 +139,12 @@ async fn changes(broker: &Broker, body: Bytes, options: Options) -> Result<Vec<C
             .map(|it| (it, source))
     });
     let ((changes, urls), source) = planned.await?.map_err(Problem::invalid)?;
+    for Change { target, .. } in changes.iter().filter(|it| it.after.is_some()) {
+        if let Err(problem) = super::objects::changing::check_host(broker, target) {
+            let mistake = comparison::mistake(target, problem.detail.into_owned());
+            return Err(Problem::invalid(source.locate(&mistake)));
+        }
+    }
     // Each connection is checked anyway. This only reports a mistake early, and must not hold up a large document.
     let checks = urls
         .iter()

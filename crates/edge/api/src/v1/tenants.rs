@@ -226,9 +226,10 @@ async fn resume_tenant(
     responses((status = 204, description = "The tenant was deleted")))]
 async fn delete_tenant(
     Running(broker): Running,
+    caller: Caller,
     OfTenant(name): OfTenant,
 ) -> Result<StatusCode, Problem> {
-    declared::remove(&broker.services.registry, Target::tenant(&name)).await?;
+    declared::remove(&broker.services.registry, &caller, Target::tenant(&name)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

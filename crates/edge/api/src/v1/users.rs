@@ -246,10 +246,11 @@ async fn put_user(
     params(Named), responses((status = 204, description = "The user was removed")))]
 async fn delete_user(
     Running(broker): Running,
+    caller: Caller,
     OfTenant(tenant): OfTenant,
     Path(named): Path<Named>,
 ) -> Result<StatusCode, Problem> {
     let target = Target::user(&tenant, &named.user.0);
-    declared::remove(&broker.services.registry, target).await?;
+    declared::remove(&broker.services.registry, &caller, target).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use bifrust_model::{ClientInfo, TenantName};
 use bifrust_mqtt::{Grant, Offered, Permissions};
-use bifrust_plugin_api::{Access, Action, Answer, AuthError, Review};
+use bifrust_plugin_api::{Access, Action, Answer, AuthError, Granted, Review};
 use bifrust_registry::Kind;
 use bifrust_tls_files::{Issued, Issuer, Serial, Untrusted};
 use bifrust_transport::read_certificate;
@@ -90,8 +90,8 @@ impl Issuers {
 pub enum Unidentified {
     /// The client may still have other credentials.
     Unknown(String),
-    /// The client must be refused.
-    Revoked,
+    /// The client must be refused. It has proved this identity.
+    Revoked(Granted),
 }
 
 /// A client whose certificate an authority of a tenant has signed. It is also the permissions of its connection.
@@ -127,7 +127,7 @@ impl Objects {
         let lane = Some(first.tenant.clone())
             .filter(|tenant| candidates.iter().all(|it| it.tenant == *tenant));
         let (objects, bytes) = (self.clone(), chain.iter().map(|it| it.len()).sum());
-        let verify = move || objects.device(signer(&candidates, &chain)?, &chain[0], &issued);
+        let verify = move || objects.device(signer(&candidates, &chain)?, &chain, &issued[0]);
         self.opener()
             .map_err(AuthError::Failed)?
             .share
@@ -138,26 +138,29 @@ impl Objects {
     fn device(
         self: Arc<Self>,
         (entry, authority): Signer<'_>,
-        certificate: &[u8],
-        issued: &[Issued],
+        chain: &Offered,
+        issued: &Issued,
     ) -> Result<Device, Unidentified> {
         let owned = self.of(&entry.tenant);
-        let serials: Box<[_]> = issued[1..]
+        let serials: Box<[_]> = chain[1..]
             .iter()
-            .filter_map(Issued::serial_below_root)
-            .chain([issued[0].serial])
+            .filter_map(|it| Serial::below_root(it))
+            .chain([issued.serial])
             .chain(authority.signer.serial())
             .collect();
-        let user = read_certificate(certificate).common_name;
+        let user = read_certificate(&chain[0]).common_name;
         if is_revoked(&owned, &serials) {
             refuse(
                 entry,
                 &format!(
                     "the certificate of {:?} is revoked",
-                    user.unwrap_or_default()
+                    user.as_deref().unwrap_or_default()
                 ),
             );
-            return Err(Unidentified::Revoked);
+            return Err(Unidentified::Revoked(Granted {
+                tenant: entry.tenant.clone(),
+                user: user.map(Arc::from),
+            }));
         }
         if !owned.uses(CERTIFICATE) {
             return Err(refuse(
@@ -173,7 +176,7 @@ impl Objects {
             authority: authority.clone(),
             objects: self,
             serials,
-            expires: time(issued[0].expires_at),
+            expires: time(issued.expires_at),
         })
     }
 }

@@ -48,14 +48,15 @@ impl Step {
         matches!(self, Self::Named(_) | Self::OfTenant(TenantStep::Method(_)))
     }
 
+    fn is_jwt_of_tenant(&self) -> bool {
+        matches!(self, Self::OfTenant(TenantStep::Method(asked)) if asked.is_jwt())
+    }
+
     /// Whether it is known to support this authentication method of MQTT 5.
     fn speaks(&self, method: &str) -> bool {
         match self {
             Self::Named(named) => named.speaks(method),
-            Self::OfTenant(TenantStep::Method(asked)) => {
-                asked.is_jwt() && method == JwtAuth::METHOD
-            }
-            _ => false,
+            _ => self.is_jwt_of_tenant() && method == JwtAuth::METHOD,
         }
     }
 }
@@ -183,13 +184,14 @@ impl ListenerChain {
         !is_certified && (tls.server_name.as_deref()).is_none_or(|host| !hosts.is_fixed(host))
     }
 
-    /// Verifies an offered certificate. Its authority decides the tenant, unless the client has asked for one.
+    /// Verifies an offered certificate. Its authority decides the tenant, unless the client has asked for one. A revoked
+    /// certificate refuses the client, whatever other credentials it has.
     async fn identify(
         &self,
         objects: &Arc<Objects>,
         request: &mut AuthRequest,
         offered: Offered,
-    ) -> Result<Identified, AuthError> {
+    ) -> Result<Result<Identified, Denial>, AuthError> {
         let name = request
             .credentials
             .user_name
@@ -199,19 +201,28 @@ impl ListenerChain {
             .listener_tenant
             .clone()
             .or_else(|| Some(tenant_of(name?, None)?.tenant));
-        let identified = objects.identify(offered, asked.as_ref()).await?;
-        if let Ok(device) = &identified {
-            let tenant = &device.entry.tenant;
-            if self.common.tenants.contains_key(tenant) {
-                return Ok(Err(Unidentified::Unknown(
-                    "the config has a chain for its tenant".to_owned(),
-                )));
+        let is_configured = |tenant| self.common.tenants.contains_key(tenant);
+        Ok(match &objects.identify(offered, asked.as_ref()).await? {
+            Ok(device) if !is_configured(&device.entry.tenant) => {
+                if asked.is_none() {
+                    request.listener_tenant = Some(device.entry.tenant.clone());
+                }
+                Ok(Ok(device.clone()))
             }
-            if asked.is_none() {
-                request.listener_tenant = Some(tenant.clone());
+            Err(Unidentified::Revoked(identity)) if !is_configured(&identity.tenant) => {
+                Err(Denial {
+                    identity: Some(identity.clone()),
+                    ..denial(
+                        Refusal::NotAuthorized,
+                        "the certificate is revoked".to_owned(),
+                    )
+                })
             }
-        }
-        Ok(identified)
+            Err(Unidentified::Unknown(why)) => Ok(Err(why.clone())),
+            Ok(_) | Err(Unidentified::Revoked(_)) => {
+                Ok(Err("the config has a chain for its tenant".to_owned()))
+            }
+        })
     }
 
     pub(super) fn attempt(
@@ -283,15 +294,18 @@ impl AuthChain for ListenerChain {
         else {
             return Box::pin(
                 self.attempt(request, user_properties, None, None, registry)
-                    .run(count),
+                    .run_counted(),
             );
         };
         let (chain, registry) = (self.clone(), registry.clone());
         Box::pin(async move {
-            let identified = chain.identify(&objects, &mut request, offered).await?;
+            let identified = match chain.identify(&objects, &mut request, offered).await? {
+                Ok(identified) => identified,
+                Err(denial) => return Ok(Err(denial)),
+            };
             chain
                 .attempt(request, user_properties, None, Some(identified), &registry)
-                .run(count)
+                .run_counted()
                 .await
         })
     }
@@ -313,15 +327,11 @@ impl AuthChain for ListenerChain {
         );
         Box::pin(async move {
             if let Some(objects) = chain.objects.as_ref().filter(|_| !offered.is_empty())
-                && let Err(Unidentified::Revoked) =
-                    chain.identify(objects, &mut connect, offered).await?
+                && let Err(denial) = chain.identify(objects, &mut connect, offered).await?
             {
-                return Ok(Err(denial(
-                    Refusal::NotAuthorized,
-                    of_tenant::REVOKED.to_owned(),
-                )));
+                return Ok(Err(denial));
             }
-            attempt.run(count).await
+            attempt.run_counted().await
         })
     }
 

@@ -5,17 +5,16 @@ use std::sync::Arc;
 use bifrust_api::types::MethodResult;
 use bifrust_config::internal::auth_method;
 use bifrust_model::TenantName;
-use bifrust_objects::{Asked, CERTIFICATE, Device, Objects, Unidentified};
-use bifrust_plugin_api::{AuthError, ExchangeRequest, Refusal};
+use bifrust_objects::{Asked, CERTIFICATE, Device, Objects};
+use bifrust_plugin_api::{AuthError, ExchangeRequest};
 use bifrust_providers::{Applicant, Outcome};
 use bifrust_registry::Kind;
 
 use super::chain::{Reply, Step};
 
-pub(super) const REVOKED: &str = "the certificate is revoked";
-
-/// What the authorities of tenants say about the certificate that a client has offered.
-pub(super) type Identified = Result<Device, Unidentified>;
+/// What the authorities of tenants say about the certificate that a client has offered: its device, or why it
+/// opens no tenant.
+pub(super) type Identified = Result<Device, String>;
 
 #[derive(Clone)]
 pub(super) enum TenantStep {
@@ -33,11 +32,9 @@ pub(super) fn steps(
     of_listener: impl FnOnce() -> Vec<Step>,
 ) -> Option<Arc<[Step]>> {
     let owned = objects.of(tenant);
-    let is_revoked = matches!(identified, Some(Err(Unidentified::Revoked)));
     let mut certificate = identified.map(|it| Step::OfTenant(TenantStep::Certificate(it)));
     let method = |asked| Step::OfTenant(TenantStep::Method(asked));
-    // No order of a chain lets a revoked certificate in by other credentials.
-    let Some(names) = owned.chain().filter(|_| !is_revoked) else {
+    let Some(names) = owned.chain() else {
         let methods = owned.all(Kind::Method);
         if methods.is_empty() && certificate.is_none() {
             return None;
@@ -93,10 +90,7 @@ impl TenantStep {
                 Some(device.user.clone()),
                 device.grant(),
             ),
-            Self::Certificate(Err(Unidentified::Unknown(why))) => Reply::Pass(why.clone()),
-            Self::Certificate(Err(Unidentified::Revoked)) => {
-                Reply::Deny(Refusal::NotAuthorized, REVOKED.to_owned())
-            }
+            Self::Certificate(Err(why)) => Reply::Pass(why.clone()),
             Self::Method(asked) => match asked.ask(applicant, exchange).await? {
                 Outcome::Allow(identity) => accept(
                     &asked.entry.tenant,

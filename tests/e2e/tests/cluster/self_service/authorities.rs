@@ -133,7 +133,7 @@ fn a_list_revokes_a_device_or_all_below_an_intermediate_authority() {
     acme.expect_error("authorities/devices", "is revoked");
     acme.is_refused(
         "authorities/devices",
-        json!({"revocation_list": factory.revoke(&[1])}),
+        json!({"certificate": root.pem().replace('\n', "\r\n"), "revocation_list": factory.revoke(&[1])}),
         400,
         "lacks the list of CN=root",
     );
@@ -154,6 +154,24 @@ fn a_list_revokes_a_device_or_all_below_an_intermediate_authority() {
     acme.expect_error("authorities/devices", "expired");
     acme.register(&Authority::new("root"));
     c.expect_disconnect(NOT_AUTHORIZED);
+}
+
+#[test]
+fn an_intermediate_authority_with_the_name_of_its_root_can_be_revoked() {
+    let (service, root) = (Service::start(1), Authority::new("devices"));
+    let (acme, next) = (service.tenant("acme"), root.below("devices", 200));
+    acme.register(&root);
+    let device = issue(&next, "pump", 1).followed_by(&next);
+    let mut client = service.device(NO_HOST, &device).unwrap();
+    acme.put(
+        "authorities/devices",
+        json!({"revocation_list": root.revoke(&[200])}),
+    );
+    client.expect_disconnect(NOT_AUTHORIZED);
+    assert_eq!(service.device(NO_HOST, &device).err(), Some(NOT_AUTHORIZED));
+    until("the tenant sees the refusal", || {
+        acme.get("problems").to_string().contains("is revoked")
+    });
 }
 
 #[test]

@@ -52,6 +52,12 @@ fn a_granted_name_leads_to_one_tenant_and_has_its_certificate() {
         "",
         "to another tenant",
     );
+    fails(
+        &service.operator,
+        "apply -f -",
+        "[tenants.other.hosts.'acme.mqtt.test']",
+        "to another tenant",
+    );
     let both = format!("{}{}", own.key, own.cert);
     let shown = acme.put(&path, json!({"certificate": both, "key": both}));
     assert_eq!(

@@ -4,9 +4,10 @@ use std::io::{self, Read as _, Write as _};
 use std::net::TcpListener;
 use std::sync::Arc;
 
-use bifrust_e2e::Publish;
 use bifrust_e2e::authority::Authority;
+use bifrust_e2e::secure::{Options, Secure};
 use bifrust_e2e::web::{Reply, WebServer};
+use bifrust_e2e::{Api, Broker, Publish};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
 
@@ -39,6 +40,7 @@ fn a_method_accepts_clients_only_for_its_tenant() {
     let token = token(SECRET, json!({"tenant": "other"}));
     let _client = broker.connect(&login("c", "acme/any", &token));
     assert_eq!(acme.get("clients/c")["user"], "bob");
+    assert_eq!(acme.get("methods/earlier")["last_error"], Value::Null);
     assert_eq!(
         broker.refuse(&login("c", "other/any", &token)),
         WRONG_PASSWORD
@@ -48,6 +50,28 @@ fn a_method_accepts_clients_only_for_its_tenant() {
         NOT_AUTHORIZED
     );
     acme.expect_error("methods/backend", "names another tenant");
+}
+
+#[test]
+fn a_forged_token_is_refused_and_counted_also_in_development_mode() {
+    let place = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&place, super::KEY).unwrap();
+    let config = format!(
+        "[self_service]\nenabled = true\nkey_file = {:?}\n",
+        place.path()
+    );
+    let broker = Broker::builder().nodes(1).config(config).start();
+    let (api, path) = (Api::of(&broker), "/v1/tenants/acme/methods/tokens");
+    broker.connect(&login("", "acme/any", "password"));
+    api.put(path, &json!({"kind": "jwt", "secret": SECRET}))
+        .ok();
+    broker.connect(&login("", "acme/any", "password"));
+    let forged = token(&SECRET.to_uppercase(), json!({}));
+    assert_eq!(
+        broker.refuse(&login("", "acme/any", &forged)),
+        WRONG_PASSWORD
+    );
+    assert_eq!(api.get(path).ok()["failed"], 1);
 }
 
 #[test]
@@ -159,7 +183,10 @@ fn a_chain_chooses_the_methods_but_adds_none_that_the_listener_lacks() {
 /// Serves HTTPS for `localhost`, and accepts each client. Returns the URL.
 fn secure_service(authority: &Authority) -> String {
     let (chain, key) = authority.of_localhost().identity();
-    let config = ServerConfig::builder()
+    let of_clients = Secure::config(&Options::default()).expect("a config");
+    let config = ServerConfig::builder_with_provider(of_clients.crypto_provider().clone())
+        .with_safe_default_protocol_versions()
+        .expect("it has them")
         .with_no_client_auth()
         .with_single_cert(chain, key);
     let (config, listener) = (

@@ -189,6 +189,7 @@ fn a_restore_says_what_it_leaves_out_and_what_has_to_be_entered_again() {
         "ban acme/one: left out",
         "another tenant has this name",
         "4 of 6 users",
+        "suspended in the backup",
     ] {
         assert!(output.stderr.contains(words), "{words}: {output:?}");
     }

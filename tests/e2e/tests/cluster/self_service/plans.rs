@@ -160,6 +160,9 @@ fn simultaneous_requests_to_three_nodes_exceed_no_quota() {
 
 #[test]
 fn a_tenant_reads_only_its_own_audit_log_and_metrics() {
+    // The counters begin at 0 each day.
+    let today = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() / 86_400;
+    let first_day = today();
     let service = Service::start(1);
     let [acme, other] = ["acme", "other"].map(|it| service.tenant(it));
     let _clients = [&acme, &other].map(|admin| {
@@ -172,15 +175,17 @@ fn a_tenant_reads_only_its_own_audit_log_and_metrics() {
         other.api.get(&acme.path(path)).problem(403);
     }
     run(&service.operator, "tenant set acme --weight 2", "");
+    run(&service.operator, "tenant set acme --weight 3", "");
     let records = acme.api.list(&acme.path("audit"));
     let callers: Vec<_> = records
         .iter()
         .map(|it| it["caller"].as_str().unwrap().split('/').next().unwrap())
         .collect();
-    assert_eq!(callers, ["operator", "acme", "operator"]);
+    assert_eq!(callers, ["operator", "operator", "acme", "operator"]);
     let metrics = || acme.api.get(&acme.path("metrics")).text();
     until("the connect is metered", || {
-        metrics().contains("bifrust_tenant_connects_total{tenant=\"acme\"} 1\n")
+        today() != first_day
+            || metrics().contains("bifrust_tenant_connects_total{tenant=\"acme\"} 1\n")
     });
     assert!(
         metrics().contains("bifrust_tenant_connections{tenant=\"acme\"} 1\n")

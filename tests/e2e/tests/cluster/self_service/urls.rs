@@ -197,12 +197,16 @@ mod timed {
 
     use super::*;
 
-    const TENANTS: usize = 1000;
+    /// 1,000, unless the machine allows too few open files: a node uses a sixteenth of them for the first requests of tenants.
+    fn tenants() -> usize {
+        let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+        (files / 16 - 10).min(1000) as usize
+    }
 
     /// Creates tenants whose service, key server or name server is silent.
     fn add_hanging(world: &World) {
         world.point("silent", PUBLIC);
-        let tenants = (0..TENANTS).map(|number| {
+        let tenants = (0..tenants()).map(|number| {
             let method = match number % 3 {
                 0 => json!({"kind": "http", "url": format!("http://{PUBLIC}:81/")}),
                 1 => json!({"kind": "jwt", "jwks_url": format!("http://{PUBLIC}:81/")}),
@@ -263,9 +267,10 @@ mod timed {
             );
             let crowd = std::thread::spawn(move || {
                 let token = token(SECRET, json!({}));
-                let clients = (0..2 * TENANTS).map(|number| {
+                let clients = (0..2 * tenants()).map(|number| {
                     let mut client = Client::dial(node, Version::V5);
-                    client.send(&login("", &format!("t{}/bob", number % TENANTS), &token).encode());
+                    client
+                        .send(&login("", &format!("t{}/bob", number % tenants()), &token).encode());
                     std::thread::sleep(Duration::from_millis(1));
                     client
                 });
@@ -273,7 +278,10 @@ mod timed {
             });
             // Long enough for the time limits of the first requests, and the start of the next ones.
             let beside = logins(&world, Duration::from_secs(6));
-            eprintln!("median and longest login: {alone:?} alone, {beside:?} beside them");
+            eprintln!(
+                "median and longest login: {alone:?} alone, {beside:?} beside {} tenants",
+                tenants()
+            );
             assert!(
                 crowd
                     .join()

@@ -65,7 +65,9 @@ pub(super) fn of(entry: &Happening) -> Option<&'static str> {
             return Some(BY_OPERATOR);
         }
         Some(ReasonCode::BANNED) => {
-            return Some("Check that the tenant is not suspended: `bifrust tenant list`.");
+            return Some(
+                "Check that the tenant is not suspended (`bifrust tenant list`), and the client not banned (`bifrust ban list`).",
+            );
         }
         _ => {}
     }

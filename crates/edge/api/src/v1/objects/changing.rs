@@ -11,7 +11,7 @@ use bifrust_registry::{
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
-use super::showing;
+use super::{key_files, showing};
 use crate::broker::Broker;
 use crate::caller::Caller;
 use crate::declared::fields::Time;
@@ -56,13 +56,14 @@ pub(super) async fn put(
             .as_ref()
             .map_or(StatusCode::CREATED, |_| StatusCode::OK);
         let object = enter(broker, &target, fields.clone(), before.clone()).await?;
-        caller.confirm(registry, Time::now())?;
         let mut changes = expired_bans(broker, &target);
         changes.push(Change {
             target: target.clone(),
             before,
             after: Some(Item::Object(object.clone())),
         });
+        key_files::check(broker, &changes).await?;
+        caller.confirm(registry, Time::now())?;
         match declared::commit(caller.author(), registry, changes).await {
             Ok(()) => {
                 let shown = showing::with_reports(broker, target.clone(), &object).await;
@@ -98,7 +99,7 @@ fn check_author(caller: &Caller, target: &Target) -> Result<(), Problem> {
 }
 
 /// Fails for a host name that this node's config leads to another tenant.
-fn check_host(broker: &Broker, target: &Target) -> Result<(), Problem> {
+pub(crate) fn check_host(broker: &Broker, target: &Target) -> Result<(), Problem> {
     let mut tenants = broker
         .listeners
         .iter()
@@ -139,6 +140,7 @@ pub(super) async fn reencrypt(
             }));
         }
     }
+    key_files::check(broker, &changes).await?;
     let mut changed = 0;
     for mut step in steps(&changes).map(<[_]>::to_vec) {
         // The other change has used the first key too.
@@ -267,6 +269,6 @@ pub(super) async fn delete(
             )));
         }
     }
-    declared::remove(registry, target).await?;
+    declared::remove(registry, caller, target).await?;
     Ok(StatusCode::NO_CONTENT)
 }

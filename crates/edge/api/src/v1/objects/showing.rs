@@ -37,6 +37,7 @@ impl NodeRequest for ReadReports {
 }
 
 pub(crate) fn serve(nodes: &Nodes, objects: Arc<Objects>) {
+    super::key_files::serve(nodes, objects.clone());
     nodes.serve(move |ReadReports(tenant)| {
         let owned = objects.of(&tenant.0);
         let all = Kind::OBJECTS.into_iter().flat_map(|kind| owned.all(kind));
@@ -109,6 +110,11 @@ fn shown(
     let own = reports
         .iter()
         .filter(|(_, it)| it.kind == kind.name() && it.name == name);
+    let works_somewhere = own.clone().any(|(_, it)| it.report.problem.is_none());
+    let problem = own.clone().find_map(|(node, it)| {
+let why = it.report.problem.clone()?;
+Some(if works_somewhere { format!("the operator has to give the node {node} the same self_service as the others; it says: {why}") } else { why })
+});
     let own: Vec<_> = own.map(|(_, it)| &it.report).collect();
     let (last_error_at, last_error) = own
         .iter()
@@ -120,7 +126,7 @@ fn shown(
         name,
         fields: shown_fields(object),
         facts: facts.unwrap_or_else(|| json!({})),
-        problem: own.iter().find_map(|it| it.problem.clone()),
+        problem,
         succeeded: own.iter().map(|it| it.succeeded).sum(),
         failed: own.iter().map(|it| it.failed).sum(),
         last_error,

@@ -8,8 +8,10 @@ use bifrust_mqtt::{ChainAnswer, Denial, Grant};
 use bifrust_plugin_api::{
     AuthError, AuthMethod, AuthRequest, ExchangeRequest, Exchanged, Granted, Refusal,
 };
+use bifrust_providers::JwtAuth;
+use bytes::Bytes;
 
-use super::{Attempt, Reply, Step, ask, common_name, denial};
+use super::{Attempt, Reply, Step, ask, common_name, count, denial};
 
 impl Attempt {
     /// The names of the methods that may be asked.
@@ -21,20 +23,36 @@ impl Attempt {
         steps.iter().map(|step| step.name().to_owned()).collect()
     }
 
+    /// Counts the result of each method. A token that a tenant's method passes on is its failure only if the client is refused.
+    pub(super) async fn run_counted(self) -> ChainAnswer {
+        let (has_token, mut passes) = (self.has_token(), Vec::new());
+        let note = |step: &Step, result, why: &str| match result {
+            MethodResult::Passed if has_token && step.is_jwt_of_tenant() => {
+                passes.push((step.clone(), why.to_owned()))
+            }
+            _ => count(step, result, why),
+        };
+        let answer = self.run(note).await;
+        if !matches!(answer, Ok(Ok(_))) {
+            for (step, why) in passes {
+                count(&step, MethodResult::Refused, &why);
+            }
+        }
+        answer
+    }
+
     /// Calls `note` with the result of each method that is asked, and its reason.
     pub(in crate::auth) async fn run(
         mut self,
         mut note: impl FnMut(&Step, MethodResult, &str),
     ) -> ChainAnswer {
+        let challenger = self.take_challenger();
         let Some(steps) = self.steps.clone() else {
             return self.run_built_in(note).await;
         };
-        // The state of an exchange begins with the position of the method that made the challenge.
-        let state = self.exchange.as_mut().and_then(|it| it.state.as_mut());
-        let challenger = state.map(|state| usize::from(state.split_to(1)[0]));
         let mut passes = Vec::new();
         for (index, step) in steps.iter().enumerate() {
-            if challenger.is_some_and(|challenger| challenger != index) {
+            if challenger.as_ref().is_some_and(|it| it != step.name()) {
                 continue;
             }
             let reply = match step {
@@ -49,11 +67,7 @@ impl Attempt {
                     passes.push(format!("{name}: {why}"));
                     continue;
                 }
-                Ok(Reply::Challenge { data, state }) => {
-                    // The config limits the length of a chain.
-                    let state = [&[index as u8], &*state].concat().into();
-                    return Ok(Ok((Exchanged::Challenge { data, state }, None)));
-                }
+                Ok(reply @ Reply::Challenge { .. }) => return Ok(self.conclude(name, reply)),
                 Ok(reply) => Ok(self.conclude(name, reply)),
                 Err(AuthError::Failed(why)) => Err(AuthError::Failed(format!("{name}: {why}"))),
                 Err(AuthError::Busy) => Err(AuthError::Busy),
@@ -63,6 +77,18 @@ impl Attempt {
         }
         let why = format!("no method accepts the client ({})", passes.join("; "));
         Ok(Err(denial(self.refusal_by_none(&steps), why)))
+    }
+
+    /// The state of an exchange begins with the name of the method that made the challenge, and a zero. A position would not
+    /// do, because a tenant can change its chain during the exchange.
+    fn take_challenger(&mut self) -> Option<Bytes> {
+        let state = self.exchange.as_mut()?.state.as_mut()?;
+        let end = state.iter().position(|it| *it == 0)?;
+        Some(state.split_to(end + 1).slice(..end))
+    }
+
+    fn has_token(&self) -> bool {
+        JwtAuth::token_of(&self.applicant, self.exchange.as_ref()).is_ok()
     }
 
     /// A listener with only built-in methods leaves the choice among them to the users, as it does without a chain.
@@ -111,6 +137,11 @@ impl Attempt {
                 (password.is_some_and(|it| !it.is_empty())).then_some("the client has a password")
             }
             AuthMethod::Password
+                if users.is_dev && self.has_token() && steps.iter().any(Step::is_jwt_of_tenant) =>
+            {
+                Some("the password is a token")
+            }
+            AuthMethod::Password
                 if self.exchange.is_none() && steps[index..].iter().any(Step::is_named) =>
             {
                 let user = applicant.named_user().unwrap_or_default();
@@ -148,7 +179,10 @@ impl Attempt {
         match reply {
             Reply::Pass(why) => Err(refuse(Refusal::BadMethod, why)),
             Reply::Deny(refusal, why) => Err(refuse(refusal, why)),
-            Reply::Challenge { data, state } => Ok((Exchanged::Challenge { data, state }, None)),
+            Reply::Challenge { data, state } => {
+                let state = [name.as_bytes(), &[0], &state].concat().into();
+                Ok((Exchanged::Challenge { data, state }, None))
+            }
             Reply::Accept {
                 tenant,
                 user,
