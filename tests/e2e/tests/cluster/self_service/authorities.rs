@@ -169,8 +169,12 @@ fn an_intermediate_authority_with_the_name_of_its_root_can_be_revoked() {
     );
     client.expect_disconnect(NOT_AUTHORIZED);
     assert_eq!(service.device(NO_HOST, &device).err(), Some(NOT_AUTHORIZED));
-    until("the tenant sees the refusal", || {
-        acme.get("problems").to_string().contains("is revoked")
+    until("the refusal is among the problems of its tenant", || {
+        service
+            .operator
+            .get(&acme.path("problems"))
+            .text()
+            .contains("is revoked")
     });
 }
 
