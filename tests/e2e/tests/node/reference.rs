@@ -113,7 +113,7 @@ so the client may reconnect, and its own queue may reach its limit.
 | a node that has not answered for 3 s, or runs an older program | what the tenant uses on that node. During those 3 s its clients still count, even if it has stopped |
 | a start, or a new leader of a range | what the tenant adds until the stored rows have been counted, which takes as long as reading them |
 | `TotalPersistentSessionSpaceBytes` | messages that were accepted before the limit was reached. Wills, messages that clear a retained one, retained messages for new subscriptions and queued ones of QoS 0 cannot be refused. At the limit, they go only into queues that hold at most 64 KiB; for other sessions they are dropped and reported, as at a full queue |
-| `TotalSessionMemoryBytes` | the growth of connected sessions, which `SessionInboxBytes` bounds. The estimate is 1.5 KiB per client; 0.5 KiB per subscription of a transient session, and its filter, twice if that has wildcards; and what connections hold: waiting and unacknowledged messages, incomplete packets, topic aliases and long names. The last part is up to 2 s old |
+| `TotalSessionMemoryBytes` | the growth of connected sessions, which `SessionInboxBytes` bounds. The estimate is 1.5 KiB per client; 0.5 KiB per subscription of a transient session, and its filter, twice if that has wildcards; and what connections hold: waiting and unacknowledged messages, incomplete packets, topic aliases, long names, and rules from a token or an HTTP method. The last part is up to 2 s old |
 
 The limits of retained topics and bytes also hold for wills. [Messages of the API](../operating/managing-messages.md) count like those of clients; where a client
 would pause or get 0x97, the API answers 429.

@@ -20,7 +20,13 @@ fn the_key_of_a_deleted_tenant_does_not_reach_its_successor_through_a_paused_nod
         service.broker.node(2),
         &service.operator,
     );
-    Api::of(node).with_key(&old.key).get(&old.path("bans")).ok();
+    until("the node knows the key", || {
+        Api::of(node)
+            .with_key(&old.key)
+            .get(&old.path("bans"))
+            .status
+            == 200
+    });
     let (ban, mut requests) = (old.path("bans/new"), Vec::new());
     service.broker.pause(2, |_| {
         // The paused node may have led the registry.

@@ -17,8 +17,8 @@ struct ReadFingerprints;
 
 impl NodeRequest for ReadFingerprints {
     const NAME: &'static str = "objects.keys";
-    /// Short, because a change waits for it.
-    const TIMEOUT: Duration = Duration::from_millis(500);
+    /// A node that hangs delays the change by this much.
+    const TIMEOUT: Duration = Duration::from_secs(2);
     /// `None` from a node without self-service.
     type Answer = Option<Vec<String>>;
 }
