@@ -25,12 +25,10 @@ enum Command {
         /// Which.
         seed: u64,
         /// With this fault planted.
-        #[cfg(feature = "planted-faults")]
         #[arg(long)]
         fault: Option<String>,
     },
     /// Runs seeds with each fault that can be planted into the replicas, until it is found.
-    #[cfg(feature = "planted-faults")]
     Planted {
         /// How many seeds each may take to be found.
         #[arg(long, default_value_t = 4_000)]
@@ -51,9 +49,6 @@ fn main() -> ExitCode {
             seen.add(&scenario(publisher)(seed)?);
             Ok::<_, Violation>(())
         }),
-        #[cfg(not(feature = "planted-faults"))]
-        Command::Replay { seed } => replay(seed, publisher),
-        #[cfg(feature = "planted-faults")]
         Command::Replay { seed, fault } => {
             let mut all = bifrust_planted::ranges::Fault::ALL.into_iter();
             if let Some(fault) = all.find(|one| Some(format!("{one:?}")) == fault) {
@@ -61,7 +56,6 @@ fn main() -> ExitCode {
             }
             replay(seed, publisher)
         }
-        #[cfg(feature = "planted-faults")]
         Command::Planted { seeds, only, from } => planted(seeds, only.as_deref(), from),
     }
 }
@@ -103,7 +97,6 @@ fn replay(seed: u64, publisher: bool) -> ExitCode {
 
 /// The seeds that may find a fault, from `first` on, or from one that is known to find it. Any change of the times in a
 /// seed can outdate that one, which only makes the search longer.
-#[cfg(feature = "planted-faults")]
 fn seeds_for(
     fault: bifrust_planted::ranges::Fault,
     first: Option<u64>,
@@ -126,7 +119,6 @@ fn seeds_for(
         .filter(move |seed| fault != Fault::SnapshotOverNewerLog || has_mixed_logs(*seed))
 }
 
-#[cfg(feature = "planted-faults")]
 fn planted(seeds: usize, only: Option<&str>, from: Option<u64>) -> ExitCode {
     use std::time::Instant;
 

@@ -23,7 +23,6 @@ mod live;
 mod neighbours;
 mod operation;
 mod packet;
-#[cfg(feature = "planted-faults")]
 pub mod planted;
 mod program;
 mod record;

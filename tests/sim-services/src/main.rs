@@ -26,12 +26,10 @@ enum Command {
         /// Which.
         seed: u64,
         /// With this fault planted.
-        #[cfg(feature = "planted-faults")]
         #[arg(long)]
         fault: Option<String>,
     },
     /// Runs seeds with each fault that can be planted into the shards and services, until it is found.
-    #[cfg(feature = "planted-faults")]
     Planted {
         /// How many seconds of processor time each may take to be found.
         #[arg(long, default_value_t = 600)]
@@ -51,9 +49,6 @@ fn main() -> ExitCode {
             seen.add(&bifrust_sim_services::run(seed)?);
             Ok::<_, Violation>(())
         }),
-        #[cfg(not(feature = "planted-faults"))]
-        Command::Replay { seed } => replay(seed),
-        #[cfg(feature = "planted-faults")]
         Command::Replay { seed, fault } => {
             let mut all = bifrust_planted::ranges::Fault::OF_SERVICES.into_iter();
             if let Some(fault) = all.find(|one| Some(format!("{one:?}")) == fault) {
@@ -61,7 +56,6 @@ fn main() -> ExitCode {
             }
             replay(seed)
         }
-        #[cfg(feature = "planted-faults")]
         Command::Planted {
             seconds,
             only,
@@ -70,7 +64,6 @@ fn main() -> ExitCode {
     }
 }
 
-#[cfg(feature = "planted-faults")]
 fn planted(seconds: u64, only: Option<&str>, from: Option<u64>) -> ExitCode {
     use bifrust_planted::ranges::Fault;
     use bifrust_sim_services::planted::{find, seeds_for};

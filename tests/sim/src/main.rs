@@ -20,7 +20,6 @@ enum Command {
     #[command(flatten)]
     Seeds(Seeds),
     /// Runs seeds with each fault that can be planted into the membership, until it is found.
-    #[cfg(feature = "planted-faults")]
     Planted {
         /// How long each may take to be found.
         #[arg(long, default_value_t = 600)]
@@ -36,13 +35,11 @@ enum Command {
 fn main() -> ExitCode {
     match Arguments::parse().command {
         Command::Seeds(seeds) => seeds.run(run),
-        #[cfg(feature = "planted-faults")]
         Command::Planted { seconds } => planted(seconds),
         Command::Replay { seed } => replay(seed),
     }
 }
 
-#[cfg(feature = "planted-faults")]
 fn planted(seconds: u64) -> ExitCode {
     use std::{panic, time::Instant};
 

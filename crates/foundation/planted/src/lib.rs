@@ -1,7 +1,8 @@
 //! Faults that tests plant into the product, to show that the other tests find them.
 //!
 //! The product asks [`planted`] where a fault would take effect. The answer is the constant `false`, unless this crate
-//! has the feature `planted-faults`, which `./verify` turns on. With the feature,
+//! has the feature `planted-faults` and debug assertions. The simulators turn the feature on, so `cargo run` and
+//! `cargo test` share one build. A release never has faults, nor does a program that embeds the broker. With both,
 //!
 //! - a test or a simulation plants a fault for its own thread, with `plant` or `is_found`;
 //! - a whole program has the [`protocol`] fault whose number is in the environment variable `BIFRUST_TEST_FAULT`.
@@ -82,21 +83,21 @@ impl From<ranges::Fault> for AnyFault {
 }
 
 /// Whether the fault is planted.
-#[cfg(feature = "planted-faults")]
+#[cfg(all(feature = "planted-faults", debug_assertions))]
 #[inline]
 pub fn planted(fault: impl Into<AnyFault> + Copy) -> bool {
     switch::is_on(fault.into())
 }
 
 /// Whether the fault is planted: never, in this build.
-#[cfg(not(feature = "planted-faults"))]
+#[cfg(not(all(feature = "planted-faults", debug_assertions)))]
 #[inline(always)]
 pub fn planted(_: impl Into<AnyFault> + Copy) -> bool {
     false
 }
 
 /// Puts the tests in it into a module `planted`, because faults can be planted in this build.
-#[cfg(feature = "planted-faults")]
+#[cfg(all(feature = "planted-faults", debug_assertions))]
 #[macro_export]
 macro_rules! with_faults {
     ($($test:item)*) => {
@@ -110,7 +111,7 @@ macro_rules! with_faults {
 }
 
 /// Leaves out the tests in it, because no fault can be planted in this build.
-#[cfg(not(feature = "planted-faults"))]
+#[cfg(not(all(feature = "planted-faults", debug_assertions)))]
 #[macro_export]
 macro_rules! with_faults {
     ($($test:item)*) => {};

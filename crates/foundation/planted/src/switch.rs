@@ -1,7 +1,6 @@
 //! Which fault is planted.
 
 use std::cell::Cell;
-use std::sync::LazyLock;
 
 use crate::AnyFault;
 
@@ -9,13 +8,18 @@ thread_local! {
     static OF_THREAD: Cell<Option<AnyFault>> = const { Cell::new(None) };
 }
 
-/// The number of the protocol fault that all threads have.
-static OF_PROGRAM: LazyLock<Option<u8>> =
-    LazyLock::new(|| std::env::var("BIFRUST_TEST_FAULT").ok()?.parse().ok());
-
 /// Plants a fault for all that the current thread runs, in place of the one that it has.
+///
+/// # Panics
+///
+/// In a build without debug assertions, where the fault would have no effect.
 pub fn plant(fault: impl Into<AnyFault>) {
-    OF_THREAD.set(Some(fault.into()));
+    let fault = fault.into();
+    OF_THREAD.set(Some(fault));
+    assert!(
+        crate::planted(fault),
+        "a release build has no planted faults; build with `--profile quick` instead"
+    );
 }
 
 /// Removes the fault of the current thread.
@@ -31,13 +35,20 @@ pub fn is_found(fault: impl Into<AnyFault>, test: fn()) -> bool {
     result.is_err()
 }
 
+#[cfg(debug_assertions)]
 #[inline]
 pub(crate) fn is_on(fault: AnyFault) -> bool {
+    use std::sync::LazyLock;
+
+    /// The number of the protocol fault that all threads have.
+    static OF_PROGRAM: LazyLock<Option<u8>> =
+        LazyLock::new(|| std::env::var("BIFRUST_TEST_FAULT").ok()?.parse().ok());
+
     OF_THREAD.get() == Some(fault)
         || matches!(fault, AnyFault::Protocol(fault) if *OF_PROGRAM == Some(fault as u8))
 }
 
-#[cfg(test)]
+#[cfg(all(test, debug_assertions))]
 mod tests {
     use crate::{channel, lease, plant, planted, remove};
 

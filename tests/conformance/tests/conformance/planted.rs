@@ -1,5 +1,4 @@
 //! Every row sees the fault that is planted for it. `./verify planted_faults` builds the broker that this needs.
-#![cfg(feature = "planted-faults")]
 
 use std::panic::{self, catch_unwind};
 use std::sync::Mutex;

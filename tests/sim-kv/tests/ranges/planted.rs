@@ -1,5 +1,4 @@
 //! The simulation finds faults that break the order of messages and log entries. The command `planted` tries all others.
-#![cfg(feature = "planted-faults")]
 
 use bifrust_planted::{plant, ranges::Fault};
 

@@ -1,5 +1,4 @@
 //! Tests of the simulated nodes.
 
-#[cfg(feature = "planted-faults")]
 mod planted;
 mod seeds;

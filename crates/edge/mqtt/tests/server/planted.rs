@@ -1,5 +1,4 @@
 //! The hostile tenant finds charges that are left out.
-#![cfg(feature = "planted-faults")]
 
 use bifrust_planted::charges::Fault;
 
