@@ -2,7 +2,7 @@
 
 use bifrust_planted::charges::Fault;
 
-use crate::memory::hostile::{Resource, worst};
+use crate::hostile::{Resource, worst};
 
 fn is_found(fault: Fault, resource: Resource) -> bool {
     bifrust_planted::plant(fault);

@@ -13,8 +13,8 @@ use bifrust_mqtt_codec::{
 
 use super::plan::{Plan, Shape};
 use crate::client::{encoded, packet_id, publish, willing};
-use crate::memory::auth;
-use crate::memory::node::Node;
+use crate::node::Node;
+use crate::node::auth;
 
 // Limits of one plan, which keep the search short.
 const BYTES_MAX: usize = 32 << 20;

@@ -3,8 +3,8 @@
 use bifrust_mqtt::Config;
 use bifrust_mqtt_codec::{Connect, Packet, Publish, Qos, ReasonCode, Version};
 
-use super::node::{Client, Node};
 use crate::client::{ack, encoded, publish, unmatched};
+use crate::node::{Client, Node};
 
 /// A contended node with this many subscribers of `t`.
 fn with_subscribers(count: usize) -> (Node, Vec<Client>) {

@@ -2,8 +2,8 @@
 
 use bifrust_mqtt_codec::{Connect, Disconnect, Packet, Qos, ReasonCode, Version};
 
-use super::node::{Client, Node};
 use crate::client::{publish, staying, willing};
+use crate::node::{Client, Node};
 
 fn watcher(node: &Node) -> Client {
     let mut watcher = node.client("watcher");

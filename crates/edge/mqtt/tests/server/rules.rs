@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
 
-use super::node::{Client, Node};
 use crate::client::{ack, staying, unsubscribe};
+use crate::node::{Client, Node};
 
 /// Subscribes to `secret`, to `gone` and to a filter for `open/1`.
 fn subscriber(node: &Node, mut connect: Connect) -> Client {

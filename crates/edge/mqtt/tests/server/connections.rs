@@ -6,8 +6,8 @@ use std::time::Duration;
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
 
-use super::node::{Client, Node, TICK_MS};
 use crate::client::{staying, willing};
+use crate::node::{Client, Node, TICK_MS};
 
 fn with_keep_alive(node: &Node, seconds: u16) -> Client {
     let mut connect = Connect::new(Version::V5, "device".to_owned());

@@ -9,16 +9,16 @@ use bifrust_plugin_api::{
 };
 use tokio::sync::oneshot;
 
-pub(super) fn tenant() -> TenantName {
+pub(crate) fn tenant() -> TenantName {
     TenantName::new("default").unwrap()
 }
 
 /// Allows everything at once, until [`Provider::delay`]. A client named "x of y" belongs to the tenant y.
 #[derive(Default)]
-pub(super) struct Provider {
+pub(crate) struct Provider {
     is_late: AtomicBool,
     /// While set, checks of permissions for the filter `gone` fail.
-    pub(super) is_failing: AtomicBool,
+    pub(crate) is_failing: AtomicBool,
     /// The filters that no client may subscribe to.
     forbidden: Mutex<Vec<&'static str>>,
     /// The questions without an answer, oldest first.
@@ -27,32 +27,32 @@ pub(super) struct Provider {
 
 impl Provider {
     /// Lets further questions wait for [`Self::answer`].
-    pub(super) fn delay(&self) {
+    pub(crate) fn delay(&self) {
         self.is_late.store(true, Ordering::Relaxed);
     }
 
     /// Allows further requests at once. The waiting ones go on waiting.
-    pub(super) fn stop_delaying(&self) {
+    pub(crate) fn stop_delaying(&self) {
         self.is_late.store(false, Ordering::Relaxed);
     }
 
     /// Answers the waiting questions, and further ones at once. Returns how many answers were still awaited.
-    pub(super) fn answer(&self, is_allowed: bool) -> usize {
+    pub(crate) fn answer(&self, is_allowed: bool) -> usize {
         self.stop_delaying();
         let asked = std::mem::take(&mut *self.asked.lock().unwrap());
         let sent = asked.into_iter().map(|one| one.send(is_allowed));
         sent.flatten().count()
     }
 
-    pub(super) fn forbid(&self, filter: &'static str) {
+    pub(crate) fn forbid(&self, filter: &'static str) {
         self.forbidden.lock().unwrap().push(filter);
     }
 
-    pub(super) fn is_asked(&self) -> bool {
+    pub(crate) fn is_asked(&self) -> bool {
         !self.asked.lock().unwrap().is_empty()
     }
 
-    pub(super) fn answer_oldest(&self, is_allowed: bool) {
+    pub(crate) fn answer_oldest(&self, is_allowed: bool) {
         let oldest = self.asked.lock().unwrap().remove(0);
         oldest.send(is_allowed).unwrap();
     }

@@ -5,8 +5,8 @@ use std::num::NonZeroU16;
 use bifrust_model::{EventKind, Settings};
 use bifrust_mqtt_codec::{Ack, Connect, Packet, Qos, ReasonCode, Version};
 
-use super::node::{Client, Node};
 use crate::client::{numbered, publish, staying};
+use crate::node::{Client, Node};
 
 #[test]
 fn no_more_messages_are_in_flight_than_the_clients_receive_maximum() {

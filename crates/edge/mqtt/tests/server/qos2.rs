@@ -3,8 +3,8 @@
 use bifrust_kv::ExecuteError;
 use bifrust_mqtt_codec::{Ack, Packet, Qos, ReasonCode, Version};
 
-use super::node::{Client, Node};
 use crate::client::{ack, publish, staying};
+use crate::node::{Client, Node};
 
 fn repeated(id: u16, payload: &str) -> Packet {
     let mut publish = publish("t", Qos::ExactlyOnce, id, payload);

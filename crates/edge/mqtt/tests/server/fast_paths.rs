@@ -12,8 +12,8 @@ use bytes::BytesMut;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::node::{Client, Node};
 use crate::client::{ack, packet_id, publish, unsubscribe};
+use crate::node::{Client, Node};
 
 /// Clients that do what the script says. Those with even numbers have one shard, the others the other.
 const ACTORS: usize = 4;

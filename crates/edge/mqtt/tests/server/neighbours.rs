@@ -8,8 +8,8 @@ use bifrust_mqtt::Config;
 use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version, encode};
 use bytes::BytesMut;
 
-use super::node::{Client, Node, TICK_MS};
 use crate::client::{ack, publish};
+use crate::node::{Client, Node, TICK_MS};
 
 /// Bytes of each shard's pool for queues. A quarter of that is for large CONNECTs.
 const POOL: usize = 1 << 20;

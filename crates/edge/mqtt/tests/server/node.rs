@@ -1,6 +1,9 @@
 //! A node with the product's shards and services, all driven by the test's thread. Time stands still until the test
 //! lets it pass, and after each call the node has done all that it can do.
 
+pub(crate) mod auth;
+mod ranges;
+
 use std::cell::RefCell;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -26,12 +29,12 @@ use bifrust_session_dict::Dict;
 use bifrust_usage::Usage;
 use bytes::Bytes;
 
-use super::auth::{self, Provider};
-use super::ranges::Ranges;
+use self::auth::Provider;
+use self::ranges::Ranges;
 use crate::harness::answers::{Held, Refusing};
 
 /// The shards' timers fire at multiples of this many milliseconds.
-pub(super) const TICK_MS: u64 = 250;
+pub(crate) const TICK_MS: u64 = 250;
 
 /// Milliseconds between two runs of the services' timers.
 const SERVICES_MS: u64 = 50;
@@ -41,14 +44,14 @@ const THIS: NodeRef = NodeRef {
     incarnation: Incarnation(1),
 };
 
-pub(super) type Client = crate::client::Client<Link>;
+pub(crate) type Client = crate::client::Client<Link>;
 
-pub(super) struct Node {
+pub(crate) struct Node {
     parts: Rc<RefCell<Parts>>,
-    pub(super) provider: Arc<Provider>,
-    pub(super) drain: Drain,
-    pub(super) services: Services,
-    pub(super) mailboxes: Arc<Mailboxes>,
+    pub(crate) provider: Arc<Provider>,
+    pub(crate) drain: Drain,
+    pub(crate) services: Services,
+    pub(crate) mailboxes: Arc<Mailboxes>,
     tenant: Arc<Tenant>,
     events: Events,
     is_full: Arc<AtomicBool>,
@@ -78,22 +81,22 @@ struct Cluster {
 }
 
 /// A client's connection to the node.
-pub(super) struct Link {
-    pub(super) socket: Socket,
+pub(crate) struct Link {
+    pub(crate) socket: Socket,
     parts: Rc<RefCell<Parts>>,
 }
 
 impl Node {
     /// A node with two shards and the default config.
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         Self::with(Config::default(), 0)
     }
 
-    pub(super) fn with(config: Config, seed: u64) -> Self {
+    pub(crate) fn with(config: Config, seed: u64) -> Self {
         Self::with_caches(config, &bifrust_dist::Config::default(), seed)
     }
 
-    pub(super) fn with_caches(
+    pub(crate) fn with_caches(
         mut config: Config,
         caches: &bifrust_dist::Config,
         seed: u64,
@@ -181,57 +184,57 @@ impl Node {
     }
 
     /// Lets this many milliseconds pass.
-    pub(super) fn pass(&self, ms: u64) {
+    pub(crate) fn pass(&self, ms: u64) {
         self.parts.borrow_mut().pass(ms);
     }
 
     /// Gives the shards one turn, whatever work is left after it.
-    pub(super) fn turn_once(&self) {
+    pub(crate) fn turn_once(&self) {
         let parts = &mut *self.parts.borrow_mut();
         parts.server.turn(Duration::from_millis(parts.now_ms));
     }
 
     /// Lets the disk and the ranges catch up, without a turn of the shards.
-    pub(super) fn turn_ranges(&self) {
+    pub(crate) fn turn_ranges(&self) {
         let ranges = &mut self.parts.borrow_mut().ranges;
         ranges.is_disk_stalled = false;
         while ranges.turn() {}
     }
 
     /// Tells the node that several tenants use it, as the metering of a running node does.
-    pub(super) fn contend(&self) {
+    pub(crate) fn contend(&self) {
         self.services.registry.weights().set_contended(true);
         self.pass(TICK_MS);
     }
 
     /// The most allocations and steps of searches in one turn of the shards so far.
-    pub(super) fn most_steps(&self) -> u64 {
+    pub(crate) fn most_steps(&self) -> u64 {
         self.parts.borrow().most_steps
     }
 
     /// Frees the memory that stands for the disk. The node must not run afterwards.
-    pub(super) fn erase_disk(&self) {
+    pub(crate) fn erase_disk(&self) {
         self.parts.borrow().ranges.erase_disk();
     }
 
     /// A connection whose client does not make the node run.
-    pub(super) fn socket(&self, room: usize) -> Socket {
+    pub(crate) fn socket(&self, room: usize) -> Socket {
         let peer = (Ipv4Addr::LOCALHOST, 50_000).into();
         self.parts.borrow().server.connect(0, peer, room)
     }
 
     /// Lets this many milliseconds pass while the process does not run.
-    pub(super) fn stand_still(&self, ms: u64) {
+    pub(crate) fn stand_still(&self, ms: u64) {
         self.parts.borrow_mut().advance(ms);
     }
 
     /// A connection without CONNECT, on which the node can write `room` bytes that the client has not read.
-    pub(super) fn open(&self, version: Version, room: usize) -> Client {
+    pub(crate) fn open(&self, version: Version, room: usize) -> Client {
         self.open_from(Ipv4Addr::LOCALHOST.into(), version, room)
     }
 
     /// The same from this address.
-    pub(super) fn open_from(&self, address: IpAddr, version: Version, room: usize) -> Client {
+    pub(crate) fn open_from(&self, address: IpAddr, version: Version, room: usize) -> Client {
         let peer = (address, 50_000).into();
         let socket = self.parts.borrow().server.connect(0, peer, room);
         self.pass(0);
@@ -240,82 +243,82 @@ impl Node {
     }
 
     /// Sends CONNECT, and does not wait for the answer.
-    pub(super) fn begin(&self, connect: Connect) -> Client {
+    pub(crate) fn begin(&self, connect: Connect) -> Client {
         let mut client = self.open(connect.version, 1 << 20);
         client.send(&Packet::Connect(Box::new(connect)));
         client
     }
 
-    pub(super) fn connect(&self, connect: Connect) -> (Client, Connack) {
+    pub(crate) fn connect(&self, connect: Connect) -> (Client, Connack) {
         let mut client = self.begin(connect);
         let connack = client.read_connack();
         (client, connack)
     }
 
     /// An MQTT 5 client with a transient session and without keep alive.
-    pub(super) fn client(&self, id: &str) -> Client {
+    pub(crate) fn client(&self, id: &str) -> Client {
         let mut connect = Connect::new(Version::V5, id.to_owned());
         connect.keep_alive = 0;
         self.connect(connect).0
     }
 
     /// While the disk is full, persistent sessions refuse messages.
-    pub(super) fn fill_disk(&self, is_full: bool) {
+    pub(crate) fn fill_disk(&self, is_full: bool) {
         self.is_full.store(is_full, Ordering::SeqCst);
     }
 
     /// Replaces the settings of the tenant.
-    pub(super) fn set(&self, settings: Settings) {
+    pub(crate) fn set(&self, settings: Settings) {
         self.tenant.settings.store(Arc::new(settings));
     }
 
     /// While the disk stalls, no write becomes durable.
-    pub(super) fn stall_disk(&self, is_stalled: bool) {
+    pub(crate) fn stall_disk(&self, is_stalled: bool) {
         self.parts.borrow_mut().ranges.is_disk_stalled = is_stalled;
         self.pass(0);
     }
 
     /// The command behind the next `skipped` ones gets no reply, until [`Self::fail_unanswered`].
-    pub(super) fn lose_reply(&self, skipped: u64, is_applied: bool) {
+    pub(crate) fn lose_reply(&self, skipped: u64, is_applied: bool) {
         let ranges = &mut self.parts.borrow_mut().ranges;
         ranges.lose_reply(skipped, is_applied);
     }
 
     /// Ends the command that has got no reply.
-    pub(super) fn fail_unanswered(&self, error: ExecuteError) {
+    pub(crate) fn fail_unanswered(&self, error: ExecuteError) {
         let done = self.parts.borrow_mut().ranges.unanswered.take();
         done.expect("a command has got no reply")(Err(error));
         self.pass(0);
     }
 
     /// Takes away the node's lease.
-    pub(super) fn cut_off(&self) {
+    pub(crate) fn cut_off(&self) {
         self.cluster.is_cut_off.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn stop(&self, within: Duration) {
+    pub(crate) fn stop(&self, within: Duration) {
         self.parts.borrow().server.stop(within);
         self.pass(0);
     }
 
-    pub(super) fn turn_off_fast_paths(&self) {
+    pub(crate) fn turn_off_fast_paths(&self) {
         self.parts.borrow_mut().server.turn_off_fast_paths();
     }
 
-    pub(super) fn has_stopped(&self) -> bool {
+    pub(crate) fn has_stopped(&self) -> bool {
         self.parts.borrow().server.has_stopped()
     }
 
-    pub(super) fn connections(&self) -> usize {
+    pub(crate) fn connections(&self) -> usize {
         self.parts.borrow().server.connections()
     }
 
-    pub(super) fn count(&self, kind: EventKind) -> u64 {
+    pub(crate) fn count(&self, kind: EventKind) -> u64 {
         self.events.count(kind)
     }
 
     /// All bytes that clients have read.
-    pub(super) fn received(&self) -> Vec<u8> {
+    pub(crate) fn received(&self) -> Vec<u8> {
         self.parts.borrow().received.clone()
     }
 }
@@ -419,7 +422,7 @@ impl io::Read for Link {
 }
 
 impl Client {
-    pub(super) fn read_connack(&mut self) -> Connack {
+    pub(crate) fn read_connack(&mut self) -> Connack {
         match self.read() {
             Packet::Connack(connack) => connack,
             other => panic!("{other:?} instead of CONNACK"),
@@ -427,7 +430,7 @@ impl Client {
     }
 
     /// Reads a message without acknowledging it.
-    pub(super) fn read_publish(&mut self) -> bifrust_mqtt_codec::Publish {
+    pub(crate) fn read_publish(&mut self) -> bifrust_mqtt_codec::Publish {
         match self.read() {
             Packet::Publish(publish) => publish,
             other => panic!("{other:?} instead of PUBLISH"),
@@ -436,13 +439,13 @@ impl Client {
 
     /// Checks, without sending anything, that the connection is open and nothing has arrived.
     #[track_caller]
-    pub(super) fn expect_silence(&mut self) {
+    pub(crate) fn expect_silence(&mut self) {
         let read = self.read_arrived();
         assert!(read.is_err(), "{read:?} instead of silence");
     }
 
     /// Breaks the connection, which the node notices at once.
-    pub(super) fn reset(self) {
+    pub(crate) fn reset(self) {
         self.stream.socket.reset();
         self.stream.parts.borrow_mut().settle();
     }

@@ -6,8 +6,8 @@ use bifrust_model::EventKind;
 use bifrust_mqtt::Config;
 use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
 
-use super::node::{Client, Node};
 use crate::client::{ack, willing};
+use crate::node::{Client, Node};
 
 /// A client whose authentication is not answered yet.
 fn waiting(node: &Node) -> Client {

@@ -14,8 +14,8 @@ use bifrust_mqtt_codec::Qos;
 use bifrust_usage::Level;
 use fastrand::Rng;
 
-use super::auth;
-use super::node::Node;
+use crate::node::Node;
+use crate::node::auth;
 use attack::Attack;
 use plan::Plan;
 

@@ -6,8 +6,8 @@ use std::process::Command;
 use bifrust_mqtt::Config;
 use bifrust_mqtt_codec::{Connect, Qos, Version};
 
-use super::node::Node;
 use crate::client::numbered;
+use crate::node::Node;
 
 /// Uses what is random or timed in a shard: assigned identifiers, topic aliases, the choice of a group's member, and
 /// broadcasts. Returns what the clients have read, and when.
