@@ -111,20 +111,20 @@ pub struct Plan {
 
 impl Plan {
     /// A plan for three nodes, with `BIFRUST_NODE_KILLS` rounds if that is set. For [`Loss::Connection`] it moves the
-    /// thread to a new network, or skips the test; `root` is its `CARGO_TARGET_TMPDIR`.
-    pub fn of_cluster(root: &str, killed: usize, loss: Loss, rounds: u64) -> Option<Self> {
+    /// thread to a new network.
+    pub fn of_cluster(killed: usize, loss: Loss, rounds: u64) -> Self {
         const NODES: usize = 3;
         let number = |name, default: u64| {
             std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
         };
         let network = if loss == Loss::Connection {
-            let network = Network::or_skip(root, NODES + 1, "clients of a node that is cut off")?;
+            let network = Network::new(NODES + 1);
             network.enter(NODES);
             Some(Arc::new(network))
         } else {
             None
         };
-        Some(Self {
+        Self {
             nodes: NODES,
             killed,
             rounds: number("BIFRUST_NODE_KILLS", rounds) as u32,
@@ -134,7 +134,7 @@ impl Plan {
             env: Vec::new(),
             has_short_waits: false,
             network,
-        })
+        }
     }
 
     fn builder(&self, home: &Path) -> Builder {

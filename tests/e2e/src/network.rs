@@ -6,12 +6,12 @@ use std::fs::File;
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsFd as _;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::fetch::{program, skip};
+use crate::tools;
 
 /// Gives each network of this process a unique name.
 static COUNT: AtomicU32 = AtomicU32::new(0);
@@ -24,24 +24,18 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates hosts that all reach each other. Returns an error if that is impossible: it needs
-    /// root, iproute2 and nftables.
-    pub fn new(hosts: usize) -> Result<Self, String> {
+    /// Creates hosts that all reach each other. This needs root, iproute2 and nftables.
+    pub fn new(hosts: usize) -> Self {
+        tools::require_root("to create network namespaces");
+        // Checked first, because dropping the network needs `ip` too.
+        tools::require_programs(&["ip", "nft"]);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let network = Self {
             name: format!("bifrust-{}-{number}", std::process::id()),
             hosts,
         };
-        network.build()?;
-        Ok(network)
-    }
-
-    /// Like [`new`](Self::new), but installs missing programs. `None` skips the test and reports
-    /// that `what` is left out. `root` is the `CARGO_TARGET_TMPDIR` of the test.
-    pub fn or_skip(root: &str, hosts: usize, what: &str) -> Option<Self> {
-        let tools = program(root, "ip", "iproute2").and_then(|()| program(root, "nft", "nftables"));
-        let network = tools.and_then(|()| Self::new(hosts));
-        network.map_err(|why| skip(what, &why)).ok()
+        network.build().expect("this test needs network namespaces");
+        network
     }
 
     fn build(&self) -> Result<(), String> {
@@ -149,8 +143,9 @@ impl Network {
              type filter hook forward priority 0; policy accept;\n{rules}\n}}\n}}\n"
         );
         let switch = self.switch();
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", &switch, "nft", "-f", "-"]);
+        let mut command = tools::command("ip");
+        command.args(["netns", "exec", &switch]);
+        command.arg(tools::program("nft")).args(["-f", "-"]);
         command.stdin(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().map_err(|error| format!("ip: {error}"))?;
         let mut input = child.stdin.take().ok_or("no way to tell nft")?;
@@ -190,7 +185,7 @@ fn cut(from: usize, to: usize) -> String {
 }
 
 fn ip(arguments: &[&str]) -> Result<(), String> {
-    let output = Command::new("ip").args(arguments).output();
+    let output = tools::command("ip").args(arguments).output();
     done(output, &format!("ip {}", arguments.join(" ")))
 }
 

@@ -62,6 +62,12 @@ pub fn blocks(text: &str, kind: &str) -> Vec<String> {
 /// Runs a script in `folder` with these variables, and with the program under test as `bifrust`. It ends at the first
 /// command that fails, or after three minutes.
 pub fn run_script(script: &str, folder: &Path, variables: &[(&str, &str)]) -> Output {
+    // In a loop or a pipe, a missing program would show only as a timeout or as wrong output.
+    for program in ["curl", "mosquitto_pub", "mosquitto_sub", "openssl", "psql"] {
+        if script.contains(&format!("{program} ")) {
+            crate::tools::program(program);
+        }
+    }
     // The program in BIFRUST_BIN may have another name.
     let named = TempDir::new().expect("a folder");
     symlink(bifrust(), named.path().join("bifrust")).expect("a link");

@@ -15,28 +15,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::broker::run_command;
-use bifrust_e2e::fetch;
 use serde_json::Value;
-
-/// The folder for downloaded programs and for the files of containers.
-const CACHE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/deploy");
 
 /// A path below the root of the repository.
 fn in_repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../..")
         .join(path)
-}
-
-/// `helm` or `docker-compose`; `None` skips the test.
-fn tool(name: &str) -> Option<PathBuf> {
-    let folder = fetch::conda(CACHE, &["kubernetes-helm", "docker-compose"]);
-    Some(
-        folder
-            .map_err(|why| fetch::skip(name, &why))
-            .ok()?
-            .join(name),
-    )
 }
 
 /// The output of a command that must succeed.

@@ -1,7 +1,6 @@
 //! The ways out of a disaster: a backup in a new cluster, the backup of a stopped node, and a lost majority.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
@@ -10,7 +9,7 @@ use bifrust_e2e::nodes::{
     KEY, address_of, config, free_address, status, wait_for, wait_for_voters,
 };
 use bifrust_e2e::page::Page;
-use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version};
+use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version, tools};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -26,7 +25,7 @@ fn released() -> TempDir {
             "{}/fixtures/{name}-a8edb4e.tar.xz",
             env!("CARGO_MANIFEST_DIR")
         );
-        let mut tar = Command::new("tar");
+        let mut tar = tools::command("tar");
         tar.arg(format!("--strip-components={strip}"));
         tar.args(["-xJf", &archive, "-C"]).arg(folder.path());
         assert!(tar.status().expect("tar").success());

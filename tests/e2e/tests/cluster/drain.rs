@@ -1,7 +1,6 @@
 //! `bifrust cluster drain` and `resume`: a node moves its clients to the others before it is stopped. Drains, leaves
 //! and evictions keep the majority of each range.
 
-use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -9,7 +8,7 @@ use bifrust_e2e::api::Api;
 use bifrust_e2e::broker::{Output, run_cli, run_command};
 use bifrust_e2e::nodes::{in_state, status, wait_for, wait_for_voters};
 use bifrust_e2e::wire::Properties;
-use bifrust_e2e::{Broker, Client, Connect, Packet, Property, Publish, Received, Version};
+use bifrust_e2e::{Broker, Client, Connect, Packet, Property, Publish, Received, Version, tools};
 use serde_json::{Value, json};
 
 const WITHIN: Duration = Duration::from_secs(30);
@@ -136,7 +135,7 @@ fn steer(broker: &Broker, node: usize, words: &str) -> Output {
 
 /// The body of the first node's answer on a legacy route. These refuse the requests of [`Api`] as those of a proxy.
 fn post_without_key(broker: &Broker, path: &str) -> String {
-    let mut curl = Command::new("curl");
+    let mut curl = tools::command("curl");
     curl.args(["--silent", "--noproxy", "*", "--max-time", "60", "-XPOST"]);
     let output = run_command(curl.arg(format!("http://{}{path}", broker.api())), "");
     assert_eq!(output.code, 0, "{output:?}");

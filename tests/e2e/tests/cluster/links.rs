@@ -14,10 +14,6 @@ use crate::fitness::{fault_lasts, limit, node, nodes};
 
 const SERVER_BUSY: u8 = 0x89;
 
-fn plan() -> Option<Plan> {
-    Plan::of_cluster(env!("CARGO_TARGET_TMPDIR"), 1, Loss::Connection, 1)
-}
-
 fn health(node: &Broker) -> String {
     let told = node.run_cli(&["health", "--api", &node.api().to_string()]);
     told.stdout + &told.stderr
@@ -25,9 +21,7 @@ fn health(node: &Broker) -> String {
 
 /// `fault` gets the node with the highest id, which has to give way if only one of its links is broken, and the others.
 fn sicken(fault: fn(&Network, usize, [usize; 2])) {
-    let Some(plan) = plan() else {
-        return;
-    };
+    let plan = Plan::of_cluster(1, Loss::Connection, 1);
     let network = plan.network.clone().expect("a network");
     let mut sickened = None;
     let report = run_with(&plan, |broker, clients| {

@@ -11,8 +11,8 @@ use bifrust_e2e::chaos::nonstop::{Report, run};
 use bifrust_e2e::chaos::{Loss, Plan};
 
 /// Runs the faults. This percentage of the waits for publishes and for subscribes may take these numbers of seconds.
-fn fail(killed: usize, loss: Loss, percent: usize, seconds: [u64; 2]) -> Option<Report> {
-    let mut plan = Plan::of_cluster(env!("CARGO_TARGET_TMPDIR"), killed, loss, 1)?;
+fn fail(killed: usize, loss: Loss, percent: usize, seconds: [u64; 2]) -> Report {
+    let mut plan = Plan::of_cluster(killed, loss, 1);
     if loss == Loss::Drained {
         plan.env
             .push(("BIFRUST__LISTEN__ADVERTISE".into(), "127.0.0.1".into()));
@@ -27,7 +27,7 @@ fn fail(killed: usize, loss: Loss, percent: usize, seconds: [u64; 2]) -> Option<
         assert!(report.publishes.percentile(percent) <= Duration::from_secs(seconds[0]));
         assert!(report.subscribes.percentile(percent) <= Duration::from_secs(seconds[1]));
     }
-    Some(report)
+    report
 }
 
 fn is_timed() -> bool {
@@ -68,7 +68,7 @@ fn the_majority_returns_after_a_three_way_partition() {
 /// With `BIFRUST_FIRST_BIN`, the first three restarts are an upgrade from a program that may not redirect clients.
 #[test]
 fn a_rolling_restart_redirects_clients() {
-    let report = fail(1, Loss::Drained, 100, [3, 3]).expect("it needs no network");
+    let report = fail(1, Loss::Drained, 100, [3, 3]);
     assert!(report.redirected > 0);
     if is_timed() {
         assert!(report.deliveries.percentile(100) <= Duration::from_secs(3));

@@ -82,10 +82,7 @@ fn a_node_that_is_cut_off_closes_its_clients() {
 }
 
 fn close_clients() {
-    let root = env!("CARGO_TARGET_TMPDIR");
-    let Some(network) = Network::or_skip(root, 3, "a node that is cut off") else {
-        return;
-    };
+    let network = Network::new(3);
     let nodes = start(&network, 3);
     wait_formed(&nodes.iter().collect::<Vec<_>>());
     network.split(&[&[0], &[1, 2]]);
@@ -110,11 +107,7 @@ fn close_clients() {
 
 fn outlive_faults() {
     let hosts = 6;
-    let root = env!("CARGO_TARGET_TMPDIR");
-    let what = "a cluster on a network that fails";
-    let Some(network) = Network::or_skip(root, hosts, what) else {
-        return;
-    };
+    let network = Network::new(hosts);
     let times = times();
     let mut nodes = start(&network, hosts);
     wait_formed(&nodes.iter().collect::<Vec<_>>());

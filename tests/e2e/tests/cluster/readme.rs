@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bifrust_e2e::broker::{bifrust, run_command};
 use bifrust_e2e::page::{Page, blocks};
-use bifrust_e2e::{Broker, Carrier, fetch};
+use bifrust_e2e::{Broker, Carrier, tools};
 use bifrust_pauses::unless_paused;
 use tempfile::TempDir;
 
@@ -38,10 +38,7 @@ fn its_first_two_commands_start_and_test_it() {
 
 #[test]
 fn its_tour_works() {
-    if let Err(why) = fetch::program(env!("CARGO_TARGET_TMPDIR"), "curl", "curl") {
-        fetch::skip("README's tour", &why);
-        return;
-    }
+    tools::require_programs(&["curl"]);
     Carrier::none_is_asked_for(); // the commands use TCP
     let broker = Broker::start();
     let home = TempDir::new().expect("a folder");
@@ -104,13 +101,6 @@ fn a_node_and_a_cluster_start_from_the_backups_of_another_node() {
 
 #[test]
 fn a_certificate_lets_its_device_in_until_it_is_revoked() {
-    if let Err(why) = fetch::program(env!("CARGO_TARGET_TMPDIR"), "openssl", "openssl") {
-        fetch::skip(
-            "certificates of clients in docs/operating/transports.md",
-            &why,
-        );
-        return;
-    }
     let output = Page::read("docs/operating/transports.md").run("127.0.3.");
     assert_eq!(
         output.stdout, "added acme/pump-7\nbifrust.toml: ok\non\n",

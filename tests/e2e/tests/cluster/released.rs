@@ -5,13 +5,12 @@
 mod a8edb4e;
 
 use std::fs;
-use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bifrust_e2e::broker::{Builder, Output, START_WITHIN};
 use bifrust_e2e::nodes::{config, free_address, restart_all, status, wait_for, wait_formed};
-use bifrust_e2e::{Broker, Client, Connect, Publish, Version};
+use bifrust_e2e::{Broker, Client, Connect, Publish, Version, tools};
 use bifrust_fault::WallClock;
 use tempfile::TempDir;
 
@@ -39,7 +38,7 @@ fn folder() -> TempDir {
 
 fn unpacked(name: &str, strip: usize) -> TempDir {
     let folder = TempDir::with_prefix("bifrust-released-").expect("a folder");
-    let unpacked = Command::new("tar")
+    let unpacked = tools::command("tar")
         .arg(format!("--strip-components={strip}"))
         .arg("-xJf")
         .arg(format!("{FIXTURES}/{name}"))

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_e2e::broker::{Output, START_WITHIN, bifrust, run_command};
 use bifrust_e2e::wire::{Filter, Properties, Property};
-use bifrust_e2e::{Broker, Client, Connect, Publish, Version, nodes};
+use bifrust_e2e::{Broker, Client, Connect, Publish, Version, nodes, tools};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -355,29 +355,24 @@ fn a_restore_that_is_not_possible_names_the_reason() {
         "nothing was stored"
     );
 
-    if rustix::process::getuid().is_root() {
-        let place = TempDir::new().expect("a folder");
-        let copies = [bifrust(), &file].map(|path| {
-            let copy = place.path().join(path.file_name().expect("a file"));
-            fs::copy(path, &copy).expect("it is copied");
-            copy
-        });
-        for path in copies.iter().map(PathBuf::as_path).chain([place.path()]) {
-            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("our own");
-        }
-        let mut other_user = Command::new("setpriv");
-        other_user.args(["--reuid", "65534", "--regid", "65534", "--clear-groups"]);
-        other_user
-            .arg(&copies[0])
-            .args(["restore", "--tenant", "acme"]);
-        other_user
-            .args(["--api", &broker.api().to_string(), "--from"])
-            .arg(&copies[1]);
-        refused(
-            &run_command(&mut other_user, ""),
-            "only the user that the node runs as",
-        );
+    let place = TempDir::new().expect("a folder");
+    let copies = [bifrust(), &file].map(|path| {
+        let copy = place.path().join(path.file_name().expect("a file"));
+        fs::copy(path, &copy).expect("it is copied");
+        copy
+    });
+    for path in copies.iter().map(PathBuf::as_path).chain([place.path()]) {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("our own");
     }
+    let mut other_user = tools::as_other_user(&copies[0]);
+    other_user.args(["restore", "--tenant", "acme"]);
+    other_user
+        .args(["--api", &broker.api().to_string(), "--from"])
+        .arg(&copies[1]);
+    refused(
+        &run_command(&mut other_user, ""),
+        "only the user that the node runs as",
+    );
     restored(&broker, &file, &["1 retained messages"]);
     assert!(broker.terminate().success());
     refused(&restore(&broker, &file, "acme"), "no node answers at");

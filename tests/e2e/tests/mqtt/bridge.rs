@@ -2,14 +2,14 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::broker::{START_WITHIN, run_cli};
 use bifrust_e2e::carrier::Carrier;
 use bifrust_e2e::wire::{self, string_field};
-use bifrust_e2e::{Broker, Client, Connect, Packet, Publish, Version, Will, fetch, peer};
+use bifrust_e2e::{Broker, Client, Connect, Packet, Publish, Version, Will, tools};
 use tempfile::TempDir;
 
 const SUB_ACKED: &str = "bifrust_events_total{type=\"SUB_ACKED\"}";
@@ -37,7 +37,7 @@ impl Mosquitto {
         );
         fs::write(&config, text).expect("written");
         let log = fs::File::create(folder.path().join("log")).expect("created");
-        let child = Command::new(peer::PROGRAM)
+        let child = tools::command("mosquitto")
             .arg("-v")
             .arg("-c")
             .arg(config)
@@ -81,18 +81,6 @@ impl Drop for Mosquitto {
     }
 }
 
-/// Whether there is a mosquitto to test with.
-fn has_mosquitto() -> bool {
-    Carrier::none_is_asked_for();
-    match fetch::program(env!("CARGO_TARGET_TMPDIR"), "mosquitto", "mosquitto") {
-        Ok(()) => true,
-        Err(why) => {
-            fetch::skip("mosquitto's bridge", &why);
-            false
-        }
-    }
-}
-
 /// Sends a message from `from` to `to`. `from` subscribes to the topic as well; each side must
 /// receive the message once.
 fn pass(from: &mut Client, to: &mut Client, publish: &Publish) {
@@ -107,9 +95,7 @@ fn pass(from: &mut Client, to: &mut Client, publish: &Publish) {
 }
 
 fn carries_messages_both_ways(option: &str) {
-    if !has_mosquitto() {
-        return;
-    }
+    Carrier::none_is_asked_for();
     let broker = Broker::start();
     let mosquitto = Mosquitto::start(&broker, option);
     broker.wait_metric(SUB_ACKED, 2.0); // to both/# and down/#

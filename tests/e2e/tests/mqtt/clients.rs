@@ -73,9 +73,7 @@ fn every_case(kind: Kind) {
         if cells.peek().is_none() {
             continue;
         }
-        let Some(program) = kind.start(version) else {
-            return;
-        };
+        let program = kind.start();
         for cell in cells {
             for (index, case) in CASES.iter().enumerate() {
                 if (case.lacks)(cell).is_some() {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bifrust_e2e::api::{Answer, operations};
 use bifrust_e2e::authority::Authority;
 use bifrust_e2e::broker::{Output, bifrust, run_cli, run_command};
-use bifrust_e2e::{Api, Broker};
+use bifrust_e2e::{Api, Broker, tools};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -126,28 +126,19 @@ fn only_the_socket_needs_no_key_and_in_development_also_loopback() {
 
 #[test]
 fn another_user_of_the_machine_needs_a_key() {
-    if !rustix::process::getuid().is_root() {
-        return; // Only root can become another user.
-    }
     let broker = Broker::builder().nodes(1).start();
     let place = TempDir::new().expect("a folder");
     let copy = place.path().join("bifrust");
     fs::copy(bifrust(), &copy).expect("the program is copied");
     fs::set_permissions(place.path(), fs::Permissions::from_mode(0o755)).expect("our own");
-    let as_nobody = |program: &std::path::Path| {
-        let mut command = Command::new("setpriv");
-        command.args(["--reuid", "65534", "--regid", "65534", "--clear-groups"]);
-        command.arg(program);
-        command
-    };
     let address = broker.api().to_string();
-    let mut status = as_nobody(&copy);
+    let mut status = tools::as_other_user(&copy);
     status.args(["status", "--api", &address]);
     refused(&run_command(&mut status, ""), "needs an API key");
     let key = Api::of(&broker).create_key("viewer", None);
     assert_eq!(run_command(status.env("BIFRUST_API_KEY", key), "").code, 0);
 
-    let mut curl = as_nobody("curl".as_ref());
+    let mut curl = tools::as_other_user("curl".as_ref());
     curl.args([
         "-s",
         "--noproxy",
@@ -344,7 +335,7 @@ fn changes_and_denials_are_in_the_audit_log() {
 /// Sends a request over TCP with curl, which gets these options. Returns the status and the body.
 fn curl(broker: &Broker, request: &str, options: &[&str]) -> (u16, String) {
     let (method, path) = request.split_once(' ').expect("a method and a path");
-    let mut curl = Command::new("curl");
+    let mut curl = tools::command("curl");
     curl.args(["-s", "--noproxy", "*", "-w", "%{http_code}", "-X", method]);
     let output = curl
         .args(options)

@@ -2,23 +2,14 @@
 //!
 //! `BIFRUST_API_EXAMPLES=N` sends N random requests per operation, with a new seed in each run.
 
-use std::path::Path;
 use std::process::Command;
 
 use bifrust_e2e::broker::run_command;
-use bifrust_e2e::{Api, Broker, Connect, Version, fetch};
+use bifrust_e2e::{Api, Broker, Connect, Version, tools};
 
 #[test]
 fn no_generated_request_causes_a_server_error_or_an_undocumented_answer() {
-    let requirements =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/schemathesis/requirements.txt");
-    let python = match fetch::python(
-        concat!(env!("CARGO_TARGET_TMPDIR"), "/schemathesis"),
-        &requirements,
-    ) {
-        Ok(python) => python,
-        Err(why) => return fetch::skip("schemathesis", &why),
-    };
+    let python = tools::python("schemathesis");
     let config = "[api]\nrequests_per_second = 1000000";
     let mut broker = Broker::builder().nodes(1).config(config).start();
     let api = Api::of(&broker);

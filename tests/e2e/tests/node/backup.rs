@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::broker::{Builder, Output, START_WITHIN, bifrust, run_cli, run_command};
-use bifrust_e2e::{Broker, Client, Connect, Publish, Version, Will};
+use bifrust_e2e::{Broker, Client, Connect, Publish, Version, Will, tools};
 use bifrust_fault::{Failure, LossyDisk};
 use tempfile::TempDir;
 
@@ -452,21 +452,18 @@ fn backups_are_readable_by_their_owner_only() {
     assert_eq!(mode & 0o077, 0, "{mode:o}");
     let request = broker.ask_api("GET", "/backup/0123/1");
     assert!(request.contains("this backup has ended"), "{request}");
-    if rustix::process::getuid().is_root() {
-        let place = TempDir::new().expect("a folder");
-        let copy = place.path().join("bifrust");
-        fs::copy(bifrust(), &copy).expect("the program is copied");
-        for path in [place.path(), &copy] {
-            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("our own");
-        }
-        for what in [&["backup", "--to", "-"][..], &["cluster", "leave"]] {
-            let mut other_user = Command::new("setpriv");
-            other_user.args(["--reuid", "65534", "--regid", "65534", "--clear-groups"]);
-            other_user.arg(&copy).args(what);
-            let output = run_command(other_user.args(["--api", &broker.api().to_string()]), "");
-            refused(&output, "only the user that the node runs as");
-            assert!(output.stdout.is_empty());
-        }
+    let place = TempDir::new().expect("a folder");
+    let copy = place.path().join("bifrust");
+    fs::copy(bifrust(), &copy).expect("the program is copied");
+    for path in [place.path(), &copy] {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("our own");
+    }
+    for what in [&["backup", "--to", "-"][..], &["cluster", "leave"]] {
+        let mut other_user = tools::as_other_user(&copy);
+        other_user.args(what);
+        let output = run_command(other_user.args(["--api", &broker.api().to_string()]), "");
+        refused(&output, "only the user that the node runs as");
+        assert!(output.stdout.is_empty());
     }
     assert!(broker.terminate().success());
     refused(&backup(&broker, &file, &[]), "no node answers at");

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use bifrust_e2e::broker::{Builder, bifrust, run_command};
-use bifrust_e2e::{Broker, Connect, Publish, Version};
+use bifrust_e2e::{Broker, Connect, Publish, Version, tools};
 use bifrust_fault::{Failure, LossyDisk};
 use tempfile::TempDir;
 
@@ -127,12 +127,11 @@ fn read_only_folder() {
     set_tree(folder.path(), 0o555, 0o444);
     // Permissions do not apply to root, so it becomes the user `nobody` first.
     let is_root = rustix::process::getuid().is_root();
-    let mut command = Command::new(if is_root { Path::new("setpriv") } else { &copy });
-    if is_root {
-        command
-            .args(["--reuid", "65534", "--regid", "65534", "--clear-groups"])
-            .arg(&copy);
-    }
+    let mut command = if is_root {
+        tools::as_other_user(&copy)
+    } else {
+        Command::new(&copy)
+    };
     command.args([
         "start",
         "--dev",

@@ -12,7 +12,7 @@ use bifrust_e2e::authority::Authority;
 use bifrust_e2e::broker::{run_cli, run_command};
 use bifrust_e2e::client::PATIENCE;
 use bifrust_e2e::secure::Secure;
-use bifrust_e2e::{Api, Broker, Client, Connect, Filter, Publish, Version, fetch};
+use bifrust_e2e::{Api, Broker, Client, Connect, Filter, Publish, Version, tools};
 use tempfile::TempDir;
 
 fn with_tls(cert: &Path, key: &Path) -> Broker {
@@ -31,10 +31,12 @@ fn wait_logged(broker: &Broker, texts: &[&str]) {
 
 #[test]
 fn bearssl_with_a_small_buffer_gets_many_retained_messages() {
-    if !Path::new("/usr/include/bearssl.h").exists() && !Path::new("/usr/include/bearssl").exists()
-    {
-        return fetch::skip("BearSSL", "install libbearssl-dev");
-    }
+    let headers = ["/usr/include/bearssl.h", "/usr/include/bearssl"];
+    tools::require(
+        "libbearssl-dev",
+        headers.iter().any(|path| Path::new(path).exists()),
+    );
+    tools::require_programs(&["cc", "openssl"]);
     let folder = TempDir::new().unwrap();
     let run = |program: &str, arguments: &str| {
         let mut command = Command::new(program);

@@ -3,31 +3,29 @@
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
 use std::fs;
-use std::process::Command;
 
-use bifrust_e2e::broker::{bifrust, run_cli};
+use bifrust_e2e::broker::{bifrust, run_cli, run_command};
 use bifrust_e2e::counterpart::Counterpart;
 use bifrust_e2e::nodes::{KEY, free_address};
-use bifrust_e2e::{Broker, Connect, fetch};
+use bifrust_e2e::{Broker, Connect, tools};
 use tempfile::TempDir;
 
 #[test]
 fn a_node_waits_for_a_name_server_that_is_late() {
     let isolated = || {
-        let mut unshare = Command::new("unshare");
+        let mut unshare = tools::command("unshare");
         unshare.args(["--map-root-user", "--mount", "--net"]);
         unshare
     };
-    if !isolated()
-        .args(["ip", "link", "set", "lo", "up"])
-        .status()
-        .is_ok_and(|it| it.success())
-    {
-        return fetch::skip(
-            "late name server",
-            "it needs unshare, ip, and the right to make namespaces",
-        );
-    }
+    let mut probe = isolated();
+    probe
+        .arg(tools::program("ip"))
+        .args(["link", "set", "lo", "up"]);
+    let output = run_command(&mut probe, "");
+    assert_eq!(
+        output.code, 0,
+        "this test needs root, or the right to create user namespaces: {output:?}"
+    );
     let folder = TempDir::new().unwrap();
     let config = format!(
         "[cluster]\nkey = {KEY:?}\nbind = \"127.0.0.1:8092\"\nadvertise = \"late.test:8092\"\nexpect = 1"

@@ -12,10 +12,9 @@ use std::process::Command;
 
 use bifrust_e2e::authority::Authority;
 use bifrust_e2e::broker::{Output, bifrust, run_command};
-use bifrust_e2e::fetch;
+use bifrust_e2e::tools;
 use tempfile::TempDir;
 
-const TARGET: &str = env!("CARGO_TARGET_TMPDIR");
 const MORE_RIGHTS: &str = "MORE RIGHTS THAN WITH MOSQUITTO";
 
 /// A folder with Mosquitto's files. The import writes into its subfolder `new`.
@@ -26,12 +25,7 @@ struct Site {
 }
 
 impl Site {
-    /// `None` skips the test.
-    fn new(conf: &str) -> Option<Self> {
-        let installed = fetch::program(TARGET, "mosquitto", "mosquitto");
-        installed
-            .map_err(|why| fetch::skip("import from Mosquitto", &why))
-            .ok()?;
+    fn new(conf: &str) -> Self {
         let site = Self {
             folder: TempDir::with_prefix("bifrust-import-").expect("a folder"),
             authority: Authority::new("devices"),
@@ -41,7 +35,7 @@ impl Site {
         Authority::of_servers()
             .of_localhost()
             .write(site.folder.path(), "server");
-        Some(site)
+        site
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -64,7 +58,7 @@ impl Site {
     fn add_users(&self, file: &str, names: &[&str]) {
         let mut text = fs::read_to_string(self.path(file)).unwrap_or_default();
         for (name, hash) in names.iter().zip(["sha512-pbkdf2", "sha512"].iter().cycle()) {
-            let mut command = Command::new("mosquitto_passwd");
+            let mut command = tools::command("mosquitto_passwd");
             command.args(["-H", hash, "-c", "-b"]).arg(self.path("one"));
             let output = run_command(command.args([name, &format!("pw-{name}")[..]]), "");
             assert_eq!(output.code, 0, "{output:?}");

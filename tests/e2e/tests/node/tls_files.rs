@@ -8,7 +8,7 @@ use std::process::Command;
 use bifrust_e2e::authority::{Authority, Issued, Subject};
 use bifrust_e2e::broker::{Output, run_cli, run_command};
 use bifrust_e2e::secure::{Options, Secure};
-use bifrust_e2e::{Broker, Carrier, Client, Connect, Version, fetch};
+use bifrust_e2e::{Broker, Carrier, Client, Connect, Version, tools};
 use tempfile::TempDir;
 
 /// Starts a broker with a TLS listener that has this certificate and key, and the options in
@@ -83,6 +83,7 @@ fn expired_revocation_lists_are_counted_until_they_are_replaced() {
 
 /// Runs a script with `openssl` in the folder, and returns what it prints.
 fn openssl(folder: &TempDir, script: &str) -> String {
+    tools::require_programs(&["openssl"]);
     let mut bash = Command::new("bash");
     bash.args(["-euc", script]).current_dir(folder.path());
     let output = run_command(&mut bash, "");
@@ -96,18 +97,8 @@ fn publish(broker: &Broker, more: &[&str]) -> Output {
     run_cli(&[&command[..], more].concat(), "")
 }
 
-fn has_openssl() -> bool {
-    let found = fetch::program(env!("CARGO_TARGET_TMPDIR"), "openssl", "openssl");
-    found
-        .map_err(|why| fetch::skip("certificates of version 1", &why))
-        .is_ok()
-}
-
 #[test]
 fn a_broker_shows_a_certificate_of_version_1() {
-    if !has_openssl() {
-        return;
-    }
     let folder = TempDir::with_prefix("bifrust-files-").expect("a folder");
     // The usual commands of guides, which request no extensions.
     let script = "new='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
@@ -143,9 +134,6 @@ fn a_broker_shows_a_certificate_of_version_1() {
 
 #[test]
 fn an_authority_of_version_1_counts_in_cafile() {
-    if !has_openssl() {
-        return;
-    }
     let folder = TempDir::with_prefix("bifrust-files-").expect("a folder");
     // The broker sends its authority too.
     let script = "new='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'

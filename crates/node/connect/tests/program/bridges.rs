@@ -53,9 +53,7 @@ fn passes_once_each_way(here: SocketAddr, there: SocketAddr, more: &str) {
 fn no_message_circles_with_mosquitto_at_either_end() {
     for more in ["", "version = \"3.1.1\""] {
         for is_source in [false, true] {
-            let (broker, Some(mosquitto)) = (source(), Mosquitto::start()) else {
-                return;
-            };
+            let (broker, mosquitto) = (source(), Mosquitto::start());
             if is_source {
                 passes_once_each_way(mosquitto.address, broker.tcp(), more);
             } else {
@@ -149,9 +147,7 @@ fn retained_topics_tell_the_state_of_the_link() {
 #[test]
 fn a_message_for_which_mosquitto_closes_the_connection_becomes_a_dead_letter() {
     for more in ["", "version = \"3.1.1\""] {
-        let (edge, Some(mosquitto)) = (source(), Mosquitto::start()) else {
-            return;
-        };
+        let (edge, mosquitto) = (source(), Mosquitto::start());
         let (mut undertaker, mut reader) = (
             dead_letters(&edge),
             subscriber(mosquitto.address, "reader", "t/#"),

@@ -9,7 +9,7 @@ use crate::{dead_letters, hostile_messages, manage, source, user_property};
 #[test]
 fn records_arrive_unchanged_over_tls_and_sasl_and_one_that_is_too_large_becomes_a_dead_letter() {
     let (broker, secure) = (source(), localhost::reserve());
-    let Some(kafka) = Kafka::start(|folder, plain, controller| {
+    let kafka = Kafka::start(|folder, plain, controller| {
         write_certificates(folder);
         format!(
             "listeners=PLAINTEXT://{plain},CONTROLLER://{controller},SASL_SSL://{secure}\n\
@@ -21,9 +21,7 @@ fn records_arrive_unchanged_over_tls_and_sasl_and_one_that_is_too_large_becomes_
             secure.port(),
             folder.join("server.both").display()
         )
-    }) else {
-        return;
-    };
+    });
     manage(
         &broker,
         "client create connect-log --subscribe t/# --origin",

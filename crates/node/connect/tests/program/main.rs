@@ -14,9 +14,6 @@ use std::time::{Duration, Instant};
 
 use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version};
 
-/// Where downloads are kept.
-const CACHE: &str = env!("CARGO_TARGET_TMPDIR");
-
 /// Maximum time for what must happen. Servers start slowly beside other tests.
 const PATIENCE: Duration = Duration::from_secs(240);
 

@@ -8,11 +8,11 @@ use std::process::Command;
 use bifrust_e2e::broker::{Output, run_cli, run_command};
 use bifrust_e2e::page::Page;
 use bifrust_e2e::web::{Reply, WebServer};
-use bifrust_e2e::{Api, Broker, Client, Connect, Publish, fetch, localhost};
+use bifrust_e2e::{Api, Broker, Client, Connect, Publish, localhost, tools};
 
 use crate::connector::{Connector, PROGRAM};
 use crate::servers::{Process, write_certificates};
-use crate::{CACHE, http, manage, source, until};
+use crate::{http, manage, source, until};
 
 fn in_repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -78,15 +78,12 @@ fn metrics_show_the_backlog_and_the_loss_of_a_session() {
             "{file}"
         );
     }
-    if let Err(why) = fetch::program(CACHE, "promtool", "prometheus") {
-        return fetch::skip("Prometheus", &why);
-    }
     let checked = run_command(
-        Command::new("promtool").args(["check", "metrics"]),
+        tools::command("promtool").args(["check", "metrics"]),
         metrics.split_once("\r\n\r\n").unwrap().1,
     );
     let tested = run_command(
-        Command::new("promtool")
+        tools::command("promtool")
             .args(["test", "rules"])
             .arg(in_repository("deploy/connect/alerts.test.yaml")),
         "",

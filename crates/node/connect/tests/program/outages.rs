@@ -52,15 +52,16 @@ fn urls(gates: &[Gate]) -> String {
 }
 
 impl System {
-    fn start() -> Option<Self> {
+    fn start() -> Self {
         let mut to_kafka = None;
         let kafka = Kafka::start(|_, address, _| {
             format!(
                 "advertised.listeners=PLAINTEXT://{}",
                 to_kafka.insert(Gate::to(address)).address
             )
-        })?;
-        let (to_kafka, postgres) = (to_kafka?, Postgres::start()?);
+        });
+        let to_kafka = to_kafka.expect("Kafka has asked for its config");
+        let postgres = Postgres::start();
         let (edge, cloud) = (source(), Broker::builder().nodes(3).start());
         nodes::wait_for_voters(&cloud);
         manage(&cloud, "tenant create dev --setting MessageOrigin=true");
@@ -88,7 +89,7 @@ impl System {
             to_postgres.address,
             to_kafka.address
         );
-        Some(Self {
+        Self {
             edge_address: Arc::new(Mutex::new(edge.tcp())),
             bridge: Connector::start(&bridge, "1"),
             archiver: Connector::start(&archiver, "1"),
@@ -101,7 +102,7 @@ impl System {
             archiver_to_cloud,
             to_postgres,
             to_kafka,
-        })
+        }
     }
 
     /// Causes the fault with this number, and ends it after this time.
@@ -255,9 +256,7 @@ fn check(
 fn nothing_acknowledged_at_the_edge_is_missing_or_out_of_order_and_no_row_is_there_twice() {
     let seconds =
         std::env::var("BIFRUST_OUTAGE_SECONDS").map_or(0, |it| it.parse().expect("a number"));
-    let Some(mut system) = System::start() else {
-        return;
-    };
+    let mut system = System::start();
     system.bridge.wait_ready();
     system.archiver.wait_ready();
     let (began, is_over) = (Instant::now(), Arc::new(AtomicBool::new(false)));

@@ -10,9 +10,7 @@ use crate::{dead_letters, hostile_messages, source, user_property};
 
 #[test]
 fn rows_are_unchanged_and_unique_and_only_a_wrong_row_becomes_a_dead_letter() {
-    let (broker, Some(postgres)) = (source(), Postgres::start()) else {
-        return;
-    };
+    let (broker, postgres) = (source(), Postgres::start());
     postgres.execute("CREATE USER connect PASSWORD 's3cret' SUPERUSER");
     let route = format!(
         "[routes.db]\ntopics = [\"t/#\"]\n[routes.db.postgres]\ntable = \"public.messages\"\ncreate_table = true\n\
@@ -89,9 +87,7 @@ fn rows_are_unchanged_and_unique_and_only_a_wrong_row_becomes_a_dead_letter() {
 
 #[test]
 fn a_publisher_can_neither_suppress_a_row_nor_block_the_route_with_a_value_that_no_index_takes() {
-    let (broker, Some(postgres)) = (source(), Postgres::start()) else {
-        return;
-    };
+    let (broker, postgres) = (source(), Postgres::start());
     let config = format!(
         "bridge_users = \"bridge\"\n[routes.db]\ntopics = \"t/#\"\n\
          postgres = {{ url = \"postgresql://postgres@{}\", table = \"messages\", create_table = true }}\n",
@@ -121,9 +117,7 @@ fn a_publisher_can_neither_suppress_a_row_nor_block_the_route_with_a_value_that_
 
 #[test]
 fn the_commands_of_the_readme_lead_to_rows() {
-    let (broker, Some(postgres)) = (Broker::builder().nodes(1).start(), Postgres::start()) else {
-        return;
-    };
+    let (broker, postgres) = (Broker::builder().nodes(1).start(), Postgres::start());
     let (work, port) = (
         tempfile::tempdir().unwrap(),
         postgres.address.port().to_string(),

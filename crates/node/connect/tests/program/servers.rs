@@ -10,12 +10,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bifrust_e2e::authority::Authority;
 use bifrust_e2e::broker::{Output, run_command};
-use bifrust_e2e::{fetch, localhost, peer};
+use bifrust_e2e::{localhost, tools};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::{CACHE, until};
+use crate::until;
 
 /// A program with a folder of its own. Dropping it kills the program; a failed test prints its log.
 pub(crate) struct Process {
@@ -115,17 +115,14 @@ impl Drop for Process {
     }
 }
 
-fn script(name: &str) -> Command {
-    Command::new(
-        Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("tests/servers")
-            .join(name),
-    )
+fn server_file(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/servers")
+        .join(name)
 }
 
-/// Whether a test can run; reports it as skipped if not.
-fn is_there(what: &str, found: Result<(), String>) -> bool {
-    found.map_err(|why| fetch::skip(what, &why)).is_ok()
+fn script(name: &str) -> Command {
+    Command::new(server_file(name))
 }
 
 /// Writes `ca.pem`, `server.pem` and `server.key` for `localhost`, and `server.both` with key and certificate.
@@ -144,9 +141,7 @@ pub(crate) struct Mosquitto {
 }
 
 impl Mosquitto {
-    /// `None` skips the test.
-    pub(crate) fn start() -> Option<Self> {
-        is_there("Mosquitto", fetch::program(CACHE, "mosquitto", "mosquitto")).then_some(())?;
+    pub(crate) fn start() -> Self {
         let address = localhost::reserve();
         let process = Process::start("Mosquitto", |folder| {
             let config = folder.join("mosquitto.conf");
@@ -158,15 +153,15 @@ impl Mosquitto {
                 ),
             )
             .expect("written");
-            let mut command = Command::new(peer::PROGRAM);
+            let mut command = tools::command("mosquitto");
             command.arg("-c").arg(config);
             command
         });
         until("Mosquitto listens", || TcpStream::connect(address).is_ok());
-        Some(Self {
+        Self {
             address,
             _process: process,
-        })
+        }
     }
 }
 
@@ -176,13 +171,15 @@ pub(crate) struct Postgres {
 }
 
 impl Postgres {
-    /// `None` skips the test.
-    pub(crate) fn start() -> Option<Self> {
-        is_there(
-            "PostgreSQL",
-            fetch::program(CACHE, "pg_createcluster", "postgresql"),
-        )
-        .then_some(())?;
+    pub(crate) fn start() -> Self {
+        let mut versions = fs::read_dir("/usr/lib/postgresql")
+            .into_iter()
+            .flatten()
+            .flatten();
+        tools::require(
+            "the PostgreSQL server",
+            versions.any(|version| version.path().join("bin/initdb").exists()),
+        );
         let address = localhost::reserve();
         let process = Process::start("PostgreSQL", |folder| {
             write_certificates(folder);
@@ -199,7 +196,7 @@ impl Postgres {
         });
         let mut postgres = Self { address, process };
         postgres.revive();
-        Some(postgres)
+        postgres
     }
 
     /// Waits until it serves. After a kill, a start fails while old processes are still there.
@@ -211,7 +208,7 @@ impl Postgres {
     }
 
     fn psql(&self, statement: &str) -> Output {
-        let mut psql = Command::new("psql");
+        let mut psql = tools::command("psql");
         psql.args([
             "-XAtq",
             "-U",
@@ -263,24 +260,14 @@ pub(crate) struct Record {
 }
 
 fn jars() -> PathBuf {
-    Path::new(CACHE).join("kafka")
+    tools::packages("kafka", &["pom.xml", "ReadTopic.java"].map(server_file))
 }
 
 impl Kafka {
     /// Starts it without waiting. `more` gets its folder and two addresses, that of clients and that of its controller, and
-    /// returns further lines of its config. `None` skips the test.
-    pub(crate) fn start(
-        more: impl FnOnce(&Path, SocketAddr, SocketAddr) -> String,
-    ) -> Option<Self> {
-        let fetched = (fetch::program(CACHE, "javac", "default-jdk-headless"))
-            .and_then(|()| fetch::program(CACHE, "mvn", "maven"))
-            .and_then(
-                |()| match run_command(script("kafka.sh").arg("fetch").arg(jars()), "") {
-                    output if output.code == 0 => Ok(()),
-                    output => Err(format!("{output:?}")),
-                },
-            );
-        is_there("Kafka", fetched).then_some(())?;
+    /// returns further lines of its config.
+    pub(crate) fn start(more: impl FnOnce(&Path, SocketAddr, SocketAddr) -> String) -> Self {
+        tools::require_programs(&["java"]);
         let (address, controller) = (localhost::reserve(), localhost::reserve());
         let process = Process::start("Kafka", |folder| {
             fs::write(
@@ -296,7 +283,7 @@ impl Kafka {
                 .args([address, controller].map(|it| it.port().to_string()));
             command
         });
-        Some(Self { address, process })
+        Self { address, process }
     }
 
     /// All records of the topic `messages`; those of a partition are in order.

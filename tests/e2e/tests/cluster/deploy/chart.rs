@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use bifrust_e2e::broker::{Output, run_command};
-use bifrust_e2e::fetch;
+use bifrust_e2e::tools;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::deploy::{CACHE, in_repository, items, output_of, text, tool};
+use crate::deploy::{in_repository, items, output_of, text};
 
 /// The oldest version that Chart.yaml allows, and the newest whose schemas the validator has.
 const KUBERNETES: [&str; 2] = ["1.25", "1.37"];
@@ -43,16 +43,11 @@ impl Manifests {
 }
 
 impl Chart {
-    /// `None` skips the test.
-    pub(crate) fn or_skip() -> Option<Self> {
-        let requirements = in_repository("tests/e2e/clients/kubernetes/requirements.txt");
-        let python = fetch::python(CACHE, &requirements);
-        Some(Self {
-            python: python
-                .map_err(|why| fetch::skip("kubernetes-validate", &why))
-                .ok()?,
-            helm: tool("helm")?,
-        })
+    pub(crate) fn new() -> Self {
+        Self {
+            python: tools::python("kubernetes"),
+            helm: tools::program("helm"),
+        }
     }
 
     /// Renders the release `mqtt` in the namespace `iot`, without asking any cluster.
@@ -134,9 +129,7 @@ fn all_options() -> Value {
 
 #[test]
 fn the_manifests_are_valid_and_refer_to_each_other() {
-    let Some(chart) = Chart::or_skip() else {
-        return;
-    };
+    let chart = Chart::new();
     let mut lint = Command::new(&chart.helm);
     output_of(
         lint.args(["lint", "--strict"])
@@ -202,9 +195,7 @@ fn the_manifests_are_valid_and_refer_to_each_other() {
 
 #[test]
 fn the_connector_has_pods_that_no_service_of_the_broker_selects() {
-    let Some(chart) = Chart::or_skip() else {
-        return;
-    };
+    let chart = Chart::new();
     let connect =
         json!({"config": "[source]\nurl = \"mqtt://mqtt-bifrust\"", "replicas": 2, "secret": "1"});
     let release = chart.render(&json!({"connect": connect, "podMonitor": {"enabled": true}}));
@@ -226,9 +217,7 @@ fn the_connector_has_pods_that_no_service_of_the_broker_selects() {
 
 #[test]
 fn scaling_restarts_no_pod_and_a_new_config_restarts_all() {
-    let Some(chart) = Chart::or_skip() else {
-        return;
-    };
+    let chart = Chart::new();
     let pod = |values| chart.render(&values).pod().clone();
     let default = pod(json!({}));
     assert_eq!(default, pod(json!({"replicas": 1})));
@@ -241,9 +230,7 @@ fn scaling_restarts_no_pod_and_a_new_config_restarts_all() {
 
 #[test]
 fn wrong_values_are_refused_with_their_name() {
-    let Some(chart) = Chart::or_skip() else {
-        return;
-    };
+    let chart = Chart::new();
     for (values, expected) in [
         (json!({"replicaCount": 3}), "replicaCount"),
         (json!({"replicas": 2}), "two nodes survive no failure"),

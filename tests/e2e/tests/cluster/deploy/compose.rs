@@ -1,28 +1,25 @@
 //! Starts the services of the compose files as `docker compose config` resolves them.
 
-use std::process::Command;
 use std::time::Duration;
 
 use bifrust_e2e::broker::{Output, run_command};
 use bifrust_e2e::network::Network;
+use bifrust_e2e::tools;
 use serde_json::Value;
 
 use crate::deploy::container::{Container, user};
-use crate::deploy::{CACHE, in_repository, items, text, tool};
+use crate::deploy::{in_repository, items, text};
 
 const VARIABLES: [(&str, &str); 2] = [
     ("BIFRUST_FIRST_PASSWORD", "s3cret"),
     ("BIFRUST_CLUSTER_KEY", "0123456789abcdef0123456789abcdef"),
 ];
 
-fn resolve(project: &str, variables: &[(&str, &str)]) -> Option<Output> {
-    let mut command = Command::new(tool("docker-compose")?);
+fn resolve(project: &str, variables: &[(&str, &str)]) -> Output {
+    let mut command = tools::command("docker-compose");
     command.current_dir(in_repository("deploy/compose").join(project));
     command.env_clear().envs(variables.iter().copied());
-    Some(run_command(
-        command.args(["config", "--format", "json"]),
-        "",
-    ))
+    run_command(command.args(["config", "--format", "json"]), "")
 }
 
 /// A service of a compose file, and its container.
@@ -56,8 +53,8 @@ impl Service {
 }
 
 /// Starts a project on the hosts from 1 on; host 0 has the returned container, for clients.
-fn up(project: &str, network: &Network) -> Option<(Container, Vec<Service>)> {
-    let output = resolve(project, &VARIABLES)?;
+fn up(project: &str, network: &Network) -> (Container, Vec<Service>) {
+    let output = resolve(project, &VARIABLES);
     assert_eq!((output.code, &output.stderr[..]), (0, ""));
     let config: Value = serde_json::from_str(&output.stdout).expect("JSON");
     let specs = config["services"].as_object().expect("services");
@@ -85,15 +82,13 @@ fn up(project: &str, network: &Network) -> Option<(Container, Vec<Service>)> {
     };
     let mut services: Vec<_> = (1..).zip(specs.values()).map(start).collect();
     services.iter_mut().for_each(Service::wait_healthy);
-    Some((Container::new(network, 0), services))
+    (Container::new(network, 0), services)
 }
 
 #[test]
 fn no_file_has_a_default_secret() {
     for (project, given, missing) in [("single", 1, 0), ("cluster", 1, 0), ("cluster", 0, 1)] {
-        let Some(output) = resolve(project, &[VARIABLES[given]]) else {
-            return;
-        };
+        let output = resolve(project, &[VARIABLES[given]]);
         assert!(
             output.code != 0 && output.stderr.contains(VARIABLES[missing].0),
             "{output:?}"
@@ -103,10 +98,8 @@ fn no_file_has_a_default_secret() {
 
 #[test]
 fn one_node_serves_its_first_user_and_keeps_its_data() {
-    let network = Network::or_skip(CACHE, 2, "the compose file of one node");
-    let Some((client, mut services)) = network.as_ref().and_then(|it| up("single", it)) else {
-        return;
-    };
+    let network = Network::new(2);
+    let (client, mut services) = up("single", &network);
     let node = &mut services[0];
     client.output(&format!("pub {} -t t -m kept -q 1 -r", node.login()));
     let anonymous = client.run(&format!(
@@ -144,10 +137,8 @@ fn one_node_serves_its_first_user_and_keeps_its_data() {
 
 #[test]
 fn three_nodes_are_one_broker_with_one_first_user() {
-    let network = Network::or_skip(CACHE, 4, "the compose file of three nodes");
-    let Some((client, mut nodes)) = network.as_ref().and_then(|it| up("cluster", it)) else {
-        return;
-    };
+    let network = Network::new(4);
+    let (client, mut nodes) = up("cluster", &network);
     client.output(&format!("pub {} -t t -m shared -q 1 -r", nodes[0].login()));
     nodes[0].container.output("cluster drain --timeout 100s");
     nodes[0].stop();

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use bifrust_e2e::broker::{Output, bifrust, run_command, wait};
 use bifrust_e2e::network::Network;
+use bifrust_e2e::tools;
 use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::deploy::{CACHE, in_repository, output_of, until};
+use crate::deploy::{in_repository, output_of, until};
 
 /// The rest of the image's Dockerfile line that starts with this instruction.
 fn of_image(instruction: &str) -> String {
@@ -43,9 +44,8 @@ pub(crate) struct Container {
 impl Container {
     /// A container that does not run yet.
     pub(crate) fn new(network: &Network, host: usize) -> Self {
-        fs::create_dir_all(CACHE).expect("the target folder is ours");
         let container = Self {
-            root: TempDir::new_in(CACHE).expect("a folder"),
+            root: TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder"),
             namespace: network.namespace(host),
             address: network.address(host),
             environment: BTreeMap::new(),
@@ -55,7 +55,7 @@ impl Container {
         fs::set_permissions(root, Permissions::from_mode(0o755)).expect("our own");
         container.copy(bifrust(), "/usr/bin/bifrust");
         // Unlike the released program, the one under test may be linked dynamically.
-        let libraries = run_command(Command::new("ldd").arg(bifrust()), "").stdout;
+        let libraries = run_command(tools::command("ldd").arg(bifrust()), "").stdout;
         for library in libraries
             .split_whitespace()
             .filter(|it| it.starts_with('/'))
@@ -120,7 +120,7 @@ impl Container {
 
     /// A command that runs inside.
     pub(crate) fn command(&self, words: &[impl AsRef<str>]) -> Command {
-        let mut command = Command::new("ip");
+        let mut command = tools::command("ip");
         command.env_clear().envs(&self.environment);
         command.env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
         command.args(["netns", "exec", &self.namespace, "unshare", "--mount-proc"]);

@@ -4,28 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use bifrust_e2e::api::encoded;
 use bifrust_e2e::authority::Authority;
 use bifrust_e2e::broker::run_command;
-use bifrust_e2e::{Broker, Connect, Publish, Version, fetch, nodes};
+use bifrust_e2e::{Broker, Connect, Publish, Version, nodes, tools};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::deploy::{CACHE, in_repository, items, output_of, text, until};
+use crate::deploy::{in_repository, items, output_of, text, until};
 
 /// Labels that Prometheus adds to each series.
 const OF_TARGET: [&str; 2] = ["job", "instance"];
 
 fn read(path: &str) -> String {
     fs::read_to_string(in_repository(path)).expect(path)
-}
-
-/// Whether `prometheus` and `promtool` are there; false skips the test.
-fn has_prometheus() -> bool {
-    let found = fetch::program(CACHE, "promtool", "prometheus");
-    found.map_err(|why| fetch::skip("Prometheus", &why)).is_ok()
 }
 
 /// The queries of all panels and variables, each with the text of its legend.
@@ -212,15 +206,12 @@ fn no_dashboard_shows_a_drop_twice() {
 
 #[test]
 fn promtool_accepts_the_alerts_and_each_one_fires_in_a_test() {
-    if !has_prometheus() {
-        return;
-    }
     for arguments in [
         "check rules alerts.yaml",
         "check config prometheus.yaml",
         "test rules alerts.test.yaml",
     ] {
-        let mut promtool = Command::new("promtool");
+        let mut promtool = tools::command("promtool");
         promtool.current_dir(in_repository("deploy/prometheus"));
         output_of(promtool.args(arguments.split(' ')), "");
     }
@@ -246,7 +237,7 @@ struct Prometheus(Child, SocketAddr);
 impl Prometheus {
     fn start(folder: &Path, config: &str) -> Self {
         fs::write(folder.join("config"), config).expect("our own");
-        let (mut command, address) = (Command::new("prometheus"), nodes::free_address());
+        let (mut command, address) = (tools::command("prometheus"), nodes::free_address());
         command.current_dir(folder).stderr(Stdio::null());
         command.args(["--config.file=config", "--storage.tsdb.path=data"]);
         command.arg(format!("--web.listen-address={address}"));
@@ -257,7 +248,7 @@ impl Prometheus {
     fn values(&self, query: &str) -> Vec<Value> {
         let url = format!("http://{}/api/v1/query?query={}", self.1, encoded(query));
         let answer = run_command(
-            Command::new("curl").args(["--silent", "--noproxy", "*", &url]),
+            tools::command("curl").args(["--silent", "--noproxy", "*", &url]),
             "",
         );
         let answer: Value = serde_json::from_str(&answer.stdout).unwrap_or_default();
@@ -277,9 +268,6 @@ impl Drop for Prometheus {
 
 #[test]
 fn each_query_has_data_in_a_prometheus_that_scrapes_a_cluster() {
-    if !has_prometheus() {
-        return;
-    }
     let place = TempDir::new().expect("a folder");
     let broker = Broker::builder()
         .nodes(3)
@@ -330,9 +318,6 @@ fn each_query_has_data_in_a_prometheus_that_scrapes_a_cluster() {
 
 #[test]
 fn the_documented_scrape_config_works_with_https() {
-    if !has_prometheus() {
-        return;
-    }
     let place = TempDir::new().expect("a folder");
     let config = format!("[api]\n{}", certificate(place.path()));
     let broker = Broker::builder().nodes(1).config(config).start();

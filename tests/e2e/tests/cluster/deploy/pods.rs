@@ -12,12 +12,12 @@ use base64::engine::general_purpose::STANDARD;
 use bifrust_e2e::authority::{Authority, Subject};
 use bifrust_e2e::broker::run_command;
 use bifrust_e2e::network::Network;
-use bifrust_e2e::{Client, Connect, Publish, Version};
+use bifrust_e2e::{Client, Connect, Publish, Version, tools};
 use serde_json::{Value, json};
 
 use crate::deploy::chart::{Chart, Manifests};
 use crate::deploy::container::{Container, user};
-use crate::deploy::{CACHE, items, output_of, text};
+use crate::deploy::{items, output_of, text};
 
 const NAME: &str = "mqtt-bifrust";
 
@@ -211,7 +211,7 @@ fn passes(container: &Value, probe: &str, pod: &Container) -> bool {
         port(container, &get["port"]),
         text(&get["path"]),
     );
-    let mut curl = Command::new("curl");
+    let mut curl = tools::command("curl");
     curl.args([
         "--fail",
         "--silent",
@@ -231,10 +231,7 @@ fn passes(container: &Value, probe: &str, pod: &Container) -> bool {
 
 #[test]
 fn three_pods_keep_sessions_through_updates_new_addresses_and_scaling() {
-    let (Some(chart), Some(network)) = (Chart::or_skip(), Network::or_skip(CACHE, 6, "pods"))
-    else {
-        return;
-    };
+    let (chart, network) = (Chart::new(), Network::new(6));
     let mut release = Release::install(chart.render(&json!({})), &network);
     let worker = || Connect::persistent(Version::V5, "worker");
     let publish = |release: &Release<'_>, ordinal, payload: &str| {
@@ -269,10 +266,7 @@ fn three_pods_keep_sessions_through_updates_new_addresses_and_scaling() {
 
 #[test]
 fn one_pod_does_not_wait_for_a_drain_and_grows_to_three_without_a_restart() {
-    let (Some(chart), Some(network)) = (Chart::or_skip(), Network::or_skip(CACHE, 4, "growth"))
-    else {
-        return;
-    };
+    let (chart, network) = (Chart::new(), Network::new(4));
     let mut release = Release::install(chart.render(&json!({"replicas": 1})), &network);
     let mut client = release.connect(0, Connect::persistent(Version::V5, "worker"));
     client.subscribe("jobs", 1);
@@ -287,10 +281,7 @@ fn one_pod_does_not_wait_for_a_drain_and_grows_to_three_without_a_restart() {
 
 #[test]
 fn one_pod_serves_clients_and_operators_with_the_certificate_of_a_secret() {
-    let (Some(chart), Some(network)) = (Chart::or_skip(), Network::or_skip(CACHE, 2, "a pod"))
-    else {
-        return;
-    };
+    let (chart, network) = (Chart::new(), Network::new(2));
     let api = format!("{NAME}-api.iot.svc");
     let issued = Authority::of_servers().issue(&Subject {
         hosts: &[NAME, &api],

@@ -71,9 +71,7 @@ fn settled(set: &Value) -> Value {
 
 #[test]
 fn an_upgrade_that_could_stop_two_pods_at_once_is_refused() {
-    let Some(chart) = Chart::or_skip() else {
-        return;
-    };
+    let chart = Chart::new();
     let refuses = |installed: &Value, values: &Value, because: &str| {
         let output = upgrade(&chart, installed, values);
         assert!(

@@ -1,13 +1,11 @@
 //! The ways of a provider and of a tenant through three nodes, with real programs.
 
-use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::authority::Authority;
 use bifrust_e2e::counterpart::Counterpart;
 use bifrust_e2e::page::Page;
-use bifrust_e2e::{Client, Connect, Publish, fetch};
+use bifrust_e2e::{Client, Connect, Publish, tools};
 use serde_json::json;
 
 use super::{Hook, Service, issue};
@@ -15,15 +13,6 @@ use crate::registry::{NOT_AUTHORIZED, login, until};
 
 #[test]
 fn the_page_for_providers_leads_to_a_tenant_with_a_device() {
-    for (program, package) in [
-        ("openssl", "openssl"),
-        ("curl", "curl"),
-        ("mosquitto_sub", "mosquitto-clients"),
-    ] {
-        if let Err(why) = fetch::program(env!("CARGO_TARGET_TMPDIR"), program, package) {
-            return fetch::skip("docs/tenants-and-security/provider.md", &why);
-        }
-    }
     let output = Page::read("docs/tenants-and-security/provider.md").run("127.0.8.");
     for line in [
         "\nrunning\n",
@@ -50,12 +39,7 @@ fn on_each_node(connect: impl Fn(usize) -> Result<Client, u8>) -> [Client; 3] {
 
 #[test]
 fn tokens_of_an_openid_provider_open_each_node_and_a_webhook_hears_of_it() {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/oidc");
-    let home = match fetch::node(concat!(env!("CARGO_TARGET_TMPDIR"), "/oidc"), &source) {
-        Ok(home) => home,
-        Err(why) => return fetch::skip("oidc-provider", &why),
-    };
-    let mut provider = Counterpart::start(Command::new("node").arg("driver.mjs").current_dir(home));
+    let mut provider = Counterpart::start(&mut tools::node("oidc"));
     let (service, hook, issuer) = (
         Service::start(3),
         Hook::start(),

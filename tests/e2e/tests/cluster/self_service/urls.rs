@@ -3,13 +3,12 @@
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::network::Network;
 use bifrust_e2e::web::{Reply, WebServer};
-use bifrust_e2e::{Client, Version};
+use bifrust_e2e::{Client, Version, tools};
 use serde_json::{Map, json};
 
 use super::{KEY, SECRET, Service, UNAVAILABLE, token};
@@ -38,10 +37,10 @@ struct World {
 
 impl World {
     /// Moves the calling thread to the host of the node.
-    fn start() -> Option<Self> {
-        let network = Network::or_skip(env!("CARGO_TARGET_TMPDIR"), 2, "the URLs of tenants")?;
+    fn start() -> Self {
+        let network = Network::new(2);
         for (host, address) in [(0, NODE), (0, "169.254.7.1"), (1, PUBLIC), (1, LINK_LOCAL)] {
-            let added = Command::new("ip")
+            let added = tools::command("ip")
                 .args([
                     "-n",
                     &network.namespace(host),
@@ -61,14 +60,14 @@ impl World {
         network.enter(0);
         forbidden.extend([NODE, "127.0.0.1"].map(provider));
         let service = Service::with(1, KEY, &format!("name_servers = [{PRIVATE:?}]"));
-        Some(Self {
+        Self {
             service,
             names,
             allowed,
             forbidden,
             _silent,
             _network: network,
-        })
+        }
     }
 
     /// Gives an address to the names with this first label.
@@ -118,7 +117,7 @@ fn name_server() -> Arc<Names> {
 
 #[test]
 fn a_forbidden_address_gets_no_connection_whenever_a_url_leads_to_it() {
-    let Some(world) = World::start() else { return };
+    let world = World::start();
     let (acme, broker) = (world.service.tenant("acme"), &world.service.broker);
     let is_refused = |host: &str| {
         for (path, kind, field) in [
@@ -197,16 +196,14 @@ mod timed {
 
     use super::*;
 
-    /// 1,000, unless the machine allows too few open files: a node uses a sixteenth of them for the first requests of tenants.
-    fn tenants() -> usize {
-        let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
-        (files / 16 - 10).min(1000) as usize
-    }
+    const TENANTS: u64 = 1000;
+    /// A node uses a sixteenth of its open files for the first requests of tenants.
+    const FILES_MIN: u64 = (TENANTS + 10) * 16;
 
     /// Creates tenants whose service, key server or name server is silent.
     fn add_hanging(world: &World) {
         world.point("silent", PUBLIC);
-        let tenants = (0..tenants()).map(|number| {
+        let tenants = (0..TENANTS).map(|number| {
             let method = match number % 3 {
                 0 => json!({"kind": "http", "url": format!("http://{PUBLIC}:81/")}),
                 1 => json!({"kind": "jwt", "jwks_url": format!("http://{PUBLIC}:81/")}),
@@ -245,6 +242,10 @@ mod timed {
     #[test]
     fn a_thousand_providers_that_hang_delay_another_tenants_logins_by_at_most_100_ms() {
         let maximum = getrlimit(Resource::Nofile).maximum;
+        assert!(
+            maximum.is_none_or(|files| files >= FILES_MIN),
+            "this test needs a hard limit of {FILES_MIN} open files (ulimit -Hn)"
+        );
         setrlimit(
             Resource::Nofile,
             Rlimit {
@@ -254,7 +255,7 @@ mod timed {
         )
         .unwrap();
         bifrust_pauses::unless_paused(Duration::from_millis(30), || {
-            let Some(world) = World::start() else { return };
+            let world = World::start();
             world.point("good", PUBLIC);
             world.service.tenant("acme").put(
                 "methods/m",
@@ -267,10 +268,9 @@ mod timed {
             );
             let crowd = std::thread::spawn(move || {
                 let token = token(SECRET, json!({}));
-                let clients = (0..2 * tenants()).map(|number| {
+                let clients = (0..2 * TENANTS).map(|number| {
                     let mut client = Client::dial(node, Version::V5);
-                    client
-                        .send(&login("", &format!("t{}/bob", number % tenants()), &token).encode());
+                    client.send(&login("", &format!("t{}/bob", number % TENANTS), &token).encode());
                     std::thread::sleep(Duration::from_millis(1));
                     client
                 });
@@ -279,8 +279,7 @@ mod timed {
             // Long enough for the time limits of the first requests, and the start of the next ones.
             let beside = logins(&world, Duration::from_secs(6));
             eprintln!(
-                "median and longest login: {alone:?} alone, {beside:?} beside {} tenants",
-                tenants()
+                "median and longest login: {alone:?} alone, {beside:?} beside {TENANTS} tenants"
             );
             assert!(
                 crowd

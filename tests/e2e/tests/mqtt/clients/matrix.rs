@@ -1,9 +1,8 @@
 //! The versions and transports of each client, and why some combinations are missing.
 
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use bifrust_e2e::{Carrier, fetch};
+use bifrust_e2e::{Carrier, tools};
 
 use crate::clients::client::Program;
 use crate::clients::mosquitto::Mosquitto;
@@ -93,19 +92,18 @@ impl Kind {
             .collect()
     }
 
-    /// Installs the client; `None` with a message if that is impossible.
-    pub(crate) fn start(self, version: Version) -> Option<Box<dyn Program>> {
-        let started = match self {
+    /// Starts the client.
+    pub(crate) fn start(self) -> Box<dyn Program> {
+        match self {
             Self::Paho => python("paho"),
             Self::Gmqtt => python("gmqtt"), // its MQTT version applies to the whole process
-            Self::MqttJs => node(),
-            Self::Rumqttc => Ok(Box::new(Rumqttc) as Box<dyn Program>),
-            Self::Mosquitto => fetch::program(CACHE, "mosquitto_sub", "mosquitto-clients")
-                .map(|()| Box::new(Mosquitto) as Box<dyn Program>),
-        };
-        started
-            .map_err(|why| fetch::skip(&format!("{} {}", self.name(), version.name()), &why))
-            .ok()
+            Self::MqttJs => Box::new(Script::start(&mut tools::node("mqttjs"))),
+            Self::Rumqttc => Box::new(Rumqttc),
+            Self::Mosquitto => {
+                tools::require_programs(&["mosquitto_pub", "mosquitto_sub"]);
+                Box::new(Mosquitto)
+            }
+        }
     }
 }
 
@@ -125,24 +123,8 @@ impl Cell {
     }
 }
 
-const CACHE: &str = env!("CARGO_TARGET_TMPDIR");
-
-fn folder(name: &str) -> PathBuf {
-    let clients = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients");
-    clients.join(name)
-}
-
-fn python(client: &str) -> Result<Box<dyn Program>, String> {
-    let folder = folder("python");
-    let python = fetch::python(CACHE, &folder.join("requirements.txt"))?;
-    let mut command = Command::new(python);
-    command.arg("-B").arg(folder.join("driver.py")).arg(client);
-    Ok(Box::new(Script::start(&mut command)))
-}
-
-fn node() -> Result<Box<dyn Program>, String> {
-    let home = fetch::node(CACHE, &folder("mqttjs"))?;
-    let mut command = Command::new("node");
-    command.arg("driver.mjs").current_dir(home);
-    Ok(Box::new(Script::start(&mut command)))
+fn python(client: &str) -> Box<dyn Program> {
+    let driver = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python/driver.py");
+    let mut command = Command::new(tools::python("python"));
+    Box::new(Script::start(command.args(["-B", driver, client])))
 }

@@ -36,9 +36,7 @@ pub(crate) fn run(broker: &Broker, is_chosen: impl Fn(Cell, Cell) -> bool) -> Ve
             if cells.is_empty() {
                 continue;
             }
-            if let Some(program) = kind.start(version) {
-                programs.push((program, cells));
-            }
+            programs.push((kind.start(), cells));
         }
     }
     let players = programs.iter().flat_map(|(program, cells)| {

@@ -1,10 +1,11 @@
 //! TCP keep-alive probes, which detect clients that lost their power or network.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use bifrust_e2e::network::Network;
+use bifrust_e2e::tools;
 
 use super::*;
 
@@ -44,10 +45,7 @@ fn tcp_probes_silent_clients_of_every_transport_after_five_minutes() {
 #[test]
 fn a_client_without_keep_alive_that_lost_its_power_is_noticed() {
     Carrier::none_is_asked_for();
-    let root = env!("CARGO_TARGET_TMPDIR");
-    let Some(network) = Network::or_skip(root, 2, "a client that loses its power") else {
-        return;
-    };
+    let network = Network::new(2);
     let address = network.address(0);
     let broker = Broker::builder()
         .strict()
@@ -69,7 +67,7 @@ fn a_client_without_keep_alive_that_lost_its_power_is_noticed() {
         }
     };
     let script = format!("exec 3<>/dev/tcp/{address}/1883; cat >&3; exec sleep 120");
-    let mut client = Command::new("ip")
+    let mut client = tools::command("ip")
         .args([
             "netns",
             "exec",

@@ -13,9 +13,7 @@ use crate::auth_methods::{Bed, NOT_AUTHORIZED, WRONG, login};
 
 #[test]
 fn the_chain_goes_on_only_while_a_method_does_not_know_the_client() {
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     let service = WebServer::start(|request| answer(request, echo));
     let config = [
         jwt::method("first", "issuer = \"one\""),
@@ -68,9 +66,7 @@ fn the_chain_goes_on_only_while_a_method_does_not_know_the_client() {
 
 #[test]
 fn no_method_admits_to_a_tenant_that_the_listener_or_its_chain_excludes() {
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     let service = WebServer::start(|request| answer(request, echo));
     let fixed = free_address();
     let config = [
@@ -256,9 +252,7 @@ fn an_empty_variable_does_not_remove_a_restriction() {
 
 #[test]
 fn development_mode_leaves_a_token_to_the_method_behind_password() {
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     let config = jwt::method("t", "[listen]\nauth = [\"password\", \"t\"]");
     let broker = Broker::builder().nodes(1).config(config).start();
     broker.connect(&login("any", &issuer.token(json!({}))));
@@ -268,9 +262,7 @@ fn development_mode_leaves_a_token_to_the_method_behind_password() {
 
 #[test]
 fn secrets_come_from_the_environment_and_are_never_shown() {
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     let builder = Broker::builder()
         .strict()
         .config("[listen]\nauth = [\"t\"]\n");

@@ -9,7 +9,7 @@ use std::time::Instant;
 use bifrust_e2e::web::{Reply, WebServer};
 use bifrust_e2e::wire::packet;
 use bifrust_e2e::{
-    Api, Broker, Client, Connect, Filter, Packet, Properties, Property, Will, fetch,
+    Api, Broker, Client, Connect, Filter, Packet, Properties, Property, Will, tools,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -27,18 +27,16 @@ pub(crate) const SECRET: &str = "0123456789abcdef0123456789abcdef0123456789abcde
 pub(crate) struct Issuer(Child);
 
 impl Issuer {
-    pub(crate) fn start() -> Option<Self> {
+    pub(crate) fn start() -> Self {
         let import = Command::new(PYTHON)
             .args(["-c", "import jwt, cryptography"])
             .output();
-        if !import.is_ok_and(|output| output.status.success()) {
-            fetch::skip("JWT", "install python3-jwt and python3-cryptography");
-            return None;
-        }
+        let is_installed = import.is_ok_and(|output| output.status.success());
+        tools::require("python3-jwt or python3-cryptography", is_installed);
         let mut python = Command::new(PYTHON);
         python.args(["-c", include_str!("issuer.py")]);
         let child = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        Some(Self(child.unwrap()))
+        Self(child.unwrap())
     }
 
     fn ask(&mut self, request: &Value) -> Value {
@@ -118,9 +116,7 @@ fn renew(client: &mut Client, token: &str) {
 
 #[test]
 fn each_algorithm_verifies_with_its_own_kind_of_key_only() {
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     let folder = TempDir::new().unwrap();
     let keys = ["rsa", "p256", "p384", "ed"];
     // As Windows editors save them: with a byte-order mark and CRLF.
@@ -183,9 +179,7 @@ fn each_algorithm_verifies_with_its_own_kind_of_key_only() {
 
 #[test]
 fn a_key_that_is_commented_out_admits_no_token() {
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     let folder = TempDir::new().unwrap();
     let file = folder.path().join("keys.pem");
     let [retired, current] = ["rsa", "p256"].map(|key| issuer.pem(key));
@@ -209,9 +203,7 @@ fn a_key_that_is_commented_out_admits_no_token() {
 
 #[test]
 fn claims_are_checked_and_give_the_identity() {
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     let config = method(
         "t",
         "issuer = \"us\"\naudience = \"mqtt\"\nleeway_seconds = 600",
@@ -298,9 +290,7 @@ fn claims_are_checked_and_give_the_identity() {
 
 #[test]
 fn rules_are_found_in_nested_claims_and_permit_nothing_if_they_are_not_found() {
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     // Whether a token may use the topics `mine` and `other`.
     let (all, mine, none) = ([true, true], [true, false], [false, false]);
     let acl = json!({"pub": ["mine"], "sub": ["mine"]});
@@ -354,9 +344,7 @@ fn rules_are_found_in_nested_claims_and_permit_nothing_if_they_are_not_found() {
 
 #[test]
 fn a_connection_ends_with_its_token_unless_it_is_renewed() {
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     let mut bed = Bed::new(&["t"], &method("t", ""));
     let expires = now() + 5;
     let brief = issuer.token(json!({ "exp": expires }));
@@ -412,9 +400,7 @@ fn a_connection_ends_with_its_token_unless_it_is_renewed() {
 
 #[test]
 fn keys_of_a_url_rotate_and_outlast_its_failures() {
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     let reply = Arc::new(RwLock::new(Reply::empty(503)));
     let shared = reply.clone();
     let server = WebServer::start(move |_| shared.read().unwrap().clone());
@@ -487,9 +473,7 @@ fn keys_of_a_url_rotate_and_outlast_its_failures() {
 
 #[test]
 fn a_token_that_waits_for_its_key_until_the_connect_timeout_is_refused_as_busy() {
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     let server = WebServer::start(|_| Reply::Hang);
     let config = format!(
         "[listen]\nauth = [\"t\"]\n[limits]\nconnect_timeout_seconds = 2\n\
@@ -505,9 +489,7 @@ fn a_token_that_waits_for_its_key_until_the_connect_timeout_is_refused_as_busy()
 
 #[test]
 fn a_resumed_session_gets_the_new_rules_and_a_will_outlives_its_node() {
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     let config = format!("[listen]\nauth = [\"t\"]\n{}", method("t", ""));
     for nodes in [1, 3] {
         let mut broker = Broker::builder()

@@ -3,11 +3,11 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use bifrust_e2e::authority::Authority;
-use bifrust_e2e::{Broker, Client, Version, fetch};
+use bifrust_e2e::{Broker, Client, Version, tools};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tempfile::TempDir;
 
@@ -67,11 +67,7 @@ fn entries() -> String {
 }
 
 impl Slapd {
-    fn start() -> Option<Self> {
-        if let Err(why) = fetch::program(env!("CARGO_TARGET_TMPDIR"), "slapd", "slapd") {
-            fetch::skip("LDAP", &why);
-            return None;
-        }
+    fn start() -> Self {
         let folder = TempDir::new().unwrap();
         let home = folder.path();
         let authority = Authority::new("directory");
@@ -94,7 +90,7 @@ impl Slapd {
         ] {
             fs::write(home.join(name), text).unwrap();
         }
-        let mut add = Command::new("/usr/sbin/slapadd");
+        let mut add = tools::command("slapadd");
         let added = add
             .args(["-f", "slapd.conf", "-l", "entries"])
             .current_dir(home)
@@ -102,16 +98,16 @@ impl Slapd {
             .unwrap();
         assert!(added.status.success(), "{added:?}");
         let [plain, tls] = [(); 2].map(|()| bifrust_e2e::localhost::reserve());
-        Some(Self {
+        Self {
             child: Self::run(&folder, plain, tls),
             plain,
             tls,
             folder,
-        })
+        }
     }
 
     fn run(folder: &TempDir, plain: SocketAddr, tls: SocketAddr) -> Child {
-        let mut slapd = Command::new("/usr/sbin/slapd");
+        let mut slapd = tools::command("slapd");
         slapd.args([
             "-d",
             "0",
@@ -158,7 +154,7 @@ impl Drop for Slapd {
 
 #[test]
 fn a_bind_tells_right_from_wrong_and_expired_passwords() {
-    let Some(slapd) = Slapd::start() else { return };
+    let slapd = Slapd::start();
     for entry in [USER_DN, SEARCH] {
         let mut bed = slapd.bed(&format!(
             "{entry}\ntimeout_ms = 30000\npublish = [\"users/%u\"]"
@@ -242,7 +238,7 @@ fn a_bind_tells_right_from_wrong_and_expired_passwords() {
 
 #[test]
 fn tls_accepts_only_a_certificate_of_the_configured_authority() {
-    let Some(slapd) = Slapd::start() else { return };
+    let slapd = Slapd::start();
     let (right, other) = (
         slapd.folder.path().join("ca.pem"),
         slapd.folder.path().join("other.pem"),
@@ -271,7 +267,7 @@ fn tls_accepts_only_a_certificate_of_the_configured_authority() {
 
 #[test]
 fn the_authorities_of_the_system_are_read_like_other_pem_files() {
-    let Some(slapd) = Slapd::start() else { return };
+    let slapd = Slapd::start();
     let right = fs::read_to_string(slapd.folder.path().join("ca.pem")).unwrap();
     let (file, other) = (
         slapd.folder.path().join("system.pem"),
@@ -297,9 +293,7 @@ fn the_authorities_of_the_system_are_read_like_other_pem_files() {
 
 #[test]
 fn a_directory_that_is_slow_down_or_no_directory_refuses_until_it_is_back() {
-    let Some(mut slapd) = Slapd::start() else {
-        return;
-    };
+    let mut slapd = Slapd::start();
     let more = "timeout_ms = 1500\ncache_seconds = 0\nconcurrency = 1\nbreaker_failures = 6\nbreaker_seconds = 1";
     let mut bed = slapd.bed(&format!("{USER_DN}\n{more}"));
     let bob = || login("bob", "secret");
@@ -372,7 +366,7 @@ fn forgetful_proxy(to: SocketAddr, idle_max: Duration) -> SocketAddr {
 
 #[test]
 fn no_login_is_refused_after_a_load_balancer_has_dropped_idle_connections() {
-    let Some(slapd) = Slapd::start() else { return };
+    let slapd = Slapd::start();
     let idle_max = Duration::from_secs(2);
     let proxy = forgetful_proxy(slapd.plain, idle_max);
     let config = format!(
@@ -393,7 +387,7 @@ fn no_login_is_refused_after_a_load_balancer_has_dropped_idle_connections() {
 
 #[test]
 fn all_spellings_of_a_name_are_the_user_that_the_entry_names() {
-    let Some(slapd) = Slapd::start() else { return };
+    let slapd = Slapd::start();
     for entry in [USER_DN, SEARCH] {
         let bed = slapd.bed(&format!("{entry}\nname_attribute = \"UID\""));
         // The last one comes from the cache.
@@ -413,7 +407,7 @@ fn all_spellings_of_a_name_are_the_user_that_the_entry_names() {
 
 #[test]
 fn the_reason_of_the_directory_reaches_the_operator() {
-    let Some(slapd) = Slapd::start() else { return };
+    let slapd = Slapd::start();
     let bed = slapd.bed(&SEARCH.replace("ou=%t", "ou=misspelt"));
     bed.expect_refusal(
         &login("bob", "secret"),

@@ -1,13 +1,11 @@
 //! The JWT method against a real OpenID provider, and against key sets as issuers serve them.
 
-use std::path::Path;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use bifrust_e2e::authority::{Authority, Subject};
 use bifrust_e2e::counterpart::Counterpart;
 use bifrust_e2e::web::{Reply, WebServer};
-use bifrust_e2e::{Api, fetch};
+use bifrust_e2e::{Api, tools};
 use serde_json::{Value, json};
 
 use super::jwt::Issuer;
@@ -15,12 +13,7 @@ use super::{Bed, NOT_AUTHORIZED, UNAVAILABLE, login, publish, wait_until};
 
 #[test]
 fn a_stock_token_of_an_openid_provider_gets_the_default_rules_also_after_a_rotation() {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/oidc");
-    let home = match fetch::node(concat!(env!("CARGO_TARGET_TMPDIR"), "/oidc"), &source) {
-        Ok(home) => home,
-        Err(why) => return fetch::skip("oidc-provider", &why),
-    };
-    let mut provider = Counterpart::start(Command::new("node").arg("driver.mjs").current_dir(home));
+    let mut provider = Counterpart::start(&mut tools::node("oidc"));
     let issuer = provider.line_with("http://");
     let rules = "publish = [\"devices/%u/#\"]\nsubscribe = [\"commands/%u\"]";
     let bed = Bed::new(
@@ -77,9 +70,7 @@ fn a_stock_token_of_an_openid_provider_gets_the_default_rules_also_after_a_rotat
 
 #[test]
 fn metadata_of_another_issuer_name_no_keys() {
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     let jwks = issuer.jwks(&["ed"]);
     let server = WebServer::start(move |request| {
         let own = format!("http://{}/keys", request.header("host").unwrap());
@@ -109,9 +100,7 @@ fn metadata_of_another_issuer_name_no_keys() {
 
 #[test]
 fn a_key_without_an_id_is_rotated_and_a_key_may_be_only_a_certificate() {
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     let certificate = Authority::new("any").issue(&Subject::default()).cert;
     let lines = certificate.lines().filter(|line| !line.starts_with('-'));
     let others = [

@@ -3,7 +3,6 @@
 use std::fs;
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -12,7 +11,7 @@ use bifrust_e2e::broker::run_command;
 use bifrust_e2e::counterpart::Counterpart;
 use bifrust_e2e::localhost;
 use bifrust_e2e::web::{Reply, WebServer};
-use bifrust_e2e::{Broker, fetch};
+use bifrust_e2e::{Broker, tools};
 use tempfile::TempDir;
 
 use super::{Bed, UNAVAILABLE, login, wait_until};
@@ -25,7 +24,7 @@ const HOST: &str = "0.0.0.0";
 type WriteFiles<'a> = &'a dyn Fn(&Path);
 
 fn self_signed(folder: &Path, more: &[&str]) {
-    let mut openssl = Command::new("openssl");
+    let mut openssl = tools::command("openssl");
     openssl.args("req -x509 -newkey rsa:2048 -nodes -keyout s.key -out s.pem".split(' '));
     assert_eq!(
         run_command(openssl.args(more).current_dir(folder), "").code,
@@ -35,7 +34,7 @@ fn self_signed(folder: &Path, more: &[&str]) {
 
 /// Serves with the files `s.pem` and `s.key`. Returns the port too.
 fn https_service(folder: &Path) -> (Counterpart, String) {
-    let mut python = Command::new("python3");
+    let mut python = tools::command("python3");
     python.args(["-c", include_str!("https_service.py"), "s.pem", "s.key"]);
     let service = Counterpart::start(python.current_dir(folder));
     let port = service.line_with("");
@@ -49,7 +48,7 @@ fn issue_common_name(folder: &Path, extension: &str) {
         format!("-keyout ca.key -out ca.pem -subj /CN=ca -addext {extension}"),
         "-keyout s.key -out s.pem -subj /CN=localhost -CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE".to_owned(),
     ] {
-        let mut openssl = Command::new("openssl");
+        let mut openssl = tools::command("openssl");
         openssl.args(new.split(' ').chain(rest.split(' '))).current_dir(folder);
         let output = run_command(&mut openssl, "");
         assert_eq!(output.code, 0, "{output:?}");
@@ -123,9 +122,6 @@ fn ca_file_may_have_the_certificate_of_the_server_itself() {
 
 #[test]
 fn each_scheme_goes_through_its_own_proxy_and_passwords_are_decoded() {
-    if let Err(why) = fetch::program(env!("CARGO_TARGET_TMPDIR"), "tinyproxy", "tinyproxy-bin") {
-        return fetch::skip("forward proxy", &why);
-    }
     let folder = TempDir::new().unwrap();
     self_signed(
         folder.path(),
@@ -145,7 +141,7 @@ fn each_scheme_goes_through_its_own_proxy_and_passwords_are_decoded() {
     );
     fs::write(folder.path().join("proxy.conf"), rules).unwrap();
     let proxy = Counterpart::start(
-        Command::new("tinyproxy")
+        tools::command("tinyproxy")
             .args(["-d", "-c", "proxy.conf"])
             .current_dir(&folder),
     );

@@ -12,7 +12,7 @@ use bifrust_e2e::counterpart::Counterpart;
 use bifrust_e2e::localhost;
 use bifrust_e2e::secure::{Options, Secure};
 use bifrust_e2e::web::{Reply, WebServer};
-use bifrust_e2e::{Api, Broker, Client, Property, Version, fetch};
+use bifrust_e2e::{Api, Broker, Client, Property, Version, tools};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
@@ -85,13 +85,7 @@ fn the_openapi_document_describes_what_a_service_gets_and_makes_a_working_client
     assert_eq!(checks[3].get("user_properties"), Some(&Value::Null));
 
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/generated");
-    let python = match fetch::python(
-        concat!(env!("CARGO_TARGET_TMPDIR"), "/generated"),
-        &source.join("requirements.txt"),
-    ) {
-        Ok(python) => python,
-        Err(why) => return fetch::skip("openapi-python-client", &why),
-    };
+    let python = tools::python("generated");
     let api = Api::of(&bed.broker);
     wait_until("the use is metered", || {
         !api.list("/v1/usage/records").is_empty()
@@ -139,7 +133,7 @@ fn the_example_service_authenticates_gets_events_and_sets_settings() {
     let config = config.replace("\"webhook-secret\"", &format!("{secret:?}"));
     let broker = Broker::builder().strict().nodes(1).config(config).start();
     let api = Api::of(&broker);
-    let mut python = Command::new("python3");
+    let mut python = tools::command("python3");
     python.args([
         root.join("examples/service.py"),
         accounts,

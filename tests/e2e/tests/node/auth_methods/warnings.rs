@@ -50,9 +50,7 @@ fn a_method_that_permits_all_topics_gets_a_warning() {
 
 #[test]
 fn white_space_stays_in_a_secret_and_gets_a_warning() {
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     let folder = TempDir::new().unwrap();
     let file = folder.path().join("secret");
     let config = format!(

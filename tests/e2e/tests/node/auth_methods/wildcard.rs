@@ -14,9 +14,7 @@ use crate::auth_methods::{Bed, NOT_AUTHORIZED, WRONG, login};
 #[test]
 fn the_first_label_names_the_tenant_and_the_credentials_have_to_prove_it() {
     Carrier::none_is_asked_for();
-    let Some(mut issuer) = Issuer::start() else {
-        return;
-    };
+    let mut issuer = Issuer::start();
     let (folder, servers) = (TempDir::new().unwrap(), Authority::of_servers());
     let (cert, key) = servers.of_localhost().write(folder.path(), "server");
     let wildcard = servers.issue(&Subject {

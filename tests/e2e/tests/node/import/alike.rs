@@ -3,12 +3,13 @@
 use std::fs;
 
 use bifrust_e2e::Carrier;
+use bifrust_e2e::tools;
 
 use crate::import::observe::{Facts, Guest, OUTSIDE, accepted, isolate, observe};
 use crate::import::{MORE_RIGHTS, Site, assert_has};
 
-fn compare(site: &Site, guests: &[Guest], topics: &[&str], expected: &[&str]) -> Option<Facts> {
-    let _network = isolate()?;
+fn compare(site: &Site, guests: &[Guest], topics: &[&str], expected: &[&str]) -> Facts {
+    let _network = isolate();
     assert!(!site.import(&[]).contains(MORE_RIGHTS));
     let [before, after] = observe(site, guests, topics, true);
     assert_eq!(accepted(&before), expected);
@@ -30,12 +31,13 @@ fn compare(site: &Site, guests: &[Guest], topics: &[&str], expected: &[&str]) ->
         topics.len(),
         after.len()
     );
-    Some(after)
+    after
 }
 
 /// Debian's config, with its folders moved into the site.
-fn debian() -> Option<Site> {
-    let site = Site::new("")?;
+fn debian() -> Site {
+    tools::require_programs(&["mosquitto"]);
+    let site = Site::new("");
     let mut conf = fs::read_to_string("/etc/mosquitto/mosquitto.conf").expect("Debian's config");
     for folder in [
         "/etc/mosquitto",
@@ -47,17 +49,18 @@ fn debian() -> Option<Site> {
     }
     site.write("mosquitto.conf", &conf);
     site.write("conf.d/README", "Only files that end in .conf count.");
-    Some(site)
+    site
 }
 
 fn example(name: &str) -> String {
+    tools::require_programs(&["mosquitto"]);
     fs::read_to_string(format!("/usr/share/doc/mosquitto/examples/{name}"))
         .expect("Debian's example")
 }
 
 #[test]
 fn debians_config_accepts_any_client_of_this_machine() {
-    let Some(site) = debian() else { return };
+    let site = debian();
     let guests = [
         Guest::new("anonymous"),
         Guest::user("named", "acme/any one").v3(),
@@ -87,7 +90,7 @@ fn debians_config_accepts_any_client_of_this_machine() {
 fn debians_examples() {
     let conf = example("mosquitto.conf")
         + "\nlistener 1883\nallow_anonymous true\npassword_file pwfile\nacl_file aclfile\n";
-    let Some(site) = Site::new(&conf) else { return };
+    let site = Site::new(&conf);
     site.write("aclfile", &example("aclfile.example"));
     site.write("pwfile", &example("pwfile.example"));
     // The later line replaces the example's password.
@@ -97,10 +100,9 @@ fn debians_examples() {
         Guest::user("roger", "roger"),
         Guest::user("wrong", "sub_client"),
     ];
-    if let Some(facts) = compare(&site, &guests, &["foo/bar", "foo"], &["anonymous", "roger"]) {
-        assert!(facts.contains("retained: anonymous gets $SYS/broker/version"));
-        assert_has(&site.read("new/users.toml"), &["pub_client", "sub_client"]);
-    }
+    let facts = compare(&site, &guests, &["foo/bar", "foo"], &["anonymous", "roger"]);
+    assert!(facts.contains("retained: anonymous gets $SYS/broker/version"));
+    assert_has(&site.read("new/users.toml"), &["pub_client", "sub_client"]);
 }
 
 const ACL: &str = "\
@@ -138,7 +140,7 @@ topic read public/+
 
 #[test]
 fn passwords_and_acl_in_an_included_file() {
-    let Some(site) = debian() else { return };
+    let site = debian();
     site.write(
         "conf.d/a.conf",
         "allow_anonymous true\r\nlistener 9001\r\nprotocol websockets\r\n",
@@ -204,18 +206,15 @@ fn passwords_and_acl_in_an_included_file() {
     let expected = [
         "admin", "d1", "guest", "jane", "mail", "plus", "slash", "umlaut",
     ];
-    if let Some(facts) = compare(&site, &guests, &topics, &expected) {
-        assert!(facts.contains("queued: d1 gets home from admin"));
-        assert!(facts.contains("live: admin gets users/sensor/locked from admin"));
-        assert!(!facts.iter().any(|fact| fact.contains("d1 gets home/safe")));
-    }
+    let facts = compare(&site, &guests, &topics, &expected);
+    assert!(facts.contains("queued: d1 gets home from admin"));
+    assert!(facts.contains("live: admin gets users/sensor/locked from admin"));
+    assert!(!facts.iter().any(|fact| fact.contains("d1 gets home/safe")));
 }
 
 #[test]
 fn an_acl_without_passwords_trusts_user_names() {
-    let Some(site) = Site::new("port 1884\nallow_anonymous true\nacl_file acl\n") else {
-        return;
-    };
+    let site = Site::new("port 1884\nallow_anonymous true\nacl_file acl\n");
     site.write("acl", ACL);
     let guests = [
         Guest::new("admin").with(|it| it.user("admin")),
@@ -247,7 +246,7 @@ fn certificates_and_passwords_over_tls() {
          listener 8884\n{tls}require_certificate true\nuse_identity_as_username true\ncrlfile crl.pem\n\
          listener 8885\n{tls}require_certificate true\ntls_version tlsv1.3\nlistener 8084\nprotocol websockets\n{tls}"
     );
-    let Some(site) = Site::new(&conf) else { return };
+    let site = Site::new(&conf);
     site.write("acl", ACL);
     site.write("crl.pem", &site.authority.revoke(&[77]));
     site.add_users("passwd", &["admin", "sensor"]);
@@ -284,7 +283,7 @@ fn certificates_and_passwords_over_tls() {
 fn an_open_local_listener_beside_one_with_passwords() {
     let conf = "per_listener_settings true\nlistener 1883 127.0.0.1\nallow_anonymous true\n\
                 listener 1884\npassword_file passwd\nacl_file acl\nuse_username_as_clientid true\n";
-    let Some(site) = Site::new(conf) else { return };
+    let site = Site::new(conf);
     site.write("acl", ACL);
     site.add_users("passwd", &["sensor"]);
     let guests = [

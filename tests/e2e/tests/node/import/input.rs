@@ -12,7 +12,7 @@ fn settings_are_converted_and_the_rest_is_listed_with_its_line() {
                 sys_interval 30\nlog_type error\nlog_type warning\nupgrade_outgoing_qos true\n\
                 connection cloud\naddress cloud.example:1883\nremote_password hunter2\ntopic # out 1\n\
                 listener 0 /run/mqtt.sock\nlistener 8883\npsk_hint x\nlistener 1884 broker.example\nmax_qos 1\n";
-    let Some(site) = Site::new(conf) else { return };
+    let site = Site::new(conf);
     let report = site.import(&[]);
     let findings = [
         "mosquitto.conf:4: max_packet_size: imported as MaxUserPayloadBytes = 1024",
@@ -49,9 +49,7 @@ fn version_1_is_open_to_all_unless_it_has_passwords() {
         ),
         ("password_file passwd\n", "auth = [\"password\"]"),
     ] {
-        let Some(site) = Site::new(&format!("{conf}socket_domain ipv4\n")) else {
-            return;
-        };
+        let site = Site::new(&format!("{conf}socket_domain ipv4\n"));
         site.add_users("passwd", &["alice"]);
         site.import(&["--from-version", "1.6"]);
         assert_has(
@@ -67,7 +65,7 @@ fn the_file_plugins_of_version_2_1_are_read() {
                 global_plugin /usr/lib/mosquitto_acl_file.so\nplugin_opt_acl_file acl\n\
                 listener 9001 127.0.0.1\nprotocol websockets\nwebsockets_origin https://app.example\nplugin_use users\n\
                 listener_allow_anonymous true\naccept_protocol_versions 4, 5\nenable_proxy_protocol 2\n";
-    let Some(site) = Site::new(conf) else { return };
+    let site = Site::new(conf);
     site.add_users("passwd", &["alice"]);
     site.write("acl", "user alice\ntopic read a\n");
     site.import(&["--from-version", "2.1"]);
@@ -84,9 +82,7 @@ fn the_file_plugins_of_version_2_1_are_read() {
 
 #[test]
 fn files_of_a_container_or_another_machine_are_found() {
-    let Some(site) = Site::new("listener 1883\npassword_file /mosquitto/config/passwd\n") else {
-        return;
-    };
+    let site = Site::new("listener 1883\npassword_file /mosquitto/config/passwd\n");
     site.add_users("passwd", &["alice"]);
     let missing = site.try_import(&[]);
     assert_has(
@@ -125,7 +121,7 @@ fn files_of_a_container_or_another_machine_are_found() {
 
 #[test]
 fn existing_files_stay_without_force_and_only_the_owner_reads_the_users() {
-    let Some(site) = Site::new("") else { return };
+    let site = Site::new("");
     for name in ["new/bifrust.toml", "new/users.toml"] {
         site.write(name, "mine");
         let output = site.try_import(&[]);
@@ -150,7 +146,7 @@ fn existing_files_stay_without_force_and_only_the_owner_reads_the_users() {
 
 #[test]
 fn mistakes_are_errors_with_file_and_line() {
-    let Some(site) = Site::new("") else { return };
+    let site = Site::new("");
     File::create(site.path("huge"))
         .unwrap()
         .set_len(1 << 32)
@@ -243,9 +239,7 @@ fn mistakes_are_errors_with_file_and_line() {
 
 #[test]
 fn includes_form_no_cycle_and_files_of_other_editors_are_read() {
-    let Some(site) = Site::new("include_dir .\n") else {
-        return;
-    };
+    let site = Site::new("include_dir .\n");
     let text = "\u{feff}include_dir .\r\nlistener 1883\r\npassword_file passwd\r\n";
     fs::write(
         site.path("a.conf"),

@@ -12,9 +12,9 @@ use bifrust_e2e::broker::{START_WITHIN, bifrust};
 use bifrust_e2e::client::{PATIENCE, SILENCE, Transport};
 use bifrust_e2e::network::Network;
 use bifrust_e2e::secure::{Options, Secure};
-use bifrust_e2e::{Carrier, Client, Connect, Packet, Publish, Received, Version, peer};
+use bifrust_e2e::{Carrier, Client, Connect, Packet, Publish, Received, Version, tools};
 
-use crate::import::{Site, TARGET};
+use crate::import::Site;
 
 /// The namespace's address that is not a loopback address.
 pub(crate) const OUTSIDE: &str = "10.99.0.1";
@@ -148,7 +148,7 @@ impl Process {
         let is_ready = || site.read("log").contains(" running\n");
         Self::start(
             site,
-            Command::new(peer::PROGRAM).args(["-c", "run.conf"]),
+            tools::command("mosquitto").args(["-c", "run.conf"]),
             is_ready,
         )
     }
@@ -161,9 +161,11 @@ impl Process {
     }
 }
 
-/// Moves this thread into a new network namespace. `None` skips the test.
-pub(crate) fn isolate() -> Option<Network> {
-    Network::or_skip(TARGET, 1, "import from Mosquitto").inspect(|network| network.enter(0))
+/// Moves this thread into a new network namespace.
+pub(crate) fn isolate() -> Network {
+    let network = Network::new(1);
+    network.enter(0);
+    network
 }
 
 /// Sentences such as `a connects` and `live: a gets TOPIC from b`.

@@ -18,8 +18,8 @@ fn a_user_with_other_rules_on_each_listener_keeps_the_shared_ones() {
     let conf = "per_listener_settings true\nlistener 1883\npassword_file passwd\nacl_file one\n\
                 listener 1884\npassword_file passwd\nacl_file two\nlistener 1885\n\
                 listener 1886\nmount_point m/\npassword_file passwd\nlistener 1887\nallow_anonymous true\nacl_file three\n";
-    let Some(site) = Site::new(conf) else { return };
-    let Some(_network) = isolate() else { return };
+    let site = Site::new(conf);
+    let _network = isolate();
     site.add_users("passwd", &["bob"]);
     site.write("one", "user bob\ntopic a\ntopic b\ntopic c/#\n");
     site.write(
@@ -84,9 +84,7 @@ fn nothing_is_written_until_more_rights_are_accepted() {
             "plain.pw:2: user \"eve\": the password is in plain text",
         ),
     ] {
-        let Some(site) = Site::new(&format!("{first}{rest}")) else {
-            return;
-        };
+        let site = Site::new(&format!("{first}{rest}"));
         site.add_users("one.pw", &["alice"]);
         site.add_users("two.pw", &["bob"]);
         site.write("plain.pw", "# not hashed yet\neve:hunter2\n");
@@ -110,7 +108,7 @@ fn nothing_is_written_until_more_rights_are_accepted() {
 #[test]
 fn a_plugin_never_leaves_the_broker_open() {
     let conf = "listener 1883\nallow_anonymous true\nplugin /usr/lib/mosquitto_dynamic_security.so\nplugin_opt_config_file x\n";
-    let Some(site) = Site::new(conf) else { return };
+    let site = Site::new(conf);
     assert_has(
         &site.import(&[]),
         &[
@@ -124,10 +122,8 @@ fn a_plugin_never_leaves_the_broker_open() {
 
 #[test]
 fn an_acl_that_is_added_later_applies_to_connected_clients_and_survives_a_new_password() {
-    let Some(site) = Site::new("listener 1883\npassword_file passwd\n") else {
-        return;
-    };
-    let Some(_network) = isolate() else { return };
+    let site = Site::new("listener 1883\npassword_file passwd\n");
+    let _network = isolate();
     site.write("passwd", "admin:pw-admin\nbob: pw-bob \n");
     site.import(&["--accept-more-rights"]);
     let _broker = Process::bifrust(&site);
@@ -189,10 +185,8 @@ fn an_acl_that_is_added_later_applies_to_connected_clients_and_survives_a_new_pa
 #[test]
 fn imported_users_neither_hide_nor_limit_clients_with_a_token() {
     const SECRET: &str = "a secret of at least thirty-two bytes";
-    let Some(site) = Site::new("listener 1883\nallow_anonymous true\nacl_file acl\n") else {
-        return;
-    };
-    let Some(_network) = isolate() else { return };
+    let site = Site::new("listener 1883\nallow_anonymous true\nacl_file acl\n");
+    let _network = isolate();
     site.write("acl", "pattern read news\n");
     site.import(&[]);
     let config = site

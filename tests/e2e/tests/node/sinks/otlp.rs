@@ -9,7 +9,7 @@ use std::time::{Instant, UNIX_EPOCH};
 use base64::prelude::*;
 use bifrust_e2e::broker::run_command;
 use bifrust_e2e::web::{Reply, WebServer};
-use bifrust_e2e::{Broker, Connect, Filter, Property, Publish, fetch, nodes};
+use bifrust_e2e::{Broker, Connect, Filter, Property, Publish, nodes, tools};
 use serde_json::{Value, json};
 
 use crate::sinks::{Accepted, assert_has, dropped, hex, start, wait_above_zero, wait_for};
@@ -29,19 +29,16 @@ fn decoder() -> PathBuf {
 }
 
 impl Collector {
-    /// `None` if the test is skipped.
-    fn start() -> Option<Self> {
-        let root = concat!(env!("CARGO_TARGET_TMPDIR"), "/otlp");
-        let python = fetch::python(root, &decoder().join("requirements.txt"));
-        let python = python.map_err(|why| fetch::skip("OTLP", &why)).ok()?;
+    fn start() -> Self {
+        let python = tools::python("otlp");
         let accepted = Accepted::default();
         let own = accepted.clone();
         let server = WebServer::start(move |request| own.accept(request));
-        Some(Self {
+        Self {
             server,
             accepted,
             python,
-        })
+        }
     }
 
     fn config(&self, more: &str) -> String {
@@ -149,9 +146,7 @@ fn traceparent(flags: &str) -> Property {
 
 #[test]
 fn the_collector_gets_every_series_that_prometheus_gets() {
-    let Some(collector) = Collector::start() else {
-        return;
-    };
+    let collector = Collector::start();
     let more =
         "signals = 'metrics'\ninterval_seconds = 1\nattributes = ['zone=a', 'service.name=edge']\n";
     let broker = start(collector.config(more));
@@ -191,9 +186,7 @@ fn the_collector_gets_every_series_that_prometheus_gets() {
 
 #[test]
 fn a_node_without_an_api_exports_and_does_so_once_more_at_its_stop() {
-    let Some(collector) = Collector::start() else {
-        return;
-    };
+    let collector = Collector::start();
     let builder = Broker::builder().arg("--api").arg("off");
     let builder = builder.env("BIFRUST__OTLP__URL", collector.server.url(""));
     let mut broker = builder
@@ -216,9 +209,7 @@ fn a_node_without_an_api_exports_and_does_so_once_more_at_its_stop() {
 
 #[test]
 fn spans_last_from_a_request_to_its_answer_and_continue_the_trace_of_the_client() {
-    let Some(collector) = Collector::start() else {
-        return;
-    };
+    let collector = Collector::start();
     let mut broker = start(collector.config("signals = 'traces'\nsample_one_in = 1\n"));
     let mut client = broker.connect(&Connect::v5("c").user("acme/u"));
     client.subscribe_all(&[Filter::new("a/#", 1), Filter::new("b", 0)]);
@@ -284,9 +275,7 @@ fn spans_last_from_a_request_to_its_answer_and_continue_the_trace_of_the_client(
 
 #[test]
 fn clients_cannot_force_more_spans_than_their_tenant_may_have() {
-    let Some(collector) = Collector::start() else {
-        return;
-    };
+    let collector = Collector::start();
     let mut broker =
         start(collector.config("signals = 'traces'\nsample_one_in = 0\nspans_per_second = 5\n"));
     let forced = Publish::new("t", "x").qos(1).property(traceparent("01"));

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::{NAME, Release, port};
 use crate::deploy::chart::{Chart, Manifests};
 use crate::deploy::container::{Container, user};
-use crate::deploy::{CACHE, items, text};
+use crate::deploy::{items, text};
 
 /// The objects that the page passes to `kubectl create`.
 fn manifests_of_page(chart: &Chart) -> Manifests {
@@ -60,10 +60,7 @@ fn run_restore_pod(page: &Manifests, backup: File, release: &Release<'_>) {
 
 #[test]
 fn three_pods_start_from_a_backup_in_the_claim_of_the_first() {
-    let (Some(chart), Some(network)) = (Chart::or_skip(), Network::or_skip(CACHE, 4, "restore"))
-    else {
-        return;
-    };
+    let (chart, network) = (Chart::new(), Network::new(4));
     let worker = || Connect::persistent(Version::V5, "worker");
     let old = Release::install(chart.render(&json!({"replicas": 1})), &network);
     let mut client = old.connect(0, worker());
