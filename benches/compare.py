@@ -6,9 +6,9 @@ repeated. What counts is messages received (or stored, or connections made) per 
 broker's own process, as the operating system accounts for it: wall times on a shared machine say
 little. A peer that fails or loses messages gets no figure.
 
-    cargo build --profile measure && benches/compare.py
-    benches/compare.py --program target/release/bifrust --repeats 5 --separate-cores \\
-        --markdown docs/reference/benchmarks.md
+    cargo build --profile measure -p bifrust && benches/compare.py
+    benches/compare.py --program target/release/bifrust --repeats 5 --separate-cores
+    benches/compare.py --timeout 15 --markdown docs/reference/benchmarks.md
     benches/compare.py --only p2p-qos1,churn --peers mosquitto
     benches/compare.py --against ../before/target/measure/bifrust --repeats 5 --together
 """

@@ -6,7 +6,7 @@ broker, to PostgreSQL and to Kafka, one after the other. What counts is the CPU 
 alone. Mosquitto's bridge does the same for comparison; it is broker and bridge in one process, and holds its queue in
 memory. The script ends with exit code 1 if a goal is missed. It needs mosquitto, postgresql, a JDK and Maven.
 
-    cargo build --profile measure && benches/connect.py
+    cargo build --profile measure -p bifrust -p bifrust-connect && benches/connect.py
 """
 
 import argparse

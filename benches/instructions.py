@@ -5,7 +5,7 @@ One client publishes to another, 20 messages of 64 bytes at a time, to a broker 
 callgrind. Instructions of the kernel do not count. The script prints the medians for both programs, and ends with
 exit code 1 if the first one needs over 3 % more. It needs valgrind.
 
-    cargo build --profile measure && benches/instructions.py --against OTHER/bifrust
+    cargo build --profile measure -p bifrust && benches/instructions.py --against OTHER/bifrust
 """
 
 import json

@@ -5,7 +5,7 @@ A node checks a password with a slow hash once, and keeps a fast keyed hash of i
 reconnection of all clients needs one slow hash per user and must not delay other clients, and later ones
 must need little CPU time. The script prints pass or fail for each limit, and ends with exit code 1 if one failed.
 
-    cargo build --profile measure && benches/logins.py
+    cargo build --profile measure -p bifrust && benches/logins.py
 """
 
 import argparse

@@ -10,7 +10,7 @@ A single node runs on one core, the clients on another. Three nodes share all co
 and B's subscribers are on another node than its publishers. A's process runs only while a core is idle, so that it does
 not delay B's. "busy" is the part of a core that the nodes used beside A.
 
-    cargo build --profile measure && benches/neighbour.py
+    cargo build --profile measure -p bifrust && benches/neighbour.py
     benches/neighbour.py --nodes 3 --only persistent,fan-out --seconds 2 --repeats 1
     benches/neighbour.py --nodes 1 --only qos0,qos1,connects,scans --transient
 """

@@ -6,7 +6,7 @@ QoS 0, each time to another topic, and each message matches one filter. What cou
 per CPU-second of the broker's process. "known topics" repeats 1,000 topics instead, for comparison. The
 script prints pass or fail and ends with exit code 1 if it failed.
 
-    cargo build --profile measure && benches/new_topics.py
+    cargo build --profile measure -p bifrust && benches/new_topics.py
     benches/new_topics.py --persistent --seconds 20
 """
 

@@ -7,8 +7,8 @@ What counts is work per CPU-second of all nodes. A single node, three NATS serve
 nodes of another program take turns with them. The script prints the medians, and ends with exit code 1 if a
 message was lost or a limit is missed.
 
-    cargo build --profile measure && benches/nodes.py
-    benches/nodes.py --against a8edb4e/target/measure/bifrust
+    cargo build --profile measure -p bifrust && benches/nodes.py
+    benches/nodes.py --against OTHER/bifrust
     benches/nodes.py --nodes 5 --only persistent,qos0 --beside ""
 """
 

@@ -5,7 +5,7 @@ Starts two single nodes. The tenant of one has three quotas that the load never 
 exchange messages on each. With quotas, a node has to deliver 0.9 times as many per CPU-second. The script prints the
 medians, pass or fail, and ends with exit code 1 if something failed.
 
-    cargo build --profile measure && benches/quotas.py
+    cargo build --profile measure -p bifrust && benches/quotas.py
 """
 
 import contextlib

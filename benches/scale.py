@@ -6,7 +6,7 @@ failed. Memory is the resident set of the broker's own process as the operating 
 for it, the program's own pages included; "at its most" is what that system saw as the highest.
 The curve of match latency is printed as a table. It needs openssl for a certificate.
 
-    cargo build --profile measure && benches/scale.py
+    cargo build --profile measure -p bifrust && benches/scale.py
     benches/scale.py --only idle,scan --scale 0.1
 """
 

@@ -7,7 +7,7 @@ persistent messages, in turn with each broker. What counts is messages per CPU-s
 process: the medians may differ by 10 %. The script prints pass or fail and ends with exit code 1 if it
 failed.
 
-    cargo build --profile measure && benches/sessions.py
+    cargo build --profile measure -p bifrust && benches/sessions.py
     benches/sessions.py --sessions 1000000
 """
 

@@ -6,7 +6,7 @@ and without one more subscriber that never reads, alternating. Nothing may be lo
 and the median of their 99th percentiles may grow by half at most. The events of the broker say
 what the stuck one got: dropped messages, a disconnection, a refusal.
 
-    cargo build --profile measure && benches/stuck.py
+    cargo build --profile measure -p bifrust && benches/stuck.py
 """
 
 import pathlib

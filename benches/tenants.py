@@ -6,7 +6,7 @@ pairs are in one tenant, or each is in its own. What counts is the CPU time of a
 load and under as much as the nodes take. With many tenants it may be 1.5 times that with one. The script prints the
 medians, pass or fail, and ends with exit code 1 if something failed.
 
-    cargo build --profile measure && benches/tenants.py
+    cargo build --profile measure -p bifrust && benches/tenants.py
 """
 
 import argparse

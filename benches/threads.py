@@ -5,7 +5,7 @@ Starts three nodes, each with four threads for replicas, for links and for shard
 into 16 ranges. Then each node has publishers whose persistent subscribers are on the next one. The script prints the
 largest share of its node's CPU time that a thread of each kind has, and ends with exit code 1 if one is above 15 %.
 
-    cargo build --profile measure && benches/threads.py
+    cargo build --profile measure -p bifrust && benches/threads.py
 """
 
 import argparse
