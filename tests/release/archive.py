@@ -1,4 +1,4 @@
-"""The archive: the first page of its README, its installation as a service, and programs of other architectures."""
+"""The archive: a first start from its folder, its installation as a service, and programs of other architectures."""
 
 import functools
 import pathlib
@@ -13,6 +13,7 @@ from typing import Any
 import service
 from machine import Done, expect_messages, is_listening, run, started, stop, store_messages
 
+INSTALL = "docs/getting-started/install.md"
 HANDSHAKE = (
     "GET {} HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
     "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n"
@@ -23,14 +24,24 @@ def blocks(text: str, kind: str) -> list[str]:
     return re.findall(rf"^```{kind}\n(.*?)^```", text, re.M | re.S)
 
 
+def section(unpacked: pathlib.Path, title: str) -> str:
+    """The text under the heading `### title` of the archive's install page, up to the next heading."""
+    _, found, rest = (unpacked / INSTALL).read_text().partition(f"\n### {title}\n")
+    assert found, f"{INSTALL} has no section {title!r}"
+    return rest.split("\n##")[0]
+
+
 def check_first_page(debian: service.Debian, unpacked: pathlib.Path) -> None:
-    """Checks all that precedes the first section, as an ordinary user and as root."""
+    """Follows the README to the install page, and runs that page's first commands as an ordinary user and as root."""
     shutil.copytree(unpacked, debian / "archive")
-    page = (unpacked / "README.md").read_text().split("\n## ")[0]
-    for link in re.findall(r"\]\(([^)#]+)", page):
-        assert (unpacked / link).exists(), f"the archive lacks {link}"
+    readme = (unpacked / "README.md").read_text()
+    assert f"]({INSTALL})" in readme.split("\n## ")[0], f"the README does not begin with a link to {INSTALL}"
+    for path in (unpacked / "README.md", unpacked / INSTALL):
+        for link in re.findall(r"\]\((?!https:)([^)#]+)", path.read_text()):
+            assert (path.parent / link).exists(), f"the archive lacks {link}"
+    page = section(unpacked, "Try the broker")
     start, exchange = blocks(page, "sh archive")
-    assert page.count("```") == 4, "the page has commands that this check does not run"
+    assert page.count("```") == 4, "the section has commands that this check does not run"
     debian.run("useradd", "--create-home", "reader")
 
     def client(*words: str, **more: Any) -> Done:
@@ -67,8 +78,8 @@ def check_ports(page: str) -> None:
 
 
 def check_service(debian: service.Debian) -> None:
-    """Runs the commands of docs/getting-started/install.md. The archive is in /archive."""
-    install, upgrade, remove = blocks((debian / "archive/docs/getting-started/install.md").read_text(), "sh archive")
+    """Runs the install page's commands for the service. The archive is in /archive."""
+    install, upgrade, remove = blocks(section(debian / "archive", "Install the service"), "sh archive")
     path = "/etc/systemd/system/bifrust.service"
 
     def as_root(script: str) -> None:

@@ -28,7 +28,10 @@ markdown_extensions:
 # Pages in docs/ that are not listed here appear under "More".
 nav:
   - README.md
+  - All pages: docs/README.md
   - Getting started:
+      - docs/getting-started/tour.md
+      - docs/getting-started/postgresql.md
       - docs/getting-started/install.md
       - docs/getting-started/containers.md
       - docs/getting-started/from-mosquitto.md
