@@ -4,14 +4,13 @@
 1,000,000 messages of 64 bytes wait at a broker, with their origins. Then the connector passes them on to another
 broker, to PostgreSQL and to Kafka, one after the other. What counts is the CPU time and peak memory of the connector
 alone. Mosquitto's bridge does the same for comparison; it is broker and bridge in one process, and holds its queue in
-memory. The script ends with exit code 1 if a goal is missed. It needs mosquitto, postgresql, a JDK and Maven.
+memory. The script ends with exit code 1 if a goal is missed. tests/install installs the servers.
 
     cargo build --profile measure -p bifrust -p bifrust-connect && benches/connect.py
 """
 
 import argparse
 import contextlib
-import os
 import pathlib
 import re
 import signal
@@ -28,7 +27,7 @@ import peers
 import scale
 
 SERVERS = command_line.ROOT / "crates/node/connect/tests/servers"
-JARS = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", command_line.ROOT / "target")) / "tmp/kafka"
+JARS = command_line.ROOT / "target/tools/kafka"
 # The least number of messages per CPU-second.
 GOALS = {"mqtt": 100_000, "postgres": 50_000, "kafka": 100_000}
 MEMORY_MIB = 64
@@ -86,7 +85,8 @@ def target(kind: str, folder: pathlib.Path, cloud: compare.Broker) -> Iterator[s
         command: list[object] = [SERVERS / "postgres.sh", home, port]
         keys = f'url = "postgresql://postgres@127.0.0.1:{port}"\ntable = "messages"\ncreate_table = true'
     else:
-        subprocess.run([SERVERS / "kafka.sh", "fetch", JARS], check=True, stdout=sys.stderr)
+        if not (JARS / "installed").exists():
+            sys.exit("Kafka is missing: run tests/install")
         command = [SERVERS / "kafka.sh", "run", JARS, home, port, compare.free_port()]
         keys = f'servers = ["127.0.0.1:{port}"]\ntopic = "messages"'
     with running(folder, kind, *command):

@@ -4,8 +4,7 @@
     cargo build && benches/smoke.py --program target/debug/bifrust
     benches/smoke.py --program target/debug/bifrust nodes.py stuck.py
 
-It goes on after a failure, and lists all failures at the end. Exit code 77 means that nothing failed, but that this
-machine lacks something that a benchmark needs.
+It goes on after a failure, and lists all failures at the end. tests/install installs what the benchmarks need.
 """
 
 import argparse
@@ -32,7 +31,6 @@ import stuck
 import tenants
 
 HERE = pathlib.Path(__file__).resolve().parent
-CANNOT_RUN = 77
 # Only ends a script that hangs, so it is far longer than any of them takes.
 TIMEOUT_SECONDS = 400
 # The scripts wait more than they compute.
@@ -49,7 +47,7 @@ class Run:
 
     lines: list[str]
     arguments: list[str] = dataclasses.field(default_factory=list)
-    # A program that must be installed. The Debian package has the same name.
+    # A program that must be installed.
     needs: str | None = None
     cores: int = 1
 
@@ -140,7 +138,7 @@ def scripts() -> list[str]:
 
 def lacks(run: Run) -> str | None:
     if run.needs and not peers.find(run.needs):
-        return f"{run.needs} is missing; on Debian: apt-get install {run.needs}"
+        return f"{run.needs} is missing: run tests/install"
     if len(os.sched_getaffinity(0)) < run.cores:
         return f"it needs {run.cores} cores"
     return None
@@ -212,7 +210,7 @@ def main() -> int:
     if unknown := set(options.scripts) - set(known):
         parser.error(f"unknown: {', '.join(sorted(unknown))}; choose from {', '.join(known)}")
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
-    failed, skipped, begun = [], [], {}
+    failed, begun = [], {}
     pool = concurrent.futures.ThreadPoolExecutor(AT_ONCE)
     try:
         for script in options.scripts or known:
@@ -223,18 +221,16 @@ def main() -> int:
                 arguments = ["--program", str(options.program), "--short", *run.arguments]
                 name = shlex.join([script, "--short", *run.arguments])
                 if why := lacks(run):
-                    skipped.append(f"{name}: {why}")
+                    failed.append(f"{name}: {why}")
                 else:
                     begun[name] = pool.submit(failure, name, [str(HERE / script), *arguments], run.lines)
         failed += [f"{name}: {why}" for name, outcome in begun.items() if (why := outcome.result())]
     finally:
         STOPPING.set()
         pool.shutdown(cancel_futures=True)
-    for line in [*(f"SKIPPED: {line}" for line in skipped), *(f"FAILED: {line}" for line in failed)]:
-        print(line, file=sys.stderr)
-    if failed:
-        return 1
-    return CANNOT_RUN if skipped else 0
+    for line in failed:
+        print(f"FAILED: {line}", file=sys.stderr)
+    return 1 if failed else 0
 
 
 if __name__ == "__main__":

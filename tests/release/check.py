@@ -4,8 +4,8 @@
     tests/release/check.py                                  builds the release, and the package of the previous commit
     tests/release/check.py --program target/debug/bifrust   builds nothing; packages this program
 
-Needs root. The brokers run in namespaces of their own for network, mounts and processes. Exit code 77 means that this
-machine lacks something that the checks need.
+Needs root, and the programs that tests/install installs. The brokers run in namespaces of their own for network, mounts
+and processes.
 """
 
 import argparse
@@ -25,8 +25,7 @@ import image
 import service
 from machine import ROOT, Word, only, run
 
-CANNOT_RUN = 77
-TOOLS = {"debootstrap": "debootstrap", "umoci": "umoci", "strace": "strace", "ip": "iproute2", "strip": "binutils"}
+TOOLS = ["debootstrap", "umoci", "strace", "ip", "strip"]
 NATIVE = platform.machine()
 UNSHARE = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
 Arguments = TypeVarTuple("Arguments")
@@ -34,10 +33,10 @@ Arguments = TypeVarTuple("Arguments")
 
 def lacks() -> str | None:
     if os.geteuid() != 0:
-        return "the checks of the release need root"
-    missing = [package for tool, package in TOOLS.items() if not shutil.which(tool)]
+        return "the checks of the release need root, for debootstrap and for namespaces"
+    missing = [tool for tool in TOOLS if not shutil.which(tool)]
     if missing:
-        return f"tools are missing; on Debian: apt-get install {' '.join(missing)}"
+        return f"these programs are missing: {', '.join(missing)}; run tests/install"
     if run(*UNSHARE, "true", check=False).returncode != 0:
         return "this machine does not allow namespaces"
     return None
@@ -150,7 +149,7 @@ def main() -> int:
             parser.error(f"{path} does not exist")
     if why := lacks():
         print(why, file=sys.stderr)
-        return CANNOT_RUN
+        return 1
     with tempfile.TemporaryDirectory(prefix="bifrust-release-") as temporary:
         work = pathlib.Path(temporary)
         step("release", build, options, work)

@@ -1,24 +1,13 @@
 #!/usr/bin/env bash
-# Apache Kafka with one node on 127.0.0.1, for tests and benchmarks. It needs a JDK and Maven.
-#   kafka.sh fetch JARS                              downloads it into the folder JARS, unless it is there
+# Apache Kafka with one node on 127.0.0.1, for tests and benchmarks. tests/install puts it into target/tools/kafka.
 #   kafka.sh run JARS FOLDER PORT CONTROLLER_PORT    runs it; FOLDER/more.properties may override its config
 #   kafka.sh read JARS SERVER TOPIC                  prints all records, as Kafka's own client reads them
 # The SCRAM user is connect, with the password s3cret.
 set -euo pipefail
-here="$(dirname "$(realpath "$0")")" jars="$2"
+jars="$2"
 java=(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx700m -cp "$jars:$jars/*")
+[[ -f "$jars/installed" ]] || { echo "Kafka is missing in $jars: run tests/install" >&2 && exit 1; }
 case "$1" in
-fetch)
-    mkdir -p "$jars" && cd "$jars"
-    exec 9>lock && flock 9
-    if ! cat "$here/pom.xml" "$here/ReadTopic.java" | cmp -s - fetched; then
-        rm -f ./*.jar && cp "$here/pom.xml" .
-        get() { mvn --quiet --batch-mode dependency:copy-dependencies -DoutputDirectory=.; }
-        get || { sleep 20 && get; } # The network may fail for a moment.
-        javac -cp "$jars/*" -d . "$here/ReadTopic.java"
-        cat "$here/pom.xml" "$here/ReadTopic.java" >fetched
-    fi
-    ;;
 run)
     folder="$3"
     cat >"$folder/server.properties" <<END
