@@ -4,7 +4,6 @@
 mod architecture;
 mod cargo;
 mod changed;
-mod clients;
 mod files;
 mod fuzz;
 mod guarantees;
@@ -31,7 +30,6 @@ Checks of the workspace itself:
   cargo xtask docs     files and tests that ARCHITECTURE.md, the design pages and the guarantees
                        name exist, and so do the pages that messages, comments and alerts name
   cargo xtask house    all of these
-  cargo xtask clients  end-to-end tests over every transport, and every client with every other
   cargo xtask faults   ./verify planted_faults: a test or a simulation must find each planted fault
   cargo xtask site     builds the docs into target/site; fails on a broken link
   cargo xtask changed [REVISION]
@@ -95,7 +93,6 @@ fn run(asked: &str, arguments: &[String]) -> anyhow::Result<Vec<String>> {
             changed::print(root, &metadata()?, base)?;
             Vec::new()
         }
-        "clients" => clients::check(root)?,
         "site" => site::build(root, arguments)?,
         "faults" => {
             let status = cargo::without_own_package(Command::new(root.join("verify")))

@@ -16,7 +16,7 @@ const HEAD: &str = "# Clients
 What clients that people use do with the broker, over every transport and in every version that they
 have. Written by the test that runs them (`tests/e2e/tests/mqtt/clients/`; `BIFRUST_BLESS=1` writes it anew).
 
-`cargo xtask clients` runs all of it, prints these tables with what passed, and fails if anything did
+`./verify transports` runs all of it, prints these tables with what passed, and fails if anything did
 not; `./verify` runs every cell below and one pair of cells for each pair of clients, both ways.
 ";
 
@@ -24,7 +24,7 @@ const SUITES: &str = "
 ## Raw packets
 
 The rest of `tests/e2e` and `tests/conformance` speak raw packets, over TCP in `./verify`.
-`cargo xtask clients` runs them over TCP, TLS, WebSocket and WebSocket over TLS;
+`./verify transports` runs them over TLS, WebSocket and WebSocket over TLS;
 `BIFRUST_E2E_TRANSPORT` chooses one.
 ";
 
