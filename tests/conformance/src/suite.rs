@@ -1,13 +1,14 @@
 //! Rows, and how they are run.
 
 use std::any::Any;
+use std::cell::Cell;
 use std::env;
 use std::fs;
 use std::panic::{self, AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Mutex, Once, OnceLock};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bifrust_e2e::Broker;
 use bifrust_e2e::broker::{Builder, run_cli};
@@ -53,8 +54,8 @@ pub fn rows_of(files: &[(&str, &[Row])]) -> Vec<Row> {
     files.iter().flat_map(|(_, rows)| *rows).copied().collect()
 }
 
-/// A high limit, so that this timeout does not end connections of rows.
-const LIMITS: &str = "[limits]\nconnect_timeout_seconds = 60\n";
+/// High limits, so that the broker's timeouts do not end connections of rows on a slow machine.
+const LIMITS: &str = "[limits]\nconnect_timeout_seconds = 300\npublish_timeout_seconds = 300\n";
 
 /// Tenants with special settings.
 const TENANTS: &str = r#"
@@ -154,8 +155,6 @@ impl Suite {
         let next = AtomicUsize::new(0);
         let failures = Mutex::new(Vec::new());
         self.open();
-        // Messages of failed rows are part of the report, so panics print nothing.
-        panic::set_hook(Box::new(|_| ()));
         thread::scope(|scope| {
             for _ in 0..WORKERS {
                 scope.spawn(|| {
@@ -172,7 +171,6 @@ impl Suite {
                 });
             }
         });
-        drop(panic::take_hook());
         let mut failures = failures.into_inner().expect("no panic holds it");
         failures.sort_by_key(|failure| failure.name);
         failures
@@ -184,8 +182,27 @@ impl Suite {
             suite: self,
             tenant: tenant_of(row.name),
         };
-        catch_unwind(AssertUnwindSafe(|| (row.run)(&scene))).map_err(|panic| text(&*panic))
+        catch_quietly(|| (row.run)(&scene)).map_err(|panic| text(&*panic))
     }
+}
+
+/// Catches a panic without printing it, because the report has the messages of failed rows. The panic hook belongs to
+/// the whole process, so it must go on printing the panics of other tests.
+fn catch_quietly(run: impl FnOnce()) -> thread::Result<()> {
+    thread_local!(static IS_QUIET: Cell<bool> = const { Cell::new(false) });
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let print = panic::take_hook();
+        panic::set_hook(Box::new(move |panic| {
+            if !IS_QUIET.get() {
+                print(panic);
+            }
+        }));
+    });
+    IS_QUIET.set(true);
+    let outcome = catch_unwind(AssertUnwindSafe(run));
+    IS_QUIET.set(false);
+    outcome
 }
 
 fn text(panic: &(dyn Any + Send)) -> String {
@@ -269,14 +286,19 @@ impl<'a> Scene<'a> {
         }
     }
 
-    /// Runs an attempt that depends on time, with its own tenant. Repeats it with another tenant if
-    /// it failed while the machine stood still for longer than `bearable`.
-    pub fn unless_paused(&self, bearable: Duration, attempt: impl Fn(&Scene<'_>)) {
-        let mut attempts = 0;
-        bifrust_pauses::unless_paused(bearable, || {
-            attempts += 1;
-            attempt(&self.at(&format!("{}{attempts}", self.tenant)));
-        });
+    /// For a row that has to act before an interval of the broker is over. Calls `prepare` with an interval in seconds
+    /// and a new tenant, and doubles the interval until `prepare` has taken less time than that. Returns the last
+    /// scene, interval and result. A panic of `prepare` fails the row.
+    pub fn within_interval<T>(&self, prepare: impl Fn(&Self, u32) -> T) -> (Self, u32, T) {
+        for seconds in [1, 2, 4, 8, 16, 32, 64] {
+            let scene = self.at(&format!("{}{seconds}", self.tenant));
+            let begun = Instant::now();
+            let prepared = prepare(&scene, seconds);
+            if begun.elapsed() < Duration::from_secs(seconds.into()) {
+                return (scene, seconds, prepared);
+            }
+        }
+        panic!("the broker needs more than a minute for a few packets");
     }
 
     fn user(&self) -> String {

@@ -1,5 +1,8 @@
 //! Sections 3.15 and 4.12: AUTH, by SCRAM-SHA-256 (RFC 5802 and 7677).
 
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, KeyInit as _, Mac as _};
@@ -35,6 +38,17 @@ fn sign(key: &[u8], message: &[u8]) -> Vec<u8> {
     mac.finalize().into_bytes().to_vec()
 }
 
+/// The salted password. Rows share it, because an unoptimised build needs about a second to compute it.
+fn salted(password: &str, salt: &[u8], rounds: u32) -> [u8; 32] {
+    static KNOWN: Mutex<BTreeMap<String, [u8; 32]>> = Mutex::new(BTreeMap::new());
+    let mut known = KNOWN.lock().expect("no panic holds it");
+    *known
+        .entry(format!("{password} {salt:?} {rounds}"))
+        .or_insert_with(|| {
+            pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(password.as_bytes(), salt, rounds)
+        })
+}
+
 /// The client's last SCRAM message.
 fn proof(challenge: &str, password: &str) -> String {
     let field = |name: &str| {
@@ -45,7 +59,7 @@ fn proof(challenge: &str, password: &str) -> String {
     };
     let salt = STANDARD.decode(field("s=")).expect("base 64");
     let rounds = field("i=").parse().expect("a number");
-    let salted = pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(password.as_bytes(), &salt, rounds);
+    let salted = salted(password, &salt, rounds);
     let key = sign(&salted, b"Client Key");
     let plain = format!("c=biws,r={}", field("r="));
     let signed = format!("{FIRST},{challenge},{plain}");

@@ -1,5 +1,7 @@
 //! Section 3.3.2.3: what travels with a message, and its life.
 
+use std::time::Instant;
+
 use super::{BROKEN, breaks};
 use crate::fields::{Publish, connack, values};
 use crate::rows;
@@ -167,21 +169,23 @@ fn the_expiry_counts_down(scene: &Scene<'_>) {
     let mut peer = scene.v5_kept("c", 0);
     peer.ask("82 [0001 [] <t> 01]", "90 [0001 [] 01]");
     peer.leave();
-    scene.v5("p").publish("33 [<t> 0001 [02 00000064] 'x']");
+    let begun = Instant::now();
+    scene.v5("p").publish("33 [<t> 0001 [02 00000e10] 'x']");
     pass(scene, 2);
-    let left = |packet: &[u8]| {
-        let publish = Publish::of(packet);
+    let expect_counted_down = |peer: &mut Peer| {
+        let publish = Publish::of(&peer.packet().unwrap_or_default());
         let values = publish.values(0x02);
         assert_eq!(values.len(), 1, "{publish:02x?}");
-        u32::from_be_bytes(values[0].try_into().expect("four bytes"))
+        let left = u32::from_be_bytes(values[0].try_into().expect("four bytes"));
+        // The message cannot have waited longer than this row has run, rounded up.
+        let least = 3600 - begun.elapsed().as_secs() - 1;
+        let is_right = (least..3600).contains(&left.into());
+        assert!(is_right, "{left} of 3600 s, and at least {least} expected");
     };
-    let mut peer = scene.v5_kept("c", 1);
-    let waited = left(&peer.packet().unwrap_or_default());
-    assert!((50..=99).contains(&waited), "{waited} of 100");
+    expect_counted_down(&mut scene.v5_kept("c", 1));
     let mut late = scene.v5("late");
     late.ask("82 [0001 [] <t> 00]", "90 [0001 [] 00]");
-    let retained = left(&late.packet().unwrap_or_default());
-    assert!((50..=99).contains(&retained), "{retained} of 100");
+    expect_counted_down(&mut late);
 }
 
 /// A client of a tenant that accepts up to five topic aliases.

@@ -1,9 +1,8 @@
 //! Sections 4.3 to 4.6, 4.9 and 4.13: delivery, order, quotas, errors.
 
-use std::time::Duration;
-
 use super::{BROKEN, breaks, id_of};
 use crate::Scene;
+use crate::fields::Publish;
 use crate::rows;
 
 rows! {
@@ -170,22 +169,27 @@ fn pass(scene: &Scene<'_>, seconds: u32) {
 }
 
 fn what_has_been_sent_does_not_expire(scene: &Scene<'_>) {
-    // After a long pause, the message could expire before it is sent.
-    scene.unless_paused(Duration::from_millis(300), |scene| {
+    let (scene, seconds, (peer, packet)) = scene.within_interval(|scene, seconds| {
         let mut peer = scene.v5_kept("c", 0);
         peer.ask("82 [0001 [] <t> 02]", "90 [0001 [] 02]");
-        scene.v5("p").publish("34 [<t> 0001 [02 00000001] 'x']");
+        let mut publisher = scene.v5("p");
+        publisher.publish(&format!("34 [<t> 0001 [02 {seconds:08x}] 'x']"));
+        // Ends the wait if the first message has expired before a slow broker could send it.
+        publisher.publish("34 [<t> 0002 [] 'lasting']");
         let packet = peer.packet().unwrap_or_default();
-        let id = id_of(&packet);
-        pass(scene, 3);
-        // The delivery continues after the expiry, and is repeated because it was not acknowledged.
-        peer.cut();
-        let mut peer = scene.v5_kept("c", 1);
-        let again = peer.packet().unwrap_or_default();
-        assert_eq!(again[0], 0x3C, "{again:02x?}");
-        assert_eq!(id_of(&again), id);
-        peer.ask(&format!("50 [{id}]"), &format!("62 [{id} *]"));
+        (peer, packet)
     });
+    assert_eq!(Publish::of(&packet).payload, b"x");
+    let id = id_of(&packet);
+    pass(&scene, seconds + 2);
+    // The delivery continues after the expiry, and is repeated because it was not acknowledged.
+    peer.cut();
+    let mut peer = scene.v5_kept("c", 1);
+    let again = peer.packet().unwrap_or_default();
+    assert_eq!(again[0], 0x3C, "{again:02x?}");
+    assert_eq!(id_of(&again), id);
+    peer.expect_one(&["34 [<t> ?? ?? [] 'lasting']", "3c [<t> ?? ?? [] 'lasting']"]);
+    peer.ask(&format!("50 [{id}]"), &format!("62 [{id} *]"));
 }
 
 fn qos_2_is_acknowledged(scene: &Scene<'_>) {

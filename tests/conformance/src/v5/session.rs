@@ -208,18 +208,18 @@ fn a_session_outlives_its_connection(scene: &Scene<'_>) {
 }
 
 fn a_new_connection_stops_the_will(scene: &Scene<'_>) {
-    scene.unless_paused(Duration::from_secs(1), |scene| {
-        let mut watcher = watcher(scene);
-        willing(scene, "8e", "11 00000e10", "18 00000002").cut();
-        // The session is resumed before the delay has passed; the will of another client shows when
-        // it has.
+    let (scene, seconds, mut watcher) = scene.within_interval(|scene, seconds| {
+        let watcher = watcher(scene);
+        willing(scene, "8e", "11 00000e10", &format!("18 {seconds:08x}")).cut();
         scene.v5_kept("c", 1).ping();
-        let fields = "<other> [18 00000003] <will> <later> <@>";
-        let mut other = scene.send(&format!("10 [<MQTT> 05 8e 0000 [11 00000e10] {fields}]"));
-        other.expect("20 [00 00 *]");
-        other.cut();
-        watcher.expect("32 [<will> ?? ?? [] 'later']");
+        watcher
     });
+    // The will of another client shows when the delay has passed.
+    let fields = format!("<other> [18 {:08x}] <will> <later> <@>", seconds + 1);
+    let mut other = scene.send(&format!("10 [<MQTT> 05 8e 0000 [11 00000e10] {fields}]"));
+    other.expect("20 [00 00 *]");
+    other.cut();
+    watcher.expect("32 [<will> ?? ?? [] 'later']");
 }
 
 fn the_properties_of_a_will_keep_their_order(scene: &Scene<'_>) {
