@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use axum::extract::FromRef;
+use axum::extract::{FromRef, Request};
+use axum::handler::Handler;
+use axum::response::Response;
+use futures_util::future::BoxFuture;
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::backup::BackupSlot;
@@ -12,6 +15,34 @@ use crate::intake::IntakeSlot;
 
 /// Handlers with their part of the OpenAPI document.
 pub(crate) type Routes = OpenApiRouter<ApiState>;
+
+/// A handler without its own type.
+///
+/// axum instantiates dozens of functions for each type of handler, and for each of these the compiler proves again that
+/// all services of a node are `Send`. With one type for all handlers, this crate compiles in a fraction of the time.
+#[derive(Clone, Copy)]
+pub(crate) struct ErasedHandler(pub(crate) fn(Request, ApiState) -> BoxFuture<'static, Response>);
+
+impl Handler<(), ApiState> for ErasedHandler {
+    type Future = BoxFuture<'static, Response>;
+
+    fn call(self, request: Request, state: ApiState) -> Self::Future {
+        self.0(request, state)
+    }
+}
+
+/// `utoipa_axum::routes!` for the handlers of one path, each as an [`ErasedHandler`].
+macro_rules! routes {
+    ($($name:ident),+ $(,)?) => {{
+        // utoipa finds the description of an operation by the handler's name, so the variable has that name too.
+        $(let $name = $crate::handler::ErasedHandler(|request, state| {
+            axum::handler::Handler::call($name, request, state)
+        });)+
+        utoipa_axum::routes!($($name),+)
+    }};
+}
+
+pub(crate) use routes;
 
 /// The state of all handlers.
 #[derive(Clone)]

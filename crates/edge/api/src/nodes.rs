@@ -104,6 +104,26 @@ pub struct Nodes(Arc<Inner>);
 
 type Handler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Result<Bytes, Status>> + Send + Sync>;
 
+/// The name and the time limit of a kind of request. The code that carries requests takes these instead of the type, so
+/// the compiler generates that code once and not for each of the dozens of kinds.
+#[derive(Clone, Copy)]
+struct Kind {
+    name: &'static str,
+    timeout: Duration,
+}
+
+impl Kind {
+    const fn of<R: NodeRequest>() -> Self {
+        Self {
+            name: R::NAME,
+            timeout: R::TIMEOUT,
+        }
+    }
+}
+
+/// A request or an answer as JSON, or why there is no answer.
+type Encoded = Result<Bytes, NoAnswer>;
+
 struct Inner {
     own: NodeId,
     links: Option<NodeLinks>,
@@ -145,14 +165,22 @@ impl Nodes {
     {
         let handler: Handler = Arc::new(move |request| {
             let answer = serde_json::from_slice(&request).map(&handler);
+            Box::pin(async move { encode(&answer.map_err(|_| Status::MALFORMED)?.await) })
+        });
+        self.register(Kind::of::<R>(), handler);
+    }
+
+    fn register(&self, kind: Kind, handler: Handler) {
+        let limited: Handler = Arc::new(move |request| {
+            let answer = handler(request);
             Box::pin(async move {
-                let answer = timeout(R::TIMEOUT, answer.map_err(|_| Status::MALFORMED)?).await;
-                encode(&answer.map_err(|_| Status::CANCELLED)?)
+                let answer = timeout(kind.timeout, answer).await;
+                answer.map_err(|_| Status::CANCELLED)?
             })
         });
         let mut handlers = (self.0.handlers.write()).unwrap_or_else(PoisonError::into_inner);
-        let earlier = handlers.insert(R::NAME, handler);
-        debug_assert!(earlier.is_none(), "{} has two handlers", R::NAME);
+        let earlier = handlers.insert(kind.name, limited);
+        debug_assert!(earlier.is_none(), "{} has two handlers", kind.name);
     }
 
     /// Drops all handlers, and with them the services that they hold. Call this when the node stops.
@@ -171,31 +199,16 @@ impl Nodes {
         request: &R,
     ) -> Result<R::Answer, NoAnswer> {
         let request = encode(request).map_err(refusal)?;
-        if node == self.0.own {
-            return self.ask_own::<R>(request).await;
-        }
-        let others = self.others().await;
-        let member = others.iter().find(|member| member.host.node.id == node);
-        self.ask_other::<R>(member.ok_or(NoAnswer::NotMember)?, request)
-            .await
+        decode(self.exchange(Kind::of::<R>(), node, request).await)
     }
 
     /// Sends a request to all nodes at once, this one included. Nodes that were stopped or evicted do not count; those
     /// that are down are missing at once.
     pub async fn ask_all<R: NodeRequest>(&self, request: &R) -> Answers<R::Answer> {
         let request = encode(request).map_err(refusal);
-        let own = async { self.ask_own::<R>(request.clone()?).await };
-        let others = self.others().await;
-        let asked = others.iter().map(|member| async {
-            let answer = async { self.ask_other::<R>(member, request.clone()?).await };
-            (member.host.node.id, answer.await)
-        });
-        let (own, mut results) = join(own, join_all(asked)).await;
-        results.push((self.0.own, own));
-        results.sort_unstable_by_key(|(node, _)| *node);
         let (mut answered, mut missing) = (Vec::new(), Vec::new());
-        for (node, result) in results {
-            match result {
+        for (node, result) in self.exchange_with_all(Kind::of::<R>(), request).await {
+            match decode(result) {
                 Ok(answer) => answered.push((node, answer)),
                 Err(why) => missing.push((node, why)),
             }
@@ -225,17 +238,45 @@ impl Nodes {
         members
     }
 
-    async fn ask_own<R: NodeRequest>(&self, request: Bytes) -> Result<R::Answer, NoAnswer> {
-        let handler = self.0.handler(R::NAME).ok_or(NoAnswer::Unsupported)?;
-        let answer = handler(request).await.map_err(refusal)?;
-        serde_json::from_slice(&answer).map_err(|_| NoAnswer::Malformed)
+    // This future and the next are boxed, so that no caller's future contains a copy of their state.
+    fn exchange(&self, kind: Kind, node: NodeId, request: Bytes) -> BoxFuture<'_, Encoded> {
+        Box::pin(async move {
+            if node == self.0.own {
+                return self.ask_own(kind, request).await;
+            }
+            let others = self.others().await;
+            let member = others.iter().find(|member| member.host.node.id == node);
+            let member = member.ok_or(NoAnswer::NotMember)?;
+            self.ask_other(kind, member, request).await
+        })
     }
 
-    async fn ask_other<R: NodeRequest>(
+    /// The result of each node, ordered by node.
+    fn exchange_with_all(
         &self,
-        member: &MemberStatus,
-        request: Bytes,
-    ) -> Result<R::Answer, NoAnswer> {
+        kind: Kind,
+        request: Encoded,
+    ) -> BoxFuture<'_, Vec<(NodeId, Encoded)>> {
+        Box::pin(async move {
+            let own = async { self.ask_own(kind, request.clone()?).await };
+            let others = self.others().await;
+            let asked = others.iter().map(|member| async {
+                let answer = async { self.ask_other(kind, member, request.clone()?).await };
+                (member.host.node.id, answer.await)
+            });
+            let (own, mut results) = join(own, join_all(asked)).await;
+            results.push((self.0.own, own));
+            results.sort_unstable_by_key(|(node, _)| *node);
+            results
+        })
+    }
+
+    async fn ask_own(&self, kind: Kind, request: Bytes) -> Encoded {
+        let handler = self.0.handler(kind.name).ok_or(NoAnswer::Unsupported)?;
+        handler(request).await.map_err(refusal)
+    }
+
+    async fn ask_other(&self, kind: Kind, member: &MemberStatus, request: Bytes) -> Encoded {
         let links = self.0.links.as_ref().ok_or(NoAnswer::NotMember)?;
         if member.state == MemberState::Down {
             return Err(NoAnswer::Down);
@@ -247,14 +288,14 @@ impl Nodes {
             },
             priority: Priority::Data,
             body: Body {
-                header: Bytes::from_static(R::NAME.as_bytes()),
+                header: Bytes::from_static(kind.name.as_bytes()),
                 payload: request,
             },
             ..Outgoing::default()
         };
         let node = (links.rpc.node(member.host.node, member.host.rpc)).map_err(failure)?;
-        let answer = node.call(outgoing, R::TIMEOUT).await.map_err(failure)?;
-        serde_json::from_slice(&answer.payload).map_err(|_| NoAnswer::Malformed)
+        let answer = node.call(outgoing, kind.timeout).await.map_err(failure)?;
+        Ok(answer.payload)
     }
 }
 
@@ -290,6 +331,10 @@ fn encode(message: &impl Serialize) -> Result<Bytes, Status> {
         return Err(Status::TOO_LARGE);
     }
     Ok(json.into())
+}
+
+fn decode<T: DeserializeOwned>(answer: Encoded) -> Result<T, NoAnswer> {
+    serde_json::from_slice(&answer?).map_err(|_| NoAnswer::Malformed)
 }
 
 fn refusal(status: Status) -> NoAnswer {

@@ -22,12 +22,11 @@ use bifrust_cluster::Cluster;
 use bifrust_kv::Intent;
 use bifrust_model::NodeId;
 use serde::{Deserialize, Serialize};
-use utoipa_axum::routes;
 
 use self::report::recovery_of;
 use self::report::{Finding, node_id};
 use crate::extract::Json;
-use crate::handler::{ApiState, Routes};
+use crate::handler::{ApiState, Routes, routes};
 use crate::nodes::{NodeRequest, Nodes};
 use crate::problem::Problem;
 use crate::survey::AskRanges;

@@ -12,12 +12,11 @@ use bifrust_cluster::MemberState;
 use bifrust_kv::Hosted;
 use bifrust_model::NodeId;
 use serde_json::{Value, json};
-use utoipa_axum::routes;
 
 use super::headers::required;
 use crate::broker::Broker;
 use crate::extract::{Json, Running};
-use crate::handler::{ApiState, Routes};
+use crate::handler::{ApiState, Routes, routes};
 use crate::nodes::NoAnswer;
 use crate::problem::Problem;
 use crate::survey::{AskRanges, AskState};

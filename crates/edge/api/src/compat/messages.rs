@@ -7,11 +7,10 @@ use axum::http::{HeaderMap, StatusCode};
 use bifrust_mqtt::{Draft, Unpublished};
 use bytes::Bytes;
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use super::headers::{optional, required};
 use crate::extract::{Body, OfTenant, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::parse::qos_of;
 use crate::problem::Problem;
 

@@ -6,13 +6,12 @@ use axum::http::{HeaderMap, StatusCode};
 use bifrust_model::{Qos, RetainHandling, Subscription, SubscriptionOptions, TenantName};
 use serde_json::{Map, Value, json};
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use super::headers::{optional, required};
 use crate::broker::Broker;
 use crate::clients::{self, Change, Filters, Found, Kick, Outcome, Target, wall_ms, wall_ms_of};
 use crate::extract::{Json, OfTenant, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::parse::topic_filter;
 use crate::problem::Problem;
 

@@ -1,9 +1,8 @@
 //! BifroMQ's operations that have no counterpart. They answer 501 and name what to use instead.
 
 use axum::http::StatusCode;
-use utoipa_axum::routes;
 
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::problem::Problem;
 
 const TRAFFIC: &str = "BifRust has no traffic rules or server groups: requests go to the leader of their range. \

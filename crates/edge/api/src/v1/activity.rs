@@ -8,11 +8,10 @@ use bifrust_registry::TenantStatus;
 use bifrust_usage::{Activity, Ledger, Level, STEP, STEPS};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 use crate::declared::fields::Time;
 use crate::extract::{Json, OfTenant, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::nodes::{NodeRequest, Nodes};
 use crate::page::Longest;
 use crate::problem::Problem;

@@ -1,10 +1,8 @@
 //! The newest records of the audit log.
 
-use utoipa_axum::routes;
-
 use crate::audit_records::{ReadAudit, ReadTenantAudit};
 use crate::extract::{Json, OfTenant, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::nodes::Answers;
 use crate::page::Longest;
 use crate::problem::Problem;

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use utoipa_axum::routes;
-
 use crate::extract::{Json, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::problem::Problem;
 use crate::types::{AuthTest, AuthTestReport};
 

@@ -4,11 +4,10 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use utoipa_axum::routes;
 
 use crate::backup::{BackupSlot, Wish};
 use crate::extract::Path;
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::problem::Problem;
 
 pub(super) fn routes() -> Routes {

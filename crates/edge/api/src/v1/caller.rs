@@ -1,11 +1,10 @@
 //! Tells callers who they are.
 
 use axum::extract::State;
-use utoipa_axum::routes;
 
 use crate::caller::Caller;
 use crate::extract::Json;
-use crate::handler::{ApiState, Routes};
+use crate::handler::{ApiState, Routes, routes};
 use crate::types::CallerInfo;
 
 pub(super) fn routes() -> Routes {

@@ -7,13 +7,12 @@ use std::collections::BTreeMap;
 use axum::http::StatusCode;
 use bifrust_cluster::PROTOCOL_0_2;
 use bifrust_model::NodeId;
-use utoipa_axum::routes;
 
 pub use self::node::serve_checks;
 use self::node::{AskChecks, BeginCheck, BeginRepair};
 use crate::broker::Broker;
 use crate::extract::{Json, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::nodes::NoAnswer;
 use crate::problem::Problem;
 use crate::replicas::{Replicas, SERVICES};

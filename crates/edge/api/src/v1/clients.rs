@@ -6,14 +6,13 @@ use axum::http::StatusCode;
 use bifrust_model::{NodeId, SessionKey, TenantNumber};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 use super::selection::{Named, Whose};
 use super::subscriptions::subscription_of;
 use crate::broker::Broker;
 use crate::clients::{self, Found, Kick, Listed, Target, wall_ms, wall_ms_of};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::page::{Longest, Paging};
 use crate::parse::client_id;
 use crate::problem::Problem;

@@ -9,11 +9,10 @@ use bifrust_cluster::{Departure, EvictError, Host, MemberState, NodeId, Status};
 use bifrust_kv::Hosted;
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use crate::cluster::ClusterSlot;
 use crate::extract::{Json, Path, Query};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::problem::{LEFT_CLUSTER, Problem};
 use crate::types::{Cluster, Node, RefusedLink};
 

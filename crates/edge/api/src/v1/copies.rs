@@ -8,12 +8,11 @@ use axum::http::StatusCode;
 use bifrust_cluster::{Cluster, PROTOCOL_0_2, Snapshot};
 use bifrust_kv::balance::Rules;
 use bifrust_kv::{Hosted, Stores};
-use utoipa_axum::routes;
 
 use crate::broker::Broker;
 use crate::cluster::ClusterSlot;
 use crate::extract::{Json, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::problem::Problem;
 use crate::replicas::SERVICES;
 use crate::types::Copies;

@@ -12,7 +12,6 @@ mod near;
 use bifrust_mqtt::Diagnosis;
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use self::findings::{Findings, find};
 use self::history::Whose;
@@ -21,7 +20,7 @@ use super::entry::time;
 use crate::caller::Caller;
 use crate::clients::Found;
 use crate::extract::{Json, OfTenant, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::nodes::Nodes;
 use crate::parse::client_id;
 use crate::problem::Problem;

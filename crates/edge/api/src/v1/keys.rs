@@ -9,13 +9,12 @@ use bifrust_registry::{ApiKey, Change, Item, Kind, Target};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use crate::caller::Caller;
 use crate::declared::fields::{KeyName, Tenant, Time};
 use crate::declared::{self, update_as};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{CreatedKey, Key, NewKey, Page};

@@ -2,11 +2,10 @@
 
 use bifrust_plugin_api::AuthMethod;
 use bifrust_registry::Kind;
-use utoipa_axum::routes;
 
 use crate::clients::scheme;
 use crate::extract::{Json, OfTenant, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::types::{Listener, ListenerList};
 
 pub(super) fn routes() -> Routes {

@@ -3,14 +3,13 @@
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use utoipa_axum::routes;
 
 use super::keys::scope;
 use crate::broker::Broker;
 use crate::caller::Caller;
 use crate::declared::fields::Time;
 use crate::extract::{Json, Running};
-use crate::handler::{ApiState, Routes};
+use crate::handler::{ApiState, Routes, routes};
 use crate::holder::Holder;
 use crate::login::{LIFETIME_SECONDS, Login, cookie};
 use crate::problem::Problem;

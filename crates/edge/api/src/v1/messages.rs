@@ -8,10 +8,9 @@ use bifrust_mqtt_codec::{ForwardBuilder, ForwardProperties, ForwardProperty};
 use bytes::Bytes;
 use serde::Serialize;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 use crate::extract::{Json, OfTenant, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::parse::qos_of;
 use crate::problem::Problem;
 use crate::types::{MessageProperties, NewMessage, PayloadEncoding, UserProperty};

@@ -6,14 +6,13 @@ use bifrust_model::{TenantName, TenantNumber};
 use bifrust_objects::Report;
 use bifrust_registry::{Metered, RECORDS_MAX, RecordsWanted, Registry};
 use bifrust_usage::Shown;
-use utoipa_axum::routes;
 
 use super::objects::showing::reports;
 use super::usage::{HOUR_SECONDS, number_of, read};
 use crate::broker::Broker;
 use crate::declared::fields::Time;
 use crate::extract::{OfTenant, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::metric::{Metric, Samples};
 use crate::problem::Problem;
 use crate::{text, usage};

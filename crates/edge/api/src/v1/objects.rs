@@ -12,11 +12,10 @@ use bifrust_objects::fields::{
 use bifrust_objects::{Fields, check_name, proof_name};
 use bifrust_registry::{Kind, Target};
 use serde::Deserialize;
-use utoipa_axum::routes;
 
 use crate::caller::Caller;
 use crate::extract::{Json, OfTenant, Path, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{Page, ProofName, Reencrypted, TenantObject};

@@ -6,13 +6,12 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
-use utoipa_axum::routes;
 
 use super::cluster::{Forced, drain_node, get_cluster, node_id, resume_node};
 use crate::broker::Broker;
 use crate::cluster::ClusterSlot;
 use crate::extract::{Json, Path, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::nodes::{NoAnswer, NodeRequest, Nodes};
 use crate::problem::Problem;
 use crate::types::Cluster;

@@ -4,13 +4,12 @@ use axum::http::StatusCode;
 use bifrust_registry::{Change, Item, Kind, Placement, Target};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 use crate::caller::Caller;
 use crate::declared::fields::{NodeName, NodeRole};
 use crate::declared::{self, update};
 use crate::extract::{Json, Path, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::problem::Problem;
 
 pub(super) fn routes() -> Routes {

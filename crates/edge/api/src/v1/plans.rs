@@ -4,14 +4,13 @@ use axum::http::StatusCode;
 use bifrust_registry::{Change, Item, Target};
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use crate::caller::Caller;
 use crate::declared::fields::PlanName;
 use crate::declared::plans::changed_plan;
 use crate::declared::{self, update};
 use crate::extract::{Json, Path, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{Page, Plan, PlanFields};

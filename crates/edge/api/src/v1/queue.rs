@@ -7,14 +7,13 @@ use bifrust_kv::Clock;
 use bifrust_model::{Message, Qos};
 use bifrust_mqtt::{Admin, Mailboxes};
 use serde::{Deserialize, Serialize};
-use utoipa_axum::routes;
 
 use super::entry::{time, whole};
 use super::selection::Named;
 use crate::caller::Caller;
 use crate::clients::{Place, Stopping, Target, ask, read, wall_ms};
 use crate::extract::{Json, OfTenant, Path, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::nodes::{NodeRequest, Nodes};
 use crate::problem::Problem;
 use crate::types::{PayloadEncoding, QueuedMessage, QueuedMessageList, Role};

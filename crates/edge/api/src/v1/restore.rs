@@ -1,10 +1,9 @@
 //! The operations of `bifrust restore --tenant`.
 
 use axum::extract::{Request, State};
-use utoipa_axum::routes;
 
 use crate::extract::{Json, Path};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::intake::{IntakeSlot, Restored};
 use crate::problem::Problem;
 use crate::types::Began;

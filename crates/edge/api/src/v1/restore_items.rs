@@ -6,7 +6,6 @@ use bifrust_model::TenantName;
 use bifrust_registry::{
     Author, Change, ChangeError, Item, Kind, Registry, Target, TenantState, item_of_row, steps,
 };
-use utoipa_axum::routes;
 
 use super::objects::changing::check_host;
 use crate::Broker;
@@ -14,7 +13,7 @@ use crate::caller::Caller;
 use crate::declared;
 use crate::declared::fields::Time;
 use crate::extract::{Json, OfTenant, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::problem::Problem;
 use crate::types::{RegistryRow, RegistryRows, RestoredItems};
 

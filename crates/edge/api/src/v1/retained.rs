@@ -9,7 +9,6 @@ use bifrust_model::{Expiry, Message, Topic, TopicFilter};
 use bifrust_retain::Cursor;
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use super::entry::time;
 use super::messages::decode_properties;
@@ -17,7 +16,7 @@ use super::messages::draft_of;
 use crate::broker::Broker;
 use crate::clients::wall_ms;
 use crate::extract::{Json, OfTenant, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{

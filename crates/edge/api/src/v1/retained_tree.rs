@@ -8,11 +8,10 @@ use bifrust_model::Message;
 use bifrust_retain::Cursor;
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use super::retained::filter_of;
 use crate::extract::{Json, OfTenant, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{Page, RetainedLevel};

@@ -3,14 +3,13 @@
 use axum::http::StatusCode;
 use bifrust_model::Settings;
 use bifrust_registry::NAME_BYTES_MAX;
-use utoipa_axum::routes;
 
 use super::selection::Named;
 use super::subscriptions::{check_origin, checked, refusal};
 use crate::caller::Caller;
 use crate::clients::{Change, Outcome, Target};
 use crate::extract::{Json, OfTenant, Path, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::problem::Problem;
 use crate::types::{NewSession, SessionLimits};
 

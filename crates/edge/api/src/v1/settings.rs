@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use bifrust_model::TenantName;
 use bifrust_registry::{Adjustable, Change, Item, Overrides, Plan, Registry, Target, TenantState};
 use serde_json::{Value, json};
-use utoipa_axum::routes;
 
 use super::tenants::state_of;
 use crate::caller::Caller;
@@ -13,7 +12,7 @@ use crate::declared::fields::Time;
 use crate::declared::plans::check_settings;
 use crate::declared::update;
 use crate::extract::{Json, OfTenant, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::problem::Problem;
 use crate::types::{ChosenSettings, Setting, SettingLayer, SettingList};
 

@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use utoipa::IntoParams;
 use utoipa_axum::router::UtoipaMethodRouterExt as _;
-use utoipa_axum::routes;
 
 use self::difference::difference_of;
 use self::document::{DeclaredState, Source};
@@ -23,7 +22,7 @@ use crate::caller::Caller;
 use crate::declared;
 use crate::declared::fields::Time;
 use crate::extract::{Body, Query, Running};
-use crate::handler::{ApiState, Routes};
+use crate::handler::{ApiState, Routes, routes};
 use crate::problem::Problem;
 use crate::types::DifferenceList;
 

@@ -7,13 +7,12 @@ use bifrust_model::{ClientId, Qos, RetainHandling, SubscriptionOptions};
 use bifrust_mqtt::origin;
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use super::clients::client_of;
 use super::selection::{Named, Whose};
 use crate::clients::{self, Change, Outcome, Position, Target};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::page::Paging;
 use crate::parse::{client_id, topic_filter};
 use crate::problem::Problem;

@@ -5,13 +5,12 @@ use bifrust_model::TenantName;
 use bifrust_registry::{Change, DEFAULT_PLAN, Item, Quota, Registry, Target, TenantState};
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use crate::caller::Caller;
 use crate::declared::plans::check_settings;
 use crate::declared::{self, update};
 use crate::extract::{Json, OfTenant, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{NewTenant, Page, QuotaLimit, QuotaLimitList, Tenant, TenantChanges};

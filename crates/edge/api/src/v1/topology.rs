@@ -1,9 +1,7 @@
 //! The nodes and ranges of the cluster.
 
-use utoipa_axum::routes;
-
 use crate::extract::{Json, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::replicas::Replicas;
 use crate::survey::{AskRanges, AskState};
 use crate::types::{MissingNode, NodeList, NodeReport, RangeList};

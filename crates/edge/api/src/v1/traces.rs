@@ -12,14 +12,13 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 pub(super) use self::node::serve;
 use self::node::{Delete, List, Part, Read, Start, text_of};
 use super::retained::filter_of;
 use crate::caller::Caller;
 use crate::extract::{Json, OfTenant, Path, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::page::Paging;
 use crate::parse::client_id;
 use crate::problem::Problem;

@@ -12,12 +12,11 @@ use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 use tokio::sync::oneshot;
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 use crate::broker::Broker;
 use crate::caller::Caller;
 use crate::extract::{Json, OfTenant, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{CurrentUse, MeteredUse, Page, QuotaUse, Usage, UsageRecord};

@@ -9,13 +9,12 @@ use bifrust_registry::{Change, Item, Kind, Registry, Target};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use crate::caller::Caller;
 use crate::declared::fields::{Rule, Time, UserName, texts};
 use crate::declared::{self, update_as};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{Page, User, UserChanges};

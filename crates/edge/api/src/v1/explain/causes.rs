@@ -6,12 +6,11 @@ use std::future::ready;
 use bifrust_model::TenantName;
 use bifrust_mqtt::Diagnosis;
 use serde::{Deserialize, Serialize};
-use utoipa_axum::routes;
 
 use super::advice;
 use crate::caller::Caller;
 use crate::extract::{Json, OfTenant, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::nodes::{NodeRequest, Nodes};
 use crate::types::{Cause, ClusterPage, Trouble};
 use crate::v1::entry::audience;

@@ -8,7 +8,6 @@ use bifrust_mqtt::{Draft, Unpublished, foreign_filter, foreign_topic};
 use bifrust_plugin_api::{Action, Answer};
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use super::findings::{Findings, find};
 use super::history::Whose;
@@ -17,7 +16,7 @@ use crate::broker::Broker;
 use crate::caller::Caller;
 use crate::clients::{Found, Target};
 use crate::extract::{Json, OfTenant, Query, Running};
-use crate::handler::Routes;
+use crate::handler::{Routes, routes};
 use crate::parse::{client_id, qos_of};
 use crate::problem::Problem;
 use crate::types::{Explanation, Level};
