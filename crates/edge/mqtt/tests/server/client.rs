@@ -1,32 +1,19 @@
 //! A test client that sends and checks packets.
 
 use std::io::{self, Read, Write};
-use std::net::TcpStream;
 use std::num::NonZeroU16;
 use std::ops::RangeInclusive;
-use std::time::Duration;
 
 use bifrust_mqtt_codec::{
-    Ack, Connect, Packet, PacketId, Publish, PublishProperties, Qos, ReasonCode, Subscribe,
-    Subscription, SubscriptionOptions, Unsubscribe, Version, Will, decode, encode, peek,
+    Ack, Connect, Disconnect, Packet, PacketId, Publish, PublishProperties, Qos, ReasonCode,
+    Subscribe, Subscription, SubscriptionOptions, Unsubscribe, Version, Will, decode, encode, peek,
 };
 use bytes::BytesMut;
 
-/// Maximum time to wait for an expected packet.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-
-pub(crate) struct Client<S = TcpStream> {
+pub(crate) struct Client<S> {
     pub(crate) stream: S,
     version: Version,
     buffer: BytesMut,
-}
-
-impl Client {
-    pub(crate) fn new(stream: TcpStream, version: Version) -> Self {
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.set_nodelay(true).unwrap();
-        Self::over(stream, version)
-    }
 }
 
 impl<S: Read + Write> Client<S> {
@@ -44,11 +31,15 @@ impl<S: Read + Write> Client<S> {
 
     /// Sends the packets with one write, so that the server handles them in one turn.
     pub(crate) fn send_all(&mut self, packets: &[Packet]) {
+        self.send_bytes(&self.encode(packets));
+    }
+
+    pub(crate) fn encode(&self, packets: &[Packet]) -> BytesMut {
         let mut out = BytesMut::new();
         for packet in packets {
             encode(packet, self.version, &mut out).unwrap();
         }
-        self.stream.write_all(&out).unwrap();
+        out
     }
 
     pub(crate) fn send_bytes(&mut self, bytes: &[u8]) {
@@ -56,11 +47,12 @@ impl<S: Read + Write> Client<S> {
     }
 
     /// The next packet; `None` at the end of the stream.
+    #[track_caller]
     pub(crate) fn try_read(&mut self) -> Option<Packet> {
         self.read_arrived().expect("nothing came")
     }
 
-    /// The same, but returns an error if the stream has nothing to read.
+    /// Like [`Self::try_read`], but returns an error if the stream has nothing to read.
     pub(crate) fn read_arrived(&mut self) -> io::Result<Option<Packet>> {
         loop {
             if let Some(frame) = peek(&self.buffer).unwrap()
@@ -80,11 +72,13 @@ impl<S: Read + Write> Client<S> {
         }
     }
 
+    #[track_caller]
     pub(crate) fn read(&mut self) -> Packet {
         self.try_read().expect("the connection is open")
     }
 
     /// Reads to the end of the stream. Returns the DISCONNECT before it, if there is one.
+    #[track_caller]
     pub(crate) fn read_end(&mut self) -> Option<ReasonCode> {
         let mut reason = None;
         while let Some(packet) = self.try_read() {
@@ -100,6 +94,7 @@ impl<S: Read + Write> Client<S> {
     }
 
     /// Publishes a message and waits for its acknowledgement.
+    #[track_caller]
     pub(crate) fn publish_acked(&mut self, topic: &str, qos: Qos, id: u16, payload: &str) {
         self.publish(topic, qos, id, payload);
         match qos {
@@ -119,10 +114,12 @@ impl<S: Read + Write> Client<S> {
         }
     }
 
+    #[track_caller]
     pub(crate) fn subscribe(&mut self, filter: &str, qos: Qos) -> ReasonCode {
         self.subscribe_with(filter, SubscriptionOptions::with_qos(qos), None)
     }
 
+    #[track_caller]
     pub(crate) fn subscribe_with(
         &mut self,
         filter: &str,
@@ -145,6 +142,7 @@ impl<S: Read + Write> Client<S> {
     }
 
     /// Expects a message and acknowledges it according to its QoS.
+    #[track_caller]
     pub(crate) fn expect(&mut self, topic: &str, payload: &str) -> Publish {
         let publish = match self.read_completing() {
             Packet::Publish(publish) => publish,
@@ -178,6 +176,7 @@ impl<S: Read + Write> Client<S> {
         numbers.map(expect).collect()
     }
 
+    #[track_caller]
     pub(crate) fn expect_pubacks(&mut self, ids: RangeInclusive<u16>) {
         for id in ids {
             assert_eq!(self.read(), Packet::Puback(ack(id)));
@@ -185,6 +184,7 @@ impl<S: Read + Write> Client<S> {
     }
 
     /// The next packet. PUBRELs before it are answered.
+    #[track_caller]
     fn read_completing(&mut self) -> Packet {
         loop {
             match self.read() {
@@ -195,6 +195,7 @@ impl<S: Read + Write> Client<S> {
     }
 
     /// Checks with a ping that no other packet has arrived.
+    #[track_caller]
     pub(crate) fn expect_nothing(&mut self) {
         self.send(&Packet::Pingreq);
         assert_eq!(self.read_completing(), Packet::Pingresp);
@@ -241,6 +242,11 @@ pub(crate) fn publish(topic: &str, qos: Qos, id: u16, payload: &str) -> Publish 
 pub(crate) fn numbered(topic: &str, qos: Qos, numbers: RangeInclusive<u16>) -> Vec<Packet> {
     let packet = |n: u16| Packet::Publish(publish(topic, qos, n, &n.to_string()));
     numbers.map(packet).collect()
+}
+
+/// A normal DISCONNECT.
+pub(crate) fn goodbye() -> Packet {
+    Packet::Disconnect(Disconnect::with_reason(ReasonCode::NORMAL_DISCONNECTION))
 }
 
 pub(crate) fn unsubscribe(filter: &str) -> Packet {

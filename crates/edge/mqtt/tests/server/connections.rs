@@ -63,6 +63,7 @@ fn a_connect_that_trickles_in_does_not_extend_the_connect_timeout() {
     node.pass(9_999);
     client.send_bytes(&[0x10, 20, 0, 4]);
     client.expect_silence();
+    node.client("bystander").expect_nothing();
     node.pass(1);
     assert_eq!(client.try_read(), None);
     assert_eq!(node.count(EventKind::ConnectTimeout), 1);

@@ -1,25 +1,27 @@
 //! Triggers the kinds of events that no other test looks for. `tests/e2e/tests/node/reference.rs` checks that none is missing.
 
+use std::time::Duration;
+
 use bifrust_model::{EventKind, Settings};
 use bifrust_mqtt_codec::{
     Connect, Packet, Publish, Qos, ReasonCode, Subscribe, Subscription, SubscriptionOptions,
     Unsubscribe, Version,
 };
 
-use crate::client::{Client, packet_id, publish, staying, willing};
-use crate::harness::Broker;
+use crate::client::{packet_id, publish, staying, willing};
+use crate::node::{Client, Node};
 
-fn with(change: impl FnOnce(&mut Settings)) -> Broker {
+fn with(change: impl FnOnce(&mut Settings)) -> Node {
     let mut settings = Settings::default();
     change(&mut settings);
-    Broker::with(settings, 1)
+    Node::with_one_shard(settings)
 }
 
-/// Waits for the event that `act` causes, which must not have happened before.
-fn causes(broker: &Broker, kind: EventKind, act: impl FnOnce()) {
-    assert_eq!(broker.events.count(kind), 0, "{kind} came too early");
+/// Checks that `act` causes the event, which must not have happened before.
+fn causes(node: &Node, kind: EventKind, act: impl FnOnce()) {
+    assert_eq!(node.count(kind), 0, "{kind} came too early");
     act();
-    broker.await_event(kind, 1);
+    assert_ne!(node.count(kind), 0, "{kind} did not happen");
 }
 
 fn retain(client: &mut Client, payload: &str) {
@@ -53,35 +55,31 @@ fn unsubscribe(client: &mut Client, filters: &[&'static str]) {
 
 #[test]
 fn failed_authentication_and_a_stop() {
-    let mut broker = Broker::start();
-    causes(&broker, EventKind::AuthError, || {
-        let (_, connack) = broker.connect(Connect::new(Version::V5, "failing".to_owned()));
+    let node = Node::start();
+    causes(&node, EventKind::AuthError, || {
+        let (_, connack) = node.connect(Connect::new(Version::V5, "failing".to_owned()));
         assert!(connack.reason.is_error());
     });
-    let client = broker.client(Version::V5, "c");
-    let reader = std::thread::spawn(move || { client }.read_end());
-    broker.stop();
-    assert_eq!(
-        reader.join().unwrap(),
-        Some(ReasonCode::SERVER_SHUTTING_DOWN)
-    );
-    assert_eq!(broker.events.count(EventKind::ByServer), 1);
+    let mut client = node.client("c");
+    node.stop(Duration::from_secs(1));
+    assert_eq!(client.read_end(), Some(ReasonCode::SERVER_SHUTTING_DOWN));
+    assert_eq!(node.count(EventKind::ByServer), 1);
 }
 
 #[test]
 fn requests_beyond_the_limits_of_a_session() {
-    let broker = with(|settings| {
+    let node = with(|settings| {
         settings.max_topic_filters_per_sub = 1;
         settings.receiving_maximum = 1;
     });
-    let mut client = broker.client(Version::V5, "c");
-    causes(&broker, EventKind::TooLargeSubscription, || {
+    let mut client = node.client("c");
+    causes(&node, EventKind::TooLargeSubscription, || {
         subscribe(&mut client, &["a", "b"]);
     });
-    causes(&broker, EventKind::TooLargeUnsubscription, || {
+    causes(&node, EventKind::TooLargeUnsubscription, || {
         unsubscribe(&mut client, &["a", "b"]);
     });
-    causes(&broker, EventKind::ExceedReceivingLimit, || {
+    causes(&node, EventKind::ExceedReceivingLimit, || {
         client.publish("t", Qos::ExactlyOnce, 3, "");
         client.publish("t", Qos::ExactlyOnce, 4, "");
     });
@@ -89,91 +87,85 @@ fn requests_beyond_the_limits_of_a_session() {
 
 #[test]
 fn a_cleared_topic_a_will_and_too_many_groups() {
-    let broker = with(|settings| settings.max_group_fanout = 1);
-    let mut client = broker.client(Version::V5, "c");
+    let node = with(|settings| settings.max_group_fanout = 1);
+    let mut client = node.client("c");
     retain(&mut client, "x");
-    causes(&broker, EventKind::RetainMsgCleared, || {
+    causes(&node, EventKind::RetainMsgCleared, || {
         retain(&mut client, "")
     });
-    let mortal = broker.connect(willing(Version::V5, "mortal", "will"));
-    causes(&broker, EventKind::WillDisted, || drop(mortal));
+    let (mortal, _) = node.connect(willing(Version::V5, "mortal", "will"));
+    causes(&node, EventKind::WillDisted, || mortal.close());
     client.subscribe("$share/one/g", Qos::AtMostOnce);
     client.subscribe("$share/two/g", Qos::AtMostOnce);
-    causes(&broker, EventKind::GroupFanoutThrottled, || {
+    causes(&node, EventKind::GroupFanoutThrottled, || {
         client.publish("g", Qos::AtMostOnce, 0, "");
     });
 }
 
 #[test]
 fn a_full_queue() {
-    let broker = with(|settings| {
+    let node = with(|settings| {
         settings.session_inbox_size = 1;
         settings.max_inflight = 1;
     });
-    let mut reader = broker.client(Version::V311, "reader");
+    let mut reader = node.client_of(Version::V311, "reader");
     reader.subscribe("t", Qos::AtLeastOnce);
-    let mut writer = broker.client(Version::V5, "writer");
+    let mut writer = node.client("writer");
     // The first message is never acknowledged, so the second one fills the queue.
     writer.publish_acked("t", Qos::AtLeastOnce, 1, "");
     writer.publish_acked("t", Qos::AtLeastOnce, 2, "");
-    causes(&broker, EventKind::Qos0Dropped, || {
+    causes(&node, EventKind::Qos0Dropped, || {
         writer.publish("t", Qos::AtMostOnce, 0, "");
     });
-    causes(&broker, EventKind::Overflowed, || {
+    causes(&node, EventKind::Overflowed, || {
         writer.publish("t", Qos::AtLeastOnce, 3, "");
     });
 }
 
 #[test]
 fn messages_that_a_persistent_session_refuses() {
-    let broker = Broker::start();
-    let (mut reader, _) = broker.connect(staying(Version::V5, "reader"));
+    let node = Node::start();
+    let (mut reader, _) = node.connect(staying(Version::V5, "reader"));
     reader.subscribe("refused", Qos::ExactlyOnce);
-    let (mut writer, _) = broker.connect(willing(Version::V5, "writer", "refused"));
-    causes(&broker, EventKind::Qos0DistError, || {
+    let (mut writer, _) = node.connect(willing(Version::V5, "writer", "refused"));
+    causes(&node, EventKind::Qos0DistError, || {
         writer.publish("refused", Qos::AtMostOnce, 0, "");
     });
-    causes(&broker, EventKind::Qos2DistError, || {
+    causes(&node, EventKind::Qos2DistError, || {
         writer.publish("refused", Qos::ExactlyOnce, 1, "");
     });
-    assert_eq!(broker.events.count(EventKind::DeliverError), 2);
-    causes(&broker, EventKind::WillDistError, || drop(writer));
+    assert_eq!(node.count(EventKind::DeliverError), 2);
+    causes(&node, EventKind::WillDistError, || writer.close());
 }
 
 #[test]
 fn stores_that_have_stopped() {
-    let broker = Broker::start();
-    let mut client = broker.client(Version::V5, "c");
+    let node = Node::start();
+    let mut client = node.client("c");
     client.subscribe("routed", Qos::AtMostOnce);
     client.subscribe("left", Qos::AtMostOnce);
-    // These look-ups of retained messages are over when a later one has delivered.
     retain(&mut client, "x");
     client.subscribe("t", Qos::AtMostOnce);
     client.expect("t", "x");
-    let (mut persistent, _) = broker.connect(staying(Version::V5, "persistent"));
-    let mut writer = broker
-        .connect(Connect {
-            user_name: Some("other".into()),
-            ..Connect::new(Version::V5, "writer".to_owned())
-        })
-        .0;
-    broker.lose_store();
-    causes(&broker, EventKind::DistError, || {
+    let (mut persistent, _) = node.connect(staying(Version::V5, "persistent"));
+    let mut writer = node.client("writer of other");
+    node.lose_store();
+    causes(&node, EventKind::DistError, || {
         writer.publish("t", Qos::AtMostOnce, 0, "");
     });
-    causes(&broker, EventKind::MsgRetainedError, || {
+    causes(&node, EventKind::MsgRetainedError, || {
         retain(&mut writer, "x")
     });
-    causes(&broker, EventKind::InboxTransientError, || {
+    causes(&node, EventKind::InboxTransientError, || {
         subscribe(&mut persistent, &["a"])
     });
-    causes(&broker, EventKind::MatchRetainError, || {
+    causes(&node, EventKind::MatchRetainError, || {
         subscribe(&mut client, &["t"])
     });
-    causes(&broker, EventKind::UnmatchError, || {
+    causes(&node, EventKind::UnmatchError, || {
         unsubscribe(&mut client, &["left"])
     });
-    causes(&broker, EventKind::MatchError, || {
+    causes(&node, EventKind::MatchError, || {
         subscribe(&mut writer, &["new"])
     });
 }

@@ -14,8 +14,7 @@ use bifrust_mqtt_codec::Qos;
 use bifrust_usage::Level;
 use fastrand::Rng;
 
-use crate::node::Node;
-use crate::node::auth;
+use crate::node::{Node, Setup, auth};
 use attack::Attack;
 use plan::Plan;
 
@@ -110,7 +109,11 @@ fn run(plan: &Plan) -> (Node, Vec<Socket>, u64) {
         hash_seed: Some(0),
         ..bifrust_dist::Config::within(1 << 20, 1 << 20, 1 << 20)
     };
-    let node = Node::with_caches(config, &caches, 0);
+    let node = Node::of(Setup {
+        config,
+        caches,
+        ..Setup::default()
+    });
     node.set(Settings {
         max_topic_alias: u16::MAX.into(),
         max_inflight: u16::MAX.into(),

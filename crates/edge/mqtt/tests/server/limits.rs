@@ -1,26 +1,25 @@
 //! Limits that a connected client reaches, and the answers that it gets.
 
-use std::io::Write;
 use std::num::NonZeroU16;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use bifrust_model::{EventKind, Settings};
 use bifrust_mqtt_codec::{
     Connect, Packet, Qos, ReasonCode, Subscribe, Subscription, SubscriptionOptions, Unsubscribe,
-    Version, encode,
+    Version,
 };
-use bytes::BytesMut;
+use bifrust_plugin_api::{Counter, Gauge, Histogram, Meter, Meters};
 
-use crate::client::{PATIENCE, ack, packet_id, publish, staying, unmatched};
-use crate::harness::Broker;
+use crate::client::{ack, numbered, packet_id, publish, staying, unmatched};
+use crate::node::{Client, Node, Setup, TICK_MS};
 
 /// Maximum size of topic and payload in durable stores.
 const DURABLE_MAX: usize = 16 << 20;
 
 #[test]
 fn v5_clients_are_told_that_no_subscriber_matches() {
-    let broker = Broker::start();
-    let mut client = broker.client(Version::V5, "c");
+    let node = Node::start();
+    let mut client = node.client("c");
     client.publish("t", Qos::AtLeastOnce, 1, "x");
     assert_eq!(client.read(), Packet::Puback(unmatched(1)));
     client.publish("t", Qos::ExactlyOnce, 2, "x");
@@ -32,10 +31,10 @@ fn v5_clients_are_told_that_no_subscriber_matches() {
     retained.retain = true;
     client.send(&Packet::Publish(retained));
     assert_eq!(client.read(), Packet::Puback(unmatched(3)));
-    let mut older = broker.client(Version::V311, "older");
+    let mut older = node.client_of(Version::V311, "older");
     older.publish("t", Qos::AtLeastOnce, 1, "x");
     assert_eq!(older.read(), Packet::Puback(ack(1)));
-    let mut subscriber = broker.client(Version::V5, "s");
+    let mut subscriber = node.client("s");
     subscriber.subscribe("t", Qos::AtMostOnce);
     subscriber.expect("t", "kept");
     client.publish("t", Qos::AtLeastOnce, 4, "x");
@@ -48,9 +47,9 @@ fn a_receive_maximum_holds_as_it_was_told() {
         receiving_maximum,
         ..Settings::default()
     };
-    let broker = Broker::with(of(3), 1);
-    let mut client = broker.client(Version::V5, "c");
-    broker.change(of(1));
+    let node = Node::with_one_shard(of(3));
+    let mut client = node.client("c");
+    node.set(of(1));
     for id in 1..=3 {
         client.publish("t", Qos::ExactlyOnce, id, "");
         assert_eq!(client.read(), Packet::Pubrec(unmatched(id)));
@@ -58,7 +57,7 @@ fn a_receive_maximum_holds_as_it_was_told() {
     client.publish("t", Qos::AtLeastOnce, 4, "");
     let reason = ReasonCode::RECEIVE_MAXIMUM_EXCEEDED;
     assert_eq!(client.read_end(), Some(reason));
-    let (_, connack) = broker.connect(Connect::new(Version::V5, "c"));
+    let (_, connack) = node.connect(Connect::new(Version::V5, "c"));
     let told = connack.properties.unwrap().receive_maximum;
     assert_eq!(told.map(NonZeroU16::get), Some(1));
 }
@@ -69,24 +68,15 @@ fn an_older_client_is_read_no_further_than_the_receive_maximum() {
         receiving_maximum: 3,
         ..Settings::default()
     };
-    let broker = Broker::with(settings, 1);
-    let (mut keeper, _) = broker.connect(staying(Version::V311, "keeper"));
+    let node = Node::with_one_shard(settings);
+    let (mut keeper, _) = node.connect(staying(Version::V311, "keeper"));
     keeper.subscribe("held", Qos::AtLeastOnce);
-    let mut other = broker.client(Version::V5, "other");
-    let mut client = broker.client(Version::V311, "c");
-    let mut packets = BytesMut::new();
-    for id in 1..=6 {
-        let packet = Packet::Publish(publish("held", Qos::AtLeastOnce, id, ""));
-        encode(&packet, Version::V311, &mut packets).unwrap();
-    }
-    client.send_bytes(&packets);
+    let mut client = node.client_of(Version::V311, "c");
+    client.send_all(&numbered("held", Qos::AtLeastOnce, 1..=6));
     for id in 1..=6 {
         let in_flight = 3.min(7 - usize::from(id));
-        broker.await_held(in_flight);
-        // The shard has had time for more if it took more.
-        other.expect_nothing();
-        assert_eq!(broker.held(), in_flight, "{id}");
-        broker.finish_held(Ok(()));
+        assert_eq!(node.held(), in_flight, "{id}");
+        node.finish_held(Ok(()));
         assert_eq!(client.read(), Packet::Puback(ack(id)));
     }
 }
@@ -97,14 +87,14 @@ fn durable_receivers_take_messages_up_to_their_bound() {
         max_user_payload_bytes: 32 << 20,
         ..Settings::default()
     };
-    let broker = Broker::with(settings, 1);
-    let (mut kept, _) = broker.connect(staying(Version::V5, "kept"));
+    let node = Node::with_one_shard(settings);
+    let (mut kept, _) = node.connect(staying(Version::V5, "kept"));
     kept.subscribe("t", Qos::AtLeastOnce);
     kept.send_bytes(&[0xE0, 0x00]);
     kept.read_end();
-    let mut live = broker.client(Version::V5, "live");
+    let mut live = node.client("live");
     live.subscribe("t", Qos::AtLeastOnce);
-    let mut client = broker.client(Version::V5, "c");
+    let mut client = node.client("c");
     let body = |over: isize| "x".repeat((DURABLE_MAX - 1).strict_add_signed(over));
     for (id, over) in [(1, -1), (2, 0)] {
         let body = body(over);
@@ -122,16 +112,16 @@ fn durable_receivers_take_messages_up_to_their_bound() {
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!(broker.events.count(EventKind::ResourceThrottled), 2);
+    assert_eq!(node.count(EventKind::ResourceThrottled), 2);
     live.expect_nothing();
     // QoS 0 has no acknowledgement, so the connected subscribers get the message.
     client.publish("t", Qos::AtMostOnce, 0, &body(1));
     live.expect("t", &body(1));
     // A v3 client cannot be told.
-    let mut older = broker.client(Version::V311, "older");
+    let mut older = node.client_of(Version::V311, "older");
     older.publish("t", Qos::AtLeastOnce, 1, &body(1));
     assert_eq!(older.read_end(), None);
-    let (mut kept, _) = broker.connect(staying(Version::V5, "kept"));
+    let (mut kept, _) = node.connect(staying(Version::V5, "kept"));
     kept.expect("t", &body(-1));
     kept.expect("t", &body(0));
     kept.expect_nothing();
@@ -143,74 +133,73 @@ fn changed_limits_reach_clients_that_are_there() {
         msg_pub_per_sec: 1,
         ..Settings::default()
     };
-    let broker = Broker::with(Settings::default(), 1);
-    let mut client = broker.client(Version::V5, "c");
+    let node = Node::with_one_shard(Settings::default());
+    let mut client = node.client("c");
     client.publish_acked("t", Qos::AtLeastOnce, 1, "");
-    broker.change(limited);
-    // Followed within a tick.
-    let mut id = 2;
-    while broker.events.count(EventKind::ExceedPubRate) == 0 {
-        client.publish_acked("t", Qos::AtLeastOnce, id, "");
-        id += 1;
-    }
+    node.set(limited);
+    node.pass(TICK_MS);
     // At one message per second, these would take a quarter of an hour.
-    for id in 1..=900 {
-        client.publish("t", Qos::AtLeastOnce, id, "");
-    }
-    broker.change(Settings::default());
+    client.send_all(&numbered("t", Qos::AtLeastOnce, 1..=900));
+    assert_ne!(node.count(EventKind::ExceedPubRate), 0);
+    node.set(Settings::default());
+    node.pass(TICK_MS);
     for id in 1..=900 {
         assert_eq!(client.read(), Packet::Puback(unmatched(id)));
     }
 }
 
+/// Keeps the counter of stalled subscribers.
+#[derive(Default)]
+struct Stalls(Counter);
+
+impl Meters for Stalls {
+    fn counter(&self, meter: Meter) -> Counter {
+        if meter.name == "bifrust_subscribers_stalled" {
+            self.0.clone()
+        } else {
+            Counter::default()
+        }
+    }
+
+    fn gauge(&self, _meter: Meter) -> Gauge {
+        Gauge::default()
+    }
+
+    fn histogram(&self, _meter: Meter) -> Histogram {
+        Histogram::default()
+    }
+}
+
 #[test]
 fn a_subscriber_that_does_not_read_is_told_of_and_stays() {
-    let broker = Broker::start();
-    let mut stuck = broker.client(Version::V5, "stuck");
+    let stalls = Arc::new(Stalls::default());
+    let node = Node::of(Setup {
+        meters: stalls.clone(),
+        ..Setup::default()
+    });
+    let mut stuck = node.client("stuck");
     stuck.subscribe("t", Qos::AtMostOnce);
-    let mut client = broker.client(Version::V5, "c");
+    let mut client = node.client("c");
     let payload = "x".repeat(100_000);
     for id in 1..=400 {
         client.publish_acked("t", Qos::AtLeastOnce, id, &payload);
     }
-    broker.await_event(EventKind::SubStalled, 1);
-    // Shards add up their counts a few times per second.
-    let deadline = Instant::now() + crate::client::PATIENCE;
-    while broker.stalls.value() == 0 {
-        assert!(
-            Instant::now() < deadline,
-            "bifrust_subscribers_stalled stays 0"
-        );
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    node.pass(30_000 + TICK_MS);
+    assert_eq!(node.count(EventKind::SubStalled), 1);
+    assert_eq!(stalls.0.value(), 1);
     // The subscriber reads again and is served normally.
     stuck.expect("t", &payload);
     stuck.expect("t", &payload);
 }
 
 #[test]
-fn the_socket_is_closed_after_a_keep_alive_timeout() {
-    let broker = Broker::start();
-    let mut connect = bifrust_mqtt_codec::Connect::new(Version::V5, "c");
-    connect.keep_alive = 1;
-    let (mut client, _) = broker.connect(connect);
-    assert_eq!(client.read_end(), Some(ReasonCode::KEEP_ALIVE_TIMEOUT));
-    // What it says now is answered with a reset, after which nothing is taken.
-    let deadline = Instant::now() + PATIENCE;
-    while client.stream.write(&[0xC0, 0x00]).is_ok() {
-        assert!(Instant::now() < deadline, "it is still listened to");
-        std::thread::yield_now();
-    }
-}
-
-#[test]
 fn a_client_whose_packet_limit_excludes_the_connack_takes_no_session_over() {
-    let broker = Broker::start();
-    let mut first = broker.client(Version::V5, "c");
+    let node = Node::start();
+    let mut first = node.client("c");
     let narrow = |id: &str, max: u32| {
         let mut connect = bifrust_mqtt_codec::Connect::new(Version::V5, id.to_owned());
         connect.properties.maximum_packet_size = std::num::NonZeroU32::new(max);
-        let mut client = broker.raw(Version::V5);
+        let mut client = node.open(Version::V5, 1 << 20);
         client.send(&Packet::Connect(Box::new(connect)));
         let connack = match client.try_read() {
             None => return None,
@@ -231,9 +220,9 @@ fn a_client_whose_packet_limit_excludes_the_connack_takes_no_session_over() {
         (5, Some(ReasonCode::PACKET_TOO_LARGE)),
         (least - 1, Some(ReasonCode::PACKET_TOO_LARGE)),
     ] {
-        let before = broker.events.count(EventKind::OversizePacketDropped);
+        let before = node.count(EventKind::OversizePacketDropped);
         assert_eq!(narrow("c", max), told, "{max}");
-        let after = broker.events.count(EventKind::OversizePacketDropped);
+        let after = node.count(EventKind::OversizePacketDropped);
         assert_eq!(after - before, 1, "{max}");
     }
     first.expect_nothing();
@@ -241,10 +230,10 @@ fn a_client_whose_packet_limit_excludes_the_connack_takes_no_session_over() {
 
 #[test]
 fn a_client_whose_packet_limit_excludes_the_suback_is_closed() {
-    let broker = Broker::start();
+    let node = Node::start();
     let mut connect = bifrust_mqtt_codec::Connect::new(Version::V5, "c".to_owned());
     connect.properties.maximum_packet_size = std::num::NonZeroU32::new(100);
-    let (mut client, _) = broker.connect(connect);
+    let (mut client, _) = node.connect(connect);
     let filters = (0..200).map(|i| Subscription {
         filter: format!("f/{i}").into(),
         options: SubscriptionOptions::with_qos(Qos::AtMostOnce),
@@ -256,7 +245,7 @@ fn a_client_whose_packet_limit_excludes_the_suback_is_closed() {
         user_properties: Default::default(),
     }));
     assert_eq!(client.read_end(), Some(ReasonCode::PACKET_TOO_LARGE));
-    assert_eq!(broker.events.count(EventKind::OversizePacketDropped), 1);
+    assert_eq!(node.count(EventKind::OversizePacketDropped), 1);
 }
 
 #[test]
@@ -266,8 +255,8 @@ fn an_alias_of_a_topic_over_a_limit_is_known() {
         max_topic_level_length: 10,
         ..Settings::default()
     };
-    let broker = Broker::with(settings, 1);
-    let mut client = broker.client(Version::V5, "c");
+    let node = Node::with_one_shard(settings);
+    let mut client = node.client("c");
     let mut aliased = |topic: &str, id: u16| {
         let mut packet = publish(topic, Qos::AtLeastOnce, id, "x");
         packet.properties.topic_alias = Some(1);
@@ -285,33 +274,32 @@ fn an_alias_of_a_topic_over_a_limit_is_known() {
     assert_eq!(aliased("", 4), ReasonCode::TOPIC_NAME_INVALID);
     assert_eq!(aliased("again", 5), ReasonCode::NO_MATCHING_SUBSCRIBERS);
     assert_eq!(aliased("", 6), ReasonCode::NO_MATCHING_SUBSCRIBERS);
-    assert_eq!(broker.events.count(EventKind::InvalidTopic), 3);
+    assert_eq!(node.count(EventKind::InvalidTopic), 3);
 }
 
 #[test]
 fn strangers_share_the_room_for_large_connects() {
     // A quarter of the memory is available to them, so two of the four fit.
-    let broker = Broker::cramped(4 << 20);
+    let node = Node::cramped(4 << 20);
     let header = [0x10, 0x90, 0xA1, 0x1E]; // a CONNECT of 495,760 bytes
-    let mut strangers: Vec<_> = (0..4).map(|_| broker.raw(Version::V5)).collect();
+    let mut strangers: Vec<_> = (0..4).map(|_| node.open(Version::V5, 1 << 20)).collect();
     for stranger in &mut strangers {
         stranger.send_bytes(&header);
-        // The broker may close the connection before all is written.
-        let _ = std::io::Write::write_all(&mut stranger.stream, &[0; 400_000]);
+        stranger.send_bytes(&[0; 400_000]);
     }
-    broker.await_event(EventKind::ResourceThrottled, 2);
-    let mut small = broker.client(Version::V5, "small");
+    assert_eq!(node.count(EventKind::ResourceThrottled), 2);
+    let mut small = node.client("small");
     small.expect_nothing();
-    drop(strangers);
+    strangers.into_iter().for_each(Client::close);
     // Their memory is free again.
     let mut connect = bifrust_mqtt_codec::Connect::new(Version::V5, "large");
     connect.user_name = Some("u".repeat(64).into());
     connect.password = Some(vec![b'p'; 60_000].into());
     for _ in 0..20 {
-        let (_, connack) = broker.connect(connect.clone());
+        let (_, connack) = node.connect(connect.clone());
         assert_eq!(connack.reason, ReasonCode::SUCCESS);
     }
-    assert_eq!(broker.events.count(EventKind::ResourceThrottled), 2);
+    assert_eq!(node.count(EventKind::ResourceThrottled), 2);
 }
 
 #[test]
@@ -320,10 +308,10 @@ fn an_older_client_leaves_all_filters_that_it_names() {
         max_topic_filters_per_sub: 2,
         ..Settings::default()
     };
-    let broker = Broker::with(settings, 1);
-    let mut publisher = broker.client(Version::V5, "p");
+    let node = Node::with_one_shard(settings);
+    let mut publisher = node.client("p");
     for (version, leaves_all) in [(Version::V311, true), (Version::V5, false)] {
-        let mut client = broker.client(version, "c");
+        let mut client = node.client_of(version, "c");
         let filters = ["a", "b", "c"];
         for filter in filters {
             client.subscribe(filter, Qos::AtMostOnce);
@@ -344,14 +332,14 @@ fn an_older_client_leaves_all_filters_that_it_names() {
 
 #[test]
 fn an_older_client_is_not_told_that_it_left_what_it_did_not() {
-    let broker = Broker::giving_up_after(Duration::from_millis(200));
+    let node = Node::start();
     for version in [Version::V311, Version::V5] {
-        let (mut client, _) = broker.connect(staying(version, &format!("{version:?}")));
+        let (mut client, _) = node.connect(staying(version, &format!("{version:?}")));
         client.subscribe("t", Qos::AtMostOnce);
     }
     let mut clients = [Version::V311, Version::V5]
-        .map(|version| broker.connect(staying(version, &format!("{version:?}"))).0);
-    broker.lose_store();
+        .map(|version| node.connect(staying(version, &format!("{version:?}"))).0);
+    node.lose_store();
     for client in &mut clients {
         client.send(&Packet::Unsubscribe(Unsubscribe {
             packet_id: packet_id(1),
@@ -359,6 +347,7 @@ fn an_older_client_is_not_told_that_it_left_what_it_did_not() {
             user_properties: Default::default(),
         }));
     }
+    node.pass(10_000); // The publish timeout.
     let [mut older, mut newer] = clients;
     assert_eq!(older.try_read(), None);
     let Packet::Unsuback(unsuback) = newer.read() else {
@@ -372,9 +361,9 @@ fn an_older_client_is_not_told_that_it_left_what_it_did_not() {
 
 #[test]
 fn what_could_not_be_looked_up_is_refused() {
-    let broker = Broker::start();
-    let mut client = broker.client(Version::V5, "c");
-    broker.lose_store();
+    let node = Node::start();
+    let mut client = node.client("c");
+    node.lose_store();
     client.publish("t", Qos::AtLeastOnce, 1, "x");
     let Packet::Puback(puback) = client.read() else {
         panic!("no PUBACK");

@@ -1,4 +1,5 @@
-//! Tests a complete server on loopback with in-memory stores, using raw packets.
+//! Tests a complete server with raw packets. Rules and deadlines are tested on a [`node`] in memory, whose time passes
+//! only when the test says so. Only [`sockets`] uses the network, threads and the clock.
 
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
@@ -6,14 +7,11 @@ mod client;
 mod connections;
 mod deliveries;
 mod events;
-mod fairness;
 mod fast_paths;
-mod harness;
 mod hostile;
 mod keep_alive;
 mod leaving;
 mod limits;
-mod listening;
 mod neighbours;
 mod node;
 mod permission;
@@ -31,7 +29,7 @@ mod seeds;
 mod series;
 mod sessions;
 mod shortcut;
+mod sockets;
 mod transient;
 mod turns;
-mod websocket;
 mod wills;

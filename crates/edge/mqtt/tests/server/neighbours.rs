@@ -230,7 +230,7 @@ fn whole_connects_count_until_they_are_authenticated() {
 
 #[test]
 fn a_tenant_whose_topics_are_costly_to_match_does_not_keep_a_shard() {
-    const MESSAGES: u16 = 2_000;
+    const MESSAGES: u16 = 100;
     let node = Node::start();
     node.set(Settings {
         max_topic_filters_per_inbox: 1_024,

@@ -2,17 +2,18 @@
 //! lets it pass, and after each call the node has done all that it can do.
 
 pub(crate) mod auth;
-mod ranges;
+mod durable;
+mod link;
+pub(crate) mod ranges;
 
 use std::cell::RefCell;
-use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bifrust_dist::Dist;
+use bifrust_dist::{Dist, PublishError};
 use bifrust_inbox::sim::Service;
 use bifrust_kv::testing::SetClocks;
 use bifrust_kv::{Clock, ExecuteError};
@@ -22,16 +23,16 @@ use bifrust_mqtt::{
     Config, Diagnosis, Drain, Exports, Listener, ListenerKind, Mailboxes, Services,
 };
 use bifrust_mqtt_codec::{Connack, Connect, Packet, Version};
-use bifrust_plugin_api::{Events, NoMeters, NoRedirect, Unlimited};
+use bifrust_plugin_api::{Balancer, Events, Meters, NoMeters, NoRedirect, Unlimited};
 use bifrust_registry::{NodeLease, Registry};
 use bifrust_session_dict::Dict;
-
 use bifrust_usage::Usage;
 use bytes::Bytes;
 
 use self::auth::Provider;
+use self::durable::{Held, Refusing};
+use self::link::Link;
 use self::ranges::Ranges;
-use crate::harness::answers::{Held, Refusing};
 
 /// The shards' timers fire at multiples of this many milliseconds.
 pub(crate) const TICK_MS: u64 = 250;
@@ -39,7 +40,7 @@ pub(crate) const TICK_MS: u64 = 250;
 /// Milliseconds between two runs of the services' timers.
 const SERVICES_MS: u64 = 50;
 
-const THIS: NodeRef = NodeRef {
+pub(crate) const THIS: NodeRef = NodeRef {
     id: NodeId(1),
     incarnation: Incarnation(1),
 };
@@ -55,6 +56,7 @@ pub(crate) struct Node {
     tenant: Arc<Tenant>,
     events: Events,
     is_full: Arc<AtomicBool>,
+    held: Held,
     cluster: Arc<Cluster>,
 }
 
@@ -80,33 +82,75 @@ struct Cluster {
     notices: Mutex<Vec<Bytes>>,
 }
 
-/// A client's connection to the node.
-pub(crate) struct Link {
-    pub(crate) socket: Socket,
-    parts: Rc<RefCell<Parts>>,
+/// What a test chooses before its node starts.
+pub(crate) struct Setup {
+    pub(crate) config: Config,
+    pub(crate) caches: bifrust_dist::Config,
+    pub(crate) ranges: bifrust_kv::Config,
+    pub(crate) shards: usize,
+    pub(crate) balancer: Arc<dyn Balancer>,
+    pub(crate) meters: Arc<dyn Meters>,
+    pub(crate) seed: u64,
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        Self {
+            config: Config::default(),
+            caches: bifrust_dist::Config::default(),
+            ranges: bifrust_kv::Config::default(),
+            shards: 2,
+            balancer: Arc::new(NoRedirect),
+            meters: Arc::new(NoMeters),
+            seed: 0,
+        }
+    }
 }
 
 impl Node {
     /// A node with two shards and the default config.
     pub(crate) fn start() -> Self {
-        Self::with(Config::default(), 0)
+        Self::of(Setup::default())
+    }
+
+    /// A node whose clients all share one shard, and whose tenant has these settings.
+    pub(crate) fn with_one_shard(settings: Settings) -> Self {
+        let node = Self::of(Setup {
+            shards: 1,
+            ..Setup::default()
+        });
+        node.set(settings);
+        node
+    }
+
+    /// A node with one shard and this limit for all of the shard's queues.
+    pub(crate) fn cramped(max_queue_bytes: usize) -> Self {
+        let config = Config {
+            max_queue_bytes,
+            ..Config::default()
+        };
+        Self::of(Setup {
+            config,
+            shards: 1,
+            ..Setup::default()
+        })
     }
 
     pub(crate) fn with(config: Config, seed: u64) -> Self {
-        Self::with_caches(config, &bifrust_dist::Config::default(), seed)
+        Self::of(Setup {
+            config,
+            seed,
+            ..Setup::default()
+        })
     }
 
-    pub(crate) fn with_caches(
-        mut config: Config,
-        caches: &bifrust_dist::Config,
-        seed: u64,
-    ) -> Self {
+    pub(crate) fn of(setup: Setup) -> Self {
         let clocks = SetClocks::at(1_700_000_000_000);
         let clock = Clock::over(clocks.clone());
-        let mut ranges = Ranges::new(THIS, &clock);
+        let mut ranges = Ranges::new(THIS, &clock, setup.ranges);
         let node = ranges.host.node();
         let (registry, tenant) = open_registry(&mut ranges);
-        let dist = Dist::open_with(&node, THIS, caches, &NoMeters).unwrap();
+        let dist = Dist::open_with(&node, THIS, &setup.caches, &NoMeters).unwrap();
         let events = Events::new(Vec::new());
         let sessions =
             Service::open(&node, dist.clone(), registry.clone(), events.clone()).unwrap();
@@ -115,7 +159,7 @@ impl Node {
             auth: provider.clone(),
             acls: None,
             bans: None,
-            balancer: Arc::new(NoRedirect),
+            balancer: setup.balancer,
             quotas: Arc::new(Unlimited),
             usage: Usage::new(registry.clone(), &NoMeters),
             diagnosis: Diagnosis::new(registry.clone(), clock.clone()),
@@ -127,22 +171,23 @@ impl Node {
             clock,
             events: events.clone(),
             exports: Exports::default(),
-            meters: Arc::new(NoMeters),
+            meters: setup.meters,
             node: THIS,
             others: None,
             lease: cluster.clone(),
             drain: Drain::default(),
         };
-        let (mailboxes, late) = (Mailboxes::new(2), LateAnswers::default());
+        let (mailboxes, late) = (Mailboxes::new(setup.shards), LateAnswers::default());
         services.dict.bind(mailboxes.clone());
         dist.share(cluster.clone());
-        let is_full = Arc::<AtomicBool>::default();
+        let (is_full, held) = (Arc::<AtomicBool>::default(), Held::default());
         let durable = Refusing {
-            held: Held::default(),
+            held: held.clone(),
             inbox: services.inbox.deliverer(),
             is_full: is_full.clone(),
         };
         dist.bind(mailboxes.clone(), Arc::new(durable));
+        let mut config = setup.config;
         let wills = will_sender(services.clone(), config.auth_timeout, &late);
         services.inbox.bind(mailboxes.clone(), wills);
         ranges.serve();
@@ -156,7 +201,7 @@ impl Node {
                 services.clone(),
                 mailboxes.clone(),
                 late,
-                seed,
+                setup.seed,
                 Duration::ZERO,
             ),
             ranges,
@@ -179,6 +224,7 @@ impl Node {
             tenant,
             events,
             is_full,
+            held,
             cluster,
         }
     }
@@ -233,7 +279,7 @@ impl Node {
         self.open_from(Ipv4Addr::LOCALHOST.into(), version, room)
     }
 
-    /// The same from this address.
+    /// Like [`Self::open`], from this address.
     pub(crate) fn open_from(&self, address: IpAddr, version: Version, room: usize) -> Client {
         let peer = (address, 50_000).into();
         let socket = self.parts.borrow().server.connect(0, peer, room);
@@ -262,6 +308,28 @@ impl Node {
         self.connect(connect).0
     }
 
+    /// A client of this version with a transient session and a keep alive of a minute.
+    pub(crate) fn client_of(&self, version: Version, id: &str) -> Client {
+        self.connect(Connect::new(version, id.to_owned())).0
+    }
+
+    /// Number of publishes to the topic `held` that wait for [`Self::finish_held`].
+    pub(crate) fn held(&self) -> usize {
+        self.held.lock().unwrap().len()
+    }
+
+    /// Gives the oldest waiting publish this outcome.
+    pub(crate) fn finish_held(&self, outcome: Result<(), PublishError>) {
+        let done = self.held.lock().unwrap().pop_front();
+        done.expect("a publish waits")(outcome);
+        self.pass(0);
+    }
+
+    /// Stops the ranges, so that all further commands and queries fail.
+    pub(crate) fn lose_store(&self) {
+        self.parts.borrow_mut().ranges.is_stopped = true;
+    }
+
     /// While the disk is full, persistent sessions refuse messages.
     pub(crate) fn fill_disk(&self, is_full: bool) {
         self.is_full.store(is_full, Ordering::SeqCst);
@@ -269,6 +337,8 @@ impl Node {
 
     /// Replaces the settings of the tenant.
     pub(crate) fn set(&self, settings: Settings) {
+        // Makes the shards look at the settings again. It also restores the defaults, so it comes first.
+        self.services.registry.refresh_settings();
         self.tenant.settings.store(Arc::new(settings));
     }
 
@@ -392,61 +462,5 @@ impl bifrust_dist::OtherNodes for Cluster {
 
     fn is_up(&self, _: &NodeRef) -> bool {
         true
-    }
-}
-
-impl io::Write for Link {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.socket.write(bytes);
-        self.parts.borrow_mut().settle();
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl io::Read for Link {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut parts = self.parts.borrow_mut();
-        parts.settle();
-        let bytes = self.socket.read(buffer.len());
-        if bytes.is_empty() && !self.socket.has_ended() {
-            return Err(io::ErrorKind::WouldBlock.into());
-        }
-        parts.received.extend(&bytes);
-        buffer[..bytes.len()].copy_from_slice(&bytes);
-        Ok(bytes.len())
-    }
-}
-
-impl Client {
-    pub(crate) fn read_connack(&mut self) -> Connack {
-        match self.read() {
-            Packet::Connack(connack) => connack,
-            other => panic!("{other:?} instead of CONNACK"),
-        }
-    }
-
-    /// Reads a message without acknowledging it.
-    pub(crate) fn read_publish(&mut self) -> bifrust_mqtt_codec::Publish {
-        match self.read() {
-            Packet::Publish(publish) => publish,
-            other => panic!("{other:?} instead of PUBLISH"),
-        }
-    }
-
-    /// Checks, without sending anything, that the connection is open and nothing has arrived.
-    #[track_caller]
-    pub(crate) fn expect_silence(&mut self) {
-        let read = self.read_arrived();
-        assert!(read.is_err(), "{read:?} instead of silence");
-    }
-
-    /// Breaks the connection, which the node notices at once.
-    pub(crate) fn reset(self) {
-        self.stream.socket.reset();
-        self.stream.parts.borrow_mut().settle();
     }
 }

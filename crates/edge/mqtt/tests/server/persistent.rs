@@ -1,29 +1,28 @@
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+//! Sessions that outlive their connections.
 
 use bifrust_dist::PublishError;
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Packet, Qos, ReasonCode, Version};
 
-use crate::client::{ack, staying};
-use crate::harness::Broker;
+use crate::client::{ack, numbered, staying};
+use crate::node::Node;
 
 #[test]
 fn messages_wait_for_a_session_that_comes_back() {
-    let broker = Broker::start();
+    let node = Node::start();
     for version in [Version::V311, Version::V5] {
         let id = format!("c-{version:?}");
-        let (mut client, connack) = broker.connect(staying(version, &id));
+        let (mut client, connack) = node.connect(staying(version, &id));
         assert!(!connack.session_present);
         client.subscribe(&format!("q/{id}"), Qos::ExactlyOnce);
-        drop(client);
+        client.close();
         let topic = format!("q/{id}");
-        let mut publisher = broker.client(version, "p");
+        let mut publisher = node.client_of(version, "p");
         for i in 1..=300 {
             let qos = [Qos::AtLeastOnce, Qos::ExactlyOnce][usize::from(i % 2)];
             publisher.publish_acked(&topic, qos, i, &i.to_string());
         }
-        let (mut client, connack) = broker.connect(staying(version, &id));
+        let (mut client, connack) = node.connect(staying(version, &id));
         assert!(connack.session_present);
         for i in 1..=300 {
             client.expect(&topic, &i.to_string());
@@ -34,13 +33,11 @@ fn messages_wait_for_a_session_that_comes_back() {
 
 #[test]
 fn an_online_persistent_session_gets_messages_in_order() {
-    let broker = Broker::start();
-    let (mut client, _) = broker.connect(staying(Version::V5, "c"));
+    let node = Node::start();
+    let (mut client, _) = node.connect(staying(Version::V5, "c"));
     client.subscribe("t", Qos::AtLeastOnce);
-    let mut publisher = broker.client(Version::V5, "p");
-    for i in 1..=500 {
-        publisher.publish("t", Qos::AtLeastOnce, i, &i.to_string());
-    }
+    let mut publisher = node.client("p");
+    publisher.send_all(&numbered("t", Qos::AtLeastOnce, 1..=500));
     for i in 1..=500 {
         client.expect("t", &i.to_string());
     }
@@ -52,16 +49,16 @@ fn an_online_persistent_session_gets_messages_in_order() {
 
 #[test]
 fn what_was_sent_and_not_acknowledged_comes_again() {
-    let broker = Broker::start();
-    let (mut client, _) = broker.connect(staying(Version::V5, "c"));
+    let node = Node::start();
+    let (mut client, _) = node.connect(staying(Version::V5, "c"));
     client.subscribe("t", Qos::ExactlyOnce);
-    let mut publisher = broker.client(Version::V5, "p");
+    let mut publisher = node.client("p");
     for (i, qos) in [(1, Qos::AtLeastOnce), (2, Qos::ExactlyOnce)] {
         publisher.publish_acked("t", qos, i, &i.to_string());
     }
     let first: Vec<_> = (0..2).map(|_| client.read()).collect();
-    drop(client);
-    let (mut client, connack) = broker.connect(staying(Version::V5, "c"));
+    client.close();
+    let (mut client, connack) = node.connect(staying(Version::V5, "c"));
     assert!(connack.session_present);
     for (packet, payload) in first.iter().zip(["1", "2"]) {
         let Packet::Publish(sent) = packet else {
@@ -76,15 +73,15 @@ fn what_was_sent_and_not_acknowledged_comes_again() {
 
 #[test]
 fn exactly_once_goes_on_after_a_reconnect() {
-    let broker = Broker::start();
-    let mut watcher = broker.client(Version::V5, "w");
+    let node = Node::start();
+    let mut watcher = node.client("w");
     watcher.subscribe("t", Qos::ExactlyOnce);
-    let (mut client, _) = broker.connect(staying(Version::V5, "c"));
+    let (mut client, _) = node.connect(staying(Version::V5, "c"));
     client.publish("t", Qos::ExactlyOnce, 9, "once");
     assert_eq!(client.read(), Packet::Pubrec(ack(9)));
-    drop(client);
+    client.close();
     watcher.expect("t", "once");
-    let (mut client, _) = broker.connect(staying(Version::V5, "c"));
+    let (mut client, _) = node.connect(staying(Version::V5, "c"));
     // The PUBREC was lost, so the client repeats the message.
     client.publish("t", Qos::ExactlyOnce, 9, "once");
     assert_eq!(client.read(), Packet::Pubrec(ack(9)));
@@ -97,40 +94,40 @@ fn exactly_once_goes_on_after_a_reconnect() {
 
 #[test]
 fn a_clean_start_ends_the_old_session() {
-    let broker = Broker::start();
-    let (mut client, _) = broker.connect(staying(Version::V5, "c"));
+    let node = Node::start();
+    let (mut client, _) = node.connect(staying(Version::V5, "c"));
     client.subscribe("t", Qos::AtLeastOnce);
-    drop(client);
-    let mut clean = broker.client(Version::V5, "c");
-    let mut publisher = broker.client(Version::V5, "p");
+    client.close();
+    let mut clean = node.client("c");
+    let mut publisher = node.client("p");
     publisher.publish_acked("t", Qos::AtLeastOnce, 1, "x");
     clean.expect_nothing();
-    let (_, connack) = broker.connect(staying(Version::V5, "c"));
+    let (_, connack) = node.connect(staying(Version::V5, "c"));
     assert!(!connack.session_present);
 }
 
 #[test]
 fn a_takeover_keeps_the_session() {
-    let broker = Broker::start();
-    let (mut older, _) = broker.connect(staying(Version::V5, "c"));
+    let node = Node::start();
+    let (mut older, _) = node.connect(staying(Version::V5, "c"));
     older.subscribe("t", Qos::AtLeastOnce);
-    let (mut newer, connack) = broker.connect(staying(Version::V5, "c"));
+    let (mut newer, connack) = node.connect(staying(Version::V5, "c"));
     assert!(connack.session_present);
     assert_eq!(older.read_end(), Some(ReasonCode::SESSION_TAKEN_OVER));
-    let mut publisher = broker.client(Version::V5, "p");
+    let mut publisher = node.client("p");
     publisher.publish_acked("t", Qos::AtLeastOnce, 1, "x");
     newer.expect("t", "x");
 }
 
 #[test]
 fn a_publish_that_persistent_sessions_refuse_reaches_no_subscriber() {
-    let broker = Broker::start();
-    let (mut kept, _) = broker.connect(staying(Version::V5, "kept"));
+    let node = Node::start();
+    let (mut kept, _) = node.connect(staying(Version::V5, "kept"));
     kept.subscribe("kept", Qos::AtLeastOnce);
-    let mut live = broker.client(Version::V5, "live");
+    let mut live = node.client("live");
     live.subscribe("#", Qos::ExactlyOnce);
-    let mut publisher = broker.client(Version::V5, "p");
-    broker.is_full.store(true, Ordering::SeqCst);
+    let mut publisher = node.client("p");
+    node.fill_disk(true);
     for (id, qos) in [(1, Qos::AtLeastOnce), (2, Qos::ExactlyOnce)] {
         publisher.publish("kept", qos, id, "refused");
         let (Packet::Puback(ack) | Packet::Pubrec(ack)) = publisher.read() else {
@@ -141,7 +138,7 @@ fn a_publish_that_persistent_sessions_refuse_reaches_no_subscriber() {
     live.expect_nothing();
     publisher.publish("kept", Qos::AtMostOnce, 0, "not refused");
     live.expect("kept", "not refused");
-    broker.is_full.store(false, Ordering::SeqCst);
+    node.fill_disk(false);
     publisher.publish_acked("kept", Qos::ExactlyOnce, 2, "again");
     for client in [&mut live, &mut kept] {
         client.expect("kept", "again");
@@ -152,15 +149,18 @@ fn a_publish_that_persistent_sessions_refuse_reaches_no_subscriber() {
 /// MQTT-4.3.3-9: the next message with the same identifier is a new one, even after a crash.
 #[test]
 fn a_refusal_waits_until_its_identifier_is_free_on_disk() {
-    let broker = Broker::giving_up_after(Duration::from_millis(200));
-    let (mut client, _) = broker.connect(staying(Version::V5, "c"));
+    let node = Node::start();
+    let (mut client, _) = node.connect(staying(Version::V5, "c"));
     client.publish("forbidden", Qos::ExactlyOnce, 7, "");
     let Packet::Pubrec(pubrec) = client.read() else {
         panic!("no PUBREC");
     };
     assert_eq!(pubrec.reason, ReasonCode::NOT_AUTHORIZED);
-    broker.lose_store();
+    node.lose_store();
     client.publish("forbidden", Qos::ExactlyOnce, 7, "");
+    node.pass(9_999);
+    client.expect_silence();
+    node.pass(1);
     let Packet::Disconnect(disconnect) = client.read() else {
         panic!("an answer though the identifier is not free");
     };
@@ -170,19 +170,21 @@ fn a_refusal_waits_until_its_identifier_is_free_on_disk() {
 /// The client repeats both messages, so the second one must not arrive yet (guarantee C6).
 #[test]
 fn a_publish_behind_an_unanswered_one_is_withheld_and_reported() {
-    let broker = Broker::giving_up_after(Duration::from_secs(3));
-    let (mut reader, _) = broker.connect(staying(Version::V5, "reader"));
+    let node = Node::start();
+    let (mut reader, _) = node.connect(staying(Version::V5, "reader"));
     reader.subscribe("#", Qos::AtLeastOnce);
-    let (mut writer, _) = broker.connect(staying(Version::V5, "slow"));
+    let (mut writer, _) = node.connect(staying(Version::V5, "writer"));
     writer.publish("held", Qos::AtLeastOnce, 1, "first");
-    broker.await_held(1);
-    let closed = broker.gate.clone().try_acquire_owned().unwrap();
+    assert_eq!(node.held(), 1);
+    node.provider.delay();
     writer.publish("later", Qos::AtLeastOnce, 2, "second");
-    broker.await_asked(2);
-    broker.finish_held(Err(PublishError::Unknown));
-    broker.await_event(EventKind::Qos1DistError, 1);
-    drop(closed);
-    broker.await_event(EventKind::Qos1DistError, 2);
+    node.provider.stop_delaying();
+    node.finish_held(Err(PublishError::Unknown));
+    assert_eq!(node.count(EventKind::Qos1DistError), 1);
+    assert_eq!(node.provider.answer(true), 1);
+    node.pass(0);
+    assert_eq!(node.count(EventKind::Qos1DistError), 2);
+    node.pass(10_000); // The publish timeout.
     assert_eq!(writer.read_end(), Some(ReasonCode::SERVER_BUSY));
     reader.expect_nothing();
 }
@@ -190,11 +192,11 @@ fn a_publish_behind_an_unanswered_one_is_withheld_and_reported() {
 /// Chains keep the order of repeated messages in a cluster (guarantee C6).
 #[test]
 fn only_publishes_of_persistent_sessions_belong_to_a_chain() {
-    let broker = Broker::start();
-    let (mut reader, _) = broker.connect(staying(Version::V5, "reader"));
+    let node = Node::start();
+    let (mut reader, _) = node.connect(staying(Version::V5, "reader"));
     reader.subscribe("chained", Qos::AtLeastOnce);
-    let persistent = broker.connect(staying(Version::V5, "persistent")).0;
-    let transient = broker.client(Version::V5, "transient");
+    let persistent = node.connect(staying(Version::V5, "persistent")).0;
+    let transient = node.client("transient");
     let reasons = [persistent, transient].map(|mut writer| {
         writer.publish("chained", Qos::AtLeastOnce, 1, "x");
         match writer.read() {

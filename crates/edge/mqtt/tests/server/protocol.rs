@@ -1,19 +1,21 @@
-use std::time::{Duration, Instant};
+//! Answers to requests that are invalid, forbidden or too early.
+
+use std::time::Duration;
 
 use bifrust_model::Settings;
+use bifrust_mqtt::Config;
 use bifrust_mqtt_codec::{
     Connect, Packet, Publish, PublishProperties, Qos, ReasonCode, Subscribe, Subscription,
     SubscriptionOptions, Version,
 };
-use bifrust_pauses::unless_paused;
 
-use crate::client::{packet_id, publish, unmatched, willing};
-use crate::harness::Broker;
+use crate::client::{numbered, packet_id, publish, unmatched, willing};
+use crate::node::{Node, TICK_MS};
 
 #[test]
 fn connack_says_what_is_not_served() {
-    let broker = Broker::start();
-    let (_, connack) = broker.connect(Connect::new(Version::V5, ""));
+    let node = Node::start();
+    let (_, connack) = node.connect(Connect::new(Version::V5, ""));
     let properties = connack.properties.unwrap();
     assert!(properties.shared_subscription_available);
     assert_eq!(properties.topic_alias_maximum, 32);
@@ -24,7 +26,7 @@ fn connack_says_what_is_not_served() {
 
 #[test]
 fn unfit_connects_get_their_code() {
-    let broker = Broker::start();
+    let node = Node::start();
     let mut method = Connect::new(Version::V5, "c");
     method.properties.authentication_method = Some("SCRAM".into());
     let mut no_id = Connect::new(Version::V311, "");
@@ -39,7 +41,7 @@ fn unfit_connects_get_their_code() {
             ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
         ),
     ] {
-        let (mut client, connack) = broker.connect(connect);
+        let (mut client, connack) = node.connect(connect);
         assert_eq!(connack.reason, reason);
         assert_eq!(client.read_end(), None);
     }
@@ -47,7 +49,7 @@ fn unfit_connects_get_their_code() {
 
 #[test]
 fn violations_end_the_connection_with_their_code() {
-    let broker = Broker::start();
+    let node = Node::start();
     let alias = Packet::Publish(Publish {
         properties: PublishProperties {
             topic_alias: Some(33),
@@ -62,14 +64,14 @@ fn violations_end_the_connection_with_their_code() {
         (second, ReasonCode::PROTOCOL_ERROR),
         (wildcard, ReasonCode::TOPIC_NAME_INVALID),
     ] {
-        let mut client = broker.client(Version::V5, "c");
+        let mut client = node.client("c");
         client.send(&packet);
         assert_eq!(client.read_end(), Some(reason), "{packet:?}");
     }
-    let mut client = broker.client(Version::V5, "c");
+    let mut client = node.client("c");
     client.send_bytes(&[0xf7, 0x00]);
     assert_eq!(client.read_end(), Some(ReasonCode::MALFORMED_PACKET));
-    let mut client = broker.raw(Version::V5);
+    let mut client = node.open(Version::V5, 1 << 20);
     client.send_bytes(&[0xc0, 0x00]);
     assert!(client.try_read().is_none(), "CONNECT comes first");
 }
@@ -80,8 +82,8 @@ fn too_much_in_flight_ends_v5() {
         receiving_maximum: 2,
         ..Settings::default()
     };
-    let broker = Broker::with(settings, 1);
-    let mut client = broker.client(Version::V5, "c");
+    let node = Node::with_one_shard(settings);
+    let mut client = node.client("c");
     for id in 1..=3 {
         client.publish("t", Qos::ExactlyOnce, id, "");
     }
@@ -93,22 +95,25 @@ fn too_much_in_flight_ends_v5() {
 
 #[test]
 fn an_oversize_packet_is_refused_by_its_announced_length() {
-    let broker = Broker::start();
-    let mut client = broker.client(Version::V5, "c");
+    let node = Node::start();
+    let mut client = node.client("c");
     client.send_bytes(&[0x30, 0xff, 0xff, 0xff, 0x7f]);
-    // It looks for an answer when all is sent, and finds it.
+    // The server goes on reading, so a client that looks for an answer only after its write finds one.
     client.send_bytes(&vec![0; 32 << 20]);
+    assert_eq!(client.stream.socket.unread(), 0);
     assert_eq!(client.read_end(), Some(ReasonCode::PACKET_TOO_LARGE));
 }
 
 #[test]
 fn forbidden_topics_are_answered() {
-    let broker = Broker::start();
-    for id in ["quick", "slow"] {
-        let mut client = broker.client(Version::V5, id);
+    let node = Node::start();
+    for is_deferred in [false, true] {
+        node.provider.defer(is_deferred);
+        let mut client = node.client("c");
         let reason = client.subscribe("forbidden/x", Qos::AtMostOnce);
         assert_eq!(reason, ReasonCode::NOT_AUTHORIZED);
-        client.publish("forbidden/x", Qos::AtLeastOnce, 1, "");
+        let forbidden = publish("forbidden/x", Qos::AtLeastOnce, 1, "");
+        client.send_ahead(&[Packet::Publish(forbidden)]);
         client.publish("fine", Qos::AtLeastOnce, 2, "");
         match client.read() {
             Packet::Puback(ack) => assert_eq!(ack.reason, ReasonCode::NOT_AUTHORIZED),
@@ -120,17 +125,17 @@ fn forbidden_topics_are_answered() {
 
 #[test]
 fn a_will_cannot_go_where_a_publish_cannot() {
-    let broker = Broker::start();
+    let node = Node::start();
     for (version, reason) in [
         (Version::V5, ReasonCode::TOPIC_NAME_INVALID),
         (Version::V311, ReasonCode::NOT_AUTHORIZED),
     ] {
         for topic in ["$SYS/x", "$share/g/x", "$oshare/g/x", "$events/x"] {
-            let (mut client, connack) = broker.connect(willing(version, "c", topic));
+            let (mut client, connack) = node.connect(willing(version, "c", topic));
             assert_eq!(connack.reason, reason, "{topic}");
             assert!(client.try_read().is_none());
         }
-        let (_, connack) = broker.connect(willing(version, "c", "$other/x"));
+        let (_, connack) = node.connect(willing(version, "c", "$other/x"));
         assert_eq!(connack.reason, ReasonCode::SUCCESS);
     }
 }
@@ -142,10 +147,10 @@ fn each_filter_has_its_answer() {
         shared_subscription_enabled: false,
         ..Settings::default()
     };
-    let broker = Broker::with(settings, 1);
+    let node = Node::with_one_shard(settings);
     let filters = ["a", "b#", "$share/g/t", "forbidden", "one/too/many"];
     for version in [Version::V5, Version::V311] {
-        let mut client = broker.client(version, "c");
+        let mut client = node.client_of(version, "c");
         let subscription = |filter: &&str| Subscription {
             filter: (*filter).to_owned().into(),
             options: SubscriptionOptions::with_qos(Qos::AtLeastOnce),
@@ -169,15 +174,14 @@ fn each_filter_has_its_answer() {
 
 #[test]
 fn packets_behind_connect_are_held_and_served() {
-    let broker = Broker::start();
-    let mut client = broker.raw(Version::V5);
-    client.send(&Packet::Connect(Box::new(Connect::new(
-        Version::V5,
-        "slow-c",
-    ))));
+    let node = Node::start();
+    node.provider.delay();
+    let mut client = node.begin(Connect::new(Version::V5, "c"));
     for id in 1..=3 {
         client.publish("t", Qos::AtLeastOnce, id, "");
     }
+    client.expect_silence();
+    assert_eq!(node.provider.answer(true), 1);
     assert!(matches!(client.read(), Packet::Connack(_)));
     for id in 1..=3 {
         assert_eq!(client.read(), Packet::Puback(unmatched(id)));
@@ -190,50 +194,42 @@ fn a_fast_publisher_is_slowed_and_loses_nothing() {
         msg_pub_per_sec: 20,
         ..Settings::default()
     };
-    let begun = Instant::now();
-    let broker = Broker::with(settings, 1);
-    let mut client = broker.client(Version::V5, "c");
+    let node = Node::with_one_shard(settings);
+    let mut client = node.client("c");
+    client.send_all(&numbered("t", Qos::AtLeastOnce, 1..=50));
+    let mut waited_ms = 0;
     for id in 1..=50 {
-        client.publish("t", Qos::AtLeastOnce, id, "");
+        let answer = loop {
+            match client.read_arrived() {
+                Ok(answer) => break answer,
+                Err(_) => node.pass(TICK_MS),
+            }
+            waited_ms += TICK_MS;
+            assert!(waited_ms <= 3_000, "no PUBACK {id}");
+        };
+        assert_eq!(answer, Some(Packet::Puback(unmatched(id))));
     }
-    for id in 1..=50 {
-        assert_eq!(client.read(), Packet::Puback(unmatched(id)));
-    }
-    assert!(begun.elapsed().as_millis() >= 1800);
-}
-
-#[test]
-fn silence_ends_within_the_keep_alive() {
-    unless_paused(Duration::from_millis(50), || {
-        let broker = Broker::start();
-        let mut connect = Connect::new(Version::V5, "c");
-        connect.keep_alive = 1;
-        let begun = Instant::now();
-        let (mut client, _) = broker.connect(connect);
-        assert_eq!(client.read_end(), Some(ReasonCode::KEEP_ALIVE_TIMEOUT));
-        let silent = begun.elapsed().as_millis();
-        assert!((1450..2600).contains(&silent), "{silent} ms");
-    });
+    assert!(waited_ms >= 1_800, "{waited_ms} ms");
 }
 
 #[test]
 fn a_connect_that_cannot_be_answered_in_time_is_refused() {
-    let broker = Broker::hanging_up_after(Duration::from_secs(2));
+    let config = Config {
+        connect_timeout: Duration::from_secs(2),
+        ..Config::default()
+    };
+    let node = Node::with(config, 0);
+    node.provider.delay();
     for (version, reason) in [
         // Without a CONNACK, some clients would try an older version.
         (Version::V311, ReasonCode::SERVER_UNAVAILABLE),
         (Version::V5, ReasonCode::SERVER_BUSY),
     ] {
-        let (mut client, connack) = broker.connect(Connect::new(version, "undecided"));
-        assert_eq!(connack.reason, reason);
+        let mut client = node.begin(Connect::new(version, "undecided"));
+        node.pass(1_999);
+        client.expect_silence();
+        node.pass(1);
+        assert_eq!(client.read_connack().reason, reason);
         assert!(client.try_read().is_none());
     }
-}
-
-#[test]
-fn a_peer_that_does_not_connect_is_left() {
-    let broker = Broker::hanging_up_after(Duration::from_secs(2));
-    let mut client = broker.raw(Version::V5);
-    client.send_bytes(&[0x10, 0x20, 0x00]);
-    assert!(client.try_read().is_none());
 }

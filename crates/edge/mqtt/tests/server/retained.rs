@@ -1,5 +1,6 @@
+//! Retained messages, and their order with live ones.
+
 use std::num::NonZeroU16;
-use std::time::Duration;
 
 use bifrust_model::{EventKind, Settings};
 use bifrust_mqtt_codec::{
@@ -7,8 +8,11 @@ use bifrust_mqtt_codec::{
     SubscriptionOptions, Version,
 };
 
-use crate::client::{Client, packet_id, publish, staying};
-use crate::harness::Broker;
+use crate::client::{packet_id, publish, staying};
+use crate::node::{Client, Node};
+
+/// A retained message that found the queue of a persistent session full is offered again within this many milliseconds.
+const RETRY_MS: u64 = 500;
 
 fn retain(client: &mut Client, topic: &str, payload: &str) {
     client.send(&Packet::Publish(Publish {
@@ -20,14 +24,14 @@ fn retain(client: &mut Client, topic: &str, payload: &str) {
 
 #[test]
 fn the_last_message_comes_at_subscribe() {
-    let broker = Broker::start();
-    let mut publisher = broker.client(Version::V5, "p");
+    let node = Node::start();
+    let mut publisher = node.client("p");
     for payload in ["old", "new"] {
         retain(&mut publisher, "r/a", payload);
     }
     retain(&mut publisher, "r/b", "cleared");
     retain(&mut publisher, "r/b", "");
-    let mut client = broker.client(Version::V5, "c");
+    let mut client = node.client("c");
     client.subscribe("r/#", Qos::AtLeastOnce);
     assert!(client.expect("r/a", "new").retain);
     client.expect_nothing();
@@ -40,8 +44,8 @@ fn the_last_message_comes_at_subscribe() {
 
 #[test]
 fn many_come_page_by_page() {
-    let broker = Broker::start();
-    let mut publisher = broker.client(Version::V5, "p");
+    let node = Node::start();
+    let mut publisher = node.client("p");
     let count = 1000;
     for i in 0..count {
         retain(&mut publisher, &format!("r/{i:04}"), &i.to_string());
@@ -50,7 +54,7 @@ fn many_come_page_by_page() {
         staying(Version::V5, "stays"),
         Connect::new(Version::V5, "goes"),
     ] {
-        let (mut client, _) = broker.connect(connect);
+        let (mut client, _) = node.connect(connect);
         client.subscribe("r/+", Qos::AtLeastOnce);
         let mut seen = std::collections::BTreeSet::new();
         for _ in 0..count {
@@ -73,7 +77,7 @@ fn subscribe_to(client: &mut Client, filters: &[&str]) {
     subscribe_with(client, &filters);
 }
 
-/// The same with a QoS for each filter.
+/// Subscribes to several filters in one packet, with a QoS for each filter.
 fn subscribe_with(client: &mut Client, filters: &[(&str, Qos)]) {
     let subscriptions = filters.iter().map(|(filter, qos)| Subscription {
         filter: (*filter).into(),
@@ -91,14 +95,14 @@ fn subscribe_with(client: &mut Client, filters: &[(&str, Qos)]) {
 #[test]
 fn overlapping_filters_bring_their_messages_as_if_each_were_alone() {
     // MQTT-3.3.1-9, 3.8.4-5.
-    let broker = Broker::start();
-    let mut publisher = broker.client(Version::V5, "p");
+    let node = Node::start();
+    let mut publisher = node.client("p");
     retain(&mut publisher, "r/a", "x");
     for connect in [
         staying(Version::V5, "stays"),
         Connect::new(Version::V5, "goes"),
     ] {
-        let (mut client, _) = broker.connect(connect);
+        let (mut client, _) = node.connect(connect);
         subscribe_to(&mut client, &["r/a", "r/+", "r/#"]);
         for _ in 0..3 {
             assert!(client.expect("r/a", "x").retain);
@@ -109,8 +113,8 @@ fn overlapping_filters_bring_their_messages_as_if_each_were_alone() {
 
 #[test]
 fn a_repeated_subscribe_brings_all_again_while_the_first_is_served() {
-    let broker = Broker::start();
-    let mut publisher = broker.client(Version::V5, "p");
+    let node = Node::start();
+    let mut publisher = node.client("p");
     let count = 500;
     for i in 0..count {
         retain(&mut publisher, &format!("r/{i}"), "x");
@@ -119,10 +123,10 @@ fn a_repeated_subscribe_brings_all_again_while_the_first_is_served() {
         staying(Version::V5, "stays"),
         Connect::new(Version::V5, "goes"),
     ] {
-        let (mut client, _) = broker.connect(connect);
+        let (mut client, _) = node.connect(connect);
         let options = SubscriptionOptions::with_qos(Qos::AtMostOnce);
         for id in [1, 2] {
-            client.send(&Packet::Subscribe(Subscribe {
+            client.send_ahead(&[Packet::Subscribe(Subscribe {
                 packet_id: packet_id(id),
                 subscriptions: vec![Subscription {
                     filter: "r/#".into(),
@@ -130,7 +134,7 @@ fn a_repeated_subscribe_brings_all_again_while_the_first_is_served() {
                 }],
                 subscription_id: Some(id.into()),
                 user_properties: Default::default(),
-            }));
+            })]);
         }
         let mut seen = std::collections::BTreeSet::new();
         while seen.len() < count {
@@ -146,27 +150,24 @@ fn a_repeated_subscribe_brings_all_again_while_the_first_is_served() {
 #[test]
 fn a_session_that_comes_back_gets_the_retained_messages_it_was_promised() {
     let room = 50;
-    let broker = Broker::with(
-        Settings {
-            session_inbox_size: room,
-            ..Settings::default()
-        },
-        1,
-    );
-    let mut publisher = broker.client(Version::V5, "p");
+    let node = Node::with_one_shard(Settings {
+        session_inbox_size: room,
+        ..Settings::default()
+    });
+    let mut publisher = node.client("p");
     let count = 4 * room as usize;
     for i in 0..count {
         retain(&mut publisher, &format!("r/{i}"), "x");
     }
-    let (mut client, _) = broker.connect(staying(Version::V5, "c"));
+    let (mut client, _) = node.connect(staying(Version::V5, "c"));
     client.subscribe("r/#", Qos::AtLeastOnce);
     // Fewer than half of them fit into the queue before the client acknowledges some.
-    drop(client);
-    let (mut client, connack) = broker.connect(staying(Version::V5, "c"));
+    client.close();
+    let (mut client, connack) = node.connect(staying(Version::V5, "c"));
     assert!(connack.session_present);
     let mut seen = std::collections::BTreeSet::new();
     while seen.len() < count {
-        let Packet::Publish(publish) = client.read() else {
+        let Packet::Publish(publish) = client.read_within(RETRY_MS) else {
             panic!("not a message");
         };
         client.send(&Packet::Puback(Ack::success(publish.packet_id.unwrap())));
@@ -176,10 +177,10 @@ fn a_session_that_comes_back_gets_the_retained_messages_it_was_promised() {
 
 #[test]
 fn retain_handling_is_obeyed() {
-    let broker = Broker::start();
-    let mut publisher = broker.client(Version::V5, "p");
+    let node = Node::start();
+    let mut publisher = node.client("p");
     retain(&mut publisher, "r", "x");
-    let mut client = broker.client(Version::V5, "c");
+    let mut client = node.client("c");
     let mut subscribe = |handling, comes: bool| {
         let options = SubscriptionOptions {
             retain_handling: handling,
@@ -197,42 +198,18 @@ fn retain_handling_is_obeyed() {
     subscribe(RetainHandling::SendAtSubscribe, true);
 }
 
-#[test]
-fn copies_that_still_travel_are_waited_for() {
-    let broker = Broker::start();
-    let mut publisher = broker.client(Version::V5, "p");
-    let count = 3000;
-    for i in 0..count {
-        publisher.send(&Packet::Publish(Publish {
-            retain: true,
-            ..publish(&format!("r/{i}"), Qos::AtMostOnce, 0, "x")
-        }));
-    }
-    publisher.expect_nothing();
-    // Routed before the subscription existed, and possibly not stored yet.
-    let mut client = broker.client(Version::V5, "c");
-    client.subscribe("r/+", Qos::AtMostOnce);
-    let mut seen = std::collections::BTreeSet::new();
-    while seen.len() < count {
-        let Packet::Publish(publish) = client.read() else {
-            panic!("not a message");
-        };
-        seen.insert(publish.topic.to_string());
-    }
-}
-
 /// A broker with a persistent session that refuses messages of one topic.
-fn refusing(broker: &Broker) -> Client {
-    let (mut kept, _) = broker.connect(staying(Version::V5, "kept"));
+fn refusing(node: &Node) -> Client {
+    let (mut kept, _) = node.connect(staying(Version::V5, "kept"));
     kept.subscribe("refused", Qos::ExactlyOnce);
-    broker.client(Version::V5, "c")
+    node.client("c")
 }
 
 #[test]
 fn what_is_stored_cannot_be_refused_any_more() {
     for qos in [Qos::AtLeastOnce, Qos::ExactlyOnce] {
-        let broker = Broker::start();
-        let mut client = refusing(&broker);
+        let node = Node::start();
+        let mut client = refusing(&node);
         client.publish("refused", qos, 1, "plain");
         let (Packet::Puback(ack) | Packet::Pubrec(ack)) = client.read() else {
             panic!("no answer");
@@ -240,15 +217,17 @@ fn what_is_stored_cannot_be_refused_any_more() {
         assert_eq!(ack.reason, ReasonCode::QUOTA_EXCEEDED);
         // New subscribers see the retained copy, so the publish cannot count as refused (guarantee
         // C3).
-        let broker = Broker::giving_up_after(Duration::from_secs(1));
-        let mut client = refusing(&broker);
+        let node = Node::start();
+        let mut client = refusing(&node);
         client.send(&Packet::Publish(Publish {
             retain: true,
             ..publish("refused", qos, 1, "retained")
         }));
+        client.expect_silence();
+        node.pass(10_000); // The publish timeout.
         let answer = client.try_read();
         assert!(matches!(answer, None | Some(Packet::Disconnect(_))));
-        let mut later = broker.client(Version::V5, "later");
+        let mut later = node.client("later");
         later.subscribe("refused", Qos::AtMostOnce);
         later.expect("refused", "retained");
     }
@@ -258,7 +237,7 @@ fn what_is_stored_cannot_be_refused_any_more() {
 fn read_to_the_end(client: &mut Client) -> Vec<(String, String, bool)> {
     let mut read = Vec::new();
     loop {
-        let Packet::Publish(publish) = client.read() else {
+        let Packet::Publish(publish) = client.read_within(RETRY_MS) else {
             panic!("not a message");
         };
         if let Some(id) = publish.packet_id {
@@ -275,14 +254,14 @@ fn read_to_the_end(client: &mut Client) -> Vec<(String, String, bool)> {
 /// A persistent session whose queue is full of retained messages, so that the broker does not read
 /// those of `filter` until the client reads.
 fn subscribed_with_a_full_queue(
-    broker: &Broker,
+    node: &Node,
     publisher: &mut Client,
     filter: (&str, Qos),
 ) -> Client {
     for topic in ["first/a", "first/b", "first/c", "first/d", "end"] {
         retain(publisher, topic, "x");
     }
-    let (mut client, _) = broker.connect(staying(Version::V5, "c"));
+    let (mut client, _) = node.connect(staying(Version::V5, "c"));
     let [first, end] = ["first/+", "end"].map(|filter| (filter, Qos::AtLeastOnce));
     subscribe_with(&mut client, &[first, filter, end]);
     client
@@ -297,10 +276,10 @@ fn small_queue() -> Settings {
 
 #[test]
 fn a_message_that_came_live_before_its_retained_copy_was_found_comes_once() {
-    let broker = Broker::with(small_queue(), 1);
-    let mut publisher = broker.client(Version::V5, "p");
+    let node = Node::with_one_shard(small_queue());
+    let mut publisher = node.client("p");
     let state = ("state", Qos::AtMostOnce);
-    let mut client = subscribed_with_a_full_queue(&broker, &mut publisher, state);
+    let mut client = subscribed_with_a_full_queue(&node, &mut publisher, state);
     retain(&mut publisher, "state", "new");
     let read = read_to_the_end(&mut client);
     let copies = read.iter().filter(|(topic, ..)| topic == "state");
@@ -312,41 +291,44 @@ fn a_message_that_came_live_before_its_retained_copy_was_found_comes_once() {
 
 #[test]
 fn a_message_whose_live_copy_was_refused_comes_as_retained() {
-    let broker = Broker::giving_up_with(small_queue(), Duration::from_secs(1));
-    let mut publisher = broker.client(Version::V5, "p");
+    let node = Node::with_one_shard(small_queue());
+    let mut publisher = node.client("p");
     let refused = ("refused", Qos::AtLeastOnce);
-    let mut client = subscribed_with_a_full_queue(&broker, &mut publisher, refused);
-    let stored = broker.events.count(EventKind::MsgRetained);
+    let mut client = subscribed_with_a_full_queue(&node, &mut publisher, refused);
+    let stored = node.count(EventKind::MsgRetained);
     publisher.send(&Packet::Publish(Publish {
         retain: true,
         ..publish("refused", Qos::AtLeastOnce, 1, "new")
     }));
-    broker.await_event(EventKind::MsgRetained, stored + 1);
+    assert_eq!(node.count(EventKind::MsgRetained), stored + 1);
     for topic in ["first/a", "first/b", "first/c", "first/d", "end"] {
         client.expect(topic, "x");
+        node.pass(RETRY_MS);
     }
+    // The scan waits for the live copy until its publisher has run out of time.
+    node.pass(10_000);
     assert!(client.expect("refused", "new").retain);
 }
 
 #[test]
 fn a_retained_message_that_waits_is_left_out_when_a_newer_one_overtakes_it() {
-    let broker = Broker::start();
-    let mut publisher = broker.client(Version::V5, "p");
+    let node = Node::start();
+    let mut publisher = node.client("p");
     for (id, is_resumed) in [("stays", false), ("returns", true)] {
         let topic = |name: &str| format!("{id}/{name}");
         retain(&mut publisher, &topic("a"), "in flight");
         retain(&mut publisher, &topic("b"), "old");
         let mut connect = staying(Version::V5, id);
         connect.properties.receive_maximum = NonZeroU16::new(1);
-        let (mut client, _) = broker.connect(connect.clone());
+        let (mut client, _) = node.connect(connect.clone());
         client.subscribe("end", Qos::AtLeastOnce);
         client.subscribe(&topic("+"), Qos::AtLeastOnce);
         // Both are in the queue now, and the second one waits for the PUBACK of the first.
         let mut first = client.read();
         if is_resumed {
             client.expect_nothing();
-            drop(client);
-            client = broker.connect(connect).0;
+            client.close();
+            client = node.connect(connect).0;
             first = client.read();
         }
         let Packet::Publish(first) = first else {
@@ -368,10 +350,10 @@ fn a_retained_message_that_waits_is_left_out_when_a_newer_one_overtakes_it() {
 
 #[test]
 fn what_came_through_a_group_comes_as_retained_all_the_same() {
-    let broker = Broker::with(Settings::default(), 1);
-    let mut publisher = broker.client(Version::V5, "p");
+    let node = Node::with_one_shard(Settings::default());
+    let mut publisher = node.client("p");
     let group = "$share/g/r/last";
-    let mut leaving = broker.client(Version::V5, "leaving");
+    let mut leaving = node.client("leaving");
     leaving.subscribe(group, Qos::AtLeastOnce);
     for i in 0..400 {
         retain(&mut publisher, &format!("r/{i:03}"), "x");
@@ -380,13 +362,13 @@ fn what_came_through_a_group_comes_as_retained_all_the_same() {
     assert!(matches!(leaving.read(), Packet::Publish(_))); // never acknowledged
     let mut connect = Connect::new(Version::V5, "c");
     connect.properties.receive_maximum = NonZeroU16::new(1);
-    let (mut client, _) = broker.connect(connect);
+    let (mut client, _) = node.connect(connect);
     client.subscribe(group, Qos::AtLeastOnce);
     // This member reads too slowly to have read them all when the other one leaves.
     client.subscribe("r/+", Qos::AtLeastOnce);
     leaving.send_bytes(&[0xE0, 0x00]);
     leaving.read_end();
-    broker.await_event(EventKind::ByClient, 1);
+    assert_eq!(node.count(EventKind::ByClient), 1);
     let mut copies = Vec::new();
     for _ in 0..402 {
         let Packet::Publish(publish) = client.read() else {
@@ -406,12 +388,12 @@ fn a_small_queue_takes_live_messages_between_retained_ones() {
         session_inbox_size: 10,
         ..Settings::default()
     };
-    let broker = Broker::with(settings, 1);
-    let mut publisher = broker.client(Version::V5, "p");
+    let node = Node::with_one_shard(settings);
+    let mut publisher = node.client("p");
     for i in 0..500 {
         retain(&mut publisher, &format!("r/{i:03}"), "x");
     }
-    let mut client = broker.client(Version::V5, "c");
+    let mut client = node.client("c");
     client.subscribe("live", Qos::AtLeastOnce);
     client.send(&Packet::Subscribe(Subscribe {
         packet_id: packet_id(2),

@@ -3,8 +3,8 @@
 use bifrust_model::Settings;
 use bifrust_mqtt_codec::{Ack, Connect, Packet, Publish, Qos, SubscriptionOptions, Version};
 
-use crate::client::{Client, publish};
-use crate::harness::Broker;
+use crate::client::publish;
+use crate::node::{Client, Node};
 
 /// The limit for all queues together, and a message that exceeds it.
 const ROOM: usize = 64 << 10;
@@ -15,10 +15,10 @@ fn large() -> String {
 
 #[test]
 fn a_client_that_keeps_up_uses_no_buffer_space() {
-    let broker = Broker::cramped(ROOM);
-    let mut publisher = broker.client(Version::V5, "p");
+    let node = Node::cramped(ROOM);
+    let mut publisher = node.client("p");
     for (id, subscription_id) in [(1, None), (2, Some(7))] {
-        let mut client = broker.client(Version::V5, &format!("c{id}"));
+        let mut client = node.client(&format!("c{id}"));
         let options = SubscriptionOptions::with_qos(Qos::AtLeastOnce);
         client.subscribe_with("t", options, subscription_id);
         publisher.publish_acked("t", Qos::AtLeastOnce, id, &large());
@@ -34,8 +34,8 @@ fn retained_messages_need_none_either() {
         session_inbox_bytes: ROOM as u64,
         ..Settings::default()
     };
-    for broker in [Broker::cramped(ROOM), Broker::with(settings, 1)] {
-        let mut publisher = broker.client(Version::V5, "p");
+    for node in [Node::cramped(ROOM), Node::with_one_shard(settings)] {
+        let mut publisher = node.client("p");
         for (id, topic) in ["t/1", "t/2", "t/3"].into_iter().enumerate() {
             let id = id as u16 + 1;
             publisher.send(&Packet::Publish(Publish {
@@ -45,7 +45,7 @@ fn retained_messages_need_none_either() {
             assert!(matches!(publisher.read(), Packet::Puback(ack) if !ack.reason.is_error()));
         }
         for qos in [Qos::AtMostOnce, Qos::AtLeastOnce] {
-            let mut client = broker.client(Version::V5, "c");
+            let mut client = node.client("c");
             client.subscribe("t/+", qos);
             for topic in ["t/1", "t/2", "t/3"] {
                 client.expect(topic, &large());
@@ -66,15 +66,15 @@ fn unanswered(member: &mut Client) -> Option<Publish> {
 
 #[test]
 fn what_finds_no_room_with_one_member_goes_to_another() {
-    let broker = Broker::cramped(ROOM);
+    let node = Node::cramped(ROOM);
     let mut members = ["a", "b"].map(|id| {
         let mut connect = Connect::new(Version::V5, id);
         connect.properties.receive_maximum = std::num::NonZeroU16::new(1);
-        let (mut member, _) = broker.connect(connect);
+        let (mut member, _) = node.connect(connect);
         member.subscribe("$oshare/g/t", Qos::AtLeastOnce);
         member
     });
-    let mut publisher = broker.client(Version::V5, "p");
+    let mut publisher = node.client("p");
     publisher.publish_acked("t", Qos::AtLeastOnce, 1, "small");
     publisher.publish_acked("t", Qos::AtLeastOnce, 2, &large());
     let got = members.each_mut().map(unanswered);
@@ -98,8 +98,8 @@ fn pages_of_retained_messages_wait_for_each_other() {
         session_inbox_bytes: 256 << 10,
         ..Settings::default()
     };
-    let broker = Broker::with(settings, 1);
-    let mut publisher = broker.client(Version::V5, "p");
+    let node = Node::with_one_shard(settings);
+    let mut publisher = node.client("p");
     let payload = "x".repeat(100_000);
     for id in 1..=100 {
         publisher.send(&Packet::Publish(Publish {
@@ -110,7 +110,7 @@ fn pages_of_retained_messages_wait_for_each_other() {
     }
     let mut readers: Vec<_> = (0..8)
         .map(|reader| {
-            let mut reader = broker.client(Version::V5, &format!("r{reader}"));
+            let mut reader = node.client(&format!("r{reader}"));
             reader.subscribe("t/+", Qos::AtLeastOnce);
             reader
         })

@@ -5,29 +5,32 @@ use std::num::{NonZeroU16, NonZeroU32};
 use bifrust_model::Settings;
 use bifrust_mqtt_codec::{Connect, Packet, Qos, SubscriptionOptions, Version};
 
-use crate::client::{Client, ack, numbered, publish, unsubscribe};
-use crate::harness::Broker;
+use crate::client::{ack, numbered, publish, unsubscribe};
+use crate::node::{Client, Node};
 
 const QOS_1: Qos = Qos::AtLeastOnce;
 
-/// A broker with enough subscribers of `all` to make its messages broadcasts, in both versions and each QoS.
-fn crowd() -> (Broker, Vec<(Client, Qos)>) {
-    let broker = Broker::with(Settings::default(), 1);
+/// Milliseconds within which a shard writes the series that wait for their pass.
+const PASS_MS: u64 = 20;
+
+/// A node with enough subscribers of `all` to make its messages broadcasts, in both versions and each QoS.
+fn crowd() -> (Node, Vec<(Client, Qos)>) {
+    let node = Node::with_one_shard(Settings::default());
     let subscriber = |n: usize| {
         let version = [Version::V311, Version::V5][n % 2];
         let qos = [Qos::AtMostOnce, QOS_1, Qos::ExactlyOnce][n % 3];
-        let mut client = broker.client(version, &format!("s{n}"));
+        let mut client = node.client_of(version, &format!("s{n}"));
         client.subscribe("all", qos);
         (client, qos)
     };
     let crowd = (0..36).map(subscriber).collect();
-    (broker, crowd)
+    (node, crowd)
 }
 
 #[test]
 fn each_receiver_gets_its_version_qos_and_identifiers() {
-    let (broker, mut crowd) = crowd();
-    let mut publisher = broker.client(Version::V5, "p");
+    let (node, mut crowd) = crowd();
+    let mut publisher = node.client("p");
     let parts = [
         (QOS_1, 1..=70),
         (Qos::AtMostOnce, 71..=75),
@@ -51,15 +54,15 @@ fn each_receiver_gets_its_version_qos_and_identifiers() {
 
 #[test]
 fn the_limits_and_options_of_single_receivers_apply() {
-    let (broker, _crowd) = crowd();
+    let (node, _crowd) = crowd();
     let options = SubscriptionOptions::with_qos(QOS_1);
     let mut connect = Connect::new(Version::V5, "narrow");
     connect.properties.receive_maximum = NonZeroU16::new(3);
-    let (mut narrow, _) = broker.connect(connect);
+    let (mut narrow, _) = node.connect(connect);
     let mut connect = Connect::new(Version::V5, "small");
     connect.properties.maximum_packet_size = NonZeroU32::new(200);
-    let (mut small, _) = broker.connect(connect);
-    let [mut labelled, mut publisher] = ["labelled", "p"].map(|id| broker.client(Version::V5, id));
+    let (mut small, _) = node.connect(connect);
+    let [mut labelled, mut publisher] = ["labelled", "p"].map(|id| node.client(id));
     narrow.subscribe("all", QOS_1);
     small.subscribe("all", QOS_1);
     labelled.subscribe_with("all", options, Some(7));
@@ -96,8 +99,8 @@ fn the_limits_and_options_of_single_receivers_apply() {
 
 #[test]
 fn no_other_message_overtakes_a_series() {
-    let (broker, mut crowd) = crowd();
-    let mut publisher = broker.client(Version::V5, "p");
+    let (node, mut crowd) = crowd();
+    let mut publisher = node.client("p");
     let (reader, _) = &mut crowd[1];
     reader.subscribe("one", Qos::AtMostOnce);
     reader.subscribe("$share/g/shared", Qos::AtMostOnce);
@@ -114,8 +117,8 @@ fn no_other_message_overtakes_a_series() {
 
 #[test]
 fn a_message_on_the_shortcut_does_not_overtake_an_acknowledged_broadcast() {
-    let (broker, mut crowd) = crowd();
-    let [mut to_all, mut to_one] = ["p1", "p2"].map(|id| broker.client(Version::V5, id));
+    let (node, mut crowd) = crowd();
+    let [mut to_all, mut to_one] = ["p1", "p2"].map(|id| node.client(id));
     let (reader, _) = &mut crowd[0];
     reader.subscribe("one", Qos::AtMostOnce);
     // 200 rounds outlast the burst, so that series wait for their pass.
@@ -123,6 +126,7 @@ fn a_message_on_the_shortcut_does_not_overtake_an_acknowledged_broadcast() {
         to_all.publish_acked("all", QOS_1, id, "");
         to_one.publish_acked("one", QOS_1, id, "");
     }
+    node.pass(PASS_MS);
     for topic in ["all", "one"].repeat(200) {
         reader.expect(topic, "");
     }
@@ -130,10 +134,10 @@ fn a_message_on_the_shortcut_does_not_overtake_an_acknowledged_broadcast() {
 
 #[test]
 fn a_series_arrives_before_an_answer_and_before_the_end() {
-    let (broker, _crowd) = crowd();
+    let (node, _crowd) = crowd();
     // A server never gets a PINGRESP, so it ends the connection.
     for last in [Packet::Pingreq, unsubscribe("all"), Packet::Pingresp] {
-        let mut client = broker.client(Version::V5, "both");
+        let mut client = node.client("both");
         client.subscribe("all", Qos::AtMostOnce);
         for _ in 0..3 {
             client.publish("all", Qos::AtMostOnce, 0, "first");

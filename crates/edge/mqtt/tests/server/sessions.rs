@@ -2,7 +2,7 @@
 
 use bifrust_mqtt_codec::{Connect, Disconnect, Packet, Qos, ReasonCode, Version};
 
-use crate::client::{publish, staying, willing};
+use crate::client::{goodbye, publish, staying, willing};
 use crate::node::{Client, Node};
 
 fn watcher(node: &Node) -> Client {
@@ -114,6 +114,19 @@ fn a_session_lasts_exactly_its_expiry_interval() {
             client.expect("t", "kept");
         }
         client.expect_silence();
+    }
+}
+
+#[test]
+fn the_expiry_interval_starts_again_with_each_connection() {
+    let node = Node::start();
+    let mut connect = staying(Version::V5, "device");
+    connect.properties.session_expiry = Some(5);
+    for (away_ms, is_present) in [(0, false), (4_999, true), (4_999, true), (5_000, false)] {
+        node.pass(away_ms);
+        let (mut client, connack) = node.connect(connect.clone());
+        assert_eq!(connack.session_present, is_present);
+        client.send(&goodbye());
     }
 }
 

@@ -6,13 +6,13 @@ use std::num::{NonZeroU16, NonZeroU32};
 use bifrust_model::{EventKind, Settings};
 use bifrust_mqtt_codec::{Connect, Packet, Publish, Qos, ReasonCode, SubscriptionOptions, Version};
 
-use crate::client::{Client, ack, numbered, publish, staying, unmatched, unsubscribe};
-use crate::harness::Broker;
+use crate::client::{ack, numbered, publish, staying, unmatched, unsubscribe};
+use crate::node::{Client, Node};
 
 const QOS_1: Qos = Qos::AtLeastOnce;
 
 struct Pair {
-    broker: Broker,
+    node: Node,
     publisher: Client,
     subscriber: Client,
 }
@@ -24,17 +24,17 @@ impl Pair {
 
     /// The shard knows the way of topic `t` afterwards.
     fn of(publisher: Version, subscriber: Connect) -> Self {
-        let broker = Broker::with(Settings::default(), 1);
-        let (mut subscriber, _) = broker.connect(subscriber);
+        let node = Node::with_one_shard(Settings::default());
+        let (mut subscriber, _) = node.connect(subscriber);
         subscriber.subscribe("t", QOS_1);
-        let mut publisher = broker.client(publisher, "p");
+        let mut publisher = node.client_of(publisher, "p");
         for qos in [Qos::AtMostOnce, QOS_1].repeat(4) {
             publisher.publish_acked("t", qos, 1, "");
             subscriber.expect("t", "");
         }
         subscriber.expect_nothing();
         Self {
-            broker,
+            node,
             publisher,
             subscriber,
         }
@@ -106,7 +106,7 @@ fn a_packet_that_grows_beyond_the_subscribers_maximum_is_dropped() {
     pair.publisher.send_all(&packets);
     pair.subscriber.expect("t", "a");
     pair.subscriber.expect("t", &fits);
-    pair.broker.await_event(EventKind::OversizePacketDropped, 1);
+    assert_eq!(pair.node.count(EventKind::OversizePacketDropped), 1);
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn subscription_identifiers_aliases_and_no_local_apply() {
 
     let mut connect = Connect::new(Version::V5, "aliased");
     connect.properties.topic_alias_maximum = 4;
-    let (mut aliased, _) = pair.broker.connect(connect);
+    let (mut aliased, _) = pair.node.connect(connect);
     aliased.subscribe("a/long/topic", QOS_1);
     for _ in 0..3 {
         pair.publisher.publish_acked("a/long/topic", QOS_1, 1, "");
@@ -160,7 +160,7 @@ fn a_new_subscriber_gets_the_next_message_and_a_former_one_does_not() {
     ];
     for (connect, filter) in others {
         let mut pair = Pair::new();
-        let (mut other, _) = pair.broker.connect(connect);
+        let (mut other, _) = pair.node.connect(connect);
         other.subscribe(filter, QOS_1);
         for _ in 0..2 {
             pair.stream(QOS_1);
@@ -194,7 +194,7 @@ fn neither_a_message_nor_its_puback_overtakes_one_that_waits_for_the_store() {
     pair.subscriber.expect_numbered("t", 1..=8);
 
     // This one has left the pipeline, but its PUBACK waits for a persistent session.
-    let (mut stored, _) = pair.broker.connect(staying(Version::V5, "stored"));
+    let (mut stored, _) = pair.node.connect(staying(Version::V5, "stored"));
     stored.subscribe("stored", QOS_1);
     for id in 1..=4 {
         pair.publisher.publish_acked("stored", QOS_1, id, "");
@@ -214,7 +214,7 @@ fn the_pubacks_of_a_persistent_session_reach_its_store() {
     let mut pair = Pair::of(Version::V5, staying(Version::V5, "s"));
     pair.stream(QOS_1);
     pair.subscriber.expect_nothing();
-    let (mut again, _) = pair.broker.connect(staying(Version::V5, "s"));
+    let (mut again, _) = pair.node.connect(staying(Version::V5, "s"));
     pair.publisher.publish_acked("t", QOS_1, 1, "new");
     again.expect("t", "new");
 }
@@ -222,7 +222,7 @@ fn the_pubacks_of_a_persistent_session_reach_its_store() {
 #[test]
 fn a_lowered_maximum_qos_applies_to_the_next_message() {
     let mut pair = Pair::new();
-    pair.broker.change(Settings {
+    pair.node.set(Settings {
         maximum_qos: 0,
         ..Settings::default()
     });
@@ -239,20 +239,20 @@ fn every_message_counts_against_the_publishers_rate() {
         msg_pub_per_sec: 100,
         ..Settings::default()
     };
-    let broker = Broker::with(settings, 1);
-    let [mut publisher, mut subscriber] = ["p", "s"].map(|id| broker.client(Version::V5, id));
+    let node = Node::with_one_shard(settings);
+    let [mut publisher, mut subscriber] = ["p", "s"].map(|id| node.client(id));
     subscriber.subscribe("t", QOS_1);
     for _ in 0..4 {
         publisher.publish_acked("t", QOS_1, 1, "");
     }
     publisher.send_all(&numbered("t", QOS_1, 1..=150));
-    broker.await_event(EventKind::ExceedPubRate, 1);
+    assert_eq!(node.count(EventKind::ExceedPubRate), 1);
 }
 
 #[test]
 fn a_withdrawn_permission_applies_to_the_next_message() {
     let mut pair = Pair::new();
-    pair.broker.forbid_publishing("t");
+    pair.node.provider.forbid_publishing("t");
     pair.publisher.publish("t", QOS_1, 1, "");
     assert!(
         matches!(pair.publisher.read(), Packet::Puback(it) if it.reason == ReasonCode::NOT_AUTHORIZED)

@@ -1,22 +1,21 @@
-use std::time::Duration;
+//! Sessions that end with their connections.
 
 use bifrust_model::Settings;
 use bifrust_mqtt_codec::{
-    Connect, Disconnect, Packet, Qos, ReasonCode, Subscribe, Subscription, SubscriptionOptions,
-    Unsubscribe, Version,
+    Connect, Packet, Qos, ReasonCode, Subscribe, Subscription, SubscriptionOptions, Unsubscribe,
+    Version,
 };
-use bifrust_pauses::unless_paused;
 
-use crate::client::{Client, ack, packet_id, publish, staying};
-use crate::harness::Broker;
+use crate::client::{goodbye, numbered, packet_id, publish, staying};
+use crate::node::{Client, Node, Setup};
 
 #[test]
 fn messages_flow_between_transient_sessions() {
-    let broker = Broker::start();
+    let node = Node::start();
     for version in [Version::V311, Version::V5] {
         // Several clients, so that each shard has some.
         let mut subscribers: Vec<_> = (0..4)
-            .map(|i| broker.client(version, &format!("s{i}")))
+            .map(|i| node.client_of(version, &format!("s{i}")))
             .collect();
         for subscriber in &mut subscribers {
             assert_eq!(
@@ -24,7 +23,7 @@ fn messages_flow_between_transient_sessions() {
                 ReasonCode::GRANTED_QOS_2
             );
         }
-        let mut publisher = broker.client(version, "p");
+        let mut publisher = node.client_of(version, "p");
         for (id, qos) in [
             (1, Qos::AtMostOnce),
             (2, Qos::AtLeastOnce),
@@ -41,22 +40,20 @@ fn messages_flow_between_transient_sessions() {
 
 #[test]
 fn what_was_published_right_before_the_goodbye_arrives() {
-    // A client that accepts no more bytes is still read for two seconds.
-    unless_paused(Duration::from_secs(1), || {
-        let broker = Broker::start();
-        let mut subscriber = broker.client(Version::V311, "s");
-        subscriber.subscribe("#", Qos::AtMostOnce);
-        for i in 0..50 {
-            let mut publisher = broker.raw(Version::V311);
-            publisher.send(&Packet::Connect(Box::new(Connect::new(Version::V311, "p"))));
+    let node = Node::start();
+    let mut subscriber = node.client_of(Version::V311, "s");
+    subscriber.subscribe("#", Qos::AtMostOnce);
+    for (i, end) in [Client::close, Client::reset].into_iter().enumerate() {
+        let publisher = node.open(Version::V311, 1 << 20);
+        publisher.send_ahead(&[
+            Packet::Connect(Box::new(Connect::new(Version::V311, "p"))),
             // An unused topic needs a lookup of its receivers.
-            publisher.publish(&format!("t/{i}"), Qos::AtMostOnce, 0, "x");
-            let goodbye = Disconnect::with_reason(ReasonCode::NORMAL_DISCONNECTION);
-            publisher.send(&Packet::Disconnect(goodbye));
-            drop(publisher);
-            subscriber.expect(&format!("t/{i}"), "x");
-        }
-    });
+            Packet::Publish(publish(&format!("t/{i}"), Qos::AtMostOnce, 0, "x")),
+            goodbye(),
+        ]);
+        end(publisher);
+        subscriber.expect(&format!("t/{i}"), "x");
+    }
 }
 
 #[test]
@@ -70,30 +67,38 @@ fn persistent_sessions_get_more_routes_than_may_wait_as_well() {
 }
 
 fn take_many_filters(connect: impl Fn(String) -> Connect) {
-    let broker = Broker::narrow(64);
+    let ranges = bifrust_kv::Config {
+        queue_commands_max: 64,
+        ..bifrust_kv::Config::default()
+    };
+    let node = Node::of(Setup {
+        ranges,
+        ..Setup::default()
+    });
     let subscribe = |client: &mut Client, name: &str| {
         let subscriptions = (0..500).map(|n| Subscription {
             filter: format!("{name}/{n}/+").into(),
             options: SubscriptionOptions::with_qos(Qos::AtMostOnce),
         });
-        client.send(&Packet::Subscribe(Subscribe {
+        client.send_ahead(&[Packet::Subscribe(Subscribe {
             packet_id: packet_id(1),
             subscriptions: subscriptions.collect(),
             subscription_id: None,
             user_properties: Default::default(),
-        }));
+        })]);
     };
     for round in 0..2 {
-        // Both shards have some. Those of the previous round are still being removed.
+        // Both shards have some.
         let mut clients: Vec<_> = (0..4)
             .map(|n| {
                 let name = format!("{round}-{n}");
-                (broker.connect(connect(name.clone())).0, name)
+                (node.connect(connect(name.clone())).0, name)
             })
             .collect();
         for (client, name) in &mut clients {
             subscribe(client, name);
         }
+        node.pass(10_000); // Routes that found the queue full are added again by a timer.
         for (client, _) in &mut clients {
             match client.read() {
                 Packet::Suback(suback) => {
@@ -102,41 +107,36 @@ fn take_many_filters(connect: impl Fn(String) -> Connect) {
                 other => panic!("{other:?} instead of SUBACK"),
             }
         }
-        let mut publisher = broker.client(Version::V5, "p");
+        let mut publisher = node.client("p");
         for (client, name) in &mut clients {
             let topic = format!("{name}/499/x");
             publisher.publish(&topic, Qos::AtMostOnce, 0, "x");
             client.expect(&topic, "x");
+        }
+        // The routes of these clients are still being removed when the next round begins.
+        for (client, _) in clients {
+            client.stream.socket.close();
         }
     }
 }
 
 #[test]
 fn order_is_kept_over_thousands() {
-    let broker = Broker::start();
-    let mut subscriber = broker.client(Version::V311, "s");
+    let node = Node::start();
+    let mut subscriber = node.client_of(Version::V311, "s");
     subscriber.subscribe("t", Qos::AtLeastOnce);
-    let mut publisher = broker.client(Version::V311, "p");
-    let count = 5000;
-    for i in 0..count {
-        let id = u16::try_from(i % 60_000 + 1).unwrap();
-        publisher.publish("t", Qos::AtLeastOnce, id, &i.to_string());
-    }
-    for i in 0..count {
-        subscriber.expect("t", &i.to_string());
-    }
-    for i in 0..count {
-        let id = u16::try_from(i % 60_000 + 1).unwrap();
-        assert_eq!(publisher.read(), Packet::Puback(ack(id)));
-    }
+    let mut publisher = node.client_of(Version::V311, "p");
+    publisher.send_all(&numbered("t", Qos::AtLeastOnce, 1..=5000));
+    subscriber.expect_numbered("t", 1..=5000);
+    publisher.expect_pubacks(1..=5000);
 }
 
 #[test]
 fn large_messages_pass_whole() {
-    let broker = Broker::start();
-    let mut subscriber = broker.client(Version::V5, "s");
+    let node = Node::start();
+    let mut subscriber = node.client("s");
     subscriber.subscribe("t", Qos::AtMostOnce);
-    let mut publisher = broker.client(Version::V5, "p");
+    let mut publisher = node.client("p");
     let payload: String = ('a'..='z').cycle().take(900_000).collect();
     for _ in 0..3 {
         publisher.publish_acked("t", Qos::AtLeastOnce, 1, &payload);
@@ -146,8 +146,8 @@ fn large_messages_pass_whole() {
 
 #[test]
 fn overlapping_subscriptions_give_one_copy() {
-    let broker = Broker::start();
-    let mut client = broker.client(Version::V5, "c");
+    let node = Node::start();
+    let mut client = node.client("c");
     client.subscribe_with(
         "a/#",
         SubscriptionOptions::with_qos(Qos::AtMostOnce),
@@ -158,7 +158,7 @@ fn overlapping_subscriptions_give_one_copy() {
         SubscriptionOptions::with_qos(Qos::AtLeastOnce),
         Some(2),
     );
-    let mut publisher = broker.client(Version::V5, "p");
+    let mut publisher = node.client("p");
     publisher.publish_acked("a/b", Qos::ExactlyOnce, 1, "x");
     let got = client.expect("a/b", "x");
     assert_eq!(got.qos, Qos::AtLeastOnce);
@@ -170,23 +170,23 @@ fn overlapping_subscriptions_give_one_copy() {
 
 #[test]
 fn no_local_leaves_out_own_messages() {
-    let broker = Broker::start();
-    let mut client = broker.client(Version::V5, "c");
+    let node = Node::start();
+    let mut client = node.client("c");
     let options = SubscriptionOptions {
         no_local: true,
         ..SubscriptionOptions::with_qos(Qos::AtMostOnce)
     };
     client.subscribe_with("t", options, None);
     client.publish("t", Qos::AtMostOnce, 0, "own");
-    let mut other = broker.client(Version::V5, "o");
+    let mut other = node.client("o");
     other.publish("t", Qos::AtMostOnce, 0, "other");
     client.expect("t", "other");
 }
 
 #[test]
 fn unsubscribed_topics_are_quiet() {
-    let broker = Broker::start();
-    let mut client = broker.client(Version::V5, "c");
+    let node = Node::start();
+    let mut client = node.client("c");
     client.subscribe("t", Qos::AtMostOnce);
     for expected in [ReasonCode::SUCCESS, ReasonCode::NO_SUBSCRIPTION_EXISTED] {
         client.send(&Packet::Unsubscribe(Unsubscribe {
@@ -205,10 +205,10 @@ fn unsubscribed_topics_are_quiet() {
 
 #[test]
 fn a_newer_connection_takes_over() {
-    let broker = Broker::start();
+    let node = Node::start();
     for _ in 0..4 {
-        let mut older = broker.client(Version::V5, "c");
-        let mut newer = broker.client(Version::V5, "c");
+        let mut older = node.client("c");
+        let mut newer = node.client("c");
         assert_eq!(older.read_end(), Some(ReasonCode::SESSION_TAKEN_OVER));
         newer.expect_nothing();
     }
@@ -221,10 +221,10 @@ fn a_transient_session_over_its_bound_is_disconnected() {
         max_inflight: 5,
         ..Settings::default()
     };
-    let broker = Broker::with(settings, 1);
-    let mut stuck = broker.client(Version::V311, "s");
+    let node = Node::with_one_shard(settings);
+    let mut stuck = node.client_of(Version::V311, "s");
     stuck.subscribe("t", Qos::AtLeastOnce);
-    let mut publisher = broker.client(Version::V311, "p");
+    let mut publisher = node.client_of(Version::V311, "p");
     for id in 1..=20 {
         publisher.publish_acked("t", Qos::AtLeastOnce, id, "x");
     }
@@ -234,8 +234,8 @@ fn a_transient_session_over_its_bound_is_disconnected() {
 
 #[test]
 fn a_will_is_sent_when_the_client_is_lost_and_not_when_it_leaves() {
-    let broker = Broker::start();
-    let mut watcher = broker.client(Version::V5, "w");
+    let node = Node::start();
+    let mut watcher = node.client("w");
     watcher.subscribe("will/#", Qos::AtLeastOnce);
     for (payload, is_lost) in [("left", false), ("lost", true)] {
         let mut connect = Connect::new(Version::V5, "c");
@@ -245,13 +245,12 @@ fn a_will_is_sent_when_the_client_is_lost_and_not_when_it_leaves() {
             qos: Qos::AtLeastOnce,
             ..Default::default()
         }));
-        let (mut client, _) = broker.connect(connect);
+        let (mut client, _) = node.connect(connect);
         if is_lost {
-            drop(client);
+            client.close();
             watcher.expect("will/c", payload);
         } else {
-            let packet = Disconnect::with_reason(ReasonCode::NORMAL_DISCONNECTION);
-            client.send(&Packet::Disconnect(packet));
+            client.send(&goodbye());
             assert_eq!(client.read_end(), None);
             watcher.expect_nothing();
         }
@@ -260,11 +259,11 @@ fn a_will_is_sent_when_the_client_is_lost_and_not_when_it_leaves() {
 
 #[test]
 fn tenants_do_not_see_each_other() {
-    let broker = Broker::start();
+    let node = Node::start();
     let connect = |tenant: &str| {
         let mut connect = Connect::new(Version::V311, "same");
-        connect.user_name = Some(tenant.to_owned().into());
-        broker.connect(connect).0
+        connect.user_name = Some(format!("user of {tenant}").into());
+        node.connect(connect).0
     };
     let (mut a, mut b) = (connect("a"), connect("b"));
     a.subscribe("t", Qos::AtMostOnce);
@@ -277,26 +276,14 @@ fn tenants_do_not_see_each_other() {
 }
 
 #[test]
-fn stopping_tells_clients_and_frees_all() {
-    let mut broker = Broker::start();
-    let mut v5 = broker.client(Version::V5, "a");
-    let mut v3 = broker.client(Version::V311, "b");
-    let waiting = std::thread::spawn(move || {
-        assert_eq!(v5.read_end(), Some(ReasonCode::SERVER_SHUTTING_DOWN));
-        assert_eq!(v3.read_end(), None);
-    });
-    assert_eq!(broker.stop(), 0);
-    waiting.join().unwrap();
-}
-
-#[test]
 fn a_group_has_room_once_a_member_was_told_that_it_left() {
     let settings = Settings {
         max_shared_group_members: 1,
         ..Settings::default()
     };
-    let broker = Broker::with(settings, 2);
-    let mut members = ["a", "b"].map(|name| broker.client(Version::V5, name));
+    let node = Node::start();
+    node.set(settings);
+    let mut members = ["a", "b"].map(|name| node.client(name));
     for turn in 0..200 {
         let member = &mut members[turn % 2];
         let granted = member.subscribe("$share/group/t", Qos::AtLeastOnce);

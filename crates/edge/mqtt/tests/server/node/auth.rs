@@ -13,14 +13,21 @@ pub(crate) fn tenant() -> TenantName {
     TenantName::new("default").unwrap()
 }
 
-/// Allows everything at once, until [`Provider::delay`]. A client named "x of y" belongs to the tenant y.
+/// Answers at once, until [`Provider::delay`]. A client or user named "x of y" belongs to the tenant y, and the authentication
+/// of the client "failing" fails. Topics that begin with `forbidden` are not permitted, and checks of topics that begin
+/// with `unknown` fail.
 #[derive(Default)]
 pub(crate) struct Provider {
     is_late: AtomicBool,
+    is_deferring: AtomicBool,
     /// While set, checks of permissions for the filter `gone` fail.
     pub(crate) is_failing: AtomicBool,
     /// The filters that no client may subscribe to.
     forbidden: Mutex<Vec<&'static str>>,
+    /// The topics that no client may publish to.
+    closed_topics: Mutex<Vec<&'static str>>,
+    /// The identifiers of clients that must be disconnected.
+    banned: Mutex<Vec<String>>,
     /// The questions without an answer, oldest first.
     asked: Mutex<Vec<oneshot::Sender<bool>>>,
 }
@@ -29,6 +36,11 @@ impl Provider {
     /// Lets further questions wait for [`Self::answer`].
     pub(crate) fn delay(&self) {
         self.is_late.store(true, Ordering::Relaxed);
+    }
+
+    /// While set, each answer is a future that is ready, so the shard gets it in a later turn.
+    pub(crate) fn defer(&self, is_deferring: bool) {
+        self.is_deferring.store(is_deferring, Ordering::Relaxed);
     }
 
     /// Allows further requests at once. The waiting ones go on waiting.
@@ -48,6 +60,14 @@ impl Provider {
         self.forbidden.lock().unwrap().push(filter);
     }
 
+    pub(crate) fn forbid_publishing(&self, topic: &'static str) {
+        self.closed_topics.lock().unwrap().push(topic);
+    }
+
+    pub(crate) fn ban(&self, client: &str) {
+        self.banned.lock().unwrap().push(client.to_owned());
+    }
+
     pub(crate) fn is_asked(&self) -> bool {
         !self.asked.lock().unwrap().is_empty()
     }
@@ -58,6 +78,9 @@ impl Provider {
     }
 
     fn ask<T: 'static>(&self, answer: impl FnOnce(bool) -> T + Send + 'static) -> Answer<T> {
+        if self.is_deferring.load(Ordering::Relaxed) {
+            return Answer::Later(Box::pin(async move { answer(true) }));
+        }
         if !self.is_late.load(Ordering::Relaxed) {
             return Answer::Now(answer(true));
         }
@@ -70,10 +93,15 @@ impl Provider {
 impl Auth for Provider {
     fn authenticate(&self, request: AuthRequest) -> Answer<AuthAnswer> {
         assert_ne!(request.client_id, "panic", "the provider has a bug");
-        let named = request
-            .client_id
-            .split_once(" of ")
-            .map(|(_, name)| TenantName::new(name).unwrap());
+        if request.client_id == "failing" {
+            return Answer::Now(Err(AuthError::Failed("no database".to_owned())));
+        }
+        let names = [
+            Some(&*request.client_id),
+            request.credentials.user_name.as_deref(),
+        ];
+        let named = names.into_iter().find_map(|name| name?.split_once(" of "));
+        let named = named.map(|(_, name)| TenantName::new(name).unwrap());
         self.ask(|is_allowed| {
             let (tenant, user) = (named.unwrap_or_else(tenant), None);
             let granted = is_allowed.then_some(Granted { tenant, user });
@@ -82,22 +110,34 @@ impl Auth for Provider {
     }
 
     fn access(&self, _: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access> {
-        if self.is_failing.load(Ordering::Relaxed)
-            && matches!(action, Action::Subscribe { filter: "gone", .. })
-        {
+        let (topic, listed) = match action {
+            Action::Publish { topic, .. } => (topic, Some(&self.closed_topics)),
+            Action::Subscribe { filter, .. } => (filter, Some(&self.forbidden)),
+            Action::Unsubscribe { filter } => (filter, None),
+        };
+        let is_failing = self.is_failing.load(Ordering::Relaxed)
+            && matches!(action, Action::Subscribe { filter: "gone", .. });
+        if is_failing || topic.starts_with("unknown") {
             return self.ask(|_| Err(AuthError::Failed("no database".to_owned())));
         }
-        let forbidden = self.forbidden.lock().unwrap();
-        let is_forbidden =
-            matches!(action, Action::Subscribe { filter, .. } if forbidden.contains(&filter));
+        let is_forbidden = topic.starts_with("forbidden")
+            || listed.is_some_and(|list| list.lock().unwrap().contains(&topic));
         self.ask(move |is_allowed| Ok(is_allowed && !is_forbidden))
     }
 
     fn version(&self) -> u64 {
-        self.forbidden.lock().unwrap().len() as u64
+        let changes = self.forbidden.lock().unwrap().len()
+            + self.closed_topics.lock().unwrap().len()
+            + self.banned.lock().unwrap().len();
+        changes as u64
     }
 
-    fn review(&self, _: &Arc<ClientInfo>, _: u64) -> Review {
-        Review::NewRules
+    fn review(&self, client: &Arc<ClientInfo>, _: u64) -> Review {
+        let banned = self.banned.lock().unwrap();
+        if banned.iter().any(|id| id == client.client.as_str()) {
+            Review::Revoked
+        } else {
+            Review::NewRules
+        }
     }
 }

@@ -7,7 +7,7 @@ use bifrust_kv::sender::Answer;
 use bifrust_kv::stream::{Mark, StreamId};
 use bifrust_kv::testing::host::{Host, Request, Want};
 use bifrust_kv::testing::{Asking, Leaders};
-use bifrust_kv::{Clock, Core, ExecuteError, RangeId, Then};
+use bifrust_kv::{Clock, Core, ExecuteError, QueryError, RangeId, Then};
 use bifrust_model::NodeRef;
 use bifrust_storage::{Direction, Keyspace, Store, WriteBatch};
 use bytes::Bytes;
@@ -23,6 +23,8 @@ pub(super) struct Ranges {
     commands: u64,
     /// While set, no write becomes durable.
     pub(super) is_disk_stalled: bool,
+    /// While set, all requests fail as on a node that stops.
+    pub(super) is_stopped: bool,
     /// The last turn whose writes are not durable.
     unsynced: Option<u64>,
     /// The number of a command that gets no reply, and whether it is applied.
@@ -31,7 +33,7 @@ pub(super) struct Ranges {
     pub(super) unanswered: Option<Then<Result<Bytes, ExecuteError>>>,
 }
 
-fn keyspaces() -> Vec<Keyspace> {
+pub(crate) fn keyspaces() -> Vec<Keyspace> {
     [
         bifrust_kv::keyspaces(),
         bifrust_registry::keyspaces(),
@@ -43,9 +45,8 @@ fn keyspaces() -> Vec<Keyspace> {
 }
 
 impl Ranges {
-    pub(super) fn new(this: NodeRef, clock: &Clock) -> Self {
+    pub(super) fn new(this: NodeRef, clock: &Clock, mut config: bifrust_kv::Config) -> Self {
         let store = Store::memory(&keyspaces());
-        let mut config = bifrust_kv::Config::default();
         // No follower needs applied entries.
         config.replication.log_bytes_kept = 256 << 10;
         for (range, service) in (1..).zip(SERVICES) {
@@ -61,6 +62,7 @@ impl Ranges {
             core: Core::new(this.id, config, 0),
             commands: 0,
             is_disk_stalled: false,
+            is_stopped: false,
             unsynced: None,
             losing: None,
             unanswered: None,
@@ -135,6 +137,8 @@ impl Ranges {
     fn carry(&mut self, request: Request) {
         let (service, deadline, this) = (request.service, request.deadline, self.this);
         match request.want {
+            Want::Execute { done, .. } if self.is_stopped => done(Err(ExecuteError::Stopping)),
+            Want::Ask { done, .. } if self.is_stopped => done(Err(QueryError::Stopping)),
             Want::Execute { command, mut done } => {
                 self.commands += 1;
                 if let Some((_, is_applied)) = self.losing.take_if(|it| it.0 == self.commands) {
@@ -163,7 +167,7 @@ impl Ranges {
                 let mut asking = Asking::new(&leaders, key.clone(), false, deadline, deadline);
                 let done = Box::new(move |answer| {
                     let answer = asking.handle_answer(&mut leaders, this.id, Some(answer));
-                    done(answer.ok_or(bifrust_kv::QueryError::Failed));
+                    done(answer.ok_or(QueryError::Failed));
                 });
                 if is_question {
                     self.host.call(service, &key, this, query, done);

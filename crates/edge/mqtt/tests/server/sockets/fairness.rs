@@ -1,21 +1,19 @@
 //! Several tenants on one shard.
 
-use bifrust_model::Settings;
-use bifrust_mqtt_codec::{Connect, Packet, Qos, Version, encode};
+use bifrust_mqtt::Config;
+use bifrust_mqtt_codec::{Packet, Qos, Version, encode};
 use bytes::BytesMut;
 
-use crate::client::{Client, publish};
-use crate::harness::Broker;
+use super::{Broker, Client};
+use crate::client::publish;
 
 fn of_tenant(broker: &Broker, tenant: &str, id: &str) -> Client {
-    let mut connect = Connect::new(Version::V311, id.to_owned());
-    connect.user_name = Some(tenant.into());
-    broker.connect(connect).0
+    broker.client(Version::V311, &format!("{id} of {tenant}"))
 }
 
 #[test]
 fn a_flooding_tenant_loses_no_messages_and_blocks_no_other_tenant() {
-    let broker = Broker::with(Settings::default(), 1);
+    let broker = Broker::with(Config::default(), 1);
     let mut counter = of_tenant(&broker, "flood", "counter");
     counter.subscribe("t", Qos::AtMostOnce);
     let flooders: Vec<_> = (0..8)

@@ -1,15 +1,18 @@
+//! MQTT over WebSocket.
+
 use std::io::Write;
 use std::net::TcpStream;
 
 use bifrust_model::EventKind;
+use bifrust_mqtt::Config;
 use bifrust_mqtt_codec::{Connect, Packet, Qos, Version, encode};
 use bytes::BytesMut;
 use tungstenite::client::IntoClientRequest;
 use tungstenite::protocol::frame::coding::CloseCode;
 use tungstenite::{Message, WebSocket};
 
-use crate::client::{PATIENCE, publish};
-use crate::harness::Broker;
+use super::{Broker, PATIENCE};
+use crate::client::publish;
 
 fn open(
     broker: &Broker,
@@ -116,8 +119,12 @@ fn the_end_says_why() {
 }
 
 #[test]
-fn strangers_share_the_room_for_large_connects_here_too() {
-    let broker = Broker::cramped(4 << 20);
+fn strangers_share_the_room_for_large_connects_over_websocket() {
+    let config = Config {
+        max_queue_bytes: 4 << 20,
+        ..Config::default()
+    };
+    let broker = Broker::with(config, 1);
     let header = [0x10, 0x90, 0xA1, 0x1E]; // a CONNECT of 495,760 bytes, of which a part comes
     let length = 495_764_u64.to_be_bytes();
     let frame = [&[0x82, 0xFF][..], &length, &[0; 4], &header, &[0; 400_000]].concat();

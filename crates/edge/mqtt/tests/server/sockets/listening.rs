@@ -4,11 +4,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{Sender, channel};
 
 use bifrust_model::{Event, EventKind};
+use bifrust_mqtt::Config;
 use bifrust_mqtt_codec::{Connect, Packet, Version};
 use bifrust_plugin_api::{EventSet, EventSink};
 
-use crate::client::{Client, PATIENCE};
-use crate::harness::Broker;
+use super::{Broker, Client, PATIENCE};
 
 /// Reports the addresses of connected clients.
 struct Connected(Sender<SocketAddr>);
@@ -31,7 +31,7 @@ fn a_listener_on_all_addresses_takes_both_kinds_and_names_each_as_it_is() {
         return; // no IPv6 here
     }
     let (sender, connected) = channel();
-    let broker = Broker::listening_at(all, Box::new(Connected(sender)));
+    let broker = Broker::listening_at(all, Config::default(), 2, vec![Box::new(Connected(sender))]);
     for address in [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()] {
         let address: IpAddr = address;
         let stream = TcpStream::connect((address, broker.tcp.port())).unwrap();
