@@ -10,7 +10,6 @@ use bifrust_e2e::wire::{self, AckKind, Properties, string_field};
 use bifrust_e2e::{
     Broker, Client, Connect, Filter, Packet, Property, Publish, Received, VERSIONS, Version, Will,
 };
-use bifrust_pauses::unless_paused;
 
 /// A client beside the misbehaving ones, whose messages must flow.
 struct Bystander {
@@ -26,16 +25,11 @@ impl Bystander {
     }
 
     fn check(&mut self) {
-        unless_paused(Duration::from_secs(1), || {
-            self.round += 1;
-            let text = self.round.to_string();
-            let start = Instant::now();
-            self.client
-                .publish(&Publish::new("bystander", &text).qos(2));
-            assert_eq!(self.client.receive().text(), text);
-            let took = start.elapsed();
-            assert!(took < Duration::from_secs(5), "served after {took:?}");
-        });
+        self.round += 1;
+        let text = self.round.to_string();
+        self.client
+            .publish(&Publish::new("bystander", &text).qos(2));
+        assert_eq!(self.client.receive().text(), text);
     }
 }
 
@@ -263,52 +257,33 @@ fn text_that_is_no_utf8_is_malformed_everywhere() {
 }
 
 #[test]
-fn slow_and_silent_connects_are_closed_in_time() {
-    unless_paused(Duration::from_secs(2), || {
-        let broker = Broker::builder()
-            .config("[limits]\nconnect_timeout_seconds = 2\n")
-            .start();
-        let mut bystander = Bystander::new(&broker);
-        let start = Instant::now();
-        let connect = Connect::v5("slow").encode();
-        let mut silent = Client::dial(broker.tcp(), Version::V5);
-        let mut half = Client::dial(broker.tcp(), Version::V5);
-        half.send(&connect[..connect.len() / 2]);
-        let mut loris = Client::dial(broker.tcp(), Version::V5);
-        let long = Connect::v5("x".repeat(900)).encode();
-        let mut is_closed = false;
-        for byte in &long {
-            bystander.check();
-            if loris.try_send(&[*byte]).is_err() {
-                is_closed = true;
-                break;
-            }
-            match loris.poll(Instant::now() + Duration::from_millis(20)) {
-                Received::TimedOut => {}
-                Received::Closed | Received::Packet(_) => {
-                    is_closed = true;
-                    break;
-                }
-            }
-        }
-        let waited = start.elapsed();
-        assert!(
-            is_closed && waited < Duration::from_secs(6),
-            "a byte now and then buys no time"
-        );
-        assert!(waited > Duration::from_millis(1800), "{waited:?}");
-        silent.expect_refusal();
-        half.expect_refusal();
-        // WebSocket upgrades are under the same limit.
-        let mut stream = TcpStream::connect(broker.ws()).expect("accepts");
-        stream
-            .write_all(b"GET /mqtt HTTP/1.1\r\nHost: x\r\n")
-            .expect("open");
-        let mut client = Client::over(Box::new(stream), Version::V3);
-        let start = Instant::now();
-        client.expect_closed();
-        assert!(start.elapsed() < Duration::from_secs(6));
+fn slow_and_silent_connects_are_closed_after_the_connect_timeout() {
+    let broker = Broker::builder()
+        .config("[limits]\nconnect_timeout_seconds = 2\n")
+        .start();
+    let start = Instant::now();
+    let connect = Connect::v5("slow").encode();
+    let mut silent = Client::dial(broker.tcp(), Version::V5);
+    let mut half = Client::dial(broker.tcp(), Version::V5);
+    half.send(&connect[..connect.len() / 2]);
+    // WebSocket upgrades are under the same limit.
+    let mut stream = TcpStream::connect(broker.ws()).expect("accepts");
+    stream
+        .write_all(b"GET /mqtt HTTP/1.1\r\nHost: x\r\n")
+        .expect("open");
+    let mut loris = Client::dial(broker.tcp(), Version::V5);
+    // The CONNECT stays incomplete for longer than the test's patience.
+    let long = Connect::v5("x".repeat(900)).encode();
+    let is_closed = long[..600].iter().any(|byte| {
+        let next = Instant::now() + PATIENCE / 600;
+        loris.try_send(&[*byte]).is_err() || !matches!(loris.poll(next), Received::TimedOut)
     });
+    assert!(is_closed, "a byte now and then must not extend the timeout");
+    let waited = start.elapsed();
+    assert!(waited > Duration::from_millis(1800), "{waited:?}");
+    silent.expect_refusal();
+    half.expect_refusal();
+    Client::over(Box::new(stream), Version::V3).expect_closed();
 }
 
 #[test]

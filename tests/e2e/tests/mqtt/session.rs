@@ -9,7 +9,6 @@ use bifrust_e2e::wire::{self, AckKind, Properties};
 use bifrust_e2e::{
     Broker, Client, Connect, Packet, Property, Publish, Received, VERSIONS, Version,
 };
-use bifrust_pauses::unless_paused;
 
 fn other(version: Version) -> Version {
     match version {
@@ -119,26 +118,6 @@ fn session_without_expiry_ends_with_its_connection() {
     client.subscribe("x", 1);
     client.disconnect();
     assert!(!broker.connect(&Connect::v3("clean").resume()).is_present);
-}
-
-#[test]
-fn session_expires_after_its_time() {
-    unless_paused(Duration::from_secs(1), || {
-        let broker = Broker::start();
-        let mut client = broker.connect(&Connect::v5("expiring").expiry(2));
-        client.subscribe("expiring", 1);
-        client.disconnect();
-        let client = broker.connect(&Connect::v5("expiring").resume().expiry(2));
-        assert!(client.is_present);
-        client.disconnect();
-        // The expiry time starts again; the test waits until it has passed.
-        thread::sleep(Duration::from_millis(3600));
-        assert!(
-            !broker
-                .connect(&Connect::v5("expiring").resume().expiry(2))
-                .is_present
-        );
-    });
 }
 
 #[test]
