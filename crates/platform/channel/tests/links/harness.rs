@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bifrust_channel::{
-    Arrivals, ChannelTerms, Channels, Lane, Outcome, Parcel, Peer, Setup, Waiter,
+    Arrivals, ChannelTerms, Channels, Lane, Outcome, Parcel, Peer, Setup, Terms, Waiter,
 };
 use bifrust_cluster::{ClusterId, ClusterKey};
 use bifrust_model::{Incarnation, NodeId, NodeRef, TenantNumber};
@@ -15,10 +15,36 @@ use bifrust_rpc::{Config, Limits, Logged, Rpc};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::runtime::{Builder, Handle};
 
-pub(crate) const LONG: Duration = Duration::from_secs(20);
+/// A guard against hanging.
+pub(crate) const LONG: Duration = Duration::from_secs(60);
 
-/// If the machine pauses for longer, messages may be dropped for their age.
-pub(crate) const BEARABLE: Duration = Duration::from_millis(500);
+/// A time limit that no test reaches, in milliseconds.
+const NEVER_MS: u64 = 3_600_000;
+
+/// Terms under which no message is dropped, however slow the machine is.
+pub(crate) const PATIENT: ChannelTerms = ChannelTerms {
+    control: patient(Terms::CONTROL),
+    publishes: patient(Terms::PUBLISHES),
+};
+
+/// Terms under which publishes are dropped after a second without an answer.
+pub(crate) const HASTY: ChannelTerms = ChannelTerms {
+    publishes: Terms {
+        ask_after_ms: 300,
+        down_after_ms: 1_000,
+        ..PATIENT.publishes
+    },
+    ..PATIENT
+};
+
+const fn patient(terms: Terms) -> Terms {
+    Terms {
+        down_after_ms: NEVER_MS,
+        waits_ms: NEVER_MS,
+        queued_max_ms: NEVER_MS,
+        ..terms
+    }
+}
 
 /// Lane, tenant and number of each parcel, in order.
 pub(crate) type Handled = Arc<Mutex<Vec<(Lane, u64, u64)>>>;
@@ -90,23 +116,44 @@ pub(crate) fn send(to: &Arc<Peer>, lane: Lane, parcel: Parcel) -> mpsc::Receiver
     end
 }
 
+/// Sends publishes with rising numbers until the other node handles one, and returns its number. A channel drops
+/// messages while the other node does not answer in time.
+pub(crate) fn send_until_handled(to: &Arc<Peer>, first: u64) -> u64 {
+    let (began, mut number) = (Instant::now(), first);
+    loop {
+        let end = send(to, Lane::Publishes, parcel(1, number));
+        match end.recv_timeout(LONG).unwrap() {
+            Outcome::Handled => return number,
+            Outcome::Late | Outcome::Down => number += 1,
+            other => panic!("{other:?}"),
+        }
+        assert!(began.elapsed() < LONG, "the other node handles nothing");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
 impl Member {
     /// Starts a node on a thread of its own, until the process ends.
-    pub(crate) fn start(id: u128) -> Self {
+    pub(crate) fn start(id: u128, terms: ChannelTerms) -> Self {
         let (started, member) = mpsc::channel();
         std::thread::spawn(move || {
             let runtime = Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                started.send(Self::listen(id).await).unwrap();
+                started.send(Self::listen(id, terms).await).unwrap();
                 std::future::pending::<()>().await;
             });
         });
         member.recv().unwrap()
     }
 
-    async fn listen(id: u128) -> Self {
+    async fn listen(id: u128, terms: ChannelTerms) -> Self {
+        let mut config = Config {
+            hello_timeout: LONG,
+            ..Config::default()
+        };
+        config.bounds.silence_ms = NEVER_MS;
         let setup = bifrust_rpc::Setup {
-            config: Config::default(),
+            config,
             identity: Identity {
                 node: node(id),
                 cluster: ClusterId::new(42),
@@ -121,7 +168,7 @@ impl Member {
         let rpc = Rpc::new(setup).unwrap();
         let handled = Handled::default();
         let channels = Channels::new(Setup {
-            terms: ChannelTerms::default(),
+            terms,
             memory_max: 32 << 20,
             rpc: rpc.clone(),
             arrivals: Arc::new(Recorder(handled.clone())),

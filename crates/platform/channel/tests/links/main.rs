@@ -8,19 +8,14 @@ mod stopped;
 use std::time::Duration;
 
 use bifrust_channel::{Lane, Outcome, Parcel};
-use bifrust_pauses::unless_paused;
 
-use harness::{BEARABLE, LONG, Member, parcel, send};
+use harness::{LONG, Member, PATIENT, parcel, send};
 
 #[test]
 fn messages_of_many_threads_arrive_once_and_in_order() {
-    unless_paused(BEARABLE, send_from_many_threads);
-}
-
-fn send_from_many_threads() {
     const THREADS: u64 = 4;
     const TURNS: u64 = 500;
-    let (a, b) = (Member::start(1), Member::start(2));
+    let (a, b) = (Member::start(1, PATIENT), Member::start(2, PATIENT));
     let to_b = a.channels.to(b.id, b.address);
     let lane_of = |turn| match turn % 10 {
         0 => Lane::Control,
@@ -54,11 +49,7 @@ fn send_from_many_threads() {
 
 #[test]
 fn messages_for_a_node_that_is_gone_are_dropped() {
-    unless_paused(BEARABLE, send_to_a_node_that_is_gone);
-}
-
-fn send_to_a_node_that_is_gone() {
-    let (a, b) = (Member::start(1), Member::start(2));
+    let (a, b) = (Member::start(1, PATIENT), Member::start(2, PATIENT));
     let to_b = a.channels.to(b.id, b.address);
     let end_of = |number| {
         let end = send(&to_b, Lane::Publishes, parcel(1, number));
@@ -73,7 +64,7 @@ fn send_to_a_node_that_is_gone() {
 
 #[test]
 fn messages_that_no_link_accepts_are_dropped_at_once() {
-    let (a, b) = (Member::start(1), Member::start(2));
+    let (a, b) = (Member::start(1, PATIENT), Member::start(2, PATIENT));
     let to_b = a.channels.to(b.id, b.address);
     for (lane, bytes) in [(Lane::Control, 3 << 20), (Lane::Publishes, 20 << 20)] {
         let huge = Parcel {

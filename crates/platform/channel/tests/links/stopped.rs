@@ -3,13 +3,11 @@
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
-use std::time::Duration;
 
 use bifrust_channel::{Lane, Outcome};
-use bifrust_pauses::unless_paused;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-use crate::harness::{BEARABLE, LONG, Member, node, parcel, send};
+use crate::harness::{HASTY, LONG, Member, node, parcel, send, send_until_handled};
 
 /// The process ends with its test.
 struct Process(Child);
@@ -42,7 +40,7 @@ const IS_OTHER_NODE: &str = "BIFRUST_IS_OTHER_NODE";
 
 /// What the other process does.
 fn be_other_node() {
-    let member = Member::start(2);
+    let member = Member::start(2, HASTY);
     println!("\nlistens {}", member.address);
     // The pipe is closed when the test ends.
     let _ = std::io::stdin().read(&mut [0]);
@@ -53,10 +51,6 @@ fn stopped_process_handles_nothing_that_was_dropped() {
     if std::env::var_os(IS_OTHER_NODE).is_some() {
         return be_other_node();
     }
-    unless_paused(BEARABLE, stop_and_continue);
-}
-
-fn stop_and_continue() {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args([OWN_NAME, "--exact", "--nocapture"]);
     command.env(IS_OTHER_NODE, "1");
@@ -75,25 +69,29 @@ fn stop_and_continue() {
         }
     };
     let address = next("listens").parse().unwrap();
-    let a = Member::start(1);
+    let a = Member::start(1, HASTY);
     let to_b = a.channels.to(node(2), address);
-    let send = |number| send(&to_b, Lane::Publishes, parcel(1, number));
-    let end = |end: mpsc::Receiver<Outcome>| end.recv_timeout(LONG).unwrap();
-    assert_eq!(end(send(0)), Outcome::Handled);
-    assert_eq!(next("handled"), "0");
+    let handled_before = |last: u64| -> Vec<u64> {
+        let numbers = std::iter::repeat_with(|| next("handled").parse().unwrap());
+        numbers.take_while(|number| *number != last).collect()
+    };
+    let first = send_until_handled(&to_b, 0);
+    handled_before(first);
     other.stop();
-    // They reach the sockets of the stopped process.
-    let dropped: Vec<_> = (1..=10).map(send).collect();
-    for dropped in dropped {
-        let outcome = end(dropped);
+    // These messages reach the sockets of the stopped process.
+    let dropped = first + 1..first + 11;
+    let send = |number| send(&to_b, Lane::Publishes, parcel(1, number));
+    let ends: Vec<_> = dropped.clone().map(send).collect();
+    for end in ends {
+        let outcome = end.recv_timeout(LONG).unwrap();
         let is_dropped = [Outcome::Late, Outcome::Down].contains(&outcome);
         assert!(is_dropped, "{outcome:?}");
     }
     other.signal(Signal::CONT);
-    // Further messages are dropped until the other node has answered a question.
-    let handled = (11_u64..).find(|number| {
-        std::thread::sleep(Duration::from_millis(20));
-        end(send(*number)) == Outcome::Handled
-    });
-    assert_eq!(next("handled"), handled.unwrap().to_string());
+    // A later message may be handled in time and still count as dropped, if its answer is slow.
+    let handled = handled_before(send_until_handled(&to_b, dropped.end));
+    assert!(
+        handled.iter().all(|number| *number >= dropped.end),
+        "{handled:?}"
+    );
 }
