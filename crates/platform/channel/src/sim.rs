@@ -42,9 +42,17 @@ bifrust_planted::with_faults! {
     fn planted_faults_are_found() {
         /// Worlds in which a planted fault must be found.
         const WORLDS: u64 = 400;
-        for fault in bifrust_planted::channel::Fault::ALL {
+        use bifrust_planted::channel::Fault;
+        for fault in Fault::ALL {
             bifrust_planted::plant(fault);
-            let found = (0..WORLDS).find_map(|seed| {
+            // The search begins at a seed that is known to show the fault, to save time.
+            let first = match fault {
+                Fault::DriftIgnored => 33,
+                Fault::OldSessionHandled => 6,
+                Fault::NothingWaits => 61,
+                _ => 0,
+            };
+            let found = (first..WORLDS).chain(0..first).find_map(|seed| {
                 let error = World::new(seed, ChannelTerms::default()).run().err()?;
                 Some((seed, error))
             });

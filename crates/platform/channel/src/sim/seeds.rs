@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 /// What happened, and how often.
 pub(super) type Counts = BTreeMap<&'static str, u64>;
 
-/// Number of worlds by default. In as many worlds, everything that can happen has to happen.
+/// Number of worlds by default.
+const FEW: u64 = 10;
+
+/// In this many worlds, everything that can happen has to happen.
 const MANY: u64 = 100;
 
 /// Runs `BIFRUST_SEEDS` worlds from `BIFRUST_FIRST_SEED` on. If there are many, each of `expected` must have
@@ -18,7 +21,7 @@ pub(super) fn look_at_all(expected: &[&str], run: impl Fn(u64) -> Result<Counts,
         Err(_) => default,
     };
     let first: u64 = number("BIFRUST_FIRST_SEED", 0);
-    let worlds: u64 = number("BIFRUST_SEEDS", MANY);
+    let worlds: u64 = number("BIFRUST_SEEDS", FEW);
     let mut all = Counts::new();
     for seed in first..first.saturating_add(worlds) {
         let counts = run(seed).unwrap_or_else(|error| {

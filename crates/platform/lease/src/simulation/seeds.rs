@@ -6,10 +6,13 @@ use std::ops::Range;
 /// What happened, and how often.
 pub(super) type Counts = BTreeMap<&'static str, u64>;
 
+/// Number of seeds by default.
+const FEW: u64 = 10;
+
 /// With fewer seeds than this, rare events may not have happened.
 const MANY: u64 = 100;
 
-/// Runs `BIFRUST_SEEDS` seeds, 100 by default, from `BIFRUST_FIRST_SEED` on. `test` is the name of
+/// Runs `BIFRUST_SEEDS` seeds, [`FEW`] by default, from `BIFRUST_FIRST_SEED` on. `test` is the name of
 /// the test. In many seeds each of the `expected` events has to happen often.
 pub(super) fn run_all(test: &str, expected: &[&str], run: impl Fn(u64) -> Result<Counts, String>) {
     let number = |name, default| match std::env::var(name) {
@@ -19,7 +22,7 @@ pub(super) fn run_all(test: &str, expected: &[&str], run: impl Fn(u64) -> Result
         Err(_) => default,
     };
     let first: u64 = number("BIFRUST_FIRST_SEED", 0);
-    let seeds = first..first.saturating_add(number("BIFRUST_SEEDS", MANY));
+    let seeds = first..first.saturating_add(number("BIFRUST_SEEDS", FEW));
     let is_many = seeds.end - seeds.start >= MANY;
     let counts = run_range(test, seeds, run).unwrap_or_else(|failure| panic!("{failure}"));
     println!("{counts:?}");

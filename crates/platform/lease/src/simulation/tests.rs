@@ -79,10 +79,21 @@ bifrust_planted::with_faults! {
     /// A fault that the simulation does not find could be in the code unnoticed.
     #[test]
     fn planted_faults_are_found() {
-        for fault in bifrust_planted::lease::Fault::ALL {
+        use bifrust_planted::lease::Fault;
+        for fault in Fault::ALL {
             bifrust_planted::plant(fault);
+            // The search begins at a seed that is known to show the fault, to save time.
+            let first = match fault {
+                Fault::DriftIgnored => 104,
+                Fault::CountedFromGrant => 18,
+                Fault::LeadershipUnconfirmed => 205,
+                Fault::GrantedBehind => 3,
+                Fault::KeptTooFarBehind => 5,
+                Fault::ClockReadBeforeSocket => 71,
+                _ => 0,
+            };
             let is_found = |seed: &u64| run(*seed, terms()).is_err_and(|error| error.contains(" uses "));
-            let found = (0..3_000).find(is_found);
+            let found = (first..3_000).chain(0..first).find(is_found);
             println!("{fault:?}: seed {found:?}");
             assert!(found.is_some(), "{fault:?} was not found");
         }
