@@ -69,28 +69,21 @@ mod tests {
 
     use super::*;
 
+    /// Not every machine has IPv6, so `tests/chaos/tests/sockets.rs` tests that.
     #[test]
     fn the_system_knows_whose_socket_it_is() {
         let own = Some(rustix::process::geteuid().as_raw());
-        for (address, host) in [
-            ("127.0.0.1:0", "127.0.0.1"),
-            ("[::1]:0", "::1"),
-            ("[::]:0", "127.0.0.1"),
-        ] {
-            let Ok(listener) = TcpListener::bind(address) else {
-                continue; // no IPv6 here
-            };
-            let bound = listener.local_addr().unwrap();
-            assert_eq!(of_listener(bound), own, "{address}");
-            let client = TcpStream::connect((host, bound.port())).unwrap();
-            let (stream, remote) = listener.accept().unwrap();
-            let local = stream.local_addr().unwrap();
-            assert_eq!(of_connection(remote, local), own, "{address}");
-            // The listener must not pass for a connection from its port.
-            assert_eq!(of_connection(local, local), None, "{address}");
-            drop(client);
-            assert_eq!(of_connection(remote, local), None, "{address}");
-        }
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let bound = listener.local_addr().unwrap();
+        assert_eq!(of_listener(bound), own);
+        let client = TcpStream::connect(bound).unwrap();
+        let (stream, remote) = listener.accept().unwrap();
+        let local = stream.local_addr().unwrap();
+        assert_eq!(of_connection(remote, local), own);
+        // The listener must not pass for a connection from its port.
+        assert_eq!(of_connection(local, local), None);
+        drop(client);
+        assert_eq!(of_connection(remote, local), None);
     }
 
     #[cfg(target_endian = "little")]

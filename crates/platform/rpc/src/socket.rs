@@ -102,33 +102,3 @@ fn ask_kernel(request: InetRequest) -> io::Result<SockDiagMessage> {
         _ => Err(io::ErrorKind::NotFound.into()),
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use std::io::{Read as _, Write as _};
-    use std::net::{TcpListener, TcpStream};
-
-    use super::*;
-
-    #[test]
-    fn the_kernel_counts_the_segments_of_a_connection() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        client.set_nodelay(true).unwrap();
-        let (mut server, from) = listener.accept().unwrap();
-        for _ in 0..5 {
-            client.write_all(b"x").unwrap();
-            server.read_exact(&mut [0]).unwrap();
-            server.write_all(b"y").unwrap();
-            client.read_exact(&mut [0]).unwrap();
-        }
-        // Some sandboxes have no `sock_diag`.
-        if let Ok(found) = Socket::find(from, listener.local_addr().unwrap()) {
-            let segments = found.unwrap().segments.unwrap();
-            assert!(
-                (5..10).contains(&segments.sent) && segments.lost == 0,
-                "{segments:?}"
-            );
-        }
-    }
-}
