@@ -210,6 +210,8 @@ pub(crate) struct Bounded {
     places: Places,
     /// One for each open connection, with or without a place.
     descriptors: Arc<Semaphore>,
+    /// [`SILENCE`], except in tests.
+    silence: Duration,
 }
 
 impl Bounded {
@@ -222,6 +224,7 @@ impl Bounded {
             source,
             places: Places::new(places, displaced),
             descriptors: Arc::new(Semaphore::new(places + CLOSING_MAX)),
+            silence: SILENCE,
         }
     }
 
@@ -252,7 +255,8 @@ impl Listener for Bounded {
                     let place = self.places.take(peer.stranger(), since);
                     let held = Held {
                         stream,
-                        end: Box::pin(tokio::time::sleep_until(since + SILENCE)),
+                        end: Box::pin(tokio::time::sleep_until(since + self.silence)),
+                        silence: self.silence,
                         last: since + LIFETIME,
                         written_at: since,
                         place: place.clone(),
@@ -279,6 +283,7 @@ pub(crate) struct Held {
     stream: Stream,
     /// When the connection is closed if no complete request arrives.
     end: Pin<Box<Sleep>>,
+    silence: Duration,
     /// When the connection is closed in any case.
     last: Instant,
     written_at: Instant,
@@ -298,7 +303,7 @@ impl Held {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
         let end = match self.place.idle_since() {
-            Some(since) => self.last.min(since.max(self.written_at) + SILENCE),
+            Some(since) => self.last.min(since.max(self.written_at) + self.silence),
             None => self.last,
         };
         if self.end.deadline() != end {

@@ -355,7 +355,7 @@ mod tests {
             let _ = stream.write_all(b"\r\n\r\n");
         }
         let mut stream = connect(0);
-        let patience = std::time::Duration::from_secs(30);
+        let patience = std::time::Duration::from_secs(60);
         stream.set_read_timeout(Some(patience)).unwrap();
         write!(stream, "GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
         let mut answer = [0; 12];

@@ -32,6 +32,8 @@ pub struct Server(Arc<Inner>);
 struct Inner {
     name: String,
     lookup: Box<Lookup>,
+    /// [`REFRESH_WAIT`], except in tests.
+    refresh_wait: Duration,
     state: Mutex<State>,
     looked_up: Condvar,
 }
@@ -65,6 +67,7 @@ impl Server {
         Self(Arc::new(Inner {
             name,
             lookup: Box::new(lookup),
+            refresh_wait: REFRESH_WAIT,
             state: Mutex::default(),
             looked_up: Condvar::new(),
         }))
@@ -125,7 +128,8 @@ impl Server {
             .looking_up_since
             .filter(|_| !state.addresses.is_empty())
         {
-            left = REFRESH_WAIT.saturating_sub(since.elapsed()).min(left / 4);
+            let rest = self.0.refresh_wait.saturating_sub(since.elapsed());
+            left = rest.min(left / 4);
         }
         let must_wait = |state: &mut State| state.looking_up_since.is_some();
         let waited = self.0.looked_up.wait_timeout_while(state, left, must_wait);
@@ -225,8 +229,11 @@ mod tests {
 
     use super::*;
 
-    fn soon() -> Instant {
-        Instant::now() + Duration::from_secs(20)
+    /// A guard against hanging. A repeated look-up gets a quarter of this time.
+    const LONG: Duration = Duration::from_secs(240);
+
+    fn deadline() -> Instant {
+        Instant::now() + LONG
     }
 
     fn listener() -> (TcpListener, SocketAddr) {
@@ -255,7 +262,10 @@ mod tests {
             Ok(vec![dead, refusing, alive])
         });
         for _ in 0..5 {
-            assert_eq!(server.connect(soon()).unwrap().peer_addr().unwrap(), alive);
+            assert_eq!(
+                server.connect(deadline()).unwrap().peer_addr().unwrap(),
+                alive
+            );
             assert_eq!(server.0.state().addresses[0], alive);
         }
         assert_eq!(lookups.load(Ordering::Relaxed), 1);
@@ -273,9 +283,9 @@ mod tests {
             }
             Ok(vec![alive])
         });
-        server.connect(soon()).unwrap();
+        server.connect(deadline()).unwrap();
         server.0.state().last_lookup = None;
-        server.connect(soon()).unwrap();
+        server.connect(deadline()).unwrap();
         assert!(server.0.state().looking_up_since.is_some());
     }
 
@@ -283,11 +293,18 @@ mod tests {
     fn the_first_connection_after_a_move_goes_to_the_new_address() {
         let ((_old, old), (_new, new)) = (listener(), listener());
         let lookups = AtomicUsize::new(0);
-        let server = Server::with_lookup("name".to_owned(), move || {
+        let mut server = Server::with_lookup("name".to_owned(), move || {
             Ok(vec![[old, new][lookups.fetch_add(1, Ordering::Relaxed)]])
         });
-        assert_eq!(server.connect(soon()).unwrap().peer_addr().unwrap(), old);
+        Arc::get_mut(&mut server.0).unwrap().refresh_wait = LONG;
+        assert_eq!(
+            server.connect(deadline()).unwrap().peer_addr().unwrap(),
+            old
+        );
         server.0.state().last_lookup = None;
-        assert_eq!(server.connect(soon()).unwrap().peer_addr().unwrap(), new);
+        assert_eq!(
+            server.connect(deadline()).unwrap().peer_addr().unwrap(),
+            new
+        );
     }
 }

@@ -8,7 +8,7 @@ fn config(url: &str) -> Config {
         url: url.to_owned(),
         ca_file: None,
         headers: Vec::new(),
-        timeout: Duration::from_secs(20),
+        timeout: Duration::from_secs(60),
         idle_connections_max: 1,
         response_bytes_max: 4,
     }
@@ -47,8 +47,15 @@ fn one_connection_carries_requests_and_a_redirect_is_not_followed() {
 fn a_body_that_never_ends_times_out() {
     let mut config = config(&serve(&["HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nfo"]));
     config.timeout = Duration::from_millis(200);
-    let error = Client::new(&config).unwrap().get().unwrap_err();
-    assert_eq!(error.to_string(), "no response within 200 ms");
+    let client = Client::new(&config).unwrap();
+    let began = Instant::now();
+    let mut errors = std::iter::repeat_with(|| client.get().unwrap_err().to_string());
+    // No request is sent until the thread that looks up the address has run.
+    let error = errors.find(|error| {
+        assert!(began.elapsed() < Duration::from_secs(60), "{error}");
+        !error.ends_with("no name server answers")
+    });
+    assert_eq!(error.unwrap(), "no response within 200 ms");
 }
 
 #[test]

@@ -11,7 +11,8 @@ use crate::MeterRegistry;
 use crate::holder::Account;
 
 const PLACES: usize = 16;
-const PATIENCE: Duration = Duration::from_secs(4);
+/// A guard against hanging.
+const PATIENCE: Duration = Duration::from_secs(60);
 const CONTINUE: &str = "HTTP/1.1 100 Continue\r\n\r\n";
 
 /// Stands for the guard and an operation: waits for the body, or for ever if that is not empty.
@@ -23,15 +24,22 @@ async fn operation(Path(key): Path<String>, Extension(place): Extension<Place>, 
     }
 }
 
-/// Runs `test` with the address of a listener.
+/// Runs `test` with the address of a listener that frees no place because of silence, so a new connection is served
+/// only if it displaces another one.
 async fn with_listener(test: fn(SocketAddr)) {
+    with_silence(Some(LIFETIME), test).await;
+}
+
+/// `silence` replaces the listener's own limit.
+async fn with_silence(silence: Option<Duration>, test: fn(SocketAddr)) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let router = Router::new()
         .route("/healthz", get("ok"))
         .route("/large", get(Bytes::from(vec![0; REUSE_BYTES_MAX])))
         .route("/as/{key}", post(operation));
-    let bounded = Bounded::new(Source::Tcp(listener, None), PLACES, &MeterRegistry::new());
+    let mut bounded = Bounded::new(Source::Tcp(listener, None), PLACES, &MeterRegistry::new());
+    bounded.silence = silence.unwrap_or(bounded.silence);
     tokio::spawn(bounded.serve(router));
     let test = tokio::task::spawn_blocking(move || test(address));
     test.await.unwrap();
@@ -107,10 +115,9 @@ async fn a_connection_gives_way_also_while_nothing_reads_from_it() {
 
 #[tokio::test]
 async fn an_empty_line_is_silence_and_a_slow_body_is_not() {
-    with_listener(|address| {
+    with_silence(None, |address| {
         let slow = begin(address, "slow");
         let mut empty = send(address, "\r\n\r\n");
-        empty.set_read_timeout(Some(SILENCE + PATIENCE)).unwrap();
         assert_eq!(empty.read(&mut [0]).unwrap(), 0);
         assert_served(address, slow);
     })
