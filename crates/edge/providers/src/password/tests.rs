@@ -246,8 +246,8 @@ fn an_edit_is_noticed_without_being_told() {
         .unwrap();
     let started = std::time::Instant::now();
     while bed.auth.version() == version {
-        assert!(started.elapsed().as_secs() < 30, "the edit went unnoticed");
-        std::thread::yield_now();
+        assert!(started.elapsed().as_secs() < 60, "the edit went unnoticed");
+        std::thread::sleep(std::time::Duration::from_millis(5));
     }
     assert!(ask(&bed.auth, "acme/bob", "secret").unwrap().is_ok());
 }

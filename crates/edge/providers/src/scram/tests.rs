@@ -1,7 +1,10 @@
+use std::sync::LazyLock;
+
 use bifrust_model::DEFAULT_TENANT;
 use proptest::prelude::*;
 
 use super::message::from_base64;
+use super::verifier::prepared;
 use super::*;
 
 /// The exchange of RFC 7677 section 3.
@@ -11,8 +14,12 @@ const FINAL: &[u8] = b"c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$
     p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=";
 
 fn rfc_verifier() -> ScramVerifier {
-    let salt = from_base64("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
-    ScramVerifier::derive(b"pencil", &salt, 4096)
+    // Deriving a verifier is slow on purpose.
+    static VERIFIER: LazyLock<ScramVerifier> = LazyLock::new(|| {
+        let salt = from_base64("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
+        ScramVerifier::derive(b"pencil", &salt, 4096)
+    });
+    VERIFIER.clone()
 }
 
 #[test]
@@ -103,17 +110,27 @@ fn passwords_are_prepared_as_clients_prepare_them() {
         ("\u{627}1", "\u{627}1"),
         ("\u{ad}", "\u{ad}"),
     ] {
-        let verifier = ScramVerifier::new(stored.as_bytes()).unwrap();
-        let salt = from_base64(&verifier.salt_base64()).unwrap();
-        let of_client = ScramVerifier::derive(hashed.as_bytes(), &salt, verifier.iterations);
-        assert_eq!(verifier, of_client, "{stored:?}");
+        assert_eq!(
+            &*prepared(stored.as_bytes()),
+            hashed.as_bytes(),
+            "{stored:?}"
+        );
+        let verifier = ScramVerifier::derive(hashed.as_bytes(), &[1; 16], 2);
         assert!(verifier.is_of(stored.as_bytes()) && verifier.is_of(hashed.as_bytes()));
         assert!(!verifier.is_of(b"another"));
     }
-    let unprepared = ScramVerifier::derive("ku\u{308}hler".as_bytes(), &[1; 16], 4096);
+    let unprepared = ScramVerifier::derive("ku\u{308}hler".as_bytes(), &[1; 16], 2);
     assert!(unprepared.is_of("ku\u{308}hler".as_bytes()));
     assert!(!unprepared.is_of("k\u{fc}hler".as_bytes()));
-    assert!(ScramVerifier::new(b"\xff").unwrap().is_of(b"\xff"));
+    assert_eq!(&*prepared(b"\xff"), b"\xff");
+}
+
+#[test]
+fn a_new_verifier_is_derived_from_the_prepared_password() {
+    let verifier = ScramVerifier::new("ku\u{308}hler".as_bytes()).unwrap();
+    let salt = from_base64(&verifier.salt_base64()).unwrap();
+    let of_client = ScramVerifier::derive("k\u{fc}hler".as_bytes(), &salt, verifier.iterations);
+    assert_eq!(verifier, of_client);
 }
 
 #[test]

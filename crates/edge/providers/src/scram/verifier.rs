@@ -95,7 +95,7 @@ impl ScramVerifier {
 /// Prepares a password with SASLprep (RFC 5802 section 2.2, RFC 4013), as clients do, so that all
 /// ways to type `ü` give the same bytes. Passwords that SASLprep refuses, such as those with an
 /// emoji or invalid UTF-8, stay unchanged.
-fn prepared(password: &[u8]) -> Cow<'_, [u8]> {
+pub(super) fn prepared(password: &[u8]) -> Cow<'_, [u8]> {
     let text = std::str::from_utf8(password).ok();
     match text.and_then(|text| stringprep::saslprep(text).ok()) {
         Some(Cow::Owned(text)) if !text.is_empty() => Cow::Owned(text.into_bytes()),

@@ -191,21 +191,51 @@ mod tests {
     /// The result "success" for the first request of a connection, if that is a search.
     const SEARCH_DONE: &[u8] = b"\x30\x0c\x02\x01\x01\x65\x07\x0a\x01\x00\x04\x00\x04\x00";
 
-    #[test]
-    fn an_address_that_accepts_and_never_answers_is_passed_over() {
-        let [silent, alive] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let addresses = [&silent, &alive].map(|it| it.local_addr().unwrap());
+    fn listener() -> TcpListener {
+        TcpListener::bind("127.0.0.1:0").unwrap()
+    }
+
+    /// The address of a server that answers the first search of each connection.
+    fn alive() -> SocketAddr {
+        let listener = listener();
+        let address = listener.local_addr().unwrap();
         std::thread::spawn(move || {
-            for mut stream in alive.incoming().flatten() {
+            for mut stream in listener.incoming().flatten() {
                 let _ = (stream.read(&mut [0; 256])).and_then(|_| stream.write_all(SEARCH_DONE));
             }
         });
-        let dialer = Dialer {
+        address
+    }
+
+    /// A dialer that has already looked up its addresses.
+    fn dialer(addresses: Vec<SocketAddr>, timeout: Duration) -> Dialer {
+        let server = Server::with_lookup("domain.test".to_owned(), move || Ok(addresses.clone()));
+        server
+            .connect(Instant::now() + Duration::from_secs(60))
+            .unwrap();
+        Dialer {
             url: "ldap://domain.test".to_owned(),
             settings: LdapConnSettings::new(),
-            server: Server::with_lookup("domain.test".to_owned(), move || Ok(addresses.to_vec())),
-            timeout: Duration::from_secs(4),
-        };
-        assert_eq!(dialer.connect().unwrap().address, addresses[1]);
+            server,
+            timeout,
+        }
+    }
+
+    /// The last address that may be tried gets no probe, so no answer has to arrive within the short time limit.
+    #[test]
+    fn addresses_that_accept_and_never_answer_are_passed_over() {
+        let (silent, alive) = ([(); ADDRESSES_MAX - 1].map(|()| listener()), alive());
+        let addresses = silent.iter().map(|it| it.local_addr().unwrap());
+        let dialer = dialer(addresses.chain([alive]).collect(), Duration::from_secs(1));
+        assert_eq!(dialer.connect().unwrap().address, alive);
+    }
+
+    #[test]
+    fn an_address_that_answers_its_probe_is_taken() {
+        let (silent, alive, began) = (listener(), alive(), Instant::now());
+        let addresses = vec![alive, silent.local_addr().unwrap()];
+        let dialer = dialer(addresses, Duration::from_secs(60) * PROBE_PART);
+        assert_eq!(dialer.connect().unwrap().address, alive);
+        assert!(!dialer.server.was_silent_since(began));
     }
 }
