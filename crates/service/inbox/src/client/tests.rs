@@ -16,7 +16,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bifrust_dist::{InboxTarget, Matched, Publication, PublishError, RouteError, RoutingKey};
 use bifrust_kv::Config;
-use bifrust_kv::testing::wait;
+use bifrust_kv::testing::{SetClocks, wait};
 use bifrust_model::{
     ClientId, ClientInfo, Event, EventKind, Hlc, Incarnation, Message, NodeId, NodeRef, Protocol,
     Qos, Settings, Subscription, SubscriptionOptions, Tenant, TenantName, TenantNumber, Topic,
@@ -244,6 +244,17 @@ impl Bed {
     }
 
     fn with(settings: Settings) -> Self {
+        Self::with_clock(settings, Clock::new())
+    }
+
+    /// A node whose time passes only when the test says so.
+    fn with_set_clocks() -> (Self, SetClocks) {
+        let clocks = SetClocks::at(Clock::new().wall_ms());
+        let clock = Clock::over(clocks.clone());
+        (Self::with_clock(Settings::default(), clock), clocks)
+    }
+
+    fn with_clock(settings: Settings, clock: Clock) -> Self {
         let keyspaces = [bifrust_kv::keyspaces(), crate::keyspaces()].concat();
         let store = bifrust_storage::Store::memory(&keyspaces);
         let tenant = Arc::new(Tenant {
@@ -251,7 +262,7 @@ impl Bed {
             name: TenantName::new("acme").unwrap(),
             settings: ArcSwap::from_pointee(settings),
         });
-        Self::over(store, tenant, Arc::default(), 1, Clock::new())
+        Self::over(store, tenant, Arc::default(), 1, clock)
     }
 
     fn over(

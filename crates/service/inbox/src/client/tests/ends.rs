@@ -50,11 +50,11 @@ fn an_expired_session_reports_its_queue() {
 
 #[test]
 fn a_session_that_expires_while_the_node_is_down_reports_its_queue() {
-    let bed = Bed::new();
+    let (bed, clocks) = Bed::with_set_clocks();
     let session = with_queue(&bed, 1);
     bed.detach(&session, Cause::Normal, None);
     bed.inbox.stop();
-    std::thread::sleep(std::time::Duration::from_secs(1));
+    clocks.pass(2_000);
     expect_report(&bed.restart(), Some("session expiry"));
 }
 

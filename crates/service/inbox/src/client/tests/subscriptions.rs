@@ -39,13 +39,17 @@ fn a_route_that_has_to_wait_keeps_the_time_of_its_change() {
     let (tell, told) = mpsc::channel();
     let done = Box::new(move |result| tell.send(result).unwrap());
     (bed.inbox).subscribe(&session, vec![subscription], 10, done);
-    let wait = Duration::from_millis(300);
-    assert!(told.recv_timeout(wait).is_err(), "it waits for its route");
+    let began = std::time::Instant::now();
+    while bed.routes.added_as_of.lock().unwrap().len() < 3 {
+        assert!(began.elapsed().as_secs() < 60, "the call is not repeated");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    assert!(told.try_recv().is_err(), "it waits for its route");
     *bed.routes.refuses.lock().unwrap() = None;
-    let answer = told.recv_timeout(Duration::from_secs(10)).unwrap();
+    let answer = told.recv_timeout(Duration::from_secs(60)).unwrap();
     assert_eq!(answer, Ok(vec![Subscribed::New]));
     let calls = bed.routes.added_as_of.lock().unwrap();
-    assert!(calls.len() > 1);
+    assert!(calls.len() >= 3);
     assert!(calls.iter().all(|as_of| *as_of == calls[0]));
 }
 
@@ -64,7 +68,7 @@ fn a_repair_has_the_time_of_the_change_that_it_repeats() {
 
 #[test]
 fn a_change_of_routes_that_waited_too_long_is_not_sent() {
-    let bed = Bed::new();
+    let (bed, _) = Bed::with_set_clocks();
     let (session, opened) = bed.attach(bed.open("a"));
     let end = RouteEnd::of(&session.key(), opened.incarnation);
     let subscription = Subscription {

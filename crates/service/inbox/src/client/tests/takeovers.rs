@@ -63,11 +63,10 @@ fn come_back(bed: &Bed, old: &SessionRef) -> Receiver<()> {
 }
 
 /// A node that has begun to send a will, and whose claim the node [`PAUSED`] has taken.
-fn lose_claim() -> (Bed, SessionRef, WillClaim, Then<bool>) {
-    let bed = Bed::new();
+fn lose_claim(bed: &Bed) -> (SessionRef, WillClaim, Then<bool>) {
     let node = bed.open("a").owner.node;
     bed.inbox.share(node, Arc::new(OnePaused));
-    let old = lose_connection(&bed);
+    let old = lose_connection(bed);
     let (_, _, done) = bed.wills.recv().unwrap();
     let claim = bed.claims.recv().unwrap();
     assert!(wait(|then| claim.confirm(then)));
@@ -77,8 +76,8 @@ fn lose_claim() -> (Bed, SessionRef, WillClaim, Then<bool>) {
         node: PAUSED,
         ended: Some(node),
     });
-    assert_eq!(execute(&bed, &old, command), Reply::Done);
-    (bed, old, claim, done)
+    assert_eq!(execute(bed, &old, command), Reply::Done);
+    (old, claim, done)
 }
 
 #[test]
@@ -103,18 +102,16 @@ fn a_connection_without_rows_waits_for_an_earlier_will_also_after_a_restart() {
 
 #[test]
 fn a_node_that_was_paused_with_a_claim_does_not_send_the_will() {
-    let (bed, _, claim, _done) = lose_claim();
-    // Time passes, as for a node that stands still.
-    let until_ms = bed.inbox.hub().clock.boot_ms() + 3_000;
-    while bed.inbox.hub().clock.boot_ms() < until_ms {
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    let (bed, clocks) = Bed::with_set_clocks();
+    let (_, claim, _done) = lose_claim(&bed);
+    clocks.pass(3_000);
     assert!(!wait(|then| claim.confirm(then)));
 }
 
 #[test]
 fn the_node_of_the_next_connection_sends_a_will_that_a_paused_node_has_claimed() {
-    let (bed, old, _, done) = lose_claim();
+    let bed = Bed::new();
+    let (old, _, done) = lose_claim(&bed);
     done(false);
     let returned = Instant::now();
     let may_publish = come_back(&bed, &old);
