@@ -298,8 +298,12 @@ mod tests {
 
     #[test]
     fn what_is_no_file_is_not_replaced_by_one() {
-        for path in ["/dev/null", "/tmp", ".."] {
-            assert!(Target::open(Path::new(path)).is_err(), "{path}");
+        let folder = tempfile::tempdir().unwrap();
+        let [socket, inner] = ["socket", "folder"].map(|name| folder.path().join(name));
+        std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        fs::create_dir(&inner).unwrap();
+        for path in [socket, inner.join(".."), inner] {
+            assert!(Target::open(&path).is_err(), "{path:?}");
         }
     }
 }

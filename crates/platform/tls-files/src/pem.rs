@@ -226,10 +226,11 @@ mod tests {
 
     #[test]
     fn many_markers_on_one_line_take_linear_time() {
-        let began = std::time::Instant::now();
-        assert!(blocks(&format!("x{}", BEGIN.repeat(40_000))).is_empty());
-        // Quadratic time would be minutes.
-        assert!(began.elapsed().as_secs() < 20);
+        let (tell, told) = std::sync::mpsc::channel();
+        let text = format!("x{}", BEGIN.repeat(100_000));
+        std::thread::spawn(move || tell.send(blocks(&text).len()));
+        // Quadratic time would be many minutes.
+        assert_eq!(told.recv_timeout(std::time::Duration::from_secs(60)), Ok(0));
     }
 
     proptest! {

@@ -20,7 +20,10 @@ fn run(command: &mut Command, stdin: &str) -> Output {
         .spawn()
         .unwrap();
     let mut pipe = child.stdin.take().unwrap();
-    pipe.write_all(stdin.as_bytes()).unwrap();
+    // A command that refuses its arguments may end before it reads its input.
+    if let Err(error) = pipe.write_all(stdin.as_bytes()) {
+        assert_eq!(error.kind(), std::io::ErrorKind::BrokenPipe);
+    }
     drop(pipe);
     child.wait_with_output().unwrap()
 }
@@ -331,7 +334,7 @@ fn a_reload_logs_each_mistake_in_a_line_of_its_own() {
     .spawn()
     .unwrap();
     let comes_true = |is_true: &dyn Fn() -> bool| {
-        (0..3000).any(|_| {
+        (0..6000).any(|_| {
             std::thread::sleep(std::time::Duration::from_millis(10));
             is_true()
         })

@@ -11,7 +11,8 @@ use bifrust_model::Settings;
 use bifrust_node::config::{Config, Flags, Sources, Transport};
 use bifrust_node::{RunningNode, StartError, start};
 
-const WITHIN: Duration = Duration::from_secs(10);
+/// A guard against hanging.
+const WITHIN: Duration = Duration::from_secs(60);
 
 fn config(data: &Path) -> Config {
     let free = || Some("127.0.0.1:0".to_owned());

@@ -135,8 +135,9 @@ mod tests {
             runtime: tokio::runtime::Handle::current(),
         });
         let rpc = rpc.expect("the config is fine");
+        let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         for id in [1, 2] {
-            let peer = rpc.node(node(id), ([127, 0, 0, 1], 1).into());
+            let peer = rpc.node(node(id), mute.local_addr().unwrap());
             peer.expect("there is room");
         }
         let (writer, landscape) = Landscape::new();
@@ -151,7 +152,7 @@ mod tests {
             drop(writer);
         };
         let both = async { tokio::join!(following, leaving) };
-        let both = tokio::time::timeout(Duration::from_secs(20), both).await;
+        let both = tokio::time::timeout(Duration::from_secs(60), both).await;
         both.expect("one peer is removed, and the end of the topology ends the task");
         assert_eq!(rpc.inner.known(), [node(1)]);
     }

@@ -116,10 +116,19 @@ async fn call_to_a_hanging_peer_fails_at_its_deadline() {
     let (a, b) = pair(patient()).await;
     let call = a.to(&b);
     call.call(to(ECHO, ""), LONG).await.expect("it lives");
-    let began = Instant::now();
-    let late = call.call(to(KEEP, "x"), Duration::from_millis(50)).await;
-    assert_eq!(late, Err(CallError::Unknown));
-    assert!(began.elapsed() >= Duration::from_millis(50));
+    let mut limit = Duration::from_millis(50);
+    loop {
+        let began = Instant::now();
+        let late = call.call(to(KEEP, "x"), limit).await;
+        assert!(began.elapsed() >= limit);
+        if late != Err(CallError::NotSent) || limit > LONG {
+            return assert_eq!(late, Err(CallError::Unknown));
+        }
+        // The deadline passed before the request left, so the peer must not have the request.
+        call.call(to(ECHO, ""), LONG).await.expect("it lives");
+        assert!(b.seen.kept.lock().unwrap().is_empty());
+        limit *= 2;
+    }
 }
 
 #[tokio::test]

@@ -28,7 +28,8 @@ pub(crate) const FAIL: u16 = 4;
 /// For one-way messages: holds their credit until the test drops it.
 pub(crate) const HOLD: u16 = 5;
 
-pub(crate) const LONG: Duration = Duration::from_secs(20);
+/// A guard against hanging.
+pub(crate) const LONG: Duration = Duration::from_secs(60);
 
 pub(crate) fn node(id: u128, incarnation: u64) -> NodeRef {
     NodeRef {

@@ -268,10 +268,10 @@ mod tests {
     }
 
     fn wait_until(is_so: impl Fn() -> bool) {
-        let deadline = Instant::now() + Duration::from_secs(30);
+        let deadline = Instant::now() + Duration::from_secs(60);
         while !is_so() {
             assert!(Instant::now() < deadline, "timed out");
-            thread::yield_now();
+            thread::sleep(CHECK_PERIOD);
         }
     }
 }

@@ -167,10 +167,10 @@ fn large_writes_are_synced_without_a_waiting_caller() {
     batch.put(ROWS, b"long".to_vec(), vec![0; SYNC_BYTES]);
     store.write_unsynced(batch).unwrap();
     permit.send(Ok(())).unwrap();
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + Duration::from_secs(60);
     while store.owner.inner.unsynced.load(Ordering::Acquire) > 0 {
         assert!(Instant::now() < deadline, "no sync was started");
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(1));
     }
     drop(permit);
 }

@@ -100,7 +100,7 @@ fn write(nodes: &[Node], line: &str) {
                 return;
             }
         }
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(5)); // No node leads yet.
     }
     panic!("{line} was not taken");
 }

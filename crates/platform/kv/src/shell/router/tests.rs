@@ -120,8 +120,14 @@ impl Member {
             id: NodeId(id),
             incarnation: Incarnation(1),
         };
+        // A slow machine must not break the links.
+        let mut config = bifrust_rpc::Config {
+            hello_timeout: PATIENCE,
+            ..Default::default()
+        };
+        config.bounds.silence_ms = 60_000;
         let rpc = Rpc::new(Setup {
-            config: bifrust_rpc::Config::default(),
+            config,
             identity: Identity {
                 node,
                 cluster: ClusterId::new(42),

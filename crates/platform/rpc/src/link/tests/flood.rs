@@ -30,10 +30,11 @@ fn one_way_messages_stop_at_the_window_until_credit_returns() {
 #[test]
 fn large_requests_always_get_their_credit_back() {
     let mut bed = Bed::new();
+    let len = (small().message_max(Priority::Data) - 100) as usize;
+    let payload = Bytes::from(bytes(len));
     // Each round leaves less credit to return than a `Credit` frame is sent for.
     for round in 0..200 {
-        let len = (small().message_max(Priority::Data) - 100) as usize;
-        bed.ask(round, outgoing(bytes(len)));
+        bed.ask(round, outgoing(payload.clone()));
         let received = requests(bed.reach_b());
         assert_eq!(received.len(), 1, "in round {round}");
         answer(&mut bed.b, &received[0], Body::default());

@@ -124,7 +124,7 @@ fn wait_until(is_so: impl Fn() -> bool) {
     let give_up = Instant::now() + Duration::from_secs(300);
     while !is_so() {
         assert!(Instant::now() < give_up, "timed out");
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(5));
     }
 }
 
