@@ -13,6 +13,7 @@ pub mod check;
 mod client;
 mod node;
 pub mod plan;
+pub mod planted;
 mod publisher;
 mod report;
 mod service;

@@ -95,34 +95,11 @@ fn replay(seed: u64, publisher: bool) -> ExitCode {
     }
 }
 
-/// The seeds that may find a fault, from `first` on, or from one that is known to find it. Any change of the times in a
-/// seed can outdate that one, which only makes the search longer.
-fn seeds_for(
-    fault: bifrust_planted::ranges::Fault,
-    first: Option<u64>,
-) -> impl Iterator<Item = u64> {
-    use bifrust_planted::ranges::Fault;
-    let known = match fault {
-        Fault::CutPastApplied => 17,
-        Fault::FollowersSleepOn => 25,
-        Fault::SnapshotWithoutDeferredRows => 28,
-        Fault::LearnersVote => 65,
-        Fault::VoteNotWritten => 91,
-        Fault::ReadsUnconfirmed => 119,
-        Fault::ReplacedEntriesStay => 419,
-        Fault::SnapshotOverNewerLog => 1_665,
-        _ => 0,
-    };
-    // Only with mixed logs can entries overtake a snapshot.
-    let has_mixed_logs = |seed| Plan::from_seed(seed).logs == bifrust_sim_kv::Logs::Mixed;
-    (first.unwrap_or(known)..)
-        .filter(move |seed| fault != Fault::SnapshotOverNewerLog || has_mixed_logs(*seed))
-}
-
 fn planted(seeds: usize, only: Option<&str>, from: Option<u64>) -> ExitCode {
     use std::time::Instant;
 
-    use bifrust_planted::{plant, ranges::Fault};
+    use bifrust_planted::ranges::Fault;
+    use bifrust_sim_kv::planted::{find, seeds_for};
     std::panic::set_hook(Box::new(|_| {})); // planted faults make replicas panic, which is how some are detected
     let mut missed = 0;
     for fault in Fault::ALL {
@@ -130,12 +107,8 @@ fn planted(seeds: usize, only: Option<&str>, from: Option<u64>) -> ExitCode {
         if only.is_some_and(|only| only != name) {
             continue;
         }
-        plant(fault);
         let start = Instant::now();
-        let run = scenario(Fault::OF_STREAMS.contains(&fault));
-        let found = seeds_for(fault, from)
-            .take(seeds)
-            .find_map(|seed| run(seed).err());
+        let found = find(fault, seeds_for(fault, from).take(seeds));
         let told = (found.as_ref()).map_or_else(
             || "not found".to_owned(),
             |it| format!("seed {}: {}", it.seed, it.name),

@@ -235,6 +235,22 @@ impl Plan {
         }
     }
 
+    /// Three nodes of which one crashes, and clients that work for only a few seconds. An unoptimised build needs up to
+    /// two minutes for the plan of a seed, so `cargo test` runs this one.
+    pub fn short(seed: u64) -> Self {
+        let crash = Duration::from_millis(2_000 + seed % 10 * 100);
+        Self {
+            faults: vec![Planned {
+                from: crash,
+                until: crash,
+                fault: Fault::Crash(seed as usize % 3),
+            }],
+            calm: Duration::from_secs(4),
+            quiet: Duration::from_secs(6),
+            ..Self::calm(3, Duration::from_secs(14))
+        }
+    }
+
     /// Settings of a node.
     pub fn config(&self, node: usize) -> Config {
         let mut config = Config {

@@ -47,7 +47,7 @@ impl fmt::Display for Violation {
         let Self { seed, at, what } = self;
         write!(
             f,
-            "seed {seed} at {at:?}: {what}\nagain: cargo run --release -p bifrust-sim -- replay {seed}"
+            "seed {seed} at {at:?}: {what}\nagain: cargo run --profile quick --bin bifrust-sim -- replay {seed}"
         )
     }
 }

@@ -12,6 +12,7 @@
 pub mod check;
 pub mod network;
 pub mod plan;
+pub mod planted;
 pub mod seeds;
 pub mod world;
 

@@ -43,16 +43,13 @@ fn main() -> ExitCode {
 fn planted(seconds: u64) -> ExitCode {
     use std::{panic, time::Instant};
 
-    use bifrust_planted::{membership::Fault, plant};
+    use bifrust_planted::membership::Fault;
     panic::set_hook(Box::new(|_| {})); // a panic of a node detects a fault too
     let mut missed = 0;
     for fault in Fault::ALL {
-        plant(fault);
         let start = Instant::now();
-        let fails =
-            |seed: &u64| !matches!(panic::catch_unwind(|| bifrust_sim::run(*seed)), Ok(Ok(_)));
-        let mut seeds = (0..).take_while(|_| start.elapsed().as_secs() < seconds);
-        let found = seeds.find(fails);
+        let seeds = (0..).take_while(|_| start.elapsed().as_secs() < seconds);
+        let found = bifrust_sim::planted::find(fault, seeds);
         let told = found.map_or_else(|| "not found".to_owned(), |seed| format!("seed {seed}"));
         println!("{fault:?}: {:.1?}, {told}", start.elapsed());
         missed += usize::from(found.is_none());

@@ -1,5 +1,6 @@
-//! The seeds that run in every test.
+//! The fixed seeds of the simulated services.
 
+use std::env;
 use std::ops::Range;
 use std::process::Command;
 
@@ -21,24 +22,37 @@ fn a_seed_gives_the_same_bytes_each_time() {
     assert_eq!(passed(1), passed(1));
 }
 
+/// The test runs itself a second time, and that process only prints its summary.
 #[test]
 fn a_seed_gives_the_same_bytes_in_another_process() {
-    let mut replay = Command::new(env!("CARGO_BIN_EXE_bifrust-sim-services"));
-    let output = replay.args(["replay", "6"]).output().unwrap();
-    let printed = String::from_utf8(output.stdout).unwrap();
-    let expected = format!("nothing found; {:?}", passed(6));
-    assert_eq!(printed.lines().last(), Some(&*expected));
+    const IS_SECOND: &str = "BIFRUST_SECOND_PROCESS";
+    let summary = format!("{:?}", passed(6));
+    if env::var_os(IS_SECOND).is_some() {
+        return println!("{summary}");
+    }
+    let mut second = Command::new(env::current_exe().unwrap());
+    second.args(["in_another_process", "--nocapture"]);
+    let printed = second.env(IS_SECOND, "1").output().unwrap().stdout;
+    let printed = String::from_utf8(printed).unwrap();
+    assert!(printed.contains(&summary), "{summary}\n{printed}");
 }
 
-/// With the next two tests, these have each kind of rare case.
-#[test]
-fn the_seeds_0_to_7_find_nothing() {
-    find_nothing(0..8);
+/// One test for each range of seeds, so that all cores share the work. Any 16 seeds in a row have each kind of rare case.
+macro_rules! seeds {
+    ($($name:ident: $seeds:expr;)+) => {
+        $(#[test]
+        fn $name() {
+            find_nothing($seeds);
+        })+
+    };
 }
 
-#[test]
-fn the_seeds_8_to_15_find_nothing() {
-    find_nothing(8..16);
+seeds! {
+    the_seeds_0_to_15_find_nothing: 0..16;
+    the_seeds_16_to_31_find_nothing: 16..32;
+    the_seeds_32_to_47_find_nothing: 32..48;
+    the_seeds_48_to_63_find_nothing: 48..64;
+    the_seeds_64_to_79_find_nothing: 64..80;
 }
 
 #[test]

@@ -1,4 +1,0 @@
-//! Simulated ranges: the fixed seeds, and planted faults.
-
-mod planted;
-mod seeds;

@@ -1,0 +1,26 @@
+//! A few seeds with a short plan, which an unoptimised build runs in seconds. `tests/sim-long` has the whole plans.
+
+use bifrust_sim_kv::Kind;
+use bifrust_sim_services::{Plan, Summary, run_plan};
+
+fn passed(seed: u64) -> Summary {
+    let plan = Plan {
+        services: vec![Kind::Registry, Kind::Dist, Kind::Inbox, Kind::Retain],
+        ..Plan::short(seed)
+    };
+    let (result, _) = run_plan(plan, seed);
+    let summary = result.unwrap_or_else(|violation| panic!("{violation}"));
+    assert!(summary.deliveries > 0 && summary.crashes > 0, "{summary:?}");
+    summary
+}
+
+#[test]
+fn a_crash_breaks_no_guarantee_of_plain_subscriptions() {
+    passed(0);
+}
+
+#[test]
+fn a_crash_breaks_no_guarantee_of_shared_subscriptions() {
+    let summary = passed(1);
+    assert!(summary.shared > 0, "{summary:?}");
+}

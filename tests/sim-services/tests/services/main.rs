@@ -1,4 +1,0 @@
-//! Tests of the simulated nodes.
-
-mod planted;
-mod seeds;
