@@ -204,18 +204,18 @@ pub fn document() -> String {
     let mut text = String::from(
         "# Conformance\n\n\
          Every numbered statement of the MQTT standards with the rows that show it. A row is a function that \
-         speaks raw bytes with a real broker; `cargo test -p bifrust-conformance` runs all of them and compares \
+         speaks raw bytes with a real broker; `cargo test` runs all of them, and `./verify` compares \
          their numbers with the lists of Appendix B (`tests/conformance/data`). A client-only statement needs no \
          row; where it has one, the row shows what the broker does with a client that breaks it.\n\n\
-         This page is generated: `BIFRUST_BLESS=1 cargo test -p bifrust-conformance table::`.\n",
+         This page is generated: `BIFRUST_BLESS=1 ./verify test the_page_is_up_to_date`.\n",
     );
     for standard in STANDARDS {
         text.push_str(&standard.section());
     }
     text.push_str(
         "\n## Planted faults\n\n\
-         Built with the feature `planted-faults` the broker breaks the standard in one of these ways, chosen by \
-         `BIFRUST_TEST_FAULT`; product builds have nothing of it. `./verify planted_faults` shows that each is caught.\n\n\
+         A test build of the broker can break the standard in one of these ways, chosen by \
+         `BIFRUST_TEST_FAULT`; a release cannot. `./verify test planted::` shows that each is caught.\n\n\
          | | The broker's fault | Caught by |\n|---|---|---|\n",
     );
     for planted in PLANTED {

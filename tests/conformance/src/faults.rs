@@ -3,7 +3,7 @@
 use crate::Row;
 use crate::catalogue::STANDARDS;
 
-/// A fault of a broker with the feature `planted-faults`, active if `BIFRUST_TEST_FAULT` is its
+/// A fault of a test build of the broker, active if `BIFRUST_TEST_FAULT` is its
 /// number.
 #[derive(Clone, Copy, Debug)]
 pub struct Planted {

@@ -1,8 +1,7 @@
-//! The rows against a real broker, and the checks of the suite itself.
+//! The rows against three nodes, and the checks of the suite itself. The tests of the package `bifrust` run the rows
+//! against one node.
 
 mod faults;
 mod nodes;
 mod planted;
 mod table;
-mod v311;
-mod v5;

@@ -39,6 +39,6 @@ fn the_page_is_up_to_date() {
     let written = fs::read_to_string(&page).unwrap_or_default();
     assert!(
         written == text,
-        "docs/reference/conformance.md is out of date: BIFRUST_BLESS=1 cargo test -p bifrust-conformance table::"
+        "docs/reference/conformance.md is out of date: BIFRUST_BLESS=1 ./verify test the_page_is_up_to_date"
     );
 }

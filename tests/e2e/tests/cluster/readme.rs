@@ -1,5 +1,5 @@
-//! Tests the commands in the docs. Each block of README marked `sh run` is run, in order, beside a
-//! node like the one that its first command starts; blocks of other pages start their own nodes.
+//! Tests the commands in the docs. The blocks of the tour that are marked `sh run` are run in order, beside a node like
+//! the one that README's first command starts. Blocks of other pages start their own nodes.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use bifrust_e2e::broker::{bifrust, run_command};
-use bifrust_e2e::page::{Page, blocks};
+use bifrust_e2e::page::Page;
 use bifrust_e2e::{Broker, Carrier, tools};
 use bifrust_pauses::unless_paused;
 use tempfile::TempDir;
@@ -17,27 +17,8 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-fn readme() -> String {
-    fs::read_to_string(root().join("README.md")).expect("a README")
-}
-
 #[test]
-fn its_first_two_commands_start_and_test_it() {
-    let commands = blocks(&readme(), "sh");
-    assert_eq!(
-        commands[0],
-        "cargo run --profile quick -p bifrust -- start --dev\n"
-    );
-    assert_eq!(commands[1], "./verify\n");
-    let mode = fs::metadata(root().join("verify"))
-        .expect("it is there")
-        .permissions()
-        .mode();
-    assert_ne!(mode & 0o111, 0, "./verify can be run");
-}
-
-#[test]
-fn its_tour_works() {
+fn the_tour_works() {
     tools::require_programs(&["curl"]);
     Carrier::none_is_asked_for(); // the commands use TCP
     let broker = Broker::start();
@@ -53,7 +34,7 @@ fn its_tour_works() {
     let path = home.path().join("bifrust");
     fs::write(&path, wrapper).expect("written");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("our own file");
-    let blocks = blocks(&readme(), "sh run");
+    let blocks = Page::read("docs/getting-started/tour.md").blocks("sh run");
     assert!(blocks.len() >= 5);
     let work = TempDir::new().expect("a folder");
     let search = std::env::var("PATH").expect("a PATH");
@@ -126,7 +107,7 @@ fn expectations(block: &str) -> &'static [&'static str] {
 }
 
 #[test]
-fn its_links_lead_somewhere() {
+fn the_links_of_the_top_pages_lead_somewhere() {
     for name in ["README.md", "CONTRIBUTING.md", "CHANGELOG.md"] {
         let text = fs::read_to_string(root().join(name)).expect("it is there");
         for link in text

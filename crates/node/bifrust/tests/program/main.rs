@@ -1,5 +1,12 @@
-//! Commands of the built program.
+//! The built program, with nothing else installed. `tests/e2e` has the tests that take longer, or that need root or
+//! other programs.
 
+mod api;
+mod cluster;
 mod config;
+mod conformance;
+mod readme;
+mod restarts;
 mod subscribe;
 mod text;
+mod transports;

@@ -116,7 +116,7 @@ fn a_publisher_can_neither_suppress_a_row_nor_block_the_route_with_a_value_that_
 }
 
 #[test]
-fn the_commands_of_the_readme_lead_to_rows() {
+fn the_commands_of_the_getting_started_page_lead_to_rows() {
     let (broker, postgres) = (Broker::builder().nodes(1).start(), Postgres::start());
     let (work, port) = (
         tempfile::tempdir().unwrap(),
@@ -124,7 +124,7 @@ fn the_commands_of_the_readme_lead_to_rows() {
     );
     let socket = postgres.process.folder().to_str().unwrap();
     // The page has the default addresses, and these servers have others.
-    let script = (Page::read("README.md").blocks("sh postgres").concat())
+    let script = (Page::read("docs/getting-started/postgresql.md").blocks("sh postgres").concat())
         .replace("bifrust-connect", PROGRAM)
         .replace(
             "127.0.0.1:1883\"",
