@@ -33,6 +33,9 @@ pub use process::wait;
 /// Maximum time for a start, and for a stop.
 pub const START_WITHIN: Duration = Duration::from_secs(60);
 
+/// The variable that shortens the long waits of a node. A run may set it for all tests.
+const WAITS_PERCENT: &str = "BIFRUST_TEST_WAITS_PERCENT";
+
 /// Time between two checks of a file or a process.
 const LOOK: Duration = Duration::from_millis(5);
 
@@ -86,10 +89,11 @@ impl Builder {
         self
     }
 
-    /// Halves the times after which nodes give up on each other and finish deletions, for tests that wait them out.
+    /// Keeps the times after which nodes give up on each other and finish deletions. Without this they are halved.
+    /// A test needs the real times if it checks them, or if a node has to keep its clients through a pause of seconds.
     #[must_use]
-    pub fn short_waits(self) -> Self {
-        self.env("BIFRUST_TEST_WAITS_PERCENT", "50")
+    pub fn real_waits(self) -> Self {
+        self.env(WAITS_PERCENT, "100")
     }
 
     /// Uses this configuration file.
@@ -447,17 +451,8 @@ impl Broker {
         Client::connect(self.tcp(), connect)
     }
 
-    /// Connects a client that must be refused; returns the code of CONNACK, after which the broker
-    /// closes the connection (MQTT-3.1.4-5 f.).
+    /// Connects a client that must be refused, and returns the code of CONNACK.
     pub fn refuse(&self, connect: &Connect) -> u8 {
-        let mut client = Client::dial(self.tcp(), connect.version);
-        let code = client.greet(connect);
-        assert_ne!(code, 0, "{} was let in", connect.client_id);
-        assert!(
-            !client.is_present,
-            "MQTT-3.2.2-6: no session present in a refusal"
-        );
-        client.expect_closed();
-        code
+        Client::refused(self.tcp(), connect)
     }
 }

@@ -103,8 +103,6 @@ pub struct Plan {
     pub in_doubt: InDoubt,
     /// Additional environment variables of the broker.
     pub env: Vec<(String, String)>,
-    /// Whether the nodes have [`Builder::short_waits`].
-    pub has_short_waits: bool,
     /// The network on whose first hosts the nodes run. The thread is on another host.
     pub network: Option<Arc<Network>>,
 }
@@ -132,7 +130,6 @@ impl Plan {
             loss,
             in_doubt: InDoubt::AskedAgain,
             env: Vec::new(),
-            has_short_waits: false,
             network,
         }
     }
@@ -144,9 +141,6 @@ impl Plan {
             .setting("SessionInboxBytes", 1_u64 << 32);
         for (name, value) in &self.env {
             builder = builder.env(name, value);
-        }
-        if self.has_short_waits {
-            builder = builder.short_waits();
         }
         match &self.network {
             Some(network) => builder.on(network).strict().config(anonymous(home)),
@@ -364,7 +358,13 @@ impl Cast {
         let found = &mut report.violations;
         // Checked first after the start, so that later changes without a request are noticed.
         self.toggler.check(broker, plan.in_doubt, found);
-        self.retainer.check(broker, found);
+        if found.is_empty() {
+            self.retainer.check(broker, found);
+        }
+        // Each further check would wait a minute for messages that are lost.
+        if !found.is_empty() {
+            return;
+        }
         wills::check(broker, topics, found);
         for publisher in &mut self.publishers {
             publisher.finish(broker, found);

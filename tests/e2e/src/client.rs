@@ -114,6 +114,20 @@ impl Client {
         client
     }
 
+    /// Connects and expects to be refused. Returns the code of CONNACK, after which the broker closes the connection
+    /// (MQTT-3.1.4-5 f.).
+    pub fn refused(address: SocketAddr, connect: &Connect) -> u8 {
+        let mut client = Self::dial(address, connect.version);
+        let code = client.greet(connect);
+        assert_ne!(code, 0, "{} was let in", connect.client_id);
+        assert!(
+            !client.is_present,
+            "MQTT-3.2.2-6: no session present in a refusal"
+        );
+        client.expect_closed();
+        code
+    }
+
     /// Sends CONNECT and returns the code of CONNACK.
     pub fn greet(&mut self, connect: &Connect) -> u8 {
         self.send(&connect.encode());

@@ -29,6 +29,7 @@ pub mod page;
 pub mod peer;
 pub mod relay;
 pub mod secure;
+pub mod tenant;
 pub mod tools;
 pub mod usage;
 pub mod web;
@@ -39,6 +40,7 @@ pub use api::Api;
 pub use broker::Broker;
 pub use carrier::Carrier;
 pub use client::{Client, Received};
+pub use tenant::Tenant;
 pub use wire::{
     Ack, AckKind, Connect, Filter, Packet, Properties, Property, Publish, VERSIONS, Version, Will,
 };

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::start_limit::StartLimit;
-use super::{Addresses, Broker, LOOK, START_WITHIN, binary};
+use super::{Addresses, Broker, LOOK, START_WITHIN, WAITS_PERCENT, binary};
 use crate::authority::Authority;
 use crate::carrier::Carrier;
 use crate::client::{Client, Received};
@@ -223,6 +223,9 @@ impl Broker {
             .stderr(log);
         if let Some(disk) = &self.builder.disk {
             disk.attach(&mut command);
+        }
+        if std::env::var_os(WAITS_PERCENT).is_none() {
+            command.env(WAITS_PERCENT, "50");
         }
         command.envs(self.builder.env.iter().map(|(name, value)| (name, value)));
         if self.starts == 0 && binary::first().is_some() {

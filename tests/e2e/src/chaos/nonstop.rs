@@ -120,7 +120,8 @@ pub fn run(plan: &Plan) -> Report {
 /// The same with other faults than those of the plan.
 pub fn run_with(plan: &Plan, faults: impl FnOnce(&mut Broker, &Nodes) + Send) -> Report {
     let home = TempDir::with_prefix("bifrust-chaos-").expect("a folder");
-    let mut broker = plan.builder(home.path()).start();
+    // The faults have fixed lengths, which nodes must bear without closing their clients.
+    let mut broker = plan.builder(home.path()).real_waits().start();
     wait_for_voters(&broker);
     let mut report = under_traffic(&mut broker, plan.seed, faults);
     if plan.loss == Loss::Drained {

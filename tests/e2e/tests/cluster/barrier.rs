@@ -1,7 +1,7 @@
 //! After SUBACK on one node, every message published on any other node arrives (guarantee C2), and a retained message
 //! arrives once (C3), while nodes stand still now and then. The clocks of the nodes differ by up to 800 ms.
 //!
-//! `BIFRUST_BARRIER_ROUNDS=2000 BIFRUST_DELAY_MS=200 BIFRUST_PAUSE_MS=10000 cargo test -p bifrust-e2e --test cluster barrier::`
+//! `BIFRUST_BARRIER_ROUNDS=2000 BIFRUST_DELAY_MS=200 BIFRUST_PAUSE_MS=10000 ./verify test barrier::`
 //! is the long run.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -166,6 +166,7 @@ fn round(broker: &Broker, writers: &mut [Client], number: u64, random: &mut fast
 #[test]
 fn every_message_after_suback_arrives() {
     let broker = Broker::builder()
+        .real_waits()
         .nodes(NODES)
         .delays(Duration::from_millis(number("BIFRUST_DELAY_MS", 10)))
         .start();

@@ -14,8 +14,7 @@ const NODES: usize = 3;
 /// Kills this number of nodes in each round, or pauses them if nothing is lost. Clients resume on the others, or
 /// afterwards if too few are left.
 fn fail(killed: usize, loss: Loss) {
-    let mut plan = Plan::of_cluster(killed, loss, 2);
-    plan.has_short_waits = true; // Each round waits for the wills of the failed nodes.
+    let plan = Plan::of_cluster(killed, loss, 2);
     let report = run(&plan);
     println!(
         "{loss:?}, {killed} of {NODES} nodes, seed {}: {report}",

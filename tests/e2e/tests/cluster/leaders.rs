@@ -1,6 +1,6 @@
 //! The leaders of all ranges change again and again while clients on three nodes publish and subscribe.
 //!
-//! `BIFRUST_LEADER_SECONDS=600 cargo test -p bifrust-e2e --test cluster leaders::` runs it for longer than the suite does.
+//! `BIFRUST_LEADER_SECONDS=600 ./verify test leaders::` runs it for longer than the suite does.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -108,7 +108,7 @@ fn a_node_that_loses_30_percent_of_its_packets_closes_its_clients() {
 /// The message waits in the memory of the publisher's node, which then fails.
 #[test]
 fn a_transient_session_ends_if_an_acknowledged_message_was_lost_while_its_node_stood_still() {
-    let mut broker = Broker::builder().nodes(3).start();
+    let mut broker = Broker::builder().real_waits().nodes(3).start();
     wait_for(&broker, limit(30), "three copies and version 4", |seen| {
         seen["may_fail"] == 1 && seen["version"] == 4
     });
@@ -144,7 +144,7 @@ fn a_transient_session_ends_if_an_acknowledged_message_was_lost_while_its_node_s
 /// The others find the node down meanwhile. It keeps its clients, because it stands still for less than 12 s.
 #[test]
 fn messages_of_a_group_wait_for_its_only_member_while_its_node_stands_still() {
-    let mut broker = Broker::builder().nodes(3).start();
+    let mut broker = Broker::builder().real_waits().nodes(3).start();
     wait_for(&broker, limit(30), "three copies and version 4", |seen| {
         seen["may_fail"] == 1 && seen["version"] == 4
     });

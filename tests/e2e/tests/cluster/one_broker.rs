@@ -56,7 +56,7 @@ fn messages_arrive_once_and_in_order_while_a_node_is_killed() {
 /// A node that stood still has routes in memory that others have changed. It may not use them.
 #[test]
 fn a_node_that_stood_still_knows_new_subscriptions() {
-    let broker = Broker::builder().nodes(NODES).start();
+    let broker = Broker::builder().real_waits().nodes(NODES).start();
     wait_for_voters(&broker);
     for paused in 0..NODES {
         let mut writer = Client::connect(broker.tcp_of(paused), &Connect::v5("writer"));
@@ -76,7 +76,7 @@ fn a_node_that_stood_still_knows_new_subscriptions() {
 /// The other nodes give up the connections of a node after 15 s, here 7.5 s. If it comes back later, no client may wait in vain.
 #[test]
 fn a_node_that_was_away_for_long_serves_its_clients_again_or_closes_them() {
-    let broker = Broker::builder().nodes(NODES).short_waits().start();
+    let broker = Broker::builder().nodes(NODES).start();
     wait_for_voters(&broker);
     let names = ["kept", "live"];
     let connect = |name: &str| {
@@ -218,7 +218,7 @@ fn nothing_is_lost_or_doubled_while_ranges_are_split() {
 /// without a further message.
 #[test]
 fn a_node_that_stood_still_delivers_what_its_clients_missed() {
-    let broker = Broker::builder().nodes(NODES).start();
+    let broker = Broker::builder().real_waits().nodes(NODES).start();
     wait_for_voters(&broker);
     for paused in 0..NODES {
         let name = format!("reader {paused}");

@@ -42,6 +42,7 @@ fn start(network: &Network, hosts: usize) -> Vec<Broker> {
     let node = |host| {
         let config = config(address(host), &[address(0), address(1)], Some(hosts), KEY);
         Broker::builder()
+            .real_waits()
             .strict()
             .within(&network.namespace(host))
             .api(([127, 0, 0, 1], 8091).into())

@@ -1,7 +1,7 @@
 //! Clients connect again and again, each time to another node, while they get messages: the older connection ends, the
 //! queue follows, and other clients notice nothing.
 //!
-//! `BIFRUST_TAKEOVERS=2000 cargo test -p bifrust-e2e --test cluster takeovers::` is the long run.
+//! `BIFRUST_TAKEOVERS=2000 ./verify test takeovers::` is the long run.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -165,7 +165,7 @@ fn a_session_follows_its_client_from_node_to_node() {
 /// The leader of the sessions forgets the connections of a node that is down. It has to learn of them again (C4).
 #[test]
 fn a_takeover_closes_the_older_connection_on_a_node_that_was_down() {
-    let broker = Broker::builder().nodes(NODES).start();
+    let broker = Broker::builder().real_waits().nodes(NODES).start();
     // At most one of the two leads the sessions.
     for paused in [1, 2] {
         wait_for_voters(&broker);

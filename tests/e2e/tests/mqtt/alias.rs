@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use bifrust_e2e::{Broker, Client, Connect, Property, Publish};
+use bifrust_e2e::{Client, Connect, Property, Publish, Tenant};
 
 /// A client that resolves topic aliases.
 struct Resolving {
@@ -52,13 +52,13 @@ impl Resolving {
 
 #[test]
 fn every_message_is_of_the_topic_it_was_published_to() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     let taking = Connect::v5("sub").property(Property::TopicAliasMaximum(3));
-    let mut aliasing = Resolving::new(broker.connect(&taking), 3);
+    let mut aliasing = Resolving::new(tenant.connect(&taking), 3);
     aliasing.client.subscribe("sensors/#", 2);
-    let mut plain = broker.connect(&Connect::v5("plain"));
+    let mut plain = tenant.connect(&Connect::v5("plain"));
     plain.subscribe("sensors/#", 2);
-    let mut publisher = broker.connect(&Connect::v5("pub"));
+    let mut publisher = tenant.connect(&Connect::v5("pub"));
     let sent: Vec<(String, String)> = (0..300)
         .map(|number| {
             (
@@ -88,12 +88,12 @@ fn every_message_is_of_the_topic_it_was_published_to() {
 
 #[test]
 fn aliases_end_with_the_connection() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     let connect = Connect::persistent(bifrust_e2e::Version::V5, "sub")
         .property(Property::TopicAliasMaximum(10));
-    let mut first = Resolving::new(broker.connect(&connect), 10);
+    let mut first = Resolving::new(tenant.connect(&connect), 10);
     first.client.subscribe("sensors/kitchen", 1);
-    let mut publisher = broker.connect(&Connect::v5("pub"));
+    let mut publisher = tenant.connect(&Connect::v5("pub"));
     for payload in ["1", "2"] {
         publisher.publish(&Publish::new("sensors/kitchen", payload).qos(1));
         let (topic, text) = first.receive();
@@ -102,7 +102,7 @@ fn aliases_end_with_the_connection() {
     assert_eq!(first.by_alias_alone, 1);
     first.client.cut();
     publisher.publish(&Publish::new("sensors/kitchen", "3").qos(1));
-    let mut second = Resolving::new(broker.connect(&connect.resume()), 10);
+    let mut second = Resolving::new(tenant.connect(&connect.resume()), 10);
     // MQTT-3.3.2-7: nothing is known on a new connection.
     let (topic, text) = second.receive();
     assert_eq!((&*topic, &*text), ("sensors/kitchen", "3"));
@@ -111,14 +111,14 @@ fn aliases_end_with_the_connection() {
 
 #[test]
 fn an_alias_never_makes_a_message_too_large() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     // This PUBLISH has 17 bytes at QoS 0; with a new alias it would have 20.
     let connect = Connect::v5("sub")
         .property(Property::TopicAliasMaximum(10))
         .property(Property::MaximumPacketSize(18));
-    let mut client = broker.connect(&connect);
+    let mut client = tenant.connect(&connect);
     client.subscribe("abcdefgh", 0);
-    let mut publisher = broker.connect(&Connect::v5("pub"));
+    let mut publisher = tenant.connect(&Connect::v5("pub"));
     for _ in 0..2 {
         publisher.publish(&Publish::new("abcdefgh", "1234").qos(0));
         assert_eq!(client.receive().topic, "abcdefgh");

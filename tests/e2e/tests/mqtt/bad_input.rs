@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use bifrust_e2e::client::PATIENCE;
 use bifrust_e2e::wire::{self, AckKind, Properties, string_field};
 use bifrust_e2e::{
-    Broker, Client, Connect, Filter, Packet, Property, Publish, Received, VERSIONS, Version, Will,
+    Broker, Client, Connect, Filter, Packet, Property, Publish, Received, Tenant, VERSIONS,
+    Version, Will,
 };
 
 /// A client beside the misbehaving ones, whose messages must flow.
@@ -189,7 +190,7 @@ fn every_truncated_packet_is_malformed() {
 
 #[test]
 fn packets_of_the_wrong_side_and_of_no_kind_are_malformed() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         let wrong: [&[u8]; 8] = [
             &[0x00, 0],
@@ -202,7 +203,7 @@ fn packets_of_the_wrong_side_and_of_no_kind_are_malformed() {
             &[0xF1, 0],
         ];
         for bytes in wrong {
-            let mut client = broker.connect(&Connect::new(version, "wrong"));
+            let mut client = tenant.connect(&Connect::new(version, "wrong"));
             client.send(bytes);
             match (version, client.poll(Instant::now() + PATIENCE)) {
                 (Version::V3, Received::Closed) => {}
@@ -218,11 +219,11 @@ fn packets_of_the_wrong_side_and_of_no_kind_are_malformed() {
             }
         }
         // A remaining length of more than four bytes (MQTT 1.5.5).
-        let mut client = broker.connect(&Connect::new(version, "wrong"));
+        let mut client = tenant.connect(&Connect::new(version, "wrong"));
         client.send(&[0x30, 0x80, 0x80, 0x80, 0x80, 0x01]);
         client.expect_disconnect(0x81);
         // An AUTH without a request for it.
-        let mut client = broker.connect(&Connect::new(version, "wrong"));
+        let mut client = tenant.connect(&Connect::new(version, "wrong"));
         client.send(&[0xF0, 0]);
         match (version, client.poll(Instant::now() + PATIENCE)) {
             (Version::V3, Received::Closed) => {}
@@ -288,12 +289,12 @@ fn slow_and_silent_connects_are_closed_after_the_connect_timeout() {
 
 #[test]
 fn half_closed_connections_end() {
-    let broker = Broker::start();
-    let mut watcher = broker.connect(&Connect::v5("watcher"));
+    let tenant = Tenant::create();
+    let mut watcher = tenant.connect(&Connect::v5("watcher"));
     watcher.subscribe("half", 0);
     for version in VERSIONS {
         let will = Will::new("half", "gone");
-        let mut client = broker.connect(&Connect::new(version, "half").keep_alive(0).will(will));
+        let mut client = tenant.connect(&Connect::new(version, "half").keep_alive(0).will(will));
         client.socket().shutdown(Shutdown::Write).expect("open");
         client.expect_closed();
         assert_eq!(watcher.receive().text(), "gone");
@@ -302,10 +303,7 @@ fn half_closed_connections_end() {
 
 #[test]
 fn a_subscriber_that_never_reads_does_not_delay_others() {
-    let broker = Broker::builder()
-        .setting("SessionInboxSize", 1000)
-        .setting("SessionInboxBytes", 4 * 1024 * 1024)
-        .start();
+    let tenant = Tenant::with_settings(&["SessionInboxSize=1000", "SessionInboxBytes=4194304"]);
     let payload = vec![b'f'; 20_000];
     let count = 2000_u32;
     // At least this many messages fit into 4 MiB and the socket's buffers.
@@ -318,11 +316,11 @@ fn a_subscriber_that_never_reads_does_not_delay_others() {
             Connect::persistent(Version::V5, "stuck kept").receive_maximum(60_000),
         ),
     ] {
-        let mut stuck = broker.connect(&connect.clone().keep_alive(0));
+        let mut stuck = tenant.connect(&connect.clone().keep_alive(0));
         stuck.subscribe("flood", qos);
-        let mut reader = broker.connect(&Connect::v5("reader"));
+        let mut reader = tenant.connect(&Connect::v5("reader"));
         reader.subscribe("flood", qos);
-        let mut writer = broker.connect(&Connect::v5("writer"));
+        let mut writer = tenant.connect(&Connect::v5("writer"));
         for index in 0..count {
             let mut bytes = index.to_be_bytes().to_vec();
             bytes.extend_from_slice(&payload);
@@ -494,8 +492,8 @@ fn packets_held_behind_connect_are_bounded() {
 
 #[test]
 fn user_properties_without_end_are_bounded_by_the_packet() {
-    let broker = Broker::start();
-    let mut client = broker.connect(&Connect::v5("many"));
+    let tenant = Tenant::create();
+    let mut client = tenant.connect(&Connect::v5("many"));
     client.subscribe("many", 1);
     let mut publish = Publish::new("many", "x").qos(1);
     publish.properties.0 = vec![Property::User(String::new(), String::new()); 20_000];

@@ -2,7 +2,7 @@
 
 use bifrust_e2e::wire::{self, AckKind, Properties, bytes_field, string_field};
 use bifrust_e2e::{
-    Broker, Client, Connect, Filter, Packet, Property, Publish, VERSIONS, Version, Will,
+    Broker, Client, Connect, Filter, Packet, Property, Publish, Tenant, VERSIONS, Version, Will,
 };
 
 /// A CONNECT of any level, name and flags with an empty properties field at level 5.
@@ -19,10 +19,10 @@ fn raw_connect(name: &str, level: u8, flags: u8, client_id: &str) -> Vec<u8> {
 
 #[test]
 fn clean_connect_is_accepted_without_a_session() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         // MQTT-3.2.2-2: no session present on a clean start.
-        let mut client = broker.connect(&Connect::new(version, "clean"));
+        let mut client = tenant.connect(&Connect::new(version, "clean"));
         assert!(!client.is_present);
         client.ping();
         client.disconnect();
@@ -31,8 +31,8 @@ fn clean_connect_is_accepted_without_a_session() {
 
 #[test]
 fn connack_of_v5_states_what_is_not_there_and_the_limits() {
-    let broker = Broker::start();
-    let client = broker.connect(&Connect::v5("limits"));
+    let tenant = Tenant::create();
+    let client = tenant.connect(&Connect::v5("limits"));
     let said = &client.connack;
     assert!(!said.has(&Property::SharedAvailable(0)), "{said:?}");
     assert!(said.has(&Property::TopicAliasMaximum(32)), "{said:?}");
@@ -54,10 +54,8 @@ fn connack_of_v5_states_what_is_not_there_and_the_limits() {
 
 #[test]
 fn the_largest_packet_size_is_one_that_clients_take() {
-    let broker = Broker::builder()
-        .setting("MaxUserPayloadBytes", 256 << 20)
-        .start();
-    let client = broker.connect(&Connect::v5("paho"));
+    let tenant = Tenant::with_settings(&["MaxUserPayloadBytes=268435456"]);
+    let client = tenant.connect(&Connect::v5("paho"));
     // Paho Python closes the connection if CONNACK has more properties.
     let most = Property::MaximumPacketSize(268_435_455);
     assert!(client.connack.has(&most), "{:?}", client.connack);
@@ -65,9 +63,9 @@ fn the_largest_packet_size_is_one_that_clients_take() {
 
 #[test]
 fn session_expiry_above_the_limit_is_lowered_and_told() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     let expiry = |connect: &Connect| {
-        broker.connect(connect).connack.find(|p| match p {
+        tenant.connect(connect).connack.find(|p| match p {
             Property::SessionExpiry(seconds) => Some(*seconds),
             _ => None,
         })
@@ -173,7 +171,7 @@ fn password_without_user_name_is_for_v5_only() {
 
 #[test]
 fn empty_client_ids_are_assigned() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     // MQTT-3.1.3-6: the client gets a unique id; CONNACK of v5 contains it (MQTT-3.2.2-16).
     let assigned = |client: &Client| {
         client.connack.find(|p| match p {
@@ -181,8 +179,8 @@ fn empty_client_ids_are_assigned() {
             _ => None,
         })
     };
-    let mut one = broker.connect(&Connect::v5(""));
-    let mut two = broker.connect(&Connect::v5(""));
+    let mut one = tenant.connect(&Connect::v5(""));
+    let mut two = tenant.connect(&Connect::v5(""));
     let (first, second) = (
         assigned(&one).expect("an id"),
         assigned(&two).expect("an id"),
@@ -191,43 +189,43 @@ fn empty_client_ids_are_assigned() {
     one.ping();
     two.ping();
     // The client now owns this id and may reconnect with it.
-    let mut back = broker.connect(&Connect::v5(first));
+    let mut back = tenant.connect(&Connect::v5(first));
     one.expect_disconnect(0x8E);
     back.ping();
-    let mut three = broker.connect(&Connect::v3(""));
-    let mut four = broker.connect(&Connect::v3(""));
+    let mut three = tenant.connect(&Connect::v3(""));
+    let mut four = tenant.connect(&Connect::v3(""));
     three.ping();
     four.ping();
 }
 
 #[test]
 fn empty_client_id_cannot_resume_in_v3() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     // MQTT-3.1.3-8 of 3.1.1: 0x02, then closed.
-    assert_eq!(broker.refuse(&Connect::v3("").resume()), 0x02);
+    assert_eq!(tenant.refuse(&Connect::v3("").resume()), 0x02);
 }
 
 #[test]
 fn assigned_client_id_may_keep_a_session_in_v5() {
-    let broker = Broker::start();
-    let mut client = broker.connect(&Connect::v5("").resume().expiry(100));
+    let tenant = Tenant::create();
+    let mut client = tenant.connect(&Connect::v5("").resume().expiry(100));
     let id = client.connack.find(|p| match p {
         Property::AssignedClientId(id) => Some(id.clone()),
         _ => None,
     });
     client.subscribe("kept", 1);
     client.disconnect();
-    let again = broker.connect(&Connect::v5(id.expect("an id")).resume().expiry(100));
+    let again = tenant.connect(&Connect::v5(id.expect("an id")).resume().expiry(100));
     assert!(again.is_present);
 }
 
 #[test]
 fn authentication_methods_are_refused() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     let connect = Connect::v5("auth").property(Property::AuthMethod("SCRAM-SHA-1".into()));
-    assert_eq!(broker.refuse(&connect), 0x8C);
+    assert_eq!(tenant.refuse(&connect), 0x8C);
     let with_data = connect.property(Property::AuthData(b"n,,n=user".to_vec()));
-    assert_eq!(broker.refuse(&with_data), 0x8C);
+    assert_eq!(tenant.refuse(&with_data), 0x8C);
 }
 
 #[test]
@@ -337,17 +335,17 @@ fn connect_may_arrive_byte_by_byte() {
 
 #[test]
 fn client_ids_may_be_long_and_strange() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         for id in ["with space/and+#", "\"\\\u{7f}\u{1}\t", "ünïcödé-\u{1F600}"] {
-            broker.connect(&Connect::new(version, id)).ping();
+            tenant.connect(&Connect::new(version, id)).ping();
         }
-        broker
+        tenant
             .connect(&Connect::new(version, "x".repeat(1024)))
             .ping();
     }
-    assert_eq!(broker.refuse(&Connect::v3("x".repeat(1025))), 0x02);
-    assert_eq!(broker.refuse(&Connect::v5("x".repeat(1025))), 0x85);
+    assert_eq!(tenant.refuse(&Connect::v3("x".repeat(1025))), 0x02);
+    assert_eq!(tenant.refuse(&Connect::v5("x".repeat(1025))), 0x85);
 }
 
 #[test]
@@ -403,14 +401,14 @@ fn will_topics_are_checked() {
 
 #[test]
 fn disconnect_flags_and_reasons_are_checked() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut client = broker.connect(&Connect::new(version, "flags"));
+        let mut client = tenant.connect(&Connect::new(version, "flags"));
         client.send(&[0xE1, 0]); // MQTT-3.14.1-1
         client.expect_disconnect(0x81);
     }
     // MQTT 3.1.2.11.2: an expiry of 0 may not be raised at DISCONNECT.
-    let mut client = broker.connect(&Connect::v5("raise"));
+    let mut client = tenant.connect(&Connect::v5("raise"));
     let mut later = Properties::default();
     later.0.push(Property::SessionExpiry(10));
     client.send(&wire::disconnect(Version::V5, 0, &later));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_e2e::broker::run_cli;
 use bifrust_e2e::client::PATIENCE;
-use bifrust_e2e::{Broker, Client, Connect, Packet, Property, Publish, VERSIONS, Version};
+use bifrust_e2e::{Broker, Client, Connect, Packet, Property, Publish, Tenant, VERSIONS, Version};
 use tempfile::TempDir;
 
 fn reason_string(properties: &bifrust_e2e::wire::Properties) -> Option<String> {
@@ -80,8 +80,8 @@ fn disconnected_and_refused_clients_get_a_reason_string() {
 
 #[test]
 fn an_explanation_that_the_client_cannot_take_is_left_out() {
-    let broker = Broker::start();
-    let mut client = broker.connect(&Connect::v5("c").property(Property::MaximumPacketSize(20)));
+    let tenant = Tenant::create();
+    let mut client = tenant.connect(&Connect::v5("c").property(Property::MaximumPacketSize(20)));
     client.send(&Publish::new("a/+", "x").encode(Version::V5));
     match client.next_packet() {
         Packet::Disconnect { code, properties } => {

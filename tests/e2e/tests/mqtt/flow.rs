@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::wire::{self, AckKind};
-use bifrust_e2e::{Ack, Broker, Connect, Packet, Publish, VERSIONS, Version};
+use bifrust_e2e::{Ack, Broker, Connect, Packet, Publish, Tenant, VERSIONS, Version};
 
 fn kinds(maximum: u16) -> [Connect; 2] {
     [
@@ -14,13 +14,13 @@ fn kinds(maximum: u16) -> [Connect; 2] {
 
 #[test]
 fn receive_maximum_of_the_client_is_kept() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for maximum in [1, 2, 7] {
         for connect in kinds(maximum) {
             for qos in 1..=2 {
-                let mut reader = broker.connect(&connect);
+                let mut reader = tenant.connect(&connect);
                 reader.subscribe("window", qos);
-                let mut writer = broker.connect(&Connect::v5("writer"));
+                let mut writer = tenant.connect(&Connect::v5("writer"));
                 for index in 0..20 {
                     writer.publish(&Publish::new("window", index.to_string()).qos(qos));
                 }
@@ -47,11 +47,11 @@ fn receive_maximum_of_the_client_is_kept() {
 
 #[test]
 fn pubrec_does_not_free_the_window() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for connect in kinds(1) {
-        let mut reader = broker.connect(&connect);
+        let mut reader = tenant.connect(&connect);
         reader.subscribe("window", 2);
-        let mut writer = broker.connect(&Connect::v5("writer"));
+        let mut writer = tenant.connect(&Connect::v5("writer"));
         writer.publish(&Publish::new("window", "one").qos(2));
         writer.publish(&Publish::new("window", "two").qos(2));
         let one = reader.next_publish();
@@ -75,12 +75,12 @@ fn pubrec_does_not_free_the_window() {
 
 #[test]
 fn qos0_does_not_need_the_window() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for connect in kinds(1) {
-        let mut reader = broker.connect(&connect);
+        let mut reader = tenant.connect(&connect);
         reader.subscribe("window", 1);
         reader.subscribe("free", 0);
-        let mut writer = broker.connect(&Connect::v5("writer"));
+        let mut writer = tenant.connect(&Connect::v5("writer"));
         writer.publish(&Publish::new("window", "held").qos(1));
         let held = reader.next_publish();
         writer.publish(&Publish::new("free", "passes").qos(1));
@@ -91,18 +91,18 @@ fn qos0_does_not_need_the_window() {
 
 #[test]
 fn resending_stays_within_the_new_receive_maximum() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     let persistent = || Connect::persistent(Version::V5, "shrinking");
-    let mut reader = broker.connect(&persistent().receive_maximum(10));
+    let mut reader = tenant.connect(&persistent().receive_maximum(10));
     reader.subscribe("window", 1);
-    let mut writer = broker.connect(&Connect::v5("writer"));
+    let mut writer = tenant.connect(&Connect::v5("writer"));
     for index in 0..15 {
         writer.publish(&Publish::new("window", index.to_string()).qos(1));
     }
     let first: Vec<Publish> = (0..10).map(|_| reader.next_publish()).collect();
     reader.expect_silence();
     reader.cut();
-    let mut reader = broker.connect(&persistent().receive_maximum(3));
+    let mut reader = tenant.connect(&persistent().receive_maximum(3));
     let mut held: Vec<Publish> = (0..3).map(|_| reader.next_publish()).collect();
     reader.expect_silence();
     for index in 0..15_usize {
@@ -122,16 +122,16 @@ fn resending_stays_within_the_new_receive_maximum() {
 
 #[test]
 fn acknowledgements_may_come_in_any_order() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for connect in [
         Connect::v3("a"),
         Connect::v5("b"),
         Connect::persistent(Version::V3, "c"),
         Connect::persistent(Version::V5, "d"),
     ] {
-        let mut reader = broker.connect(&connect);
+        let mut reader = tenant.connect(&connect);
         reader.subscribe("any", 1);
-        let mut writer = broker.connect(&Connect::v5("writer"));
+        let mut writer = tenant.connect(&Connect::v5("writer"));
         for _ in 0..3 {
             for index in 0..50 {
                 writer.publish(&Publish::new("any", index.to_string()).qos(1));
@@ -154,14 +154,14 @@ fn acknowledgements_may_come_in_any_order() {
 
 #[test]
 fn identifiers_wrap_past_65535() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for connect in [
         Connect::v5("transient"),
         Connect::persistent(Version::V5, "persistent"),
     ] {
-        let mut reader = broker.connect(&connect.receive_maximum(1000));
+        let mut reader = tenant.connect(&connect.receive_maximum(1000));
         reader.subscribe("wrap", 1);
-        let mut writer = broker.connect(&Connect::v5("writer"));
+        let mut writer = tenant.connect(&Connect::v5("writer"));
         let mut last = 0;
         let mut wraps = 0;
         for batch in 0..132_u32 {
@@ -197,10 +197,10 @@ fn identifiers_wrap_past_65535() {
 fn excess_of_the_brokers_receive_maximum_ends_the_connection() {
     // More publishes at once than may be unanswered: the broker answers in time or closes with
     // 0x93 (MQTT-3.3.4-8), and it never answers out of order or twice.
-    let broker = Broker::builder().setting("ReceivingMaximum", 2).start();
-    let mut keep = broker.connect(&Connect::persistent(Version::V5, "keep"));
+    let tenant = Tenant::with_settings(&["ReceivingMaximum=2"]);
+    let mut keep = tenant.connect(&Connect::persistent(Version::V5, "keep"));
     keep.subscribe("excess", 1);
-    let mut client = broker.connect(&Connect::v5("eager"));
+    let mut client = tenant.connect(&Connect::v5("eager"));
     let mut bytes = Vec::new();
     for id in 1..=500 {
         bytes.extend(
@@ -229,10 +229,10 @@ fn excess_of_the_brokers_receive_maximum_ends_the_connection() {
 
 #[test]
 fn v3_may_send_more_than_the_broker_answers_at_once() {
-    let broker = Broker::builder().setting("ReceivingMaximum", 2).start();
-    let mut keep = broker.connect(&Connect::persistent(Version::V3, "keep"));
+    let tenant = Tenant::with_settings(&["ReceivingMaximum=2"]);
+    let mut keep = tenant.connect(&Connect::persistent(Version::V3, "keep"));
     keep.subscribe("excess", 2);
-    let mut client = broker.connect(&Connect::v3("eager"));
+    let mut client = tenant.connect(&Connect::v3("eager"));
     let mut bytes = Vec::new();
     for id in 1..=500 {
         bytes.extend(
@@ -252,16 +252,16 @@ fn v3_may_send_more_than_the_broker_answers_at_once() {
 
 #[test]
 fn mixed_qualities_on_one_topic_keep_order_per_quality() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         // Each version has its own session, because a resumed session may have queued messages.
         for connect in [
             Connect::new(version, "transient"),
             Connect::persistent(version, format!("persistent-{version:?}")),
         ] {
-            let mut reader = broker.connect(&connect);
+            let mut reader = tenant.connect(&connect);
             reader.subscribe("mixed", 2);
-            let mut writer = broker.connect(&Connect::new(version, "writer"));
+            let mut writer = tenant.connect(&Connect::new(version, "writer"));
             let mut bytes = Vec::new();
             for index in 0..300_u16 {
                 let qos = (index % 3) as u8;

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::wire::PINGREQ;
-use bifrust_e2e::{Broker, Connect, Packet, Received, VERSIONS};
+use bifrust_e2e::{Broker, Connect, Packet, Received, Tenant, VERSIONS};
 
 #[test]
 fn silent_clients_are_closed_but_not_before_one_and_a_half_keep_alives() {
@@ -28,9 +28,9 @@ fn silent_clients_are_closed_but_not_before_one_and_a_half_keep_alives() {
 
 #[test]
 fn keep_alive_0_never_closes() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     let mut clients = VERSIONS.map(|version| {
-        broker.connect(&Connect::new(version, format!("{version:?}")).keep_alive(0))
+        tenant.connect(&Connect::new(version, format!("{version:?}")).keep_alive(0))
     });
     let deadline = Instant::now() + Duration::from_secs(6);
     for client in &mut clients {

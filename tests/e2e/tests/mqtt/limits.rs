@@ -3,11 +3,13 @@
 
 use bifrust_e2e::client::{PATIENCE, SILENCE};
 use bifrust_e2e::wire::{self, AckKind, Properties};
-use bifrust_e2e::{Broker, Connect, Filter, Packet, Property, Publish, VERSIONS, Version, Will};
+use bifrust_e2e::{
+    Broker, Connect, Filter, Packet, Property, Publish, Tenant, VERSIONS, Version, Will,
+};
 
 #[test]
 fn topics_of_the_longest_kind_pass_and_longer_ones_do_not() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     // MaxTopicLength 4096 bytes, MaxTopicLevels 256, MaxTopicLevelLength 4096.
     let long = "t".repeat(4096);
     let deep = vec!["a"; 256].join("/");
@@ -16,7 +18,7 @@ fn topics_of_the_longest_kind_pass_and_longer_ones_do_not() {
             Connect::new(version, "a"),
             Connect::persistent(version, "b"),
         ] {
-            let mut client = broker.connect(&kind);
+            let mut client = tenant.connect(&kind);
             for topic in [&long, &deep] {
                 client.publish(&Publish::new(topic, "kept").qos(1).retain());
                 client.subscribe(topic, 1);
@@ -30,7 +32,7 @@ fn topics_of_the_longest_kind_pass_and_longer_ones_do_not() {
             client.disconnect();
         }
         for topic in ["t".repeat(4097), vec!["a"; 257].join("/")] {
-            let mut client = broker.connect(&Connect::new(version, "too-long"));
+            let mut client = tenant.connect(&Connect::new(version, "too-long"));
             let codes = client.subscribe_all(&[Filter::new(&topic, 1), Filter::new("ok", 1)]);
             let refused = if version == Version::V5 { 0x8F } else { 0x80 };
             assert_eq!(codes, [refused, 1]);
@@ -50,9 +52,9 @@ fn topics_of_the_longest_kind_pass_and_longer_ones_do_not() {
 
 #[test]
 fn packets_above_the_limit_are_refused_by_their_announced_length() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut client = broker.connect(&Connect::new(version, "large"));
+        let mut client = tenant.connect(&Connect::new(version, "large"));
         client.subscribe("large", 1);
         let overhead = 2 + "large".len() + 2 + usize::from(version == Version::V5);
         let most = 1024 * 1024 - 1 - 3 - overhead;
@@ -66,7 +68,7 @@ fn packets_above_the_limit_are_refused_by_their_announced_length() {
     }
     // The maximum remaining length (MQTT 2.1.4).
     for version in VERSIONS {
-        let mut client = broker.connect(&Connect::new(version, "longest"));
+        let mut client = tenant.connect(&Connect::new(version, "longest"));
         client.send(&[0x30, 0xFF, 0xFF, 0xFF, 0x7F]);
         client.expect_disconnect(0x95);
     }
@@ -74,11 +76,8 @@ fn packets_above_the_limit_are_refused_by_their_announced_length() {
 
 #[test]
 fn packet_limit_follows_the_setting() {
-    let broker = Broker::builder()
-        .setting("MaxUserPayloadBytes", 2048)
-        .setting("MaxLastWillBytes", 1024)
-        .start();
-    let mut client = broker.connect(&Connect::v5("small"));
+    let tenant = Tenant::with_settings(&["MaxUserPayloadBytes=2048", "MaxLastWillBytes=1024"]);
+    let mut client = tenant.connect(&Connect::v5("small"));
     assert!(client.connack.has(&Property::MaximumPacketSize(2048)));
     client.publish(&Publish::new("small", vec![0; 2000]).qos(1));
     client.send_publish(&Publish::new("small", vec![0; 2048]).qos(1));
@@ -87,11 +86,11 @@ fn packet_limit_follows_the_setting() {
 
 #[test]
 fn messages_larger_than_the_client_takes_are_dropped_for_it_alone() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for kind in [Connect::v5("a"), Connect::persistent(Version::V5, "b")] {
         let narrow = kind.property(Property::MaximumPacketSize(200));
-        let mut narrow = broker.connect(&narrow);
-        let mut wide = broker.connect(&Connect::v5("wide"));
+        let mut narrow = tenant.connect(&narrow);
+        let mut wide = tenant.connect(&Connect::v5("wide"));
         narrow.subscribe("size", 1);
         wide.subscribe("size", 1);
         wide.publish(&Publish::new("size", vec![0; 500]).qos(1));
@@ -123,16 +122,13 @@ fn wills_above_the_limit_are_refused() {
 
 #[test]
 fn filters_above_the_quota_are_refused_one_by_one() {
-    let broker = Broker::builder()
-        .setting("MaxTopicFiltersPerSub", 5)
-        .setting("MaxTopicFiltersPerInbox", 8)
-        .start();
+    let tenant = Tenant::with_settings(&["MaxTopicFiltersPerSub=5", "MaxTopicFiltersPerInbox=8"]);
     for version in VERSIONS {
         for connect in [
             Connect::new(version, "a"),
             Connect::persistent(version, format!("b {version:?}")),
         ] {
-            let mut client = broker.connect(&connect);
+            let mut client = tenant.connect(&connect);
             let full = if version == Version::V5 { 0x97 } else { 0x80 };
             let filters = |range: std::ops::Range<u32>| -> Vec<Filter> {
                 range
@@ -154,8 +150,8 @@ fn filters_above_the_quota_are_refused_one_by_one() {
 
 #[test]
 fn default_of_filters_in_one_packet() {
-    let broker = Broker::start();
-    let mut client = broker.connect(&Connect::v5("thousand"));
+    let tenant = Tenant::create();
+    let mut client = tenant.connect(&Connect::v5("thousand"));
     let filters: Vec<Filter> = (0..1001)
         .map(|n| Filter::new(format!("f/{n}"), 0))
         .collect();
@@ -166,8 +162,8 @@ fn default_of_filters_in_one_packet() {
 
 #[test]
 fn receive_maximum_binds_the_client() {
-    let broker = Broker::builder().setting("ReceivingMaximum", 5).start();
-    let mut client = broker.connect(&Connect::v5("eager"));
+    let tenant = Tenant::with_settings(&["ReceivingMaximum=5"]);
+    let mut client = tenant.connect(&Connect::v5("eager"));
     assert!(client.connack.has(&Property::ReceiveMaximum(5)));
     // A QoS 2 message counts until PUBCOMP (MQTT 4.9); one message more is too many (MQTT-3.3.4-8).
     for id in 1..=5 {
@@ -181,7 +177,7 @@ fn receive_maximum_binds_the_client() {
     client.send_publish(&Publish::new("x", "x").qos(2).id(7));
     client.expect_disconnect(0x93);
     // Version 3 has no such limit: a message that has its PUBREC no longer counts.
-    let mut client = broker.connect(&Connect::v3("eager"));
+    let mut client = tenant.connect(&Connect::v3("eager"));
     for id in 1..=20 {
         client.send_publish(&Publish::new("x", "x").qos(2).id(id));
         client.expect_ack(AckKind::Pubrec, id);
@@ -194,18 +190,18 @@ fn receive_maximum_binds_the_client() {
 
 #[test]
 fn queue_of_an_absent_session_is_bounded() {
-    let broker = Broker::builder().setting("SessionInboxSize", 10).start();
+    let tenant = Tenant::with_settings(&["SessionInboxSize=10"]);
     for version in VERSIONS {
         let connect = Connect::persistent(version, format!("{version:?}"));
-        let mut reader = broker.connect(&connect);
+        let mut reader = tenant.connect(&connect);
         reader.subscribe("full", 1);
         reader.disconnect();
-        let mut writer = broker.connect(&Connect::new(version, "writer"));
+        let mut writer = tenant.connect(&Connect::new(version, "writer"));
         for index in 0..25 {
             // The publisher gets no error: one full receiver never blocks it (C1).
             writer.publish(&Publish::new("full", index.to_string()).qos(1));
         }
-        let mut reader = broker.connect(&connect);
+        let mut reader = tenant.connect(&connect);
         let expected: Vec<String> = (0..10).map(|index| index.to_string()).collect();
         assert_eq!(reader.receive_texts(10), expected, "the newest are dropped");
         reader.expect_silence();
@@ -217,18 +213,16 @@ fn queue_of_an_absent_session_is_bounded() {
 
 #[test]
 fn queue_is_bounded_in_bytes() {
-    let broker = Broker::builder()
-        .setting("SessionInboxBytes", 65_536)
-        .start();
+    let tenant = Tenant::with_settings(&["SessionInboxBytes=65536"]);
     let connect = Connect::persistent(Version::V5, "bytes");
-    let mut reader = broker.connect(&connect);
+    let mut reader = tenant.connect(&connect);
     reader.subscribe("full", 1);
     reader.disconnect();
-    let mut writer = broker.connect(&Connect::v5("writer"));
+    let mut writer = tenant.connect(&Connect::v5("writer"));
     for _ in 0..20 {
         writer.publish(&Publish::new("full", vec![0; 10_000]).qos(1));
     }
-    let mut reader = broker.connect(&connect);
+    let mut reader = tenant.connect(&connect);
     let mut count = 0;
     loop {
         writer.ping();
@@ -251,26 +245,26 @@ fn queue_is_bounded_in_bytes() {
 
 #[test]
 fn offline_qos0_is_kept_where_asked_for() {
-    let broker = Broker::builder().setting("QoS0OfflineQueue", true).start();
+    let tenant = Tenant::with_settings(&["QoS0OfflineQueue=true"]);
     let connect = Connect::persistent(Version::V5, "zero");
-    let mut reader = broker.connect(&connect);
+    let mut reader = tenant.connect(&connect);
     reader.subscribe("zero", 0);
     reader.disconnect();
-    let mut writer = broker.connect(&Connect::v5("writer"));
+    let mut writer = tenant.connect(&Connect::v5("writer"));
     writer.publish(&Publish::new("zero", "0"));
     writer.publish(&Publish::new("zero", "1").qos(1));
-    let mut reader = broker.connect(&connect);
+    let mut reader = tenant.connect(&connect);
     assert_eq!(reader.receive_texts(2), ["0", "1"]);
 }
 
 #[test]
 fn expiry_and_keep_alive_are_clamped_and_told() {
-    let broker = Broker::builder()
-        .setting("MaxSessionExpirySeconds", 100)
-        .setting("MinSessionExpirySeconds", 10)
-        .setting("MinKeepAliveSeconds", 30)
-        .setting("MaxKeepAliveSeconds", 120)
-        .start();
+    let tenant = Tenant::with_settings(&[
+        "MaxSessionExpirySeconds=100",
+        "MinSessionExpirySeconds=10",
+        "MinKeepAliveSeconds=30",
+        "MaxKeepAliveSeconds=120",
+    ]);
     let expiry = |properties: &Properties| {
         properties.find(|p| match p {
             Property::SessionExpiry(seconds) => Some(*seconds),
@@ -284,7 +278,7 @@ fn expiry_and_keep_alive_are_clamped_and_told() {
         })
     };
     let said = |connect: Connect| {
-        let client = broker.connect(&connect);
+        let client = tenant.connect(&connect);
         (expiry(&client.connack), keep_alive(&client.connack))
     };
     assert_eq!(
@@ -310,19 +304,19 @@ fn expiry_and_keep_alive_are_clamped_and_told() {
 
 #[test]
 fn client_ids_follow_the_setting() {
-    let broker = Broker::builder().setting("MaxClientIdLength", 23).start();
-    broker.connect(&Connect::v3("x".repeat(23))).ping();
-    assert_eq!(broker.refuse(&Connect::v3("x".repeat(24))), 0x02);
-    assert_eq!(broker.refuse(&Connect::v5("x".repeat(24))), 0x85);
+    let tenant = Tenant::with_settings(&["MaxClientIdLength=23"]);
+    tenant.connect(&Connect::v3("x".repeat(23))).ping();
+    assert_eq!(tenant.refuse(&Connect::v3("x".repeat(24))), 0x02);
+    assert_eq!(tenant.refuse(&Connect::v5("x".repeat(24))), 0x85);
 }
 
 #[test]
 fn outbound_window_of_v3_follows_the_setting() {
-    let broker = Broker::builder().setting("MaxInflight", 3).start();
+    let tenant = Tenant::with_settings(&["MaxInflight=3"]);
     for connect in [Connect::v3("a"), Connect::persistent(Version::V3, "b")] {
-        let mut reader = broker.connect(&connect);
+        let mut reader = tenant.connect(&connect);
         reader.subscribe("window", 1);
-        let mut writer = broker.connect(&Connect::v5("writer"));
+        let mut writer = tenant.connect(&Connect::v5("writer"));
         for index in 0..10 {
             writer.publish(&Publish::new("window", index.to_string()).qos(1));
         }

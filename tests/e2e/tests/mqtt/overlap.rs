@@ -2,7 +2,7 @@
 //! identifiers.
 
 use bifrust_e2e::wire::Properties;
-use bifrust_e2e::{Broker, Client, Connect, Filter, Property, Publish, VERSIONS, Version};
+use bifrust_e2e::{Client, Connect, Filter, Property, Publish, Tenant, VERSIONS, Version};
 
 fn kinds() -> [(&'static str, Connect); 4] {
     [
@@ -25,8 +25,8 @@ fn subscribe(client: &mut Client, filter: Filter, id: u32) {
 #[test]
 fn one_copy_at_the_highest_quality_with_all_identifiers() {
     for (kind, connect) in kinds() {
-        let broker = Broker::start();
-        let mut client = broker.connect(&connect);
+        let tenant = Tenant::create();
+        let mut client = tenant.connect(&connect);
         subscribe(&mut client, Filter::new("o/+/x", 0), 10);
         subscribe(&mut client, Filter::new("o/#", 2), 20);
         subscribe(&mut client, Filter::new("o/a/x", 1), 30);
@@ -51,17 +51,17 @@ fn one_copy_at_the_highest_quality_with_all_identifiers() {
 
 #[test]
 fn overlapping_while_away() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         let connect = Connect::persistent(version, format!("{version:?}"));
-        let mut client = broker.connect(&connect);
+        let mut client = tenant.connect(&connect);
         subscribe(&mut client, Filter::new("away/#", 1), 1);
         subscribe(&mut client, Filter::new("away/+", 2), 2);
         client.disconnect();
-        broker
+        tenant
             .connect(&Connect::v5("writer"))
             .publish(&Publish::new("away/x", "x").qos(2));
-        let mut client = broker.connect(&connect);
+        let mut client = tenant.connect(&connect);
         let got = client.receive();
         assert_eq!(got.qos, 2);
         if version == Version::V5 {
@@ -77,9 +77,9 @@ fn no_local_takes_its_subscription_out_first() {
         if connect.version == Version::V3 {
             continue;
         }
-        let broker = Broker::start();
-        let mut client = broker.connect(&connect);
-        let mut other = broker.connect(&Connect::v5("other"));
+        let tenant = Tenant::create();
+        let mut client = tenant.connect(&connect);
+        let mut other = tenant.connect(&Connect::v5("other"));
         subscribe(&mut client, Filter::new("l/#", 2).no_local(), 1);
         subscribe(&mut client, Filter::new("l/x", 1), 2);
         client.publish(&Publish::new("l/x", "own").qos(2));
@@ -107,8 +107,8 @@ fn retain_flag_stays_if_any_match_asks_for_it() {
         if connect.version == Version::V3 {
             continue;
         }
-        let broker = Broker::start();
-        let mut client = broker.connect(&connect);
+        let tenant = Tenant::create();
+        let mut client = tenant.connect(&connect);
         // Retained messages are not requested, because they would arrive as separate copies.
         subscribe(&mut client, Filter::new("k/#", 1).retain_handling(2), 1);
         client.publish(&Publish::new("k/x", "1").qos(1).retain());

@@ -4,15 +4,15 @@ use std::thread;
 use std::time::Duration;
 
 use bifrust_e2e::wire::{self, AckKind, Properties};
-use bifrust_e2e::{Broker, Connect, Packet, Property, Publish, VERSIONS, Version};
+use bifrust_e2e::{Broker, Connect, Packet, Property, Publish, Tenant, VERSIONS, Version};
 
 #[test]
 fn delivery_has_the_lower_quality_of_the_two() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         for reader_version in VERSIONS {
-            let mut writer = broker.connect(&Connect::new(version, "writer"));
-            let mut reader = broker.connect(&Connect::new(reader_version, "reader"));
+            let mut writer = tenant.connect(&Connect::new(version, "writer"));
+            let mut reader = tenant.connect(&Connect::new(reader_version, "reader"));
             for granted in 0..=2 {
                 reader.subscribe(&format!("q/{granted}"), granted);
                 for published in 0..=2 {
@@ -34,9 +34,9 @@ fn delivery_has_the_lower_quality_of_the_two() {
 
 #[test]
 fn payloads_of_every_size_arrive_unaltered() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut client = broker.connect(&Connect::new(version, "sizes"));
+        let mut client = tenant.connect(&Connect::new(version, "sizes"));
         client.subscribe("size", 2);
         for size in [
             0, 1, 127, 128, 16_383, 16_384, 65_535, 65_536, 300_000, 1_000_000,
@@ -53,9 +53,9 @@ fn payloads_of_every_size_arrive_unaltered() {
 
 #[test]
 fn unmatched_publishes_are_acknowledged() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut client = broker.connect(&Connect::new(version, "alone"));
+        let mut client = tenant.connect(&Connect::new(version, "alone"));
         for qos in 1..=2 {
             let code = client.publish(&Publish::new("unmatched", "x").qos(qos));
             assert!(
@@ -68,10 +68,10 @@ fn unmatched_publishes_are_acknowledged() {
 
 #[test]
 fn repeated_qos2_publish_is_delivered_once() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut writer = broker.connect(&Connect::new(version, "writer"));
-        let mut reader = broker.connect(&Connect::new(version, "reader"));
+        let mut writer = tenant.connect(&Connect::new(version, "writer"));
+        let mut reader = tenant.connect(&Connect::new(version, "reader"));
         reader.subscribe("once", 2);
         let publish = Publish::new("once", "first").qos(2).id(9);
         // MQTT-4.3.3-10: until PUBREL, the same identifier means the same message.
@@ -90,9 +90,9 @@ fn repeated_qos2_publish_is_delivered_once() {
 
 #[test]
 fn unknown_packet_identifiers_are_answered() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut client = broker.connect(&Connect::new(version, "unknown"));
+        let mut client = tenant.connect(&Connect::new(version, "unknown"));
         // MQTT 3.7.2.1: PUBCOMP reports that the identifier is unknown.
         client.send(&wire::ack(AckKind::Pubrel, 77));
         let ack = client.next_ack();
@@ -106,7 +106,7 @@ fn unknown_packet_identifiers_are_answered() {
         client.send(&wire::ack(AckKind::Pubcomp, 79));
         client.ping();
     }
-    let mut client = broker.connect(&Connect::v5("unknown"));
+    let mut client = tenant.connect(&Connect::v5("unknown"));
     client.send(&wire::ack(AckKind::Pubrec, 80)); // MQTT 3.6.2.1
     let ack = client.next_ack();
     assert_eq!((ack.kind, ack.id, ack.code), (AckKind::Pubrel, 80, 0x92));
@@ -114,9 +114,9 @@ fn unknown_packet_identifiers_are_answered() {
 
 #[test]
 fn acknowledgements_keep_the_order_of_the_publishes() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut client = broker.connect(&Connect::new(version, "order"));
+        let mut client = tenant.connect(&Connect::new(version, "order"));
         let ids: Vec<u16> = (0..200).map(|index| 1000 - index * 3).collect();
         let mut bytes = Vec::new();
         for id in &ids {
@@ -148,11 +148,11 @@ fn acknowledgements_keep_the_order_of_the_publishes() {
 
 #[test]
 fn messages_keep_their_order() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         for qos in 0..=2 {
-            let mut writer = broker.connect(&Connect::new(version, "writer"));
-            let mut reader = broker.connect(&Connect::new(version, "reader"));
+            let mut writer = tenant.connect(&Connect::new(version, "writer"));
+            let mut reader = tenant.connect(&Connect::new(version, "reader"));
             let topic = format!("ordered/{qos}");
             reader.subscribe(&topic, qos);
             let mut bytes = Vec::new();
@@ -175,15 +175,15 @@ fn messages_keep_their_order() {
 
 #[test]
 fn what_was_published_right_before_the_goodbye_arrives() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         for qos in 0..=2 {
-            let mut reader = broker.connect(&Connect::new(version, "reader"));
+            let mut reader = tenant.connect(&Connect::new(version, "reader"));
             reader.subscribe("goodbye/#", 2);
             for index in 0..100 {
                 // New topics, whose matches are not cached yet.
                 let topic = format!("goodbye/{version:?}/{qos}/{index}");
-                let mut writer = broker.connect(&Connect::new(version, "writer"));
+                let mut writer = tenant.connect(&Connect::new(version, "writer"));
                 let mut bytes = Publish::new(&topic, "x").qos(qos).id(1).encode(version);
                 bytes.extend(wire::disconnect(version, 0, &Properties::default()));
                 writer.send(&bytes);
@@ -195,17 +195,17 @@ fn what_was_published_right_before_the_goodbye_arrives() {
 
 #[test]
 fn bad_topics_end_the_connection() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         for topic in ["a/+/b", "a/#", "+", "#"] {
-            let mut client = broker.connect(&Connect::new(version, "topic"));
+            let mut client = tenant.connect(&Connect::new(version, "topic"));
             client.send_publish(&Publish::new(topic, "x")); // MQTT-3.3.2-2
             client.expect_disconnect(0x90);
         }
-        let mut client = broker.connect(&Connect::new(version, "topic"));
+        let mut client = tenant.connect(&Connect::new(version, "topic"));
         client.send_publish(&Publish::new("", "x")); // MQTT-4.7.3-1; no alias in v5 either
         client.expect_disconnect(0x82);
-        let mut client = broker.connect(&Connect::new(version, "topic"));
+        let mut client = tenant.connect(&Connect::new(version, "topic"));
         client.send_publish(&Publish::new("a\0b", "x")); // MQTT-1.5.4-2
         client.expect_disconnect(0x81);
     }
@@ -213,13 +213,13 @@ fn bad_topics_end_the_connection() {
 
 #[test]
 fn impossible_qualities_and_identifiers_end_the_connection() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut client = broker.connect(&Connect::new(version, "qos3"));
+        let mut client = tenant.connect(&Connect::new(version, "qos3"));
         client.send(&Publish::new("a", "x").qos(3).id(1).encode(version)); // MQTT-3.3.1-4
         client.expect_disconnect(0x81);
         for qos in 1..=2 {
-            let mut client = broker.connect(&Connect::new(version, "zero"));
+            let mut client = tenant.connect(&Connect::new(version, "zero"));
             client.send(&Publish::new("a", "x").qos(qos).id(0).encode(version)); // MQTT-2.2.1-3
             if version == Version::V3 {
                 client.expect_closed();
@@ -269,10 +269,10 @@ fn properties_reach_the_subscriber_in_order() {
 
 #[test]
 fn properties_do_not_reach_v3() {
-    let broker = Broker::start();
-    let mut reader = broker.connect(&Connect::v3("reader"));
+    let tenant = Tenant::create();
+    let mut reader = tenant.connect(&Connect::v3("reader"));
     reader.subscribe("p", 1);
-    let mut writer = broker.connect(&Connect::v5("writer"));
+    let mut writer = tenant.connect(&Connect::v5("writer"));
     writer.publish(
         &Publish::new("p", "x")
             .qos(1)
@@ -283,9 +283,9 @@ fn properties_do_not_reach_v3() {
 
 #[test]
 fn requests_are_answered_through_the_response_topic() {
-    let broker = Broker::start();
-    let mut asking = broker.connect(&Connect::v5("asking"));
-    let mut answering = broker.connect(&Connect::v5("answering"));
+    let tenant = Tenant::create();
+    let mut asking = tenant.connect(&Connect::v5("asking"));
+    let mut answering = tenant.connect(&Connect::v5("answering"));
     asking.subscribe("answers/asking", 1);
     answering.subscribe("requests", 1);
     let request = Publish::new("requests", "?")
@@ -307,7 +307,7 @@ fn requests_are_answered_through_the_response_topic() {
 
 #[test]
 fn publish_properties_are_checked() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     let cases = [
         (Property::TopicAlias(33), vec![0x94]), // CONNACK allows 32: MQTT-3.3.2-9
         (Property::TopicAlias(0), vec![0x94, 0x82]), // MQTT-3.3.2-8
@@ -320,7 +320,7 @@ fn publish_properties_are_checked() {
         (Property::SessionExpiry(1), vec![0x82, 0x81]), // belongs to another packet
     ];
     for (property, reasons) in cases {
-        let mut client = broker.connect(&Connect::v5("checked"));
+        let mut client = tenant.connect(&Connect::v5("checked"));
         client.send_publish(&Publish::new("a", "x").property(property.clone()));
         match client.next_answer() {
             Packet::Disconnect { code, .. } => {
@@ -330,7 +330,7 @@ fn publish_properties_are_checked() {
         }
         client.expect_closed();
     }
-    let mut client = broker.connect(&Connect::v5("twice"));
+    let mut client = tenant.connect(&Connect::v5("twice"));
     let twice = Publish::new("a", "x").property(Property::MessageExpiry(1));
     client.send_publish(&twice.property(Property::MessageExpiry(1)));
     client.expect_disconnect(0x82);
@@ -338,12 +338,12 @@ fn publish_properties_are_checked() {
 
 #[test]
 fn message_expiry_counts_down_in_the_queue() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     let keep = Connect::persistent(Version::V5, "late");
-    let mut reader = broker.connect(&keep);
+    let mut reader = tenant.connect(&keep);
     reader.subscribe("expiring", 1);
     reader.disconnect();
-    let mut writer = broker.connect(&Connect::v5("writer"));
+    let mut writer = tenant.connect(&Connect::v5("writer"));
     let publish = |seconds: u32| {
         Publish::new("expiring", seconds.to_string())
             .qos(1)
@@ -353,7 +353,7 @@ fn message_expiry_counts_down_in_the_queue() {
     writer.publish(&publish(1000));
     // The passing of time is what is tested. The clocks of several nodes differ by up to 0.8 s.
     thread::sleep(Duration::from_secs(3));
-    let mut reader = broker.connect(&keep);
+    let mut reader = tenant.connect(&keep);
     let got = reader.receive();
     assert_eq!(got.text(), "1000", "MQTT-3.3.2-5: the expired one is gone");
     let left = got.properties.find(|p| match p {
@@ -367,9 +367,9 @@ fn message_expiry_counts_down_in_the_queue() {
 
 #[test]
 fn leading_wildcards_do_not_match_dollar_topics() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut client = broker.connect(&Connect::new(version, "dollar"));
+        let mut client = tenant.connect(&Connect::new(version, "dollar"));
         for filter in ["#", "+/x", "+/#"] {
             client.subscribe(filter, 0); // MQTT-4.7.2-1
         }
@@ -384,7 +384,7 @@ fn leading_wildcards_do_not_match_dollar_topics() {
 
 #[test]
 fn malformed_acknowledgements_end_the_connection() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         let cases: [Vec<u8>; 4] = [
             wire::packet(0x40, &[1]),    // half an identifier
@@ -393,7 +393,7 @@ fn malformed_acknowledgements_end_the_connection() {
             wire::packet(0x50, &[]),     // an empty body
         ];
         for bytes in cases {
-            let mut client = broker.connect(&Connect::new(version, "ack"));
+            let mut client = tenant.connect(&Connect::new(version, "ack"));
             client.send(&bytes);
             client.expect_disconnect(0x81);
         }
@@ -402,10 +402,10 @@ fn malformed_acknowledgements_end_the_connection() {
 
 #[test]
 fn a_topic_alias_stands_for_its_topic() {
-    let broker = Broker::start();
-    let mut reader = broker.connect(&Connect::v5("reader"));
+    let tenant = Tenant::create();
+    let mut reader = tenant.connect(&Connect::v5("reader"));
     reader.subscribe("#", 1);
-    let mut writer = broker.connect(&Connect::v5("writer"));
+    let mut writer = tenant.connect(&Connect::v5("writer"));
     let aliased = |topic: &str, alias, payload: &str| {
         Publish::new(topic, payload)
             .qos(1)
@@ -430,7 +430,7 @@ fn a_topic_alias_stands_for_its_topic() {
     }
     // Aliases end with their connection (MQTT-3.3.2-7), and 32 is the highest (MQTT-3.3.2-9).
     for (alias, reason) in [(1, 0x82), (33, 0x94), (0, 0x94)] {
-        let mut stranger = broker.connect(&Connect::v5("stranger"));
+        let mut stranger = tenant.connect(&Connect::v5("stranger"));
         stranger.send_publish(&aliased("", alias, "x"));
         stranger.expect_disconnect(reason);
     }
@@ -439,12 +439,12 @@ fn a_topic_alias_stands_for_its_topic() {
 
 #[test]
 fn topics_of_the_server_are_not_published_to() {
-    let broker = Broker::start();
-    let mut reader = broker.connect(&Connect::v5("reader"));
+    let tenant = Tenant::create();
+    let mut reader = tenant.connect(&Connect::v5("reader"));
     reader.subscribe("$SYS/#", 1);
     for topic in ["$SYS/x", "$share/g/x", "$oshare/g/x", "$events/x"] {
         for version in VERSIONS {
-            let mut writer = broker.connect(&Connect::new(version, "writer"));
+            let mut writer = tenant.connect(&Connect::new(version, "writer"));
             writer.send_publish(&Publish::new(topic, "x").qos(1));
             if version == Version::V5 {
                 assert_eq!(writer.next_ack().code, 0x87, "{topic}");
@@ -454,7 +454,7 @@ fn topics_of_the_server_are_not_published_to() {
         }
     }
     // Clients may publish to other topics that begin with a dollar sign.
-    let mut writer = broker.connect(&Connect::v5("writer"));
+    let mut writer = tenant.connect(&Connect::v5("writer"));
     reader.subscribe("$mine/#", 1);
     assert_eq!(writer.publish(&Publish::new("$mine/x", "x").qos(1)), 0);
     assert_eq!(reader.receive().topic, "$mine/x");

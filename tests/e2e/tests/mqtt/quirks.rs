@@ -6,7 +6,7 @@ use bifrust_e2e::carrier::Carrier;
 use bifrust_e2e::client::{PATIENCE, Transport};
 use bifrust_e2e::wire::{self, AckKind, Properties, bytes_field, string_field};
 use bifrust_e2e::{
-    Broker, Client, Connect, Filter, Packet, Property, Publish, VERSIONS, Version, Will,
+    Broker, Client, Connect, Filter, Packet, Property, Publish, Tenant, VERSIONS, Version, Will,
 };
 
 /// A CONNECT of version 3 with this protocol name, level and flags, and these fields after the keep
@@ -212,16 +212,16 @@ fn a_malformed_v3_connect_is_closed_without_a_word() {
 
 #[test]
 fn publishes_and_releases_stored_by_the_client_are_taken_by_a_clean_session() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut reader = broker.connect(&Connect::new(version, "reader"));
+        let mut reader = tenant.connect(&Connect::new(version, "reader"));
         reader.subscribe("stored/#", 2);
-        let mut client = broker.connect(&Connect::new(version, "mqttjs"));
+        let mut client = tenant.connect(&Connect::new(version, "mqttjs"));
         client.send_publish(&Publish::new("stored/released", "1").qos(2).id(1));
         client.expect_ack(AckKind::Pubrec, 1);
         assert_eq!(reader.receive().text(), "1");
         client.cut();
-        let mut client = broker.connect(&Connect::new(version, "mqttjs"));
+        let mut client = tenant.connect(&Connect::new(version, "mqttjs"));
         assert!(!client.is_present);
         let again = |text: &str, qos, id| Publish::new("stored/again", text).qos(qos).id(id).dup();
         client.send(&wire::ack(AckKind::Pubrel, 1));
@@ -256,8 +256,8 @@ fn publishes_and_releases_stored_by_the_client_are_taken_by_a_clean_session() {
 
 #[test]
 fn five_hundred_filters_in_one_subscribe_are_granted_with_their_retained_messages() {
-    let broker = Broker::start();
-    let mut writer = broker.connect(&Connect::v5("writer"));
+    let tenant = Tenant::create();
+    let mut writer = tenant.connect(&Connect::v5("writer"));
     for index in 0..500 {
         let topic = format!("homeassistant/sensor/{index}/config");
         writer.publish(&Publish::new(topic, index.to_string()).qos(1).retain());
@@ -267,7 +267,7 @@ fn five_hundred_filters_in_one_subscribe_are_granted_with_their_retained_message
             Connect::new(version, "ha"),
             Connect::persistent(version, "ha kept"),
         ] {
-            let mut client = broker.connect(&connect);
+            let mut client = tenant.connect(&connect);
             let qos = |index: u16| (index % 3) as u8;
             let filters: Vec<Filter> = (0..500)
                 .map(|index| Filter::new(format!("homeassistant/+/{index}/#"), qos(index)))
@@ -352,15 +352,15 @@ fn answers_to_v3_have_the_least_bytes_there_are() {
 
 #[test]
 fn a_v5_client_of_256_bytes_gets_no_larger_packet() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     // CONNACK is longest with an assigned identifier and a reduced session expiry.
     let connect = Connect::v5("").expiry(u32::MAX);
-    let mut client = broker.connect(&connect.property(Property::MaximumPacketSize(256)));
+    let mut client = tenant.connect(&connect.property(Property::MaximumPacketSize(256)));
     let filters: Vec<Filter> = (0..240)
         .map(|index| Filter::new(format!("f/{index}"), 1))
         .collect();
     assert_eq!(client.subscribe_all(&filters), [1; 240]);
-    let mut writer = broker.connect(&Connect::v5("writer"));
+    let mut writer = tenant.connect(&Connect::v5("writer"));
     writer.publish(&Publish::new("f/1", vec![0; 300]).qos(1));
     writer.publish(&Publish::new("f/1", vec![1; 200]).qos(1));
     assert_eq!(client.receive().payload, [1; 200], "MQTT-3.1.2-24");

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bifrust_e2e::client::{PATIENCE, SILENCE};
 use bifrust_e2e::wire::{AckKind, Properties};
 use bifrust_e2e::{
-    Broker, Client, Connect, Filter, Packet, Property, Publish, Received, VERSIONS, Version,
+    Broker, Client, Connect, Filter, Packet, Property, Publish, Received, Tenant, VERSIONS, Version,
 };
 
 #[test]
@@ -62,9 +62,9 @@ fn wait_for_retained(broker: &Broker, topic: &str, value: Option<&str>) {
 
 #[test]
 fn standing_subscribers_see_it_without_the_flag() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut client = broker.connect(&Connect::new(version, "client"));
+        let mut client = tenant.connect(&Connect::new(version, "client"));
         client.subscribe("standing", 1);
         client.publish(&Publish::new("standing", "x").qos(1).retain());
         assert!(!client.receive().retain); // MQTT-3.3.1-9 of 3.1.1
@@ -72,7 +72,7 @@ fn standing_subscribers_see_it_without_the_flag() {
         let got = client.receive();
         assert!(got.payload.is_empty() && !got.retain); // MQTT-3.3.1-7: delivered as usual
     }
-    let mut client = broker.connect(&Connect::v5("client"));
+    let mut client = tenant.connect(&Connect::v5("client"));
     client.subscribe_all(&[Filter::new("standing", 1).retain_as_published()]);
     client.publish(&Publish::new("standing", "x").qos(1).retain());
     assert!(client.receive().retain); // MQTT-3.3.1-13
@@ -151,8 +151,8 @@ fn empty_payload_clears() {
 
 #[test]
 fn retain_handling_chooses() {
-    let broker = Broker::start();
-    let mut client = broker.connect(&Connect::v5("client"));
+    let tenant = Tenant::create();
+    let mut client = tenant.connect(&Connect::v5("client"));
     client.publish(&Publish::new("h", "x").qos(1).retain());
     client.subscribe_all(&[Filter::new("h", 1).retain_handling(2)]);
     client.expect_silence(); // MQTT-3.3.1-11
@@ -165,7 +165,7 @@ fn retain_handling_chooses() {
     assert!(client.receive().retain);
     client.expect_silence();
     // v3 repeats them at every SUBSCRIBE (MQTT-3.8.4-3 of 3.1.1).
-    let mut old = broker.connect(&Connect::v3("old"));
+    let mut old = tenant.connect(&Connect::v3("old"));
     for _ in 0..2 {
         old.subscribe("h", 1);
         assert!(old.receive().retain);
@@ -174,10 +174,10 @@ fn retain_handling_chooses() {
 
 #[test]
 fn wildcards_find_all_that_match() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         let root = format!("wild{version:?}");
-        let mut client = broker.connect(&Connect::new(version, "client"));
+        let mut client = tenant.connect(&Connect::new(version, "client"));
         for topic in ["a", "a/b", "a/b/c", "x/b", "/", "b//c", ""] {
             let topic = format!("{root}/{topic}");
             client.publish(&Publish::new(&topic, &topic).qos(1).retain());
@@ -246,8 +246,8 @@ fn all_properties_are_kept() {
 
 #[test]
 fn retained_messages_expire() {
-    let broker = Broker::start();
-    let mut client = broker.connect(&Connect::v5("client"));
+    let tenant = Tenant::create();
+    let mut client = tenant.connect(&Connect::v5("client"));
     let publish = |topic: &str, seconds| {
         Publish::new(topic, "x")
             .qos(1)
@@ -304,8 +304,8 @@ fn retained_messages_outlive_restarts() {
 
 #[test]
 fn many_retained_messages_are_streamed() {
-    let broker = Broker::start();
-    let mut writer = broker.connect(&Connect::v5("writer"));
+    let tenant = Tenant::create();
+    let mut writer = tenant.connect(&Connect::v5("writer"));
     let payload = vec![b'x'; 2000];
     for index in 0..3000_u16 {
         writer.send_publish(
@@ -328,7 +328,7 @@ fn many_retained_messages_are_streamed() {
         Connect::persistent(Version::V5, "kept5").receive_maximum(10),
     ] {
         for qos in [0, 1] {
-            let mut reader = broker.connect(&connect);
+            let mut reader = tenant.connect(&connect);
             reader.subscribe("many/+", qos);
             let mut topics: Vec<String> = (0..3000).map(|_| reader.receive().topic).collect();
             topics.sort();
@@ -450,15 +450,15 @@ fn what_a_killed_broker_still_owed_comes_when_the_session_is_resumed() {
 
 #[test]
 fn a_small_queue_takes_many_retained_messages_bit_by_bit() {
-    let broker = Broker::builder().setting("SessionInboxSize", 10).start();
-    let mut writer = broker.connect(&Connect::v5("writer"));
+    let tenant = Tenant::with_settings(&["SessionInboxSize=10"]);
+    let mut writer = tenant.connect(&Connect::v5("writer"));
     let topics: BTreeSet<String> = (0..500).map(|number| format!("many/{number}")).collect();
     for topic in &topics {
         writer.publish(&Publish::new(topic, "x").qos(1).retain());
     }
     for version in VERSIONS {
         for qos in 0..=2 {
-            let mut reader = broker.connect(&Connect::new(version, "reader"));
+            let mut reader = tenant.connect(&Connect::new(version, "reader"));
             reader.subscribe("many/#", qos);
             let seen = topics.iter().map(|_| reader.receive().topic);
             assert_eq!(

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bifrust_e2e::client::PATIENCE;
 use bifrust_e2e::wire::{self, AckKind, Properties};
 use bifrust_e2e::{
-    Broker, Client, Connect, Packet, Property, Publish, Received, VERSIONS, Version,
+    Broker, Client, Connect, Packet, Property, Publish, Received, Tenant, VERSIONS, Version,
 };
 
 fn other(version: Version) -> Version {
@@ -19,22 +19,22 @@ fn other(version: Version) -> Version {
 
 #[test]
 fn persistent_session_keeps_subscriptions_and_messages() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         let connect = Connect::persistent(version, format!("{version:?}"));
-        let mut reader = broker.connect(&connect);
+        let mut reader = tenant.connect(&connect);
         assert!(!reader.is_present); // MQTT-3.2.2-3
         for qos in 0..=2 {
             reader.subscribe(&format!("kept/{qos}"), qos);
         }
         reader.disconnect();
-        let mut writer = broker.connect(&Connect::new(version, "writer"));
+        let mut writer = tenant.connect(&Connect::new(version, "writer"));
         for index in 0..20 {
             writer.publish(&Publish::new("kept/1", format!("1-{index}")).qos(1));
             writer.publish(&Publish::new("kept/2", format!("2-{index}")).qos(2));
             writer.publish(&Publish::new("kept/0", "not kept").qos(2));
         }
-        let mut reader = broker.connect(&connect);
+        let mut reader = tenant.connect(&connect);
         assert!(reader.is_present);
         for index in 0..20 {
             for qos in 1..=2 {
@@ -51,22 +51,22 @@ fn persistent_session_keeps_subscriptions_and_messages() {
 
 #[test]
 fn clean_start_discards_what_was_there() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         let id = format!("{version:?}");
-        let mut client = broker.connect(&Connect::persistent(version, &id));
+        let mut client = tenant.connect(&Connect::persistent(version, &id));
         client.subscribe("gone", 1);
         client.disconnect();
-        broker
+        tenant
             .connect(&Connect::v5("writer"))
             .publish(&Publish::new("gone", "x").qos(1));
         // MQTT-3.1.2-4 (3.1.1: -6).
-        let mut client = broker.connect(&Connect::new(version, &id));
+        let mut client = tenant.connect(&Connect::new(version, &id));
         assert!(!client.is_present);
         client.publish(&Publish::new("gone", "y").qos(1));
         client.expect_silence();
         client.disconnect();
-        let client = broker.connect(&Connect::persistent(version, &id));
+        let client = tenant.connect(&Connect::persistent(version, &id));
         assert!(!client.is_present, "MQTT-3.1.2-6: nothing was resumed");
     }
 }
@@ -89,19 +89,19 @@ fn messages_that_end_with_their_session_are_counted_as_dropped() {
 
 #[test]
 fn session_of_one_version_is_resumed_by_the_other() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         let id = format!("from {version:?}");
-        let mut client = broker.connect(&Connect::persistent(version, &id));
+        let mut client = tenant.connect(&Connect::persistent(version, &id));
         client.subscribe("crossing", 2);
         client.disconnect();
-        broker
+        tenant
             .connect(&Connect::v3("writer"))
             .publish(&Publish::new("crossing", "x").qos(2));
-        let mut client = broker.connect(&Connect::persistent(other(version), &id));
+        let mut client = tenant.connect(&Connect::persistent(other(version), &id));
         assert!(client.is_present);
         assert_eq!(client.receive().text(), "x");
-        broker
+        tenant
             .connect(&Connect::persistent(version, &id))
             .unsubscribe(&["crossing"]);
     }
@@ -109,41 +109,41 @@ fn session_of_one_version_is_resumed_by_the_other() {
 
 #[test]
 fn session_without_expiry_ends_with_its_connection() {
-    let broker = Broker::start();
-    let mut client = broker.connect(&Connect::v5("zero").resume());
+    let tenant = Tenant::create();
+    let mut client = tenant.connect(&Connect::v5("zero").resume());
     client.subscribe("x", 1);
     client.disconnect();
-    assert!(!broker.connect(&Connect::v5("zero").resume()).is_present); // MQTT 3.1.2.11.2
-    let mut client = broker.connect(&Connect::v3("clean"));
+    assert!(!tenant.connect(&Connect::v5("zero").resume()).is_present); // MQTT 3.1.2.11.2
+    let mut client = tenant.connect(&Connect::v3("clean"));
     client.subscribe("x", 1);
     client.disconnect();
-    assert!(!broker.connect(&Connect::v3("clean").resume()).is_present);
+    assert!(!tenant.connect(&Connect::v3("clean").resume()).is_present);
 }
 
 #[test]
 fn disconnect_changes_the_expiry() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     let with = |seconds| Properties(vec![Property::SessionExpiry(seconds)]);
     // MQTT 3.14.2.2.2: ended at once by 0.
-    let client = broker.connect(&Connect::v5("ended").expiry(100));
+    let client = tenant.connect(&Connect::v5("ended").expiry(100));
     client.disconnect_with(0, with(0));
-    assert!(!broker.connect(&Connect::v5("ended").resume()).is_present);
+    assert!(!tenant.connect(&Connect::v5("ended").resume()).is_present);
     // DISCONNECT extends the expiry.
-    let client = broker.connect(&Connect::v5("longer").expiry(1));
+    let client = tenant.connect(&Connect::v5("longer").expiry(1));
     client.disconnect_with(0, with(100));
     thread::sleep(Duration::from_millis(2200)); // the passing of time is what is tested
-    assert!(broker.connect(&Connect::v5("longer").resume()).is_present);
+    assert!(tenant.connect(&Connect::v5("longer").resume()).is_present);
 }
 
 #[test]
 fn newer_connection_takes_the_session_over() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         for newer_version in VERSIONS {
             let id = format!("{version:?} {newer_version:?}");
-            let mut older = broker.connect(&Connect::persistent(version, &id));
+            let mut older = tenant.connect(&Connect::persistent(version, &id));
             older.subscribe("take/over", 1);
-            let mut newer = broker.connect(&Connect::persistent(newer_version, &id));
+            let mut newer = tenant.connect(&Connect::persistent(newer_version, &id));
             assert!(newer.is_present);
             older.expect_disconnect(0x8E); // MQTT-3.1.4-3
             newer.publish(&Publish::new("take/over", "x").qos(1));
@@ -202,11 +202,11 @@ fn clients_that_fight_for_a_session_are_served_in_turns() {
 
 #[test]
 fn transient_session_is_taken_over_without_its_state() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut older = broker.connect(&Connect::new(version, "transient"));
+        let mut older = tenant.connect(&Connect::new(version, "transient"));
         older.subscribe("lost", 1);
-        let mut newer = broker.connect(&Connect::new(version, "transient"));
+        let mut newer = tenant.connect(&Connect::new(version, "transient"));
         assert!(!newer.is_present);
         older.expect_disconnect(0x8E);
         newer.publish(&Publish::new("lost", "x").qos(1));
@@ -245,14 +245,14 @@ fn one_of_many_contenders_keeps_the_session() {
 
 #[test]
 fn unacknowledged_messages_come_again_with_dup_and_their_identifiers() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         for qos in 1..=2 {
             let connect = Connect::persistent(version, format!("{version:?} {qos}"));
-            let mut reader = broker.connect(&connect);
+            let mut reader = tenant.connect(&connect);
             let topic = format!("again/{version:?}/{qos}");
             reader.subscribe(&topic, qos);
-            let mut writer = broker.connect(&Connect::v5("writer"));
+            let mut writer = tenant.connect(&Connect::v5("writer"));
             for index in 0..5 {
                 writer.publish(&Publish::new(&topic, index.to_string()).qos(qos));
             }
@@ -261,7 +261,7 @@ fn unacknowledged_messages_come_again_with_dup_and_their_identifiers() {
             reader.ping(); // the acknowledgement has been read
             // MQTT-4.4.0-1, -4.6.0-1: the others are sent again, in order, with the same
             // identifiers.
-            let mut reader = broker.connect(&connect);
+            let mut reader = tenant.connect(&connect);
             assert!(reader.is_present);
             for sent in &first[1..] {
                 let again = reader.receive();
@@ -275,12 +275,12 @@ fn unacknowledged_messages_come_again_with_dup_and_their_identifiers() {
 
 #[test]
 fn nothing_is_resent_on_a_standing_connection() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         let connect = Connect::persistent(version, format!("{version:?}"));
-        let mut reader = broker.connect(&connect);
+        let mut reader = tenant.connect(&connect);
         reader.subscribe("once", 1);
-        broker
+        tenant
             .connect(&Connect::v5("writer"))
             .publish(&Publish::new("once", "x").qos(1));
         let first = reader.next_publish();
@@ -293,19 +293,19 @@ fn nothing_is_resent_on_a_standing_connection() {
 
 #[test]
 fn pubrel_comes_again_where_pubrec_was_seen() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         let connect = Connect::persistent(version, format!("{version:?}"));
-        let mut reader = broker.connect(&connect);
+        let mut reader = tenant.connect(&connect);
         reader.subscribe("released", 2);
-        let mut writer = broker.connect(&Connect::v5("writer"));
+        let mut writer = tenant.connect(&Connect::v5("writer"));
         writer.publish(&Publish::new("released", "one").qos(2));
         writer.publish(&Publish::new("released", "two").qos(2));
         let (one, two) = (reader.next_publish(), reader.next_publish());
         reader.send(&wire::ack(AckKind::Pubrec, one.id));
         reader.expect_ack(AckKind::Pubrel, one.id);
         reader.cut();
-        let mut reader = broker.connect(&connect);
+        let mut reader = tenant.connect(&connect);
         // MQTT-4.4.0-1, MQTT-4.3.3-6: PUBREL for the first, PUBLISH only for the second.
         reader.expect_ack(AckKind::Pubrel, one.id);
         let again = reader.next_publish();
@@ -317,7 +317,7 @@ fn pubrel_comes_again_where_pubrec_was_seen() {
         reader.acknowledge(&again);
         reader.expect_silence();
         drop(reader);
-        let mut reader = broker.connect(&connect);
+        let mut reader = tenant.connect(&connect);
         reader.expect_silence();
         reader.unsubscribe(&["released"]);
     }
@@ -420,14 +420,14 @@ fn sessions_outlive_every_kind_of_restart() {
 
 #[test]
 fn acknowledgements_right_before_the_end_count() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         for qos in 1..=2 {
             let connect = Connect::persistent(version, format!("{version:?} {qos}"));
             let topic = format!("count/{version:?}/{qos}");
-            let mut reader = broker.connect(&connect);
+            let mut reader = tenant.connect(&connect);
             reader.subscribe(&topic, qos);
-            let mut writer = broker.connect(&Connect::v5("writer"));
+            let mut writer = tenant.connect(&Connect::v5("writer"));
             for index in 0..50 {
                 writer.publish(&Publish::new(&topic, index.to_string()).qos(qos));
             }
@@ -446,7 +446,7 @@ fn acknowledgements_right_before_the_end_count() {
             bytes.extend(wire::disconnect(version, 0, &Properties::default()));
             reader.send(&bytes);
             reader.expect_closed();
-            let mut reader = broker.connect(&connect);
+            let mut reader = tenant.connect(&connect);
             assert!(reader.is_present);
             reader.expect_silence();
         }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_e2e::wire::{self, AckKind, Properties};
 use bifrust_e2e::{
-    Broker, Client, Connect, Filter, Packet, Property, Publish, Received, VERSIONS, Version,
+    Broker, Client, Connect, Filter, Packet, Property, Publish, Received, Tenant, VERSIONS, Version,
 };
 
 /// How long the test waits for one of several clients.
@@ -41,21 +41,21 @@ fn texts(publishes: &[Publish]) -> Vec<String> {
 
 #[test]
 fn one_member_gets_each_message() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         for qos in 0..3 {
             let mut members: Vec<Client> = ["a", "b", "c", "d"]
                 .iter()
                 .enumerate()
                 .map(|(at, name)| match at % 2 {
-                    0 => broker.connect(&Connect::new(version, *name)),
-                    _ => broker.connect(&Connect::persistent(version, *name)),
+                    0 => tenant.connect(&Connect::new(version, *name)),
+                    _ => tenant.connect(&Connect::persistent(version, *name)),
                 })
                 .collect();
             for member in &mut members {
                 member.subscribe("$share/group/one/+", qos);
             }
-            let mut writer = broker.connect(&Connect::new(version, "writer"));
+            let mut writer = tenant.connect(&Connect::new(version, "writer"));
             for number in 0..80 {
                 writer.publish(&Publish::new("one/x", number.to_string()).qos(qos));
             }
@@ -78,9 +78,9 @@ fn one_member_gets_each_message() {
 
 #[test]
 fn groups_and_plain_subscriptions_are_apart() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for connect in [Connect::v5("m"), Connect::persistent(Version::V5, "m")] {
-        let mut member = broker.connect(&connect);
+        let mut member = tenant.connect(&connect);
         let subscribe = |client: &mut Client, filter, qos, id| {
             let properties = Properties(vec![Property::SubscriptionId(id)]);
             let codes = client.subscribe_with(&[Filter::new(filter, qos)], &properties);
@@ -92,7 +92,7 @@ fn groups_and_plain_subscriptions_are_apart() {
         subscribe(&mut member, "$oshare/g/apart/+", 1, 4);
         // Published at QoS 2 from a persistent session, where the copies for one session must not
         // count as duplicates.
-        let mut writer = broker.connect(&Connect::persistent(Version::V5, "w"));
+        let mut writer = tenant.connect(&Connect::persistent(Version::V5, "w"));
         writer.publish(&Publish::new("apart/x", "x").qos(2));
         let mut members = [member];
         let mut got: Vec<_> = drain(&mut members, 4)[0]
@@ -104,17 +104,17 @@ fn groups_and_plain_subscriptions_are_apart() {
         assert_eq!(got, expected);
         let [member] = members;
         member.disconnect();
-        broker.connect(&Connect::v5("m")).disconnect(); // ends the session
+        tenant.connect(&Connect::v5("m")).disconnect(); // ends the session
     }
 }
 
 #[test]
 fn options_of_shared_filters() {
-    let broker = Broker::start();
-    let mut writer = broker.connect(&Connect::v5("writer"));
+    let tenant = Tenant::create();
+    let mut writer = tenant.connect(&Connect::v5("writer"));
     writer.publish(&Publish::new("options/x", "kept").qos(1).retain());
     for connect in [Connect::v5("m"), Connect::persistent(Version::V5, "m")] {
-        let mut member = broker.connect(&connect);
+        let mut member = tenant.connect(&connect);
         let filter = Filter::new("$share/g/options/+", 1).retain_as_published();
         assert_eq!(member.subscribe_all(&[filter]), [1]);
         member.expect_silence(); // 3.8.4: no retained messages
@@ -129,10 +129,10 @@ fn options_of_shared_filters() {
         let got = member.receive();
         assert!(!got.retain && got.qos == 0, "{got:?}");
         member.disconnect();
-        broker.connect(&Connect::v5("m")).disconnect();
+        tenant.connect(&Connect::v5("m")).disconnect();
     }
     // MQTT-3.8.3-4
-    let mut member = broker.connect(&Connect::v5("m"));
+    let mut member = tenant.connect(&Connect::v5("m"));
     let filters = [Filter::new("$share/g/a", 1).no_local()];
     member.send(&wire::subscribe(
         Version::V5,
@@ -142,7 +142,7 @@ fn options_of_shared_filters() {
     ));
     member.expect_disconnect(0x82);
     for filter in ["$share/g+/a", "$share//a", "$share/g", "$oshare/g/"] {
-        let mut member = broker.connect(&Connect::v5("m"));
+        let mut member = tenant.connect(&Connect::v5("m"));
         let codes = member.subscribe_all(&[Filter::new(filter, 1)]);
         assert_eq!(codes, [0x8F], "MQTT-4.8.2-1, -2: {filter}");
     }
@@ -233,7 +233,7 @@ fn online_members_come_first_and_a_group_of_offline_ones_keeps_messages() {
 
 #[test]
 fn what_a_gone_member_did_not_acknowledge_moves() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for (version, to) in [
         (Version::V5, Connect::v5("other")),
         (Version::V5, Connect::persistent(Version::V5, "other")),
@@ -244,9 +244,9 @@ fn what_a_gone_member_did_not_acknowledge_moves() {
                 Version::V5 => Connect::v5("first").receive_maximum(2),
                 Version::V3 => Connect::v3("first"),
             };
-            let mut first = broker.connect(&connect);
+            let mut first = tenant.connect(&connect);
             first.subscribe("$share/g/moves", qos);
-            let mut writer = broker.connect(&Connect::v5("writer"));
+            let mut writer = tenant.connect(&Connect::v5("writer"));
             for number in 0..6 {
                 writer.publish(&Publish::new("moves", number.to_string()).qos(qos));
             }
@@ -257,7 +257,7 @@ fn what_a_gone_member_did_not_acknowledge_moves() {
             for number in 0..written {
                 assert_eq!(first.next_publish().text(), number.to_string());
             }
-            let mut other = broker.connect(&to);
+            let mut other = tenant.connect(&to);
             other.subscribe("$share/g/moves", qos);
             first.cut();
             let moved = match qos {
@@ -274,11 +274,11 @@ fn what_a_gone_member_did_not_acknowledge_moves() {
 
 #[test]
 fn what_an_ended_persistent_member_did_not_acknowledge_moves() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut first = broker.connect(&Connect::persistent(version, "first"));
+        let mut first = tenant.connect(&Connect::persistent(version, "first"));
         first.subscribe("$share/g/ends", 1);
-        let mut writer = broker.connect(&Connect::v5("writer"));
+        let mut writer = tenant.connect(&Connect::v5("writer"));
         for number in 0..3 {
             writer.publish(&Publish::new("ends", number.to_string()).qos(1));
             assert_eq!(first.next_publish().text(), number.to_string());
@@ -287,10 +287,10 @@ fn what_an_ended_persistent_member_did_not_acknowledge_moves() {
         for number in 3..6 {
             writer.publish(&Publish::new("ends", number.to_string()).qos(1));
         }
-        let mut other = broker.connect(&Connect::persistent(version, "other"));
+        let mut other = tenant.connect(&Connect::persistent(version, "other"));
         other.subscribe("$share/g/ends", 1);
         other.expect_silence(); // the first member's session still exists
-        broker.connect(&Connect::new(version, "first")).disconnect();
+        tenant.connect(&Connect::new(version, "first")).disconnect();
         let mut moved = other.receive_texts(6);
         moved.sort();
         assert_eq!(moved, ["0", "1", "2", "3", "4", "5"]);
@@ -355,19 +355,19 @@ fn a_full_member_is_passed_over() {
 
 #[test]
 fn an_ordered_group_keeps_publishers_together() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         let mut members: Vec<Client> = (0..4)
             .map(|n| match n % 2 {
-                0 => broker.connect(&Connect::new(version, format!("m{n}"))),
-                _ => broker.connect(&Connect::persistent(version, format!("m{n}"))),
+                0 => tenant.connect(&Connect::new(version, format!("m{n}"))),
+                _ => tenant.connect(&Connect::persistent(version, format!("m{n}"))),
             })
             .collect();
         for member in &mut members {
             member.subscribe("$oshare/g/ordered/#", 1);
         }
         let mut writers: Vec<Client> = (0..12)
-            .map(|n| broker.connect(&Connect::new(version, format!("w{n}"))))
+            .map(|n| tenant.connect(&Connect::new(version, format!("w{n}"))))
             .collect();
         for number in 0..20 {
             for (n, writer) in writers.iter_mut().enumerate() {
@@ -401,11 +401,11 @@ fn an_ordered_group_keeps_publishers_together() {
 
 #[test]
 fn a_client_that_left_a_group_gets_no_more_messages() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for connect in [Connect::v5("m"), Connect::persistent(Version::V3, "m")] {
-        let mut member = broker.connect(&connect);
+        let mut member = tenant.connect(&connect);
         member.subscribe("$share/g/left", 1);
-        let mut writer = broker.connect(&Connect::v5("writer"));
+        let mut writer = tenant.connect(&Connect::v5("writer"));
         writer.publish(&Publish::new("left", "1").qos(1));
         assert_eq!(member.receive().text(), "1");
         member.unsubscribe(&["$share/g/left"]);
@@ -419,15 +419,15 @@ fn a_client_that_left_a_group_gets_no_more_messages() {
 
 #[test]
 fn a_will_goes_to_one_member() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     let mut members = [Connect::v5("a"), Connect::persistent(Version::V5, "b")]
-        .map(|connect| broker.connect(&connect));
+        .map(|connect| tenant.connect(&connect));
     for member in &mut members {
         member.subscribe("$share/g/will", 1);
     }
     for number in 0..10 {
         let will = bifrust_e2e::Will::new("will", number.to_string()).qos(1);
-        broker
+        tenant
             .connect(&Connect::v5(format!("w{number}")).will(will))
             .cut();
     }

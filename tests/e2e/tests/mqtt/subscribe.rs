@@ -1,13 +1,13 @@
 //! SUBSCRIBE, UNSUBSCRIBE and which topics match which filters.
 
 use bifrust_e2e::wire::{self, Properties};
-use bifrust_e2e::{Broker, Client, Connect, Filter, Packet, Property, Publish, VERSIONS, Version};
+use bifrust_e2e::{Client, Connect, Filter, Packet, Property, Publish, Tenant, VERSIONS, Version};
 
 #[test]
 fn each_filter_gets_its_own_code_in_order() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut client = broker.connect(&Connect::new(version, "codes"));
+        let mut client = tenant.connect(&Connect::new(version, "codes"));
         let filters = [
             Filter::new("a", 2),
             Filter::new("b/#", 0),
@@ -19,7 +19,7 @@ fn each_filter_gets_its_own_code_in_order() {
 
 #[test]
 fn filters_match_as_the_standard_says() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     // MQTT 4.7.1.2 and .3, 4.7.3: levels may be empty; `#` matches the parent too.
     let cases: [(&str, &[&str], &[&str]); 10] = [
         (
@@ -62,9 +62,9 @@ fn filters_match_as_the_standard_says() {
         ),
     ];
     for version in VERSIONS {
-        let mut writer = broker.connect(&Connect::new(version, "writer"));
+        let mut writer = tenant.connect(&Connect::new(version, "writer"));
         for (index, (filter, matching, others)) in cases.iter().enumerate() {
-            let mut reader = broker.connect(&Connect::new(version, format!("reader{index}")));
+            let mut reader = tenant.connect(&Connect::new(version, format!("reader{index}")));
             reader.subscribe(filter, 1);
             for topic in others.iter().chain(*matching) {
                 writer.publish(&Publish::new(*topic, "x").qos(1));
@@ -80,10 +80,10 @@ fn filters_match_as_the_standard_says() {
 
 #[test]
 fn invalid_filters_are_refused_one_by_one_or_end_the_connection() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         for filter in ["a/#/b", "a#", "#a", "a+", "+a/b", "a/b+", "##", "++"] {
-            let mut client = broker.connect(&Connect::new(version, "invalid"));
+            let mut client = tenant.connect(&Connect::new(version, "invalid"));
             let filters = [Filter::new(filter, 0)];
             client.send(&wire::subscribe(
                 version,
@@ -93,7 +93,7 @@ fn invalid_filters_are_refused_one_by_one_or_end_the_connection() {
             ));
             refused(&mut client, filter); // MQTT-4.7.1-1, -2
         }
-        let mut client = broker.connect(&Connect::new(version, "invalid"));
+        let mut client = tenant.connect(&Connect::new(version, "invalid"));
         client.send(&wire::subscribe(
             version,
             1,
@@ -126,7 +126,7 @@ fn refused(client: &mut Client, what: &str) {
 
 #[test]
 fn empty_requests_and_wrong_flags_end_the_connection() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         let properties: &[u8] = if version == Version::V5 { &[0] } else { &[] };
         let body = |rest: &[u8]| [&[0, 1], properties, rest].concat();
@@ -152,7 +152,7 @@ fn empty_requests_and_wrong_flags_end_the_connection() {
             ("no options", wire::packet(0x82, &body(&[0, 1, b'a'])), 0x81),
         ];
         for (clause, bytes, reason) in cases {
-            let mut client = broker.connect(&Connect::new(version, "bad"));
+            let mut client = tenant.connect(&Connect::new(version, "bad"));
             client.send(&bytes);
             if version == Version::V3 {
                 client.expect_closed();
@@ -170,7 +170,7 @@ fn empty_requests_and_wrong_flags_end_the_connection() {
                 other => panic!("{clause}: {other:?}"),
             }
         }
-        let mut client = broker.connect(&Connect::new(version, "zero"));
+        let mut client = tenant.connect(&Connect::new(version, "zero"));
         let zero = wire::subscribe(version, 0, &[Filter::new("a", 0)], &Properties::default());
         client.send(&zero); // MQTT-2.2.1-3
         match (
@@ -191,8 +191,8 @@ fn empty_requests_and_wrong_flags_end_the_connection() {
 
 #[test]
 fn v3_has_no_subscription_options() {
-    let broker = Broker::start();
-    let mut client = broker.connect(&Connect::v3("options"));
+    let tenant = Tenant::create();
+    let mut client = tenant.connect(&Connect::v3("options"));
     let filter = [Filter {
         filter: "a".into(),
         options: 0x04,
@@ -208,8 +208,8 @@ fn v3_has_no_subscription_options() {
 
 #[test]
 fn retain_handling_3_is_a_protocol_error() {
-    let broker = Broker::start();
-    let mut client = broker.connect(&Connect::v5("handling"));
+    let tenant = Tenant::create();
+    let mut client = tenant.connect(&Connect::v5("handling"));
     let filter = [Filter::new("a", 0).retain_handling(3)];
     client.send(&wire::subscribe(
         Version::V5,
@@ -227,9 +227,9 @@ fn retain_handling_3_is_a_protocol_error() {
 
 #[test]
 fn unsubscribe_ends_deliveries_and_says_what_was_there() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut client = broker.connect(&Connect::new(version, "unsubscribe"));
+        let mut client = tenant.connect(&Connect::new(version, "unsubscribe"));
         client.subscribe("u/a", 1);
         client.subscribe("u/+", 1);
         let codes = client.unsubscribe(&["u/a", "never", "u/+"]);
@@ -248,9 +248,9 @@ fn unsubscribe_ends_deliveries_and_says_what_was_there() {
 
 #[test]
 fn a_repeated_subscribe_replaces_the_options() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     for version in VERSIONS {
-        let mut client = broker.connect(&Connect::new(version, "replace"));
+        let mut client = tenant.connect(&Connect::new(version, "replace"));
         for qos in [0, 2, 1] {
             client.subscribe("r", qos); // MQTT-3.8.4-3
             client.publish(&Publish::new("r", "x").qos(2));
@@ -262,10 +262,10 @@ fn a_repeated_subscribe_replaces_the_options() {
 
 #[test]
 fn a_repeated_subscribe_loses_nothing() {
-    let broker = Broker::start();
-    let mut reader = broker.connect(&Connect::v5("reader"));
+    let tenant = Tenant::create();
+    let mut reader = tenant.connect(&Connect::v5("reader"));
     reader.subscribe("steady", 1);
-    let mut writer = broker.connect(&Connect::v5("writer"));
+    let mut writer = tenant.connect(&Connect::v5("writer"));
     for index in 0..200 {
         writer.send_publish(&Publish::new("steady", index.to_string()).qos(1));
         if index % 10 == 0 {
@@ -279,9 +279,9 @@ fn a_repeated_subscribe_loses_nothing() {
 
 #[test]
 fn no_local_keeps_own_messages_away() {
-    let broker = Broker::start();
-    let mut client = broker.connect(&Connect::v5("own"));
-    let mut other = broker.connect(&Connect::v5("other"));
+    let tenant = Tenant::create();
+    let mut client = tenant.connect(&Connect::v5("own"));
+    let mut other = tenant.connect(&Connect::v5("other"));
     client.subscribe_all(&[Filter::new("n", 1).no_local()]);
     client.publish(&Publish::new("n", "mine").qos(1)); // MQTT-3.8.3-3
     other.publish(&Publish::new("n", "theirs").qos(1));
@@ -291,13 +291,13 @@ fn no_local_keeps_own_messages_away() {
 
 #[test]
 fn subscription_identifiers_come_with_the_messages() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     let id = |id| Properties(vec![Property::SubscriptionId(id)]);
     for (name, connect) in [
         ("transient", Connect::v5("ids")),
         ("persistent", Connect::persistent(Version::V5, "ids-kept")),
     ] {
-        let mut client = broker.connect(&connect);
+        let mut client = tenant.connect(&connect);
         client.subscribe_with(&[Filter::new("ids/one", 1)], &id(1));
         client.subscribe_with(&[Filter::new("ids/large", 1)], &id(268_435_455));
         client.publish(&Publish::new("ids/one", "x").qos(1));
@@ -327,7 +327,7 @@ fn subscription_identifiers_come_with_the_messages() {
             "{name}"
         );
     }
-    let mut client = broker.connect(&Connect::v5("zero"));
+    let mut client = tenant.connect(&Connect::v5("zero"));
     client.send(&wire::subscribe(
         Version::V5,
         1,
@@ -339,9 +339,9 @@ fn subscription_identifiers_come_with_the_messages() {
 
 #[test]
 fn many_filters_and_many_subscribers() {
-    let broker = Broker::start();
+    let tenant = Tenant::create();
     let mut readers: Vec<Client> = (0..50)
-        .map(|index| broker.connect(&Connect::v5(format!("reader{index}"))))
+        .map(|index| tenant.connect(&Connect::v5(format!("reader{index}"))))
         .collect();
     for (index, reader) in readers.iter_mut().enumerate() {
         let filters: Vec<Filter> = (0..100)
@@ -350,7 +350,7 @@ fn many_filters_and_many_subscribers() {
         assert!(reader.subscribe_all(&filters).iter().all(|code| *code == 1));
         reader.subscribe("many/all", 1);
     }
-    let mut writer = broker.connect(&Connect::v5("writer"));
+    let mut writer = tenant.connect(&Connect::v5("writer"));
     for index in 0..50 {
         writer.publish(&Publish::new(format!("many/{index}/{index}/x"), "one").qos(1));
     }

@@ -29,7 +29,6 @@ fn plan(loss: Loss) -> Plan {
         loss,
         in_doubt: InDoubt::AskedAgain,
         env: Vec::new(),
-        has_short_waits: false,
         network: None,
     }
 }

@@ -13,7 +13,6 @@ use bifrust_e2e::broker::{Builder, Output, bifrust, run_cli, wait};
 use bifrust_e2e::client::PATIENCE;
 use bifrust_e2e::{Broker, Carrier, Connect, Packet, Publish};
 use bifrust_fault::{Failure, LossyDisk};
-use bifrust_pauses::unless_paused;
 use tempfile::TempDir;
 
 /// A broker over TCP, whatever transport is under test: TLS and WebSocket need other options.
@@ -147,13 +146,11 @@ fn pub_sends_each_line_and_sub_prints_each() {
 #[test]
 fn sub_ends_with_its_time() {
     let broker = builder().start();
-    unless_paused(Duration::from_secs(1), || {
-        let start = Instant::now();
-        let got = cli(&broker, "sub", &["-t", "silent", "-W", "1"], "");
-        assert!(start.elapsed() < Duration::from_secs(5));
-        assert_ne!(got.code, 0, "like mosquitto_sub's 27: {got:?}");
-        assert!(got.stdout.is_empty());
-    });
+    let start = Instant::now();
+    let got = cli(&broker, "sub", &["-t", "silent", "-W", "1"], "");
+    assert!((Duration::from_secs(1)..PATIENCE).contains(&start.elapsed()));
+    assert_eq!(got.code, 27, "as with mosquitto_sub: {got:?}");
+    assert!(got.stdout.is_empty());
 }
 
 #[test]

@@ -15,6 +15,7 @@ mod doctor;
 mod fairness;
 mod first_steps;
 mod import;
+mod listeners;
 mod reference;
 mod service_manager;
 mod sinks;

@@ -14,7 +14,7 @@ use bifrust_registry::Quota;
 const CONFIG_HEAD: &str = "\
 # Config keys
 
-<!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test node reference:: -->
+<!-- generated: BIFRUST_BLESS=1 ./verify test reference:: -->
 
 A node reads `/etc/bifrust/bifrust.toml` if it is there, or the file that `--config` or `BIFRUST_CONFIG` names. A key `section.name` is `name` in the
 section `[section]`; `[[listeners]]` and `[[sinks]]` may stand several times. Relative paths start at the folder of the file.
@@ -37,7 +37,7 @@ BifroMQ's where BifroMQ has them.
 const METRICS_HEAD: &str = "\
 # Metrics
 
-<!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test node reference:: -->
+<!-- generated: BIFRUST_BLESS=1 ./verify test reference:: -->
 
 `/metrics` on the HTTP port has all metrics in Prometheus' text format. Those of links and of the cluster exist only with a
 `[cluster]` section, those of TLS only with a certificate, those with the label `method` only with [named authentication methods](../tenants-and-security/auth-chains.md), and those of sinks only with an
@@ -64,7 +64,7 @@ only for some of the messages.
 const OPERATIONS_HEAD: &str = "\
 # Operations of the API
 
-<!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test node reference:: -->
+<!-- generated: BIFRUST_BLESS=1 ./verify test reference:: -->
 
 Each operation with the lowest role that may call it, and whether a key of one tenant may call it for that tenant. `/docs` on a node's HTTP
 port has all parameters and types. [The API](../integrating/api.md) explains keys, errors and paging, and how the operations under `/bifromq` differ from BifroMQ's.
@@ -73,7 +73,7 @@ port has all parameters and types. [The API](../integrating/api.md) explains key
 const QUOTAS_HEAD: &str = "\
 # Quotas
 
-<!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test node reference:: -->
+<!-- generated: BIFRUST_BLESS=1 ./verify test reference:: -->
 
 A quota limits what one tenant may use. Tenants have no limits until an operator sets some, for one tenant or in a [plan](plans.md); changes reach connected clients within a second.
 
@@ -124,7 +124,7 @@ would pause or get 0x97, the API answers 429.
 const EVENTS_HEAD: &str = "\
 # Events
 
-<!-- generated: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test node reference:: -->
+<!-- generated: BIFRUST_BLESS=1 ./verify test reference:: -->
 
 A node reports what happens to its clients and their messages as events. They have BifroMQ's names where BifroMQ has them.
 
@@ -369,6 +369,6 @@ fn compare(name: &str, page: &str) {
     let found = fs::read_to_string(&path).unwrap_or_default();
     assert!(
         found == page,
-        "{name} is out of date: BIFRUST_BLESS=1 cargo test -p bifrust-e2e --test node reference::"
+        "{name} is out of date: BIFRUST_BLESS=1 ./verify test reference::"
     );
 }

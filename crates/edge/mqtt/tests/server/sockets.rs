@@ -3,11 +3,10 @@
 
 mod closing;
 mod fairness;
-mod listening;
 mod retained;
 mod websocket;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,7 +18,7 @@ use bifrust_mqtt::{
     Config, Diagnosis, Drain, Exports, Listener, ListenerKind, Mailboxes, Server, Services,
 };
 use bifrust_mqtt_codec::{Connect, Packet, Version};
-use bifrust_plugin_api::{DefaultSettings, EventSink, Events, NoMeters, NoRedirect, Unlimited};
+use bifrust_plugin_api::{DefaultSettings, Events, NoMeters, NoRedirect, Unlimited};
 use bifrust_registry::{AlwaysHeld, Registry};
 use bifrust_retain::Retain;
 use bifrust_session_dict::Dict;
@@ -58,18 +57,9 @@ impl Broker {
     }
 
     fn with(config: Config, shards: usize) -> Self {
-        Self::listening_at(Ipv4Addr::LOCALHOST.into(), config, shards, Vec::new())
-    }
-
-    fn listening_at(
-        address: IpAddr,
-        config: Config,
-        shards: usize,
-        sinks: Vec<Box<dyn EventSink>>,
-    ) -> Self {
         let store = Store::memory(&ranges::keyspaces());
         let node = Node::open(store, bifrust_kv::Config::default(), Clock::new()).unwrap();
-        let events = Events::new(sinks);
+        let events = Events::new(Vec::new());
         let services = open_services(&node, &events);
         let (inbox, mailboxes) = (services.inbox.clone(), Mailboxes::new(shards));
         services.dict.bind(mailboxes.clone());
@@ -77,7 +67,7 @@ impl Broker {
         let wills = bifrust_mqtt::will_sender(services.clone(), 2 * PATIENCE);
         inbox.bind(mailboxes.clone(), wills);
         inbox.start();
-        let listener = |kind| Listener::new(kind, (address, 0).into());
+        let listener = |kind| Listener::new(kind, (Ipv4Addr::LOCALHOST, 0).into());
         let config = Config {
             listeners: vec![listener(ListenerKind::Tcp), listener(ListenerKind::Ws)],
             connect_timeout: 2 * PATIENCE,

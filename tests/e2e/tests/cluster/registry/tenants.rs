@@ -117,7 +117,7 @@ fn with_must_exist_only_operators_create_tenants() {
 
 #[test]
 fn a_deletion_is_finished_after_a_crash_and_a_later_tenant_sees_nothing() {
-    let mut broker = Broker::builder().nodes(1).short_waits().start();
+    let mut broker = Broker::builder().nodes(1).start();
     let api = Api::of(&broker);
     let connect = |tenant| Connect::persistent(Version::V5, "c").user(format!("{tenant}/u"));
     let [mut deleted, _kept] = ["acme", "other"].map(|tenant| {
@@ -177,11 +177,7 @@ fn a_later_tenant_cannot_read_the_traces_of_a_deleted_one() {
 #[test]
 fn a_later_tenant_gets_no_event_and_no_explanation_of_a_deleted_one() {
     let config = "[[sinks]]\nkind = 'topic'\n";
-    let broker = Broker::builder()
-        .nodes(1)
-        .short_waits()
-        .config(config)
-        .start();
+    let broker = Broker::builder().nodes(1).config(config).start();
     let api = Api::of(&broker);
     let connect = |id: &str| Connect::persistent(Version::V5, id).user("acme/u");
     for round in 0..4 {
