@@ -11,7 +11,7 @@ and limits of speed and memory do not change the exit code"""
 def program(text: str) -> pathlib.Path:
     path = pathlib.Path(text).absolute()
     if not path.is_file():
-        raise argparse.ArgumentTypeError(f"{text} is not a file; build a program with `cargo build --profile measure`")
+        raise argparse.ArgumentTypeError(f"{text} is not a file; run `cargo build --profile measure -p bifrust`")
     return path
 
 

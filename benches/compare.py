@@ -88,19 +88,6 @@ SHARED_RUNS = {
     "retain-store": ["retain", "--messages", "100000", "--qos", "1"],
 }
 SECOND_PHASES = {"offline-drain": "offline-store", "retain-deliver": "retain-store"}
-# The ratios that the project aims for, by peer. Missing one does not fail the run.
-GOALS: dict[str, dict[str, float]] = {
-    **{f"{load}-qos{qos}": {"best": 2.5} for load in ("p2p", "fan-in", "shared") for qos in range(3)},
-    "fan-out-qos0": {"rumqttd": 2},
-    "fan-out-qos1": {"rumqttd": 2},
-    "unbatched": {"mosquitto": 1.35},
-    "persistent-online": {"mosquitto": 3, "rumqttd": 0.7},
-    "offline-store": {"mosquitto": 2.2},
-    "offline-drain": {"mosquitto": 4},
-    "retain-store": {"mosquitto": 2.2},
-    "subscribe": {"mosquitto": 0.7},
-    "churn": {"mosquitto": 1.2},
-}
 UNBATCHED_P99_RATIO = 3.0
 # The largest values of a load with --short.
 SHORT = {"--clients": 20, "--seconds": 1, "--warm-up": 0, "--messages": 20_000, "--filters": 500}
@@ -294,15 +281,9 @@ def median(figures: list[Phase], key: str) -> float:
     return statistics.median(float(figure.get(key) or 0) for figure in figures)
 
 
-def goals(scenario: str, rates: dict[str, float]) -> Iterator[str]:
-    """The ratios that have a goal, in bold where they miss it."""
+def ratio_to_best(rates: dict[str, float]) -> str:
     best = max((name for name in rates if name in peers.PEERS), key=lambda name: rates[name], default="")
-    for peer, goal in GOALS.get(scenario, {}).items():
-        peer = best if peer == "best" else peer
-        if rates.get(peer):
-            ratio = rates["bifrust"] / rates[peer]
-            mark = "**" if ratio < goal else ""
-            yield f"{mark}{ratio:.2f}x{mark} {peer} ({goal}x)"
+    return f"{rates['bifrust'] / rates[best]:.2f}x {best}" if rates.get(best) else ""
 
 
 def table(
@@ -310,7 +291,8 @@ def table(
 ) -> tuple[str, list[str]]:
     cores = "a core each" if options.separate_cores else "shared cores"
     cores = "both on one core" if options.together else cores
-    head = [f"Per CPU-second, {cores}", "BifRust", *names[1:], "Ratio (goal)"]
+    last = "Ratio" if options.against else "Ratio to the best peer"
+    head = [f"Per CPU-second, {cores}", "BifRust", *names[1:], last]
     rows, failures = [head, ["---"] * len(head)], []
     base = "before" if options.against else "mosquitto"
     for scenario, _, _, least in chosen:
@@ -322,7 +304,7 @@ def table(
         if options.together:
             pairs = zip(runs["bifrust"], runs[base], strict=True)
             ratio = statistics.median(new["per_cpu_second"] / old["per_cpu_second"] for new, old in pairs)
-        ratios = f"{ratio:.2f}x" if options.against else ", ".join(goals(scenario, rates))
+        ratios = f"{ratio:.2f}x" if options.against else ratio_to_best(rates)
         rows.append([scenario, *(f"{rates[name]:,.0f}" if name in rates else missing[name] for name in names), ratios])
         if ratio < least and not options.short:
             failures.append(f"{scenario}: {ratio:.2f}x {base}, at least {least}x is required")
@@ -331,11 +313,8 @@ def table(
         if scenario == "unbatched":
             p99 = {name: median([run["latency"] for run in figures], "p99_ms") for name, figures in runs.items()}
             times = p99["bifrust"] / p99[base] if p99.get(base) else 0
-            mark = "**" if times > 1 else ""
             cells = (f"{p99[name]:.2f} ms" if name in p99 else missing[name] for name in names)
-            rows.append(
-                ["unbatched, 99th percentile", *cells, f"{mark}{times:.2f}x{mark} {base} (at most 1x)" if times else ""]
-            )
+            rows.append(["unbatched, 99th percentile", *cells, f"{times:.2f}x {base}" if times else ""])
             if times > UNBATCHED_P99_RATIO and not options.short:
                 failures.append(f"unbatched: 99th percentile {times:.2f}x {base}")
     return "\n".join(f"| {' | '.join(row)} |" for row in rows), failures

@@ -41,26 +41,24 @@ class Load:
     phase: str
     # The service whose leader gets no clients.
     service: str
-    # The goal, as a factor over three nodes of release a8edb4e.
-    goal: float | None = None
     # Whether subscribers use another node than publishers.
     is_apart: bool = False
 
 
 TIMED = "--seconds 3 --warm-up 0.5"
 LOADS = {
-    "persistent": Load(f"persist --clients 100 --size 256 --qos 1 {TIMED}", "deliver", "inbox", 2, True),
-    "persistent-light": Load(f"persist --clients 100 --rate 200 --qos 1 {TIMED}", "deliver", "inbox", 2, True),
-    "transient-light": Load(f"p2p --clients 1000 --rate 3000 --qos 1 {TIMED}", "deliver", "dist", 1.5, True),
-    "qos0": Load(f"p2p --clients 100 --qos 0 {TIMED}", "deliver", "dist", 1.4, True),
-    "qos1": Load(f"p2p --clients 100 --qos 1 {TIMED}", "deliver", "dist", None, True),
-    "shared": Load(f"shared --clients 200 --members 5 --qos 1 {TIMED}", "deliver", "dist", 1.8, True),
-    "connect": Load("churn --clients 50 --seconds 3", "churn", "inbox", 2),
-    "connect-persistent": Load("churn --clients 50 --persistent --qos 1 --seconds 3", "churn", "inbox", 2),
+    "persistent": Load(f"persist --clients 100 --size 256 --qos 1 {TIMED}", "deliver", "inbox", True),
+    "persistent-light": Load(f"persist --clients 100 --rate 200 --qos 1 {TIMED}", "deliver", "inbox", True),
+    "transient-light": Load(f"p2p --clients 1000 --rate 3000 --qos 1 {TIMED}", "deliver", "dist", True),
+    "qos0": Load(f"p2p --clients 100 --qos 0 {TIMED}", "deliver", "dist", True),
+    "qos1": Load(f"p2p --clients 100 --qos 1 {TIMED}", "deliver", "dist", True),
+    "shared": Load(f"shared --clients 200 --members 5 --qos 1 {TIMED}", "deliver", "dist", True),
+    "connect": Load("churn --clients 50 --seconds 3", "churn", "inbox"),
+    "connect-persistent": Load("churn --clients 50 --persistent --qos 1 --seconds 3", "churn", "inbox"),
     # These leave work behind, such as compactions, so they come last, and on nodes of their own.
-    "offline": Load("offline --clients 400 --messages 150 --qos 1", "store", "inbox", 2),
-    "retained": Load("retain --messages 60000 --qos 1", "store", "retain", 1.7),
-    "subscribe": Load("subscribe --clients 20 --filters 2000 --messages 1 --hold 0", "subscribe", "dist", 3),
+    "offline": Load("offline --clients 400 --messages 150 --qos 1", "store", "inbox"),
+    "retained": Load("retain --messages 60000 --qos 1", "store", "retain"),
+    "subscribe": Load("subscribe --clients 20 --filters 2000 --messages 1 --hold 0", "subscribe", "dist"),
 }
 STORING = ("offline", "retained", "subscribe")
 # The most CPU time of a message for a persistent session, in us.
@@ -209,7 +207,7 @@ def median(figures: list[float | None]) -> float | None:
 
 
 def print_table(names: list[str], columns: list[str], figures: dict[compare.Cell, list[float | None]]) -> None:
-    head = ["Per CPU-second", *columns, "cluster, worst run", *(["factor (goal)"] if BEFORE in columns else [])]
+    head = ["Per CPU-second", *columns, "cluster, worst run", *(["factor"] if BEFORE in columns else [])]
     rows = [head, ["---"] * len(head)]
     for name in names:
         medians = {column: median(figures[name, column]) for column in columns if (name, column) in figures}
@@ -217,15 +215,13 @@ def print_table(names: list[str], columns: list[str], figures: dict[compare.Cell
         worst = min(figure or 0 for figure in figures[name, CLUSTER_COLUMN])
         rows.append([name, *(texts.get(column, "") for column in columns), f"{worst:,.0f}"])
         if before := medians.get(BEFORE):
-            factor, goal = (medians[CLUSTER_COLUMN] or 0) / before, LOADS[name].goal
-            mark = "**" if goal and factor < goal else ""
-            rows[-1].append(f"{mark}{factor:.2f}x{mark}" + (f" ({goal}x)" if goal else ""))
+            rows[-1].append(f"{(medians[CLUSTER_COLUMN] or 0) / before:.2f}x")
     print("\n".join(f"| {' | '.join(row)} |" for row in rows))
 
 
 def main() -> None:
     parser = command_line.parser(__doc__)
-    parser.add_argument("--against", type=command_line.program, help="a program of release a8edb4e, for the goals")
+    parser.add_argument("--against", type=command_line.program, help="another build of bifrust to compare with")
     parser.add_argument("--beside", default=f"{ONE},{NATS}", help="comma-separated; default: %(default)s")
     parser.add_argument("--only", default=",".join(LOADS), help="comma-separated names of loads")
     parser.add_argument("--folder", type=pathlib.Path, help="a folder on a real disk for the nodes' data")

@@ -1,7 +1,7 @@
 //! Bytes from outside into every parser: for each a function that must hold for any input.
 //!
 //! ```text
-//! corpus/NAME/* -> cargo test                 what was found once stays mended
+//! corpus/NAME/* -> ./verify                   what was found once stays mended
 //!               -> cargo xtask fuzz           libFuzzer goes on from there, guided by coverage
 //! a finding     -> cargo run -p bifrust-fuzz -- NAME FILE
 //! ```

@@ -110,6 +110,8 @@ nav:
           - docs/internals/design/dependencies.md
       - CONTRIBUTING.md
       - docs/internals/testing.md
+      - docs/internals/long-runs.md
+      - docs/internals/code-structure.md
       - docs/internals/replication.md
       - docs/internals/protocol-cluster.md
       - docs/internals/protocol-rpc.md

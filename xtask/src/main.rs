@@ -2,8 +2,6 @@
 //! `fuzz` for its parsers; `release` for the files that users install.
 
 mod architecture;
-mod cargo;
-mod changed;
 mod files;
 mod fuzz;
 mod guarantees;
@@ -15,7 +13,7 @@ mod site;
 mod structure;
 
 use std::path::Path;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 use cargo_metadata::MetadataCommand;
 
@@ -30,10 +28,7 @@ Checks of the workspace itself:
   cargo xtask docs     files and tests that ARCHITECTURE.md, the design pages and the guarantees
                        name exist, and so do the pages that messages, comments and alerts name
   cargo xtask house    all of these
-  cargo xtask faults   ./verify planted_faults: a test or a simulation must find each planted fault
   cargo xtask site     builds the docs into target/site; fails on a broken link
-  cargo xtask changed [REVISION]
-                       prints the packages that differ from the upstream branch or REVISION
 ";
 
 fn main() -> ExitCode {
@@ -43,8 +38,6 @@ fn main() -> ExitCode {
         None => ("", &[][..]),
     };
     match run(asked, arguments) {
-        // The output of `changed` is read by scripts.
-        Ok(_) if asked == "changed" => ExitCode::SUCCESS,
         Ok(problems) if problems.is_empty() => {
             println!("{asked}: ok");
             ExitCode::SUCCESS
@@ -88,19 +81,7 @@ fn run(asked: &str, arguments: &[String]) -> anyhow::Result<Vec<String>> {
             check_docs(root)?,
         ]
         .concat(),
-        "changed" => {
-            let base = arguments.first().map(String::as_str);
-            changed::print(root, &metadata()?, base)?;
-            Vec::new()
-        }
         "site" => site::build(root, arguments)?,
-        "faults" => {
-            let status = cargo::without_own_package(Command::new(root.join("verify")))
-                .arg("planted_faults")
-                .status()?;
-            anyhow::ensure!(status.success(), "a fault is missed; see above");
-            Vec::new()
-        }
         "fuzz" => fuzz::run(root, arguments)?,
         "release" => {
             release::run(root, &metadata()?, arguments)?;

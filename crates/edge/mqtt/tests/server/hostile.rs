@@ -1,10 +1,14 @@
 //! A generated hostile tenant (guarantee C11). A search tries random plans, and then changes the most costly one step by
 //! step. Each plan runs on a new node, beside a quiet tenant that must still be served at the end.
 //!
-//! `BIFRUST_HOSTILE_SEED` and `BIFRUST_HOSTILE_PLANS` give another or a longer search.
+//! An unoptimised build needs seconds for a plan, so the search is short unless `BIFRUST_HOSTILE_PLANS` is set, as in
+//! `./verify hostile_tenant`. `BIFRUST_HOSTILE_SEED` gives another search.
 
 mod attack;
 mod plan;
+
+use std::iter;
+use std::ops::Range;
 
 use allocation_counter::measure;
 use bifrust_model::Settings;
@@ -30,7 +34,7 @@ const QUANTUM_STEPS: f64 = 2_048.0;
 const QUANTA_MAX: f64 = 64.0;
 
 /// Plans per search. Half of them are random.
-const PLANS: u64 = 80;
+const PLANS: u64 = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Resource {
@@ -57,7 +61,7 @@ impl Cost {
 }
 
 /// The highest part of the limit that the search finds, and how. It ends as soon as that is above 1.
-pub(crate) fn worst(resource: Resource) -> (f64, String) {
+fn worst(resource: Resource) -> (f64, String) {
     let number = |name| Some(std::env::var(name).ok()?.parse::<u64>().unwrap());
     let mut rng = Rng::with_seed(number("BIFRUST_HOSTILE_SEED").unwrap_or(0));
     let plans = number("BIFRUST_HOSTILE_PLANS").unwrap_or(PLANS);
@@ -78,6 +82,18 @@ pub(crate) fn worst(resource: Resource) -> (f64, String) {
         }
     }
     (part, text)
+}
+
+/// Whether one of these random plans exceeds the limit. They are numbered as in the search with the seed 0.
+pub(crate) fn exceeds(resource: Resource, numbers: Range<usize>) -> bool {
+    let mut rng = Rng::with_seed(0);
+    let plans = iter::repeat_with(|| Plan::random(&mut rng)).skip(1);
+    let mut plans = plans.enumerate().take(numbers.end).skip(numbers.start);
+    plans.any(|(number, plan)| {
+        let part = cost_of(&plan).part(resource);
+        println!("plan {number}: {part:.2} of the limit of {resource:?}");
+        part > 1.0
+    })
 }
 
 /// The node holds all that the run has allocated, without the sockets, which stand for the kernel, and without its disk.

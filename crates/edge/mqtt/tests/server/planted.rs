@@ -2,26 +2,34 @@
 
 use bifrust_planted::charges::Fault;
 
-use crate::hostile::{Resource, worst};
+use crate::hostile::{Resource, exceeds};
 
-fn is_found(fault: Fault, resource: Resource) -> bool {
+/// Random plans in the search of `./verify`, which has to find each fault.
+const PLANS: usize = 40;
+
+/// The search begins at a plan that is known to find the fault. If that plan no longer does, the others follow.
+fn is_found(fault: Fault, resource: Resource, known: usize) -> bool {
     bifrust_planted::plant(fault);
-    let (part, _) = worst(resource);
+    let is_found = exceeds(resource, known..PLANS) || exceeds(resource, 0..known);
     bifrust_planted::remove();
-    part > 1.0
+    is_found
 }
 
 #[test]
 fn incomplete_packets_without_a_charge_are_found() {
-    assert!(is_found(Fault::IncompletePacketsFree, Resource::Memory));
+    assert!(is_found(Fault::IncompletePacketsFree, Resource::Memory, 0));
 }
 
 #[test]
 fn unacknowledged_messages_of_a_group_without_a_charge_are_found() {
-    assert!(is_found(Fault::UnacknowledgedSharesFree, Resource::Memory));
+    assert!(is_found(
+        Fault::UnacknowledgedSharesFree,
+        Resource::Memory,
+        0
+    ));
 }
 
 #[test]
 fn searches_without_a_charge_are_found() {
-    assert!(is_found(Fault::SearchesFree, Resource::Time));
+    assert!(is_found(Fault::SearchesFree, Resource::Time, 0));
 }
