@@ -122,7 +122,7 @@ def check_in_namespaces(work: pathlib.Path) -> None:
             step(f"{name}: publish and receive under qemu", archive.check_emulated, folder, name)
     run("cp", "-a", work / "debian", work / "debian-for-archive")
     debian = service.Debian(work / "debian-for-archive")
-    step("archive: first page of the README", archive.check_first_page, debian, work / NATIVE)
+    step("archive: first commands of the install page", archive.check_first_page, debian, work / NATIVE)
     step("archive: as a service", archive.check_service, debian)
     packages = (work / "previous.deb", files.native_package(out))
     step("package: install, upgrade, remove, purge", service.check_package, service.Debian(work / "debian"), *packages)

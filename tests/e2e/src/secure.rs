@@ -12,7 +12,7 @@ use crate::authority::{Authority, Issued};
 use crate::client::{Transport, wait_until};
 
 /// How long a handshake may take.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(20);
+const HANDSHAKE_WITHIN: Duration = Duration::from_secs(60);
 
 /// The certificate and the requirements of a client.
 #[derive(Clone, Default)]

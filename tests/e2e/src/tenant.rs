@@ -14,7 +14,8 @@ pub const SHARED: &str = "BIFRUST_E2E_SHARED";
 /// Where the nodes of a broker serve.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Addresses {
-    api: SocketAddr,
+    /// Another broker than BifRust has no API, and no tenants.
+    api: Option<SocketAddr>,
     mqtt: Vec<SocketAddr>,
 }
 
@@ -22,7 +23,7 @@ impl Addresses {
     /// The addresses of a broker that runs.
     pub fn of(broker: &Broker) -> Self {
         Self {
-            api: broker.api(),
+            api: broker.addresses().api,
             // Each call names the next node that serves clients.
             mqtt: (0..=broker.others().len()).map(|_| broker.tcp()).collect(),
         }
@@ -56,8 +57,10 @@ impl Tenant {
         let name = format!("t{:x}", fastrand::u64(..));
         let mut command = vec!["tenant", "create", &name];
         command.extend(settings.iter().flat_map(|setting| ["--setting", setting]));
-        let created = Api::at(addresses.api).cli(&command, "");
-        assert_eq!(created.code, 0, "{created:?}");
+        if let Some(api) = addresses.api {
+            let created = Api::at(api).cli(&command, "");
+            assert_eq!(created.code, 0, "{created:?}");
+        }
         Self {
             name,
             addresses,

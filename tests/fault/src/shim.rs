@@ -54,12 +54,14 @@ impl Shim {
         let mut hasher = DefaultHasher::new();
         self.hash(&mut hasher);
         let (name, hash) = (self.name, hasher.finish());
-        let built = env::temp_dir().join(format!("bifrust-{name}-{hash:016x}.so"));
+        // Beside the program that asks: other users can write to the temporary folder, and it may forbid execution.
+        let beside = env::current_exe()?;
+        let built = beside.with_file_name(format!("bifrust-{name}-{hash:016x}.so"));
         if built.exists() {
             return Ok(built);
         }
         let build = BUILDS.fetch_add(1, Ordering::Relaxed);
-        let folder = env::temp_dir().join(format!("bifrust-{name}-{}-{build}", process::id()));
+        let folder = beside.with_file_name(format!("bifrust-{name}-{}-{build}", process::id()));
         fs::create_dir_all(&folder)?;
         fs::write(folder.join("source.c"), self.source)?;
         for (name, header) in self.headers {

@@ -3,5 +3,6 @@
 
 mod faults;
 mod nodes;
+#[cfg(debug_assertions)]
 mod planted;
 mod table;

@@ -126,7 +126,7 @@ mod timed {
     #[test]
     fn each_will_of_a_killed_node_is_sent_once() {
         const CLIENTS: usize = 1_000;
-        let mut broker = Broker::builder().nodes(NODES).start();
+        let mut broker = Broker::builder().nodes(NODES).real_waits().start();
         wait_for_voters(&broker);
         let watcher = Connect::persistent(Version::V5, "watcher");
         let mut watcher = Client::connect(broker.tcp_of(0), &watcher);

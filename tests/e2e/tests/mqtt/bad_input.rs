@@ -259,8 +259,9 @@ fn text_that_is_no_utf8_is_malformed_everywhere() {
 
 #[test]
 fn slow_and_silent_connects_are_closed_after_the_connect_timeout() {
+    // Longer than the default, so that a lower bound on the time shows that the key has an effect.
     let broker = Broker::builder()
-        .config("[limits]\nconnect_timeout_seconds = 2\n")
+        .config("[limits]\nconnect_timeout_seconds = 12\n")
         .start();
     let start = Instant::now();
     let connect = Connect::v5("slow").encode();
@@ -281,7 +282,7 @@ fn slow_and_silent_connects_are_closed_after_the_connect_timeout() {
     });
     assert!(is_closed, "a byte now and then must not extend the timeout");
     let waited = start.elapsed();
-    assert!(waited > Duration::from_millis(1800), "{waited:?}");
+    assert!(waited > Duration::from_millis(11_800), "{waited:?}");
     silent.expect_refusal();
     half.expect_refusal();
     Client::over(Box::new(stream), Version::V3).expect_closed();

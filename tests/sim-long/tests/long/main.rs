@@ -1,6 +1,7 @@
 //! The runs of the three simulators that need an optimised build. Each simulator's own tests run a few of its seeds.
 
 mod membership;
+#[cfg(debug_assertions)]
 mod planted;
 mod ranges;
 mod services;

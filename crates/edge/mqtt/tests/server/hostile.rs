@@ -7,9 +7,6 @@
 mod attack;
 mod plan;
 
-use std::iter;
-use std::ops::Range;
-
 use allocation_counter::measure;
 use bifrust_model::Settings;
 use bifrust_mqtt::Config;
@@ -85,9 +82,10 @@ fn worst(resource: Resource) -> (f64, String) {
 }
 
 /// Whether one of these random plans exceeds the limit. They are numbered as in the search with the seed 0.
-pub(crate) fn exceeds(resource: Resource, numbers: Range<usize>) -> bool {
+#[cfg(debug_assertions)]
+pub(crate) fn exceeds(resource: Resource, numbers: std::ops::Range<usize>) -> bool {
     let mut rng = Rng::with_seed(0);
-    let plans = iter::repeat_with(|| Plan::random(&mut rng)).skip(1);
+    let plans = std::iter::repeat_with(|| Plan::random(&mut rng)).skip(1);
     let mut plans = plans.enumerate().take(numbers.end).skip(numbers.start);
     plans.any(|(number, plan)| {
         let part = cost_of(&plan).part(resource);

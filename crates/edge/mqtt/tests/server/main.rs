@@ -16,6 +16,7 @@ mod neighbours;
 mod node;
 mod permission;
 mod persistent;
+#[cfg(debug_assertions)]
 mod planted;
 mod protocol;
 mod providers;

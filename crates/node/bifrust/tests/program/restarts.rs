@@ -67,6 +67,9 @@ fn sessions_and_retained_messages_survive_the_loss_of_unsynced_writes() {
     let disk = Arc::new(disk.expect("a C compiler"));
     let mut broker = Broker::builder().disk(Arc::clone(&disk)).start();
     store(&broker);
+    let libraries = std::fs::read_to_string(format!("/proc/{}/maps", broker.pid()));
+    let has_disk = libraries.expect("our child").contains("bifrust-lossy");
+    assert!(has_disk, "the library of the disk was not loaded");
     broker.kill();
     disk.discard(0, Mode::All).expect("a readable journal");
     broker.restart();
