@@ -3,9 +3,12 @@
 use std::env;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::client::PATIENCE;
 use crate::{Api, Broker, Client, Connect};
 
 /// The variable in which the program `shared-cluster` passes its [`Addresses`] to the tests, as JSON.
@@ -14,18 +17,38 @@ pub const SHARED: &str = "BIFRUST_E2E_SHARED";
 /// Where the nodes of a broker serve.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Addresses {
-    /// Another broker than BifRust has no API, and no tenants.
-    api: Option<SocketAddr>,
+    /// Empty for a broker other than BifRust, which has no tenants.
+    apis: Vec<SocketAddr>,
     mqtt: Vec<SocketAddr>,
 }
 
 impl Addresses {
     /// The addresses of a broker that runs.
     pub fn of(broker: &Broker) -> Self {
+        let nodes = 0..=broker.others().len();
+        let api = |node| broker.node(node).addresses().api;
         Self {
-            api: broker.addresses().api,
+            apis: nodes.clone().filter_map(api).collect(),
             // Each call names the next node that serves clients.
-            mqtt: (0..=broker.others().len()).map(|_| broker.tcp()).collect(),
+            mqtt: nodes.map(|_| broker.tcp()).collect(),
+        }
+    }
+
+    /// Creates a tenant, and waits until all nodes have its settings. That may take a second.
+    fn create_tenant(&self, name: &str, settings: &[&str]) {
+        let Some((first, others)) = self.apis.split_first() else {
+            return;
+        };
+        let mut command = vec!["tenant", "create", name];
+        command.extend(settings.iter().flat_map(|setting| ["--setting", setting]));
+        let created = Api::at(*first).cli(&command, "");
+        assert_eq!(created.code, 0, "{created:?}");
+        let path = format!("/v1/tenants/{name}");
+        let shown_by = |node: &SocketAddr| Api::at(*node).get(&path).text();
+        let (expected, deadline) = (shown_by(first), Instant::now() + PATIENCE);
+        while let Some(other) = others.iter().map(shown_by).find(|it| *it != expected) {
+            assert!(Instant::now() < deadline, "{other} is not {expected}");
+            thread::sleep(Duration::from_millis(50));
         }
     }
 }
@@ -55,12 +78,7 @@ impl Tenant {
             }
         };
         let name = format!("t{:x}", fastrand::u64(..));
-        let mut command = vec!["tenant", "create", &name];
-        command.extend(settings.iter().flat_map(|setting| ["--setting", setting]));
-        if let Some(api) = addresses.api {
-            let created = Api::at(api).cli(&command, "");
-            assert_eq!(created.code, 0, "{created:?}");
-        }
+        addresses.create_tenant(&name, settings);
         Self {
             name,
             addresses,

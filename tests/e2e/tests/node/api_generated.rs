@@ -1,6 +1,7 @@
 //! Requests that schemathesis generates from the OpenAPI document.
 //!
-//! `BIFRUST_API_EXAMPLES=N` sends N random requests per operation, with a new seed in each run.
+//! These are the examples and the boundary values of each operation. `BIFRUST_API_EXAMPLES=N`, as in `./verify fuzz`,
+//! adds N random requests per operation, with a new seed in each run.
 
 use std::process::Command;
 
@@ -41,14 +42,7 @@ fn no_generated_request_causes_a_server_error_or_an_undocumented_answer() {
     command.args(["--generation-database", "none", "--request-timeout", "60"]);
     match std::env::var("BIFRUST_API_EXAMPLES") {
         Ok(examples) => command.args(["--max-examples", &examples]),
-        Err(_) => command.args([
-            "--max-examples",
-            "10",
-            "--seed",
-            "1",
-            "--phases",
-            "examples,coverage,fuzzing",
-        ]),
+        Err(_) => command.args(["--seed", "1", "--phases", "examples,coverage"]),
     };
     let output = run_command(&mut command, "");
     assert_eq!(output.code, 0, "{}{}", output.stdout, output.stderr);

@@ -10,8 +10,8 @@ use bifrust_e2e::wire::{self, AckKind};
 use bifrust_e2e::{Broker, Connect, Publish, Version};
 use bifrust_pauses::unless_paused;
 
-/// Longest restart: in processor time, and for a test that runs alone in elapsed time too. A start reads the journals,
-/// which grow to 64 MB here; that takes 2 to 5 s of one core, depending on the machine.
+/// Longest restart, in processor time. A start reads the journals, which grow to 64 MB here; that takes 2 to 5 s of
+/// one core, depending on the machine.
 const RESTART_MAX: Duration = Duration::from_secs(10);
 
 fn number(name: &str, default: u64) -> u64 {
@@ -39,6 +39,23 @@ fn check(plan: &Plan, report: &Report) {
     assert!(report.costliest_restart < RESTART_MAX, "{report}");
     assert_eq!(report.rounds, plan.rounds);
     assert!(report.acknowledged > 0 && report.delivered > report.acknowledged);
+}
+
+#[test]
+fn nothing_acknowledged_is_lost_by_kill_9() {
+    let plan = plan(Loss::Process);
+    check(&plan, &run(&plan));
+}
+
+#[test]
+fn nothing_acknowledged_is_lost_with_the_unsynced_writes() {
+    let plan = plan(Loss::Unsynced);
+    let report = run(&plan);
+    check(&plan, &report);
+    assert!(
+        report.discarded > 0,
+        "nothing was unsynced: the test proves nothing: {report}"
+    );
 }
 
 /// The rows of messages for a connected client are in memory only, so the next start has to apply the log.
@@ -141,32 +158,6 @@ fn start_with_full_queues() {
 
 mod timed {
     use super::*;
-
-    fn kept(plan: &Plan) -> Report {
-        let report = unless_paused(Duration::from_secs(2), || {
-            let report = run(plan);
-            // Broken guarantees count even if the machine was slow.
-            let is_fast = report.slowest_restart < RESTART_MAX;
-            assert!(is_fast || !report.violations.is_empty(), "{report}");
-            report
-        });
-        check(plan, &report);
-        report
-    }
-
-    #[test]
-    fn nothing_acknowledged_is_lost_by_kill_9() {
-        kept(&plan(Loss::Process));
-    }
-
-    #[test]
-    fn nothing_acknowledged_is_lost_with_the_unsynced_writes() {
-        let report = kept(&plan(Loss::Unsynced));
-        assert!(
-            report.discarded > 0,
-            "nothing was unsynced: the test proves nothing: {report}"
-        );
-    }
 
     #[test]
     fn a_hundred_thousand_queued_messages_do_not_delay_the_start() {

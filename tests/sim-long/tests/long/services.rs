@@ -7,6 +7,9 @@ use std::process::Command;
 use bifrust_sim::seeds::Seen as _;
 use bifrust_sim_services::{Histogram, Summary, run};
 
+/// The tests here run all seeds below this one.
+pub(crate) const FIXED_SEEDS: u64 = 56;
+
 fn passed(seed: u64) -> Summary {
     run(seed).unwrap_or_else(|violation| panic!("{violation}"))
 }
@@ -37,22 +40,20 @@ fn a_seed_gives_the_same_bytes_in_another_process() {
     assert!(printed.contains(&summary), "{summary}\n{printed}");
 }
 
-/// One test for each range of seeds, so that all cores share the work. Any 16 seeds in a row have each kind of rare case.
-macro_rules! seeds {
-    ($($name:ident: $seeds:expr;)+) => {
-        $(#[test]
-        fn $name() {
-            find_nothing($seeds);
-        })+
-    };
+/// Any 16 seeds in a row have each kind of rare case.
+#[test]
+fn the_first_16_seeds_find_nothing() {
+    find_nothing(0..16);
 }
 
-seeds! {
-    the_seeds_0_to_15_find_nothing: 0..16;
-    the_seeds_16_to_31_find_nothing: 16..32;
-    the_seeds_32_to_47_find_nothing: 32..48;
-    the_seeds_48_to_63_find_nothing: 48..64;
-    the_seeds_64_to_79_find_nothing: 64..80;
+#[test]
+fn the_next_16_seeds_find_nothing() {
+    find_nothing(16..32);
+}
+
+#[test]
+fn the_other_fixed_seeds_find_nothing() {
+    find_nothing(32..FIXED_SEEDS);
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn is_found(fault: Fault, resource: Resource, known: usize) -> bool {
 
 #[test]
 fn incomplete_packets_without_a_charge_are_found() {
-    assert!(is_found(Fault::IncompletePacketsFree, Resource::Memory, 0));
+    assert!(is_found(Fault::IncompletePacketsFree, Resource::Memory, 11));
 }
 
 #[test]
@@ -25,11 +25,11 @@ fn unacknowledged_messages_of_a_group_without_a_charge_are_found() {
     assert!(is_found(
         Fault::UnacknowledgedSharesFree,
         Resource::Memory,
-        0
+        23
     ));
 }
 
 #[test]
 fn searches_without_a_charge_are_found() {
-    assert!(is_found(Fault::SearchesFree, Resource::Time, 0));
+    assert!(is_found(Fault::SearchesFree, Resource::Time, 21));
 }

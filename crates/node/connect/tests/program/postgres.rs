@@ -124,24 +124,26 @@ fn the_commands_of_the_getting_started_page_lead_to_rows() {
     );
     let socket = postgres.process.folder().to_str().unwrap();
     // The page has the default addresses, and these servers have others.
-    let script = (Page::read("docs/getting-started/postgresql.md").blocks("sh postgres").concat())
-        .replace("bifrust-connect", PROGRAM)
-        .replace(
-            "127.0.0.1:1883\"",
-            &format!(
-                "{}\"\n[metrics]\naddress = \"{}\"",
-                broker.tcp(),
-                localhost::reserve()
-            ),
-        )
-        .replace(
-            "bifrust pub",
-            &format!("bifrust pub -p {}", broker.tcp().port()),
-        )
-        .replace(
-            "/var/run/postgresql",
-            &format!("{socket}&port={port}&user=postgres"),
-        );
+    let script = (Page::read("docs/getting-started/postgresql.md")
+        .blocks("sh postgres")
+        .concat())
+    .replace("bifrust-connect", PROGRAM)
+    .replace(
+        "127.0.0.1:1883\"",
+        &format!(
+            "{}\"\n[metrics]\naddress = \"{}\"",
+            broker.tcp(),
+            localhost::reserve()
+        ),
+    )
+    .replace(
+        "bifrust pub",
+        &format!("bifrust pub -p {}", broker.tcp().port()),
+    )
+    .replace(
+        "/var/run/postgresql",
+        &format!("{socket}&port={port}&user=postgres"),
+    );
     let api = broker.api().to_string();
     let variables = [
         ("BIFRUST_API", &*api),

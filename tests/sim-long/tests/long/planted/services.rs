@@ -4,13 +4,15 @@ use bifrust_planted::ranges::Fault;
 use bifrust_sim_services::planted::{find, seeds_for};
 use bifrust_sim_services::{Violation, run};
 
+use crate::services::FIXED_SEEDS;
+
 /// Seeds within which each has to be found. The first one finds it, unless the product or the simulator has changed.
 const SEEDS: usize = 150;
 
 fn is_found(fault: Fault) -> bool {
     let found = find(fault, seeds_for(fault, None).take(SEEDS));
-    // A seed that also fails without the fault has found something else.
-    found.is_some_and(|Violation(it)| run(it.seed).is_ok())
+    // A seed that also fails without the fault has found something else. Other tests check that for the fixed seeds.
+    found.is_some_and(|Violation(it)| it.seed < FIXED_SEEDS || run(it.seed).is_ok())
 }
 
 #[test]
