@@ -48,7 +48,8 @@ pub(crate) fn is_on(fault: AnyFault) -> bool {
         || matches!(fault, AnyFault::Protocol(fault) if *OF_PROGRAM == Some(fault as u8))
 }
 
-#[cfg(all(test, debug_assertions))]
+#[cfg(debug_assertions)]
+#[cfg(test)]
 mod tests {
     use crate::{channel, lease, plant, planted, remove};
 

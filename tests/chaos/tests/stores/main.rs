@@ -6,4 +6,5 @@ mod losses;
 mod majority;
 mod rules;
 mod sizes;
+mod sockets;
 mod splits;
