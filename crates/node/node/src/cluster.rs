@@ -283,7 +283,7 @@ async fn open(
         udp: advertised,
         rpc: advertised,
         protocol: if around.shares_data {
-            bifrust_cluster::PROTOCOL_0_2
+            bifrust_cluster::PROTOCOL_0_3
         } else {
             PROTOCOL_VERSION
         },

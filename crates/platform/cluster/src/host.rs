@@ -14,9 +14,12 @@ pub const PROTOCOL_VERSION_MIN: u16 = 1;
 /// nodes of release 325b7c5 do.
 pub const SHARING_PROTOCOL: u16 = 2;
 
-/// [`Host::protocol`] of release 0.2.0, which this program announces if it shares its data. Its new commands and
-/// requests are sent only once the cluster version has reached it.
+/// [`Host::protocol`] of release 0.2.0, and the first cluster version that nodes store.
 pub const PROTOCOL_0_2: u16 = 4;
+
+/// [`Host::protocol`] of release 0.3.0, which this program announces if it shares its data. Its new commands and
+/// requests are sent only once the cluster version has reached it.
+pub const PROTOCOL_0_3: u16 = 5;
 
 /// The id of a cluster: drawn once, when the cluster is formed; never zero.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]

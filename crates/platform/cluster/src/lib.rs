@@ -39,8 +39,8 @@ pub use departures::Departure;
 pub use effect::{Counters, Effect, Event, TooOld};
 pub use forming::{EXPECT_MAX, Waiting};
 pub use host::{
-    ClusterId, Host, InvalidClusterId, PROTOCOL_0_2, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN,
-    SHARING_PROTOCOL,
+    ClusterId, Host, InvalidClusterId, PROTOCOL_0_2, PROTOCOL_0_3, PROTOCOL_VERSION,
+    PROTOCOL_VERSION_MIN, SHARING_PROTOCOL,
 };
 pub use key::{ClusterKey, WeakKey};
 pub use landscape::{Agent, HostState, HostView, Landscape, LandscapeWriter, Snapshot};

@@ -14,7 +14,10 @@ use serde::{Deserialize, Serialize};
 use crate::{OpenError, folder::sync_folder};
 
 /// The highest format version that this program reads.
-pub const FORMAT_VERSION: u64 = FORMAT_0_2;
+pub const FORMAT_VERSION: u64 = FORMAT_0_3;
+
+/// The format of a node whose cluster has the version of release 0.3.0.
+pub const FORMAT_0_3: u64 = 4;
 
 /// The format of a node whose cluster has the version of release 0.2.0. It is how a folder stores that version.
 pub const FORMAT_0_2: u64 = 3;

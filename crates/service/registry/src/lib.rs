@@ -79,6 +79,9 @@ pub const ORIGIN_PROTOCOL: u16 = 4;
 /// The cluster version that objects, plans, labels and the quotas that BifroMQ lacks need.
 pub const OBJECTS_PROTOCOL: u16 = 4;
 
+/// The cluster version that the commands, settings, quotas and fields of objects of release 0.3.0 need.
+pub const PROTOCOL_0_3: u16 = 5;
+
 /// Applies the commands of this service to its rows, for a backup of a node that is not running.
 pub fn coprocessor() -> impl bifrust_kv::Coprocessor {
     store::Names

@@ -20,11 +20,11 @@ fn manifest(node: &Broker) -> Value {
     serde_json::from_slice(&text).expect("JSON")
 }
 
-fn wait_for_version_4(nodes: &[Broker]) {
+fn wait_for_version_5(nodes: &[Broker]) {
     let all: Vec<&Broker> = nodes.iter().collect();
-    wait_for_all(&all, START_WITHIN, "version 4", |it| it["version"] == 4);
+    wait_for_all(&all, START_WITHIN, "version 5", |it| it["version"] == 5);
     for node in nodes {
-        assert_eq!(manifest(node)["format_version"], 3);
+        assert_eq!(manifest(node)["format_version"], 4);
     }
 }
 
@@ -72,9 +72,9 @@ fn the_version_waits_for_every_node_and_then_keeps_older_programs_out() {
     let mut nodes = addresses.map(|own| begin(config(own, &addresses, Some(3), KEY)));
     for node in &mut nodes {
         node.wait_ready();
-        assert_eq!(status(node)["version"], 4, "as soon as it serves");
+        assert_eq!(status(node)["version"], 5, "as soon as it serves");
     }
-    wait_for_version_4(&nodes);
+    wait_for_version_5(&nodes);
 
     // The folders are now as a8edb4e leaves them. Two nodes start, and cannot know which program the third one has.
     for node in &mut nodes {
@@ -90,7 +90,7 @@ fn the_version_waits_for_every_node_and_then_keeps_older_programs_out() {
         assert_eq!(manifest(node)["format_version"], 2);
     }
     restart_all(&mut nodes[2..]);
-    wait_for_version_4(&nodes);
+    wait_for_version_5(&nodes);
 
     // A node knows the version from its folder alone.
     nodes.iter_mut().for_each(Broker::kill);
@@ -102,14 +102,14 @@ fn the_version_waits_for_every_node_and_then_keeps_older_programs_out() {
         &format!("another {KEY}"),
     ));
     nodes[0].begin_restart();
-    assert_eq!(status(&nodes[0])["version"], 4);
+    assert_eq!(status(&nodes[0])["version"], 5);
     let refusal = refusal_of_protocol_3(addresses[0]);
-    assert_eq!(refusal, Refusal::Version { min: 4, max: 4 });
+    assert_eq!(refusal, Refusal::Version { min: 5, max: 5 });
     let why = "a8edb4e is too old for this cluster: it reads protocol version 3";
     let shown = wait_for(&nodes[0], START_WITHIN, "the refusal", |status| {
         status["refused"].to_string().contains(why)
     });
     assert_eq!(in_state(&shown, "alive").len(), 1);
-    assert_eq!(shown["version"], 4);
+    assert_eq!(shown["version"], 5);
     assert!(nodes[0].log().contains(why), "{}", nodes[0].log());
 }

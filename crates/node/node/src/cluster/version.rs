@@ -1,18 +1,19 @@
 //! Raises the cluster version once all nodes run a program that reads it, and stores it in the data folder.
 //!
-//! A node that has just started, or is cut off, does not know all nodes. So each node publishes whether it *agrees*:
-//! whether it knows the programs of all nodes that it shares a range with, and knows no older one. A node with replicas
-//! raises the version when all visible nodes agree. The others then read it in that node's row, and store it too.
+//! A node that has just started, or is cut off, does not know all nodes. So each node publishes the version that it
+//! *agrees* to: the version of the oldest program that it knows, provided that it knows the programs of all nodes that
+//! it shares a range with. A node with replicas raises the version to the lowest one that the visible nodes agree to.
+//! The others then read the version in that node's row, and store it too.
 
 use std::time::{Duration, Instant};
 
 use bifrust_cluster::{
-    Cluster, Gone, Host, MemberState, NodeId, PROTOCOL_0_2, RowKey, RowKind, RowName, Snapshot,
-    Status,
+    Cluster, Gone, Host, MemberState, NodeId, PROTOCOL_0_2, PROTOCOL_0_3, RowKey, RowKind, RowName,
+    Snapshot, Status,
 };
 use bifrust_kv::{RangeSummary, Role};
 use bifrust_registry::Registry;
-use bifrust_storage::{FORMAT_0_2, Store};
+use bifrust_storage::{FORMAT_0_2, FORMAT_0_3, Store};
 use tokio::sync::oneshot;
 
 /// Under this name, a node publishes its stored version and the one that it agrees to: 2 bytes each, 0 for none.
@@ -36,9 +37,17 @@ const SAY_EVERY: Duration = Duration::from_secs(60);
 const STORED_WITHIN: Duration = Duration::from_secs(10);
 const STORED_LOOK: Duration = Duration::from_millis(20);
 
+/// The version of this program.
+const OWN: u16 = PROTOCOL_0_3;
+
+/// The versions that a data folder can store, each with the format that stands for it. The newest is first.
+const FORMATS: [(u16, u64); 2] = [(PROTOCOL_0_3, FORMAT_0_3), (PROTOCOL_0_2, FORMAT_0_2)];
+
 /// The cluster version that the data folder had when it was opened.
 pub(crate) fn stored(store: &Store) -> Option<u16> {
-    (store.manifest().format_version >= FORMAT_0_2).then_some(PROTOCOL_0_2)
+    let found = store.manifest().format_version;
+    let entry = FORMATS.iter().find(|(_, format)| found >= *format);
+    entry.map(|(version, _)| *version)
 }
 
 /// The version that a node may use before it has heard from others. One that shares no data needs only its own program.
@@ -46,25 +55,25 @@ pub(crate) fn at_start(store: &Store, shares_data: bool) -> u16 {
     if shares_data {
         stored(store).unwrap_or_default()
     } else {
-        PROTOCOL_0_2
+        OWN
     }
 }
 
 /// Waits until [`Version`] has stored a version that another node has already, or that a new cluster is about to get.
 /// Otherwise a node would begin to serve as if its cluster had older programs.
 pub(crate) fn wait_until_known(cluster: &Cluster, store: &Store, registry: &Registry) {
-    let is_coming = || {
+    let coming = || {
         let seen = cluster.landscape().topology();
-        let mut hosts = seen.hosts.values().map(|view| view.host);
-        let has_older = hosts.any(|host| host.shares_data() && host.protocol < PROTOCOL_0_2);
+        let hosts = seen.hosts.values().map(|view| view.host);
+        let programs = hosts.filter(Host::shares_data).map(|host| host.protocol);
+        let oldest = programs.fold(OWN, u16::min);
         let is_new = !store.manifest().is_replicated();
-        must_store(&Published::of_all(&seen), false) || (is_new && !has_older)
+        let of_new_cluster = (is_new && oldest >= PROTOCOL_0_2).then_some(oldest);
+        let raised = version_to_store(&Published::of_all(&seen), false);
+        raised.map(|(version, _)| version).or(of_new_cluster)
     };
     let began = Instant::now();
-    while registry.cluster_version() < PROTOCOL_0_2
-        && is_coming()
-        && began.elapsed() < STORED_WITHIN
-    {
+    while Some(registry.cluster_version()) < coming() && began.elapsed() < STORED_WITHIN {
         std::thread::sleep(STORED_LOOK);
     }
 }
@@ -144,11 +153,13 @@ impl Published {
     }
 }
 
-/// Whether a node has to store the version of its program. `may_raise`: it agrees, and has replicas, so that it is not
-/// alone with nodes that know no range.
-fn must_store(all: &[Published], may_raise: bool) -> bool {
-    let is_raised = all.iter().any(|it| it.stored == PROTOCOL_0_2);
-    is_raised || (may_raise && all.iter().all(|it| it.agreed >= PROTOCOL_0_2))
+/// The version that a node has to store, with its format. `may_raise`: the node has replicas, so that it is not alone
+/// with nodes that know no range.
+fn version_to_store(all: &[Published], may_raise: bool) -> Option<(u16, u64)> {
+    let raised = all.iter().map(|it| it.stored).max();
+    let agreed = all.iter().map(|it| it.agreed).min().filter(|_| may_raise);
+    let highest = raised.max(agreed)?;
+    FORMATS.into_iter().find(|(version, _)| *version <= highest)
 }
 
 /// Raises and stores the cluster version of a node that shares its data, and passes it to the registry.
@@ -187,39 +198,42 @@ impl Version {
         loop {
             let (status, _) = self.cluster.status().await?;
             (self.registry).set_cluster_version(status.version().unwrap_or_default());
-            if let Some(stored) = status.stored_version {
+            let stored = status.stored_version.unwrap_or_default();
+            if stored >= OWN {
                 let agreed = stored;
                 return self.publish(Published { stored, agreed }).await;
             }
-            let may_raise = self.agree(&status).await?;
+            let may_raise = self.agree(&status, stored).await?;
             let all = Published::of_all(&topology.borrow_and_update());
-            if must_store(&all, may_raise) && self.store().await {
-                self.cluster.set_version(PROTOCOL_0_2).await?;
+            if let Some((version, format)) = version_to_store(&all, may_raise)
+                && version > stored
+                && self.store(version, format).await
+            {
+                self.cluster.set_version(version).await?;
             } else if let Ok(Err(_)) = tokio::time::timeout(LOOK, topology.changed()).await {
                 return Err(Gone);
             }
         }
     }
 
-    /// Publishes whether this node agrees to the version of its program. Returns whether it may raise the version.
-    async fn agree(&mut self, status: &Status) -> Result<bool, Gone> {
+    /// Publishes the version that this node agrees to. Returns whether the node may raise the version.
+    async fn agree(&mut self, status: &Status, stored: u16) -> Result<bool, Gone> {
         let (tell, told) = oneshot::channel();
         (self.ranges).ranges(Box::new(move |ranges| drop(tell.send(ranges))));
         let ranges = told.await.map_err(|_| Gone)?;
         let running = self.started.elapsed();
-        let checked = match self.cluster.older_host().await? {
-            Some(host) => Err(Objection::Older(host)),
-            None => check_ranges(status, &ranges, running),
-        };
-        if let Err(objection) = &checked
-            && self.is_time_to_say()
-        {
-            tracing::info!("the cluster version is not raised to {PROTOCOL_0_2} yet: {objection}");
-        }
+        let older = self.cluster.older_host().await?;
+        let checked = check_ranges(status, &ranges, running);
         let has_waited = running >= ANSWERS_WITHIN || !self.store.manifest().is_replicated();
         let agrees = checked.is_ok() && has_waited;
-        let agreed = if agrees { PROTOCOL_0_2 } else { 0 };
-        self.publish(Published { stored: 0, agreed }).await?;
+        if let Some(objection) = older.map(Objection::Older).or(checked.err())
+            && self.is_time_to_say()
+        {
+            tracing::info!("the cluster version is not raised to {OWN} yet: {objection}");
+        }
+        let oldest = older.map_or(OWN, |host| host.protocol);
+        let agreed = if agrees { oldest } else { stored };
+        self.publish(Published { stored, agreed }).await?;
         Ok(agrees && ranges.iter().any(|range| !range.replicas.is_empty()))
     }
 
@@ -232,13 +246,13 @@ impl Version {
     }
 
     /// Returns whether the version is on disk. If not, the next look tries again.
-    async fn store(&mut self) -> bool {
+    async fn store(&mut self, version: u16, format: u64) -> bool {
         let store = self.store.clone();
-        let stored = tokio::task::spawn_blocking(move || store.raise_format(FORMAT_0_2)).await;
+        let stored = tokio::task::spawn_blocking(move || store.raise_format(format)).await;
         let stored = stored.unwrap_or_else(|error| Err(error.into()));
         match &stored {
             Ok(()) => tracing::info!(
-                "the cluster version is {PROTOCOL_0_2} from now on: older programs can neither join the cluster nor \
+                "the cluster version is {version} from now on: older programs can neither join the cluster nor \
                  open this data folder"
             ),
             Err(error) if self.is_time_to_say() => {
@@ -327,14 +341,28 @@ mod tests {
     #[test]
     fn the_version_is_stored_when_all_agree_or_one_has_stored_it() {
         let published = |stored, agreed| Published { stored, agreed };
-        let (agrees, objects) = (published(0, PROTOCOL_0_2), published(0, 0));
-        assert!(must_store(&[agrees, agrees], true));
-        assert!(!must_store(&[agrees, agrees], false));
-        assert!(!must_store(&[agrees, objects], true));
-        let raised = published(PROTOCOL_0_2, PROTOCOL_0_2);
-        assert!(must_store(&[objects, raised], false));
+        let (agrees, objects) = (published(0, OWN), published(0, 0));
+        assert_eq!(version_to_store(&[agrees, agrees], true), Some((5, 4)));
+        assert_eq!(version_to_store(&[agrees, agrees], false), None);
+        assert_eq!(version_to_store(&[agrees, objects], true), None);
+        let raised = published(OWN, OWN);
+        assert_eq!(version_to_store(&[objects, raised], false), Some((5, 4)));
         let longer = [agrees.encode(), vec![9]].concat();
         assert_eq!(Published::decode(&longer), Some(agrees));
         assert_eq!(Published::decode(&[0, 4, 0]), None);
+    }
+
+    #[test]
+    fn a_node_of_release_0_2_keeps_the_version_at_4() {
+        let published = |stored, agreed| Published { stored, agreed };
+        let (older, joining) = (published(4, 4), published(0, 0));
+        assert_eq!(version_to_store(&[older, joining], false), Some((4, 3)));
+        assert_eq!(
+            version_to_store(&[older, published(4, 5)], true),
+            Some((4, 3))
+        );
+        let new_cluster = [published(0, 4), published(0, 5)];
+        assert_eq!(version_to_store(&new_cluster, true), Some((4, 3)));
+        assert_eq!(version_to_store(&[published(4, 5); 3], true), Some((5, 4)));
     }
 }

@@ -83,7 +83,7 @@ impl Newcomer {
             // Older leaders wait ten minutes for a node that is down, and this node would be unready for as long.
             // The cluster version alone would not tell: an empty node stores it only some time after it has joined.
             if status.version() < Some(PROTOCOL_0_2)
-                && matches!(self.cluster.older_host().await, Ok(Some(_)))
+                && matches!(self.cluster.older_host().await, Ok(Some(host)) if host.protocol < PROTOCOL_0_2)
             {
                 replaced.clear();
                 break;

@@ -14,18 +14,19 @@ impl Core {
         self.settle(now, effects);
     }
 
-    /// A node that shares data and runs an older program than this one: a member that was not evicted, or a node that
-    /// is about to join.
+    /// The node with the oldest program among those that share data, if that program is older than this one. Members
+    /// count unless they were evicted, and so do nodes that are about to join.
     pub fn older_host(&self, now: Duration) -> Option<Host> {
         let peers = self.peers.iter();
         let joining = peers.filter(|peer| now.saturating_sub(peer.heard) < JOINS_WITHIN);
         let members = self.swim.known().map(|member| member.host);
-        let mut hosts = members.chain(joining.map(|peer| peer.host));
+        let hosts = members.chain(joining.map(|peer| peer.host));
         let own = self.swim.own().protocol;
-        hosts.find(|host| {
+        let older = hosts.filter(|host| {
             let is_evicted = self.departures.ended(host.node) == Some(crate::Departure::Evicted);
             host.shares_data() && host.protocol < own && !is_evicted
-        })
+        });
+        older.min_by_key(|host| host.protocol)
     }
 
     /// The cluster version, if the program of this host is too old for it. Nodes with data of their own read nothing
