@@ -51,7 +51,8 @@ function address(template, { path = {}, query = {} }) {
  */
 async function request(method, template, input) {
   const url = address(template, input);
-  const headers = new Headers({ "X-BifRust-Console": "1" });
+  // The path gives each cluster behind one proxy a cookie of its own.
+  const headers = new Headers({ "X-BifRust-Console": new URL("..", document.baseURI).pathname });
   if (input.bearer) headers.set("Authorization", `Bearer ${input.bearer}`);
   let response, text;
   try {

@@ -1,10 +1,12 @@
 // Exchanges a key or a link for a cookie, and keeps that cookie fresh.
 
-import { call } from "./api.js";
-import { field, form, input } from "./controls.js";
+import { ApiError, call } from "./api.js";
+import { button, field, form, input } from "./controls.js";
 import { h } from "./dom.js";
-import { card, note, withCode } from "./parts.js";
+import { card, note, row, withCode } from "./parts.js";
 import { brand } from "./shell.js";
+
+/** @import { Schemas } from "./types.js" */
 
 const RENEWED = "bifrust-renewed";
 
@@ -20,6 +22,38 @@ export async function logIn(bearer) {
   await call("post", "/v1/login", { bearer });
   localStorage.setItem(RENEWED, String(Date.now()));
   if (bearer) localStorage.setItem(CALLER, String(Math.random()));
+}
+
+/** @param {Schemas["Caller"]} caller */
+const inWords = ({ name, role, tenant }) => `${name} (${role} of ${tenant ? `the tenant ${tenant}` : "all tenants"})`;
+
+/**
+ * Asks before a link replaces the login of somebody else. Anybody can send a link to their own tenant, and would get
+ * the keys and passwords that the reader enters there.
+ * @param {string} secret of the link
+ * @param {(question: HTMLElement) => void} show
+ * @returns {Promise<boolean>} whether to use the link
+ */
+export async function confirmLink(secret, show) {
+  const present = await call("get", "/v1/caller", {}).catch((error) => {
+    if (error instanceof ApiError && !error.isTemporary) return null;
+    throw error;
+  });
+  // With --dev, the node's own user has no login.
+  if (!present || present.name.startsWith("uid:")) return true;
+  // A node of version 0.2.0 cannot say whom the link is for.
+  const next = await call("get", "/v1/login", { bearer: secret }).catch(() => null);
+  if (next && inWords(next) === inWords(present)) return true;
+  const text = `You are logged in as ${inWords(present)}. This link logs you in as ${next ? inWords(next) : "somebody else"}, in all tabs.`;
+  return new Promise((resolve) => {
+    const choices = row(
+      button("Keep my login", () => resolve(false), "primary"),
+      button("Use the link", () => resolve(true)),
+    );
+    const warning = note("warning", "Use the link only if you have asked for it.");
+    const question = card(null, h("h1", {}, "Replace your login?"), h("p", {}, text), warning, choices);
+    show(h("main", { class: "login" }, brand(), question));
+  });
 }
 
 export async function logOut() {

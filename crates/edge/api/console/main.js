@@ -5,7 +5,7 @@ import { toasts } from "./controls.js";
 import { fill, h } from "./dom.js";
 import { reason } from "./format.js";
 import { redraw } from "./live.js";
-import { followOtherTabs, logIn, logOut, loginPage, renewIfDue } from "./login.js";
+import { confirmLink, followOtherTabs, logIn, logOut, loginPage, renewIfDue } from "./login.js";
 import { card, empty, header, link, note } from "./parts.js";
 import { href, parse } from "./routes.js";
 import { restoreTheme, shell } from "./shell.js";
@@ -93,13 +93,16 @@ function reloadWhenBack(main, signal) {
   signal.addEventListener("abort", () => clearInterval(timer));
 }
 
-/** @param {string} problem */
-function showLogin(problem) {
+/** @param {HTMLElement} content */
+function showWithoutLogin(content) {
   session = null;
   leavePage();
   document.title = "Log in · BifRust";
-  fill(document.body, loginPage(problem, enter));
+  fill(document.body, content);
 }
+
+/** @param {string} problem */
+const showLogin = (problem) => showWithoutLogin(loginPage(problem, enter));
 
 async function enter() {
   const caller = await call("get", "/v1/caller", {});
@@ -115,7 +118,7 @@ async function start() {
   try {
     if (secret) {
       history.replaceState(null, "", "#/");
-      await logIn(secret);
+      if (await confirmLink(secret, showWithoutLogin)) await logIn(secret);
     }
     await enter();
   } catch (error) {

@@ -112,6 +112,12 @@ impl Caller {
 
     /// Fails if the caller has lost the right to a change since the guard saw it. For requests that have waited.
     pub(crate) fn confirm(&self, registry: &Registry, now: Time) -> Result<(), Problem> {
+        self.confirm_key(registry, now)?;
+        self.check_active(registry)
+    }
+
+    /// Like [`Self::confirm`], for a change that a suspended tenant may make too.
+    pub(crate) fn confirm_key(&self, registry: &Registry, now: Time) -> Result<(), Problem> {
         let present = self.present(registry, now)?;
         if present.role < self.role || !present.reaches(self) {
             return Err(Problem::forbidden(format!(
@@ -119,7 +125,7 @@ impl Caller {
                 self.name
             )));
         }
-        self.check_active(registry)
+        Ok(())
     }
 
     /// Fails if the caller's tenant is suspended or deleted.
@@ -131,7 +137,7 @@ impl Caller {
         match tenant.map(|it| registry.tenant_status(it.number)) {
             Some(TenantStatus::Active) => Ok(()),
             Some(TenantStatus::Suspended) => Err(Problem::forbidden(format!(
-                "the tenant {name} is suspended, so its keys can only read"
+                "the tenant {name} is suspended, so its keys can only read, and delete keys, sinks and traces"
             ))),
             Some(TenantStatus::Deleted) | None => Err(UNKNOWN_KEY),
         }

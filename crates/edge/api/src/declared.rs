@@ -64,7 +64,11 @@ pub(crate) async fn remove(
     target: Target,
 ) -> Result<(), Problem> {
     let plan = || {
-        caller.confirm(registry, fields::Time::now())?;
+        caller.confirm_key(registry, fields::Time::now())?;
+        // A suspended tenant must be able to stop a leak.
+        if !matches!(target.kind, Kind::Key | Kind::Sink) {
+            caller.check_active(registry)?;
+        }
         Ok(vec![Change {
             before: Some(existing(registry, &target)?),
             target: target.clone(),

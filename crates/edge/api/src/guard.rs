@@ -22,7 +22,7 @@ use axum::extract::connect_info::ConnectInfo;
 use axum::extract::{FromRequestParts as _, MatchedPath, RawPathParams, Request, State};
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
-use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bifrust_model::{Tenant, TenantName, TenantNumber};
@@ -149,8 +149,7 @@ impl Guard {
         rule.check_role(caller)?;
         let tenant = named_tenant(rule, parts).await?;
         rule.check_scope(caller, tenant.as_ref())?;
-        // A suspended tenant may still log in to read.
-        if caller.tenant.is_some() && !parts.method.is_safe() && !path.starts_with(LOGIN_PATH) {
+        if caller.tenant.is_some() && !is_open_to_suspended(&parts.method, path) {
             let Running(broker) = Running::of(&self.api)?;
             caller.check_active(&broker.services.registry)?;
         }
@@ -302,6 +301,16 @@ async fn to_its_end(
         let why = "the operation failed unexpectedly; the node's log has the reason";
         Problem::fixed(StatusCode::INTERNAL_SERVER_ERROR, why).into_response()
     })
+}
+
+/// Whether a suspended tenant may call the operation. It may log in, read, and delete whatever could leak its data.
+fn is_open_to_suspended(method: &Method, path: &str) -> bool {
+    const LEAKS: [&str; 3] = [
+        "/v1/keys/{name}",
+        "/v1/tenants/{tenant}/sinks/{name}",
+        "/v1/tenants/{tenant}/traces/{id}",
+    ];
+    method.is_safe() || path == LOGIN_PATH || (method == Method::DELETE && LEAKS.contains(&path))
 }
 
 /// Whether a browser sent the request for a page, and not for an address that its user typed.

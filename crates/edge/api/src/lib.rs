@@ -30,6 +30,7 @@ mod guard;
 mod handler;
 mod health;
 mod holder;
+mod hsts;
 mod intake;
 mod legacy;
 mod listener;

@@ -57,6 +57,9 @@ pub(crate) struct Login {
     /// In seconds since 1970: the end unless it is renewed, and the end in any case.
     pub(crate) expires_at: u64,
     pub(crate) ends_at: u64,
+    /// Whether HTTPS requires the prefix `__Host-` of its cookie. False while nodes of version 0.2.0 have to read it.
+    #[serde(default)]
+    pub(crate) needs_prefix: bool,
 }
 
 impl Login {
@@ -77,6 +80,15 @@ struct Redeem {
 
 impl NodeRequest for Redeem {
     const NAME: &'static str = "login.redeem";
+    type Answer = Option<Login>;
+}
+
+/// Asks the node that has made a link for its login. The link stays valid.
+#[derive(Serialize, Deserialize)]
+struct Preview(Redeem);
+
+impl NodeRequest for Preview {
+    const NAME: &'static str = "login.preview";
     type Answer = Option<Login>;
 }
 
@@ -102,6 +114,11 @@ impl Logins {
                     .unwrap_or_else(PoisonError::into_inner)
                     .take(number, now),
             )
+        });
+        let own = links.clone();
+        nodes.serve(move |Preview(Redeem { number, now })| {
+            let links = own.lock().unwrap_or_else(PoisonError::into_inner);
+            ready(links.get(number, now))
         });
         Self {
             seal: Seal::new(secret, accepted),
@@ -135,20 +152,29 @@ impl Logins {
         Ok((format!("{LINK_PREFIX}{sealed}"), expires_at))
     }
 
-    /// Uses a link up. `None` if the secret is not that of a link.
-    pub(crate) async fn redeem(&self, secret: &str, now: u64) -> Option<Result<Login, Problem>> {
+    /// The login of a link. `None` if the secret is not that of a link.
+    pub(crate) async fn of_link(
+        &self,
+        secret: &str,
+        uses_up: bool,
+        now: u64,
+    ) -> Option<Result<Login, Problem>> {
         let Some((node, number)) = self.seal.open("link", secret.strip_prefix(LINK_PREFIX)?) else {
             return Some(Err(SPENT_LINK));
         };
-        Some(
-            match self.nodes.ask(NodeId(node), &Redeem { number, now }).await {
-                Ok(Some(login)) => Ok(login),
-                Ok(None) | Err(NoAnswer::NotMember) => Err(SPENT_LINK),
-                Err(why) => Err(Problem::unavailable(format!(
-                    "the node that has made this link {why}; get a new link"
-                ))),
-            },
-        )
+        let (node, request) = (NodeId(node), Redeem { number, now });
+        let answer = if uses_up {
+            self.nodes.ask(node, &request).await
+        } else {
+            self.nodes.ask(node, &Preview(request)).await
+        };
+        Some(match answer {
+            Ok(Some(login)) => Ok(login),
+            Ok(None) | Err(NoAnswer::NotMember) => Err(SPENT_LINK),
+            Err(why) => Err(Problem::unavailable(format!(
+                "the node that has made this link {why}; get a new link"
+            ))),
+        })
     }
 }
 
@@ -164,6 +190,7 @@ pub(crate) mod tests {
             tenant: None,
             expires_at: IDLE_SECONDS,
             ends_at: LIFETIME_SECONDS,
+            needs_prefix: false,
         }
     }
 

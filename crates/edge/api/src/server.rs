@@ -26,7 +26,7 @@ use crate::health::Readiness;
 use crate::listener::{self, Bounded, Source};
 use crate::problem::Problem;
 use crate::scrape::scrape;
-use crate::{compat, console, docs, legacy, openapi, socket, text, v1};
+use crate::{compat, console, docs, hsts, legacy, openapi, socket, text, v1};
 
 /// Maximum time for running requests when the server stops.
 const STOP_WITHIN: Duration = Duration::from_secs(1);
@@ -227,6 +227,7 @@ fn routers(api: ApiState, audit: Audit) -> (Router, Option<Router>) {
         routes
             .fallback(unknown)
             .layer(middleware::from_fn(compat::as_in_bifromq))
+            .layer(middleware::from_fn_with_state(api.clone(), hsts::announce))
             .with_state(api.clone())
     };
     (complete(for_all), for_tenants.map(complete))

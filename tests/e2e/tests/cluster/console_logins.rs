@@ -5,9 +5,10 @@
 use std::process::Command;
 
 use bifrust_e2e::api::Answer;
+use bifrust_e2e::authority::Authority;
 use bifrust_e2e::broker::run_command;
 use bifrust_e2e::nodes::free_address;
-use bifrust_e2e::{Api, Broker};
+use bifrust_e2e::{Api, Broker, tools};
 use serde_json::{Value, json};
 
 fn log_in(api: &Api, secret: &str) -> Answer {
@@ -58,6 +59,10 @@ fn a_link_works_once_in_the_whole_cluster_and_its_login_ends_with_its_key() {
         .problem(404);
     let secret = link(&portal, &json!({"tenant": "acme", "role": "viewer"}));
     second.with_key(&secret).get("/v1/caller").problem(401);
+    assert_eq!(
+        third.with_key(&secret).get("/v1/login").ok()["tenant"],
+        "acme"
+    );
     let login = log_in(&second, &secret);
     for node in [&first, &second, &third] {
         assert!(log_in(node, &secret).problem(401).contains("used already"));
@@ -121,6 +126,36 @@ fn a_login_survives_a_restart_and_a_suspension_but_not_its_tenant() {
     assert_eq!(api.delete("/v1/tenants/acme").status, 204);
     api.post("/v1/tenants", &json!({"name": "acme"})).ok();
     console.get("/v1/tenants/acme").problem(401);
+}
+
+#[test]
+fn https_has_hsts_and_accepts_only_the_cookie_with_the_host_prefix() {
+    let place = tempfile::TempDir::new().unwrap();
+    let (cert, key) = Authority::new("API")
+        .of_localhost()
+        .write(place.path(), "api");
+    let config = format!("[api]\ncert = {cert:?}\nkey = {key:?}\nhosts = ['mqtt.test']");
+    let broker = Broker::builder().nodes(1).strict().config(config).start();
+    let key = Api::of(&broker).create_key("viewer", None);
+    let ask = |method: &str, host: &str, header: &str| {
+        let mut curl = tools::command("curl");
+        curl.args(["-ski", "--noproxy", "*", "-X", method, "-H", header]);
+        curl.args(["-H", "X-BifRust-Console: /", "-H", &format!("Host: {host}")]);
+        run_command(curl.arg(format!("https://{}/v1/login", broker.api())), "").stdout
+    };
+    let bearer = format!("Authorization: Bearer {key}");
+    let login = ask("POST", "mqtt.test", &bearer);
+    assert!(
+        login.contains("strict-transport-security: max-age=86400\r"),
+        "{login}"
+    );
+    assert!(!ask("POST", "localhost", &bearer).contains("strict-transport"));
+    let (_, rest) = login.split_once("set-cookie: __Host-").expect(&login);
+    let (cookie, _) = rest.split_once(';').unwrap();
+    for (prefix, status) in [("__Host-", "HTTP/1.1 200"), ("", "HTTP/1.1 401")] {
+        let answer = ask("GET", "mqtt.test", &format!("Cookie: {prefix}{cookie}"));
+        assert!(answer.starts_with(status), "{answer}");
+    }
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::listener::Peer;
 use crate::login::{self, Login, cookie};
 use crate::problem::Problem;
 
-/// The only operation that accepts the secret of a link.
+/// The only path that accepts the secret of a link.
 pub(super) const LOGIN_PATH: &str = "/v1/login";
 
 const NO_CREDENTIALS: Problem = Problem::fixed(
@@ -37,7 +37,11 @@ impl Guard {
         } else {
             let value = cookie::value(headers).filter(|_| cookie::is_from_console(headers));
             let logged_in = match value {
-                Some(value) => self.of_cookie(value).await,
+                Some((value, has_prefix)) => {
+                    let lacks_prefix =
+                        !has_prefix && cookie::is_https(headers, self.api.tls.is_some());
+                    self.of_cookie(value, lacks_prefix).await
+                }
                 None => Err(NO_CREDENTIALS),
             };
             match logged_in {
@@ -83,8 +87,9 @@ impl Guard {
         if let Some(caller) = caller::find(&broker, secret) {
             return Ok(caller);
         }
+        let uses_up = !request.method.is_safe();
         if request.uri.path() == LOGIN_PATH
-            && let Some(login) = broker.logins.redeem(secret, Time::now().0).await
+            && let Some(login) = broker.logins.of_link(secret, uses_up, Time::now().0).await
         {
             return self.of_login(&broker, login?).await;
         }
@@ -92,9 +97,11 @@ impl Guard {
         caller::find(&broker, secret).ok_or(UNKNOWN_KEY)
     }
 
-    async fn of_cookie(&self, value: &str) -> Result<Caller, Problem> {
+    async fn of_cookie(&self, value: &str, lacks_prefix: bool) -> Result<Caller, Problem> {
         let broker = self.broker()?;
         let login = broker.logins.of_cookie(value, Time::now().0);
+        // A sibling domain can set a cookie without the prefix, to log the browser in to an attacker's tenant.
+        let login = login.filter(|it| !(it.needs_prefix && lacks_prefix));
         self.of_login(&broker, login.ok_or(login::ENDED)?).await
     }
 

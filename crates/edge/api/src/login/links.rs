@@ -69,6 +69,12 @@ impl Links {
         Ok((number, expires_at))
     }
 
+    /// The login of a link, unless the link has expired.
+    pub(super) fn get(&self, number: u64, now: u64) -> Option<Login> {
+        let link = self.unused.get(&number)?;
+        (now < link.expires_at).then(|| link.login.clone())
+    }
+
     /// Removes a link. Returns its login unless it has expired.
     pub(super) fn take(&mut self, number: u64, now: u64) -> Option<Login> {
         let link = self.unused.remove(&number)?;

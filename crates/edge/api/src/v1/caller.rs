@@ -15,6 +15,10 @@ pub(super) fn routes() -> Routes {
 #[utoipa::path(get, path = "/v1/caller", tag = "keys", security(("key" = ["viewer", "filtered"])),
     responses((status = 200, description = "The caller", body = CallerInfo)))]
 async fn get_caller(State(api): State<ApiState>, caller: Caller) -> Json<CallerInfo> {
+    info_of(&api, caller)
+}
+
+pub(super) fn info_of(api: &ApiState, caller: Caller) -> Json<CallerInfo> {
     let default_tenant = match &caller.tenant {
         Some(tenant) => tenant.as_str(),
         None if api.access.is_dev => bifrust_providers::DEV_TENANT,

@@ -135,7 +135,7 @@ async fn create_key(
 
 /// Delete an API key
 ///
-/// The key stops working on this node at once, and on all nodes within a second.
+/// The key stops working on this node at once, and on all nodes within a second. A suspended tenant can delete its keys too.
 #[utoipa::path(delete, path = "/v1/keys/{name}", tag = "keys", security(("key" = ["admin", "filtered"])),
     params(("name" = String, Path, pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$", description = "The name of the key."),
         Scope),

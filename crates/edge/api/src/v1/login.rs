@@ -1,8 +1,9 @@
 //! Logs browsers in and out, and makes links that do so.
 
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use bifrust_registry::PROTOCOL_0_3;
 
 use super::keys::scope;
 use crate::broker::Broker;
@@ -13,11 +14,11 @@ use crate::handler::{ApiState, Routes, routes};
 use crate::holder::Holder;
 use crate::login::{LIFETIME_SECONDS, Login, cookie};
 use crate::problem::Problem;
-use crate::types::{Link, NewLink};
+use crate::types::{CallerInfo, Link, NewLink};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
-        .routes(routes!(log_in, log_out))
+        .routes(routes!(preview_login, log_in, log_out))
         .routes(routes!(create_link))
 }
 
@@ -38,7 +39,17 @@ async fn login_of(broker: &Broker, caller: Caller, now: u64) -> Result<Login, Pr
         tenant,
         expires_at: now,
         ends_at: now + LIFETIME_SECONDS,
+        needs_prefix: false,
     })
+}
+
+/// Show whom a link would log in
+///
+/// The bearer token is the secret of the link, which stays valid. The console asks before a link replaces another login.
+#[utoipa::path(get, path = "/v1/login", tag = "console", security(("key" = ["viewer", "filtered"])),
+    responses((status = 200, description = "The caller after the login", body = CallerInfo)))]
+async fn preview_login(State(api): State<ApiState>, caller: Caller) -> Json<CallerInfo> {
+    super::caller::info_of(&api, caller)
 }
 
 /// Log a browser in, or renew its login
@@ -55,23 +66,25 @@ async fn log_in(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let Time(now) = Time::now();
-    let login = match caller.login {
+    let mut login = match caller.login {
         Some(login) => login,
         // A local administrator needs no cookie, and browsers would show it to all ports of this machine.
         None if caller.key.is_none() => return Ok(StatusCode::NO_CONTENT.into_response()),
         None => login_of(&broker, caller, now).await?,
     };
+    // Nodes of version 0.2.0 can neither read nor delete the cookie with the prefix.
+    login.needs_prefix = broker.services.registry.cluster_version() >= PROTOCOL_0_3;
     let value = broker.logins.cookie_of(&login.renewed(now))?;
-    let cookie = cookie::setting(&headers, api.tls.is_some(), &value);
-    Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
+    let cookie = cookie::setting(&headers, api.tls.is_some(), &value, login.needs_prefix);
+    Ok((StatusCode::NO_CONTENT, cookie).into_response())
 }
 
 /// Log a browser out
 #[utoipa::path(delete, path = "/v1/login", tag = "console", security(("key" = ["viewer", "filtered"])),
     responses((status = 204, description = "The response deletes the cookie")))]
 async fn log_out(State(api): State<ApiState>, headers: HeaderMap) -> impl IntoResponse {
-    let cookie = cookie::setting(&headers, api.tls.is_some(), "");
-    (StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)])
+    let cookie = cookie::setting(&headers, api.tls.is_some(), "", false);
+    (StatusCode::NO_CONTENT, cookie)
 }
 
 /// Create a link that logs a browser in once

@@ -102,9 +102,14 @@ async fn start_trace(
         is_of_tenant: caller.tenant.is_some(),
     };
     let answers = broker.nodes.ask_all(&start).await;
-    let (tenant, id) = (start.tenant, start.id);
+    let (tenant, id, is_of_tenant) = (start.tenant, start.id, start.is_of_tenant);
     if let Some(why) = (answers.answered.into_iter()).find_map(|(_, started)| started.err()) {
-        broker.nodes.ask_all(&Delete { tenant, id }).await;
+        let delete = Delete {
+            tenant,
+            id,
+            is_of_tenant,
+        };
+        broker.nodes.ask_all(&delete).await;
         let why = format!("{why}; delete one, or wait until one has ended");
         return Err(Problem::conflict(why));
     }
@@ -129,12 +134,20 @@ struct Traces {
 
 /// List traces
 ///
-/// The list has the running traces, and those that ended less than a minute ago.
+/// The list has the running traces, and those that ended less than a minute ago. A key of one tenant can list, read
+/// and delete only the traces that such keys have started.
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/traces", tag = "diagnosis", security(("key" = ["operator"])),
     responses((status = 200, description = "The traces", body = Traces)))]
-async fn list_traces(Running(broker): Running, OfTenant(tenant): OfTenant) -> Json<Traces> {
-    let tenant = tenant.to_string();
-    let answers = broker.nodes.ask_all(&List { tenant }).await;
+async fn list_traces(
+    Running(broker): Running,
+    caller: Caller,
+    OfTenant(tenant): OfTenant,
+) -> Json<Traces> {
+    let list = List {
+        tenant: tenant.to_string(),
+        is_of_tenant: caller.tenant.is_some(),
+    };
+    let answers = broker.nodes.ask_all(&list).await;
     let all = answers.answered.into_iter().flat_map(|(_, traces)| traces);
     let by_id: BTreeMap<_, _> = all.map(|trace| (trace.id.clone(), trace)).collect();
     Json(Traces {
@@ -153,11 +166,16 @@ async fn list_traces(Running(broker): Running, OfTenant(tenant): OfTenant) -> Js
         (status = 404, description = "No node has the trace")))]
 async fn delete_trace(
     Running(broker): Running,
+    caller: Caller,
     OfTenant(tenant): OfTenant,
     Path(named): Path<Named>,
 ) -> Result<StatusCode, Problem> {
-    let (tenant, id) = (tenant.to_string(), named.id()?);
-    let answers = broker.nodes.ask_all(&Delete { tenant, id }).await;
+    let delete = Delete {
+        tenant: tenant.to_string(),
+        id: named.id()?,
+        is_of_tenant: caller.tenant.is_some(),
+    };
+    let answers = broker.nodes.ask_all(&delete).await;
     if answers.answered.iter().any(|(_, had_it)| *had_it) {
         Ok(StatusCode::NO_CONTENT)
     } else {

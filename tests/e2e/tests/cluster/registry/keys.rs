@@ -103,3 +103,41 @@ fn a_request_is_refused_if_its_tenant_is_suspended_before_its_body_arrives() {
     let answer = exchange(&body);
     assert!(answer.starts_with("HTTP/1.1 403"), "{answer}");
 }
+
+#[test]
+fn a_suspended_tenant_can_delete_a_leaked_key_but_create_none() {
+    let (_broker, api) = start();
+    let own = api.with_key(&api.create_key("admin", Some("acme")));
+    let leaked = json!({"name": "leaked", "role": "admin"});
+    let secret = own.post("/v1/keys", &leaked).ok()["secret"].take();
+    own.put("/v1/tenants/acme/users/u", &json!({"password": "p"}))
+        .ok();
+    run(&api, "tenant suspend acme", "");
+    assert_eq!(own.list("/v1/keys").len(), 2);
+    own.delete("/v1/keys/leaked").ok();
+    api.with_key(secret.as_str().expect("a secret"))
+        .get("/v1/caller")
+        .problem(401);
+    own.post("/v1/keys", &leaked).problem(403);
+    own.delete("/v1/tenants/acme/users/u").problem(403);
+    own.delete("/v1/tenants/acme/sinks/none").problem(404);
+    own.delete("/v1/login").ok();
+}
+
+#[test]
+fn a_key_of_a_tenant_neither_reads_nor_deletes_the_traces_of_the_operator() {
+    let (_broker, api) = start();
+    let own = api.with_key(&api.create_key("admin", Some("acme")));
+    let traces = "/v1/tenants/acme/traces";
+    let [of_operator, of_tenant] = [&api, &own].map(|caller| {
+        let started = caller.post(traces, &json!({"filter": "#"})).ok();
+        format!("{traces}/{}", started["id"].as_str().expect("an id"))
+    });
+    assert_eq!([&api, &own].map(|it| it.list(traces).len()), [2, 1]);
+    own.get(&format!("{of_operator}/entries")).problem(404);
+    own.delete(&of_operator).problem(404);
+    api.get(&format!("{of_operator}/entries")).ok();
+    api.get(&format!("{of_tenant}/entries")).ok();
+    run(&api, "tenant suspend acme", "");
+    own.delete(&of_tenant).ok();
+}

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_model::{ClientId, NodeId, TenantName, TopicFilter};
-use bifrust_mqtt::{Diagnosis, Mailboxes, Trace, Watch};
+use bifrust_mqtt::{Audience, Diagnosis, Mailboxes, Trace, Watch};
 use serde::{Deserialize, Serialize};
 
 use crate::nodes::{NodeRequest, Nodes};
@@ -53,6 +53,9 @@ impl Start {
 #[derive(Serialize, Deserialize)]
 pub(super) struct List {
     pub(super) tenant: String,
+    /// Whether the caller has a key of one tenant.
+    #[serde(default)]
+    pub(super) is_of_tenant: bool,
 }
 
 impl NodeRequest for List {
@@ -100,6 +103,9 @@ pub(super) struct Part {
 pub(super) struct Delete {
     pub(super) tenant: String,
     pub(super) id: u64,
+    /// Whether the caller has a key of one tenant.
+    #[serde(default)]
+    pub(super) is_of_tenant: bool,
 }
 
 impl NodeRequest for Delete {
@@ -115,9 +121,7 @@ pub(crate) fn serve(nodes: &Nodes, diagnosis: &Diagnosis, mailboxes: &Arc<Mailbo
     let (own, node) = (diagnosis.clone(), nodes.own());
     nodes.serve(move |request| ready(read(&own, node, &request)));
     let own = diagnosis.clone();
-    nodes.serve(move |Delete { tenant, id }| {
-        ready(TenantName::new(&tenant).is_ok_and(|tenant| own.delete_trace(&tenant, id)))
-    });
+    nodes.serve(move |request| ready(delete(&own, &request)));
 }
 
 async fn start(
@@ -132,9 +136,18 @@ async fn start(
     started.await.map_err(|error| error.to_string())
 }
 
-fn traces(diagnosis: &Diagnosis, tenant: &str) -> Vec<Arc<Trace>> {
+/// The traces that a caller may list, read and delete. For a key of one tenant, the operator's traces do not exist.
+fn traces(diagnosis: &Diagnosis, tenant: &str, is_of_tenant: bool) -> Vec<Arc<Trace>> {
     let of = |tenant| diagnosis.traces(&tenant);
-    TenantName::new(tenant).map(of).unwrap_or_default()
+    let mut traces = TenantName::new(tenant).map(of).unwrap_or_default();
+    traces.retain(|trace| !is_of_tenant || trace.watch.started_by == Audience::Tenant);
+    traces
+}
+
+fn delete(diagnosis: &Diagnosis, request: &Delete) -> bool {
+    let traces = traces(diagnosis, &request.tenant, request.is_of_tenant);
+    let trace = traces.iter().find(|trace| trace.id == request.id);
+    trace.is_some_and(|trace| diagnosis.delete_trace(&trace.watch.tenant, trace.id))
 }
 
 fn list(diagnosis: &Diagnosis, request: &List) -> Vec<TraceInfo> {
@@ -147,12 +160,12 @@ fn list(diagnosis: &Diagnosis, request: &List) -> Vec<TraceInfo> {
             remaining_seconds: remaining.as_millis().div_ceil(1000) as u32,
         }
     };
-    let traces = traces(diagnosis, &request.tenant);
+    let traces = traces(diagnosis, &request.tenant, request.is_of_tenant);
     traces.into_iter().map(info).collect()
 }
 
 fn read(diagnosis: &Diagnosis, node: NodeId, request: &Read) -> Option<Part> {
-    let traces = traces(diagnosis, &request.tenant);
+    let traces = traces(diagnosis, &request.tenant, request.is_of_tenant);
     let trace = traces.iter().find(|trace| trace.id == request.id)?;
     // Asked before the entries are read, so that none can follow the last ones.
     let has_ended = diagnosis.remaining(trace).is_zero();
