@@ -35,6 +35,8 @@ function config(node, all) {
 tcp = "${node.host}:${node.tcp}"
 ws = "${node.host}:${node.tcp + 1}"
 auth = ["password", "devices"]
+[auth]
+file = "${node.folder}.users"
 [auth.jwt.devices]
 secret = "${SECRET}"
 publish = ["#"]

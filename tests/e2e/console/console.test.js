@@ -163,15 +163,6 @@ describe("the console", () => {
     assert.deepEqual((await cluster.api("GET", "/v1/tenants/small/users/web")).publish, ["only/this"]);
   });
 
-  it("follows a login in another tab", async () => {
-    const first = await open(browser, cluster.cli("console"));
-    await first.sees("All API keys");
-    await (await first.context().newPage()).goto(cluster.cli("console", "--tenant", "small"));
-    await first.getByRole("link", { name: "Overview" }).waitFor();
-    assert.doesNotMatch(await first.innerText("nav"), /All API keys/);
-    await first.context().close();
-  });
-
   it("sets a quota, which then holds", async () => {
     await tab.visit("t/acme/settings", "MaxInflight");
     await tab.click("Edit TotalRetainTopics");

@@ -241,4 +241,42 @@ describe("objects and plans in the console", () => {
       await tab.sees(left);
     }
   });
+
+  it("asks before a link replaces another login, which all tabs then follow", async () => {
+    const first = await open(browser, cluster.cli("console"));
+    await first.sees("All API keys");
+    const [second, link] = [await first.context().newPage(), cluster.cli("console", "--tenant", "acme")];
+    await second.goto(link);
+    await second.getByText(/logs you in as .*admin of the tenant acme/).waitFor();
+    await assertAccessible(second, "the question");
+    await press(second, "Keep my login");
+    await second.getByText("All API keys").waitFor();
+    await second.goto(link);
+    await press(second, "Use the link");
+    await first.getByRole("link", { name: "Overview" }).waitFor();
+    assert.doesNotMatch(await first.innerText("nav"), /All API keys/);
+    await second.goto("about:blank");
+    await second.goto(cluster.cli("console", "--tenant", "acme"));
+    await second.getByRole("link", { name: "Overview" }).waitFor();
+    await first.context().close();
+  });
+
+  it("lists a user of the users file, keeps its rules with a new password, and warns", async () => {
+    const user = '[[user]]\ntenant = "filed"\nname = "meter"\npassword = "none"\nsubscribe = ["down/%c"]\n';
+    writeFileSync(`${cluster.nodes[0].folder}.users`, user);
+    await until("the file is read", () => cluster.api("GET", "/v1/tenants/filed/users/meter").catch(() => null));
+    await operator.visit("t/filed/users", "down/%c");
+    await operator.sees("users file", "table");
+    await press(operator, "Edit");
+    await operator.click("Save", "dialog");
+    await operator.sees("may publish to every topic", "dialog");
+    await operator.sees("down/%c", "dialog");
+    await inspect(operator, "saved-user");
+    await operator.click("Done", "dialog");
+    await cluster.api("PATCH", "/v1/tenants/filed", { settings: { DenyUnnamedDirection: true } });
+    await operator.reload();
+    await operator.sees("none (DenyUnnamedDirection)", "table");
+    await press(operator, "Remove");
+    await operator.sees("applies again, with its old password", "dialog");
+  });
 });

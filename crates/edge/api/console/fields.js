@@ -49,7 +49,19 @@ export function rules(filters) {
 }
 
 /**
- * Edits a list of rules. `*` stands for all topics, which `#` does not: it leaves out those that begin with `$`.
+ * What a direction without rules allows.
+ * @param {Schemas["UnnamedDirection"]} unnamed
+ */
+export const unnamedInWords = ({ direction, denied }) =>
+  denied
+    ? `Without ${direction} rules, its clients may ${direction} to no topic, because the setting DenyUnnamedDirection is on.`
+    : `Without ${direction} rules, its clients may ${direction} to every topic of the tenant. Add such rules, or turn on the setting DenyUnnamedDirection.`;
+
+/** In place of the rules of a direction that the tenant's setting denies. */
+export const denied = () => muted("none (DenyUnnamedDirection)");
+
+/**
+ * Edits a list of rules. `*` stands for no list, which also allows the topics that begin with `$`, unlike `#`.
  * @param {string} label
  * @param {string[] | null | undefined} filters
  */

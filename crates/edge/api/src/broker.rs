@@ -29,6 +29,8 @@ pub struct Broker {
     pub ledger: bifrust_usage::Ledger,
     /// The objects of tenants on this node.
     pub objects: Arc<bifrust_objects::Objects>,
+    /// The users of this node; `None` in development mode, and if an embedding program authenticates the clients.
+    pub passwords: Option<Arc<bifrust_providers::PasswordAuth>>,
     /// The way to the connections of this node.
     pub mailboxes: Arc<Mailboxes>,
     /// Requests to the nodes of the cluster.

@@ -235,6 +235,7 @@ mod tests {
                 scram: None,
                 publish: Some(vec!["x".repeat(10_000)]),
                 subscribe: None,
+                acl: None,
             };
             let target = Target::user(&tenant, name);
             fixture.set(&target, Some(Item::User(user))).await;

@@ -19,6 +19,7 @@ mod objects;
 mod pages;
 mod plans;
 mod repairs;
+mod rules;
 mod tenants;
 
 pub use self::access::*;
@@ -32,6 +33,7 @@ pub use self::objects::*;
 pub use self::pages::*;
 pub use self::plans::*;
 pub use self::repairs::*;
+pub use self::rules::*;
 pub use self::tenants::*;
 pub use crate::declared::fields::{
     KeyName, LabelName, NodeName, PlanName, QuotaName, Rule, SettingName, Table,

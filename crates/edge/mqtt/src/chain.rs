@@ -68,6 +68,12 @@ pub trait Permissions: Send {
     /// Whether the client may perform the action. Must not block.
     fn access(&self, client: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access>;
 
+    /// Whether the action is permitted only because the rules name just the other direction. A tenant's setting
+    /// `DenyUnnamedDirection` denies such an action.
+    fn is_unnamed(&self, _action: Action<'_>) -> bool {
+        false
+    }
+
     /// Whether [`access`](Self::access) gives the same answer to the same question until a review has news.
     fn are_fixed(&self) -> bool {
         false

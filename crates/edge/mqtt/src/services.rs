@@ -7,26 +7,31 @@ use std::time::SystemTime;
 use bifrust_dist::{Dist, Matched};
 use bifrust_inbox::Inbox;
 use bifrust_model::{ClientInfo, Event, EventKind, Message, NodeRef, TenantNumber};
-use bifrust_plugin_api::{Auth, Balancer, Events, Meters, Quotas, Redirect};
+use bifrust_plugin_api::{
+    Access, Action, Answer, Auth, Balancer, Events, Meters, Quotas, Redirect,
+};
 use bifrust_registry::{NodeLease, Quota, Registry};
 use bifrust_retain::Retain;
 use bifrust_session_dict::Dict;
 use bifrust_usage::{Exceeded, Level, Usage};
 
+use crate::chain::Grant;
 use crate::diagnosis::Diagnosis;
 use crate::drain::Drain;
 use crate::exports::{Activity, Exports};
 use crate::others::OtherNodes;
 use crate::publication::is_kept;
 
-/// Permissions that are checked for each message to a client, in addition to the check of its SUBSCRIBE. Neither method
-/// may block.
+/// What the rules of the broker's own users say beyond [`Auth::access`]. No method may block.
 pub trait Acls: Send + Sync {
-    /// Whether the client's messages need this check.
+    /// Whether each message to the client is checked, in addition to the check of its SUBSCRIBE.
     fn has_acl(&self, client: &ClientInfo) -> bool;
 
     /// Whether the client may receive a message with this topic.
     fn may_receive(&self, client: &ClientInfo, topic: &str) -> bool;
+
+    /// [`Permissions::is_unnamed`](crate::Permissions::is_unnamed) for the rules of the client's user.
+    fn is_unnamed(&self, client: &ClientInfo, action: Action<'_>) -> bool;
 }
 
 /// The clients that are neither accepted nor kept connected. No method may block.
@@ -87,6 +92,48 @@ pub struct Services {
 }
 
 impl Services {
+    /// Whether a client may perform the action: by its grant, or else by the permissions of its user.
+    pub fn access(
+        &self,
+        client: &Arc<ClientInfo>,
+        grant: Option<&Grant>,
+        action: Action<'_>,
+    ) -> Answer<Access> {
+        let denies_unnamed = self.registry.denies_unnamed_direction(&client.tenant);
+        self.access_with(denies_unnamed, client, grant, action)
+    }
+
+    /// Like [`Self::access`], for a caller that knows the tenant's setting `DenyUnnamedDirection`.
+    #[inline]
+    pub(crate) fn access_with(
+        &self,
+        denies_unnamed: bool,
+        client: &Arc<ClientInfo>,
+        grant: Option<&Grant>,
+        action: Action<'_>,
+    ) -> Answer<Access> {
+        if denies_unnamed && self.is_unnamed(client, grant, action) {
+            return Answer::Now(Ok(false));
+        }
+        match grant {
+            Some(grant) => grant.permissions.access(client, action),
+            None => self.auth.access(client, action),
+        }
+    }
+
+    /// Whether the rules of the grant, or else those of the user, name only the other direction than that of the action.
+    pub fn is_unnamed(
+        &self,
+        client: &ClientInfo,
+        grant: Option<&Grant>,
+        action: Action<'_>,
+    ) -> bool {
+        match grant {
+            Some(grant) => grant.permissions.is_unnamed(action),
+            None => (self.acls.as_ref()).is_some_and(|acls| acls.is_unnamed(client, action)),
+        }
+    }
+
     /// Records the origin of a message that no shard has accepted, if its tenant wants that.
     pub(crate) fn record_origin(
         &self,

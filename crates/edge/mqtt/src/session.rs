@@ -65,6 +65,8 @@ pub(crate) struct Session {
     pub(crate) has_acl: bool,
     /// The tenant's setting `MessageOrigin`.
     pub(crate) records_origin: bool,
+    /// The tenant's setting `DenyUnnamedDirection` at the last review.
+    pub(crate) denies_unnamed: bool,
     /// Whether the inbox service must be informed when the session's connection ends.
     pub(crate) has_rows: bool,
     /// The client's Maximum Packet Size in bytes.

@@ -85,7 +85,7 @@ impl WillSender for Sender {
             qos: will.message.qos,
             retain: will.message.retain,
         };
-        match self.services.auth.access(&will.client, action) {
+        match self.services.access(&will.client, None, action) {
             Answer::Now(access) => {
                 decide(&self.services, &tenant, (will, key, claim), access, done)
             }

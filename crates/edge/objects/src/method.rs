@@ -166,6 +166,13 @@ impl Permissions for ByMethod {
         }
     }
 
+    fn is_unnamed(&self, action: Action<'_>) -> bool {
+        match self.0.method() {
+            Ok(Method::Http(http)) => http.is_unnamed(&self.1, action),
+            _ => self.1.rules.is_unnamed(action),
+        }
+    }
+
     fn bytes(&self) -> usize {
         self.1.bytes()
     }

@@ -37,7 +37,7 @@ pub use self::jwt::{
 pub use self::ldap::{LdapAuth, LdapConfig, LdapEntry};
 pub use self::share::TenantShare;
 use crate::decode_text;
-use crate::rules::RuleSet;
+use crate::rules::{RuleSet, is_unnamed};
 
 /// Maximum size of a file with keys or a secret, and of a response.
 const INPUT_BYTES_MAX: u64 = 4 << 20;
@@ -135,6 +135,11 @@ impl Rules {
             Action::Subscribe { filter, .. } => self.subscribe.as_ref()?.covers(client, filter),
             Action::Unsubscribe { .. } => true,
         })
+    }
+
+    /// Whether the list for the action is missing although the other direction has one.
+    pub fn is_unnamed(&self, action: Action<'_>) -> bool {
+        is_unnamed(self.publish.as_ref(), self.subscribe.as_ref(), action)
     }
 
     fn bytes(&self) -> usize {

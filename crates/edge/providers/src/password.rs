@@ -11,6 +11,7 @@ mod enhanced;
 mod hash;
 mod job;
 mod lane;
+mod listing;
 mod pool;
 mod queue;
 mod table;
@@ -37,6 +38,7 @@ use self::accounts::Accounts;
 pub use self::accounts::UserChange;
 use self::hash::Hash;
 use self::job::{Job, Owner, Subject};
+pub use self::listing::ListedUser;
 use self::pool::Pool;
 use self::table::Account;
 use self::watch::Watch;
@@ -132,6 +134,16 @@ impl PasswordAuth {
         self.inner.accounts.with(tenant, user, |_| ()).is_some()
     }
 
+    /// The user of this name in the users file, also if the registry hides it.
+    pub fn file_user(&self, tenant: &str, user: &str) -> Option<ListedUser> {
+        self.inner.accounts.file.load().listing.get(tenant, user)
+    }
+
+    /// The user of the users file that follows this tenant and name in their order.
+    pub fn next_file_user(&self, tenant: &str, user: &str) -> Option<ListedUser> {
+        self.inner.accounts.file.load().listing.next(tenant, user)
+    }
+
     /// Applies changes of the registry's users. Each hides the user of the same name in the file.
     pub fn change_users(&self, changes: Vec<UserChange>) {
         self.inner.accounts.change_registry(changes);
@@ -155,6 +167,11 @@ impl PasswordAuth {
     /// Whether the client may receive a message with this topic.
     pub fn may_receive(&self, client: &ClientInfo, topic: &str) -> bool {
         self.with_account(client, |account| account.may_receive(client, topic))
+    }
+
+    /// Whether the client's user has rules only for the other direction than that of the action.
+    pub fn is_unnamed(&self, client: &ClientInfo, action: Action<'_>) -> bool {
+        self.with_account(client, |account| account.is_unnamed(action))
     }
 
     /// Asks the client's account; false if it has none.
@@ -320,6 +337,11 @@ pub fn is_password(password: &[u8], hash: &str) -> bool {
 /// versions read these users too.
 pub fn check_password_hash(text: &str) -> Result<(), String> {
     Hash::argon2id(text).map(drop)
+}
+
+/// Checks the rules of an `acl`.
+pub fn check_acl(rules: &[String]) -> Result<(), String> {
+    crate::acl::Acl::parse(rules).map(drop)
 }
 
 /// Checks that a text is a hash for the users file: argon2id, or one of Mosquitto's.

@@ -12,6 +12,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use bifrust_model::{ClientInfo, FilterError, TopicFilter};
+use bifrust_plugin_api::Action;
 
 use self::search::Codes;
 pub(crate) use self::set::RuleSet;
@@ -27,6 +28,19 @@ const ALL: u8 = 0xFA;
 const CLIENT_ID: u8 = 0xFB;
 /// `%u`.
 const USER: u8 = 0xFC;
+
+/// Whether the action has no list of rules although the other direction has one.
+pub(crate) fn is_unnamed(
+    publish: Option<&RuleSet>,
+    subscribe: Option<&RuleSet>,
+    action: Action<'_>,
+) -> bool {
+    match action {
+        Action::Publish { .. } => publish.is_none() && subscribe.is_some(),
+        Action::Subscribe { .. } => subscribe.is_none() && publish.is_some(),
+        Action::Unsubscribe { .. } => false,
+    }
+}
 
 /// A topic filter in which `%c` stands for the client id and `%u` for the user name.
 ///

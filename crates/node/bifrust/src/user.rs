@@ -4,9 +4,10 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-use bifrust_api::types;
+use bifrust_api::types::{self, Direction, UnnamedDirection};
 use bifrust_providers::{
-    NO_PASSWORD, ScramVerifier, User, UserFile, UserFileContent, hash_password, is_password,
+    ListedUser, NO_PASSWORD, OTHER_USERS, ScramVerifier, User, UserFile, UserFileContent,
+    hash_password, is_password,
 };
 use serde_json::{Value, json};
 
@@ -85,7 +86,55 @@ fn add(file: &Path, output: &Output, add: &UserAdd) -> anyhow::Result<()> {
         eprintln!("created {}", file.path().display()); // shows a mistyped path
     }
     let what = if is_new { "added" } else { "changed" };
-    output.done(&(), &format!("{what} {tenant}/{name}"))
+    output.done(&(), &format!("{what} {tenant}/{name}"))?;
+    if let Some(user) = find(&file, tenant, name)? {
+        print_rights(&user);
+    }
+    Ok(())
+}
+
+/// A user of the file. The file does not know the settings of tenants, so the user is shown as with their defaults.
+fn find(file: &UserFile, tenant: &str, name: &str) -> anyhow::Result<Option<types::User>> {
+    let users = file.read()?;
+    let user = users
+        .iter()
+        .find(|it| it.tenant == tenant && it.name == name);
+    Ok(user.map(as_in_api))
+}
+
+/// Prints what a user may do now, and warns if its rules leave one direction open. It goes to stderr, because scripts read
+/// the one line on stdout.
+pub(crate) fn print_rights(user: &types::User) {
+    let name = format!("{}/{}", user.tenant, user.name);
+    let [publish, subscribe] =
+        [Direction::Publish, Direction::Subscribe].map(|it| rights(user, it));
+    let line = format!("{name}  publish: {publish}  subscribe: {subscribe}");
+    let acl = user.acl.as_ref().map(|acl| format!("  acl: {acl:?}"));
+    eprintln!("{}", escape::printable(&(line + &acl.unwrap_or_default())));
+    if let Some(warning) = user.unnamed_direction.and_then(UnnamedDirection::warning) {
+        eprintln!("warning: {}: {warning}", escape::printable(&name));
+    }
+}
+
+/// Says that the name of a removed user now leads to the user for all other names.
+pub(crate) fn print_fallback(others: &types::User) {
+    eprintln!("warning: the user {OTHER_USERS} of the users file now stands for this name");
+    print_rights(others);
+}
+
+/// The topics that a user may use in one direction, in words.
+pub(crate) fn rights(user: &types::User, direction: Direction) -> String {
+    let rules = match direction {
+        Direction::Publish => &user.publish,
+        Direction::Subscribe => &user.subscribe,
+    };
+    match rules {
+        None if user.acl.is_some() => "what the acl allows".to_owned(),
+        None if user.unnamed_direction.is_some_and(|it| it.denied) => {
+            "nothing (DenyUnnamedDirection)".to_owned()
+        }
+        rules => in_words(rules.as_deref()),
+    }
 }
 
 pub(crate) fn rules(given: &[String], nothing: bool) -> Option<Vec<String>> {
@@ -101,7 +150,11 @@ fn remove(file: &Path, output: &Output, name: &UserName) -> anyhow::Result<()> {
         "{} has no user {tenant}/{user}",
         file.path().display()
     );
-    output.done(&(), &format!("removed {tenant}/{user}"))
+    output.done(&(), &format!("removed {tenant}/{user}"))?;
+    if let Some(others) = find(&file, tenant, OTHER_USERS)? {
+        print_fallback(&others);
+    }
+    Ok(())
 }
 
 fn list(file: &Path, output: &Output, list: &UserList) -> anyhow::Result<()> {
@@ -120,19 +173,13 @@ fn list(file: &Path, output: &Output, list: &UserList) -> anyhow::Result<()> {
     let mut users = content.users;
     users.retain(|user| (list.tenant.as_ref()).is_none_or(|only| only.as_str() == user.tenant));
     if output.is_json() && !list.json {
-        let listed = |user: &User| {
-            let mut listed = json!(as_in_api(user));
-            if let Some(acl) = &user.acl {
-                listed["acl"] = json!(acl);
-            }
-            listed
-        };
+        let listed = |user: &User| json!(types::User::from(ListedUser::from(user)));
         return output.table::<Value>(&users.iter().map(listed).collect::<Vec<_>>(), &[], "");
     }
     let mut out = std::io::stdout().lock();
     for user in users {
         if list.json {
-            writeln!(out, "{}", json_line(&as_in_api(&user), user.acl.as_deref()))?;
+            writeln!(out, "{}", json_line(&as_in_api(&user)))?;
         } else {
             let publish = in_words(user.publish.as_deref());
             let subscribe = in_words(user.subscribe.as_deref());
@@ -152,24 +199,24 @@ fn list(file: &Path, output: &Output, list: &UserList) -> anyhow::Result<()> {
 }
 
 fn as_in_api(user: &User) -> types::User {
-    types::User {
-        tenant: user.tenant.clone(),
-        name: user.name.clone(),
-        scram: user.scram.is_some(),
-        publish: user.publish.clone(),
-        subscribe: user.subscribe.clone(),
-    }
+    let mut user = types::User::from(ListedUser::from(user));
+    user.unnamed_direction = (user.direction_without_rules()).map(|direction| UnnamedDirection {
+        direction,
+        denied: false,
+    });
+    user
 }
 
-/// A user as `--json` prints it. Only the users file has an `acl`.
-pub(crate) fn json_line(user: &types::User, acl: Option<&[String]>) -> String {
+/// A user as `--json` prints it.
+pub(crate) fn json_line(user: &types::User) -> String {
     let mut line = json!({
         "tenant": user.tenant,
         "user": user.name,
         "publish": user.publish,
         "subscribe": user.subscribe,
+        "source": user.source,
     });
-    if let Some(acl) = acl {
+    if let Some(acl) = &user.acl {
         line["acl"] = json!(acl);
     }
     escape::json(&line.to_string()).into_owned()
@@ -183,7 +230,7 @@ fn warn(content: Option<&UserFileContent>) {
     }
 }
 
-pub(crate) fn in_words(rules: Option<&[String]>) -> String {
+fn in_words(rules: Option<&[String]>) -> String {
     match rules {
         None => "everything".to_owned(),
         Some([]) => "nothing".to_owned(),

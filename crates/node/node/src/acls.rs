@@ -1,9 +1,10 @@
-//! Gives the ACLs of the users file to the connections.
+//! Tells the connections what the rules of users say beyond the plugin API.
 
 use std::sync::Arc;
 
 use bifrust_model::ClientInfo;
 use bifrust_mqtt::Acls;
+use bifrust_plugin_api::Action;
 use bifrust_providers::PasswordAuth;
 
 struct OfUsers(Arc<PasswordAuth>);
@@ -15,6 +16,10 @@ impl Acls for OfUsers {
 
     fn may_receive(&self, client: &ClientInfo, topic: &str) -> bool {
         self.0.may_receive(client, topic)
+    }
+
+    fn is_unnamed(&self, client: &ClientInfo, action: Action<'_>) -> bool {
+        self.0.is_unnamed(client, action)
     }
 }
 

@@ -38,6 +38,7 @@ pub(crate) fn add(
             scram: None,
             publish: None,
             subscribe: None,
+            acl: None,
         })),
     };
     let deadline = Instant::now() + ADDED_WITHIN;

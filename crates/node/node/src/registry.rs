@@ -68,7 +68,7 @@ fn user_change((target, item): (Target, Option<Item>)) -> Option<UserChange> {
             scram: user.scram,
             publish: user.publish,
             subscribe: user.subscribe,
-            acl: None,
+            acl: user.acl,
         }),
         _ => None,
     };

@@ -424,7 +424,7 @@ fn open(
     let running = Broker {
         test_auth: tester(
             listeners.iter().cloned().zip(chains).collect(),
-            services.registry.clone(),
+            services.clone(),
         ),
         listeners,
         logins: logins::start(&config, &nodes).map_err(StartError::service("console"))?,
@@ -433,6 +433,7 @@ fn open(
         nodes,
         ledger,
         objects,
+        passwords: node.passwords(),
         rule_book: ranges.rule_book(),
     };
     bifrust_api::serve_views(&running, &broker);

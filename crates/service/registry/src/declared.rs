@@ -9,8 +9,8 @@ use bifrust_model::{NodeId, TenantName};
 
 use crate::schema::item;
 use crate::{
-    ChangeError, ITEM_BYTES_MAX, Limits, OBJECTS_PROTOCOL, ORIGIN_PROTOCOL, Overrides, PROTOCOL,
-    Plan, Quota,
+    ChangeError, ITEM_BYTES_MAX, Limits, OBJECTS_PROTOCOL, Overrides, PROTOCOL, PROTOCOL_0_3, Plan,
+    Quota, Switch,
 };
 
 /// What an operator has set for a tenant. A tenant that a client created has the default.
@@ -43,6 +43,8 @@ pub struct User {
     pub publish: Option<Vec<String>>,
     /// Topic filters that the user may subscribe to; `None` allows all topics.
     pub subscribe: Option<Vec<String>>,
+    /// Ordered rules that each message from or to the user must also pass; `None` for no such check.
+    pub acl: Option<Vec<String>>,
 }
 
 /// What an API key may do. Each role includes the ones before it.
@@ -228,6 +230,22 @@ impl Item {
 
     /// The lowest cluster version whose programs can all read it.
     pub(crate) fn protocol(&self) -> u16 {
+        let settings: Vec<&str> = match self {
+            Self::Tenant(state) => state.settings.names().chain(state.chosen.names()).collect(),
+            Self::Plan(plan) => {
+                let adjustable = plan.adjustable.keys().map(String::as_str);
+                plan.settings.names().chain(adjustable).collect()
+            }
+            _ => Vec::new(),
+        };
+        let switches = settings.into_iter().filter_map(Switch::named);
+        switches
+            .map(Switch::protocol)
+            .fold(self.protocol_of_fields(), u16::max)
+    }
+
+    /// The cluster version that the item needs apart from its settings.
+    fn protocol_of_fields(&self) -> u16 {
         let is_extended = |state: &TenantState| {
             let has_new_quota = state
                 .quotas
@@ -241,7 +259,7 @@ impl Item {
         match self {
             Self::Object(_) | Self::Plan(_) => OBJECTS_PROTOCOL,
             Self::Tenant(state) if is_extended(state) => OBJECTS_PROTOCOL,
-            Self::Tenant(state) if state.settings.message_origin().is_some() => ORIGIN_PROTOCOL,
+            Self::User(user) if user.acl.is_some() => PROTOCOL_0_3,
             Self::Tenant(_) | Self::User(_) | Self::Key(_) | Self::Placement(_) => PROTOCOL,
         }
     }

@@ -5,15 +5,59 @@ use std::sync::LazyLock;
 use bifrust_model::{KnownSetting, SettingTakes, Settings};
 use serde_json::Value;
 
-/// The one setting that only the registry has, because [`Settings`] is a released type and cannot get a field.
-const MESSAGE_ORIGIN: KnownSetting = KnownSetting {
-    name: "MessageOrigin",
-    takes: SettingTakes::Switch,
-    help: "Record the origin of each message, for subscribers that ask for it. Only the registry can set this.",
-};
+use crate::{ORIGIN_PROTOCOL, PROTOCOL_0_3};
+
+/// A setting that only the registry has, because [`Settings`] is a released type and cannot get a field. Each is off by
+/// default.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Switch {
+    /// Messages get an origin.
+    MessageOrigin,
+    /// Topic rules for only one direction allow nothing in the other one.
+    DenyUnnamedDirection,
+}
+
+impl Switch {
+    const ALL: [Self; 2] = [Self::MessageOrigin, Self::DenyUnnamedDirection];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::MessageOrigin => "MessageOrigin",
+            Self::DenyUnnamedDirection => "DenyUnnamedDirection",
+        }
+    }
+
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.name() == name)
+    }
+
+    /// The lowest cluster version whose programs all know the setting.
+    pub(crate) fn protocol(self) -> u16 {
+        match self {
+            Self::MessageOrigin => ORIGIN_PROTOCOL,
+            Self::DenyUnnamedDirection => PROTOCOL_0_3,
+        }
+    }
+
+    fn known(self) -> KnownSetting {
+        KnownSetting {
+            name: self.name(),
+            takes: SettingTakes::Switch,
+            help: match self {
+                Self::MessageOrigin => {
+                    "Record the origin of each message, for subscribers that ask for it. Only the registry can set this."
+                }
+                Self::DenyUnnamedDirection => {
+                    "A client with topic rules only for subscribing may not publish, and one with rules only for \
+                     publishing may not subscribe. Only the registry can set this."
+                }
+            },
+        }
+    }
+}
 
 static KNOWN: LazyLock<Vec<KnownSetting>> =
-    LazyLock::new(|| [Settings::known(), vec![MESSAGE_ORIGIN]].concat());
+    LazyLock::new(|| [Settings::known(), Switch::ALL.map(Switch::known).into()].concat());
 
 /// The value of a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,15 +107,19 @@ impl Overrides {
         find(name).map(|known| known.name)
     }
 
-    /// All settings that the registry can have. One that [`Settings`] lacks is a switch, and off by default.
+    /// All settings that the registry can have. One that [`Settings`] lacks is a [`Switch`].
     pub fn known() -> &'static [KnownSetting] {
         &KNOWN
     }
 
-    /// The value of `MessageOrigin`, if it is set.
-    pub(crate) fn message_origin(&self) -> Option<bool> {
-        let found = self.values().find(|(name, _)| *name == MESSAGE_ORIGIN.name);
-        found.map(|(_, value)| *value == SettingValue::Switch(true))
+    /// Whether the switch is set to true.
+    pub fn is_on(&self, switch: Switch) -> bool {
+        self.values()
+            .any(|(name, value)| name == switch.name() && *value == SettingValue::Switch(true))
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| *name)
     }
 
     /// Whether no setting is set.
@@ -91,7 +139,10 @@ impl Overrides {
     /// These settings, and the others from `below`.
     pub fn over(&self, below: &Settings) -> Settings {
         let mut values = serde_json::to_value(below).expect("settings are plain values");
-        for (name, value) in self.iter().filter(|(name, _)| *name != MESSAGE_ORIGIN.name) {
+        for (name, value) in self
+            .iter()
+            .filter(|(name, _)| Switch::named(name).is_none())
+        {
             values[name] = value;
         }
         serde_json::from_value(values).expect("each value was checked when it was set")

@@ -4,6 +4,7 @@ mod authorities;
 mod bans;
 mod crowd;
 mod declared;
+mod directions;
 mod hosts;
 mod journey;
 mod methods;

@@ -3,11 +3,11 @@
 import { unlessMissing } from "../api.js";
 import { ask, button, buttonFor, field, input, select, toast } from "../controls.js";
 import { fill, h } from "../dom.js";
-import { EXPIRY } from "../fields.js";
+import { EXPIRY, denied, unnamedInWords } from "../fields.js";
 import { count, cut, time } from "../format.js";
 import { KINDS } from "../kinds.js";
 import { live } from "../live.js";
-import { badge, card, empty, facts, header, muted, name, pager, table, withCode } from "../parts.js";
+import { badge, card, empty, facts, header, muted, name, note, pager, table, withCode } from "../parts.js";
 
 /** @import { Child, Column, Form, Item, Kind, View } from "../types.js" */
 
@@ -69,13 +69,18 @@ function edit(view, kind, item, refresh) {
 /** @type {(kind: Kind, item: Item) => Child} */
 function details(kind, item) {
   const form = formOf(kind, item.fields.kind);
-  const shown = Object.entries(form.fields).map(([key, [label, type]]) => [label, type.show(item.fields[key])]);
+  const unnamed = item.unnamed_direction;
+  const shown = Object.entries(form.fields).map(([key, [label, type]]) => [
+    label,
+    unnamed?.denied && unnamed.direction === key ? denied() : type.show(item.fields[key]),
+  ]);
   const { subject, expires_at, revoked } = item.facts ?? {};
   return facts({
     Kind: form.kind,
     Subject: typeof subject === "string" && name(subject),
     "Valid until": typeof expires_at === "string" && EXPIRY.show(expires_at),
     ...Object.fromEntries(shown),
+    Warning: unnamed && !unnamed.denied && note("warning", unnamedInWords(unnamed)),
     "Revoked certificates": !!revoked && count(Number(revoked)),
   });
 }

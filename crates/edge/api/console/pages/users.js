@@ -2,9 +2,9 @@
 
 import { call, unlessMissing } from "../api.js";
 import { ask, button, copyable, dialog, field, input, toast } from "../controls.js";
-import { ruleField, rules } from "../fields.js";
+import { denied, ruleField, rules, unnamedInWords } from "../fields.js";
 import { live } from "../live.js";
-import { card, empty, header, link, muted, name, note, pager, row, table } from "../parts.js";
+import { badge, card, empty, facts, header, incomplete, link, muted, name, note, pager, row, table } from "../parts.js";
 import { snippets } from "../snippets.js";
 
 /** @import { Schemas, View } from "../types.js" */
@@ -14,6 +14,32 @@ const newPassword = () =>
   btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(15))))
     .replaceAll("+", "x")
     .replaceAll("/", "y");
+
+/**
+ * The topics that a user may use in one direction.
+ * @param {Schemas["User"]} user
+ * @param {Schemas["Direction"]} direction
+ */
+function rights(user, direction) {
+  if (user.acl) return [user[direction] && rules(user[direction]), muted("limited by its acl:"), rules(user.acl)];
+  return user.unnamed_direction?.denied && !user[direction] ? denied() : rules(user[direction]);
+}
+
+/** @param {Schemas["User"]} user */
+const source = (user) => [
+  user.source === "file" ? "users file" : "registry",
+  " ",
+  user.hides_file_user && badge("warning", "hides file"),
+  user.differs_between_nodes && badge("warning", "nodes differ"),
+];
+
+/** What a saved user may do. @param {Schemas["User"]} user */
+const outcome = (user) => [
+  facts({ "May publish to": rights(user, "publish"), "May subscribe to": rights(user, "subscribe") }),
+  user.unnamed_direction &&
+    note(user.unnamed_direction.denied ? "plain" : "warning", unnamedInWords(user.unnamed_direction)),
+  user.hides_file_user && note("warning", "It hides the user of the same name in the users file."),
+];
 
 /**
  * @param {View} view
@@ -36,7 +62,11 @@ async function showLines(view, user, password) {
       ];
   const advice =
     "The password is not shown again. The host is that of this page; behind a load balancer, use its host and port.";
-  dialog("The user is ready", (close) => [muted(advice), lines, row(button("Done", close, "primary"))], "wide");
+  dialog(
+    "The user is ready",
+    (close) => [outcome(user), muted(advice), lines, row(button("Done", close, "primary"))],
+    "wide",
+  );
 }
 
 /**
@@ -45,16 +75,21 @@ async function showLines(view, user, password) {
  * @param {() => unknown} refresh
  */
 function edit(view, user, refresh) {
+  const isInFile = user?.source === "file";
   const [id, password] = [
     input("", { required: true }),
-    user ? input("", { placeholder: "unchanged" }) : input(newPassword(), { required: true }),
+    user && !isInFile ? input("", { placeholder: "unchanged" }) : input(newPassword(), { required: true }),
   ];
   const [publish, subscribe] = [
     ruleField("May publish to", user?.publish),
     ruleField("May subscribe to", user?.subscribe),
   ];
-  const text =
-    "One topic filter per line, with %u for the user and %c for the client id. A star allows all topics, an empty field none.";
+  const text = [
+    isInFile && "Saving adds a user to the registry, which hides the one in the users file and keeps its rules. ",
+    "One topic filter per line, with %u for the user and %c for the client id. An empty field allows no topic. ",
+    "A star sets no list, which allows all topics unless the setting DenyUnnamedDirection applies.",
+    user?.acl && " If you change both fields, they replace the user's acl.",
+  ];
   const fields = [!user && field("Name", id), field("Password", password), publish.element, subscribe.element];
   ask({ title: user ? `Edit ${user.name}` : "Add a user", text, fields, label: "Save" }, async () => {
     const path = { tenant: view.tenant, user: user?.name ?? id.value };
@@ -66,6 +101,8 @@ function edit(view, user, refresh) {
     refresh();
     // After this dialog has closed and given the focus back.
     if (password.value) setTimeout(() => showLines(view, saved, password.value));
+    else if (saved.unnamed_direction)
+      setTimeout(() => dialog("The user is saved", (close) => [outcome(saved), row(button("Done", close, "primary"))]));
     else toast("good", "The user is saved.");
   });
 }
@@ -77,11 +114,13 @@ export function render(view) {
     unlessMissing(
       call("get", "/v1/tenants/{tenant}/users", { path: { tenant }, query: { after: view.get("after") || undefined } }),
     );
-  const remove = (/** @type {string} */ user) =>
+  const remove = (/** @type {Schemas["User"]} */ { name: user, hides_file_user }) =>
     ask(
       {
         title: `Remove ${user}?`,
-        text: "Its clients are disconnected, and cannot log in again.",
+        text: hides_file_user
+          ? "Its clients are disconnected. The user of the same name in the users file applies again, with its old password and rules."
+          : "Its clients are disconnected, and cannot log in again.",
         label: "Remove",
         kind: "danger",
       },
@@ -91,7 +130,7 @@ export function render(view) {
     link(view.href("clients", { user: it.name }), "Clients"),
     view.may("admin") && [
       button("Edit", () => edit(view, it, list.refresh)),
-      button("Remove", () => remove(it.name), "danger"),
+      it.source !== "file" && button("Remove", () => remove(it), "danger"),
     ],
   ];
   const advice = view.may("admin")
@@ -99,12 +138,14 @@ export function render(view) {
     : "An admin can add one.";
   /** @type {ReturnType<typeof live>} */
   const list = live(view, 0, load, (page) => [
+    incomplete(page?.missing_nodes ?? []),
     table(
       page?.items ?? [],
       [
         ["Name", (it) => name(it.name), "text"],
-        ["May publish to", (it) => rules(it.publish), "text"],
-        ["May subscribe to", (it) => rules(it.subscribe), "text"],
+        ["May publish to", (it) => rights(it, "publish"), "text"],
+        ["May subscribe to", (it) => rights(it, "subscribe"), "text"],
+        ["Source", source],
         ["Actions", actions, "actions"],
       ],
       empty("No users yet", advice),
@@ -115,7 +156,7 @@ export function render(view) {
   return [
     header(
       "Users",
-      "Who may connect with a password, and to which topics. Users in a node's users file are not listed.",
+      "Who may connect with a password, and to which topics. Only the operator can remove a user from the users file.",
       add,
     ),
     card(null, list),

@@ -7,7 +7,7 @@ use std::marker::PhantomData;
 use std::time::{Duration, SystemTime};
 
 use bifrust_model::TenantName;
-use bifrust_providers::{AccessRule, ScramVerifier, check_password_hash};
+use bifrust_providers::{AccessRule, ScramVerifier, check_acl, check_password_hash};
 use bifrust_registry::{Limits, NAME_BYTES_MAX, Overrides, Placement, Quota, TenantState};
 use serde::de::{DeserializeSeed, Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -60,6 +60,7 @@ checked_texts! {
     pub(crate) Scram: |text| parsed::<ScramVerifier>(&text).map(|_| text);
     /// A topic rule.
     pub Rule: |text| parsed::<AccessRule>(&text).map(|_| text);
+    pub(crate) AclRule: |text| check_acl(std::slice::from_ref(&text)).map(|()| text);
     /// The name of a setting, as the config spells it.
     pub SettingName: |name| Overrides::name(&name).map(str::to_owned).map_err(|error| error.to_string());
     /// The name of a quota, as the API spells it.

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
+use super::{Direction, UnnamedDirection};
 use crate::declared::fields::{self, KeyName, Rule};
 
 /// What a caller may do. Each role includes the ones before it: a `viewer` reads everything except payloads and
@@ -65,21 +66,47 @@ pub struct CreatedKey {
     pub secret: String,
 }
 
-/// A user in the registry.
+/// Where a user is stored: in the `registry`, which all nodes share, or in the users `file` of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum UserSource {
+    #[default]
+    Registry,
+    File,
+}
+
+/// A user of MQTT clients.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct User {
     pub tenant: String,
     pub name: String,
     /// Whether the user can authenticate with SCRAM-SHA-256.
     pub scram: bool,
-    /// Topic filters that the user may publish to; null allows all topics.
+    /// Topic filters that the user may publish to; null allows all topics, unless `unnamed_direction` denies them.
     pub publish: Option<Vec<String>>,
-    /// Topic filters that the user may subscribe to; null allows all topics.
+    /// Topic filters that the user may subscribe to; null allows all topics, unless `unnamed_direction` denies them.
     pub subscribe: Option<Vec<String>>,
+    /// Ordered rules that each message from or to the user must also pass, such as `read sensors/#`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acl: Option<Vec<String>>,
+    /// Present if the user has rules for only one direction.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unnamed_direction: Option<UnnamedDirection>,
+    #[serde(default)]
+    #[schema(required)]
+    pub source: UserSource,
+    /// Whether a users file has a user of this name, which applies again when this one is removed.
+    #[serde(default)]
+    #[schema(required)]
+    pub hides_file_user: bool,
+    /// Whether the users files of some nodes lack this user, or have other rules for it. Each node follows its own file.
+    #[serde(default)]
+    #[schema(required)]
+    pub differs_between_nodes: bool,
 }
 
-/// A new user, or changes of one. What is left out stays as it is. In rules, `%c` stands for the client id and `%u` for
-/// the user name.
+/// A new user, or changes of one. What is left out stays as it is, or as in the users file if the new user hides one there.
+/// Giving both lists of rules removes the user's `acl`. In rules, `%c` stands for the client id and `%u` for the user name.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserChanges {
@@ -90,7 +117,7 @@ pub struct UserChanges {
     pub password_base64: Option<String>,
     /// Whether the user can authenticate with SCRAM-SHA-256. To turn it on, also give the password.
     pub scram: Option<bool>,
-    /// Topic filters that the user may publish to; null allows all topics, as for a new user.
+    /// Topic filters that the user may publish to; null removes the list.
     #[serde(
         default,
         deserialize_with = "given",
@@ -98,7 +125,7 @@ pub struct UserChanges {
     )]
     #[schema(value_type = Option<Vec<String>>, example = json!(["devices/%c/up"]))]
     pub publish: Option<Option<Vec<Rule>>>,
-    /// Topic filters that the user may subscribe to; null allows all topics, as for a new user.
+    /// Topic filters that the user may subscribe to; null removes the list.
     #[serde(
         default,
         deserialize_with = "given",
@@ -111,6 +138,31 @@ pub struct UserChanges {
 /// Tells a member that is null from one that is left out.
 fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<T>, D::Error> {
     T::deserialize(from).map(Some)
+}
+
+impl From<bifrust_providers::ListedUser> for User {
+    fn from(user: bifrust_providers::ListedUser) -> Self {
+        Self {
+            tenant: user.tenant,
+            name: user.name,
+            scram: user.scram,
+            publish: user.publish,
+            subscribe: user.subscribe,
+            acl: user.acl,
+            unnamed_direction: None,
+            source: UserSource::File,
+            hides_file_user: false,
+            differs_between_nodes: false,
+        }
+    }
+}
+
+impl User {
+    /// The direction without rules, if only the other one has some. An `acl` has rules for both.
+    pub fn direction_without_rules(&self) -> Option<Direction> {
+        Direction::unnamed(self.publish.is_some(), self.subscribe.is_some())
+            .filter(|_| self.acl.is_none())
+    }
 }
 
 impl Role {

@@ -41,6 +41,9 @@ pub struct AuthTestReport {
     /// Null also if the request names no topic, or the check has failed.
     pub may_publish: Option<bool>,
     pub may_subscribe: Option<bool>,
+    /// Present if the client has rules for only one direction.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unnamed_direction: Option<super::UnnamedDirection>,
 }
 
 /// What one method answers.

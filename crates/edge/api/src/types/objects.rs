@@ -16,6 +16,9 @@ pub struct TenantObject {
     /// its lists in `revoked_by`.
     #[schema(value_type = Object)]
     pub facts: Value,
+    /// Present if an authority, or a JWT method for tokens without rules, has rules for only one direction.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unnamed_direction: Option<super::UnnamedDirection>,
     /// Why at least one node cannot use it.
     pub problem: Option<String>,
     /// Accepted clients, or sent events.

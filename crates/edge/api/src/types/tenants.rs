@@ -224,6 +224,9 @@ pub struct Difference {
     pub name: String,
     /// The fields that differ; empty if the item is deleted.
     pub fields: Vec<FieldDifference>,
+    /// Effects on the rights of clients that the fields do not show.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A field that differs. Null stands for a field that is not set, `"(hidden)"` for a hash or a secret.

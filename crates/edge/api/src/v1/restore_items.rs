@@ -8,6 +8,7 @@ use bifrust_registry::{
 };
 
 use super::objects::changing::check_host;
+use super::users::files;
 use crate::Broker;
 use crate::caller::Caller;
 use crate::declared;
@@ -63,6 +64,14 @@ async fn restore_items(
                 .push(format!("{}: left out, because {why}", change.target)),
             None => changes.push(change),
         }
+    }
+    let new_users =
+        (changes.iter()).filter(|it| it.target.kind == Kind::User && it.before.is_none());
+    let keys = new_users.map(|it| files::key_of(&it.target)).collect();
+    for (tenant, name) in files::find(&broker.nodes, keys).await?.into_keys() {
+        done.warnings.push(format!(
+            "user {tenant}/{name}: it hides the user of the same name in the users file, and has the rules of the backup"
+        ));
     }
     for step in steps(&changes) {
         store(registry, step.to_vec(), &mut done).await?;

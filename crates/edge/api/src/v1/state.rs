@@ -3,6 +3,7 @@
 mod comparison;
 mod difference;
 pub(crate) mod document;
+mod rights;
 
 use axum::extract::{DefaultBodyLimit, FromRequest as _, Request, State};
 use axum::http::header;
@@ -17,6 +18,7 @@ use utoipa_axum::router::UtoipaMethodRouterExt as _;
 
 use self::difference::difference_of;
 use self::document::{DeclaredState, Source};
+use self::rights::Namesakes;
 use crate::broker::Broker;
 use crate::caller::Caller;
 use crate::declared;
@@ -78,7 +80,8 @@ async fn diff_state(
 ) -> Result<impl IntoResponse, Problem> {
     let _permit = permit().await?;
     let Body(body) = Body::from_request(request, &api).await?;
-    differences(changes(&broker, body, options).await?).await
+    let (changes, namesakes) = changes(&broker, body, options).await?;
+    differences(&broker, changes, namesakes).await
 }
 
 /// Make the registry as a document says
@@ -96,7 +99,7 @@ async fn apply_state(
 ) -> Result<impl IntoResponse, Problem> {
     let (_permit, registry) = (permit().await?, &broker.services.registry);
     let Body(body) = Body::from_request(request, &api).await?;
-    let changes = changes(&broker, body, options).await?;
+    let (changes, namesakes) = changes(&broker, body, options).await?;
     super::objects::key_files::check(&broker, &changes).await?;
     let now = Time::now();
     caller.confirm(registry, now)?;
@@ -123,21 +126,29 @@ async fn apply_state(
         }
         made += some.len();
     }
-    differences(changes).await
+    differences(&broker, changes, namesakes).await
 }
 
 /// The changes that make the registry as the document says.
-async fn changes(broker: &Broker, body: Bytes, options: Options) -> Result<Vec<Change>, Problem> {
+async fn changes(
+    broker: &Broker,
+    body: Bytes,
+    options: Options,
+) -> Result<(Vec<Change>, Namesakes), Problem> {
     let (registry, objects) = (broker.services.registry.clone(), broker.objects.clone());
     declared::catch_up(&registry).await?;
+    let prunes = options.prune;
     let planned = aside(move || {
         let source = Source::decode(body.into())?;
-        let changes = comparison::changes(&source.parse()?, &registry, &objects, options.prune);
+        let changes = comparison::changes(&source.parse()?, &registry, &objects, prunes);
         changes
             .map_err(|mistake| source.locate(&mistake))
             .map(|it| (it, source))
     });
-    let ((changes, urls), source) = planned.await?.map_err(Problem::invalid)?;
+    let ((mut changes, urls), source) = planned.await?.map_err(Problem::invalid)?;
+    let namesakes = Namesakes::of(&broker.nodes, &changes).await?;
+    (namesakes.pass_on_rules(&mut changes, prunes))
+        .map_err(|mistake| Problem::invalid(source.locate(&mistake)))?;
     for Change { target, .. } in changes.iter().filter(|it| it.after.is_some()) {
         if let Err(problem) = super::objects::changing::check_host(broker, target) {
             let mistake = comparison::mistake(target, problem.detail.into_owned());
@@ -165,13 +176,22 @@ async fn changes(broker: &Broker, body: Bytes, options: Options) -> Result<Vec<C
         .next()
     {
         Some(mistake) => Err(Problem::invalid(source.locate(&mistake))),
-        None => Ok(changes),
+        None => Ok((changes, namesakes)),
     }
 }
 
-async fn differences(changes: Vec<Change>) -> Result<impl IntoResponse, Problem> {
-    json(move || DifferenceList {
-        items: changes.iter().map(difference_of).collect(),
+async fn differences(
+    broker: &Broker,
+    changes: Vec<Change>,
+    namesakes: Namesakes,
+) -> Result<impl IntoResponse + use<>, Problem> {
+    let registry = broker.services.registry.clone();
+    json(move || {
+        let all = changes.iter().zip(namesakes.warnings(&changes, &registry));
+        let items = all.map(|(change, warnings)| difference_of(change, warnings));
+        DifferenceList {
+            items: items.collect(),
+        }
     })
     .await
 }

@@ -1,15 +1,20 @@
-//! The users in the registry, with their topic rules. No operation here shows a hash.
+//! The users in the registry and in the users files, with their topic rules. No operation here shows a hash.
+
+pub(super) mod files;
+mod showing;
 
 use std::time::Duration;
 
 use axum::http::StatusCode;
 use base64::Engine as _;
 use bifrust_providers::{ScramVerifier, hash_password, is_password};
-use bifrust_registry::{Change, Item, Kind, Registry, Target};
+use bifrust_registry::{Change, Item, Registry, Target};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use utoipa::IntoParams;
 
+use self::files::FileUser;
+use crate::broker::Broker;
 use crate::caller::Caller;
 use crate::declared::fields::{Rule, Time, UserName, texts};
 use crate::declared::{self, update_as};
@@ -17,7 +22,7 @@ use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::{Routes, routes};
 use crate::page::Paging;
 use crate::problem::Problem;
-use crate::types::{Page, User, UserChanges};
+use crate::types::{ClusterPage, User, UserChanges};
 
 /// One password is hashed at a time: a hash takes 19 MiB and a core, which the connections need.
 static HASHING: Semaphore = Semaphore::const_new(1);
@@ -33,19 +38,6 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(list_all_users))
         .routes(routes!(list_users))
         .routes(routes!(get_user, put_user, delete_user))
-}
-
-fn user_of(target: Target, item: Item) -> Option<User> {
-    let Item::User(user) = item else {
-        return None;
-    };
-    Some(User {
-        tenant: target.tenant?.to_string(),
-        name: target.name,
-        scram: user.scram.is_some(),
-        publish: user.publish,
-        subscribe: user.subscribe,
-    })
 }
 
 /// The hashes of a password.
@@ -74,21 +66,32 @@ fn password_of(changes: &UserChanges) -> Result<Option<Vec<u8>>, Problem> {
     Ok(Some(password))
 }
 
-fn has_scram_after(changes: &UserChanges, old: Option<&bifrust_registry::User>) -> bool {
-    changes
-        .scram
-        .unwrap_or_else(|| old.is_some_and(|old| old.scram.is_some()))
+fn has_scram_after(
+    changes: &UserChanges,
+    old: Option<&bifrust_registry::User>,
+    hidden: Option<&FileUser>,
+) -> bool {
+    let before = old.map(|old| old.scram.is_some());
+    let before = before.or_else(|| Some(hidden?.user.scram));
+    changes.scram.or(before).unwrap_or(false)
 }
 
+/// The user after the changes. A new one starts with the rules of the user that it hides.
 fn changed_user(
     changes: &UserChanges,
     old: Option<bifrust_registry::User>,
+    hidden: Option<&FileUser>,
     hashes: Option<&Hashes>,
 ) -> Result<bifrust_registry::User, Problem> {
-    let wants_scram = has_scram_after(changes, old.as_ref());
+    let wants_scram = has_scram_after(changes, old.as_ref(), hidden);
     let (password_hash, scram) = match (hashes, &old) {
         (Some(new), _) => (new.password.clone(), new.scram.clone()),
         (None, Some(old)) => (old.password_hash.clone(), old.scram.clone()),
+        (None, None) if hidden.is_some() => {
+            return Err(Problem::invalid(
+                "this user is in the users file, and a new user that hides it needs a password; give one, or edit the file",
+            ));
+        }
         (None, None) => return Err(Problem::invalid("a new user needs a password")),
     };
     if wants_scram && scram.is_none() {
@@ -98,12 +101,21 @@ fn changed_user(
         Some(rules) => rules.as_deref().map(texts),
         None => old,
     };
-    let (publish, subscribe) = old.map_or((None, None), |old| (old.publish, old.subscribe));
+    let (publish, subscribe, acl) = match (old, hidden) {
+        _ if changes.publish.is_some() && changes.subscribe.is_some() => (None, None, None),
+        (Some(old), _) => (old.publish, old.subscribe, old.acl),
+        (None, Some(hidden)) => {
+            let hidden = hidden.agreed().map_err(Problem::conflict)?.clone();
+            (hidden.publish, hidden.subscribe, hidden.acl)
+        }
+        (None, None) => (None, None, None),
+    };
     Ok(bifrust_registry::User {
         password_hash,
         scram: scram.filter(|_| wants_scram),
         publish: rules(&changes.publish, publish),
         subscribe: rules(&changes.subscribe, subscribe),
+        acl,
     })
 }
 
@@ -151,33 +163,42 @@ struct Named {
     user: UserName,
 }
 
+/// What the users files of the nodes have under the name of this user.
+async fn in_files(broker: &Broker, target: &Target) -> Result<Option<FileUser>, Problem> {
+    let found = files::find(&broker.nodes, vec![files::key_of(target)]).await?;
+    Ok(found.into_values().next())
+}
+
 /// List the users of all tenants
 ///
-/// Users in the users file are not listed.
+/// The list has the users of the registry, and those in the users files of all nodes that no user of the registry hides.
 #[utoipa::path(get, path = "/v1/users", tag = "users", security(("key" = ["viewer", "filtered"])), params(Paging),
-    responses((status = 200, description = "Users by tenant and name", body = Page<User>)))]
+    responses((status = 200, description = "Users by tenant and name", body = ClusterPage<User>)))]
 async fn list_all_users(
     Running(broker): Running,
     caller: Caller,
     Query(paging): Query<Paging>,
-) -> Result<Json<Page<User>>, Problem> {
-    let (registry, only) = (&broker.services.registry, caller.tenant.as_ref());
-    declared::page(registry, Kind::User, only, &paging, user_of).map(Json)
+) -> Result<Json<ClusterPage<User>>, Problem> {
+    let page = showing::page(&broker, caller.tenant.as_ref(), &paging).await;
+    page.map(Json)
 }
 
 /// List the users of a tenant
 ///
-/// Users in the users file are not listed.
+/// The list has the users of the registry, and those in the users files of all nodes that no user of the registry hides.
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/users", tag = "users", security(("key" = ["viewer"])), params(Paging),
-    responses((status = 200, description = "Users by name", body = Page<User>)))]
+    responses((status = 200, description = "Users by name", body = ClusterPage<User>)))]
 async fn list_users(
     Running(broker): Running,
     OfTenant(tenant): OfTenant,
     Query(paging): Query<Paging>,
-) -> Result<Json<Page<User>>, Problem> {
-    let registry = &broker.services.registry;
-    declared::existing(registry, &Target::tenant(&tenant))?;
-    declared::page(registry, Kind::User, Some(&tenant), &paging, user_of).map(Json)
+) -> Result<Json<ClusterPage<User>>, Problem> {
+    let page = showing::page(&broker, Some(&tenant), &paging).await?;
+    // A tenant with users only in files is created by its first client.
+    if page.items.is_empty() {
+        declared::existing(&broker.services.registry, &Target::tenant(&tenant))?;
+    }
+    Ok(Json(page))
 }
 
 /// Show a user
@@ -187,17 +208,28 @@ async fn get_user(
     Running(broker): Running,
     OfTenant(tenant): OfTenant,
     Path(named): Path<Named>,
-) -> Result<Json<Option<User>>, Problem> {
-    let target = Target::user(&tenant, &named.user.0);
-    let item = declared::find(&broker.services.registry, &target).await?;
-    Ok(Json(user_of(target, item)))
+) -> Result<Json<User>, Problem> {
+    let (registry, target) = (
+        &broker.services.registry,
+        Target::user(&tenant, &named.user.0),
+    );
+    if registry.get(&target).is_none() {
+        declared::catch_up(registry).await?;
+    }
+    let in_files = in_files(&broker, &target).await?;
+    let user = match (stored(registry, &target), in_files) {
+        (Some(user), hidden) => showing::of_registry(registry, &target, user, hidden.is_some()),
+        (None, Some(user)) => showing::of_file(registry, user),
+        (None, None) => return Err(declared::missing(&target)),
+    };
+    Ok(Json(user))
 }
 
 /// Create a user, or change its password or rules
 ///
-/// The user hides the one of the same name in the users file. Within a second, clients with an earlier password are
-/// disconnected, and subscriptions that the rules no longer allow end. A missing tenant is created, unless
-/// `tenants.must_exist` is set.
+/// The user hides the one of the same name in the users file, and keeps the rules of that one unless the request gives
+/// others. Within a second, clients with an earlier password are disconnected, and subscriptions that the rules no
+/// longer allow end. A missing tenant is created, unless `tenants.must_exist` is set.
 #[utoipa::path(put, path = "/v1/tenants/{tenant}/users/{user}", tag = "users", security(("key" = ["admin"])),
     params(Named), request_body = UserChanges,
     responses((status = 200, description = "The changed user", body = User),
@@ -213,11 +245,13 @@ async fn put_user(
         &broker.services.registry,
         Target::user(&tenant, &named.user.0),
     );
-    let mut hashes = None;
-    if let Some(password) = password_of(&changes)? {
+    let password = password_of(&changes)?;
+    let hidden = in_files(&broker, &target).await?;
+    let (hidden, mut hashes) = (hidden.as_ref(), None);
+    if let Some(password) = password {
         declared::catch_up(registry).await?;
         let old = stored(registry, &target);
-        let wants_scram = has_scram_after(&changes, old.as_ref());
+        let wants_scram = has_scram_after(&changes, old.as_ref(), hidden);
         hashes = Some(hash(password, old, wants_scram).await?);
     }
     let (mut status, mut shown) = (StatusCode::OK, None);
@@ -225,12 +259,17 @@ async fn put_user(
         caller.confirm(registry, Time::now())?;
         let old = stored(registry, &target);
         status = old.as_ref().map_or(StatusCode::CREATED, |_| StatusCode::OK);
-        let new = Item::User(changed_user(&changes, old.clone(), hashes.as_ref())?);
-        shown = user_of(target.clone(), new.clone());
+        let new = changed_user(&changes, old.clone(), hidden, hashes.as_ref())?;
+        shown = Some(showing::of_registry(
+            registry,
+            &target,
+            new.clone(),
+            hidden.is_some(),
+        ));
         let change = Change {
             target: target.clone(),
             before: old.map(Item::User),
-            after: Some(new),
+            after: Some(Item::User(new)),
         };
         declared::with_tenant(registry, change)
     };
@@ -238,9 +277,10 @@ async fn put_user(
     Ok((status, Json(shown)))
 }
 
-/// Remove a user
+/// Remove a user from the registry
 ///
-/// Its clients are disconnected within a second. A user of the same name in the users file applies again.
+/// Its clients are disconnected within a second. If it has `hides_file_user`, the user in the users file applies again,
+/// with the password and the rules that it has there.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant}/users/{user}", tag = "users", security(("key" = ["admin"])),
     params(Named), responses((status = 204, description = "The user was removed")))]
 async fn delete_user(
@@ -250,6 +290,15 @@ async fn delete_user(
     Path(named): Path<Named>,
 ) -> Result<StatusCode, Problem> {
     let target = Target::user(&tenant, &named.user.0);
-    declared::remove(&broker.services.registry, &caller, target).await?;
-    Ok(StatusCode::NO_CONTENT)
+    let removed = declared::remove(&broker.services.registry, &caller, target.clone()).await;
+    if removed
+        .as_ref()
+        .is_err_and(|it| it.status == StatusCode::NOT_FOUND)
+        && in_files(&broker, &target).await?.is_some()
+    {
+        return Err(Problem::not_found(format!(
+            "the {target} is not in the registry, but in the users file; remove it there with `bifrust user remove --file`"
+        )));
+    }
+    removed.map(|()| StatusCode::NO_CONTENT)
 }

@@ -49,7 +49,8 @@ impl Admin<'_> {
             let session = shard.connections.session(id)?;
             let (topic, retain) = (topic.as_str(), false);
             let action = Action::Publish { topic, qos, retain };
-            Some(session.grant()?.permissions.access(&session.client, action))
+            let services = &shard.cx.edge.services;
+            (session.grant().is_some()).then(|| session.access(services, action))
         };
         Ok(self.visit_client(connection, ask).await?.flatten())
     }

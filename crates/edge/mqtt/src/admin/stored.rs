@@ -159,7 +159,7 @@ async fn permits(
     client: &Arc<ClientInfo>,
     action: Action<'_>,
 ) -> bool {
-    let access = match services.auth.access(client, action) {
+    let access = match services.access(client, None, action) {
         Answer::Now(access) => access,
         Answer::Later(access) => access.await,
     };

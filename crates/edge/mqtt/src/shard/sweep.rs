@@ -170,7 +170,7 @@ impl Sweeper<'_> {
         }
     }
 
-    /// Checks connected clients again after users, rules or bans have changed.
+    /// Checks connected clients again after users, rules, bans or settings have changed.
     fn follow_auth(&mut self) {
         let listeners = self.fanout.cx.edge.listeners.iter();
         let chains = listeners.filter_map(|listener| listener.chain.as_ref());
@@ -178,7 +178,9 @@ impl Sweeper<'_> {
             sum.wrapping_add(chain.version())
         });
         let bans = self.services().bans.as_ref().map_or(0, |it| it.version());
-        (self.sweeps.rules).follow(version.wrapping_add(bans), self.fanout.connections.slots());
+        let settings = self.services().registry.settings_version();
+        let version = version.wrapping_add(bans).wrapping_add(settings);
+        (self.sweeps.rules).follow(version, self.fanout.connections.slots());
         let mut work = 0;
         while work < REVIEWS_PER_TICK
             && let Some(slot) = self.sweeps.rules.next_slot()

@@ -274,6 +274,10 @@ impl Permissions for Device {
             .unwrap_or(true)))
     }
 
+    fn is_unnamed(&self, action: Action<'_>) -> bool {
+        self.authority.rules.is_unnamed(action)
+    }
+
     fn are_fixed(&self) -> bool {
         true
     }

@@ -173,6 +173,11 @@ impl HttpAuth {
         Ok(Outcome::Allow(identity))
     }
 
+    /// Whether the answer to CONNECT had rules only for the other direction, and the service is not asked about topics.
+    pub fn is_unnamed(&self, identity: &Identity, action: Action<'_>) -> bool {
+        !self.checks_topics && identity.rules.is_unnamed(action)
+    }
+
     /// Whether a client that this method has accepted as `identity` may perform the action.
     pub fn access(
         &self,

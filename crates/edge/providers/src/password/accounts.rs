@@ -122,8 +122,29 @@ impl Accounts {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let version = self.version() + 1;
         let table = Table::new(users, Some(&self.file.load()), version);
+        self.warn_of_hidden(users);
         self.file.store(Arc::new(table));
         self.version.store(version, Ordering::Release);
+    }
+
+    /// `bifrust user --file` asks no node, so only the node can say that a user of the file has no effect.
+    fn warn_of_hidden(&self, users: &[User]) {
+        let registry = self.registry.pin();
+        let mut hidden = users.iter().filter(|user| {
+            TenantName::new(&user.tenant).is_ok_and(|tenant| {
+                matches!(
+                    registry.get(&Name(&tenant, &user.name)),
+                    Some(Entry::User(_))
+                )
+            })
+        });
+        if let Some(first) = hidden.next() {
+            tracing::warn!(
+                count = hidden.count() + 1,
+                first = ?format!("{}/{}", first.tenant, first.name),
+                "users of the users file have no effect, because users in the registry hide them"
+            );
+        }
     }
 
     pub(super) fn change_registry(&self, changes: Vec<UserChange>) {
@@ -132,10 +153,17 @@ impl Accounts {
         let exists = |(tenant, name, _): &UserChange| self.with(tenant, name, |_| ()).is_some();
         let version = self.version() + u64::from(changes.iter().any(exists));
         let (file, registry) = (self.file.load(), self.registry.pin());
+        let (mut lifted, mut first_lifted) = (0_usize, None);
         for (tenant, name, user) in changes {
             self.has_registry.store(true, Ordering::Release);
             let old = self.with(&tenant, &name, Arc::clone);
             let account = user.and_then(|user| Account::new(&user, old.as_deref(), version));
+            if let Some((account, hidden)) = account.as_ref().zip(file.get(&tenant, &name))
+                && account.lifts_rules_of(hidden)
+            {
+                lifted += 1;
+                first_lifted.get_or_insert_with(|| format!("{tenant}/{name}"));
+            }
             let key = (tenant, name.into_boxed_str());
             let replaced = match account {
                 Some(account) => {
@@ -150,6 +178,14 @@ impl Accounts {
             if let Some(Entry::User(account)) = replaced {
                 self.decoys().remove(account);
             }
+        }
+        if let Some(first) = first_lifted {
+            tracing::warn!(
+                count = lifted,
+                ?first,
+                "users in the registry hide users of the users file, and lack their topic rules; `bifrust user list` \
+                 shows their rights"
+            );
         }
         self.version.store(version, Ordering::Release);
     }

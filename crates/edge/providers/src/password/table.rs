@@ -9,8 +9,9 @@ use hashbrown::HashMap;
 
 use super::decoys::Decoys;
 use super::hash::Hash;
+use super::listing::Listing;
 use crate::acl::{Acl, Direction};
-use crate::rules::RuleSet;
+use crate::rules::{RuleSet, is_unnamed};
 use crate::scram::ScramVerifier;
 use crate::user_file::{ANY_PASSWORD, OTHER_USERS, User};
 
@@ -34,6 +35,7 @@ pub(super) struct Table {
     /// Removed users whose names now lead to [`OTHER_USERS`], with the version of the removal.
     removed: HashMap<(TenantName, Box<str>), u64, RandomState>,
     pub(super) decoys: Decoys,
+    pub(super) listing: Listing,
     any_hash: Option<Arc<Hash>>,
     len: usize,
 }
@@ -62,7 +64,10 @@ impl Table {
     /// Creates a table of valid users. Users whose stored hash is the same as in `before` keep
     /// their cached password.
     pub(super) fn new(users: &[User], before: Option<&Self>, version: u64) -> Self {
-        let mut table = Self::default();
+        let mut table = Self {
+            listing: Listing::new(users),
+            ..Self::default()
+        };
         for user in users {
             let Ok(tenant) = TenantName::new(&user.tenant) else {
                 continue;
@@ -111,6 +116,11 @@ impl Table {
                 .is_some_and(|since| *since > version)
     }
 
+    /// The user's own account.
+    pub(super) fn get(&self, tenant: &TenantName, user: &str) -> Option<&Arc<Account>> {
+        self.tenants.get(tenant)?.get(user)
+    }
+
     /// The user's own account, or else the tenant's account for all other names.
     pub(super) fn find(&self, tenant: &TenantName, user: &str) -> Option<&Arc<Account>> {
         let names = self.tenants.get(tenant)?;
@@ -144,7 +154,12 @@ impl Account {
             .ok()?;
         let acl = user.acl.as_deref().map(Acl::parse).transpose().ok()?;
         let same_password = old.filter(|old| old.text == user.password);
-        let same_rules = old.filter(|old| old.subscribe == subscribe);
+        // Without rules for subscribing, the other lists decide whether subscribing is the unnamed direction.
+        let is_one_sided = user.publish.is_some() && acl.is_none();
+        let same_rules = old.filter(|old| {
+            let was_one_sided = old.publish.is_some() && old.acl.is_none();
+            old.subscribe == subscribe && (subscribe.is_some() || was_one_sided == is_one_sided)
+        });
         Some(Self {
             tenant: TenantName::new(&user.tenant).ok()?,
             hash: user.hash().map(Hash::parse).transpose().ok()?,
@@ -174,6 +189,18 @@ impl Account {
 
     pub(super) fn has_acl(&self) -> bool {
         self.acl.is_some()
+    }
+
+    /// An `acl` names both directions, because it denies what it does not allow.
+    pub(super) fn is_unnamed(&self, action: Action<'_>) -> bool {
+        self.acl.is_none() && is_unnamed(self.publish.as_ref(), self.subscribe.as_ref(), action)
+    }
+
+    /// Whether this account has no rules for a direction in which the hidden one has some.
+    pub(super) fn lifts_rules_of(&self, hidden: &Self) -> bool {
+        let limited =
+            |it: &Self| [&it.publish, &it.subscribe].map(|own| own.is_some() || it.acl.is_some());
+        std::iter::zip(limited(self), limited(hidden)).any(|(own, other)| other && !own)
     }
 
     pub(super) fn may_receive(&self, client: &ClientInfo, topic: &str) -> bool {

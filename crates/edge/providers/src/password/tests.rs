@@ -364,7 +364,8 @@ fn connected_clients_are_told_apart_by_what_changed_for_them() {
     // The watcher may have read it first.
     bed.reload();
     let (same, revoked) = (Review::Same, Review::Revoked);
-    let found = [same, Review::NewRules, same, revoked, revoked];
+    // The first rules for publishing make subscribing the unnamed direction, which a tenant may deny.
+    let found = [same, Review::NewRules, Review::NewRules, revoked, revoked];
     assert_eq!(reviews(before), found);
     assert_eq!(reviews(auth.version()), [same, same, same, same, revoked]);
 }

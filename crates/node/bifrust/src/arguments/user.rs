@@ -19,11 +19,17 @@ pub(crate) enum UserCommand {
 
 Rules are topic filters: %c is the client id, %u the user name. Without --publish (--subscribe)
 a new user may publish to (subscribe to) everything in its tenant, and one that is there keeps its
-rules; '#' allows everything again.")]
+rules; '#' allows everything again. With the tenant's setting DenyUnnamedDirection, rules for only
+one direction allow nothing in the other.
+
+Without --file, the user hides one of the same name in the users file, and keeps the rules of that
+one. Rules for both directions replace them all, also an acl.")]
     Add(UserAdd),
     /// Remove a user
+    ///
+    /// Without --file, a user of the same name in the users file applies again.
     Remove(UserName),
-    /// List users and their rules
+    /// List users with their rules and their source
     List(UserList),
 }
 
@@ -86,7 +92,7 @@ pub(crate) struct UserAdd {
 
 #[derive(Args, Debug)]
 pub(crate) struct UserList {
-    /// Users file [default: the registry of the running node]
+    /// Users file [default: all users of the running node and its cluster]
     #[arg(long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
     /// Only the users of this tenant

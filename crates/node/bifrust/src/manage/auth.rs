@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context as _;
-use bifrust_api::types::{AuthTest, AuthTestReport, MethodAnswer};
+use bifrust_api::types::{AuthTest, AuthTestReport, MethodAnswer, UnnamedDirection};
 use clap::{Args, Subcommand};
 
 use super::{Answer, Common, columns};
@@ -96,6 +96,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             "expires at" => it.expires_at.and_then(time),
             "may publish" => it.may_publish,
             "may subscribe" => it.may_subscribe,
+            "unnamed direction" => it.unnamed_direction.map(unnamed),
         );
         output.lines(&*report, lines)?;
     }
@@ -107,6 +108,15 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         .iter()
         .all(|(topic, may)| topic.is_none() || *may == Some(true));
     Ok(u8::from(!(report.accepted && is_permitted)).into())
+}
+
+fn unnamed(UnnamedDirection { direction, denied }: UnnamedDirection) -> String {
+    let effect = if denied {
+        "denied by the setting DenyUnnamedDirection"
+    } else {
+        "all topics are allowed, because the setting DenyUnnamedDirection is off"
+    };
+    format!("{}: {effect}", direction.name())
 }
 
 /// `None` after the year 9999, which RFC 3339 cannot express.

@@ -174,6 +174,15 @@ fn warn(object: &TenantObject) {
     if let Some(problem) = &object.problem {
         eprintln!("warning: {name}: {}", printable(problem));
     }
+    if let Some(unnamed) = object.unnamed_direction {
+        let verb = unnamed.direction.name();
+        match unnamed.warning() {
+            Some(warning) => eprintln!("warning: {name}: {warning}"),
+            None => eprintln!(
+                "note: {name}: it has no {verb} rules, so DenyUnnamedDirection lets its clients {verb} to no topic"
+            ),
+        }
+    }
     if object
         .fields
         .get("user")

@@ -160,9 +160,20 @@ impl Wanted {
     }
 }
 
+fn title(item: &Difference) -> String {
+    let owner = item.tenant.as_ref().filter(|_| item.kind != "tenant");
+    let owner = owner.map(|owner| format!("{owner}/")).unwrap_or_default();
+    printable(&format!("{} {owner}{}", item.kind, item.name))
+}
+
 /// Prints a line per item, and below it a line per field.
 fn print(output: &Output, list: &DifferenceList, none: &str) -> anyhow::Result<()> {
     let differences = &list.items;
+    for item in differences {
+        for warning in &item.warnings {
+            eprintln!("warning: {}: {}", title(item), printable(warning));
+        }
+    }
     if output.is_json() || differences.is_empty() {
         return output.table::<Difference>(differences, &[], none);
     }
@@ -173,13 +184,7 @@ fn print(output: &Output, list: &DifferenceList, none: &str) -> anyhow::Result<(
             "delete" => '-',
             _ => '~',
         };
-        let owner = item.tenant.as_ref().filter(|_| item.kind != "tenant");
-        let owner = owner.map(|owner| format!("{owner}/")).unwrap_or_default();
-        writeln!(
-            out,
-            "{sign} {}",
-            printable(&format!("{} {owner}{}", item.kind, item.name))
-        )?;
+        writeln!(out, "{sign} {}", title(item))?;
         for field in &item.fields {
             let [before, after] = [&field.before, &field.after].map(|value| match value {
                 Value::Null => "(not set)".to_owned(),

@@ -232,7 +232,9 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             confirm.ask(&format!(
                 "Delete the tenant {name} with all its users, sessions and messages?"
             ))?;
-            done(client.delete(&tenant.path(""), &[])?, "deleted", tenant)
+            let deleted = client.delete(&tenant.path(""), &[])?;
+            done(deleted, "deleted", tenant)
+                .inspect(|()| super::user::warn_of_remaining(&client, name.as_str()))
         }
     }?;
     Ok(ExitCode::SUCCESS)

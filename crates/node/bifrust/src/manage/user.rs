@@ -1,15 +1,17 @@
-//! `bifrust user` without `--file`: the users in the registry.
+//! `bifrust user` without `--file`: changes the users in the registry, and lists all users of a running node.
 
 use std::io::Write as _;
 
 use base64::Engine as _;
-use bifrust_api::types::{Rule, User, UserChanges};
+use bifrust_api::types::{Direction, Rule, User, UserChanges, UserSource};
+use bifrust_providers::OTHER_USERS;
 use ureq::http::{Method, StatusCode};
 
-use super::{Answer, Client, Output, Refusal, Unread, checked, columns, segment};
+use super::{Answer, Client, Output, Refusal, Unread, checked, columns, segment, warn_of_missing};
 use crate::arguments::{UserAdd, UserList, UserName};
+use crate::escape::printable;
 use crate::password;
-use crate::user::{in_words, json_line, rules};
+use crate::user::{json_line, print_fallback, print_rights, rights, rules};
 
 /// Size of the random password of a user without one.
 const UNKNOWN_PASSWORD_BYTES: usize = 32;
@@ -28,15 +30,19 @@ fn locate(client: &Client, name: &UserName) -> anyhow::Result<(String, String)> 
     Ok((format!("{tenant}/{user}"), path))
 }
 
+/// The user at this path; `None` if there is none.
+fn find(client: &Client, path: &str) -> anyhow::Result<Option<User>> {
+    let is_missing = |error: &Refusal| error.status == StatusCode::NOT_FOUND;
+    match client.get(path, &[]) {
+        Err(error) if error.downcast_ref().is_some_and(is_missing) => Ok(None),
+        found => found.map(Some),
+    }
+}
+
 pub(crate) fn add(client: &Client, output: &Output, add: &UserAdd) -> anyhow::Result<()> {
     let (name, path) = locate(client, &add.name)?;
     // Asked first, so that nobody types a password for a node that does not answer.
-    let is_missing = |error: &Refusal| error.status == StatusCode::NOT_FOUND;
-    let what = match client.get::<User>(&path, &[]) {
-        Ok(_) => "changed",
-        Err(error) if error.downcast_ref().is_some_and(is_missing) => "added",
-        Err(error) => return Err(error),
-    };
+    let is_new = find(client, &path)?.is_none_or(|it| it.source == UserSource::File);
     let password = if add.no_password {
         // Nodes of older versions read users of the registry too, and need a hash. So the user gets a password that
         // nobody knows.
@@ -67,8 +73,24 @@ pub(crate) fn add(client: &Client, output: &Output, add: &UserAdd) -> anyhow::Re
         publish: changed(&add.publish, add.publish_nothing)?,
         subscribe: changed(&add.subscribe, add.subscribe_nothing)?,
     };
-    let user: Unread = client.send(Method::PUT, &path, &[], &changes)?;
-    output.done(&user, &format!("{what} {name}"))
+    let user: Answer<User> = client.send(Method::PUT, &path, &[], &changes)?;
+    let what = if is_new { "added" } else { "changed" };
+    output.done(&user, &format!("{what} {name}"))?;
+    if user.hides_file_user {
+        let has_both = changes.publish.is_some() && changes.subscribe.is_some();
+        let kept = if is_new && !has_both {
+            ", and keeps its rules where you gave no new ones"
+        } else {
+            ""
+        };
+        eprintln!(
+            "note: {} hides the user of the same name in the users file{kept}. Remove that one with --file, or its \
+             password works again after `bifrust user remove`",
+            printable(&name)
+        );
+    }
+    print_rights(&user);
+    Ok(())
 }
 
 pub(crate) fn remove(client: &Client, output: &Output, name: &UserName) -> anyhow::Result<()> {
@@ -76,7 +98,48 @@ pub(crate) fn remove(client: &Client, output: &Output, name: &UserName) -> anyho
     output.done(
         &client.delete::<Unread>(&path, &[])?,
         &format!("removed {name}"),
-    )
+    )?;
+    let in_file = |path: &str| match find(client, path) {
+        Ok(user) => user.filter(|it| it.source == UserSource::File),
+        // The user is removed, so the command must not fail.
+        Err(error) => {
+            eprintln!("warning: could not look for this name in the users file: {error}");
+            None
+        }
+    };
+    if let Some(user) = in_file(&path) {
+        eprintln!(
+            "warning: the user {} of the users file applies again, with its old password and rules; remove it too \
+             with `bifrust user remove --file`",
+            printable(&name)
+        );
+        print_rights(&user);
+    } else if let Some((users, _)) = path.rsplit_once('/')
+        && let Some(others) = in_file(&format!("{users}/{}", segment(OTHER_USERS)))
+    {
+        print_fallback(&others);
+    }
+    Ok(())
+}
+
+/// Warns if a deleted tenant has users in the users file, whose clients can create it again.
+pub(super) fn warn_of_remaining(client: &Client, tenant: &str) {
+    let users = client.list::<User>(&format!("tenants/{tenant}/users"), &[], Some(1));
+    if users.is_ok_and(|users| !users.is_empty()) {
+        eprintln!(
+            "warning: the users file has users of {tenant}, which apply with the passwords and rules that they have \
+             there; `bifrust user list --tenant {tenant}` shows them"
+        );
+    }
+}
+
+fn source(user: &User) -> &'static str {
+    match user.source {
+        UserSource::Registry if user.hides_file_user => "registry (hides file)",
+        UserSource::Registry => "registry",
+        UserSource::File if user.differs_between_nodes => "file (nodes differ)",
+        UserSource::File => "file",
+    }
 }
 
 pub(crate) fn list(client: &Client, output: &Output, list: &UserList) -> anyhow::Result<()> {
@@ -84,19 +147,39 @@ pub(crate) fn list(client: &Client, output: &Output, list: &UserList) -> anyhow:
         Some(tenant) => format!("tenants/{tenant}/users"),
         None => "users".to_owned(),
     };
-    let users: Vec<Answer<User>> = client.list(&path, &[], None)?;
+    let (mut users, mut missing) = (Vec::<Answer<User>>::new(), Vec::new());
+    client.pages(&path, &[], None, |page| {
+        users.extend(page.items);
+        if missing.is_empty() {
+            missing = page.missing_nodes;
+        }
+    })?;
+    // The exit code stays 0: the registry is complete, and the nodes usually have equal files.
+    warn_of_missing(&missing);
+    let is_open = |user: &&Answer<User>| user.unnamed_direction.is_some_and(|it| !it.denied);
+    let open = users.iter().filter(is_open).count();
+    if open > 0 {
+        eprintln!(
+            "warning: {open} of these users may use every topic in one direction, because their rules name only the \
+             other; the tenant's setting DenyUnnamedDirection denies that"
+        );
+    }
     if list.json {
         let mut out = std::io::stdout().lock();
-        let mut lines = users.iter().map(|user| json_line(user, None));
+        let mut lines = users.iter().map(|user| json_line(user));
         return Ok(lines.try_for_each(|line| writeln!(out, "{line}"))?);
     }
     let columns = columns!(|it: User|
         "TENANT" => it.tenant,
         "USER" => it.name,
         "SCRAM" => it.scram,
-        "PUBLISH" => in_words(it.publish.as_deref()),
-        "SUBSCRIBE" => in_words(it.subscribe.as_deref()),
+        "PUBLISH" => rights(it, Direction::Publish),
+        "SUBSCRIBE" => rights(it, Direction::Subscribe),
+        "SOURCE" => source(it),
     );
-    let none = "the registry has no users; --file lists those of a users file";
-    output.table(&users, columns, none)
+    output.table(
+        &users,
+        columns,
+        "there are no users; `bifrust user add` adds one",
+    )
 }

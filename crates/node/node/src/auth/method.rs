@@ -168,6 +168,10 @@ impl Permissions for ByRules {
         Answer::Now(Ok(self.0.allow(client, action).unwrap_or(true)))
     }
 
+    fn is_unnamed(&self, action: Action<'_>) -> bool {
+        self.0.is_unnamed(action)
+    }
+
     fn are_fixed(&self) -> bool {
         true
     }
@@ -178,6 +182,10 @@ struct ByService(Arc<HttpAuth>, Arc<Identity>);
 impl Permissions for ByService {
     fn access(&self, client: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access> {
         self.0.access(&self.1, client, action)
+    }
+
+    fn is_unnamed(&self, action: Action<'_>) -> bool {
+        self.0.is_unnamed(&self.1, action)
     }
 }
 

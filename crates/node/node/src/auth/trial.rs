@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use bifrust_api::TestAuth;
-use bifrust_api::types::{AuthTest, AuthTestReport, MethodAnswer, MethodResult};
+use bifrust_api::types::{
+    AuthTest, AuthTestReport, Direction, MethodAnswer, MethodResult, UnnamedDirection,
+};
 use bifrust_model::{ClientId, ClientInfo, Protocol, Qos, Topic, TopicFilter};
-use bifrust_mqtt::{Grant, Habits, Listener};
+use bifrust_mqtt::{ChainAnswer, Grant, Habits, Listener, Services};
 use bifrust_mqtt_codec::UserProperties;
 use bifrust_plugin_api::{
-    Action, Answer, Auth, AuthRequest, Credentials, Exchanged, PeerCertificate, PeerTls,
+    Action, Answer, AuthRequest, Credentials, Exchanged, PeerCertificate, PeerTls,
 };
-use bifrust_registry::Registry;
 
 use super::chain::{Attempt, ListenerChain};
 
@@ -22,8 +23,9 @@ const CLIENT_ID: &str = "auth-test";
 /// `listeners` have the addresses that they are bound to.
 pub(crate) fn tester(
     listeners: Vec<(Listener, Arc<ListenerChain>)>,
-    registry: Registry,
+    services: Services,
 ) -> Box<TestAuth> {
+    let services = Arc::new(services);
     Box::new(move |test| {
         let is_meant =
             |(it, _): &&(Listener, _)| test.port.is_none_or(|port| it.address.port() == port);
@@ -35,9 +37,15 @@ pub(crate) fn tester(
         let client_id = client_id.map_err(|error| error.to_string())?;
         let request = request(&test, listener, &client_id)?;
         let asked = Asked::of(&test, listener.habits)?;
-        let attempt = chain.attempt(request, UserProperties::new(), None, None, &registry);
-        let (name, users) = (chain.listener.to_string(), chain.common.users.auth.clone());
-        Ok(Box::pin(report(name, attempt, users, asked, client_id)))
+        let attempt = chain.attempt(
+            request,
+            UserProperties::new(),
+            None,
+            None,
+            &services.registry,
+        );
+        let (name, services) = (chain.listener.to_string(), services.clone());
+        Ok(Box::pin(report(name, attempt, services, asked, client_id)))
     })
 }
 
@@ -108,13 +116,8 @@ fn request(
     })
 }
 
-async fn report(
-    listener: String,
-    attempt: Attempt,
-    users: Arc<dyn Auth>,
-    asked: Asked,
-    client: ClientId,
-) -> AuthTestReport {
+/// What each method says, and the result of the chain.
+async fn ask_methods(attempt: Attempt) -> (Vec<MethodAnswer>, ChainAnswer) {
     let not_asked = |method| MethodAnswer {
         method,
         answer: MethodResult::NotAsked,
@@ -130,7 +133,19 @@ async fn report(
             method.reason = (!reason.is_empty()).then(|| reason.to_owned());
         }
     });
-    let (granted, mut grant) = match answer.await {
+    let answer = answer.await;
+    (methods, answer)
+}
+
+async fn report(
+    listener: String,
+    attempt: Attempt,
+    services: Arc<Services>,
+    asked: Asked,
+    client: ClientId,
+) -> AuthTestReport {
+    let (methods, answer) = ask_methods(attempt).await;
+    let (granted, mut grant) = match answer {
         Ok(Ok((Exchanged::Granted { granted, .. }, grant))) => (Some(granted), grant),
         _ => (None, None),
     };
@@ -159,7 +174,9 @@ async fn report(
     });
     let takes_topic = !topic.is_some_and(|it| asked.habits.refuses_topic(it));
     let takes_filter = !filter.is_some_and(|it| asked.habits.refuses_filter(it.as_str()));
+    let unnamed_direction = (client.as_ref()).and_then(|it| unnamed(&services, it, grant.as_ref()));
     AuthTestReport {
+        unnamed_direction,
         listener,
         methods,
         accepted: client.is_some(),
@@ -169,26 +186,37 @@ async fn report(
             .and_then(|client| Some(client.user.as_deref()?.to_owned())),
         client_id: only_id.map(|id| id.as_str().to_owned()),
         expires_at: expires.map(|since| since.as_secs()),
-        may_publish: permits(&*users, &mut grant, client.as_ref().zip(publish))
+        may_publish: permits(&services, &mut grant, client.as_ref().zip(publish))
             .await
             .map(|may| may && takes_topic),
-        may_subscribe: permits(&*users, &mut grant, client.as_ref().zip(subscribe))
+        may_subscribe: permits(&services, &mut grant, client.as_ref().zip(subscribe))
             .await
             .map(|may| may && takes_filter),
     }
 }
 
+fn unnamed(
+    services: &Services,
+    client: &ClientInfo,
+    grant: Option<&Grant>,
+) -> Option<UnnamedDirection> {
+    let is_unnamed = |it: &Direction| services.is_unnamed(client, grant, it.action());
+    Some(UnnamedDirection {
+        direction: [Direction::Publish, Direction::Subscribe]
+            .into_iter()
+            .find(is_unnamed)?,
+        denied: services.registry.denies_unnamed_direction(&client.tenant),
+    })
+}
+
 /// The grant is borrowed mutably because only then may it cross threads.
 async fn permits(
-    users: &dyn Auth,
+    services: &Services,
     grant: &mut Option<Grant>,
     asked: Option<(&Arc<ClientInfo>, Action<'_>)>,
 ) -> Option<bool> {
     let (client, action) = asked?;
-    let answer = match grant {
-        Some(grant) => grant.permissions.access(client, action),
-        None => users.access(client, action),
-    };
+    let answer = services.access(client, grant.as_ref(), action);
     match answer {
         Answer::Now(access) => access.ok(),
         Answer::Later(later) => later.await.ok(),

@@ -13,8 +13,8 @@ use crate::schema::item::{self, CLUSTER, Id};
 use crate::schema::tenant;
 use crate::store::{Refusal, Reply};
 use crate::{
-    ApiKey, Change, ChangeError, Item, Kind, Limits, PROTOCOL, Plan, Registry, Target, TenantState,
-    TenantStatus, Then, Watcher,
+    ApiKey, Change, ChangeError, Item, Kind, Limits, PROTOCOL, Plan, Registry, Switch, Target,
+    TenantState, TenantStatus, Then, Watcher,
 };
 
 /// Maximum size of most items in bytes. A user of this size has about a thousand rules.
@@ -208,11 +208,23 @@ impl Registry {
         Arc::unwrap_or_clone(self.tenants.state(tenant).unwrap_or_default())
     }
 
+    fn is_on(&self, tenant: TenantNumber, switch: Switch) -> bool {
+        (self.tenants.in_force(tenant)).is_some_and(|it| it.settings.is_on(switch))
+    }
+
     /// Whether the tenant's setting `MessageOrigin` is on. A change increases [`Self::settings_version`].
     pub fn records_origin(&self, tenant: TenantNumber) -> bool {
-        self.tenants
-            .in_force(tenant)
-            .is_some_and(|it| it.settings.message_origin() == Some(true))
+        self.is_on(tenant, Switch::MessageOrigin)
+    }
+
+    /// Whether the tenant's setting `DenyUnnamedDirection` is on. A change increases [`Self::settings_version`]. For a
+    /// tenant that does not exist yet, the default plan decides.
+    pub fn denies_unnamed_direction(&self, tenant: &TenantName) -> bool {
+        let switch = Switch::DenyUnnamedDirection;
+        match self.known(tenant) {
+            Some(tenant) => self.is_on(tenant.number, switch),
+            None => self.plan_of(&TenantState::default()).settings.is_on(switch),
+        }
     }
 
     /// The plan of a tenant with this state; an empty one if there is not even a default plan.

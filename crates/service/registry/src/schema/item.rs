@@ -127,6 +127,8 @@ pub(super) struct ItemRecord {
     adjustable: Vec<AdjustableRecord>,
     #[prost(string, tag = "18")]
     json: String,
+    #[prost(message, optional, tag = "19")]
+    acl: Option<Rules>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -238,6 +240,7 @@ impl From<&Item> for ItemRecord {
                 record.scram = user.scram.clone();
                 record.publish = user.publish.clone().map(|filters| Rules { filters });
                 record.subscribe = user.subscribe.clone().map(|filters| Rules { filters });
+                record.acl = user.acl.clone().map(|filters| Rules { filters });
             }
             Item::Key(key) => {
                 record.key_hash = key.hash.to_vec();
@@ -313,6 +316,7 @@ impl TryFrom<ItemRecord> for Item {
                 scram: record.scram,
                 publish: record.publish.map(|rules| rules.filters),
                 subscribe: record.subscribe.map(|rules| rules.filters),
+                acl: record.acl.map(|rules| rules.filters),
             }),
             Kind::Key => {
                 let role = ROLES.iter().find(|(_, number)| *number == record.role);
@@ -391,7 +395,7 @@ pub(super) mod tests {
     pub(crate) fn items() -> impl Strategy<Value = Item> {
         let texts = || prop::collection::vec(".{0,5}", 0..3);
         let rules = || prop::option::of(texts());
-        let user = (".{0,9}", any::<Option<String>>(), rules(), rules());
+        let user = (".{0,9}", any::<Option<String>>(), rules(), rules(), rules());
         let key = (any::<[u8; 32]>(), 0..ROLES.len(), any::<Option<u64>>());
         prop_oneof![
             states().prop_map(Item::Tenant),
@@ -411,11 +415,12 @@ pub(super) mod tests {
                 })
             }),
             user.prop_map(
-                |(password_hash, scram, publish, subscribe)| Item::User(User {
+                |(password_hash, scram, publish, subscribe, acl)| Item::User(User {
                     password_hash,
                     scram,
                     publish,
                     subscribe,
+                    acl,
                 })
             ),
             key.prop_map(|(hash, role, expires_at)| Item::Key(ApiKey {

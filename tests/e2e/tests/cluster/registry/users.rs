@@ -1,47 +1,162 @@
 //! Users in the registry, beside those of the users file.
 
+use std::fs;
+
 use bifrust_e2e::api::encoded;
-use bifrust_e2e::broker::run_cli;
 use bifrust_e2e::{Api, Broker, Client, Connect, Filter, Publish, Version};
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::registry::{NOT_AUTHORIZED, WRONG_PASSWORD, fails, login, run, start, until};
 
-#[test]
-fn a_user_in_the_registry_hides_the_one_in_the_file() {
+/// A hash of the password `file` that is quick to check.
+const HASH: &str = "$6$MDEyMzQ1Njc4OWFi$44bNwF2r70WdtOeo950d9edNlNVFRLZXMTKH9LenY6B5DXUyGECwtwotKMtRidwXIO6tsu4Xpgj1YVrdSm1SxQ==";
+
+/// The text of a users file. Each user is `TENANT/NAME` with further lines.
+fn users_file(users: &[(&str, &str)]) -> String {
+    let text = |(user, rules): &(&str, &str)| {
+        let (tenant, name) = user.split_once('/').expect("a tenant");
+        format!("[[user]]\ntenant = {tenant:?}\nname = {name:?}\npassword = {HASH:?}\n{rules}\n")
+    };
+    users.iter().map(text).collect()
+}
+
+/// Nodes that share a users file, which is `users.toml` in the folder.
+fn start_with_file(nodes: usize, users: &[(&str, &str)]) -> (Broker, Api, TempDir) {
     let folder = TempDir::new().expect("a folder");
-    let file = folder.path().join("users.toml").display().to_string();
-    for user in ["acme/u", "acme/other"] {
-        let added = run_cli(&["user", "add", "--file", &file, "--user", user], "file");
-        assert_eq!(added.code, 0, "{added:?}");
-    }
+    let file = folder.path().join("users.toml");
+    fs::write(&file, users_file(users)).expect("our own");
     let config = format!("[auth]\nfile = {file:?}\n");
-    let broker = Broker::builder().nodes(1).strict().config(config).start();
+    let broker = Broker::builder()
+        .nodes(nodes)
+        .strict()
+        .config(config)
+        .start();
     let api = Api::of(&broker);
+    (broker, api, folder)
+}
+
+/// Runs a command that must succeed, and must say these words on stderr.
+#[track_caller]
+fn says(api: &Api, command: &str, input: &str, words: &[&str]) -> String {
+    let output = api.cli(&Vec::from_iter(command.split(' ')), input);
+    let has_words = words.iter().all(|it| output.stderr.contains(it));
+    assert!(
+        output.code == 0 && has_words,
+        "{command}: {words:?}: {output:?}"
+    );
+    output.stdout
+}
+
+fn may_publish(client: &mut Client, topic: &str) -> bool {
+    client.publish(&Publish::new(topic, "").qos(1)) != NOT_AUTHORIZED
+}
+
+#[test]
+fn a_user_in_the_registry_hides_the_one_in_the_file_and_keeps_its_rules() {
+    let rules = "publish = ['own']\nsubscribe = []";
+    let users = [("acme/u", rules), ("acme/other", "")];
+    let (broker, api, _folder) = start_with_file(1, &users);
     let [of_file, of_registry] = ["file", "registry"].map(|secret| login("c", "acme/u", secret));
     let mut other = broker.connect(&login("other", "acme/other", "file"));
     let mut client = broker.connect(&of_file);
 
-    assert_eq!(
-        run(&api, "user add --user acme/u", "registry\n"),
-        "added acme/u\n"
-    );
+    let added = api.cli(&["user", "add", "--user", "acme/u"], "registry\n");
     client.expect_disconnect(NOT_AUTHORIZED);
     assert_eq!(broker.refuse(&of_file), WRONG_PASSWORD);
     let mut client = broker.connect(&of_registry);
+    assert_eq!(
+        ["own", "foreign"].map(|it| may_publish(&mut client, it)),
+        [true, false]
+    );
+    assert_eq!(added.stdout, "added acme/u\n");
+    for words in ["hides the user", "publish: own  subscribe: nothing"] {
+        assert!(added.stderr.contains(words), "{added:?}");
+    }
+    assert!(run(&api, "user list", "").contains("registry (hides file)"));
 
-    run(&api, "user remove --tenant acme --user u", "");
+    let words = ["applies again, with its old password"];
+    says(&api, "user remove --tenant acme --user u", "", &words);
     client.expect_disconnect(NOT_AUTHORIZED);
     assert_eq!(broker.refuse(&of_registry), WRONG_PASSWORD);
     broker.connect(&of_file).ping();
     other.ping();
-    fails(&api, "user remove --user acme/other", "", "in the registry");
     fails(
         &api,
-        &format!("user list --file {file}"),
+        "user remove --user acme/other",
         "",
-        "asks no node",
+        "but in the users file",
+    );
+    fails(&api, "user list --file users.toml", "", "asks no node");
+    says(
+        &api,
+        "tenant delete acme --yes",
+        "",
+        &["the users file has users of acme"],
+    );
+}
+
+#[test]
+fn an_imported_user_keeps_its_acl_until_both_directions_get_rules() {
+    let (broker, api, _folder) = start_with_file(1, &[("acme/u", "acl = ['write own']")]);
+    let admin = api.with_key(&api.create_key("admin", Some("acme")));
+    let path = "/v1/tenants/acme/users/u";
+    admin.put(path, &json!({"password": "new"})).ok();
+    let mut client = broker.connect(&login("c", "acme/u", "new"));
+    assert_eq!(
+        ["own", "other"].map(|it| may_publish(&mut client, it)),
+        [true, false]
+    );
+    let state = api.get("/v1/state").ok();
+    assert_eq!(
+        api.post("/v1/state/diff?prune=true", &state).ok()["items"],
+        json!([])
+    );
+
+    admin.put(path, &json!({"subscribe": ["#"]})).ok();
+    assert!(!may_publish(&mut client, "other"));
+    admin
+        .put(path, &json!({"publish": ["other"], "subscribe": []}))
+        .ok();
+    assert!(may_publish(&mut client, "other"));
+
+    let is_logged = || broker.log().contains("lack their topic rules");
+    assert!(!is_logged());
+    admin.put(path, &json!({"publish": null})).ok();
+    until("the node warns", is_logged);
+}
+
+#[test]
+fn a_document_keeps_the_rules_of_hidden_users_and_warns() {
+    let (_broker, api, _folder) = start_with_file(1, &[("acme/u", "subscribe = ['own']")]);
+    let hash =
+        "$argon2id$v=19$m=8,t=1,p=1$bm9ib2R5a25vd3NpdA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
+    let document = format!("[tenants.acme.users.u]\npassword_hash = {hash:?}\n");
+    fails(
+        &api,
+        "apply --prune --yes -f -",
+        &document,
+        "whose rules pruning would lift",
+    );
+    let strict = format!("{document}[plans.default.settings]\nDenyUnnamedDirection = true\n");
+    let diff = api.cli(&["diff", "-f", "-"], &strict);
+    assert!(
+        diff.code == 0 && !diff.stderr.contains("every topic"),
+        "{diff:?}"
+    );
+    says(
+        &api,
+        "apply -f -",
+        &document,
+        &["it hides", "may publish to every topic"],
+    );
+    let user = api.get("/v1/tenants/acme/users/u").ok();
+    assert_eq!(user["subscribe"], json!(["own"]));
+    says(
+        &api,
+        "apply --prune --yes -f -",
+        "[tenants.acme]",
+        &["applies again"],
     );
 }
 
@@ -76,7 +191,8 @@ fn a_change_of_a_user_keeps_what_it_does_not_name() {
     run(&api, "user add --user u", "second");
     client.expect_disconnect(NOT_AUTHORIZED);
     assert_ne!(verifier(), first);
-    let user = json!({"tenant": "default", "name": "u", "scram": true, "publish": ["own/#"], "subscribe": ["own/%c/#"]});
+    let user = json!({"tenant": "default", "name": "u", "scram": true, "publish": ["own/#"], "subscribe": ["own/%c/#"],
+        "source": "registry", "hides_file_user": false, "differs_between_nodes": false});
     assert_eq!(api.cli_json(&["user", "list"]), json!([user]));
 
     let path = "/v1/tenants/default/users/u";
@@ -121,32 +237,69 @@ fn wrong_users_are_explained() {
 }
 
 #[test]
-fn lists_of_users_have_each_once_in_pages_of_any_size() {
-    let (_broker, api) = start();
-    let all = ["a/1", "a/x/y", "c/1", "c/2", "c/ü"];
+fn lists_of_users_have_each_once_with_its_source_in_pages_of_any_size() {
+    let in_file = ["d/1", "a/0", "a/1", "a/z", "b/1", "c/3"].map(|user| (user, ""));
+    let (_broker, api, _folder) = start_with_file(1, &in_file);
     run(&api, "tenant create b", "");
-    for user in all {
+    for user in ["a/1", "a/x/y", "c/1", "c/ü"] {
         run(&api, &format!("user add --user {user}"), "secret");
     }
-    let names = |path: String| -> Vec<_> {
-        let name = |user: &serde_json::Value| {
-            format!("{}/{}", user["tenant"], user["name"]).replace('"', "")
+    let all = [
+        "a/0 file",
+        "a/1 registry",
+        "a/x/y registry",
+        "a/z file",
+        "b/1 file",
+        "c/1 registry",
+        "c/3 file",
+        "c/ü registry",
+        "d/1 file",
+    ];
+    let names = |api: &Api, path: String| -> Vec<_> {
+        let name = |user: &Value| {
+            format!("{}/{} {}", user["tenant"], user["name"], user["source"]).replace('"', "")
         };
         api.list(&path).iter().map(name).collect()
     };
-    for limit in 1..=3 {
-        assert_eq!(names(format!("/v1/users?limit={limit}")), all);
-        assert_eq!(
-            names(format!("/v1/tenants/a/users?limit={limit}")),
-            all[..2]
-        );
+    let of_a = api.with_key(&api.create_key("viewer", Some("a")));
+    for limit in 1..=4 {
+        assert_eq!(names(&api, format!("/v1/users?limit={limit}")), all);
+        assert_eq!(names(&of_a, format!("/v1/users?limit={limit}")), all[..4]);
     }
+    assert_eq!(names(&api, "/v1/tenants/d/users".to_owned()), all[8..]);
+}
+
+/// Gives the last node a users file of its own.
+fn expect_files_of_all_nodes_to_count(broker: &mut Broker, folder: &TempDir) {
+    let file = folder.path().join("last.toml");
+    let users = [
+        ("acme/both", "publish = ['last']"),
+        ("acme/last", "publish = ['last']"),
+    ];
+    fs::write(&file, users_file(&users)).expect("our own");
+    broker.set_env(2, "BIFRUST__AUTH__FILE", &file.display().to_string());
+    broker.stop_and_restart(2, || ());
+    let api = Api::at(broker.api_of(0));
+    until("all files are listed", || {
+        api.list("/v1/tenants/acme/users").len() == 2
+    });
+    let users = api.list("/v1/tenants/acme/users");
+    assert!(
+        users.iter().all(|it| it["differs_between_nodes"] == true),
+        "{users:?}"
+    );
+    says(&api, "user add --user acme/last", "new", &["publish: last"]);
+    fails(&api, "user add --user acme/both", "new", "different rules");
+    run(
+        &api,
+        "user add --user acme/both --publish a --subscribe a",
+        "new",
+    );
 }
 
 #[test]
-fn the_stored_sessions_of_a_removed_user_end() {
-    let broker = Broker::builder().nodes(3).strict().start();
-    let api = Api::of(&broker);
+fn the_stored_sessions_of_a_removed_user_end_and_the_files_of_all_nodes_count() {
+    let (mut broker, api, folder) = start_with_file(3, &[("acme/both", "publish = ['first']")]);
     let stored = |id, user| {
         Connect::persistent(Version::V5, id)
             .user(user)
@@ -185,4 +338,5 @@ fn the_stored_sessions_of_a_removed_user_end() {
     run(&api, "user add --user removed", "secret");
     connect(0, &login("probe", "removed", "secret"));
     assert!(!Client::connect(broker.tcp_of(0), &stored("away", "removed")).is_present);
+    expect_files_of_all_nodes_to_count(&mut broker, &folder);
 }

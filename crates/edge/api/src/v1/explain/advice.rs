@@ -14,8 +14,8 @@ pub(super) const FULL_QUEUE: &str = "The receiver is offline or slower than its 
     load with a shared subscription, or raise the settings SessionInboxSize and SessionInboxBytes. At the quota \
     TotalPersistentSessionSpaceBytes, a queue is full at 64 KiB.";
 
-pub(super) const NO_PERMISSION: &str =
-    "Check the topic rules of the client's user or token, and add one that allows the topic.";
+pub(super) const NO_PERMISSION: &str = "Check the topic rules of the client's user or token, and add one that allows the topic. With the tenant's setting \
+     DenyUnnamedDirection, rules for only one direction allow nothing in the other.";
 
 const BY_OPERATOR: &str = "An operator caused this; the audit log says who. The client may connect again unless its tenant \
     is suspended.";

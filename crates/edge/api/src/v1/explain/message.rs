@@ -19,7 +19,7 @@ use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::{Routes, routes};
 use crate::parse::{client_id, qos_of};
 use crate::problem::Problem;
-use crate::types::{Explanation, Level};
+use crate::types::{Direction, Explanation, Level};
 
 /// Number of subscriptions that are read at once, and at most.
 const PAGE: usize = 1_000;
@@ -167,7 +167,7 @@ impl Way<'_> {
         let action = Action::Publish { topic, qos, retain };
         let access = match of_connection {
             Some(access) => access,
-            None => match self.broker.services.auth.access(&client, action) {
+            None => match self.broker.services.access(&client, None, action) {
                 Answer::Now(access) => access.ok(),
                 Answer::Later(later) => {
                     (tokio::time::timeout(ACCESS_WITHIN, later).await.ok()).and_then(Result::ok)
@@ -206,7 +206,36 @@ impl Way<'_> {
                 );
             }
         }
+        if of_connection.is_none() {
+            self.check_unnamed(&client, Direction::Publish);
+        }
         Ok(())
+    }
+
+    /// Reports that the tenant's setting denies a direction, because the client's user has rules only for the other one.
+    fn check_unnamed(&mut self, client: &ClientInfo, direction: Direction) {
+        let (services, verb) = (&self.broker.services, direction.name());
+        if !services.is_unnamed(client, None, direction.action())
+            || !services.registry.denies_unnamed_direction(&client.tenant)
+        {
+            return;
+        }
+        let text = format!(
+            "The user of {:?} has no {verb} rules, so the tenant's setting DenyUnnamedDirection lets it {verb} to no topic.",
+            client.client
+        );
+        let advice = format!("Give the user {verb} rules.");
+        self.all
+            .add(Level::Problem, "unnamed_direction", text, &advice);
+    }
+
+    /// Whether the client's connection has permissions of its own, so that the rules of its user do not apply.
+    async fn has_grant(&self, found: &Found) -> bool {
+        let Some(connection) = &found.connection else {
+            return false;
+        };
+        let answer = connection.may_publish(self.broker, &self.topic, Qos::AtMostOnce);
+        answer.await.is_some()
     }
 
     fn client_info(&self, client: ClientId, found: &Found) -> ClientInfo {
@@ -231,13 +260,7 @@ impl Way<'_> {
         {
             return;
         }
-        // Only a connection with permissions of its own answers this, and the acl does not apply to it.
-        if let Some(connection) = &found.connection
-            && (connection
-                .may_publish(self.broker, &self.topic, Qos::AtMostOnce)
-                .await)
-                .is_some()
-        {
+        if self.has_grant(found).await {
             return;
         }
         let text = "The acl of the receiver's user does not allow it to read the topic.".to_owned();
@@ -266,6 +289,11 @@ impl Way<'_> {
                 connection.node()
             );
             self.all.ok("connected", text);
+        }
+        let client = self.client_info(to.clone(), &found);
+        let action = Direction::Subscribe.action();
+        if self.broker.services.is_unnamed(&client, None, action) && !self.has_grant(&found).await {
+            self.check_unnamed(&client, Direction::Subscribe);
         }
         let Some(granted) = self.check_subscriptions(&target, &found).await? else {
             return Ok(());

@@ -16,7 +16,7 @@ use crate::declared::fields::Tenant;
 use crate::nodes::{NodeRequest, Nodes};
 use crate::page::Paging;
 use crate::problem::Problem;
-use crate::types::{Page, TenantObject};
+use crate::types::{Direction, Page, TenantObject, UnnamedDirection};
 
 /// Asks a node how the objects of a tenant fare.
 #[derive(Serialize, Deserialize)]
@@ -121,10 +121,17 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
         .filter_map(|it| it.last_error.clone())
         .max()
         .unzip();
+    let (fields, registry) = (shown_fields(object), &broker.services.registry);
+    let unnamed = Direction::unnamed_in(&fields).zip(tenant.as_ref());
+    let unnamed_direction = unnamed.map(|(direction, tenant)| UnnamedDirection {
+        direction,
+        denied: registry.denies_unnamed_direction(tenant),
+    });
     let facts = tenant.and_then(|it| Some(broker.objects.of(&it).find(kind, &name)?.facts()));
     TenantObject {
         name,
-        fields: shown_fields(object),
+        fields,
+        unnamed_direction,
         facts: facts.unwrap_or_else(|| json!({})),
         problem,
         succeeded: own.iter().map(|it| it.succeeded).sum(),

@@ -239,7 +239,10 @@ impl DeclaredUser {
         // The verifier of an earlier password must never stay. A document without hashes removes none.
         let same_password = given.map_or(old, |hash| kept.filter(|old| old.password_hash == *hash));
         let scram = self.scram.as_ref().map(|scram| scram.0.clone());
+        let acl = (self.acl.as_ref()).map(|rules| rules.iter().map(|it| it.0.clone()).collect());
+        let has_both = self.publish.is_some() && self.subscribe.is_some();
         Ok(Item::User(User {
+            acl: acl.or_else(|| kept.filter(|_| !has_both)?.acl.clone()),
             password_hash: password_hash.clone(),
             scram: scram.or_else(|| same_password?.scram.clone()),
             publish: (self.publish.as_deref().map(texts)).or_else(|| kept?.publish.clone()),

@@ -13,7 +13,7 @@ use crate::types::{Difference, FieldDifference, Role};
 /// The fields whose values are not shown.
 const HIDDEN: [&str; 3] = ["password_hash", "scram", "secret_sha256"];
 
-pub(super) fn difference_of(change: &Change) -> Difference {
+pub(super) fn difference_of(change: &Change, warnings: Vec<String>) -> Difference {
     let (target, after) = (&change.target, fields(change.after.as_ref()));
     let before = fields(change.after.as_ref().and(change.before.as_ref()));
     let names: BTreeSet<_> = before.keys().chain(after.keys()).collect();
@@ -47,6 +47,7 @@ pub(super) fn difference_of(change: &Change) -> Difference {
         },
         tenant,
         fields: fields.collect(),
+        warnings,
     }
 }
 
@@ -82,6 +83,7 @@ fn fields(item: Option<&Item>) -> BTreeMap<String, Value> {
             add("scram", json!(user.scram));
             add("publish", json!(user.publish));
             add("subscribe", json!(user.subscribe));
+            add("acl", json!(user.acl));
         }
         Some(Item::Key(key)) => {
             add("role", json!(Role::from(key.role)));

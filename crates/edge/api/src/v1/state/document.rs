@@ -12,8 +12,8 @@ use toml::de::DeTable;
 use utoipa::ToSchema;
 
 use crate::declared::fields::{
-    KeyHash, KeyName, Labels, NodeName, NodeRole, PasswordHash, PlanName, Quotas, Rule, Scram,
-    Settings, Table, Tenant, Time, UserName, Weight,
+    AclRule, KeyHash, KeyName, Labels, NodeName, NodeRole, PasswordHash, PlanName, Quotas, Rule,
+    Scram, Settings, Table, Tenant, Time, UserName, Weight,
 };
 use crate::declared::plans::fields_of;
 use crate::types::{PlanFields, Role};
@@ -130,14 +130,20 @@ pub(super) struct DeclaredUser {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub(super) scram: Option<Scram>,
-    /// Topic filters that the user may publish to. A user without this may publish to all topics.
+    /// Topic filters that the user may publish to. Without a list it may publish to all topics, unless the
+    /// setting `DenyUnnamedDirection` applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Vec<String>>)]
     pub(super) publish: Option<Vec<Rule>>,
-    /// Topic filters that the user may subscribe to. A user without this may subscribe to all topics.
+    /// Topic filters that the user may subscribe to. Without a list it may subscribe to all topics, unless the
+    /// setting `DenyUnnamedDirection` applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Vec<String>>)]
     pub(super) subscribe: Option<Vec<Rule>>,
+    /// Ordered rules for each message, as in the users file. Left out: a user with both other lists has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Vec<String>>, example = json!(["read sensors/#"]))]
+    pub(super) acl: Option<Vec<AclRule>>,
 }
 
 /// An API key.
@@ -223,6 +229,9 @@ fn users(registry: &Registry, tenant: &TenantName) -> Table<UserName, DeclaredUs
             scram: user.scram.map(Scram),
             publish: user.publish.map(rules),
             subscribe: user.subscribe.map(rules),
+            acl: user
+                .acl
+                .map(|texts| texts.into_iter().map(AclRule).collect()),
         };
         Some((UserName(name), declared))
     });

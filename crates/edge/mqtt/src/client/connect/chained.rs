@@ -76,7 +76,8 @@ impl Handshake<'_> {
             qos: model_qos(will.qos),
             retain: will.retain,
         };
-        match grant.permissions.access(&accepted.client, action) {
+        let services = &self.cx.edge.services;
+        match services.access(&accepted.client, Some(grant), action) {
             Answer::Now(access) => self.will_checked(access)?,
             Answer::Later(later) => self.cx.ask(self.id, later, Completion::WillAccess),
         }

@@ -76,6 +76,7 @@ impl Handshake<'_> {
         session.wants_explanations = wants_explanations;
         session.is_v3_bridge = is_v3_bridge;
         session.records_origin = records_origin;
+        session.follow_denial(&self.cx.edge.services);
         session.may_set_expiry = may_set_expiry;
         if let Some(known) = KnownTopics::new(aliases_taken, alias_seed) {
             session.topic_aliases.get_or_insert_default().to_client = Some(known);
@@ -215,6 +216,7 @@ fn session(
         is_v3_bridge: false,
         has_acl: false,
         records_origin: false,
+        denies_unnamed: false,
         may_set_expiry: false,
     }
 }

@@ -39,8 +39,8 @@ impl Delivering<'_> {
             return Some(*is_granted);
         }
         let filter = topic.as_str();
-        let auth = &*self.cx.edge.services.auth;
-        match session.access(auth, Action::Subscribe { filter, qos }) {
+        let services = &self.cx.edge.services;
+        match session.access(services, Action::Subscribe { filter, qos }) {
             Answer::Now(access) => self.is_granted(access),
             Answer::Later(later) => {
                 let recheck = session.recheck()?;

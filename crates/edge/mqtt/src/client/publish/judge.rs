@@ -100,11 +100,11 @@ impl Publishing<'_> {
                 topic: Some(topic),
             })
         };
-        let auth = &*self.cx.edge.services.auth;
+        let services = &self.cx.edge.services;
         let Some(session) = self.connection.session() else {
             return refused(topic);
         };
-        let version = auth.version();
+        let version = services.auth.version();
         if (session.last_topic.as_ref())
             .is_some_and(|last_topic| last_topic.permits(version, qos, retain))
         {
@@ -115,7 +115,7 @@ impl Publishing<'_> {
             qos,
             retain,
         };
-        match session.access(auth, action) {
+        match session.access(services, action) {
             Answer::Now(access) => {
                 if matches!(access, Ok(true))
                     && (session.grant()).is_none_or(|grant| grant.permissions.are_fixed())

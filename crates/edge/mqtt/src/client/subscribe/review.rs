@@ -34,6 +34,11 @@ impl Subscribing<'_> {
             None if before == version => Review::Same,
             None => auth.review(&session.client, before),
         };
+        let is_stricter = session.follow_denial(&self.cx.edge.services);
+        let review = match review {
+            Review::Same if is_stricter => Review::NewRules,
+            review => review,
+        };
         if let (Review::NewRules, Some(last_topic)) = (&review, &mut session.last_topic) {
             last_topic.access = (0, 0);
         }
@@ -96,7 +101,7 @@ impl Subscribing<'_> {
 
     /// Removes the subscriptions that the client may no longer have. What is queued by then is checked before it is sent.
     pub(crate) fn judge_again(&mut self, subscriptions: Vec<Subscription>) -> Result<(), Ending> {
-        let auth = self.cx.edge.services.auth.clone();
+        let edge = self.cx.edge.clone();
         self.await_for_recheck(|_| {});
         let Some(session) = self.connection.session() else {
             return Ok(());
@@ -108,7 +113,7 @@ impl Subscribing<'_> {
                 filter: filter.plain(),
                 qos: options.qos,
             };
-            match session.access(&*auth, action) {
+            match session.access(&edge.services, action) {
                 Answer::Now(Ok(true)) => kept.push(filter),
                 Answer::Now(Ok(false)) => refused.push(filter),
                 Answer::Now(Err(error)) => {

@@ -27,6 +27,7 @@ fn user(password: u8) -> Item {
         scram: None,
         publish: None,
         subscribe: None,
+        acl: None,
     })
 }
 
@@ -151,6 +152,39 @@ fn origins_wait_until_all_nodes_can_read_them() {
     registry.set_cluster_version(crate::ORIGIN_PROTOCOL);
     turn_on().unwrap();
     assert!(registry.records_origin(find(&registry, "a").unwrap().number));
+    node.stop();
+}
+
+#[test]
+fn denying_the_unnamed_direction_and_acls_wait_until_all_nodes_can_read_them() {
+    let node = node();
+    let registry = open(&node);
+    let tenant = find(&registry, "a").unwrap().name.clone();
+    let mut on = Overrides::default();
+    on.set("DenyUnnamedDirection", &true.into()).unwrap();
+    let (mut given, mut chosen) = (TenantState::default(), TenantState::default());
+    let (mut plan, mut adjustable) = (crate::Plan::default(), crate::Plan::default());
+    (given.settings, chosen.chosen, plan.settings) = (on.clone(), on.clone(), on);
+    adjustable.adjustable = [("DenyUnnamedDirection".into(), crate::Adjustable::Freely)].into();
+    let mut with_acl = user(1);
+    if let Item::User(user) = &mut with_acl {
+        user.acl = Some(Vec::new());
+    }
+    for (target, item, denies) in [
+        (Target::user(&tenant, "u"), with_acl, false),
+        (Target::tenant(&tenant), Item::Tenant(given), true),
+        (Target::tenant(&tenant), Item::Tenant(chosen), false),
+        (Target::plan("default"), Item::Plan(adjustable), true),
+        (Target::plan("default"), Item::Plan(plan), true),
+    ] {
+        registry.set_cluster_version(crate::PROTOCOL_0_3 - 1);
+        let refused = set(&registry, target.clone(), Some(item.clone()));
+        assert_eq!(refused, Err(ChangeError::OlderNode), "{item:?}");
+        registry.set_cluster_version(crate::PROTOCOL_0_3);
+        set(&registry, target, Some(item)).unwrap();
+        assert_eq!(registry.denies_unnamed_direction(&tenant), denies);
+    }
+    assert!(registry.denies_unnamed_direction(&name("later")));
     node.stop();
 }
 

@@ -26,6 +26,7 @@ fn user(tenant: &str, name: &str, password: &str) -> Change {
             scram: None,
             publish: None,
             subscribe: None,
+            acl: None,
         })),
     }
 }

@@ -1,0 +1,129 @@
+//! Keeps a document from widening the rights of clients unnoticed.
+
+use std::collections::{BTreeMap, HashMap};
+
+use bifrust_model::TenantName;
+use bifrust_objects::stored_fields;
+use bifrust_registry::{
+    Change, DEFAULT_PLAN, Item, Kind, Registry, Switch, Target, TenantState, User,
+};
+
+use super::comparison::mistake;
+use super::document::Mistake;
+use crate::nodes::Nodes;
+use crate::problem::Problem;
+use crate::types::{Direction, UnnamedDirection};
+use crate::v1::plans;
+use crate::v1::users::files::{self, FileUser, Key, key_of};
+
+/// The users of the users files that changes hide or reveal.
+pub(super) struct Namesakes(BTreeMap<Key, FileUser>);
+
+impl Namesakes {
+    pub(super) async fn of(nodes: &Nodes, changes: &[Change]) -> Result<Self, Problem> {
+        let users = changes.iter().filter(|it| it.target.kind == Kind::User);
+        let keys = users.filter(|it| it.before.is_none() || it.after.is_none());
+        let keys = keys.map(|it| key_of(&it.target)).collect();
+        files::find(nodes, keys).await.map(Self)
+    }
+
+    fn get(&self, target: &Target) -> Option<&FileUser> {
+        self.0
+            .get(&key_of(target))
+            .filter(|_| target.kind == Kind::User)
+    }
+
+    /// Gives each new user the rules of the user that it hides, where the document has none.
+    pub(super) fn pass_on_rules(
+        &self,
+        changes: &mut [Change],
+        prunes: bool,
+    ) -> Result<(), Mistake> {
+        for change in changes {
+            if let (Some(hidden), Some(Item::User(user))) =
+                (self.get(&change.target), &mut change.after)
+            {
+                keep_rules(user, hidden, prunes).map_err(|why| mistake(&change.target, why))?;
+                (change.check()).map_err(|error| mistake(&change.target, error.to_string()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The warnings for each change.
+    pub(super) fn warnings(&self, changes: &[Change], registry: &Registry) -> Vec<Vec<String>> {
+        let owners = changes
+            .iter()
+            .filter(|it| matches!(it.target.kind, Kind::Tenant | Kind::Plan));
+        let changed: BTreeMap<_, _> = owners.map(|it| (&it.target, &it.after)).collect();
+        let after = |target: Target| {
+            (changed.get(&target)).map_or_else(|| registry.get(&target), |item| (*item).clone())
+        };
+        let mut denials = HashMap::new();
+        let of_change = |change: &Change| {
+            let namesake = self.get(&change.target).map(|_| match change.after {
+                Some(_) => "it hides the user of the same name in the users file",
+                None => "the user of the same name in the users file applies again, with its old password and rules",
+            });
+            let unnamed = change.after.as_ref().and_then(unnamed_direction);
+            let unnamed =
+                unnamed
+                    .zip(change.target.tenant.clone())
+                    .and_then(|(direction, tenant)| {
+                        let denied = *denials
+                            .entry(tenant)
+                            .or_insert_with_key(|it| denies(it, after));
+                        UnnamedDirection { direction, denied }.warning()
+                    });
+            namesake
+                .map(str::to_owned)
+                .into_iter()
+                .chain(unnamed)
+                .collect()
+        };
+        changes.iter().map(of_change).collect()
+    }
+}
+
+fn keep_rules(user: &mut User, hidden: &FileUser, prunes: bool) -> Result<(), String> {
+    if user.acl.is_some() || (user.publish.is_some() && user.subscribe.is_some()) {
+        return Ok(());
+    }
+    let (hidden, declared) = (hidden.agreed()?, user.clone());
+    user.publish = user.publish.take().or_else(|| hidden.publish.clone());
+    user.subscribe = user.subscribe.take().or_else(|| hidden.subscribe.clone());
+    user.acl.clone_from(&hidden.acl);
+    // The next run with the same document would remove the rules again.
+    if prunes && *user != declared {
+        return Err(
+            "this user hides one in the users file, whose rules pruning would lift; give it both publish and \
+             subscribe, or an acl"
+                .to_owned(),
+        );
+    }
+    Ok(())
+}
+
+fn unnamed_direction(item: &Item) -> Option<Direction> {
+    match item {
+        Item::User(user) if user.acl.is_none() => {
+            Direction::unnamed(user.publish.is_some(), user.subscribe.is_some())
+        }
+        Item::Object(object) => Direction::unnamed_in(&stored_fields(object)),
+        _ => None,
+    }
+}
+
+/// Whether the tenant has the setting `DenyUnnamedDirection` once the items are as `after` says.
+fn denies(tenant: &TenantName, after: impl Fn(Target) -> Option<Item>) -> bool {
+    let state = match after(Target::tenant(tenant)) {
+        Some(Item::Tenant(state)) => state,
+        _ => TenantState::default(),
+    };
+    let named = state
+        .plan
+        .as_deref()
+        .and_then(|name| after(Target::plan(name)));
+    let plan = plans::stored(named.or_else(|| after(Target::plan(DEFAULT_PLAN))).as_ref());
+    plan.settings_of(&state).is_on(Switch::DenyUnnamedDirection)
+}

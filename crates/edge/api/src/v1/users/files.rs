@@ -1,0 +1,190 @@
+//! The users in the users files of all nodes. The files should be equal, but nothing enforces that, so each node is asked.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::iter::successors;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bifrust_model::NodeId;
+use bifrust_providers::{ListedUser, PasswordAuth};
+use bifrust_registry::Target;
+use serde::{Deserialize, Serialize};
+
+use crate::nodes::{NoAnswer, NodeRequest, Nodes};
+use crate::problem::Problem;
+
+/// Size of a node's answer, as JSON, at which it ends.
+const PART_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum number of names in one request. That many of the longest names fit into a message between nodes.
+const NAMES_MAX: usize = 500;
+
+/// The tenant and the name of a user, which is also a position in lists.
+pub(in crate::v1) type Key = (String, String);
+
+pub(in crate::v1) fn key_of(target: &Target) -> Key {
+    let tenant = target.tenant.as_ref().map(ToString::to_string);
+    (tenant.unwrap_or_default(), target.name.clone())
+}
+
+/// Asks a node for users of its file.
+#[derive(Serialize, Deserialize)]
+pub(super) enum ReadFile {
+    /// The users with these names, which are in order.
+    Named(Vec<Key>),
+    /// The users that follow a position.
+    After {
+        position: Key,
+        /// Whether the list ends with the tenant of the position.
+        is_one_tenant: bool,
+        limit: usize,
+    },
+}
+
+/// Users of one node, in order.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Part {
+    users: Vec<ListedUser>,
+    has_more: bool,
+}
+
+impl NodeRequest for ReadFile {
+    const NAME: &'static str = "users.read_file";
+    /// Short, because a node that hangs must not keep operators from adding users.
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    type Answer = Part;
+}
+
+pub(in crate::v1) fn serve(nodes: &Nodes, passwords: Option<Arc<PasswordAuth>>) {
+    nodes.serve(move |request: ReadFile| {
+        ready((passwords.as_ref()).map_or_else(Part::default, |it| request.answer(it)))
+    });
+}
+
+impl ReadFile {
+    fn answer(&self, passwords: &PasswordAuth) -> Part {
+        match self {
+            Self::Named(keys) => {
+                let users = keys
+                    .iter()
+                    .filter_map(|(tenant, name)| passwords.file_user(tenant, name));
+                Part::of(users, keys.len())
+            }
+            Self::After {
+                position: (tenant, name),
+                is_one_tenant,
+                limit,
+            } => {
+                let next = |user: &ListedUser| passwords.next_file_user(&user.tenant, &user.name);
+                let users = successors(passwords.next_file_user(tenant, name), next);
+                Part::of(
+                    users.take_while(|it| !is_one_tenant || it.tenant == *tenant),
+                    *limit,
+                )
+            }
+        }
+    }
+}
+
+impl Part {
+    fn of(users: impl Iterator<Item = ListedUser>, limit: usize) -> Self {
+        let (mut part, mut bytes) = (Self::default(), 0);
+        for user in users {
+            if part.users.len() >= limit || bytes >= PART_BYTES_MAX {
+                part.has_more = true;
+                break;
+            }
+            bytes += serde_json::to_vec(&user).map_or(0, |json| json.len());
+            part.users.push(user);
+        }
+        part
+    }
+}
+
+/// What the files say about one name.
+pub(in crate::v1) struct FileUser {
+    /// As the first node has it.
+    pub(super) user: ListedUser,
+    /// Whether another node has other rules for it.
+    pub(super) has_other_rules: bool,
+    /// The number of nodes that have answered and lack it.
+    pub(super) lacking: usize,
+}
+
+/// The merged answers of all nodes.
+pub(super) struct Files {
+    pub(super) users: BTreeMap<Key, FileUser>,
+    /// The position up to which all nodes have answered; `None` if no node has more.
+    pub(super) end: Option<Key>,
+    pub(super) missing: Vec<(NodeId, NoAnswer)>,
+}
+
+pub(super) async fn read(nodes: &Nodes, request: &ReadFile) -> Files {
+    let answers = nodes.ask_all(request).await;
+    let key = |user: &ListedUser| (user.tenant.clone(), user.name.clone());
+    let parts: Vec<_> = answers.answered.into_iter().map(|(_, part)| part).collect();
+    let unfinished = parts.iter().filter(|part| part.has_more);
+    let end = unfinished
+        .filter_map(|part| part.users.last().map(key))
+        .min();
+    let (mut users, count) = (BTreeMap::new(), parts.len());
+    for user in parts.into_iter().flat_map(|part| part.users) {
+        let found = users.entry(key(&user)).or_insert_with(|| FileUser {
+            user: user.clone(),
+            has_other_rules: false,
+            lacking: count,
+        });
+        let first = &mut found.user;
+        first.scram |= user.scram;
+        found.has_other_rules |= (&first.publish, &first.subscribe, &first.acl)
+            != (&user.publish, &user.subscribe, &user.acl);
+        found.lacking = found.lacking.saturating_sub(1);
+    }
+    users.retain(|key, _| end.as_ref().is_none_or(|end| key <= end));
+    Files {
+        users,
+        end,
+        missing: answers.missing,
+    }
+}
+
+/// The users that the files have under these names. Nodes that are down or run an older program do not count.
+pub(in crate::v1) async fn find(
+    nodes: &Nodes,
+    mut keys: Vec<Key>,
+) -> Result<BTreeMap<Key, FileUser>, Problem> {
+    keys.sort_unstable();
+    let (mut found, mut left) = (BTreeMap::new(), &keys[..]);
+    while !left.is_empty() {
+        let some = &left[..left.len().min(NAMES_MAX)];
+        let files = read(nodes, &ReadFile::Named(some.to_vec())).await;
+        if files
+            .missing
+            .iter()
+            .any(|(_, why)| *why == NoAnswer::TooLarge)
+        {
+            return Err(Problem::conflict(
+                "the rules of this user in the users file are too large for the API; use `bifrust user` with --file",
+            ));
+        }
+        let answered = (files.end).map_or(some.len(), |end| some.partition_point(|it| *it <= end));
+        left = &left[answered.max(1)..];
+        found.extend(files.users);
+    }
+    Ok(found)
+}
+
+impl FileUser {
+    /// The user whose rules a new user of this name keeps. Fails if the nodes disagree about them.
+    pub(in crate::v1) fn agreed(&self) -> Result<&ListedUser, String> {
+        if self.has_other_rules {
+            return Err(
+                "the users files of the nodes have different rules for this user; give rules for both publishing and \
+                 subscribing, or make the files equal"
+                    .to_owned(),
+            );
+        }
+        Ok(&self.user)
+    }
+}

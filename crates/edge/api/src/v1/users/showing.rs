@@ -1,0 +1,103 @@
+//! Shows the users of the registry and of the users files as one list.
+
+use std::collections::BTreeMap;
+
+use bifrust_model::TenantName;
+use bifrust_registry::{Item, Kind, Registry, Target};
+
+use super::files::{self, FileUser, Key, ReadFile};
+use crate::broker::Broker;
+use crate::declared;
+use crate::page::Paging;
+use crate::problem::Problem;
+use crate::types::{ClusterPage, UnnamedDirection, User, UserSource};
+
+pub(super) fn of_registry(
+    registry: &Registry,
+    target: &Target,
+    user: bifrust_registry::User,
+    hides_file_user: bool,
+) -> User {
+    let (tenant, name) = files::key_of(target);
+    let user = User {
+        tenant,
+        name,
+        scram: user.scram.is_some(),
+        publish: user.publish,
+        subscribe: user.subscribe,
+        acl: user.acl,
+        unnamed_direction: None,
+        source: UserSource::Registry,
+        hides_file_user,
+        differs_between_nodes: false,
+    };
+    with_setting(registry, user)
+}
+
+pub(super) fn of_file(registry: &Registry, found: FileUser) -> User {
+    let user = User {
+        differs_between_nodes: found.has_other_rules || found.lacking > 0,
+        ..found.user.into()
+    };
+    with_setting(registry, user)
+}
+
+fn with_setting(registry: &Registry, mut user: User) -> User {
+    user.unnamed_direction = user
+        .direction_without_rules()
+        .map(|direction| UnnamedDirection {
+            direction,
+            denied: TenantName::new(&user.tenant)
+                .is_ok_and(|it| registry.denies_unnamed_direction(&it)),
+        });
+    user
+}
+
+/// A page of the users of the tenant `only`, or of all tenants. It ends where the first of its sources ends.
+pub(super) async fn page(
+    broker: &Broker,
+    only: Option<&TenantName>,
+    paging: &Paging,
+) -> Result<ClusterPage<User>, Problem> {
+    let (registry, limit) = (&broker.services.registry, paging.limit()?);
+    let split = |position: &str| -> Option<Key> {
+        let (tenant, name) = position.split_once('/')?;
+        let tenant = only.map_or(tenant, TenantName::as_str);
+        Some((tenant.to_owned(), name.to_owned()))
+    };
+    let request = ReadFile::After {
+        position: paging
+            .position(split)?
+            .or_else(|| split("/"))
+            .unwrap_or_default(),
+        is_one_tenant: only.is_some(),
+        limit,
+    };
+    let mut files = files::read(&broker.nodes, &request).await;
+    let show = |target: Target, item| match item {
+        Item::User(user) => Some(of_registry(registry, &target, user, false)),
+        _ => None,
+    };
+    let registered = declared::page(registry, Kind::User, only, paging, show)?;
+    let mut all = BTreeMap::new();
+    for mut user in registered.items {
+        let key = (user.tenant.clone(), user.name.clone());
+        user.hides_file_user = files.users.remove(&key).is_some();
+        all.insert(key, user);
+    }
+    all.extend((files.users.into_iter()).map(|(key, user)| (key, of_file(registry, user))));
+    let full_at = all.keys().nth(limit - 1).filter(|_| all.len() > limit);
+    let ends = [
+        registered.next.as_deref().and_then(split),
+        files.end,
+        full_at.cloned(),
+    ];
+    let end = ends.into_iter().flatten().min();
+    all.retain(|key, _| end.as_ref().is_none_or(|end| key <= end));
+    let next = end.map(|(tenant, name)| format!("{tenant}/{name}"));
+    Ok(ClusterPage::new(
+        all.into_values().collect(),
+        next,
+        &files.missing,
+    ))
+}
