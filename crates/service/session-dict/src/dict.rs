@@ -1,28 +1,24 @@
 //! Claims and releases of sessions.
 
 pub(crate) mod claims;
+pub(crate) mod order;
 pub(crate) mod wire;
 
-use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ahash::RandomState;
-use bifrust_model::{Hlc, MAX_DRIFT_MS, SessionKey};
+use bifrust_model::{Hlc, SessionKey};
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 
 use crate::{ConnectionRef, Connections};
+use order::{Connect, ConnectTime, Ended, refusal};
 
 #[cfg(test)]
 mod tests;
 
 /// A callback that is called exactly once, on any thread. It must not block.
 pub type Then<T> = Box<dyn FnOnce(T) + Send>;
-
-/// A claim that is older than another one by a time in this range, in milliseconds, has arrived late: its node was cut
-/// off, and its client has connected to another one since. Clocks differ by less, and a greater difference means that
-/// one of them is wrong.
-const LATE_MS: Range<u64> = MAX_DRIFT_MS..30_000;
 
 /// Number of locks. Sessions are spread over them, so that connection shards seldom wait for each other.
 const SHARDS: usize = 64;
@@ -42,6 +38,9 @@ pub enum Claim {
     OtherUser,
     /// Not granted: a newer claim replaced this one, its connection withdrew it, or the session is not free.
     Superseded,
+    /// Refused: a later CONNECT, which was read at this time, has claimed the session. Only for a claimant with a
+    /// [`Claimant::connect_time`].
+    Outdated(ConnectTime),
     /// The node that decides about the session has changed, or does not answer.
     Undecided,
 }
@@ -53,20 +52,30 @@ pub trait Home: Send + Sync {
 
     /// Like [`Dict::release_here`], on the node that decides.
     fn release(&self, key: &SessionKey, me: ConnectionRef);
+
+    /// Milliseconds since a fixed moment, to measure the age of CONNECTs.
+    fn now_ms(&self) -> i64;
 }
 
 /// The connections that own sessions. Clones share the same data.
 ///
-/// It has one entry per connected client, so the limit on connections also limits its size.
+/// It has one entry per connected client, so the limit on connections also limits its size. It also remembers a
+/// fixed number of connections that have ended.
 #[derive(Clone)]
 pub struct Dict(Arc<Inner>);
 
 struct Inner {
-    shards: Vec<Mutex<Owners>>,
+    shards: Vec<Mutex<Shard>>,
     hasher: RandomState,
     connections: OnceLock<Arc<dyn Connections>>,
     /// Set if this node shares its sessions with others.
     home: OnceLock<Arc<dyn Home>>,
+}
+
+#[derive(Default)]
+struct Shard {
+    owners: Owners,
+    ended: Ended,
 }
 
 type Owners = HashMap<SessionKey, Owner, RandomState>;
@@ -75,6 +84,7 @@ struct Owner {
     connection: ConnectionRef,
     /// When the owner claimed the session.
     stamp: Hlc,
+    connect: Option<Connect>,
     user: Option<Arc<str>>,
     /// The claim that the owner was kicked for; it is granted next. Its user name and that of the claim behind it
     /// equal the owner's. Boxed to save memory, because few sessions have one.
@@ -91,23 +101,24 @@ impl Owner {
         (next.newest.as_deref_mut()).filter(|newest| newest.connection == connection)
     }
 
-    /// Whether a claim with this stamp has arrived later than a newer one.
-    fn has_newer(&self, stamp: Hlc) -> bool {
+    /// The answer to a claim that is older than a waiting one or the owner's.
+    fn refusal(&self, claimant: &Claimant, now_ms: i64) -> Option<Claim> {
         let next = self.next.as_deref();
         let newest = next.and_then(|next| next.newest.as_deref());
-        let waiting = [next, newest].into_iter().flatten();
-        let mut stamps = waiting.map(|claimant| claimant.stamp).chain([self.stamp]);
-        stamps.any(|other| is_late(stamp, other))
+        let waiting = [newest, next].into_iter().flatten();
+        let waiting = waiting.map(|rival| (rival.stamp, rival.connect));
+        let mut rivals = waiting.chain([(self.stamp, self.connect)]);
+        rivals.find_map(|rival| refusal(claimant, rival, now_ms))
     }
 
-    /// Removes the waiting claims that are late, compared with the owner's.
-    fn take_late(&mut self) -> Vec<Claimant> {
+    /// Removes the waiting claims that are older than the owner's. Returns their answers.
+    fn take_late(&mut self, now_ms: i64) -> Vec<(Then<Claim>, Claim)> {
         let mut next = self.next.take();
         let newest = next.as_mut().and_then(|next| next.newest.take());
         let mut late = Vec::new();
         for mut claimant in [newest, next].into_iter().flatten() {
-            if is_late(claimant.stamp, self.stamp) {
-                late.push(*claimant);
+            if let Some(claim) = refusal(&claimant, (self.stamp, self.connect), now_ms) {
+                late.push((claimant.done, claim));
             } else {
                 claimant.newest = self.next.take();
                 self.next = Some(claimant);
@@ -117,22 +128,23 @@ impl Owner {
     }
 }
 
-fn is_late(claim: Hlc, other: Hlc) -> bool {
-    LATE_MS.contains(&other.millis().saturating_sub(claim.millis()))
-}
-
 /// A connection that claims a session.
 pub struct Claimant {
     /// The connection.
     pub connection: ConnectionRef,
     /// When it claimed the session.
     pub stamp: Hlc,
+    /// When its CONNECT was read. `None` for an operator's command, and for the clients of release 0.2.0.
+    pub connect_time: Option<ConnectTime>,
     /// Called with the result.
     pub done: Then<Claim>,
     /// Whether the claim ends as [`Claim::Superseded`] if a connection owns the session, instead of kicking it.
     pub only_if_free: bool,
-    /// Whether another node that decides may answer [`Claim::GrantedWithoutRows`], which saves a query.
+    /// Set if the connection has neither a will nor a persistent session. Another node that decides may then answer
+    /// [`Claim::GrantedWithoutRows`], which saves a query.
     pub asks_for_rows: bool,
+    /// Set when the claim reaches the dictionary.
+    connect: Option<Connect>,
     /// The claim that is granted after this one. A newer claim replaces it.
     newest: Option<Box<Self>>,
 }
@@ -143,9 +155,11 @@ impl Claimant {
         Self {
             connection,
             stamp,
+            connect_time: None,
             done,
             only_if_free: false,
             asks_for_rows: false,
+            connect: None,
             newest: None,
         }
     }
@@ -182,13 +196,9 @@ impl Default for Dict {
 impl Dict {
     /// An empty dictionary.
     pub fn new() -> Self {
-        let hasher = RandomState::new();
-        let shards = (0..SHARDS)
-            .map(|_| Mutex::new(HashMap::with_hasher(hasher.clone())))
-            .collect();
         Self(Arc::new(Inner {
-            shards,
-            hasher,
+            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
+            hasher: RandomState::new(),
             connections: OnceLock::new(),
             home: OnceLock::new(),
         }))
@@ -232,8 +242,10 @@ impl Dict {
     }
 
     /// The same if this node decides about the session.
-    pub fn claim_here(&self, key: SessionKey, user: Option<Arc<str>>, claimant: Claimant) {
-        let after = enter(&mut self.owners(&key), &key, user, claimant);
+    pub fn claim_here(&self, key: SessionKey, user: Option<Arc<str>>, mut claimant: Claimant) {
+        let now_ms = self.now_ms();
+        claimant.connect = Connect::of(&claimant, now_ms);
+        let after = enter(&mut self.shard(&key), &key, user, claimant, now_ms);
         self.end(&key, after);
     }
 
@@ -249,7 +261,7 @@ impl Dict {
     pub fn release_lost(&self, is_lost: impl Fn(&ConnectionRef) -> bool) {
         let mut lost = Vec::new();
         for shard in &self.0.shards {
-            for (key, owner) in lock(shard).iter() {
+            for (key, owner) in &lock(shard).owners {
                 // Claims first. A session that is granted to a lost connection would never be released.
                 let next = owner.next.as_deref();
                 let newest = next.and_then(|next| next.newest.as_deref());
@@ -274,7 +286,7 @@ impl Dict {
             .0
             .shards
             .iter()
-            .map(|shard| std::mem::take(&mut *lock(shard)));
+            .map(|shard| std::mem::take(&mut lock(shard).owners));
         let forgotten: Vec<Owners> = forgotten.collect();
         let owners = forgotten.into_iter().flat_map(Owners::into_values);
         leave_all_undecided(owners.filter_map(|owner| Some(*owner.next?)).collect());
@@ -285,30 +297,26 @@ impl Dict {
     pub fn forget_waiting(&self) {
         let mut waiting = Vec::new();
         for shard in &self.0.shards {
-            let mut owners = lock(shard);
+            let owners = &mut lock(shard).owners;
             waiting.extend((owners.values_mut()).filter_map(|owner| Some(*owner.next.take()?)));
         }
         leave_all_undecided(waiting);
     }
 
     /// Records an owner that another node had accepted before this one decided. If two connections own the session,
-    /// the one with the older claim is kicked. It may have released the session in the meantime. A claim that has waited
-    /// since long before that of the new owner is refused, as if it had arrived late.
-    pub fn restore(
-        &self,
-        key: SessionKey,
-        user: Option<Arc<str>>,
-        connection: ConnectionRef,
-        stamp: Hlc,
-    ) {
+    /// the one with the older claim is kicked. It may have released the session in the meantime. A waiting claim that is
+    /// older than the new owner's is refused, as if it had arrived late.
+    fn restore(&self, key: SessionKey, user: Option<Arc<str>>, claimant: &Claimant) {
+        let (connection, stamp, now_ms) = (claimant.connection, claimant.stamp, self.now_ms());
         let mut restored = Owner {
             connection,
             stamp,
+            connect: Connect::of(claimant, now_ms),
             user,
             next: None,
         };
         let (mut is_wanted, mut late) = (false, Vec::new());
-        let older = match self.owners(&key).entry(key.clone()) {
+        let older = match self.shard(&key).owners.entry(key.clone()) {
             Entry::Vacant(vacant) => {
                 vacant.insert(restored);
                 return;
@@ -320,7 +328,7 @@ impl Dict {
                 }
                 if owner.stamp < stamp {
                     restored.next = owner.next.take();
-                    late = restored.take_late();
+                    late = restored.take_late(now_ms);
                     is_wanted = restored.next.is_some();
                     std::mem::replace(owner, restored).connection
                 } else {
@@ -328,8 +336,8 @@ impl Dict {
                 }
             }
         };
-        for claimant in late {
-            (claimant.done)(Claim::Superseded);
+        for (done, claim) in late {
+            done(claim);
         }
         self.kick(&key, older);
         if is_wanted {
@@ -339,7 +347,7 @@ impl Dict {
 
     /// The same as [`Dict::release`] if this node decides about the session.
     pub fn release_here(&self, key: &SessionKey, me: ConnectionRef) {
-        let after = leave(&mut self.owners(key), key, me);
+        let after = leave(&mut self.shard(key), key, me);
         self.end(key, after);
     }
 
@@ -389,13 +397,14 @@ impl Dict {
 
     /// The connection that owns the session.
     pub fn owner(&self, key: &SessionKey) -> Option<ConnectionRef> {
-        self.owners(key).get(key).map(|owner| owner.connection)
+        let owners = &self.shard(key).owners;
+        owners.get(key).map(|owner| owner.connection)
     }
 
     /// Number of sessions that have an owner.
     pub fn len(&self) -> usize {
         let shards = self.0.shards.iter();
-        shards.map(|shard| lock(shard).len()).sum()
+        shards.map(|shard| lock(shard).owners.len()).sum()
     }
 
     /// Whether no session has an owner.
@@ -403,14 +412,18 @@ impl Dict {
         self.len() == 0
     }
 
-    fn owners(&self, key: &SessionKey) -> MutexGuard<'_, Owners> {
-        // Uses the high bits, because the table of the shard uses the low ones.
-        let shard = (self.0.hasher.hash_one(key) >> 32) as usize % SHARDS;
+    /// A single node needs no time, because its stamps decide.
+    fn now_ms(&self) -> i64 {
+        self.0.home.get().map_or(0, |home| home.now_ms())
+    }
+
+    fn shard(&self, key: &SessionKey) -> MutexGuard<'_, Shard> {
+        let shard = self.0.hasher.hash_one(key) as usize % SHARDS;
         lock(&self.0.shards[shard])
     }
 }
 
-fn lock(shard: &Mutex<Owners>) -> MutexGuard<'_, Owners> {
+fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
     // A poisoned lock is safe to use: no panic can leave an entry half changed.
     shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -428,16 +441,22 @@ fn leave_all_undecided(mut claimants: Vec<Claimant>) {
 }
 
 fn enter(
-    owners: &mut Owners,
+    shard: &mut Shard,
     key: &SessionKey,
     user: Option<Arc<str>>,
     claimant: Claimant,
+    now_ms: i64,
 ) -> AfterUnlock {
-    let entry = match owners.entry(key.clone()) {
+    let after_ended = (shard.ended).refusal(key, user.as_ref(), &claimant, now_ms);
+    let entry = match shard.owners.entry(key.clone()) {
         Entry::Vacant(vacant) => {
+            if let Some(claim) = after_ended {
+                return AfterUnlock::Answer(claimant.done, claim);
+            }
             vacant.insert(Owner {
                 connection: claimant.connection,
                 stamp: claimant.stamp,
+                connect: claimant.connect,
                 user,
                 next: None,
             });
@@ -459,8 +478,11 @@ fn enter(
         let replaced = Some((earlier, Claim::Undecided));
         return AfterUnlock::Kick { owner, replaced };
     }
-    if claimant.only_if_free || entry.has_newer(claimant.stamp) {
+    if claimant.only_if_free {
         return AfterUnlock::Answer(claimant.done, Claim::Superseded);
+    }
+    if let Some(claim) = entry.refusal(&claimant, now_ms).or(after_ended) {
+        return AfterUnlock::Answer(claimant.done, claim);
     }
     let place = match &mut entry.next {
         Some(next) => &mut next.newest,
@@ -471,18 +493,23 @@ fn enter(
     AfterUnlock::Kick { owner, replaced }
 }
 
-fn leave(owners: &mut Owners, key: &SessionKey, me: ConnectionRef) -> AfterUnlock {
+fn leave(shard: &mut Shard, key: &SessionKey, me: ConnectionRef) -> AfterUnlock {
+    let Shard { owners, ended } = shard;
     let Some(entry) = owners.get_mut(key) else {
         return AfterUnlock::Nothing;
     };
     let is_mine = |claimant: &mut Box<Claimant>| claimant.connection == me;
     if entry.connection == me {
+        if let Some(connect) = entry.connect {
+            ended.remember(key, entry.user.as_ref(), connect);
+        }
         let Some(mut claimant) = entry.next.take() else {
             owners.remove(key);
             return AfterUnlock::Nothing;
         };
         entry.connection = claimant.connection;
         entry.stamp = claimant.stamp;
+        entry.connect = claimant.connect;
         entry.next = claimant.newest.take();
         let is_wanted = entry.next.is_some();
         return AfterUnlock::Grant {

@@ -74,7 +74,9 @@ pub async fn create_session(
     services.dict.claim_for(key.clone(), user.clone(), claimant);
     match told.await {
         Ok(Claim::Granted { .. } | Claim::GrantedWithoutRows) => {}
-        Ok(Claim::OtherUser | Claim::Superseded) => return Err(Uncreated::InUse),
+        Ok(Claim::OtherUser | Claim::Superseded | Claim::Outdated(_)) => {
+            return Err(Uncreated::InUse);
+        }
         Ok(Claim::Undecided) | Err(_) => return Err(Uncreated::Unavailable),
     }
     let client = ClientInfo {

@@ -151,6 +151,8 @@ impl Handshake<'_> {
             connect,
             exchange,
             packet_len,
+            stamp: edge.services.clock.stamp(),
+            read_ms: edge.services.clock.boot_ms(),
             client_id,
             is_id_assigned,
             state: ConnectState::Authenticating(loan),

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use bifrust_model::{ClientId, ClientInfo, Protocol, SessionKey, Settings, Tenant};
+use bifrust_model::{ClientId, ClientInfo, Hlc, Protocol, SessionKey, Settings, Tenant};
 use bifrust_mqtt_codec::Connect;
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
@@ -18,6 +18,10 @@ use crate::session::grant::JudgedBy;
 pub(crate) struct Connecting {
     pub(crate) connect: Connect,
     pub(crate) packet_len: usize,
+    /// The stamp that the CONNECT got when it was read. It orders the connections of a client (guarantee C4).
+    pub(crate) stamp: Hlc,
+    /// The same moment by [`Clock::boot_ms`](bifrust_kv::Clock::boot_ms).
+    pub(crate) read_ms: u64,
     pub(crate) client_id: ClientId,
     pub(crate) is_id_assigned: bool,
     /// The version of users and rules before authentication started.

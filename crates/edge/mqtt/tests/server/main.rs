@@ -10,6 +10,7 @@ mod events;
 mod fast_paths;
 mod hostile;
 mod keep_alive;
+mod late_connects;
 mod leaving;
 mod limits;
 mod neighbours;

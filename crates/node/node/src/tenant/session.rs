@@ -174,7 +174,7 @@ impl Claimed {
                 key: key.clone(),
                 connection,
             })),
-            Claim::OtherUser | Claim::Superseded => Ok(None),
+            Claim::OtherUser | Claim::Superseded | Claim::Outdated(_) => Ok(None),
             Claim::Undecided => Err(IntakeError::unavailable(
                 "no node can decide at present which connection owns a session",
             )),

@@ -10,7 +10,7 @@ use bifrust_model::{NodeRef, SessionKey};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use hashbrown::HashMap;
 
-use crate::{Claim, Claimant, ConnectionRef, Dict, Home, Question, Then};
+use crate::{Claim, Claimant, ConnectTime, ConnectionRef, Dict, Home, Question, Then};
 
 #[cfg(test)]
 mod tests;
@@ -26,6 +26,9 @@ const CLAIM_AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// Pause before a claim that was refused because of its user is made a second time. Meanwhile the node that decides
 /// checks whether the owner still exists.
 const CONFIRM_AFTER: Duration = Duration::from_millis(200);
+
+/// Milliseconds by which the ages of two CONNECTs can differ because of rounding.
+const ROUNDING_MS: u64 = 5;
 
 /// Size in bytes from which the sessions of this node continue in another message.
 const MESSAGE_BYTES: usize = 64 << 10;
@@ -54,8 +57,11 @@ pub struct Claims(Arc<Inner>);
 struct Inner {
     claimed: Mutex<HashMap<ConnectionRef, Claimed, RandomState>>,
     node: OnceLock<Weak<dyn Surroundings>>,
+    /// Where [`Home::now_ms`] begins.
+    started: OnceLock<Instant>,
 }
 
+#[derive(Default)]
 struct Claimed {
     /// The encoded question, for a node that begins to decide about sessions.
     question: Bytes,
@@ -65,22 +71,70 @@ struct Claimed {
 /// When a claim is made again.
 #[derive(Clone, Copy)]
 struct Attempts {
-    /// Until when it is repeated without a decision.
-    until: Instant,
+    /// When the connection claimed the session. The age of its CONNECT is that of this moment.
+    begun: Instant,
+    /// When the last attempt began.
+    asked: Instant,
     was_refused: bool,
+    was_in_doubt: bool,
 }
 
 impl Attempts {
-    /// The pause before the next attempt, if this answer is not final.
-    fn next(&mut self, answer: Claim, now: Instant) -> Option<Duration> {
+    fn new(now: Instant) -> Self {
+        Self {
+            begun: now,
+            asked: now,
+            was_refused: false,
+            was_in_doubt: false,
+        }
+    }
+
+    /// The time of the claimant's CONNECT, with its age at the moment `at`.
+    fn aged(&self, own: ConnectTime, at: Instant) -> ConnectTime {
+        let age_ms = own.age_ms.saturating_add(millis_between(self.begun, at));
+        ConnectTime { age_ms, ..own }
+    }
+
+    /// The pause before the next attempt, if this answer is not final. `own` is the time of the claimant's CONNECT.
+    fn next(
+        &mut self,
+        answer: Claim,
+        own: Option<&mut ConnectTime>,
+        now: Instant,
+    ) -> Option<Duration> {
+        let has_time = now < self.begun + CLAIM_FOR;
         match answer {
-            Claim::Undecided if now < self.until => Some(CLAIM_AGAIN_AFTER),
+            Claim::Undecided if has_time => Some(CLAIM_AGAIN_AFTER),
+            Claim::Outdated(rival) if has_time => {
+                self.contest(own?, rival, now).then_some(Duration::ZERO)
+            }
             Claim::OtherUser if !std::mem::replace(&mut self.was_refused, true) => {
                 Some(CONFIRM_AFTER)
             }
             _ => None,
         }
     }
+
+    /// A rival's CONNECT has a higher stamp. Returns false if the ages confirm that it is the later one. Otherwise the
+    /// claim is repeated, with the rival's stamp if the clocks were misleading.
+    fn contest(&mut self, own: &mut ConnectTime, rival: ConnectTime, now: Instant) -> bool {
+        // The rival's age was measured at some moment between the question and the answer.
+        let [least_ms, most_ms] = [self.asked, now].map(|at| self.aged(*own, at).age_ms);
+        if least_ms > rival.age_ms.saturating_add(ROUNDING_MS) {
+            return false;
+        }
+        // If this attempt was delayed, the next one shows the order. If that is unclear too, the claimant counts as later.
+        self.was_in_doubt = most_ms > rival.age_ms && !self.was_in_doubt;
+        if !self.was_in_doubt {
+            own.stamp = rival.stamp;
+        }
+        true
+    }
+}
+
+fn millis_between(earlier: Instant, later: Instant) -> u64 {
+    let between = later.saturating_duration_since(earlier);
+    u64::try_from(between.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl Claims {
@@ -91,6 +145,10 @@ impl Claims {
 
     fn node(&self) -> Option<Arc<dyn Surroundings>> {
         self.0.node.get()?.upgrade()
+    }
+
+    fn now(&self) -> Instant {
+        self.node().map_or_else(Instant::now, |node| node.now())
     }
 
     /// Records the answer to a claim. Returns whether the connection still wants the session.
@@ -135,25 +193,39 @@ impl Claims {
     fn ask_for(
         &self,
         key: SessionKey,
-        question: Bytes,
-        claimant: Claimant,
+        user: Option<Arc<str>>,
+        mut claimant: Claimant,
         mut attempts: Attempts,
     ) {
         let Some(node) = self.node() else {
             self.lock().remove(&claimant.connection);
             return (claimant.done)(Claim::Undecided);
         };
-        let (claims, of, again) = (self.clone(), key.clone(), question.clone());
-        let connection = claimant.connection;
+        let (claims, of, connection) = (self.clone(), key.clone(), claimant.connection);
+        attempts.asked = node.now();
+        let question = Question::Claim {
+            key: key.clone(),
+            user: user.clone(),
+            connection,
+            stamp: claimant.stamp,
+            connect_time: (claimant.connect_time).map(|own| attempts.aged(own, attempts.asked)),
+            only_if_free: claimant.only_if_free,
+            asks_for_rows: claimant.asks_for_rows,
+        };
+        let question = question.encode();
+        if let Some(claimed) = self.lock().get_mut(&connection) {
+            claimed.question = question.clone();
+        }
         let answered = move |answer: Option<Bytes>| {
             let claim = answer.and_then(|answer| Claim::decode(answer).ok());
             let claim = claim.unwrap_or(Claim::Undecided);
             let is_wanted = claims.lock().contains_key(&connection);
             if let Some(node) = claims.node()
                 && is_wanted
-                && let Some(pause) = attempts.next(claim, node.now())
+                && let Some(pause) =
+                    attempts.next(claim, claimant.connect_time.as_mut(), node.now())
             {
-                let ask = Box::new(move || claims.ask_for(of, again, claimant, attempts));
+                let ask = Box::new(move || claims.ask_for(of, user, claimant, attempts));
                 return node.after(pause, ask);
             }
             if !claims.handle_answer(connection, claim) {
@@ -244,27 +316,13 @@ fn subject(question: Bytes) -> Result<(SessionKey, ConnectionRef), RecordError> 
 
 impl Home for Claims {
     fn claim(&self, key: SessionKey, user: Option<Arc<str>>, claimant: Claimant) {
-        let connection = claimant.connection;
-        let question = Question::Claim {
-            key: key.clone(),
-            user,
-            connection,
-            stamp: claimant.stamp,
-            only_if_free: claimant.only_if_free,
-            asks_for_rows: claimant.asks_for_rows,
-        };
-        let question = question.encode();
-        let claimed = Claimed {
-            question: question.clone(),
-            is_granted: false,
-        };
-        self.lock().insert(connection, claimed);
-        let now = self.node().map_or_else(Instant::now, |node| node.now());
-        let attempts = Attempts {
-            until: now + CLAIM_FOR,
-            was_refused: false,
-        };
-        self.ask_for(key, question, claimant, attempts);
+        self.lock().insert(claimant.connection, Claimed::default());
+        self.ask_for(key, user, claimant, Attempts::new(self.now()));
+    }
+
+    fn now_ms(&self) -> i64 {
+        let now = self.now();
+        millis_between(*self.0.started.get_or_init(|| now), now).cast_signed()
     }
 
     fn release(&self, key: &SessionKey, me: ConnectionRef) {
@@ -289,6 +347,7 @@ impl Dict {
                 user,
                 connection,
                 stamp,
+                connect_time,
                 only_if_free,
                 asks_for_rows,
             }) => {
@@ -301,7 +360,9 @@ impl Dict {
                     claim => done(claim.encode()),
                 });
                 let mut claimant = Claimant::new(connection, stamp, done);
+                claimant.connect_time = connect_time;
                 claimant.only_if_free = only_if_free;
+                claimant.asks_for_rows = asks_for_rows;
                 self.claim_here(key, user, claimant);
             }
             Ok(Question::Release { key, connection }) => {
@@ -325,6 +386,8 @@ impl Dict {
                 user,
                 connection,
                 stamp,
+                connect_time,
+                asks_for_rows,
                 ..
             })) = claim.map(Question::decode)
             else {
@@ -332,7 +395,10 @@ impl Dict {
                     "could not decode another node's list of connected sessions"
                 );
             };
-            self.restore(key, user, connection, stamp);
+            let mut claimant = Claimant::new(connection, stamp, Box::new(|_| ()));
+            claimant.connect_time = connect_time;
+            claimant.asks_for_rows = asks_for_rows;
+            self.restore(key, user, &claimant);
         }
     }
 }

@@ -68,6 +68,11 @@ impl Bed {
         self.dict.claim_for(key("c"), None, claimant);
     }
 
+    fn restore(&self, slot: u32, stamp: Hlc) {
+        let claimant = Claimant::new(connection(slot), stamp, Box::new(|_| ()));
+        self.dict.restore(key("c"), None, &claimant);
+    }
+
     fn release(&self, slot: u32) {
         self.dict.release(&key("c"), connection(slot));
     }
@@ -326,6 +331,7 @@ fn racing_claims_are_each_answered_once_and_never_overlap() {
                             dict.release(&key("c"), me);
                         }
                         Claim::Superseded | Claim::Undecided => dict.release(&key("c"), me),
+                        Claim::Outdated(_) => panic!("no claim has the time of a CONNECT"),
                         Claim::OtherUser => panic!("all claims have the same user name"),
                         Claim::GrantedWithoutRows => panic!("no claim asks for rows"),
                     }
@@ -386,8 +392,7 @@ fn the_newest_of_restored_owners_stays() {
     for order in [[1, 2], [2, 1]] {
         let bed = Bed::new();
         for slot in order {
-            let stamp = Hlc(slot.into());
-            bed.dict.restore(key("c"), None, connection(slot), stamp);
+            bed.restore(slot, Hlc(slot.into()));
         }
         assert_eq!(bed.dict.owner(&key("c")), Some(connection(2)), "{order:?}");
         assert_eq!(bed.kicked(), [1], "{order:?}");
@@ -461,7 +466,7 @@ fn a_claim_that_has_waited_long_closes_no_newer_owner_that_is_restored() {
         bed.claim_at(2, 34_000);
         bed.claim_at(3, newest_ms);
         assert_eq!((bed.claims(), bed.kicked()), (vec![(1, FIRST)], vec![1, 1]));
-        (bed.dict).restore(key("c"), None, connection(4), Hlc::from_millis(40_000));
+        bed.restore(4, Hlc::from_millis(40_000));
         let refused = bed.claims();
         if is_wanted {
             assert_eq!(refused, [(2, Claim::Superseded)]);

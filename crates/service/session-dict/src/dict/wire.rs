@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bifrust_model::record::{self, RecordError};
 use bifrust_model::{ClientId, Hlc, Incarnation, NodeId, NodeRef, SessionKey, TenantNumber};
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 
-use crate::{Claim, ConnectionRef};
+use crate::{Claim, ConnectTime, ConnectionRef};
 
 const VERSION: u8 = 1;
 
@@ -23,6 +23,8 @@ pub enum Question {
         connection: ConnectionRef,
         /// When it claimed the session.
         stamp: Hlc,
+        /// When its CONNECT was read.
+        connect_time: Option<ConnectTime>,
         /// Whether the claim kicks no other connection.
         only_if_free: bool,
         /// Whether the claimant wants to know that its client has no rows.
@@ -55,6 +57,11 @@ struct QuestionRecord {
     /// Release a8edb4e ignores it.
     #[prost(bool, tag = "7")]
     asks_for_rows: bool,
+    /// Release 0.2.0 ignores this field and the next. It sends neither, so it never gets [`Claim::Outdated`].
+    #[prost(uint64, optional, tag = "8")]
+    connect_stamp: Option<u64>,
+    #[prost(uint64, tag = "9")]
+    connect_age_ms: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -115,12 +122,15 @@ impl Question {
         if let Self::Claim {
             user,
             stamp,
+            connect_time,
             only_if_free,
             asks_for_rows,
             ..
         } = self
         {
             record.stamp = Some(stamp.0);
+            record.connect_stamp = connect_time.map(|time| time.stamp.0);
+            record.connect_age_ms = connect_time.map_or(0, |time| time.age_ms);
             record.user = user.as_ref().map(ToString::to_string);
             (record.only_if_free, record.asks_for_rows) = (*only_if_free, *asks_for_rows);
         }
@@ -144,6 +154,10 @@ impl Question {
             user: record.user.map(Into::into),
             connection,
             stamp: Hlc(stamp),
+            connect_time: record.connect_stamp.map(|stamp| ConnectTime {
+                stamp: Hlc(stamp),
+                age_ms: record.connect_age_ms,
+            }),
             only_if_free: record.only_if_free,
             asks_for_rows: record.asks_for_rows,
         })
@@ -160,6 +174,10 @@ impl Claim {
             Self::Superseded => &[VERSION, 4],
             Self::Undecided => &[VERSION, 5],
             Self::GrantedWithoutRows => &[VERSION, 6],
+            Self::Outdated(time) => {
+                let (stamp, age) = (time.stamp.0.to_be_bytes(), time.age_ms.to_be_bytes());
+                return [&[VERSION, 7][..], &stamp, &age].concat().into();
+            }
         })
     }
 
@@ -173,6 +191,11 @@ impl Claim {
             [4] => Self::Superseded,
             [5] => Self::Undecided,
             [6] => Self::GrantedWithoutRows,
+            [7, ref time @ ..] if time.len() == 16 => {
+                let mut time = time;
+                let (stamp, age_ms) = (Hlc(time.get_u64()), time.get_u64());
+                Self::Outdated(ConnectTime { stamp, age_ms })
+            }
             _ => return Err(RecordError::Invalid("result of a claim")),
         })
     }
@@ -189,12 +212,13 @@ mod tests {
         fn questions_round_trip(
             tenant: u64, client in "[a-z]{1,9}", user in proptest::option::of("[a-z]{0,9}"),
             stamp: u64, id: u128, incarnation: u64, shard: u16, slot: u32, generation: u32,
-            only_if_free: bool, asks_for_rows: bool,
+            only_if_free: bool, asks_for_rows: bool, connect: Option<(u64, u64)>,
         ) {
+            let connect_time = connect.map(|(stamp, age_ms)| ConnectTime { stamp: Hlc(stamp), age_ms });
             let key = SessionKey { tenant: TenantNumber(tenant), client: ClientId::new(&client).unwrap() };
             let node = NodeRef { id: NodeId(id), incarnation: Incarnation(incarnation) };
             let connection = ConnectionRef { node, shard, slot, generation };
-            let claim = Question::Claim { key: key.clone(), user: user.map(Into::into), connection, stamp: Hlc(stamp), only_if_free, asks_for_rows };
+            let claim = Question::Claim { key: key.clone(), user: user.map(Into::into), connection, stamp: Hlc(stamp), connect_time, only_if_free, asks_for_rows };
             for question in [claim, Question::Release { key, connection }] {
                 prop_assert_eq!(Question::decode(question.encode()).unwrap(), question);
             }
@@ -217,6 +241,10 @@ mod tests {
             Claim::Superseded,
             Claim::Undecided,
             Claim::GrantedWithoutRows,
+            Claim::Outdated(ConnectTime {
+                stamp: Hlc(1 << 60),
+                age_ms: 1_600,
+            }),
         ] {
             assert_eq!(Claim::decode(claim.encode()).unwrap(), claim);
         }

@@ -7,7 +7,7 @@ use bifrust_model::{EventKind, Message, SessionKey, Tenant, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
-use bifrust_session_dict::{Claim, Claimant};
+use bifrust_session_dict::{Claim, Claimant, ConnectTime};
 use bifrust_usage::Reservation;
 
 use super::refuse::Refused;
@@ -29,12 +29,15 @@ impl Handshake<'_> {
         };
         let (key, user) = (accepted.key(), accepted.client.user.clone());
         let stores_nothing = accepted.expiry_seconds == 0 && connecting.connect.will.is_none();
+        let (stamp, read_ms) = (connecting.stamp, connecting.read_ms);
         let since_ms = self.cx.now_ms;
         connecting.go_to(|accepted| ConnectState::Claiming { accepted, since_ms });
         let me = self.cx.reference(self.id);
         let done = self.cx.reply(self.id, Completion::Claimed);
         let services = &self.cx.edge.services;
         let mut claimant = Claimant::new(me, services.clock.stamp(), done);
+        let age_ms = services.clock.boot_ms().saturating_sub(read_ms);
+        claimant.connect_time = Some(ConnectTime { stamp, age_ms });
         claimant.asks_for_rows = stores_nothing;
         services.dict.claim_for(key, user, claimant);
     }
@@ -59,6 +62,11 @@ impl Handshake<'_> {
                 ReasonCode::SERVER_BUSY,
                 EventKind::Kicked,
                 "a newer connection claims the session",
+            ),
+            Claim::Outdated(_) => Refused::new(
+                ReasonCode::SERVER_BUSY,
+                EventKind::Kicked,
+                "a later CONNECT with this client id was accepted while this one was being checked",
             ),
         };
         connecting.go_to(ConnectState::Accepted);

@@ -102,10 +102,120 @@ fn a_check_releases_only_sessions_of_connections_that_have_ended() {
 #[test]
 fn a_claim_is_refused_because_of_its_user_only_the_second_time() {
     let now = Instant::now();
-    let mut attempts = Attempts {
-        until: now + CLAIM_FOR,
-        was_refused: false,
+    let mut attempts = Attempts::new(now);
+    let mut next = || attempts.next(Claim::OtherUser, None, now);
+    assert_eq!([next(), next()], [Some(CONFIRM_AFTER), None]);
+}
+
+/// Nodes and their leader, with a time that passes only while a claim or its answer is under way.
+struct Cluster {
+    dict: Dict,
+    now: Mutex<Instant>,
+    /// Milliseconds that the next messages take. Further ones take 2.
+    delays: Mutex<Vec<u64>>,
+}
+
+impl Cluster {
+    fn pass(&self, ms: u64) {
+        *self.now.lock().unwrap() += Duration::from_millis(ms);
+    }
+
+    fn travel(&self) {
+        let mut delays = self.delays.lock().unwrap();
+        self.pass(if delays.is_empty() {
+            2
+        } else {
+            delays.remove(0)
+        });
+    }
+}
+
+impl Surroundings for Cluster {
+    fn now(&self) -> Instant {
+        *self.now.lock().unwrap()
+    }
+
+    fn after(&self, _: Duration, then: Box<dyn FnOnce() + Send>) {
+        then();
+    }
+
+    fn ask_leader(&self, _: &SessionKey, question: Bytes, done: Then<Option<Bytes>>) {
+        self.travel();
+        let (tell, told) = std::sync::mpsc::channel();
+        let tell = Box::new(move |answer| tell.send(answer).unwrap());
+        (self.dict).answer(connection(0).node, question, |_| true, tell);
+        self.travel();
+        done(Some(told.try_recv().unwrap()));
+    }
+
+    fn kick(&self, _: &SessionKey, _: ConnectionRef) {}
+}
+
+impl crate::Connections for Cluster {
+    /// The owner releases its session at once.
+    fn kick(&self, _: &SessionKey, _: ConnectionRef) -> bool {
+        false
+    }
+}
+
+/// Whether a CONNECT gets the session 3 s after a rival's CONNECT on another node was read and granted. It was read
+/// `later_ms` after the rival's, on a node whose clock is ahead by `clock_ms`.
+fn gets_session(later_ms: i64, clock_ms: i64, delays: &[u64], has_rival_left: bool) -> bool {
+    const READ_MS: u64 = 100_000_000;
+    let cluster = Arc::new(Cluster {
+        dict: Dict::new(),
+        now: Mutex::new(Instant::now()),
+        delays: Mutex::default(),
+    });
+    let (claims, own): (_, Arc<dyn Surroundings>) = (Claims::default(), cluster.clone());
+    claims.connect(Arc::downgrade(&own));
+    cluster.dict.share(Arc::new(claims));
+    cluster.dict.bind(cluster.clone());
+    let key = SessionKey {
+        tenant: TenantNumber(1),
+        client: ClientId::new("c").unwrap(),
     };
-    assert_eq!(attempts.next(Claim::OtherUser, now), Some(CONFIRM_AFTER));
-    assert_eq!(attempts.next(Claim::OtherUser, now), None);
+    let claim = |node, read_ms, age_ms| {
+        let (tell, told) = std::sync::mpsc::channel();
+        let done = Box::new(move |claim| tell.send(claim).unwrap());
+        let claimed = Hlc::from_millis(read_ms + age_ms);
+        let mut claimant = Claimant::new(connection(node), claimed, done);
+        let stamp = Hlc::from_millis(read_ms);
+        claimant.connect_time = Some(ConnectTime { stamp, age_ms });
+        cluster.dict.claim_for(key.clone(), None, claimant);
+        matches!(told.try_recv().unwrap(), Claim::Granted { .. })
+    };
+    assert!(claim(1, READ_MS, 0));
+    if has_rival_left {
+        cluster.dict.release_here(&key, connection(1));
+    }
+    cluster.pass(3_000 - 4);
+    *cluster.delays.lock().unwrap() = delays.to_vec();
+    let read_ms = READ_MS.strict_add_signed(later_ms + clock_ms);
+    claim(2, read_ms, (3_000 - later_ms).cast_unsigned())
+}
+
+/// Claims and answers that are quick, delayed once, and always slow.
+const DELAYS: [&[u64]; 4] = [&[], &[900], &[2, 900], &[2, 900, 2, 900, 2, 900]];
+
+#[test]
+fn a_connect_that_was_read_earlier_on_another_node_is_refused() {
+    for (delays, has_rival_left) in DELAYS.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        for (later_ms, clock_ms) in [(-50, 0), (-500, 400), (-1_600, -3_600_000)] {
+            let is_granted = gets_session(later_ms, clock_ms, delays, has_rival_left);
+            assert!(!is_granted, "{later_ms} {clock_ms} {delays:?}");
+        }
+    }
+}
+
+#[test]
+fn no_clock_refuses_a_connect_that_was_read_later() {
+    for (delays, has_rival_left) in DELAYS.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        for clock_ms in [0, -20, -800, -5_000, -3_600_000, 3_600_000] {
+            for later_ms in [1, 500, 3_000] {
+                let is_granted = gets_session(later_ms, clock_ms, delays, has_rival_left);
+                assert!(is_granted, "{later_ms} {clock_ms} {delays:?}");
+            }
+        }
+    }
 }
