@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::client::{PATIENCE, SILENCE};
-use bifrust_e2e::wire::{AckKind, Properties};
+use bifrust_e2e::wire::{self, AckKind, Properties};
 use bifrust_e2e::{
     Broker, Client, Connect, Filter, Packet, Property, Publish, Received, Tenant, VERSIONS, Version,
 };
@@ -127,6 +127,35 @@ fn publish_after_suback(broker: &Broker, writer: &mut Client, connect: &Connect,
         // The old value may have been replaced before the broker looked for it.
         let is_right = got == [new.clone()] || got == [old, new];
         assert!(is_right, "{:?}, QoS {qos}: {got:?}", connect.client_id);
+    }
+}
+
+/// In a cluster, a retained message of QoS 0 waits for its copy too. A node in memory cannot show that.
+#[test]
+fn subscribe_and_unsubscribe_overtake_no_earlier_publish() {
+    let (tenant, version) = (Tenant::create(), Version::V5);
+    for connect in [Connect::v5("goes"), Connect::persistent(version, "stays")] {
+        let mut client = tenant.connect(&connect);
+        for round in 0..20 {
+            let topic = format!("{}/{round}", connect.client_id);
+            let publish = |text| Publish::new(&topic, text).retain().encode(version);
+            let filters = [Filter::new(&topic, 0).retain_handling(2)];
+            let packets = [
+                publish("before"),
+                wire::subscribe(version, 1, &filters, &Properties::default()),
+                publish("between"),
+                wire::unsubscribe(version, 2, &[&topic]),
+                publish("after"),
+            ];
+            client.send(&packets.concat());
+            let packets = [(); 3].map(|()| client.next_packet());
+            let texts = packets.iter().filter_map(|packet| match packet {
+                Packet::Publish(publish) => Some(publish.text()),
+                _ => None,
+            });
+            assert_eq!(Vec::from_iter(texts), ["between"], "{packets:?}");
+        }
+        client.expect_silence();
     }
 }
 

@@ -1,6 +1,6 @@
 //! The common part of SUBSCRIBE and UNSUBSCRIBE. A session handles one such packet at a time: it
-//! checks the filters and their permissions, adds or removes them, and only then answers, so that
-//! SUBACK and UNSUBACK hold (guarantee C2).
+//! checks the filters and their permissions, waits until the client's earlier publishes are routed,
+//! adds or removes the filters, and only then answers, so that SUBACK and UNSUBACK hold (guarantee C2).
 
 pub(crate) mod add;
 mod answer;
@@ -103,6 +103,7 @@ impl Subscribing<'_> {
                 operation,
                 items,
                 waiting: later.len(),
+                is_behind_publishes: false,
                 first_open: 0,
                 reserved: Vec::new(),
             }));
@@ -163,8 +164,19 @@ impl Subscribing<'_> {
         self.connection.session()?.filter_request.as_deref_mut()
     }
 
-    /// All permission answers have arrived.
-    fn permitted_filters(&mut self) -> Result<(), Ending> {
+    /// All permission answers have arrived. Called again if the request has waited for the client's earlier publishes,
+    /// which must match the subscriptions as they were. These need no further packet of the client to be routed.
+    pub(crate) fn permitted_filters(&mut self) -> Result<(), Ending> {
+        if let Some(session) = self.connection.session()
+            && let Some(request) = &mut session.filter_request
+        {
+            request.is_behind_publishes =
+                !session.inbound.is_clear() && matches!(request.asker, Asker::Client { .. });
+            if request.is_behind_publishes {
+                self.client().watch_answers();
+                return Ok(());
+            }
+        }
         match self.client().limited() {
             Some(limited) => self.limit_filters(&limited),
             None => self.change_filters(),

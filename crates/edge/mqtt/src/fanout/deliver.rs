@@ -31,12 +31,21 @@ impl Fanout<'_> {
             let route = self.with_publisher(publisher, |client| client.publishing().next_route());
             self.route_orphans(publisher);
             let Some(route) = route else {
-                return;
+                return self.resume_filter_request(publisher);
             };
             self.route_here(publisher, &route);
             self.with_publisher(publisher, |client| client.publishing().routed(&route));
         }
         (self.cx).reply(publisher, |()| Completion::Step(0, PublishStep::Turn))(());
+    }
+
+    /// Continues with a SUBSCRIBE or UNSUBSCRIBE that has waited for the publishes before it.
+    fn resume_filter_request(&mut self, id: ConnectionId) {
+        let session = self.connections.session(id);
+        let request = session.and_then(|session| session.filter_request.as_ref());
+        if request.is_some_and(|request| request.is_behind_publishes) {
+            self.serve(id, |client| client.subscribing().permitted_filters());
+        }
     }
 
     /// Delivers a publish in this shard, and adds it to the mail for the others.
