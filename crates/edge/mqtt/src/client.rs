@@ -5,7 +5,7 @@
 //! these after the borrow has ended, so a client can also receive its own messages.
 //!
 //! `Client` itself reads, writes, acknowledges and closes. The larger topics have a handler each, which borrows the same
-//! three things: [`Handshake`], [`Publishing`], [`Subscribing`] and [`Delivering`].
+//! three things: [`Handshake`], [`Publishing`], [`Subscribing`], [`Delivering`] and [`Limiting`].
 
 mod ack;
 mod acl;
@@ -22,6 +22,7 @@ mod observe;
 mod output;
 pub(crate) mod publish;
 mod quotas;
+mod rates;
 pub(crate) mod subscribe;
 mod timers;
 
@@ -32,6 +33,7 @@ use connect::Handshake;
 use deliver::Delivering;
 use publish::Publishing;
 use publish::route::Route;
+use rates::Limiting;
 use subscribe::Subscribing;
 
 /// One connection, while the shard works on it.
@@ -85,6 +87,15 @@ impl Client<'_> {
     pub(crate) fn delivering(&mut self) -> Delivering<'_> {
         let Self { id, connection, cx } = self;
         Delivering {
+            id: *id,
+            connection,
+            cx,
+        }
+    }
+
+    pub(crate) fn limiting(&mut self) -> Limiting<'_> {
+        let Self { id, connection, cx } = self;
+        Limiting {
             id: *id,
             connection,
             cx,

@@ -20,7 +20,7 @@ use crate::id::CounterId;
 use crate::session::Session;
 use crate::session::charge::Loan;
 use crate::session::inbound::Waiting;
-use crate::session::rate::Rate;
+use crate::session::rate::{Rate, RateCheck};
 use crate::session::window::packet_id;
 use closing::{Closing, Leaving};
 use connecting::Connecting;
@@ -146,6 +146,8 @@ pub(crate) struct Connection {
     pub(crate) partial: u32,
     /// Set if the tenant limits the client's rate.
     pub(crate) rate: Option<Box<Rate>>,
+    pub(crate) rate_check: RateCheck,
+    pub(crate) has_will: bool,
     /// Whether the connection is in the shard's list of those to serve.
     pub(crate) is_woken: bool,
 }
@@ -187,6 +189,8 @@ impl Connection {
             paused_ms: now_ms,
             partial: 0,
             rate: None,
+            rate_check: RateCheck::default(),
+            has_will: false,
             is_woken: false,
         }
     }

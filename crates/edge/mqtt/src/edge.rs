@@ -1,7 +1,7 @@
 //! What all shards and listeners of a node have in common.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bifrust_model::{ClientInfo, SessionKey};
 use bifrust_plugin_api::{AuthError, Counter, Gauge, Later, Meter};
@@ -17,6 +17,7 @@ use crate::late::LateAnswers;
 use crate::mailbox::{Mailboxes, Then};
 use crate::refusals::Refusals;
 use crate::services::Services;
+use crate::session::rate::UsedRates;
 use crate::time::Time;
 
 /// State shared by all shards and listeners.
@@ -35,6 +36,7 @@ pub(crate) struct Edge {
     /// Recent takeovers of sessions on all shards.
     flapping: Mutex<Flapping>,
     takeovers_flapping: Counter,
+    used_rates: Mutex<UsedRates>,
     pub(crate) refusals: Refusals,
     pub(crate) time: Time,
     pub(crate) host: Host,
@@ -93,6 +95,7 @@ impl Edge {
             copies: Barrier::default(),
             flapping: Mutex::default(),
             takeovers_flapping,
+            used_rates: Mutex::default(),
             refusals: Refusals::default(),
             time,
             host,
@@ -119,6 +122,10 @@ impl Edge {
                 "a session is taken over again and again: check whether two devices use the same client id"
             );
         }
+    }
+
+    pub(crate) fn used_rates(&self) -> MutexGuard<'_, UsedRates> {
+        (self.used_rates.lock()).unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn leave(&self, listener: usize) {

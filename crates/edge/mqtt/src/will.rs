@@ -7,7 +7,7 @@ use bifrust_dist::{MatchError, Matched, Publication, PublishError, RoutingKey};
 use bifrust_inbox::{Will, WillClaim, WillSender};
 use bifrust_model::{Event, EventKind, Message, Tenant};
 use bifrust_plugin_api::{Access, Action, Answer};
-use bifrust_registry::TenantStatus;
+use bifrust_registry::{Quota, TenantStatus};
 use bifrust_retain::RetainError;
 use tokio::sync::mpsc;
 
@@ -266,12 +266,33 @@ fn publish(
             if !is_valid {
                 return lose_claim(&told, &will, done);
             }
+            charge(&told, &publication, &matched);
             let dist = told.dist.clone();
             let sent = move |result| conclude(&told, &will, result, done);
             dist.send(&publication, &matched, Box::new(sent));
         }));
     };
     (services.dist).match_topic(tenant.number, &topic, Box::new(found));
+}
+
+/// Charges the copies that are stored to the tenant's rates. The node of the connection has charged the message itself, and
+/// shards charge the copies for transient sessions.
+fn charge(services: &Services, publication: &Publication, matched: &Matched) {
+    let (tenant, message) = (publication.tenant.number, &publication.message);
+    let Some(limits) = services.usage.limits(tenant) else {
+        return;
+    };
+    let (account, retained) = (services.usage.account(tenant), u64::from(message.retain));
+    let (bytes, copies) = (message.weight() as u64, matched.inboxes.len() as u64);
+    for (quota, amount) in [
+        (Quota::TotalRetainedMessagesPerSeconds, retained),
+        (Quota::TotalRetainedBytesPerSecond, retained * bytes),
+        (Quota::TotalPersistentFanOutBytesPerSeconds, copies * bytes),
+    ] {
+        if let Some(limit) = limits.get(quota) {
+            account.spend(quota, amount, limit);
+        }
+    }
 }
 
 fn conclude(services: &Services, will: &Will, result: Result<(), PublishError>, done: Then<bool>) {

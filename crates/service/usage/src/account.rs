@@ -15,6 +15,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The quota whose excess on one node slows down publishers on the others.
 const FAN_OUT: Quota = Quota::TotalTransientFanOutBytesPerSeconds;
 
+/// Bytes by which the reserve for last messages grows each second. A smaller message counts as this many.
+const RESERVE_BYTES: u64 = 1024;
+
 /// What one tenant uses. Each call takes a lock, so collect the figures of many messages first.
 #[derive(Debug)]
 pub struct Account(Mutex<State>);
@@ -38,6 +41,10 @@ struct State {
 struct Limited {
     reserved: Levels,
     rates: Vec<(Quota, Rate)>,
+    /// The part of wills in the rate of inbound messages.
+    wills: Option<Rate>,
+    /// See [`Account::take_reserve`].
+    reserve: Option<Rate>,
     /// Until when another node exceeds [`FAN_OUT`].
     others_wait_until: Option<Instant>,
 }
@@ -147,6 +154,26 @@ impl Account {
         state.is_changed |= !wait.is_zero();
         let until = state.limited.as_ref().and_then(|it| it.others_wait_until);
         wait.max(until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now)))
+    }
+
+    /// Counts `wills` against a rate of messages that only wills use. Returns how long they alone exceed it.
+    pub fn spend_wills(&self, wills: u64, per_second: u64) -> Duration {
+        let now = Instant::now();
+        let mut state = self.lock();
+        let rate = &mut state.limited.get_or_insert_default().wills;
+        rate.take_if(|rate| rate.per_second != per_second);
+        let rate = rate.get_or_insert_with(|| Rate::new(per_second, now));
+        rate.spend(wills, now)
+    }
+
+    /// Takes a message of this size from the reserve for the last messages of connections, which holds 60 small ones.
+    /// Returns false if it is used up.
+    pub fn take_reserve(&self, bytes: u64) -> bool {
+        let now = Instant::now();
+        let mut state = self.lock();
+        let reserve = &mut state.limited.get_or_insert_default().reserve;
+        let reserve = reserve.get_or_insert_with(|| Rate::new(RESERVE_BYTES, now));
+        reserve.borrow(bytes.max(RESERVE_BYTES), now)
     }
 
     /// What the other nodes need to know: this node's levels, and its wait for [`FAN_OUT`].

@@ -34,6 +34,16 @@ impl Rate {
         is_within
     }
 
+    /// Charges `n` units if the whole cost fits into [`WAIT_MAX`].
+    pub(crate) fn borrow(&mut self, n: u64, now: Instant) -> bool {
+        let mut after = *self;
+        let fits = after.spend(n, now) < WAIT_MAX;
+        if fits {
+            *self = after;
+        }
+        fits
+    }
+
     /// Charges `n` units in any case. Returns [`Self::wait`].
     pub(crate) fn spend(&mut self, n: u64, now: Instant) -> Duration {
         if n > 0 {
@@ -74,6 +84,14 @@ mod tests {
         assert_eq!(rate.spend(2500, start), Duration::from_millis(2500));
         assert_eq!(rate.wait(start + 2 * BURST), Duration::from_millis(500));
         assert_eq!(rate.spend(u64::MAX, start), WAIT_MAX);
+    }
+
+    #[test]
+    fn borrowing_ends_at_the_longest_wait() {
+        let start = Instant::now();
+        let mut rate = Rate::new(10, start);
+        let mut borrowed = |now| (0..100).filter(|_| rate.borrow(10, now)).count();
+        assert_eq!([borrowed(start), borrowed(start + 3 * BURST)], [60, 3]);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use serde_json::json;
 
 const QUOTA_EXCEEDED: u8 = 0x97;
 const NO_SUBSCRIBERS: u8 = 0x10;
+const DISCONNECT: [u8; 2] = [0xe0, 0];
 
 /// A broker with one tenant that has one limit.
 struct Limited {
@@ -266,19 +267,63 @@ fn an_exceeded_inbound_rate_loses_nothing_of_subscribers_and_leaving_clients() {
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(subscriber.receive_texts(5), ["x"; 5]);
 
-    let disconnect = [0xe0, 0];
-    device.send(
-        &[
-            &Publish::new("t", "last").encode(Version::V5)[..],
-            &disconnect,
-        ]
-        .concat(),
-    );
+    let last = Publish::new("t", "last").encode(Version::V5);
+    device.send(&[&last[..], &DISCONNECT].concat());
     let counter = "bifrust_quota_exceeded_total{quota=\"TotalInboundBytesPerSecond\"}";
     it.broker.wait_metric(counter, 1.0);
     let _again = it.connect(Connect::v5("device"));
     assert_eq!(subscriber.receive_texts(1), ["last"]);
     subscriber.expect_silence();
+}
+
+#[test]
+fn reconnecting_does_not_pass_the_rate_of_messages() {
+    let it = Limited::new("TotalInboundMessagesPerSecond", 2);
+    let mut subscriber = it.connect(Connect::v5("subscriber"));
+    subscriber.subscribe("t", 0);
+    let reading = Publish::new("t", "reading");
+    it.expect_slowed(0.9, || {
+        for id in 0..4 {
+            let mut device = it.connect(Connect::v5(id.to_string()));
+            device.send_publish(&reading);
+            device.send(&DISCONNECT);
+        }
+        assert_eq!(subscriber.receive_texts(4), ["reading"; 4]);
+    });
+
+    // Each connection is taken over while its batch waits.
+    let started = Instant::now();
+    let batch = reading.encode(Version::V5).repeat(200);
+    let mut device = it.connect(Connect::v5("device"));
+    for _ in 0..5 {
+        device.send(&batch);
+        device = it.connect(Connect::v5("device"));
+    }
+    // A single message is not lost, although the tenant is far above its rate.
+    device.send_publish(&Publish::new("t", "single"));
+    device.send(&DISCONNECT);
+    let _again = it.connect(Connect::v5("device"));
+    let texts = std::iter::repeat_with(|| subscriber.receive().text());
+    let delivered = texts.take_while(|text| text != "single").count() as u64;
+    // Ten seconds in advance, and one message of the reserve for each connection.
+    let allowed = 2 * (started.elapsed().as_secs() + 12) + 5;
+    assert!(delivered <= allowed, "{delivered} messages");
+    let dropped = "bifrust_messages_dropped_total{reason=\"refused\"}";
+    it.broker.wait_metric(dropped, (1000 - delivered) as f64);
+}
+
+#[test]
+fn wills_do_not_pass_the_rate_of_messages() {
+    let it = Limited::new("TotalInboundMessagesPerSecond", 1);
+    let device = Connect::v5("device").will(Will::new("t", "will"));
+    let accepted = (0..200).take_while(|_| {
+        let mut client = Client::dial(it.broker.tcp(), Version::V5);
+        client.greet(&it.tenant.of(device.clone())) != QUOTA_EXCEEDED
+    });
+    let accepted = accepted.count();
+    assert!((31..100).contains(&accepted), "{accepted} wills");
+    it.expect_reported();
+    it.connect(Connect::v5("device")).ping();
 }
 
 #[test]

@@ -323,7 +323,7 @@ fn publish_rate(tenant: &Tenant<'_>) {
     let events = || tenant.broker.numbers().event("EXCEED_PUB_RATE");
     let before = events();
     for version in VERSIONS {
-        let mut client = tenant.client(version);
+        let mut client = tenant.connect(Connect::new(version, format!("{version:?}")));
         for _ in 0..5 {
             client.publish(&Publish::new("t", "x").qos(1));
         }
@@ -358,7 +358,7 @@ fn expect_unslowed(tenant: &Tenant<'_>, before: &Numbers, slowed: &str, bytes: (
 fn inbound_bandwidth(tenant: &Tenant<'_>) {
     for length in [39_999, 40_000] {
         let before = tenant.broker.numbers();
-        let mut client = tenant.client(Version::V5);
+        let mut client = tenant.connect(Connect::v5(length.to_string()));
         let publish = |payload| Publish::new("t", vec![0; payload]).qos(1).id(1);
         let rest = length - publish(20_000).encode(Version::V5).len();
         let publish = publish(20_000 + rest);

@@ -105,6 +105,20 @@ entirely. Use is charged afterwards, so the message that causes a pause can be f
 A client that only acknowledges messages is not paused. One that also publishes can be: the broker then answers no PINGREQ and reads no acknowledgement,
 so the client may reconnect, and its own queue may reach its limit.
 
+## Rates and reconnects
+
+A client cannot raise a rate by reconnecting. This holds for the quotas, and for the settings `MsgPubPerSec`, `InBoundBandWidth` and `OutBoundBandWidth`.
+
+| Moment | Rule |
+|---|---|
+| a client connects | Its first PUBLISH waits until the rates allow it; CONNACK and an earlier SUBSCRIBE do not wait for the quotas. What the client id has used of the three settings on this node still counts. A node remembers that for at least its last 3,500 limited clients |
+| a paused client closes its connection | The broker goes on reading the connection at the allowed rate, and loses nothing |
+| the broker closes a paused connection, as in a takeover | The publishes that have arrived are handled at once, up to 10 s of the rate in advance. The rest are not acknowledged, and are dropped, counted as `refused` and reported. A node that stops or is drained drops none for a rate |
+| the same, while the tenant is more than 10 s above a quota | The first of these publishes is still handled if the tenant's reserve allows it. The reserve holds 60 messages of up to 1 KiB, and grows by one each second |
+| a connection with a will ends without a normal DISCONNECT | The will counts as a message, and is never delayed or dropped. While wills alone are more than 30 s above `TotalInboundMessagesPerSecond`, a CONNECT with a will gets 0x97 |
+
+A pause lasts at most a minute, so each connection can still publish once a minute. Set `TotalConnections` and `TotalConnectPerSecond` together with the rates.
+
 ## How far a total can be exceeded
 
 | Case | Excess |

@@ -332,6 +332,7 @@ impl Handshake<'_> {
         let judged = ban::judge(&edge, &client)
             .and_then(|()| judge::settings(connect, named_id, connecting.packet_len, &settings))
             .and_then(|()| judge::will_prefix(connect, habits))
+            .and_then(|()| judge::wills(connect, &edge.services, &tenant))
             .and_then(|()| judge::quotas(&edge.services, &tenant))
             .and_then(|()| judge::server(&edge.services, &client, listener, self.id.generation));
         if let Err(refused) = judged {

@@ -14,6 +14,7 @@ use crate::connection::{Connection, Pause, Phase};
 use crate::context::scheduler::PACKET_WORK;
 use crate::context::timer::Timer;
 use crate::metrics::Way;
+use crate::session::rate::RateCheck;
 
 /// Maximum number of reads per turn from a closing connection, whose bytes are discarded.
 const DISCARDS_PER_TURN: usize = 8;
@@ -112,6 +113,7 @@ impl Client<'_> {
             return Ok(None);
         };
         let max = read_max.map_or(to - from, |max| max.min(to - from));
+        let max = (self.connection.rate.as_ref()).map_or(max, |rate| max.min(rate.read_max()));
         let n = match transport.read(&mut buffer[from..], max) {
             Some(Ok(Read::Bytes(n))) => n,
             Some(Ok(Read::End)) => {
@@ -131,14 +133,15 @@ impl Client<'_> {
         }
         self.cx.metrics.bytes_received(n);
         self.cx.usage_counters.get(counter).traffic.bytes_in += n as u64;
-        if read_max.is_some() {
+        // The client sends dropped publishes again. Charging them twice could keep it from ever catching up.
+        let is_charged = self.connection.rate_check != RateCheck::Dropping;
+        if read_max.is_some() && is_charged {
             self.charge_read(n, (!is_large).then(|| &buffer[..from + n]));
         }
         let now_ms = self.cx.now_ms;
         count_partial(self.connection, n, now_ms);
-        if let Some(until_ms) =
-            (self.connection.rate.as_mut()).and_then(|rate| rate.read(n, now_ms))
-        {
+        let rate = self.connection.rate.as_mut().filter(|_| is_charged);
+        if let Some(until_ms) = rate.and_then(|rate| rate.read(n, now_ms)) {
             self.cx.metrics.slowed(Way::In);
             self.slow_down(until_ms);
         }
@@ -153,6 +156,9 @@ impl Client<'_> {
 
     /// Stops reading until the given time.
     pub(super) fn slow_down(&mut self, until_ms: u64) {
+        if self.connection.rate_check.is_closing() {
+            return;
+        }
         self.pause(Pause::Rate);
         self.cx.wheel.arm(until_ms, self.id, Timer::Rate);
     }
@@ -205,6 +211,11 @@ impl Client<'_> {
         let (total, max) = (frame.total_len(), self.connection.packet_max);
         if total > max as usize {
             return Err(too_large(total, max, &self.connection.phase));
+        }
+        if self.connection.rate_check == RateCheck::Before
+            && self.limiting().delays_first_publish(frame)
+        {
+            return Ok(Framed::Stopped(Stop::Held));
         }
         if buffer.len() < total {
             return Ok(Framed::Stopped(Stop::Incomplete(total)));

@@ -35,6 +35,7 @@ use crate::session::Session;
 use crate::session::acks::AckKind;
 use crate::session::aliases::Meaning;
 use crate::session::inbound::{Seen, Stage, Waiting};
+use crate::session::rate::RateCheck;
 use judge::{Verdict, check_features};
 use pipeline::waits_for_copy;
 use refuse::Refusal;
@@ -127,7 +128,12 @@ impl Publishing<'_> {
     ) -> Result<Option<(Option<u64>, Verdict)>, Ending> {
         let (now_ms, qos) = (self.cx.now_ms, model_qos(publish.qos));
         let is_timed = self.count_publish(qos);
-        self.charge_publish();
+        let check = self.connection.rate_check;
+        if check != RateCheck::Afterwards && !self.client().limiting().admit_first_or_last(publish)
+        {
+            return Ok(None);
+        }
+        self.charge_publish(usize::from(check != RateCheck::Paid));
         let is_v5 = self.connection.is_v5();
         if let Some(rate) = &mut self.connection.rate
             && let Some(until_ms) = rate.published(now_ms)

@@ -1,7 +1,8 @@
 //! Quotas on traffic. They slow down the tenant's clients, so that no subscriber misses a message.
 //!
 //! Use is charged after the fact. The client that caused an excess is not read until the tenant is within its rate
-//! again. `connect/quotas.rs` and `subscribe/quotas.rs` have the quotas that refuse.
+//! again. `rates.rs` has the exceptions at the start and the end of a connection. `connect/quotas.rs` and
+//! `subscribe/quotas.rs` have the quotas that refuse.
 
 use bifrust_model::{EventKind, Message, Topic, TopicFilter};
 use bifrust_mqtt_codec::{PacketType, ReasonCode};
@@ -12,7 +13,6 @@ use super::Client;
 use crate::connection::Pause;
 use crate::context::timer::Timer;
 use crate::context::usage_counters::Limited;
-use crate::session::rate::Rate;
 
 impl Client<'_> {
     /// Charges a rate of the client's tenant, and stops reading from the client while the rate is exceeded.
@@ -39,7 +39,7 @@ impl Client<'_> {
         let Some(wait_ms) = limited.spend(quota, amount) else {
             return;
         };
-        if self.connection.session().is_none() {
+        if self.connection.session().is_none() || self.connection.rate_check.is_closing() {
             return;
         }
         let until_ms = self.cx.now_ms + wait_ms;
@@ -101,20 +101,6 @@ impl Client<'_> {
         self.cx
             .usage_counters
             .count_filters(self.connection.counter, filters, by);
-    }
-
-    /// Applies a changed rate limit of the tenant's settings.
-    pub(crate) fn follow_rate(&mut self) {
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        let rate = Rate::of(&session.tenant.settings.load()).map(Box::new);
-        // A change for another tenant must not give this connection a new budget.
-        if self.connection.rate.as_deref().map(Rate::limits) != rate.as_deref().map(Rate::limits) {
-            self.connection.rate = rate;
-            self.resume(Pause::Rate);
-            self.mark_dirty();
-        }
     }
 }
 

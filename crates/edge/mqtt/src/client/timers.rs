@@ -1,6 +1,7 @@
 //! Passes each timer of a connection to its handler.
 
 use super::Client;
+use crate::connection::closing::LINGER_MS;
 use crate::connection::ending::Ending;
 use crate::connection::{Pause, Phase};
 use crate::context::timer::Timer;
@@ -16,6 +17,11 @@ impl Client<'_> {
             Timer::Expiry => self.handshake().check_expiry()?,
             Timer::Publish => self.check_answers()?,
             Timer::Linger if is_closing => self.leave_socket(),
+            // Its last packets still count, also if the broker has made them wait.
+            Timer::Linger if !self.connection.pauses.is_empty() || self.connection.is_woken => {
+                let due_ms = self.cx.now_ms + LINGER_MS;
+                self.cx.wheel.arm(due_ms, self.id, Timer::Linger);
+            }
             Timer::Linger => return Err(Ending::lost("the client no longer reads")),
             Timer::Stall => self.check_stall(),
             Timer::Press => self.press(),

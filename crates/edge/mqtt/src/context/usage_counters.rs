@@ -14,6 +14,7 @@ use hashbrown::HashMap;
 use crate::connection::Connection;
 use crate::connection::table::Connections;
 use crate::id::CounterId;
+use crate::session::rate::READ_MIN;
 use crate::subscriptions::filter_bytes;
 
 /// Estimated memory of an idle connection with its session, in bytes.
@@ -24,9 +25,6 @@ const QUIET_TICKS: u8 = 8;
 
 /// Maximum number of connections that are measured per tick.
 const MEASURED_PER_TICK: usize = 8192;
-
-/// A connection under a limit of inbound bytes reads at least this many bytes at once.
-const READ_MIN: usize = 512;
 
 /// What one tenant uses in this shard.
 #[derive(Default)]

@@ -58,6 +58,14 @@ impl Reader<'_> {
     /// Handles what has arrived before the broker ends the connection. Acknowledgements in it save
     /// repeated messages later.
     pub(crate) fn read_last(&mut self, id: ConnectionId) {
+        if let Some(mut client) = self.fanout.in_flow(id) {
+            client.limiting().end_rate_pauses();
+        }
+        self.read_now(id);
+    }
+
+    /// Handles what has arrived, without waiting for a report of the kernel or for a quantum.
+    pub(super) fn read_now(&mut self, id: ConnectionId) {
         let Some(mut client) = self.fanout.in_flow(id) else {
             return;
         };
@@ -66,8 +74,6 @@ impl Reader<'_> {
             transport.readiness_mut().assume_readable();
         }
         client.resume(Pause::Quantum);
-        // Other clients may have caused this pause. The client stays in `paused_by_quota`, so no new one begins.
-        client.resume(Pause::Quota);
         if self.read_within(id, Allowance::LAST)
             && let Some(mut client) = self.fanout.in_flow(id)
         {

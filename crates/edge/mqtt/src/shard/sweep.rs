@@ -140,7 +140,7 @@ impl Sweeper<'_> {
             work += 1;
             if let Some(id) = self.fanout.connections.id_at(slot) {
                 self.fanout.serve(id, |client| {
-                    client.follow_rate();
+                    client.limiting().follow_rate();
                     client.publishing().follow_origin();
                     let status = client.handshake().check_tenant_status();
                     status.inspect_err(|_| work += SLOTS_PER_TURN / CLOSES_PER_TURN)

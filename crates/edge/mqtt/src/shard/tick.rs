@@ -77,7 +77,7 @@ impl Shard {
                 return;
             }
             Timer::KeepAlive if self.fanout().with(id, |client| client.seems_silent()) => {
-                self.reader().read_last(id);
+                self.reader().read_now(id);
             }
             _ => {}
         }

@@ -23,6 +23,7 @@ mod planted;
 mod protocol;
 mod providers;
 mod qos2;
+mod rates;
 mod redirect;
 mod retained;
 mod review;

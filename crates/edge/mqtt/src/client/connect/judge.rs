@@ -1,6 +1,7 @@
 //! Checks of a CONNECT, and the session parameters that result from it.
 
 use std::num::NonZeroU16;
+use std::time::Duration;
 
 use bifrust_inbox::InboxError;
 use bifrust_model::{ClientId, ClientInfo, EventKind, Settings, Tenant, Topic};
@@ -15,6 +16,10 @@ use crate::convert::model_qos;
 use crate::habits::Habits;
 use crate::publication::{DURABLE_MAX, is_bridge_state, is_reserved};
 use crate::services::Services;
+
+/// How much of a tenant's rate of messages its wills may use in advance. It is long, because a network failure ends many
+/// connections at once.
+const WILLS_AHEAD_MAX: Duration = Duration::from_secs(30);
 
 /// Checks that need only the packet itself.
 pub(super) fn packet(connect: &Connect) -> Result<(), Refused> {
@@ -174,6 +179,24 @@ pub(super) fn will_prefix(connect: &Connect, habits: Habits) -> Result<(), Refus
 
 fn throttled(reason: ReasonCode, detail: &'static str) -> Refused {
     Refused::new(reason, EventKind::ResourceThrottled, detail)
+}
+
+/// A will can be neither delayed nor dropped, so a tenant whose wills far exceed its rate gets no new ones.
+pub(super) fn wills(
+    connect: &Connect,
+    services: &Services,
+    tenant: &Tenant,
+) -> Result<(), Refused> {
+    let (usage, quota) = (&services.usage, Quota::TotalInboundMessagesPerSecond);
+    if connect.will.as_deref().is_some_and(is_will_kept)
+        && let Some(limit) = usage.limits(tenant.number).and_then(|it| it.get(quota))
+        && usage.account(tenant.number).spend_wills(0, limit) > WILLS_AHEAD_MAX
+    {
+        let mut refused = out_of(services, quota);
+        refused.detail += " with wills alone; connect later, or without a will";
+        return Err(refused);
+    }
+    Ok(())
 }
 
 /// Asks the plugin for quotas, and checks the tenant's rate of connects.

@@ -27,7 +27,6 @@ use crate::session::grant::{Authenticated, JudgedBy};
 use crate::session::inbound::Inbound;
 use crate::session::known_topics::KnownTopics;
 use crate::session::persistent::Persistent;
-use crate::session::rate::Rate;
 use crate::session::scans::Scans;
 use crate::session::window::{Window, packet_id};
 
@@ -85,7 +84,10 @@ impl Handshake<'_> {
         self.connection.packet_max = packet_max;
         self.connection.keep_alive = accepted.keep_alive;
         self.connection.heard_ms = now_ms;
-        self.connection.rate = Rate::of(&accepted.settings).map(Box::new);
+        self.connection.has_will = accepted.has_will;
+        self.client()
+            .limiting()
+            .begin_rates(&accepted.key(), &accepted.settings);
         let counter = self.connection.counter;
         self.cx.usage_counters.get(counter).traffic.connects += 1;
         self.client().note_acl();

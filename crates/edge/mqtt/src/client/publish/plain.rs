@@ -11,6 +11,7 @@ use crate::client::ack::short;
 use crate::convert::model_qos;
 use crate::session::LastTopic;
 use crate::session::acks::{AckKind, Answer};
+use crate::session::rate::RateCheck;
 
 impl Publishing<'_> {
     /// Whether [`Self::handle_publish`] would route a publish without RETAIN and properties to this topic at once, and
@@ -19,6 +20,7 @@ impl Publishing<'_> {
     pub(crate) fn accepts_at_once(&mut self, last_topic: &LastTopic, qos: Qos) -> bool {
         let services = &self.cx.edge.services;
         if self.connection.rate.is_some()
+            || self.connection.rate_check != RateCheck::Afterwards
             || self
                 .cx
                 .usage_counters

@@ -13,14 +13,14 @@ use crate::session::inbound::Stage;
 
 impl Publishing<'_> {
     #[inline]
-    pub(super) fn charge_publish(&mut self) {
+    pub(super) fn charge_publish(&mut self, messages: usize) {
         if self
             .cx
             .usage_counters
             .limits_messages(self.connection.counter)
         {
             self.client()
-                .charge(Quota::TotalInboundMessagesPerSecond, 1);
+                .charge(Quota::TotalInboundMessagesPerSecond, messages);
         }
     }
 

@@ -1,0 +1,193 @@
+//! Keeps rate limits and rate quotas in force at the start and the end of a connection.
+//!
+//! In between, a publish is charged after the fact, and pauses the packets behind it. That alone would let a client
+//! exceed every rate by reconnecting. So the first publish of a connection waits for the rates, the last ones may exceed
+//! them only a little, and a client's own limits continue on its next connection.
+
+use bifrust_model::{EventKind, SessionKey, Settings};
+use bifrust_mqtt_codec::{Frame, PacketType, Publish};
+use bifrust_registry::Quota;
+
+use super::Client;
+use crate::connection::{Connection, Pause};
+use crate::context::Context;
+use crate::id::ConnectionId;
+use crate::metrics::Drop;
+use crate::session::Session;
+use crate::session::rate::{Rate, RateCheck};
+
+/// Milliseconds of a rate that the last publishes of connections may use in advance.
+const ADVANCE_MAX_MS: u64 = 10_000;
+
+const MESSAGES: Quota = Quota::TotalInboundMessagesPerSecond;
+
+/// The quotas that can pause a publisher.
+fn quotas_of(is_retained: bool) -> impl Iterator<Item = Quota> {
+    let of_all = [
+        MESSAGES,
+        Quota::TotalInboundBytesPerSecond,
+        Quota::TotalTransientFanOutBytesPerSeconds,
+        Quota::TotalPersistentFanOutBytesPerSeconds,
+    ];
+    let of_retained = [
+        Quota::TotalRetainedMessagesPerSeconds,
+        Quota::TotalRetainedBytesPerSecond,
+    ];
+    let of_retained = of_retained.into_iter().filter(move |_| is_retained);
+    of_all.into_iter().chain(of_retained)
+}
+
+/// Applies the rate limits of one client.
+pub(crate) struct Limiting<'a> {
+    pub(super) id: ConnectionId,
+    pub(super) connection: &'a mut Connection,
+    pub(super) cx: &'a mut Context,
+}
+
+impl Limiting<'_> {
+    fn client(&mut self) -> Client<'_> {
+        let Self { id, connection, cx } = self;
+        Client {
+            id: *id,
+            connection,
+            cx,
+        }
+    }
+
+    /// Sets the limits of a connection whose session has just been opened.
+    pub(super) fn begin_rates(&mut self, key: &SessionKey, settings: &Settings) {
+        if let Some(mut rate) = Rate::of(settings) {
+            let now_ms = self.cx.now_ms;
+            self.cx.edge.used_rates().restore(key, &mut rate, now_ms);
+            // These bytes were read with the CONNECT. The first publish waits for them.
+            rate.read(self.connection.tail.len(), now_ms);
+            self.connection.rate = Some(Box::new(rate));
+        }
+        if self.has_rates() {
+            self.connection.rate_check = RateCheck::Before;
+        }
+    }
+
+    /// Applies a changed rate limit of the tenant's settings.
+    pub(crate) fn follow_rate(&mut self) {
+        let Some(session) = self.connection.session() else {
+            return;
+        };
+        let rate = Rate::of(&session.tenant.settings.load()).map(Box::new);
+        // A change for another tenant must not give this connection a new budget.
+        if self.connection.rate.as_deref().map(Rate::limits) != rate.as_deref().map(Rate::limits) {
+            self.connection.rate = rate;
+            self.client().resume(Pause::Rate);
+            self.client().mark_dirty();
+        }
+    }
+
+    fn has_rates(&self) -> bool {
+        self.connection.rate.is_some() || self.cx.usage_counters.is_limited(self.connection.counter)
+    }
+
+    /// Keeps what the client has used of its limits for its next connection.
+    pub(super) fn save_rate(&mut self, session: &Session) {
+        if let Some(rate) = self.connection.rate.as_deref() {
+            (self.cx.edge.used_rates()).save(&session.key(), rate.clone());
+        }
+    }
+
+    /// Whether this packet is the connection's first PUBLISH, and has to wait. Other packets do not wait, so that a client
+    /// can subscribe while its tenant publishes too much.
+    #[cold]
+    pub(super) fn delays_first_publish(&mut self, frame: Frame) -> bool {
+        if frame.first >> 4 != PacketType::Publish as u8 {
+            return false;
+        }
+        self.connection.rate_check = RateCheck::Paid;
+        let rate = self.connection.rate.as_ref();
+        let until_ms = rate.map_or(0, |rate| rate.publishes_wait_ms());
+        if until_ms > self.cx.now_ms {
+            self.client().slow_down(until_ms);
+            self.client().emit(EventKind::ExceedPubRate, |event| event);
+        }
+        if let Some(limited) = self.client().limited() {
+            // The message is charged now, so that new connections go on one after the other, and not all at once.
+            for quota in quotas_of(frame.first & 1 != 0) {
+                self.client()
+                    .charge_to(&limited, quota, usize::from(quota == MESSAGES));
+            }
+        }
+        !self.connection.pauses.is_empty()
+    }
+
+    /// Lets the broker read the last packets of a connection that it is about to close. One of them may be a DISCONNECT.
+    pub(crate) fn end_rate_pauses(&mut self) {
+        if self.connection.session().is_some() && self.has_rates() {
+            self.connection.rate_check = RateCheck::Closing { is_first: true };
+        }
+        self.client().resume(Pause::Quota);
+        self.client().resume(Pause::Rate);
+    }
+
+    /// Whether the first publish of a connection, or one of its last, is handled. If not, it is dropped without an
+    /// acknowledgement.
+    #[cold]
+    pub(super) fn admit_first_or_last(&mut self, publish: &Publish) -> bool {
+        let check = self.connection.rate_check;
+        self.connection.rate_check = match check {
+            RateCheck::Closing { is_first } if self.may_exceed_rates(publish, is_first) => {
+                RateCheck::Closing { is_first: false }
+            }
+            RateCheck::Closing { .. } | RateCheck::Dropping => {
+                self.cx.metrics.dropped(Drop::Refused);
+                RateCheck::Dropping
+            }
+            RateCheck::Afterwards | RateCheck::Before | RateCheck::Paid => RateCheck::Afterwards,
+        };
+        self.connection.rate_check != RateCheck::Dropping
+    }
+
+    /// Whether one of a connection's last publishes may be routed. Reports the reason if not.
+    fn may_exceed_rates(&mut self, publish: &Publish, is_first: bool) -> bool {
+        const DROPPED: &str =
+            "the last publishes of the connection are dropped without an acknowledgement";
+        // The node accepts no new connection then, so no client can repeat this.
+        if self.cx.is_stopping || self.cx.edge.services.drain.clients_per_second().is_some() {
+            return true;
+        }
+        let rate = self.connection.rate.as_ref();
+        if rate.is_some_and(|rate| rate.publishes_wait_ms() > self.cx.now_ms + ADVANCE_MAX_MS) {
+            self.client().emit(EventKind::ExceedPubRate, |event| {
+                event.detail(format!(
+                    "the client exceeds MsgPubPerSec or InBoundBandWidth; {DROPPED}"
+                ))
+            });
+            return false;
+        }
+        let Some(limited) = self.client().limited() else {
+            return true;
+        };
+        let is_far_exceeded = |quota: &Quota| limited.spend(*quota, 0) > Some(ADVANCE_MAX_MS);
+        let Some(quota) = quotas_of(publish.retain).find(is_far_exceeded) else {
+            return true;
+        };
+        // Other clients may have caused the excess, while this one has published a single message.
+        let bytes = publish.topic.len() + publish.payload.len() + publish.properties.forward.len();
+        if is_first && limited.account.take_reserve(bytes as u64) {
+            return true;
+        }
+        let exceeded = self.cx.edge.services.usage.exceeded(quota);
+        self.client().emit(EventKind::OutOfTenantResource, |event| {
+            event.detail(format!("{exceeded}; {DROPPED}"))
+        });
+        false
+    }
+
+    /// Charges the will of a connection that has ended without a normal DISCONNECT. Another node may send the will, but
+    /// this one gets the client's CONNECTs, and can refuse them.
+    pub(super) fn charge_will(&mut self) {
+        if let Some(limited) = self.client().limited()
+            && let Some(limit) = limited.limits.get(MESSAGES)
+        {
+            limited.spend(MESSAGES, 1);
+            limited.account.spend_wills(1, limit);
+        }
+    }
+}
