@@ -1,8 +1,10 @@
 //! What the release 325b7c5 wrote works unchanged: the data folder of a node that was killed while it served clients,
 //! alone and as the first node of a cluster; the folders of a cluster, whose nodes each have data of their own; a config
-//! file with every setting that has a default; and a users file. The module `a8edb4e` tests the release after it.
+//! file with every setting that has a default; and a users file. The modules `a8edb4e` and `v0_2_0` test the later releases.
 
 mod a8edb4e;
+mod contents;
+mod v0_2_0;
 
 use std::fs;
 use std::thread;
