@@ -2,12 +2,13 @@
 //!
 //! ```text
 //! GET:  all nodes list their ranges --> lost nodes --> all nodes examine their leaderless replicas
-//! POST: the same for the named nodes, and the best replica of each range becomes its only voter
-//!       --> all nodes evict the lost ones, and restart
+//! POST: the same for the named nodes --> the registry records a rollback
+//!       --> the best replica of each range becomes its only voter --> all nodes evict the lost ones, and restart
 //! ```
 //!
 //! A recovered range may lack writes that were committed. Nodes have the results of such writes in memory (tenants,
-//! routes, leases, the numbers of commands), so all of them restart and read the rows anew.
+//! routes, leases, the numbers of commands), so all of them restart and read the rows anew. Other ranges have such results
+//! in their rows, so the nodes serve no clients until the recorded rollback is reconciled.
 //!
 //! Both operations work on a node that still waits in its start.
 
@@ -21,6 +22,7 @@ use axum::http::StatusCode;
 use bifrust_cluster::Cluster;
 use bifrust_kv::Intent;
 use bifrust_model::NodeId;
+use bifrust_registry::Registry;
 use serde::{Deserialize, Serialize};
 
 use self::report::recovery_of;
@@ -50,6 +52,17 @@ impl NodeRequest for Examine {
     type Answer = Vec<Finding>;
 }
 
+/// Asks a node to record a rollback in the registry. The answer has the reason of a failure.
+#[derive(Serialize, Deserialize)]
+struct RecordRollback;
+
+impl NodeRequest for RecordRollback {
+    const NAME: &'static str = "recovery.record";
+    /// A command is given up after 10 s.
+    const TIMEOUT: Duration = Duration::from_secs(15);
+    type Answer = Result<(), String>;
+}
+
 /// Tells a node that ranges were recovered without these nodes.
 #[derive(Serialize, Deserialize)]
 struct Recovered {
@@ -65,10 +78,20 @@ impl NodeRequest for Recovered {
 pub fn serve_recovery(
     nodes: &Nodes,
     ranges: bifrust_kv::Node,
+    registry: Registry,
     cluster: Cluster,
     restart: impl Fn() + Send + Sync + 'static,
 ) {
     let own = nodes.own();
+    let recorder = registry.clone();
+    nodes.serve(move |RecordRollback| {
+        let (tell, told) = tokio::sync::oneshot::channel();
+        recorder.record_rollback(Box::new(move |result| drop(tell.send(result))));
+        async move {
+            let recorded = told.await.map_err(|_| "the node is stopping".to_owned())?;
+            recorded.map_err(|error| error.to_string())
+        }
+    });
     nodes.serve(move |Examine { lost, recovers }| {
         let (ranges, lost) = (ranges.clone(), Vec::from_iter(lost.into_iter().map(NodeId)));
         let intent = if recovers {
@@ -76,8 +99,9 @@ pub fn serve_recovery(
         } else {
             Intent::Look
         };
+        let first_command = registry.first_command();
         async move {
-            let reports = ranges.recover(&lost, intent).await;
+            let reports = ranges.recover(&lost, intent, first_command).await;
             reports.iter().map(|one| Finding::of(own, one)).collect()
         }
     });
@@ -145,11 +169,23 @@ async fn recover(nodes: Nodes, lost: Vec<NodeId>) -> Result<Json<Recovery>, Prob
         return Err(Problem::new(StatusCode::CONFLICT, why));
     }
     let ids: Vec<_> = lost.iter().map(|node| node.0).collect();
-    let examine = Examine {
+    let examine = |recovers| Examine {
         lost: ids.clone(),
-        recovers: true,
+        recovers,
     };
-    let found = nodes.ask_all(&examine).await;
+    let plan = recovery_of(&lost, &survey, &nodes.ask_all(&examine(false)).await);
+    if !report::has_recoverable(&plan) {
+        return Ok(Json(plan));
+    }
+    // A registry without a majority records the rollback itself, as the first command after its recovery.
+    if report::has_registry(&plan) {
+        let recorded = nodes.ask(nodes.own(), &RecordRollback).await;
+        recorded.unwrap_or_else(|why| Err(format!("this node {why}"))).map_err(|why| {
+            let why = format!("could not record the recovery in the registry of tenants: {why}; nothing was recovered, try again");
+            Problem::new(StatusCode::SERVICE_UNAVAILABLE, why)
+        })?;
+    }
+    let found = nodes.ask_all(&examine(true)).await;
     let mut recovery = recovery_of(&lost, &survey, &found);
     if report::has_recoverable(&recovery) {
         let told = nodes.ask_all(&Recovered { lost: ids }).await;

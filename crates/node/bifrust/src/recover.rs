@@ -100,8 +100,8 @@ fn wait_for_restart(node: &Client, before: &Cluster) -> anyhow::Result<()> {
     while is_ready() != Some(true) {
         ensure!(
             Instant::now() < deadline,
-            "ranges were recovered, but the cluster does not serve all data after {} s; read the node's log, and run this \
-             command again",
+            "ranges were recovered, but the cluster does not serve all data after {} s; `bifrust cluster status` says what \
+             it waits for; if ranges still lack a majority, run this command again",
             READY_WITHIN.as_secs()
         );
         std::thread::sleep(ASK_EVERY);

@@ -1,8 +1,9 @@
-//! Connects the registry to the rest of the node: passes on its users and placement rules, and removes the data
-//! of deleted tenants and users.
+//! Connects the registry to the rest of the node: passes on its users and placement rules, removes the data
+//! of deleted tenants and users, and reconciles the services after a rollback.
 
 mod deletions;
 mod removed_users;
+mod rollbacks;
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -14,6 +15,7 @@ use bifrust_registry::{Item, Kind, Registry, Target};
 
 pub(crate) use deletions::Deletions;
 use removed_users::RemovedUsers;
+pub(crate) use rollbacks::Rollbacks;
 
 /// Interval between two attempts to read the registry.
 const INTERVAL: Duration = Duration::from_millis(250);

@@ -81,6 +81,7 @@ pub fn restore_with_warnings(
         let restoring = Restoring::begin(storage, &keyspaces(), &file.all_names())?;
         let services = service_keyspaces();
         let (backup, totals) = backup::restore(from, restoring.store(), &services, told)?;
+        record_rollback(restoring.store()).map_err(backup::RestoreError::from)?;
         // The users are written before the folder becomes valid: the node must not serve without
         // them.
         let users = match &backup.users {
@@ -106,6 +107,11 @@ pub fn restore_with_warnings(
         Some(message) => RestoreError::Disk(message.clone()),
         None => error,
     })
+}
+
+/// The ranges in the backup of a cluster are from slightly different moments, and clients are ahead of any backup.
+fn record_rollback(store: &Store) -> Result<(), StorageError> {
+    store.write_unsynced(bifrust_registry::record_restore(store.read())?)
 }
 
 fn unreadable_objects(config: &Config, store: &Store) -> Result<Vec<String>, StorageError> {

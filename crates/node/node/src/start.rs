@@ -44,7 +44,7 @@ use crate::damage;
 use crate::error::StartError;
 use crate::management::Management;
 use crate::metering::Metering;
-use crate::registry::{self, Deletions};
+use crate::registry::{self, Deletions, Rollbacks};
 use crate::running::RunningNode;
 use crate::settings::ProvidedSettings;
 use crate::sharing::{self, Data, Drainer, SERVICES, Sharing};
@@ -338,7 +338,13 @@ fn open(
         }
         let expect = config.cluster.as_ref().and_then(|cluster| cluster.expect);
         let (cluster, health) = (part.cluster(), &node.health);
-        sharing::serve_recovery(&nodes, &ranges, cluster, &node.when_ended);
+        sharing::serve_recovery(
+            &nodes,
+            &ranges,
+            &services.registry,
+            cluster,
+            &node.when_ended,
+        );
         broker.set_sharing_nodes(nodes.clone());
         let leaders = sharing::watch_leaders(
             this.id,
@@ -377,6 +383,17 @@ fn open(
         // Marks the sessions of the previous run as disconnected now, before any client connects.
         inbox.start();
     }
+    let rollbacks = Rollbacks {
+        registry: services.registry.clone(),
+        inbox: inbox.clone(),
+        dist: dist.clone(),
+        retain: services.retain.clone(),
+    };
+    if store.has_accepted_loss() {
+        rollbacks.record();
+    }
+    background.handle.spawn(rollbacks.clone().run(shares));
+    rollbacks.wait_until_reconciled(&node.cluster_slot);
     if let (Some(first), Some(passwords)) = (&config.first_user, node.passwords()) {
         crate::first_user::add(first, &services.registry, &passwords)
             .map_err(StartError::service("a node with BIFRUST_FIRST_USER"))?;

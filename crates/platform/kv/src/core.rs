@@ -41,7 +41,7 @@ mod turn;
 pub use checks::{ChecksSummary, RangeChecks};
 pub use event::Event;
 pub(crate) use recovery::INQUIRIES_MAX;
-pub use recovery::Intent;
+pub use recovery::{FirstCommand, Intent};
 pub use repair::{RepairError, RepairState};
 pub use report::{RecoveryError, RecoveryReport, Survivor};
 pub use survey::RangeInfo;

@@ -98,7 +98,8 @@ pub use config::{Config, Replication};
 pub use coprocessor::{Ack, Coprocessor, Then};
 pub use core::{ChecksSummary, RangeChecks, RepairError, RepairState};
 pub use core::{
-    Core, Event, Intent, RangeInfo, RecoveryError, RecoveryReport, ReplicaTurn, Survivor, Work,
+    Core, Event, FirstCommand, Intent, RangeInfo, RecoveryError, RecoveryReport, ReplicaTurn,
+    Survivor, Work,
 };
 pub use counts::Counts;
 pub use descriptor::{ChangeError, RangeId, Replica, Role, SplitError};

@@ -14,8 +14,8 @@ use crate::fitness::{Admission, Observed};
 use crate::testing::host::Host;
 use crate::{
     Ack, CallHandler, Clock, CommandChain, Config, Coprocessor, Counts, Driver, ExecuteError,
-    Intent, OpenError, OtherNodes, Placement, QueryError, RangeId, RangeSummary, RecoveryReport,
-    RuleBook, Then, Wire, alone, replicated,
+    FirstCommand, Intent, OpenError, OtherNodes, Placement, QueryError, RangeId, RangeSummary,
+    RecoveryReport, RuleBook, Then, Wire, alone, replicated,
 };
 
 /// The ranges of a node, until [`Node::stop`] is called or the last clone is dropped. Cheap to clone.
@@ -117,9 +117,14 @@ impl Node {
 
     /// Reports what is left of the leaderless ranges with a replica on this node if the `lost` nodes never come back.
     /// With [`Intent::Recover`], makes each of these replicas the only voter of its range if its report allows that.
-    pub async fn recover(&self, lost: &[NodeId], intent: Intent) -> Vec<RecoveryReport> {
+    pub async fn recover(
+        &self,
+        lost: &[NodeId],
+        intent: Intent,
+        first_command: Option<FirstCommand>,
+    ) -> Vec<RecoveryReport> {
         match &self.0 {
-            Ranges::Replicated(node) => node.recover(lost, intent).await,
+            Ranges::Replicated(node) => node.recover(lost, intent, first_command).await,
             Ranges::Alone(_) => Vec::new(),
             #[cfg(feature = "testing")]
             Ranges::Simulated(_) => Vec::new(),

@@ -57,7 +57,7 @@ mod topic_walk;
 
 pub use bifrust_kv::Then;
 pub use client::Dist;
-pub use client::listing::MemberPage;
+pub use client::listing::{MemberPage, SessionRoute, SessionRoutes};
 pub use config::Config;
 pub use done::share_done;
 pub use error::{MatchError, OpenError, PublishError, RouteError};

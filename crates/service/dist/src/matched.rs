@@ -7,7 +7,7 @@ use bifrust_model::{ClientId, NodeRef, SubscriptionOptions};
 use smallvec::SmallVec;
 
 use crate::share::pick::pick;
-use crate::{Group, Member, Pick, Picks, hash_publisher};
+use crate::{Group, Member, MemberId, Pick, Picks, hash_publisher};
 
 /// A persistent session that receives a topic's messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +58,17 @@ impl Matched {
     /// The same match with these groups.
     pub fn with_groups(self, groups: Vec<Group>) -> Self {
         Self { groups, ..self }
+    }
+
+    /// Whether a persistent session is among the receivers, or a member of one of the groups.
+    pub fn has_session(&self, client: &ClientId, incarnation: u64) -> bool {
+        let id = MemberId::Inbox {
+            client: client.clone(),
+            incarnation,
+        };
+        let mut members = self.groups.iter().flat_map(|group| &group.members);
+        (self.inboxes.iter()).any(|it| it.client == *client && it.incarnation == incarnation)
+            || members.any(|member| member.id == id)
     }
 
     /// Whether a route for this topic has changed since, or the cache has evicted the match. Check

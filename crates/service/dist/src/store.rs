@@ -135,7 +135,7 @@ pub(crate) enum Query {
     Page(PageQuery),
 }
 
-/// Reads routes of a tenant, starting at key `from`.
+/// Reads routes from the key `from` up to the last one of `tenant`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PageQuery {
     pub(crate) tenant: TenantNumber,

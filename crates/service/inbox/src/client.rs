@@ -6,10 +6,12 @@ mod end;
 mod inbound;
 mod listing;
 mod queue;
+mod reconcile;
 mod restore;
 mod subscribe;
 
 pub use listing::SubscriptionPage;
+pub use reconcile::Reconciliation;
 pub use restore::Lookup;
 
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -34,7 +34,7 @@ mod stored;
 mod will;
 
 pub use bifrust_kv::Then;
-pub use client::{Inbox, Lookup, OpenError, SubscriptionPage};
+pub use client::{Inbox, Lookup, OpenError, Reconciliation, SubscriptionPage};
 pub use config::Config;
 pub use delivery::{Delivery, Fetched, Owner, PageLimit, Push, Queued, Source, packet_id};
 pub use error::{InboxError, PicksError};

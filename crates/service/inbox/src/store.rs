@@ -14,6 +14,7 @@ mod limits;
 mod listing;
 mod query;
 mod queue;
+mod reconcile;
 mod settle;
 mod subscribe;
 mod sweep;
@@ -40,9 +41,10 @@ use crate::Delivery;
 use crate::schema::{BODY, DEADLINE, META, SUB};
 
 pub(crate) use command::{
-    Attach, Attached, BeginInbound, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes, Detach,
-    End, EndRetained, Expire, Insert, InsertRetained, Keyed, ReleaseInbound, ReleaseWill, Reply,
-    SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
+    Attach, Attached, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command,
+    ConfirmRoutes, Detach, End, EndRetained, Expire, Insert, InsertRetained, Keyed, Reconcile,
+    ReleaseInbound, ReleaseWill, Reply, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target,
+    Tidy, Unsubscribe, WillFate, WillSent,
 };
 pub(crate) use limits::QUEUE_BYTES_AT_QUOTA;
 #[cfg(feature = "testing")]
@@ -253,6 +255,8 @@ impl Coprocessor for Store {
             Command::InsertRetained(command) => insert::retained(heads, rows, command, effects),
             Command::Settle(command) => settle::apply(heads, rows, &command),
             Command::BeginInbound(command) => inbound::begin(heads, rows, &command),
+            Command::BeginPublish(command) => inbound::begin_publish(heads, rows, &command),
+            Command::Reconcile(command) => reconcile::apply(heads, rows, &command),
             Command::ReleaseInbound(command) => inbound::release(heads, rows, &command),
             Command::StorePicks(command) => inbound::store_picks(heads, rows, &command),
             Command::Expire(command) => expire::apply(heads, rows, &command, effects),
@@ -384,6 +388,7 @@ impl Coprocessor for Store {
             | Command::Insert(_)
             | Command::InsertRetained(_)
             | Command::BeginInbound(_)
+            | Command::BeginPublish(_)
             | Command::StorePicks(_) => false,
             Command::Detach(_)
             | Command::Unsubscribe(_)
@@ -400,6 +405,7 @@ impl Coprocessor for Store {
             | Command::Sweep(_)
             | Command::SetLimits(_)
             | Command::CheckRoom(_)
+            | Command::Reconcile(_)
             | Command::Tidy(_) => true,
         }
     }

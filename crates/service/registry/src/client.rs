@@ -19,6 +19,7 @@ use crate::{Config, OpenError, PROTOCOL, RegistryError, Then};
 pub(crate) mod declare;
 pub(crate) mod maintenance;
 pub(crate) mod metering;
+pub(crate) mod rollback;
 
 #[cfg(test)]
 mod tests;

@@ -46,6 +46,7 @@ pub use client::Registry;
 pub use client::declare::{Author, CHANGES_MAX, ITEM_BYTES_MAX, steps};
 pub use client::maintenance::MaintenanceError;
 pub use client::metering::MeteringError;
+pub use client::rollback::RollbackError;
 pub use config::Config;
 pub use declared::{
     ApiKey, Change, Item, Kind, NAME_BYTES_MAX, Object, Placement, Role, Target, TenantState, User,
@@ -59,7 +60,9 @@ pub use metering::{Metered, Record, RecordsWanted, Report, TenantUse};
 pub use overrides::{OverrideError, Overrides, Switch};
 pub use plan::{Adjustable, DEFAULT_PLAN, Plan};
 pub use quota::{Limits, Quota, Unit, UnknownQuota};
+pub use schema::rollback::Rollback;
 pub use store::metering::RECORDS_MAX;
+pub use store::rollback::record_restore;
 pub use tenants::TenantStatus;
 
 use bifrust_model::record::RecordError;

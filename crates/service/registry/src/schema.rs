@@ -9,6 +9,7 @@ pub(crate) mod maintenance;
 pub(crate) mod metering;
 mod query;
 mod reply;
+pub(crate) mod rollback;
 pub(crate) mod sequence;
 pub(crate) mod tenant;
 
@@ -24,3 +25,4 @@ const METERED: u8 = 16;
 const REPORTER: u8 = 17;
 const PRUNED: u8 = 18;
 const MAINTENANCE: u8 = 32;
+const ROLLBACK: u8 = 33;

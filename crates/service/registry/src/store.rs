@@ -9,13 +9,14 @@ use bytes::Bytes;
 use self::declare::Draft;
 use crate::schema::command::Command;
 use crate::schema::item::{Id, Stored};
-use crate::{Kind, Maintenance, Record, RecordsWanted};
+use crate::{Kind, Maintenance, Record, RecordsWanted, Rollback};
 
 mod changes;
 mod declare;
 mod maintenance;
 pub(crate) mod metering;
 mod page;
+pub(crate) mod rollback;
 
 #[cfg(test)]
 mod tests;
@@ -89,6 +90,8 @@ pub(crate) enum Query {
     Records(RecordsWanted),
     /// Reads the nodes in maintenance.
     Maintenance,
+    /// Reads the rollback that is not reconciled yet. Needs the cluster version [`crate::PROTOCOL_0_3`].
+    Rollback,
     /// Reads tenants in the order of their names.
     Page {
         /// The last key that the previous page read.
@@ -113,6 +116,8 @@ pub(crate) enum Answer {
     Records(Vec<Record>),
     /// The nodes in maintenance.
     Maintenance(Maintenance),
+    /// The rollback that is not reconciled yet, if there is one.
+    Rollback(Option<Rollback>),
     /// The history no longer has the revision.
     Forgotten,
     /// Some tenants, in the order of their names.
@@ -151,6 +156,7 @@ impl Coprocessor for Names {
             Query::Items(after) => changes::items(read, after.as_deref()),
             Query::Records(wanted) => metering::read(read, wanted).map(Answer::Records),
             Query::Maintenance => maintenance::read(read).map(Answer::Maintenance),
+            Query::Rollback => rollback::read(read).map(Answer::Rollback),
             Query::Page { after, limit } => {
                 let (tenants, next) = page::page(read, after.as_deref(), limit)?;
                 Ok(Answer::Page { tenants, next })
@@ -188,7 +194,11 @@ impl Coprocessor for Names {
             Command::Declare { changes, .. } => changes.iter().all(|it| {
                 it.after.is_none() || it.target.kind == Kind::Tenant && it.before.is_some()
             }),
-            Command::FinishDeletion(_) | Command::Maintain(_) => true,
+            Command::FinishDeletion(_)
+            | Command::Maintain(_)
+            | Command::RecordRollback
+            | Command::MarkRollbackOverdue(_)
+            | Command::FinishRollback { .. } => true,
             Command::NumberTenant { .. } | Command::Meter(_) => false,
         }
     }
@@ -210,6 +220,9 @@ fn apply(
         Command::Declare { changes, bounds } => Draft::new(rows)?.declare(changes, bounds),
         Command::FinishDeletion(number) => Draft::new(rows)?.finish_deletion(number),
         Command::Maintain(record) => maintenance::replace(rows, record),
+        Command::RecordRollback => rollback::record(rows),
+        Command::MarkRollbackOverdue(number) => rollback::mark_overdue(rows, number),
+        Command::FinishRollback { number, owners } => rollback::finish(rows, number, owners),
         Command::Meter(report) => metering::add(rows, report).map(|()| Reply::Done),
     }
 }

@@ -19,6 +19,7 @@ use crate::store::{Effect, Found, Last, Query, Scan, prefix};
 use crate::sweeper::{self, Sweeper};
 use crate::{Cursor, OpenError, Page, PageLimit, RetainError, Then};
 
+mod owners;
 mod quotas;
 mod remove;
 mod rule_out;

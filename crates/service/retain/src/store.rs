@@ -92,6 +92,8 @@ pub(crate) enum Query {
     },
     /// Asks which of these prefixes, in ascending order, begin the key of a topic. Needs cluster version 4.
     Occupied(Vec<Bytes>),
+    /// Finds the first key of a topic from this key on, as `Found::next`. Needs cluster version 5.
+    FirstKey(Bytes),
 }
 
 /// The filter of a scan, and the page to read.
@@ -207,6 +209,7 @@ impl Coprocessor for Last {
                 from,
                 before,
             } => sweep::older(read, tenant, &from, before),
+            Query::FirstKey(from) => sweep::first_key(read, &from),
             Query::Occupied(prefixes) => occupied::find(read, &prefixes),
         }
     }

@@ -334,7 +334,7 @@ fn a_node_without_data_is_unready_without_leaders_and_forgets_the_writes_that_a_
     let of_tenant = |tenant: &str| Connect::v5("device").user(format!("{tenant}/a"));
     let state = |payload: &str| Publish::new("state", payload).retain();
     nodes[0].kill();
-    // Only the lost nodes store this tenant. Its number is given to the next one after the recovery.
+    // Only the lost nodes store this tenant.
     until(&nodes[3], "the two others serve", || {
         let api = Api::of(&nodes[3]);
         api.cli(&["status", "--ranges"], "").code == 0
@@ -361,6 +361,14 @@ fn a_node_without_data_is_unready_without_leaders_and_forgets_the_writes_that_a_
     let mut red = nodes[3].connect(&of_tenant("red"));
     red.subscribe("state", 1);
     red.expect_silence();
+    // The recovered registry has recorded the rollback itself.
+    assert!(
+        nodes[0]
+            .log()
+            .contains("sessions and subscriptions agree again"),
+        "{}",
+        nodes[0].log()
+    );
 }
 
 #[test]

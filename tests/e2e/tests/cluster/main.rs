@@ -40,6 +40,7 @@ mod replacement;
 mod replicas;
 mod restore_tenant;
 mod roles;
+mod rollbacks;
 mod self_service;
 mod takeovers;
 mod threads;

@@ -123,6 +123,12 @@ pub(super) fn has_recoverable(recovery: &Recovery) -> bool {
     recovery.ranges.iter().any(|range| range.refusal.is_none())
 }
 
+/// Whether the range of the registry still has its majority.
+pub(super) fn has_registry(recovery: &Recovery) -> bool {
+    let without_majority = recovery.ranges.iter().map(|range| &range.service);
+    (without_majority.chain(&recovery.incomplete_services)).all(|service| service != "registry")
+}
+
 fn replicas(survey: &Survey) -> impl Iterator<Item = &Range> {
     survey.answered.iter().flat_map(|(_, ranges)| ranges)
 }

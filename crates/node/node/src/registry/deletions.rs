@@ -33,7 +33,7 @@ enum Step {
     Confirm(Instant),
 }
 
-type Failure = Box<dyn Error + Send + Sync>;
+pub(super) type Failure = Box<dyn Error + Send + Sync>;
 
 impl Deletions {
     pub(crate) async fn run(self) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bifrust_api::Nodes;
 use bifrust_cluster::Cluster;
+use bifrust_registry::Registry;
 
 use crate::cluster::WhenEnded;
 
@@ -15,13 +16,20 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
 pub(crate) fn serve_recovery(
     nodes: &Nodes,
     ranges: &bifrust_kv::Node,
+    registry: &Registry,
     cluster: &Cluster,
     when_ended: &Arc<WhenEnded>,
 ) {
     let when_ended = when_ended.clone();
-    bifrust_api::serve_recovery(nodes, ranges.clone(), cluster.clone(), move || {
-        tokio::spawn(restart(when_ended.clone()));
-    });
+    bifrust_api::serve_recovery(
+        nodes,
+        ranges.clone(),
+        registry.clone(),
+        cluster.clone(),
+        move || {
+            tokio::spawn(restart(when_ended.clone()));
+        },
+    );
 }
 
 async fn restart(when_ended: Arc<WhenEnded>) {

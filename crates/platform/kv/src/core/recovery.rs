@@ -8,19 +8,20 @@
 //!               descriptor with one voter, in a batch --synced--> replica opened again, report
 //! ```
 //!
-//! The change is a single row. After a crash the range is either recovered or as it was before.
+//! The change is a single batch. After a crash the range is either recovered or as it was before.
 
 use std::collections::BTreeMap;
 
 use bifrust_model::NodeId;
 use bifrust_storage::Read;
+use bytes::Bytes;
 
 use super::report::{Findings, RecoveryError, RecoveryReport};
 use super::services::Joining;
 use super::{Core, Event, Work};
 use crate::descriptor::{Descriptor, RangeId};
-use crate::group::{Body, Message, Position, RangeQuestion, RangeState, mix};
-use crate::rows::meta;
+use crate::group::{Body, Entry, Message, Position, RangeQuestion, RangeState, mix};
+use crate::rows::{log, meta};
 use crate::{OpenError, Then};
 
 /// Ranges that are examined at the same time, and questions from other nodes that wait for the next
@@ -39,8 +40,18 @@ pub enum Intent {
     Recover,
 }
 
+/// A command that each recovered range of a service applies after its surviving log, and before any new command.
+#[derive(Clone, Debug)]
+pub struct FirstCommand {
+    /// The name of the service. Its ranges must never be split, because the command is not divided.
+    pub service: &'static str,
+    /// The encoded command.
+    pub command: Bytes,
+}
+
 #[derive(Default)]
 pub(super) struct Recovery {
+    first_command: Option<FirstCommand>,
     inquiries: BTreeMap<RangeId, Inquiry>,
     /// Number of inquiries so far.
     last: u64,
@@ -139,6 +150,11 @@ impl Core {
             done,
         };
         recovery.inquiries.insert(range, inquiry);
+    }
+
+    /// Sets the command with which ranges begin that are recovered from now on.
+    pub fn set_first_command(&mut self, first_command: Option<FirstCommand>) {
+        self.recovery.first_command = first_command;
     }
 
     /// The ranges here that know of no leader, of one service or of all.
@@ -262,6 +278,18 @@ impl Core {
         if let Some(own) = descriptor.on(self.node) {
             let known = findings.states.values().filter_map(|(_, one)| one.as_ref());
             meta::put_descriptor(&mut work.batch, &descriptor.recovered(own, known));
+        }
+        let first_command = self.recovery.first_command.as_ref();
+        if let Some(first) = first_command.filter(|first| first.service == service) {
+            // Proposing the command later would let a crash, or a command that already waits, come first.
+            let status = replica.status();
+            let entry = Entry {
+                index: status.last + 1,
+                term: status.last_term,
+                is_change: false,
+                body: log::body(vec![first.command.clone()], Vec::new(), descriptor.boundary),
+            };
+            log::put(&mut work.batch, range, &entry);
         }
         work.needs_sync = true;
         let joining = Joining {

@@ -1,11 +1,12 @@
-//! Lists the members of a tenant's shared groups, for operators.
+//! Lists routes: the members of a tenant's shared groups for operators, and the routes of all persistent sessions.
 
 use bifrust_kv::QueryError;
-use bifrust_model::{TenantNumber, TopicFilter};
+use bifrust_model::{Hlc, SessionKey, TenantNumber, TopicFilter};
 use bifrust_storage::KEY_BYTES_MAX;
 use bytes::Bytes;
 
 use super::Dist;
+use crate::schema::inbox_route::InboxRoute;
 use crate::schema::route_key::{self, ReceiverKey};
 use crate::store::{Answer, Page, PageQuery, Query};
 use crate::{MatchError, MemberId, Then};
@@ -23,7 +24,45 @@ pub struct MemberPage {
     pub next: Option<Bytes>,
 }
 
+/// A stored route to a persistent session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionRoute {
+    /// The tenant and the client identifier of the session.
+    pub session: SessionKey,
+    /// The session's incarnation.
+    pub incarnation: u64,
+    /// The filter of the subscription.
+    pub filter: TopicFilter,
+    /// The stamp of the change that stored the route.
+    pub stamp: Hlc,
+}
+
+/// Routes to persistent sessions, and the key at which the list goes on.
+pub type SessionRoutes = (Vec<SessionRoute>, Option<Bytes>);
+
 impl Dist {
+    /// Reads a page of the routes to the persistent sessions of all tenants. The first page begins at the empty key.
+    pub fn session_routes(&self, from: Bytes, done: Then<Result<SessionRoutes, MatchError>>) {
+        let query = Query::Page(PageQuery {
+            // A page ends with the routes of this tenant, and no tenant follows it.
+            tenant: TenantNumber(u64::MAX),
+            from: from.clone(),
+            rows_max: ROWS_MAX,
+            bytes_max: BYTES_MAX,
+        });
+        let answered = move |answer: Result<(_, Option<Bytes>), QueryError>| {
+            done(match answer {
+                Ok((Answer::Page(Page { rows, next }), range_end)) => {
+                    let routes = rows.into_iter().filter_map(session_route);
+                    Ok((routes.collect(), next.or(range_end)))
+                }
+                Ok(_) => Err(MatchError::Failed),
+                Err(error) => Err(error.into()),
+            });
+        };
+        self.0.range.ask_range(&from, query, Box::new(answered));
+    }
+
     /// Reads up to `limit` members. The first page has the empty position.
     pub fn group_members(
         &self,
@@ -80,4 +119,22 @@ fn members_of(Page { rows, mut next }: Page, limit: usize) -> MemberPage {
     }
     let next = next.map(|key| key.slice(size_of::<TenantNumber>()..));
     MemberPage { members, next }
+}
+
+fn session_route((key, value): (Bytes, Bytes)) -> Option<SessionRoute> {
+    let route = route_key::decode(&key)?;
+    let ReceiverKey::Inbox {
+        client,
+        incarnation,
+    } = route.receiver
+    else {
+        return None;
+    };
+    let tenant = route.tenant;
+    Some(SessionRoute {
+        session: SessionKey { tenant, client },
+        incarnation,
+        filter: route.filter,
+        stamp: InboxRoute::decode(value).ok()?.stamp,
+    })
 }

@@ -2,27 +2,42 @@
 
 use bifrust_dist::{RoutingKey, StoredPick};
 use bifrust_kv::{ExecuteError, Then};
+use bifrust_model::Message;
+use bifrust_registry::PROTOCOL_0_3;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Inbox, refusal};
-use crate::store::{BeginInbound, Command, ReleaseInbound, Reply, StorePicks};
+use crate::store::{BeginInbound, BeginPublish, Command, ReleaseInbound, Reply, StorePicks};
 use crate::{InboundId, InboxError, PicksError, SessionRef};
 
 impl Inbox {
     /// Assigns a routing key to the packet identifier before the message is routed, or returns the
-    /// key that it already has. The key is durable when `done` runs.
+    /// key that it already has. The key is durable when `done` runs. `is_repeated` is the DUP flag.
     pub fn begin_inbound(
         &self,
         session: &SessionRef,
         packet_id: u16,
+        message: &Message,
+        is_repeated: bool,
         done: Then<Result<InboundId, InboxError>>,
     ) {
         let key = session.key();
-        let command = Command::BeginInbound(BeginInbound {
+        let inbound = BeginInbound {
             session: key.clone(),
             epoch: session.epoch,
             stamp: self.hub().clock.stamp(),
             packet_id,
-        });
+        };
+        let command = if self.hub().tenants.cluster_version() >= PROTOCOL_0_3 {
+            let topic_hash = xxh3_64(message.topic.as_str().as_bytes());
+            Command::BeginPublish(BeginPublish {
+                inbound,
+                is_repeated,
+                content_hash: xxh3_64_with_seed(&message.payload, topic_hash),
+            })
+        } else {
+            Command::BeginInbound(inbound)
+        };
         let (inbox, lane, epoch) = (self.clone(), key.clone(), session.epoch);
         let replied = move |result: Result<Reply, ExecuteError>| {
             done(match result {

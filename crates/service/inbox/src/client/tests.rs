@@ -190,6 +190,10 @@ impl Tenants for OneTenant {
     fn tenant(&self, number: TenantNumber) -> Option<Arc<Tenant>> {
         (number == self.0.number).then(|| self.0.clone())
     }
+
+    fn cluster_version(&self) -> u16 {
+        bifrust_registry::PROTOCOL_0_3
+    }
 }
 
 /// Sends pushes and wills to the test.
@@ -319,6 +323,11 @@ impl Bed {
         let clock = self.node.clock().clone();
         let incarnation = self.incarnation + 1;
         Self::over(self.store, self.tenant, self.routes, incarnation, clock)
+    }
+
+    fn begin_inbound(&self, publisher: &SessionRef, packet_id: u16) -> crate::InboundId {
+        let (inbox, message) = (&self.inbox, message("m", 2));
+        wait(|done| inbox.begin_inbound(publisher, packet_id, &message, false, done)).unwrap()
     }
 
     fn open(&self, client: &str) -> Open {

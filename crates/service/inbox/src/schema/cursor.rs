@@ -18,15 +18,27 @@ pub(crate) struct Cursor {
     /// Generation of the next inbound publish, unless there are rows with this or a higher one.
     #[prost(uint64, tag = "3")]
     pub(crate) next_generation: u64,
+    /// The number of the latest rollback after which the session was reconciled; 0 if there was none.
+    #[prost(uint64, tag = "4")]
+    pub(crate) rollback: u64,
+    /// The first of the [`Self::SKIPPED`] entry numbers that this reconciliation left out; 0 if it left none out.
+    #[prost(uint64, tag = "5")]
+    pub(crate) skipped_from: u64,
 }
 
 impl Cursor {
+    /// How many entry numbers a reconciliation leaves out. The packet identifiers that come next are then beyond those of
+    /// up to this many lost entries, and far from the next round of the 65,535 identifiers.
+    pub(crate) const SKIPPED: u64 = 20_000;
+
     /// The numbers of a new session.
     pub(crate) fn start() -> Self {
         Self {
             first_seq: 1,
             next_seq: 1,
             next_generation: 1,
+            rollback: 0,
+            skipped_from: 0,
         }
     }
 
@@ -47,8 +59,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_survives_its_row(first_seq: u64, next_seq: u64, next_generation: u64) {
-            let cursor = Cursor { first_seq, next_seq, next_generation };
+        fn it_survives_its_row(first_seq: u64, next_seq: u64, next_generation: u64, rollback: u64, skipped_from: u64) {
+            let cursor = Cursor { first_seq, next_seq, next_generation, rollback, skipped_from };
             prop_assert_eq!(Cursor::decode(cursor.encode()).unwrap(), cursor);
         }
     }

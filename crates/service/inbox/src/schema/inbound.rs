@@ -25,6 +25,12 @@ pub(crate) struct Inbound {
     /// The picked group members, encoded by `bifrust-dist`. Empty until they are picked.
     #[prost(bytes = "bytes", tag = "5")]
     pub(crate) picks: Bytes,
+    /// A hash of the topic and the payload. Rows of releases before 0.3.0 have none.
+    #[prost(fixed64, optional, tag = "6")]
+    pub(crate) content_hash: Option<u64>,
+    /// Whether a rollback may have lost the release of the packet identifier.
+    #[prost(bool, tag = "7")]
+    pub(crate) is_in_doubt: bool,
 }
 
 impl Inbound {
@@ -47,9 +53,10 @@ mod tests {
         #[test]
         fn it_survives_its_row(
             generation: u64, is_routed: bool, epoch: u64, stamp: u64, picks: Vec<u8>,
+            content_hash: Option<u64>, is_in_doubt: bool,
         ) {
             let picks = picks.into();
-            let inbound = Inbound { generation, is_routed, epoch, stamp, picks };
+            let inbound = Inbound { generation, is_routed, epoch, stamp, picks, content_hash, is_in_doubt };
             prop_assert_eq!(Inbound::decode(inbound.encode()).unwrap(), inbound);
         }
     }

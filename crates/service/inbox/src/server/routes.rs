@@ -75,14 +75,20 @@ pub(crate) trait Routes: Send + Sync {
     );
 }
 
-/// Finds tenants by number.
+/// Finds tenants by number, and knows which commands all nodes can read.
 pub(crate) trait Tenants: Send + Sync {
     fn tenant(&self, number: TenantNumber) -> Option<Arc<Tenant>>;
+
+    fn cluster_version(&self) -> u16;
 }
 
 impl Tenants for Registry {
     fn tenant(&self, number: TenantNumber) -> Option<Arc<Tenant>> {
         self.by_number(number)
+    }
+
+    fn cluster_version(&self) -> u16 {
+        Self::cluster_version(self)
     }
 }
 

@@ -49,6 +49,10 @@ pub(crate) enum Command {
     /// Changes nothing: it is a command because only commands know the size of a queue without reading it. Only sent
     /// after [`Reply::Full`].
     CheckRoom(CheckRoom),
+    /// Like `BeginInbound`, and never confuses the publish with one from before a rollback. Needs cluster version 5.
+    BeginPublish(BeginPublish),
+    /// Needs cluster version 5.
+    Reconcile(Reconcile),
 }
 
 /// Gives a session to a connection.
@@ -200,6 +204,23 @@ pub(crate) struct BeginInbound {
     pub(crate) epoch: u64,
     pub(crate) stamp: Hlc,
     pub(crate) packet_id: u16,
+}
+
+/// Records a QoS 2 publish from the client, with what tells a repetition from a new message.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct BeginPublish {
+    pub(crate) inbound: BeginInbound,
+    /// The DUP flag.
+    pub(crate) is_repeated: bool,
+    pub(crate) content_hash: u64,
+}
+
+/// Prepares a session for its next connection after a rollback, and marks its routes as unconfirmed.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Reconcile {
+    pub(crate) session: SessionKey,
+    pub(crate) rollback: u64,
+    pub(crate) stamp: Hlc,
 }
 
 /// Releases the packet identifier of a QoS 2 publish from the client.

@@ -163,7 +163,34 @@ impl Head {
             first_seq: self.queue.first_seq(),
             next_seq: self.queue.next_seq(),
             next_generation: self.next_generation,
+            ..self.cursor
         };
+        self.put_cursor(rows, cursor);
+    }
+
+    /// The number of the latest rollback after which the session was reconciled.
+    pub(crate) fn rollback(&self) -> u64 {
+        self.cursor.rollback
+    }
+
+    /// Records that the session was reconciled after a rollback. With `skips`, leaves out the next entry numbers.
+    pub(crate) fn note_rollback(&mut self, rows: &mut Rows<'_>, rollback: u64, skips: bool) {
+        let mut skipped_from = self.cursor.skipped_from;
+        if skips {
+            skipped_from = self.queue.next_seq();
+            self.queue.skip_to(skipped_from + Cursor::SKIPPED);
+        }
+        let cursor = Cursor {
+            first_seq: self.queue.first_seq(),
+            next_seq: self.queue.next_seq(),
+            next_generation: self.next_generation,
+            rollback,
+            skipped_from,
+        };
+        self.put_cursor(rows, cursor);
+    }
+
+    fn put_cursor(&mut self, rows: &mut Rows<'_>, cursor: Cursor) {
         if cursor != self.cursor {
             self.cursor = cursor;
             rows.put(

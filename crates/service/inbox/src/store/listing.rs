@@ -88,13 +88,18 @@ pub(super) fn first_seq(
     prefix: &Prefix,
     incarnation: u64,
 ) -> Result<u64, StorageError> {
+    Ok(cursor(read, prefix, incarnation)?.first_seq)
+}
+
+fn cursor(read: &dyn Read, prefix: &Prefix, incarnation: u64) -> Result<Cursor, StorageError> {
     let cursor = read.get(META, &prefix.cursor(incarnation))?;
     let cursor = cursor.map(|row| readable(Cursor::decode(row)));
-    Ok(cursor.transpose()?.unwrap_or_else(Cursor::start).first_seq)
+    Ok(cursor.transpose()?.unwrap_or_else(Cursor::start))
 }
 
 fn queue_span(read: &dyn Read, prefix: &Prefix, incarnation: u64) -> Result<u64, StorageError> {
-    let range = prefix.entries_from(incarnation, first_seq(read, prefix, incarnation)?);
+    let cursor = cursor(read, prefix, incarnation)?;
+    let range = prefix.entries_from(incarnation, cursor.first_seq);
     let outermost = |direction| -> Result<Option<u64>, StorageError> {
         let mut rows = read.range(BODY, range.start(), range.end(), direction);
         let row = rows.next().transpose()?;
@@ -104,7 +109,9 @@ fn queue_span(read: &dyn Read, prefix: &Prefix, incarnation: u64) -> Result<u64,
         return Ok(0);
     };
     let last = outermost(Direction::Backward)?.unwrap_or(first);
-    Ok(last.saturating_sub(first) + 1)
+    let has_gap = (first..last).contains(&cursor.skipped_from);
+    let skipped = if has_gap { Cursor::SKIPPED } else { 0 };
+    Ok(last.saturating_sub(first + skipped) + 1)
 }
 
 pub(super) fn queue_size(

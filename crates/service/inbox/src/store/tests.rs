@@ -2,6 +2,7 @@ mod model;
 mod ownership;
 mod queue;
 mod repetition;
+mod rollback;
 mod subscriptions;
 mod takeovers;
 mod wills;

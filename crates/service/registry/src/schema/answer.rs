@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::item::{self, Id};
 use super::metering::UseRecord;
 use super::{maintenance, tenant};
+use crate::Rollback;
 use crate::store::{Answer, Known, Row};
 
 const VERSION: u8 = 1;
@@ -30,6 +31,8 @@ struct Record {
     records: Vec<UseRecord>,
     #[prost(bytes = "bytes", tag = "16")]
     maintenance: Bytes,
+    #[prost(message, optional, tag = "17")]
+    rollback: Option<Rollback>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -55,6 +58,7 @@ const ITEMS: u32 = 3;
 const FORGOTTEN: u32 = 4;
 const RECORDS: u32 = 16;
 const MAINTENANCE: u32 = 32;
+const ROLLBACK: u32 = 33;
 
 impl Wire for Answer {
     fn encode(&self) -> Bytes {
@@ -89,6 +93,11 @@ impl Wire for Answer {
                 maintenance: maintenance::encode(record),
                 ..Record::default()
             },
+            Self::Rollback(rollback) => Record {
+                kind: ROLLBACK,
+                rollback: *rollback,
+                ..Record::default()
+            },
             Self::Forgotten => Record {
                 kind: FORGOTTEN,
                 ..Record::default()
@@ -111,6 +120,7 @@ impl Wire for Answer {
                 .collect::<Result<_, _>>()
                 .map(Self::Records),
             MAINTENANCE => maintenance::decode(record.maintenance).map(Self::Maintenance),
+            ROLLBACK => Ok(Self::Rollback(record.rollback)),
             FORGOTTEN => Ok(Self::Forgotten),
             PAGE => {
                 let tenants = record.tenants.into_iter().map(known);

@@ -29,6 +29,17 @@ pub(crate) enum Command {
     /// Replaces the nodes in maintenance, if their record still has this revision. Needs the cluster version
     /// [`crate::MAINTENANCE_PROTOCOL`].
     Maintain(Maintenance),
+    /// Skips the tenant numbers that lost writes may have used, and records that the services have to be reconciled.
+    /// This command and the next two need the cluster version [`crate::PROTOCOL_0_3`].
+    RecordRollback,
+    /// Lets nodes serve clients although the rollback with this number is not reconciled yet.
+    MarkRollbackOverdue(u64),
+    /// Removes the record of the rollback with this number. Those of `owners` that the registry does not know become
+    /// deleted tenants, so that their data is removed.
+    FinishRollback {
+        number: u64,
+        owners: Vec<TenantNumber>,
+    },
 }
 
 /// The bounds are in the command, so that all replicas use the same ones.
@@ -59,6 +70,8 @@ struct Record {
     report: Option<ReportRecord>,
     #[prost(bytes = "bytes", tag = "16")]
     maintenance: Bytes,
+    #[prost(uint64, repeated, tag = "17")]
+    owners: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -81,6 +94,9 @@ const DECLARE: u32 = 2;
 const FINISH_DELETION: u32 = 3;
 const METER: u32 = 16;
 const MAINTAIN: u32 = 32;
+const RECORD_ROLLBACK: u32 = 33;
+const MARK_ROLLBACK_OVERDUE: u32 = 34;
+const FINISH_ROLLBACK: u32 = 35;
 
 impl Wire for Command {
     fn encode(&self) -> Bytes {
@@ -107,6 +123,21 @@ impl Wire for Command {
             Self::Maintain(record) => Record {
                 kind: MAINTAIN,
                 maintenance: maintenance::encode(record),
+                ..Record::default()
+            },
+            Self::RecordRollback => Record {
+                kind: RECORD_ROLLBACK,
+                ..Record::default()
+            },
+            Self::MarkRollbackOverdue(number) => Record {
+                kind: MARK_ROLLBACK_OVERDUE,
+                number: *number,
+                ..Record::default()
+            },
+            Self::FinishRollback { number, owners } => Record {
+                kind: FINISH_ROLLBACK,
+                number: *number,
+                owners: owners.iter().map(|owner| owner.0).collect(),
                 ..Record::default()
             },
             Self::FinishDeletion(number) => Record {
@@ -138,6 +169,13 @@ impl Wire for Command {
             }),
             FINISH_DELETION => tenant::checked_number(record.number).map(Self::FinishDeletion),
             MAINTAIN => maintenance::decode(record.maintenance).map(Self::Maintain),
+            RECORD_ROLLBACK => Ok(Self::RecordRollback),
+            MARK_ROLLBACK_OVERDUE => Ok(Self::MarkRollbackOverdue(record.number)),
+            FINISH_ROLLBACK => Ok(Self::FinishRollback {
+                number: record.number,
+                owners: (record.owners.into_iter().map(tenant::checked_number))
+                    .collect::<Result<_, _>>()?,
+            }),
             METER => {
                 let report = record.report.ok_or(RecordError::Invalid("report"))?;
                 report.try_into().map(Self::Meter)

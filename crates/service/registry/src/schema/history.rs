@@ -9,7 +9,7 @@ use super::item::Id;
 
 const VERSION: u8 = 1;
 
-/// Exists from the first declared change on.
+/// Exists from the first declared change or rollback on.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Head {
     /// Number of changes so far.
@@ -18,7 +18,7 @@ pub(crate) struct Head {
     /// The sum of the sizes of all owners, in bytes.
     #[prost(uint64, tag = "2")]
     pub(crate) bytes: u64,
-    /// Number of tenants that were ever deleted.
+    /// How many numbers up to the last one belong to no tenant: those of deleted tenants, and those that a rollback skipped.
     #[prost(uint64, tag = "3")]
     pub(crate) deleted: u64,
     /// Number of deleted tenants whose data may still exist.

@@ -30,6 +30,7 @@ const CHANGES: u32 = 3;
 const ITEMS: u32 = 4;
 const RECORDS: u32 = 16;
 const MAINTENANCE: u32 = 32;
+const ROLLBACK: u32 = 33;
 
 impl Wire for Query {
     fn encode(&self) -> Bytes {
@@ -58,6 +59,10 @@ impl Wire for Query {
                 kind: MAINTENANCE,
                 ..Record::default()
             },
+            Self::Rollback => Record {
+                kind: ROLLBACK,
+                ..Record::default()
+            },
             Self::Items(after) => Record {
                 kind: ITEMS,
                 after: after.clone(),
@@ -72,6 +77,7 @@ impl Wire for Query {
         match record.kind {
             LAST => Ok(Self::Last),
             MAINTENANCE => Ok(Self::Maintenance),
+            ROLLBACK => Ok(Self::Rollback),
             PAGE => Ok(Self::Page {
                 after: record.after,
                 limit: record.limit,

@@ -27,6 +27,9 @@ const ITEM_OVERHEAD: usize = 512;
 /// Maximum number of rows that one command removes.
 pub(super) const REMOVED_MAX: usize = 1_000;
 
+/// What logs call a tenant whose name was lost in a rollback. A deleted tenant reserves no name.
+const LOST_NAME: &str = "lost-in-recovery";
+
 /// The writes of one command. They reach the rows only if the whole command succeeds.
 pub(super) struct Draft<'a, 'b> {
     rows: &'a mut Rows<'b>,
@@ -120,6 +123,22 @@ impl<'a, 'b> Draft<'a, 'b> {
         self.write(&id, None);
         self.commit();
         Ok(Reply::Done)
+    }
+
+    /// Records these tenants, which have no name, as deleted, unless their deletion is already under way.
+    pub(super) fn delete_lost(
+        mut self,
+        unnamed: impl IntoIterator<Item = TenantNumber>,
+    ) -> Result<(), RecordError> {
+        let name = TenantName::new(LOST_NAME).map_err(|_| RecordError::Invalid("tenant name"))?;
+        for number in unnamed {
+            if self.stored(&Id::tenant(number))?.is_none() {
+                self.head.unfinished += 1;
+                self.write_tenant(&name, number, TenantState::default(), true);
+            }
+        }
+        self.commit();
+        Ok(())
     }
 
     fn change(&mut self, change: Change, bounds: Bounds) -> Result<Option<Refusal>, RecordError> {

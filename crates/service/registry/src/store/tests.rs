@@ -4,6 +4,7 @@ use super::*;
 use crate::schema::sequence;
 
 mod declare;
+mod rollback;
 
 fn number(name: &str, tenants_max: u64) -> Command {
     Command::NumberTenant {

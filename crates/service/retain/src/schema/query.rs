@@ -37,6 +37,7 @@ const SCAN: u32 = 1;
 const EXPIRED: u32 = 2;
 const OLDER: u32 = 3;
 const OCCUPIED: u32 = 4;
+const FIRST_KEY: u32 = 5;
 
 impl Wire for Query {
     fn encode(&self) -> Bytes {
@@ -68,6 +69,11 @@ impl Wire for Query {
                 before: before.0,
                 ..Record::default()
             },
+            Self::FirstKey(from) => Record {
+                kind: FIRST_KEY,
+                from: Some(from.clone()),
+                ..Record::default()
+            },
             Self::Occupied(prefixes) => Record {
                 kind: OCCUPIED,
                 prefixes: prefixes.clone(),
@@ -90,6 +96,7 @@ impl Wire for Query {
                 from: record.from.unwrap_or_default(),
                 before: Hlc(record.before),
             }),
+            FIRST_KEY => Ok(Self::FirstKey(record.from.unwrap_or_default())),
             OCCUPIED => Ok(Self::Occupied(record.prefixes)),
             _ => Err(RecordError::Invalid("query kind")),
         }
@@ -145,6 +152,7 @@ mod tests {
                 from: from.map(Bytes::from),
                 now_ms,
             }),
+            any::<Vec<u8>>().prop_map(|from| Query::FirstKey(from.into())),
             any::<(u64, Vec<u8>, u64)>().prop_map(|(tenant, from, before)| Query::Older {
                 tenant: TenantNumber(tenant),
                 from: from.into(),

@@ -46,6 +46,20 @@ pub(super) fn older(
     find(rows, |meta| !meta.is_cleared && meta.stamp < before)
 }
 
+/// Reads the first key from `from` on, of any tenant.
+pub(super) fn first_key(read: &dyn Read, from: &[u8]) -> Result<Found, StorageError> {
+    let mut rows = read.range(
+        META,
+        Bound::Included(from),
+        Bound::Unbounded,
+        Direction::Forward,
+    );
+    Ok(Found {
+        next: rows.next().transpose()?.map(|(key, _)| key),
+        ..Found::default()
+    })
+}
+
 fn find(rows: Rows<'_>, is_wanted: impl Fn(&Meta) -> bool) -> Result<Found, StorageError> {
     let mut found = Found::default();
     let mut bytes = 0;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bifrust_model::{ClientId, ClientInfo, Protocol, Qos, Settings, Subscription, Tenant};
+use bifrust_model::{ClientId, ClientInfo, Protocol, Qos, Settings, Subscription, Tenant, Topic};
 use bifrust_mqtt::{Draft, Unpublished, foreign_filter, foreign_topic};
 use bifrust_plugin_api::{Action, Answer};
 use serde::Deserialize;
@@ -343,7 +343,9 @@ impl Way<'_> {
             }
         }
         if !matching.is_empty() {
-            return Ok(self.check_matching(matching));
+            let granted = self.check_matching(matching);
+            self.check_route(found).await;
+            return Ok(granted);
         }
         let (level, text) = match (count, after) {
             (0, _) => (
@@ -366,6 +368,27 @@ impl Way<'_> {
             self.all.add(Level::Warning, "near_subscription", text, "");
         }
         Ok(None)
+    }
+
+    /// Publishers find a persistent session by its routes, which are stored apart from its subscriptions.
+    async fn check_route(&mut self, found: &Found) {
+        let (Some(session), Ok(topic)) = (&found.stored, Topic::new(self.topic.clone().into()))
+        else {
+            return;
+        };
+        let (tell, told) = tokio::sync::oneshot::channel();
+        let done = Box::new(move |matched| drop(tell.send(matched)));
+        (self.broker.services.dist).match_topic(self.tenant.number, &topic, done);
+        let Ok(Ok(matched)) = told.await else {
+            let text = "The routes of the topic cannot be read, so messages to it cannot be delivered now.";
+            let advice = "Run `bifrust cluster status`.";
+            return (self.all).add(Level::Problem, "route_unknown", text.to_owned(), advice);
+        };
+        if !matched.has_session(&session.key.client, session.incarnation) {
+            let text = "The subscription has no route, so publishers do not find the receiver.";
+            let advice = "If the receiver has only just subscribed, ask again. Otherwise let it subscribe again.";
+            (self.all).add(Level::Problem, "route_missing", text.to_owned(), advice);
+        }
     }
 
     fn check_matching(&mut self, mut matching: Vec<Subscription>) -> Option<Qos> {

@@ -77,7 +77,9 @@ impl Publishing<'_> {
                 let done = self.cx.reply(self.id, move |result| {
                     Completion::Step(number, PublishStep::Begun(result))
                 });
-                (self.cx.edge.services.inbox).begin_inbound(&reference, packet_id, done);
+                let (message, is_repeated) = (&waiting.publication.message, waiting.is_repeated);
+                let inbox = &self.cx.edge.services.inbox;
+                inbox.begin_inbound(&reference, packet_id, message, is_repeated, done);
             }
             _ => self.store_copy(number),
         }

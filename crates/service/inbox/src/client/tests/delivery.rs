@@ -119,8 +119,8 @@ fn a_repeated_qos2_publish_is_taken_once_and_its_id_survives_a_restart() {
     let bed = Bed::new();
     let (receiver, opened) = bed.attach(bed.open("a"));
     let (publisher, _) = bed.attach(bed.open("p"));
-    let begun = wait(|done| bed.inbox.begin_inbound(&publisher, 7, done)).unwrap();
-    let again = wait(|done| bed.inbox.begin_inbound(&publisher, 7, done)).unwrap();
+    let begun = bed.begin_inbound(&publisher, 7);
+    let again = bed.begin_inbound(&publisher, 7);
     assert_eq!(begun, again);
     let targets = vec![target("a", opened.incarnation, &[options(2)])];
     for _ in 0..2 {
@@ -132,12 +132,12 @@ fn a_repeated_qos2_publish_is_taken_once_and_its_id_survives_a_restart() {
     let bed = bed.restart();
     let (publisher, reopened) = bed.attach(bed.open("p"));
     assert_eq!(reopened.inbound[0].key, begun.key);
-    let again = wait(|done| bed.inbox.begin_inbound(&publisher, 7, done)).unwrap();
+    let again = bed.begin_inbound(&publisher, 7);
     assert_eq!(begun, again);
     bed.publish_keyed(message("m", 2), targets.clone(), Some(begun.key))
         .unwrap();
     wait(|done| bed.inbox.release_inbound(&publisher, 7, done)).unwrap();
-    let next = wait(|done| bed.inbox.begin_inbound(&publisher, 7, done)).unwrap();
+    let next = bed.begin_inbound(&publisher, 7);
     assert!(next.key.generation > begun.key.generation);
     bed.publish_keyed(message("n", 2), targets, Some(next.key))
         .unwrap();

@@ -10,7 +10,7 @@ fn a_session_takes_a_copy_for_itself_and_one_for_each_of_its_groups_once() {
     let (receiver, opened) = bed.attach(bed.open("a"));
     let (_, other) = bed.attach(bed.open("b"));
     let (publisher, _) = bed.attach(bed.open("p"));
-    let begun = wait(|done| bed.inbox.begin_inbound(&publisher, 7, done)).unwrap();
+    let begun = bed.begin_inbound(&publisher, 7);
     let plain = vec![
         target("a", opened.incarnation, &[options(1)]),
         target("b", other.incarnation, &[options(1)]),
@@ -47,7 +47,7 @@ fn a_session_takes_a_copy_for_itself_and_one_for_each_of_its_groups_once() {
 fn picks_of_a_begun_publish_survive_a_restart_and_only_grow() {
     let bed = Bed::new();
     let (publisher, _) = bed.attach(bed.open("p"));
-    let begun = wait(|done| bed.inbox.begin_inbound(&publisher, 7, done)).unwrap();
+    let begun = bed.begin_inbound(&publisher, 7);
     assert!(begun.picks.is_empty());
     let picks: Vec<StoredPick> = ["$share/g/t", "$oshare/h/t"]
         .iter()
@@ -79,10 +79,10 @@ fn picks_of_a_begun_publish_survive_a_restart_and_only_grow() {
     let (newer, _) = bed.attach(bed.open("p"));
     let fenced = Err(InboxError::Fenced);
     assert_eq!(store(&bed, &publisher, begun.key, &picks), fenced);
-    let again = wait(|done| bed.inbox.begin_inbound(&newer, 7, done)).unwrap();
+    let again = bed.begin_inbound(&newer, 7);
     assert_eq!(again.picks, picks);
     wait(|done| bed.inbox.release_inbound(&newer, 7, done)).unwrap();
-    let next = wait(|done| bed.inbox.begin_inbound(&newer, 7, done)).unwrap();
+    let next = bed.begin_inbound(&newer, 7);
     assert!(next.picks.is_empty());
 }
 

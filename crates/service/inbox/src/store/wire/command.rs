@@ -9,9 +9,10 @@ use super::{decode, encode};
 use crate::SessionLimits;
 use crate::schema::{Reader, message_len};
 use crate::store::command::{
-    Attach, BeginInbound, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes, Detach, End,
-    EndRetained, Expire, Insert, InsertRetained, Keyed, ReleaseInbound, ReleaseWill, SetLimits,
-    Settle, StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
+    Attach, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes,
+    Detach, End, EndRetained, Expire, Insert, InsertRetained, Keyed, Reconcile, ReleaseInbound,
+    ReleaseWill, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe,
+    WillFate, WillSent,
 };
 
 const VERSION: u8 = 1;
@@ -89,6 +90,8 @@ by_kind! {
         24 => TakeOverAgain(attach)
         25 => SetLimits(set)
         26 => CheckRoom(check)
+        27 => BeginPublish(begin)
+        28 => Reconcile(reconcile)
     }
 }
 
@@ -106,6 +109,8 @@ in_order! {
     InsertRetained { session, epoch, bounds, messages }
     Settle { session, epoch, received, done }
     BeginInbound { session, epoch, stamp, packet_id }
+    BeginPublish { inbound, is_repeated, content_hash }
+    Reconcile { session, rollback, stamp }
     ReleaseInbound { session, epoch, stamp, packet_id }
     StorePicks { session, epoch, packet_id, generation, picks }
     Expire { session, epoch, stamp }

@@ -1,0 +1,47 @@
+//! Prepares a session after a rollback. Its client and other ranges may remember writes that the session has lost, and the
+//! ranges of routes may have lost writes that the session remembers.
+
+use bifrust_kv::Rows;
+use bifrust_model::Qos;
+use bifrust_storage::Direction;
+
+use super::Reply;
+use super::command::Reconcile;
+use super::head::{Head, readable};
+use super::heads::Heads;
+use crate::schema::{META, SUB, SubscriptionRow};
+
+pub(super) fn apply(heads: &mut Heads, rows: &mut Rows<'_>, command: &Reconcile) -> Reply {
+    let Some(head) = heads.get(rows, &command.session) else {
+        return Reply::Done;
+    };
+    if head.rollback() < command.rollback {
+        doubt_inbound(head, rows);
+        // The client may hold packet identifiers of lost QoS 2 messages, and would take new messages with these
+        // identifiers for repetitions.
+        let skips = receives_qos2(head, rows);
+        head.note_rollback(rows, command.rollback, skips);
+    }
+    // With the new stamp, the session's subscriptions win over whatever the ranges of routes remember.
+    head.deadline.changed_at = head.deadline.changed_at.max(command.stamp.0);
+    head.deadline.is_unrouted = true;
+    head.write_deadline(rows);
+    Reply::Done
+}
+
+/// Marks the client's unreleased publishes. If the client repeats one, it is routed again, because its receivers may have
+/// lost it. Receivers that still have it recognise its generation.
+fn doubt_inbound(head: &mut Head, rows: &mut Rows<'_>) {
+    for (packet_id, inbound) in &mut head.inbound {
+        inbound.is_in_doubt = true;
+        inbound.is_routed = false;
+        let key = head.prefix.inbound(head.meta.incarnation, *packet_id);
+        rows.put(META, key, inbound.encode());
+    }
+}
+
+fn receives_qos2(head: &Head, rows: &Rows<'_>) -> bool {
+    let range = head.prefix.all_subscriptions(head.meta.incarnation);
+    rows.range(SUB, range.start(), range.end(), Direction::Forward)
+        .any(|(_, value)| readable(SubscriptionRow::decode(value)).options.qos == Qos::ExactlyOnce)
+}

@@ -1,0 +1,121 @@
+//! What a session does after its range has lost writes. A second bed with fewer commands stands for the surviving replica.
+
+use bifrust_kv::Wire as _;
+
+use super::*;
+
+/// A session with a connection that began at this time.
+fn connected(bed: &mut Bed<Store>, ms: u64) -> Attached {
+    attached(bed.apply(Command::Attach(Box::new(attach_at(ms)))))
+}
+
+/// Applies a command as a follower does, from its bytes.
+fn apply(bed: &mut Bed<Store>, command: &Command) -> Reply {
+    bed.apply(Command::decode(command.encode()).unwrap()).0
+}
+
+/// Begins a publish with the packet identifier 1, and returns its generation.
+fn begin(bed: &mut Bed<Store>, epoch: u64, ms: u64, content_hash: u64, is_repeated: bool) -> u64 {
+    let inbound = BeginInbound {
+        session: session(),
+        epoch,
+        stamp: at(ms),
+        packet_id: 1,
+    };
+    let command = Command::BeginPublish(BeginPublish {
+        inbound,
+        is_repeated,
+        content_hash,
+    });
+    match apply(bed, &command) {
+        Reply::Inbound {
+            generation,
+            is_routed: false,
+            ..
+        } => generation,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn reconcile(bed: &mut Bed<Store>, ms: u64) {
+    let command = Command::Reconcile(Reconcile {
+        session: session(),
+        rollback: 9,
+        stamp: at(ms),
+    });
+    assert_eq!(apply(bed, &command), Reply::Done);
+    bed.reopen();
+}
+
+#[test]
+fn generations_that_lost_writes_have_used_are_not_used_again() {
+    let [mut lost, mut survivor] = [(); 2].map(|()| Bed::new(Store::default()));
+    let epoch = connected(&mut lost, 1_000).epoch;
+    connected(&mut survivor, 1_000);
+    let used = begin(&mut lost, epoch, 2_000, 7, false);
+    let epoch = connected(&mut survivor, 9_000).epoch;
+    assert!(begin(&mut survivor, epoch, 9_000, 8, false) > used);
+}
+
+#[test]
+fn an_identifier_whose_release_may_be_lost_is_only_kept_for_a_true_repetition() {
+    for (content_hash, is_repeated, is_same) in
+        [(7, true, true), (7, false, false), (8, true, false)]
+    {
+        let mut bed = Bed::new(Store::default());
+        let epoch = connected(&mut bed, 1_000).epoch;
+        let before = begin(&mut bed, epoch, 1_000, 7, false);
+        bed.apply(Command::Detach(Box::new(Detach {
+            routed: vec![1],
+            ..detach_at(2_000, epoch)
+        })));
+        reconcile(&mut bed, 8_000);
+        let epoch = connected(&mut bed, 9_000).epoch;
+        let after = begin(&mut bed, epoch, 9_000, content_hash, is_repeated);
+        assert_eq!(after == before, is_same, "{content_hash}, {is_repeated}");
+        // From here on, MQTT-4.3.3-10 holds again, and a repeated reconciliation changes nothing.
+        reconcile(&mut bed, 9_500);
+        assert_eq!(begin(&mut bed, epoch, 10_000, 99, false), after);
+    }
+}
+
+#[test]
+fn a_qos_2_subscriber_skips_the_packet_identifiers_of_lost_messages_once() {
+    for (level, next_seq) in [(1, 2), (2, 20_002)] {
+        let mut bed = Bed::new(Store::default());
+        let Attached {
+            epoch, incarnation, ..
+        } = connected(&mut bed, 1_000);
+        bed.apply(Command::Subscribe(Subscribe {
+            session: session(),
+            epoch,
+            stamp: at(1_100),
+            subscriptions: vec![subscription("t", level)],
+            max_filters: 1,
+        }));
+        bed.apply(Command::Detach(Box::new(detach_at(2_000, epoch))));
+        bed.apply(Command::Insert(insert(
+            incarnation,
+            "old",
+            Qos::AtLeastOnce,
+        )));
+        reconcile(&mut bed, 8_000);
+        reconcile(&mut bed, 8_500);
+        bed.apply(Command::Insert(insert(
+            incarnation,
+            "new",
+            Qos::AtLeastOnce,
+        )));
+        let queue = fetch(&bed, incarnation, 0);
+        assert_eq!(Vec::from_iter(queue.iter().map(|it| it.seq)), [1, next_seq]);
+        let all = Query::Sessions {
+            prefix: bytes::Bytes::new(),
+            from: bytes::Bytes::new(),
+            limit: 1,
+        };
+        let Answer::Sessions(page) = bed.query(all) else {
+            panic!("the answer has no sessions");
+        };
+        assert_eq!(page.sessions[0].queued, 2);
+    }
+}
