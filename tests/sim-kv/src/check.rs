@@ -95,6 +95,8 @@ pub(crate) struct Checks {
     /// The rows of replicas are compared only after one in this many entries, because that takes time; 0: after each.
     pub(crate) compares_one_in: u64,
     pub(crate) owners: Owners,
+    /// A range that is being recovered. Its replicas rightly disagree.
+    suspended: Option<RangeId>,
 }
 
 /// A replica as seen between two turns of its node.
@@ -120,6 +122,9 @@ impl Checks {
                 continue;
             };
             let (range, index) = (number(key, 0), number(key, 8));
+            if self.is_suspended(RangeId(range)) {
+                continue;
+            }
             let (term, hash) = (term(value), xxh3_64(value));
             let entries = &mut self.ranges.entry(RangeId(range)).or_default().entries;
             if *entries.entry((index, term)).or_insert(hash) != hash {
@@ -128,6 +133,26 @@ impl Checks {
             }
         }
         Ok(())
+    }
+
+    /// Forgets the history of a range that is about to lose committed entries, and does not check the range until
+    /// [`Self::resume`].
+    pub(crate) fn suspend(&mut self, range: RangeId) {
+        self.suspended = Some(range);
+        self.ranges.remove(&range);
+        for by_node in [&mut self.compared, &mut self.known, &mut self.looked] {
+            by_node.retain(|at, _| at.1 != range);
+        }
+        self.checked.retain(|at, _| at.1 != range);
+        self.leading.retain(|at, _| at.1 != range);
+    }
+
+    pub(crate) fn resume(&mut self) {
+        self.suspended = None;
+    }
+
+    pub(crate) fn is_suspended(&self, range: RangeId) -> bool {
+        self.suspended == Some(range)
     }
 
     /// Whether a replica has another status than at the last call. Otherwise its checks would find nothing new.

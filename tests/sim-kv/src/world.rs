@@ -25,10 +25,12 @@ mod faults;
 pub mod guest;
 mod nodes;
 mod publisher;
+mod rollback;
 mod sleep;
 
 use guest::Guest;
 use publisher::{Answered, Mail};
+use rollback::Rollback;
 
 /// Maximum time after the last fault for a request to be answered.
 const HEALED_WITHIN: Duration = Duration::from_secs(10);
@@ -57,6 +59,7 @@ pub struct World {
     answered_frames: Arc<Mutex<Vec<Answered>>>,
     /// Current faults, by their position in the plan.
     present: BTreeMap<usize, Fault>,
+    rollback: Option<Rollback>,
     checks: Checks,
     /// All existing ranges with their services.
     ranges: Vec<(RangeId, Kind)>,
@@ -166,6 +169,7 @@ impl World {
             guest: None,
             answered_frames: Arc::default(),
             present: BTreeMap::new(),
+            rollback: None,
             checks: Checks::default(),
             ranges: plan
                 .services

@@ -17,6 +17,7 @@ use crate::links::Links;
 use crate::neighbours::DOWN_AFTER;
 use crate::program::Program;
 use crate::record::Record;
+use crate::rollback::{Stage, other_faults_from};
 use crate::summary::Summary;
 use crate::tenants::Numbers;
 
@@ -84,6 +85,7 @@ pub(crate) struct Brokers {
     /// The time before which no node is cut off because of a claim.
     pub(crate) next_cut_off: Duration,
     pub(crate) last_message: LastMessage,
+    pub(crate) rollback: Stage,
     /// Nanoseconds since the beginning.
     time: Arc<AtomicU64>,
     /// The instant that stands for the beginning.
@@ -106,8 +108,9 @@ impl Brokers {
     pub(crate) fn new(seed: u64, nodes: usize, summary: Arc<Mutex<Summary>>) -> Self {
         Self {
             seed,
-            next_cut_off: Duration::from_secs(3),
+            next_cut_off: Duration::from_secs(3).max(other_faults_from(seed)),
             last_message: LastMessage::Unsent,
+            rollback: Stage::default(),
             time: Arc::default(),
             zero: Instant::now(),
             // The services only ask it whether the disk has room.
@@ -141,8 +144,11 @@ impl Brokers {
         self.zero + now
     }
 
-    /// The process on a random node, if one runs there.
+    /// The process on a random node, if one runs there and serves clients.
     pub(crate) fn any_process(&mut self, world: &mut World) -> Option<Running> {
+        if self.rollback != Stage::Serving {
+            return None;
+        }
         let node = world.random().usize(0..self.programs.len());
         self.program_on(node).map(|program| program.running)
     }
@@ -189,6 +195,7 @@ impl Brokers {
         }
         self.run_channels(world, running)?;
         self.look_at_debts(world, running);
+        self.look_for_rollback(running);
         self.greet(world, running);
         self.after(world, TICK, By::Process(running), move |brokers, world| {
             brokers.tick(world, running)
@@ -238,6 +245,7 @@ impl Guest for Brokers {
     fn settle(&mut self, world: &mut World) -> Result<(), Broken> {
         if self.scheduled == 0 {
             self.schedule_restarts(world);
+            self.schedule_rollback(world);
             self.meet_tenants(world, 0);
             self.intrude(world);
             self.look_at_stored(world);

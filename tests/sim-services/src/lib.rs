@@ -27,6 +27,7 @@ pub mod planted;
 mod program;
 mod record;
 mod requests;
+mod rollback;
 mod summary;
 mod tenants;
 
@@ -36,6 +37,7 @@ use std::time::Duration;
 
 pub use bifrust_sim_kv::Plan;
 use bifrust_sim_kv::{Fault, Kind, Operator, Planned, World};
+pub use rollback::goes_back;
 pub use summary::{Histogram, Summary};
 
 /// A broken property, with the seed that reproduces it.
@@ -74,6 +76,12 @@ fn has_bursts(seed: u64) -> bool {
 
 /// The plan of a seed: faults as in the simulation of ranges, and some that only services notice.
 pub fn plan(seed: u64) -> Plan {
+    let mut plan = plan_without_rollback(seed);
+    rollback::add_to(&mut plan, seed);
+    plan
+}
+
+fn plan_without_rollback(seed: u64) -> Plan {
     let mut plan = Plan::from_seed(seed);
     plan.services = vec![Kind::Registry, Kind::Dist, Kind::Inbox, Kind::Retain];
     plan.scale = 10;

@@ -8,6 +8,7 @@ use bifrust_sim_kv::{Fault, Operator, Plan, Planned, World};
 
 use crate::brokers::{Brokers, By};
 use crate::program::Program;
+use crate::rollback::other_faults_from;
 
 /// How long a node moves its clients to others before it is stopped.
 const DRAINS_FOR: Duration = Duration::from_secs(3);
@@ -37,6 +38,7 @@ fn restarts(seed: u64, nodes: usize) -> Vec<Restart> {
     }
     let mut rng = fastrand::Rng::with_seed(seed ^ 0x6f70_6572);
     let mut from = Duration::from_millis(rng.u64(8_000..20_000));
+    from = from.max(other_faults_from(seed));
     let restarts = (0..nodes).map(|node| {
         let drains = from..from + DRAINS_FOR;
         from = drains.end + Duration::from_millis(rng.u64(500..4_000));

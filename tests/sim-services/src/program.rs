@@ -61,6 +61,8 @@ pub(crate) struct Program {
     pub(crate) server: Server,
     /// Whether a turn of the shards is scheduled.
     pub(crate) has_turn: bool,
+    /// Whether a call about a rollback is under way.
+    pub(crate) is_reconciling: bool,
     pub(crate) drain: Drain,
     pub(crate) outbox: Outbox,
     pub(crate) requests: Requests,
@@ -128,6 +130,7 @@ impl Program {
         Ok(Self {
             server: Server::start(config, services.clone(), mailboxes, late, seed, now),
             has_turn: false,
+            is_reconciling: false,
             running,
             node,
             host,
@@ -249,7 +252,7 @@ fn open_services(
     let damaged = |error: &dyn std::fmt::Display| OpenError::Damaged(error.to_string());
     let events = Events::new(vec![Box::new(Reports(running, ends.outbox.clone()))]);
     let registry = bifrust_registry::sim::open(&ranges).map_err(|error| damaged(&error))?;
-    registry.set_cluster_version(bifrust_retain::Retain::RULES_OUT_FROM);
+    registry.set_cluster_version(bifrust_registry::PROTOCOL_0_3);
     // Other tenants make the windows to ranges and nodes small.
     registry.weights().set_contended(seed % 7 == 6);
     let config = bifrust_dist::Config {

@@ -19,7 +19,7 @@
 //! | operators change only sessions without a connection | a change of a stored session fails if its client has returned since the operator read the session (C4) |
 //! | only what is permitted happens | a wrong password never gets in, and a publish is neither acknowledged nor delivered if its permission is refused, fails or never comes (C8) |
 //! | refusals are reported | each reason code that refuses a CONNECT or a PUBLISH, or ends a connection, has an event (C7) |
-//! | a tenant has one number | all nodes give a tenant the same number, and no other tenant has it |
+//! | a tenant has one number | all nodes give a tenant the same number, and no other tenant has it, not even one that a rollback has lost |
 //! | wills are sent when they are due | a connection that is lost has its will; not so after a DISCONNECT without faults, or if the client is back within the delay (C10) |
 //! | wills precede later publishes | a subscriber gets a will before the "online" of the client's later connections, and the will does not replace it as the retained message (C10) |
 //! | a will is sent by one node | while a node that has sent a will runs, no other node sends it, unless it has not reached that for 15 s or the client has waited for the will on another node |
@@ -44,6 +44,7 @@ use crate::packet::{Filter, Publish, Published, STATUS};
 mod groups;
 mod reports;
 mod retained;
+mod rollback;
 mod stored;
 mod takeovers;
 mod transient;
@@ -91,6 +92,8 @@ struct Sent {
     has_waited: bool,
     /// Whether the broker has refused an attempt. A client that missed the answer repeats it behind later messages.
     was_refused: bool,
+    /// Whether it was first sent before a rollback. It then never gets an outcome.
+    is_excused: bool,
     outcome: Option<Outcome>,
     /// Clients that must get it.
     due: BTreeSet<u8>,
@@ -218,6 +221,7 @@ impl Record {
             attempts: 1,
             has_waited: false,
             was_refused: false,
+            is_excused: false,
             outcome: None,
             due: self.with(filter, Interest::Held),
             barred: self.with(filter, Interest::None),
@@ -236,7 +240,7 @@ impl Record {
 
     pub(crate) fn acknowledge(&mut self, message: Published, now: Duration) {
         self.open.remove(&message);
-        if let Some(sent) = self.messages.get_mut(&message) {
+        if let Some(sent) = self.messages.get_mut(&message).filter(|it| !it.is_excused) {
             sent.outcome = Some(Outcome::Acknowledged);
             sent.until = Some(now);
         }
@@ -292,6 +296,9 @@ impl Record {
             return Err(refused(message, client));
         }
         self.retained.note_live(client, message, sent);
+        if sent.is_excused {
+            return Ok(());
+        }
         if sent.got.insert(client) {
             let topic = Filter::Topic(sent.topic);
             if !message.is_will() {

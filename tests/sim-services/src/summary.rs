@@ -40,6 +40,8 @@ pub struct Summary {
     pub ended_sessions: u64,
     /// Such changes that were refused because the client had returned.
     pub late_changes: u64,
+    /// Ranges that went back in time.
+    pub rollbacks: u64,
     /// Terms that had a leader, beyond the first of each range.
     pub leader_changes: u64,
     /// Ranges that split off from others.
@@ -101,6 +103,7 @@ impl Histogram {
         self.all.ended_sessions += seen.ended_sessions;
         self.all.late_changes += seen.late_changes;
         self.all.crashes += seen.crashes;
+        self.all.rollbacks += seen.rollbacks;
         self.with_leader_change += u64::from(seen.leader_changes > 0);
         self.with_split += u64::from(seen.splits > 0);
     }
@@ -141,7 +144,7 @@ impl fmt::Display for Histogram {
              {} messages per seed that ordered groups had to give to the same member as the one before\n\
              {} new tenants and {} refused connections of another user per seed\n\
              operators added {} and removed {} subscriptions of stored sessions, ended {}, and came too late {} times in all\n\
-             {} of {} seeds had too few messages, {} a change of leaders, {} a split",
+             {} of {} seeds had too few messages, {} a change of leaders, {} a split, {} a rollback",
             each(self.all.messages),
             each(self.all.deliveries),
             each(self.all.retained),
@@ -163,6 +166,7 @@ impl fmt::Display for Histogram {
             self.seeds,
             self.with_leader_change,
             self.with_split,
+            self.all.rollbacks,
         )
     }
 }

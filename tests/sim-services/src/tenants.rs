@@ -17,23 +17,32 @@ pub(crate) fn of_clients() -> TenantName {
     TenantName::new("acme").expect("a tenant's name")
 }
 
-/// The numbers that nodes were given, by tenant.
+/// The numbers that nodes were given.
 #[derive(Default)]
-pub(crate) struct Numbers(BTreeMap<u64, TenantNumber>);
+pub(crate) struct Numbers {
+    by_tenant: BTreeMap<u64, TenantNumber>,
+    /// Also has the numbers that a rollback has lost.
+    owners: BTreeMap<TenantNumber, u64>,
+}
 
 impl Numbers {
     fn note(&mut self, tenant: u64, number: TenantNumber) -> Result<(), Broken> {
-        let known = *self.0.entry(tenant).or_insert(number);
-        let is_taken = (self.0.iter()).any(|other| *other.0 != tenant && *other.1 == number);
+        let known = *self.by_tenant.entry(tenant).or_insert(number);
+        let is_taken = *self.owners.entry(number).or_insert(tenant) != tenant;
         if known != number || is_taken {
-            let what = format!("tenant {tenant} has {number:?}: {:?}", self.0);
+            let what = format!("tenant {tenant} has {number:?}: {:?}", self.owners);
             return Err(("a tenant has one number", what));
         }
         Ok(())
     }
 
+    /// After a rollback, a tenant may get another number, but never the number of another tenant.
+    pub(crate) fn forget_names(&mut self) {
+        self.by_tenant.clear();
+    }
+
     pub(crate) fn count(&self) -> u64 {
-        self.0.len() as u64
+        self.owners.len() as u64
     }
 }
 

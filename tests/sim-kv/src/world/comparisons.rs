@@ -20,6 +20,7 @@ impl World {
             return Ok(());
         }
         self.after(ROUND, Event::Round);
+        self.end_rollback();
         let now_ms = self.now.as_millis() as u64;
         let round = Round {
             now_ms,

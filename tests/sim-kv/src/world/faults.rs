@@ -51,6 +51,10 @@ impl World {
     }
 
     pub(super) fn send(&mut self, from: usize, to: usize, message: &Message) {
+        let range = RangeId(message.range);
+        if (self.rollback.as_ref()).is_some_and(|it| it.drops(range, from, to)) {
+            return;
+        }
         let bytes = message.encode();
         let Weather {
             mut latest,
@@ -125,7 +129,8 @@ impl World {
             return Ok(());
         }
         self.after(Duration::from_millis(500), Event::Operate);
-        if self.plan.naps.end(self.now).is_some() {
+        // A recovery refuses a replica that has missed a split.
+        if self.plan.naps.end(self.now).is_some() || self.rollback.is_some() {
             return Ok(());
         }
         let (range, service) = self.ranges[self.rng.usize(0..self.ranges.len())];

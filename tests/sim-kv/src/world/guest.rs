@@ -127,6 +127,12 @@ impl World {
         self.crash(node, "power");
     }
 
+    /// The process of a node ends, and the next one starts at once.
+    pub fn restart(&mut self, node: usize) {
+        self.crash(node, "it restarts");
+        self.after(Duration::from_millis(1), Event::Start(node));
+    }
+
     /// For how long the present sync of a node has run.
     pub fn sync_runs_for(&self, node: usize) -> Duration {
         let life = self.nodes[node].life.as_ref();

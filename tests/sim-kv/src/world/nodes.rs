@@ -255,6 +255,10 @@ impl World {
                 }
                 Told::OpenFailed(why) => return Err(("nothing stops", why)),
                 Told::Recovered { range, .. } => {
+                    if (self.rollback.as_mut()).is_some_and(|it| it.handle_recovered(range)) {
+                        self.tell(format!("node {node} recovers range {}", range.0));
+                        continue;
+                    }
                     let what = format!(
                         "range {} was recovered without its voters being given up",
                         range.0
@@ -309,6 +313,9 @@ impl World {
             let Some(status) = core.status(range) else {
                 continue;
             };
+            if self.checks.is_suspended(range) {
+                continue;
+            }
             asleep.extend(status.is_asleep.then_some(range));
             if self.checks.has_changed(node, range, status)
                 && let Some(bounds) = core.bounds(range)

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::process::Command;
 
 use bifrust_sim::seeds::Seen as _;
-use bifrust_sim_services::{Histogram, Summary, run};
+use bifrust_sim_services::{Histogram, Summary, goes_back, run};
 
 /// The tests here run all seeds below this one.
 pub(crate) const FIXED_SEEDS: u64 = 56;
@@ -16,7 +16,14 @@ fn passed(seed: u64) -> Summary {
 
 fn find_nothing(seeds: Range<u64>) {
     let mut seen = Histogram::default();
-    seeds.for_each(|seed| seen.add(&passed(seed)));
+    let planned = seeds.clone().filter(|seed| goes_back(*seed)).count() as u64;
+    let mut rollbacks = 0;
+    for summary in seeds.map(passed) {
+        rollbacks += summary.rollbacks;
+        seen.add(&summary);
+    }
+    // A seed has no rollback if no range has three voters at that time.
+    assert!(4 * rollbacks >= 3 * planned, "{seen}");
     assert!(seen.is_telling(), "{seen}");
 }
 

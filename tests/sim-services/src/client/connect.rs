@@ -13,6 +13,7 @@ use crate::brokers::{Brokers, By, is_transient, version};
 use crate::packet::{Connect, Publish, Published, STATUS, TOPICS, ToBroker, User, retains_status};
 use crate::program::place;
 use crate::record::End;
+use crate::rollback::other_faults_from;
 
 /// How long after the last fault nodes may still drop messages for each other.
 const HEALED_WITHIN: Duration = Duration::from_secs(3);
@@ -64,7 +65,8 @@ impl Brokers {
             since: world.now(),
         });
         self.count(|summary| summary.connects += 1);
-        let has_time = world.now() + CUT_OFF_MAX < world.plan().calm;
+        let has_time = world.now() >= other_faults_from(self.seed)
+            && world.now() + CUT_OFF_MAX < world.plan().calm;
         if crate::is_narrow(self.seed) && has_time && world.random().u8(0..30) == 0 {
             let soon = Duration::from_micros(world.random().u64(0..12_000));
             self.after(world, soon, By::Client, move |_, world| {
@@ -177,7 +179,7 @@ impl Brokers {
 
     /// The client has no connection any more, which its broker learns after `delay`. A transient session has ended, and
     /// its client forgets everything.
-    pub(super) fn end_link(
+    pub(crate) fn end_link(
         &mut self,
         world: &mut World,
         client: u8,

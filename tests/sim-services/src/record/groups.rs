@@ -137,6 +137,11 @@ impl Record {
         qos: Qos,
         is_repeated: bool,
     ) -> Result<(), Broken> {
+        if self.is_excused(message) {
+            self.retained
+                .note_share(client, message, &self.messages[&message]);
+            return Ok(());
+        }
         let group = Filter::Group(group);
         let found = self.messages.get_mut(&message);
         let found = found.filter(|sent| sent.shares.contains_key(&group));

@@ -66,6 +66,12 @@ impl Known {
         found.filter(|connection| connection.accepted.is_some())
     }
 
+    /// A rollback may have lost the wills of all connections so far, or brought them back.
+    pub(super) fn forget_connections(&mut self) {
+        self.connections.clear();
+        self.senders.clear();
+    }
+
     fn of_client(&self, client: u8) -> impl Iterator<Item = (u32, &Connection)> {
         let all = self.connections.range((client, 0)..=(client, u32::MAX));
         all.map(|((_, number), connection)| (*number, connection))
