@@ -146,7 +146,7 @@ impl Brokers {
 
     /// The process on a random node, if one runs there and serves clients.
     pub(crate) fn any_process(&mut self, world: &mut World) -> Option<Running> {
-        if self.rollback != Stage::Serving {
+        if !matches!(self.rollback, Stage::Serving | Stage::Lost) {
             return None;
         }
         let node = world.random().usize(0..self.programs.len());
@@ -256,6 +256,7 @@ impl Guest for Brokers {
                 });
             }
         }
+        self.restart_if_recovered(world)?;
         for running in std::mem::take(&mut self.started) {
             self.tick(world, running)?;
             self.sample(world, running)?;

@@ -63,6 +63,8 @@ pub(crate) enum Stage {
     /// Clients are served.
     #[default]
     Serving,
+    /// The range has lost its majority. Clients are still served.
+    Lost,
     /// The nodes have restarted, and wait for the reconciliation.
     Reconciling,
     /// The record learns the subscriptions of the session with this number, as an operator would list them.
@@ -90,6 +92,7 @@ impl Brokers {
             let behind_for = Duration::from_millis(world.random().u64(2_500..5_000));
             self.after(world, behind_for, By::Client, move |brokers, world| {
                 world.lose_majority();
+                brokers.rollback = Stage::Lost;
                 brokers.record_rollback(world, service)
             });
         } else if world.now() < BEHIND.end {
@@ -122,16 +125,21 @@ impl Brokers {
         Ok(())
     }
 
+    /// Repeats the operator's command until the nodes restart.
     fn recover(&mut self, world: &mut World) -> Result<(), Broken> {
-        let program = self.programs.iter().flatten().next();
-        if world.recover(program.and_then(|it| it.registry.first_command()))? {
-            return self.restart_all(world);
+        if self.rollback != Stage::Lost {
+            return Ok(());
         }
         self.after(world, LOOK_EVERY, By::Client, Self::recover);
-        Ok(())
+        let program = self.programs.iter().flatten().next();
+        world.recover(program.and_then(|it| it.registry.first_command()))
     }
 
-    fn restart_all(&mut self, world: &mut World) -> Result<(), Broken> {
+    /// Restarts all nodes as soon as the range is recovered.
+    pub(crate) fn restart_if_recovered(&mut self, world: &mut World) -> Result<(), Broken> {
+        if self.rollback != Stage::Lost || !world.has_recovered() {
+            return Ok(());
+        }
         for node in 0..self.programs.len() {
             world.restart(node);
         }

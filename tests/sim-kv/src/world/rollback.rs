@@ -83,27 +83,32 @@ impl World {
         }
     }
 
-    /// Asks the survivor to recover the range. Returns whether it has done so, and that is durable. Call it until then.
-    pub fn recover(&mut self, first_command: Option<FirstCommand>) -> Result<bool, Broken> {
+    /// Asks the survivor to recover the range. It refuses while it still hears a leader, so repeat the call.
+    pub fn recover(&mut self, first_command: Option<FirstCommand>) -> Result<(), Broken> {
         let Some(Rollback {
             range,
             survivor,
-            stage,
+            stage: Stage::Lost,
         }) = self.rollback
         else {
-            return Ok(false);
+            return Ok(());
         };
         let (nodes, own) = (self.node_ids(), self.nodes[survivor].id);
-        let Some(life) = &mut self.nodes[survivor].life else {
-            return Ok(false);
-        };
-        if stage == Stage::Recovered {
-            return Ok(life.core.status(range).is_some());
-        }
         let lost = Vec::from_iter(nodes.iter().copied().filter(|node| *node != own));
-        life.core.set_first_command(first_command);
-        (life.core).recover(range, Intent::Recover, &lost, &nodes, Box::new(drop));
-        self.turns(survivor).map(|()| false)
+        if let Some(life) = &mut self.nodes[survivor].life {
+            life.core.set_first_command(first_command);
+            (life.core).recover(range, Intent::Recover, &lost, &nodes, Box::new(drop));
+        }
+        self.turns(survivor)
+    }
+
+    /// Whether the survivor is the only voter, and has opened its replica again because that is durable.
+    pub fn has_recovered(&self) -> bool {
+        self.rollback.as_ref().is_some_and(|rollback| {
+            let life = self.nodes[rollback.survivor].life.as_ref();
+            rollback.stage == Stage::Recovered
+                && life.is_some_and(|life| life.core.status(rollback.range).is_some())
+        })
     }
 
     /// Ends the rollback when the lost replicas have given up. From then on, the range is checked again.
