@@ -177,6 +177,13 @@ fn of_jwk(json: &Value, may_have_secrets: bool) -> Result<Key, String> {
     if text("use").is_some_and(|purpose| purpose != "sig") {
         return Err(unusable("use") + ", not \"sig\"");
     }
+    // RFC 7517, 4.3. Some issuers write an empty list for no limit.
+    let operations = json["key_ops"].as_array().filter(|all| !all.is_empty());
+    if operations.is_some_and(|all| all.iter().all(|it| it != "verify"))
+        || text("key_ops").is_some_and(|only| only != "verify")
+    {
+        return Err(unusable("key_ops") + ", without \"verify\"");
+    }
     let bytes = |name: &str| {
         let bytes = text(name).and_then(|text| decode(text.as_bytes()));
         bytes.ok_or_else(|| format!("its \"{name}\" is missing or no Base64"))
@@ -251,6 +258,25 @@ mod tests {
         }
         for text in ["# keys\n-----BEG", "text\n# comment\n"] {
             assert!(count(text).is_err(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_key_whose_operations_lack_verify_is_skipped() {
+        for (operations, is_used) in [
+            (r#"["sign","verify"]"#, true),
+            ("[]", true),
+            ("null", true),
+            (r#"["sign"]"#, false),
+            (r#""encrypt""#, false),
+        ] {
+            let x = "A".repeat(43);
+            let key =
+                format!(r#"{{"kty":"OKP","crv":"Ed25519","x":"{x}","key_ops":{operations}}}"#);
+            match count(&format!(r#"{{"keys":[{key}]}}"#)) {
+                Ok(count) => assert!(is_used && count == 1, "{operations}"),
+                Err(why) => assert!(!is_used && why.contains("key_ops"), "{why}"),
+            }
         }
     }
 
