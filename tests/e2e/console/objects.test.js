@@ -99,6 +99,13 @@ describe("objects and plans in the console", () => {
     const { publish, subscribe } = await stored("authorities/devices");
     assert.deepEqual([publish, subscribe], [undefined, ["commands/%u"]]);
     await inspect(admin, "authorities");
+    sh(`: > index && ${ca} -gencrl -crldays 1 -out empty.pem`);
+    await press(admin, "Edit the authority devices");
+    await control(admin, "Revocation list from a file").setInputFiles(file("empty.pem"));
+    await control(admin, "Also end the persistent sessions of revoked certificates").check();
+    await submit(admin, {});
+    await admin.sees("Sessions ended: 0");
+    await seesRow(admin, "Kept from earlier lists1");
   });
 
   it("adds a method, and keeps its secret and the changes of others", async () => {

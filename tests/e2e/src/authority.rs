@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
 
+pub use rcgen::KeyUsagePurpose;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertificateRevocationListParams,
-    CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose,
+    CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair,
     RevokedCertParams, SerialNumber,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -60,6 +61,13 @@ impl Issued {
         self
     }
 
+    /// The same for any certificate.
+    #[must_use]
+    pub fn followed_by_der(mut self, certificate: CertificateDer<'static>) -> Self {
+        self.der.0.push(certificate);
+        self
+    }
+
     /// Writes both files; the second is the key.
     pub fn write(&self, folder: &Path, name: &str) -> (PathBuf, PathBuf) {
         let (cert, key) = (
@@ -101,6 +109,14 @@ impl Authority {
         Self {
             issuer: issuer.expect("a certificate"),
         }
+    }
+
+    /// An expired certificate for the name and key of the intermediate authority `below`.
+    pub fn expired_copy(&self, name: &str, below: &Self) -> CertificateDer<'static> {
+        let mut params = Self::params(name);
+        params.not_after = (SystemTime::now() - Duration::from_secs(3600)).into();
+        let certificate = params.signed_by(below.issuer.key(), &self.issuer);
+        certificate.expect("a certificate").der().clone()
     }
 
     fn params(name: &str) -> CertificateParams {
@@ -154,6 +170,11 @@ impl Authority {
 
     /// Signs a certificate, which servers and clients can use.
     pub fn issue(&self, subject: &Subject<'_>) -> Issued {
+        self.issue_for(subject, &[])
+    }
+
+    /// Signs a certificate whose key has only these usages.
+    pub fn issue_for(&self, subject: &Subject<'_>, usages: &[KeyUsagePurpose]) -> Issued {
         let hosts: Vec<String> = subject.hosts.iter().map(ToString::to_string).collect();
         let mut params = CertificateParams::new(hosts).expect("host names");
         let name = &mut params.distinguished_name;
@@ -165,6 +186,7 @@ impl Authority {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
+        params.key_usages = usages.to_vec();
         params.use_authority_key_identifier_extension = true; // Python requires it from version 3.13
         params.serial_number = (subject.serial > 0).then(|| SerialNumber::from(subject.serial));
         if subject.is_expired {

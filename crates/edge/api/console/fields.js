@@ -93,6 +93,31 @@ export const YES_OR_NO = {
   edit: (label, value = true) => editor(label, select({ true: "yes", false: "no" }, String(value)), scalar),
 };
 
+/** No unless it is set. @type {FieldType<boolean>} */
+export const NO_OR_YES = {
+  show: (value = false) => YES_OR_NO.show(value),
+  edit: (label, value = false) => YES_OR_NO.edit(label, value),
+};
+
+/**
+ * One of some words. If it is not set, the first one applies, or the broker decides if that is empty.
+ * @param {Record<string, string>} labels by word
+ * @returns {FieldType<string | boolean>}
+ */
+export const choice = (labels) => ({
+  show: (value) => value !== undefined && labels[String(value)],
+  edit: (label, value) => editor(label, select(labels, String(value)), (text) => (text ? scalar(text) : null)),
+});
+
+/** A field that the broker writes. It can only be removed, by a box with the hint as its text. @type {FieldType<string>} */
+export const REMOVABLE = {
+  show: (words) => words && words.split(" ").length,
+  edit(_label, _value, hint) {
+    const removal = h("input", { type: "checkbox" });
+    return { element: h("label", { class: "row" }, removal, hint), read: () => (removal.checked ? null : undefined) };
+  },
+};
+
 /** The default is filled in, because an empty list differs from it. @type {FieldType<string[]>} */
 export const WORDS = {
   show: (words) => words && stacked(words),

@@ -17,7 +17,7 @@ function storeAt(all) {
   return {
     list: (tenant, after) => call("get", all, { path: { tenant }, query: { after } }),
     get: (path) => call("get", one, { path }),
-    put: (path, body) => call("put", one, { path, body }),
+    put: (path, body, query) => call("put", one, { path, body, query }),
     remove: (path) => call("delete", one, { path }),
   };
 }
@@ -88,6 +88,15 @@ const JWT = {
   ca: CA,
 };
 
+const IDENTITY = types.choice({
+  "common-name": "the common name",
+  "san-dns": "the first DNS name",
+  "san-email": "the first mail address",
+  "san-uri": "the first URI",
+});
+
+const STRICTNESS = types.choice({ "": "the default", true: "is refused", false: "is a warning" });
+
 const TOKEN_AGAIN = "Enter the token again if you change the URL or the authorities.";
 const GROUPS = "The groups of types are `default`, `drops` and `all`.";
 
@@ -99,13 +108,14 @@ const BANS = {
   onDelete: "Its clients can connect again.",
   store: storeAt("/v1/tenants/{tenant}/bans"),
   isReplaced: true,
+  endsSessions: "Also end the persistent sessions of this user or client id",
   forms: [
     {
       help: "Give exactly one of client id, user and network.",
       /** @type {FieldsOf<"BanFields">} */
       fields: {
         client_id: ["Client id", types.TEXT],
-        user: ["User", types.TEXT, "or the common name of a device"],
+        user: ["User", types.TEXT, "or the identity in the certificate of a device"],
         network: ["Network", types.TEXT, "an address, or such as 203.0.113.0/24"],
         expires_at: ["Expires", types.EXPIRY],
         reason: ["Reason", types.TEXT, "clients do not see it"],
@@ -136,21 +146,26 @@ export const KINDS = {
     title: "Authorities",
     noun: "authority",
     about: "A device with a certificate of one of these authorities connects without a user.",
-    onDelete: "Its devices are disconnected.",
+    onDelete: "Its devices are disconnected. If the tenant has another authority, the revocations move there.",
+    endsSessions: "Also end the persistent sessions of revoked certificates",
     store: storeAt("/v1/tenants/{tenant}/authorities"),
     hasState: true,
     counts: ["Accepted", "Refused"],
     guide: proofCard,
     forms: [
       {
-        help: "The command on this page makes the proof. Rules are one topic filter per line, with %u for the common name. A star allows all topics, an empty field none.",
+        help: "The command on this page makes the proof. Rules are one topic filter per line, with %u for the user. A star allows all topics, an empty field none.",
         /** @type {FieldsOf<"AuthorityFields">} */
         fields: {
           certificate: ["Certificate", types.PEM],
           proof: ["Proof", types.PEM],
           publish: ["May publish to", types.RULES],
           subscribe: ["May subscribe to", types.RULES],
+          identity: ["User", IDENTITY],
+          bind_client_id: ["Client id must be the user", types.NO_OR_YES],
+          strict_certificates: ["Wrong key usage or common name", STRICTNESS],
           revocation_list: ["Revocation list", types.PEM],
+          kept_revocations: ["Kept from earlier lists", types.REMOVABLE, "Drop all revocations that this list lacks"],
         },
       },
     ],

@@ -108,7 +108,7 @@ type Named = { tenant: string; name: string };
 export interface Store {
   list(tenant: string, after?: string): Promise<{ items: Item[]; next?: string | null }>;
   get(path: Named): Promise<Item>;
-  put(path: Named, fields: Record<string, unknown>): Promise<unknown>;
+  put(path: Named, fields: Record<string, unknown>, query?: { end_sessions?: boolean }): Promise<Partial<Item>>;
   remove(path: Named): Promise<unknown>;
 }
 
@@ -126,6 +126,8 @@ export interface Kind {
   isSingle?: boolean;
   /** The API does not keep the fields that a request leaves out. */
   isReplaced?: boolean;
+  /** The label of the box that ends the sessions of the clients that it refuses. */
+  endsSessions?: string;
   /** The nodes report its problem and its last error. */
   hasState?: boolean;
   /** The headings of its successes and failures. */

@@ -14,7 +14,7 @@ mod requests;
 mod session;
 mod time;
 
-pub(crate) use self::act::{disconnect_all, end_idle_sessions};
+pub(crate) use self::act::{disconnect_all, end_idle_sessions, end_refused_sessions};
 pub(crate) use self::ask::{ask, read};
 pub(crate) use self::find::{Found, Target};
 pub(crate) use self::groups::list_members;

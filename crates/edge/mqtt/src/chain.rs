@@ -51,6 +51,8 @@ pub struct Denial {
     pub why: String,
     /// The identity that the credentials prove, if they do. The refusal is reported for this tenant.
     pub identity: Option<Granted>,
+    /// Why the tenant's authorities do not accept the client's certificate. The tenant is told, and the client is not.
+    pub certificate: Option<String>,
 }
 
 /// What one connection may do. A connection without a grant has the permissions of its user.
@@ -82,6 +84,11 @@ pub trait Permissions: Send {
     /// The memory of the rules that only this connection has, in bytes.
     fn bytes(&self) -> usize {
         0
+    }
+
+    /// Identifies the certificates that have authenticated the client. Its persistent session records them.
+    fn certificates(&self) -> Vec<u128> {
+        Vec::new()
     }
 
     /// What has changed for the client since its authentication or last review. Must not block.

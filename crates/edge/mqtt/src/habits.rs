@@ -13,6 +13,9 @@ pub struct Habits {
     pub user_as_client_id: bool,
     /// As in EMQX, `$queue/` makes a subscription shared. EMQX's other prefixes are refused.
     pub emqx_prefixes: bool,
+    /// As in brokers that use OpenSSL, a client certificate needs the right key usages. Its common name must also obey all
+    /// name constraints.
+    pub strict_certificates: bool,
 }
 
 impl Habits {

@@ -1,15 +1,27 @@
 //! A tenant's certificate authority, and the proof that the tenant has its key.
 
-use bifrust_model::TenantName;
-use bifrust_providers::Rules;
-use bifrust_tls_files::{Authority, Revoked};
+pub(crate) mod changes;
 
-use crate::fields::AuthorityFields;
+use bifrust_model::TenantName;
+use bifrust_plugin_api::PeerCertificate;
+use bifrust_providers::Rules;
+use bifrust_tls_files::{Authority, Lists, Revoked};
+
+use crate::fields::{AuthorityFields, IdentitySource};
 use crate::{in_field, required};
 
 pub(crate) struct DeviceAuthority {
     pub(crate) signer: Authority,
+    /// By its lists, and those that it keeps.
     pub(crate) revoked: Revoked,
+    pub(crate) kept_count: usize,
+    /// The issuers of its lists.
+    pub(crate) revoked_by: Vec<String>,
+    pub(crate) identity: IdentitySource,
+    pub(crate) binds_client_id: bool,
+    pub(crate) is_strict: bool,
+    /// The key usage that its own certificate lacks.
+    pub(crate) flaw: Option<String>,
     pub(crate) rules: Rules,
     /// Equal for equal rules.
     pub(crate) rules_hash: blake3::Hash,
@@ -18,20 +30,43 @@ pub(crate) struct DeviceAuthority {
 impl DeviceAuthority {
     pub(crate) fn open(fields: &AuthorityFields) -> Result<Self, String> {
         let signer = Authority::of_text(required("certificate", &fields.certificate)?);
-        let revoked = fields
-            .revocation_list
-            .as_deref()
-            .map(Revoked::of_text)
-            .transpose();
+        let signer = signer.map_err(in_field("certificate"))?;
+        let lists = fields.revocation_list.as_deref().map(Lists::of_text);
+        let lists = (lists.transpose().map_err(in_field("revocation_list"))?).unwrap_or_default();
+        let kept = fields.kept_revocations.as_deref().unwrap_or_default();
+        let kept: Revoked = kept.parse().map_err(in_field("kept_revocations"))?;
+        let (revoked_by, is_strict) = (lists.issuers(), fields.strict_certificates == Some(true));
+        let flaw = signer.missing_key_usage(revoked_by.iter().any(|it| it == signer.subject()));
+        if let Some(flaw) = flaw.as_ref().filter(|_| is_strict) {
+            return Err(format!(
+                "certificate: {flaw}; issue it again with keyUsage=keyCertSign,cRLSign, or set strict_certificates to false"
+            ));
+        }
         let (publish, subscribe) = (fields.publish.as_deref(), fields.subscribe.as_deref());
         Ok(Self {
-            signer: signer.map_err(in_field("certificate"))?,
-            revoked: revoked
-                .map_err(in_field("revocation_list"))?
-                .unwrap_or_default(),
+            signer,
+            revoked: Revoked::of(&lists, &[&kept]),
+            kept_count: kept.count(),
+            revoked_by,
+            identity: fields.identity.unwrap_or_default(),
+            binds_client_id: fields.bind_client_id == Some(true),
+            is_strict,
+            flaw,
             rules: Rules::new(publish, subscribe)?,
             rules_hash: blake3::hash(format!("{publish:?}{subscribe:?}").as_bytes()),
         })
+    }
+
+    /// The user of a device. The error says which name its certificate lacks.
+    pub(crate) fn user_of<'a>(&self, certificate: &'a PeerCertificate) -> Result<&'a str, String> {
+        let (name, kind) = match self.identity {
+            IdentitySource::CommonName => (certificate.common_name.as_ref(), "common name"),
+            IdentitySource::SanDns => (certificate.dns_names.first(), "alternative DNS name"),
+            IdentitySource::SanEmail => (certificate.emails.first(), "alternative mail address"),
+            IdentitySource::SanUri => (certificate.uris.first(), "alternative URI"),
+        };
+        name.map(String::as_str)
+            .ok_or_else(|| format!("the certificate has no {kind}"))
     }
 }
 
@@ -59,25 +94,4 @@ pub(crate) fn check_proof(fields: &AuthorityFields, tenant: &TenantName) -> Resu
              rsa:2048 -nodes -keyout /dev/null -subj /CN={name} -CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE -out proof.pem"
         )
     })
-}
-
-/// Fails if a change would accept revoked certificates again by mistake, as an old file for `apply` would.
-pub(crate) fn check_lists(new: &AuthorityFields, old: &AuthorityFields) -> Result<(), String> {
-    let read = |fields: &AuthorityFields| Revoked::of_text(fields.revocation_list.as_deref()?).ok();
-    let signer = |fields: &AuthorityFields| Authority::of_text(fields.certificate.as_deref()?).ok();
-    let lists = read(new).zip(read(old)).filter(|_| {
-        signer(new)
-            .zip(signer(old))
-            .is_some_and(|(new, old)| new.is_same_as(&old))
-    });
-    match lists
-        .as_ref()
-        .and_then(|(new, old)| new.outdated_issuer(old))
-    {
-        None => Ok(()),
-        Some(issuer) => Err(format!(
-            "revocation_list: it lacks the list of {issuer}, or has an older one, so revoked certificates would be accepted \
-             again; give the newest lists of all issuers together, or remove the field first"
-        )),
-    }
 }

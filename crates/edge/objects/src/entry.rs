@@ -60,6 +60,8 @@ pub struct Report {
     pub last_error: Option<(String, String)>,
     /// Why the node cannot use the object.
     pub problem: Option<String>,
+    /// What a stricter check would refuse.
+    pub warning: Option<String>,
 }
 
 impl Entry {
@@ -117,12 +119,40 @@ impl Entry {
         history.events
     }
 
+    /// Keeps the latest flaw of a device that the authority has accepted because it is not strict.
+    pub(crate) fn note_flaw(&self, why: &str) {
+        self.history().report.warning = Some(why.chars().take(ERROR_CHARS_MAX).collect());
+    }
+
     /// How it has fared on this node.
     pub fn report(&self) -> Report {
+        let report = self.history().report.clone();
+        let lenient = self.authority().filter(|it| !it.is_strict);
+        let flaw = lenient.and_then(|it| it.flaw.clone().or(report.warning));
         Report {
-            problem: self.opened.as_ref().err().cloned(),
-            ..self.history().report.clone()
+            problem: (self.opened.as_ref().err().cloned()).or_else(|| self.lapse()),
+            warning: flaw.map(|it| format!("{it}; strict_certificates would refuse this")),
+            ..report
         }
+    }
+
+    /// Why clients refuse the certificate of a host at present.
+    pub fn lapse(&self) -> Option<String> {
+        let Ok(Opened::Host(Some(identity))) = &self.opened else {
+            return None;
+        };
+        let (own, now) = (Issued::read(identity.cert.first()?)?, SystemTime::now());
+        let (what, at) = if time(own.expires_at) < now {
+            ("expired at", own.expires_at)
+        } else if now < time(own.valid_from) {
+            ("is not valid before", own.valid_from)
+        } else {
+            return None;
+        };
+        let at = humantime::format_rfc3339_seconds(time(at));
+        Some(format!(
+            "its certificate {what} {at}, so clients refuse it; set a valid certificate"
+        ))
     }
 
     /// What its certificates and lists say.
@@ -137,7 +167,8 @@ impl Entry {
                 "subject": it.signer.subject(),
                 "expires_at": written(it.signer.expires_at()),
                 "revoked": it.revoked.count(),
-                "revoked_by": it.revoked.issuers(),
+                "revoked_by": it.revoked_by,
+                "kept": it.kept_count,
             }),
             _ => json!({}),
         }

@@ -24,12 +24,37 @@ pub struct AuthorityFields {
     pub(crate) certificate: Option<String>,
     /// A certificate in PEM that the authority has signed for the tenant's proof name. Required.
     pub(crate) proof: Option<String>,
-    /// Revocation lists in PEM, of the authority and of intermediate ones.
+    /// Revocation lists in PEM, of the authority and of intermediate ones. Null also removes `kept_revocations`.
     pub(crate) revocation_list: Option<String>,
-    /// Topic filters that its devices may publish to; `%u` is the common name. Default: all topics.
+    /// The revocations of earlier lists and of deleted authorities that `revocation_list` lacks. The broker writes this
+    /// field. Null drops all revocations that `revocation_list` lacks after the request.
+    pub(crate) kept_revocations: Option<String>,
+    /// The name in a device's certificate that is its user. Default: `common-name`.
+    pub(crate) identity: Option<IdentitySource>,
+    /// Whether a device must use its user as its client id. Default: false.
+    pub(crate) bind_client_id: Option<bool>,
+    /// Whether a certificate is refused if it or an issuer lacks a needed key usage, or if its common name is outside a name
+    /// constraint. Otherwise the authority shows a warning. A new authority gets true.
+    pub(crate) strict_certificates: Option<bool>,
+    /// Topic filters that its devices may publish to; `%u` is the user. Default: all topics.
     pub(crate) publish: Option<Vec<String>>,
     /// Topic filters that its devices may subscribe to. Default: all topics.
     pub(crate) subscribe: Option<Vec<String>>,
+}
+
+/// The common name, or the first subject alternative name of a kind.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum IdentitySource {
+    /// The common name.
+    #[default]
+    CommonName,
+    /// A host name.
+    SanDns,
+    /// A mail address.
+    SanEmail,
+    /// A URI.
+    SanUri,
 }
 
 /// An authentication method.
@@ -138,7 +163,7 @@ pub struct TopicFields {
 pub struct BanFields {
     /// A client identifier.
     pub(crate) client_id: Option<String>,
-    /// A user within its tenant, or the common name of a device.
+    /// A user within its tenant, or the identity in the certificate of a device.
     pub(crate) user: Option<String>,
     /// An address, or a network such as `203.0.113.0/24`.
     pub(crate) network: Option<String>,

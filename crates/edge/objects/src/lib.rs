@@ -18,6 +18,7 @@ mod opening;
 mod secrets;
 mod sink;
 
+pub use authority::changes::{StoredAuthorities, drops_revocations, field_of_0_3};
 pub use authority::proof_name;
 pub use entry::{Entry, Report};
 pub use method::Asked;

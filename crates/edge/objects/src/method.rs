@@ -14,7 +14,7 @@ use bifrust_registry::{Kind, Target};
 
 use crate::entry::Opened;
 use crate::fields::{JwtFields, MethodFields};
-use crate::{Entry, Objects, Opener, in_field, required};
+use crate::{Device, Entry, Objects, Opener, in_field, required};
 
 pub(crate) enum Method {
     Jwt(Arc<TenantJwt>),
@@ -90,15 +90,28 @@ pub struct Asked {
     /// The method.
     pub entry: Arc<Entry>,
     objects: Arc<Objects>,
+    /// The client's verified certificate, if this is an HTTP method.
+    device: Option<Device>,
 }
 
 impl Asked {
-    /// `entry` is one of these objects.
-    pub fn new(objects: &Arc<Objects>, entry: &Arc<Entry>) -> Self {
+    /// `entry` is one of these objects. `device` is the client, if an authority has verified its certificate.
+    pub fn new(objects: &Arc<Objects>, entry: &Arc<Entry>, device: Option<&Device>) -> Self {
+        let is_http = matches!(entry.opened, Ok(Opened::Method(Method::Http(_))));
+        let device = device.filter(|it| is_http && it.entry.tenant == entry.tenant);
         Self {
             entry: entry.clone(),
             objects: objects.clone(),
+            device: device.cloned(),
         }
+    }
+
+    /// The client with its certificate. Other methods must not see that, because they would trust it for any tenant.
+    fn certified(&self, applicant: &Applicant) -> Option<Applicant> {
+        let (device, mut applicant) = (self.device.as_ref()?, applicant.clone());
+        applicant.request.tls.as_mut()?.certificate = device.certificate.as_deref().cloned();
+        (applicant.user).get_or_insert_with(|| device.user.to_string());
+        Some(applicant)
     }
 
     /// Whether it verifies tokens.
@@ -124,7 +137,11 @@ impl Asked {
         let outcome = match (self.method()?, JwtAuth::token_of(applicant, exchange)) {
             (Method::Jwt(jwt), Ok(token)) => jwt.authenticate(applicant, token).await?,
             (Method::Jwt(_), Err(why)) => return Ok(Outcome::Pass(why.to_owned())),
-            (Method::Http(http), _) if exchange.is_none() => http.authenticate(applicant).await?,
+            (Method::Http(http), _) if exchange.is_none() => {
+                let certified = self.certified(applicant);
+                http.authenticate(certified.as_ref().unwrap_or(applicant))
+                    .await?
+            }
             (Method::Http(_), _) => {
                 return Ok(Outcome::Pass(
                     "it has no enhanced authentication".to_owned(),
@@ -146,12 +163,19 @@ impl Asked {
         Ok(outcome)
     }
 
-    /// The rights of a client that it has accepted. They end when the method is changed, removed or taken out of the chain.
+    /// The rights of a client that it has accepted. They end when the method is changed, removed or taken out of the chain,
+    /// and with the certificate that the method was shown.
     pub fn grant(&self, identity: &Arc<Identity>) -> Grant {
+        let device = self.device.as_ref();
+        let asked = Self {
+            device: device.map(Device::for_connection),
+            ..self.clone()
+        };
+        let ends = identity.expires.into_iter();
         Grant {
-            client_id: identity.client_id.clone(),
-            expires: identity.expires,
-            permissions: Box::new(ByMethod(self.clone(), identity.clone())),
+            client_id: (identity.client_id.clone()).or_else(|| device?.client_id()),
+            expires: ends.chain(device.map(Device::expires)).min(),
+            permissions: Box::new(ByMethod(asked, identity.clone())),
         }
     }
 }
@@ -181,9 +205,20 @@ impl Permissions for ByMethod {
         self.0.is_jwt()
     }
 
-    fn review(&mut self, _: &Arc<ClientInfo>) -> Review {
-        let Asked { entry, objects } = &self.0;
+    fn certificates(&self) -> Vec<u128> {
+        (self.0.device.as_ref()).map_or_else(Vec::new, Device::certificates)
+    }
+
+    fn review(&mut self, client: &Arc<ClientInfo>) -> Review {
+        let Asked {
+            entry,
+            objects,
+            device,
+        } = &mut self.0;
         let owned = objects.of(&entry.tenant);
+        if device.as_mut().is_some_and(|it| !it.follow(&owned, client)) {
+            return Review::Revoked;
+        }
         match owned.find(Kind::Method, &entry.name) {
             Some(present) if Arc::ptr_eq(present, entry) && owned.uses(&entry.name) => Review::Same,
             _ => Review::Revoked,

@@ -13,7 +13,8 @@ use bifrust_registry::{Item, Kind, Object, Target};
 use self::devices::Issuers;
 use crate::bans::BanLists;
 use crate::entry::Opened;
-use crate::{Entry, Opener};
+use crate::method::Method;
+use crate::{CERTIFICATE, Entry, Opener};
 
 /// Follows the registry. Lookups never wait for an object that is being opened.
 pub struct Objects {
@@ -65,6 +66,14 @@ impl Owned {
         self.chain()
             .is_none_or(|names| names.iter().any(|name| name == method))
     }
+
+    /// Whether its chain has a use for the certificates of devices: it accepts them, or shows them to an HTTP method.
+    pub(crate) fn uses_certificates(&self) -> bool {
+        let is_shown = |it: &Arc<Entry>| {
+            matches!(it.opened, Ok(Opened::Method(Method::Http(_)))) && self.uses(&it.name)
+        };
+        self.uses(CERTIFICATE) || self.all(Kind::Method).iter().any(is_shown)
+    }
 }
 
 impl Objects {
@@ -106,6 +115,13 @@ impl Objects {
     pub fn problem(&self, target: &Target) -> Option<String> {
         let owned = self.of(target.tenant.as_ref()?);
         owned.find(target.kind, &target.name)?.report().problem
+    }
+
+    /// Like [`Self::problem`], without a certificate that has only expired.
+    pub fn open_error(&self, target: &Target) -> Option<String> {
+        let owned = self.of(target.tenant.as_ref()?);
+        let entry = owned.find(target.kind, &target.name)?;
+        entry.opened.as_ref().err().cloned()
     }
 
     /// The objects of a tenant.

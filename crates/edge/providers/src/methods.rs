@@ -46,7 +46,7 @@ const INPUT_BYTES_MAX: u64 = 4 << 20;
 const TEXT_CHARS_MAX: usize = 200;
 
 /// A client that asks to be accepted.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Applicant {
     /// Its CONNECT.
     pub request: AuthRequest,

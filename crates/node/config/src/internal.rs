@@ -52,8 +52,12 @@ pub fn tenant_chains(config: &Config) -> &HashMap<TenantName, ChainNames> {
 pub fn check_listeners(config: &Config) -> Result<(), String> {
     let chains = (config.chains.listeners.iter())
         .map(|(place, chain)| (place, format!("{}: this chain", chain.origin)));
-    let habits = (config.chains.habits.iter())
-        .map(|(place, _)| (place, "username_as_client_id or emqx_prefixes".to_owned()));
+    let habits = (config.chains.habits.iter()).map(|(place, _)| {
+        (
+            place,
+            "strict_certificates, username_as_client_id or emqx_prefixes".to_owned(),
+        )
+    });
     for (place, what) in chains.chain(habits) {
         let (index, address) = (place.index, place.address);
         let found = (config.listeners.get(index)).map(|it| (it.transport, it.address));

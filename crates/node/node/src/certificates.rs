@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use bifrust_mqtt::{ListenerKind, Tls, TlsError, TlsMaterial};
 use bifrust_plugin_api::{Counter, Meter, Meters};
-use bifrust_tls_files::{FileError, RevocationList, Validity, client_check, identity};
+use bifrust_tls_files::{FileError, RevocationList, Revoked, Validity, client_check, identity};
 
 use self::warnings::{Reporter, fixed_validities, shared_authorities, validities};
 use crate::cluster;
@@ -61,7 +61,7 @@ pub fn certificate_warnings(config: &Config) -> Result<Vec<String>, CertificateE
     let mut all = fixed_validities(config);
     let of_listeners = config.listeners.iter().filter_map(|l| l.tls.as_ref());
     for files in of_listeners.chain(&config.api_tls) {
-        let (material, own) = read(files)?;
+        let (material, own, _) = read(files, false, &Revoked::default())?;
         Tls::new(ListenerKind::Tls, &material).map_err(unusable(files))?;
         lists.extend(own);
         all.extend(validities(files));
@@ -93,7 +93,10 @@ struct Stamp {
 struct Watched {
     files: TlsFiles,
     tls: Tls,
+    is_strict: bool,
     lists: Vec<RevocationList>,
+    /// By all lists that the files have had since the start.
+    revoked: Arc<Revoked>,
     validities: Vec<Validity>,
     stamps: Vec<Option<Stamp>>,
 }
@@ -110,16 +113,19 @@ impl Certificates {
         &mut self,
         kind: ListenerKind,
         files: &TlsFiles,
+        is_strict: bool,
     ) -> Result<Tls, CertificateError> {
         // Stamps are taken before the files are read: an edit in between causes a second read and is
         // not missed.
         let stamps = stamps(files);
-        let (material, lists) = read(files)?;
+        let (material, lists, revoked) = read(files, is_strict, &Revoked::default())?;
         let tls = Tls::new(kind, &material).map_err(unusable(files))?;
         self.watched.push(Watched {
             files: files.clone(),
             tls: tls.clone(),
+            is_strict,
             lists,
+            revoked,
             validities: validities(files),
             stamps,
         });
@@ -206,13 +212,16 @@ impl Watched {
         }
         self.stamps = now;
         let path = self.files.default.cert.display();
-        let result = read(&self.files).and_then(|(material, lists)| {
+        let loaded = read(&self.files, self.is_strict, &self.revoked);
+        let result = loaded.and_then(|(material, lists, revoked)| {
             let replaced = self.tls.replace(&material);
-            replaced.map_err(unusable(&self.files)).map(|()| lists)
+            replaced
+                .map_err(unusable(&self.files))
+                .map(|()| (lists, revoked))
         });
         match result {
-            Ok(lists) => {
-                self.lists = lists;
+            Ok((lists, revoked)) => {
+                (self.lists, self.revoked) = (lists, revoked);
                 self.validities = validities(&self.files);
                 taken.add(1);
                 tracing::info!(%path, "certificates reloaded");
@@ -255,7 +264,12 @@ fn stamps(files: &TlsFiles) -> Vec<Option<Stamp>> {
     paths(files).map(stamp).collect()
 }
 
-fn read(files: &TlsFiles) -> Result<(TlsMaterial, Vec<RevocationList>), CertificateError> {
+/// The certificates in `earlier` stay revoked.
+fn read(
+    files: &TlsFiles,
+    is_strict: bool,
+    earlier: &Revoked,
+) -> Result<(TlsMaterial, Vec<RevocationList>, Arc<Revoked>), CertificateError> {
     let identity = |files: &IdentityFiles| identity(&files.cert, &files.key).map(Arc::new);
     let mut hosts = Vec::new();
     for host in &files.hosts {
@@ -271,12 +285,17 @@ fn read(files: &TlsFiles) -> Result<(TlsMaterial, Vec<RevocationList>), Certific
         )
     };
     let clients = files.clients.as_ref().map(check).transpose()?;
-    let (clients, lists) = clients.map(|check| (check.verifier, check.lists)).unzip();
+    let lists = clients.as_ref().map(|check| check.lists.clone());
+    let (clients, revoked) = clients.map(|it| it.finish(is_strict, earlier)).unzip();
     let material = TlsMaterial {
         default: identity(&files.default)?,
         hosts,
         clients,
         is_tls13_only: files.is_tls13_only,
     };
-    Ok((material, lists.unwrap_or_default()))
+    Ok((
+        material,
+        lists.unwrap_or_default(),
+        revoked.unwrap_or_default(),
+    ))
 }

@@ -539,7 +539,8 @@ fn open_api(
         return Ok(None);
     };
     // WebSocket listeners negotiate HTTP/1.1, as this port must.
-    let tls = (config.api_tls.as_ref()).map(|files| certificates.open(ListenerKind::Wss, files));
+    let tls =
+        (config.api_tls.as_ref()).map(|files| certificates.open(ListenerKind::Wss, files, false));
     let server = bifrust_api::Server::start(bifrust_api::Config {
         address,
         tenant_address: internal::tenant_api(config),

@@ -1,22 +1,19 @@
 //! One certificate authority that signs the certificates of clients.
 
-use std::sync::{Arc, LazyLock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA384, SHA512, digest};
-use rustls::crypto::CryptoProvider;
+use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{CertificateError, Error, RootCertStore};
+use webpki::Error;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
-use x509_parser::parse_x509_certificate;
+use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 use crate::certificates::{Purpose, distinguished_name, of_text};
 use crate::issued::{Issuer, Serial};
-
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(crate::crypto_provider);
+use crate::path::{Anchors, Flaw, explain, issuer_flaw};
 
 /// Minimum length of a key identifier for which no second key can be found, in bytes.
 const KEY_ID_BYTES_MIN: usize = 16;
@@ -24,7 +21,7 @@ const KEY_ID_BYTES_MIN: usize = 16;
 /// The name and the public key of an authority.
 #[derive(Debug)]
 pub struct Authority {
-    roots: Arc<RootCertStore>,
+    anchor: Anchors,
     issuers: Vec<Issuer>,
     subject: String,
     serial: Option<Serial>,
@@ -61,7 +58,10 @@ impl Authority {
         roots.roots.shrink_to_fit();
         let key_ids = [&[][..]].into_iter().chain(derived_key_id(&certificate));
         Ok(Self {
-            roots: Arc::new(roots),
+            anchor: Anchors {
+                store: roots,
+                certificates: vec![der.clone()],
+            },
             serial: Serial::below_root(der),
             issuers: key_ids
                 .map(|id| Issuer::of(certificate.subject(), id))
@@ -119,41 +119,41 @@ impl Authority {
 
     /// Whether both have the same name, key and constraints, as after a renewal.
     pub fn is_same_as(&self, other: &Self) -> bool {
-        self.roots.roots == other.roots.roots
+        self.anchor.store.roots == other.anchor.store.roots
     }
 
-    /// Verifies a client's certificate, which is followed by those of intermediate authorities.
-    pub fn verify(&self, chain: &[CertificateDer<'_>], now: SystemTime) -> Result<(), Untrusted> {
-        use CertificateError as E;
+    /// The key usage that its own certificate lacks to sign certificates, and lists if it `signs_lists`.
+    pub fn missing_key_usage(&self, signs_lists: bool) -> Option<String> {
+        issuer_flaw(&self.certificate()?, signs_lists)
+    }
+
+    pub(crate) fn has_signed_list(&self, der: &[u8]) -> bool {
+        let both = self.certificate().zip(parse_x509_crl(der).ok());
+        both.is_some_and(|(own, (_, list))| list.verify_signature(own.public_key()).is_ok())
+    }
+
+    fn certificate(&self) -> Option<X509Certificate<'_>> {
+        parse(self.anchor.certificates.first()?).ok()
+    }
+
+    /// Verifies a client's certificate, which is followed by those of intermediate authorities. The caller decides about a
+    /// flaw. With `uses_common_name`, the common name must obey name constraints.
+    pub fn verify(
+        &self,
+        chain: &[CertificateDer<'_>],
+        uses_common_name: bool,
+        now: SystemTime,
+    ) -> Result<Option<Flaw>, Untrusted> {
         let (own, intermediates) = chain.split_first().ok_or(Untrusted::Foreign)?;
-        let invalid = |why: &str| Untrusted::Invalid(why.to_owned());
-        ParsedCertificate::try_from(own).map_err(|_| {
-            invalid("it is not of X.509 version 3, or has an unknown critical extension; sign it with extensions, \
-                such as extendedKeyUsage=clientAuth")
-        })?;
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(self.roots.clone(), PROVIDER.clone());
-        let verifier = verifier
-            .build()
-            .map_err(|error| invalid(&error.to_string()))?;
         let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
-        match verifier.verify_client_cert(own, intermediates, now) {
-            Ok(_) => Ok(()),
-            Err(Error::InvalidCertificate(
-                E::UnknownIssuer
-                | E::BadSignature
-                | E::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
-            )) => Err(Untrusted::Foreign),
-            Err(Error::InvalidCertificate(E::UnsupportedSignatureAlgorithmContext { .. })) => {
-                Err(invalid(
-                    "the algorithm of its signature is not supported; sign it with SHA-256 or SHA-384",
-                ))
-            }
-            Err(_) if parse(own).is_ok_and(|it| it.is_ca()) => Err(invalid(
-                "it is that of an authority; sign it with basicConstraints=CA:FALSE",
-            )),
-            Err(Error::InvalidCertificate(error)) => Err(invalid(&error.to_string())),
-            Err(error) => Err(invalid(&error.to_string())),
+        match self.anchor.path(own, intermediates, &[], now) {
+            Ok(path) => Ok(Flaw::of(&path, uses_common_name)),
+            Err(
+                Error::UnknownIssuer
+                | Error::InvalidSignatureForPublicKey
+                | Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_),
+            ) => Err(Untrusted::Foreign),
+            Err(error) => Err(Untrusted::Invalid(explain(&error))),
         }
     }
 }

@@ -12,6 +12,7 @@ use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
 use crate::contents::{Wanted, instead_of};
+use crate::path::Anchors;
 use crate::pem::{self, Block};
 use crate::{FileError, read};
 
@@ -53,13 +54,21 @@ pub(crate) fn of_text(
 
 /// The same as authorities that may have signed other certificates.
 pub fn authorities(path: &Path, purposes: &[Purpose]) -> Result<RootCertStore, FileError> {
+    anchors(path, purposes).map(|it| it.store)
+}
+
+pub(crate) fn anchors(path: &Path, purposes: &[Purpose]) -> Result<Anchors, FileError> {
     read(path, |bytes| {
-        let mut roots = RootCertStore::empty();
-        each(path, bytes, purposes, |block, certificate| {
-            let added = roots.add(certificate);
-            added.map_err(|error| block.damaged(&error.to_string()))
+        let mut store = RootCertStore::empty();
+        let certificates = each(path, bytes, purposes, |block, certificate| {
+            let added = store.add(certificate.clone());
+            added.map_err(|error| block.damaged(&error.to_string()))?;
+            Ok(certificate)
         })?;
-        Ok(roots)
+        Ok(Anchors {
+            store,
+            certificates,
+        })
     })
 }
 

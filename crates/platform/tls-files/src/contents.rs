@@ -10,7 +10,7 @@ use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 use crate::pem::{self, Block};
-use crate::{certificates, invalid, revocation};
+use crate::{certificates, invalid, lists};
 
 /// What a file should have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,7 +110,7 @@ fn command(wanted: Wanted, found: Found, is_der: bool) -> Option<&'static str> {
 fn of_label(block: &Block<'_>) -> Found {
     match block.label {
         label if certificates::LABELS.contains(&label) => Found::Certificate,
-        revocation::LABEL => Found::RevocationList,
+        lists::LABEL => Found::RevocationList,
         "PKCS7" | "CMS" => Found::Certificates,
         "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => Found::Request,
         "OPENSSH PRIVATE KEY" => Found::OpenSshKey,

@@ -14,9 +14,12 @@ mod certificates;
 mod contents;
 mod identity;
 mod issued;
+mod lists;
+mod path;
 mod pem;
 mod public_keys;
 mod revocation;
+mod revoked;
 mod servers;
 mod system;
 mod validity;
@@ -32,9 +35,12 @@ pub use self::certificates::{
     Purpose, authorities, certificates, count_subjects, subject_and_issuer,
 };
 pub use self::identity::{host_identity, identity, node_identity};
-pub use self::issued::{Issued, Issuer, Revoked, Serial};
+pub use self::issued::{Issued, Issuer, Serial};
+pub use self::lists::Lists;
+pub use self::path::Flaw;
 pub use self::public_keys::{KeyKind, PublicKey, public_keys};
 pub use self::revocation::{ClientCheck, RevocationList, client_check};
+pub use self::revoked::Revoked;
 pub use self::servers::ServerCheck;
 pub use self::system::system_authorities;
 pub use self::validity::Validity;

@@ -28,6 +28,8 @@ pub struct SavedSession {
     pub window: u16,
     /// The limits of its queue.
     pub limits: SessionLimits,
+    /// The [certificates](crate::Open::certificates) of its latest connection.
+    pub certificates: Vec<u128>,
     incarnation: u64,
     expiry_seconds: u32,
     expires_ms: Option<u64>,
@@ -47,6 +49,7 @@ impl SavedSession {
             user: meta.user,
             window: meta.window,
             limits: meta.limits,
+            certificates: meta.certificates,
             incarnation: meta.incarnation,
             expiry_seconds: meta.expiry_seconds,
             expires_ms: meta.expires_ms,
@@ -144,6 +147,7 @@ mod tests {
             user: None,
             window: 1,
             limits: SessionLimits::default(),
+            certificates: Vec::new(),
             incarnation: 7,
             expiry_seconds,
             expires_ms,

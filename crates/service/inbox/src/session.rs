@@ -27,6 +27,9 @@ pub struct Open {
     pub window: u16,
     /// The connection's will.
     pub will: Option<Will>,
+    /// Identifies the certificates that authenticated the connection, so that a revocation can find the session. Must be
+    /// empty before cluster version 5.
+    pub certificates: Vec<u128>,
 }
 
 /// The session for a CONNECT.

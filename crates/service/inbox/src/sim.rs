@@ -110,6 +110,7 @@ pub fn attach(client: u8, stamp: Hlc) -> Bytes {
         expiry_seconds: u32::MAX,
         window: 8,
         will: None,
+        certificates: Default::default(),
     };
     Command::Attach(Box::new(attach)).encode()
 }

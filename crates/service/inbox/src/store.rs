@@ -41,7 +41,7 @@ use crate::Delivery;
 use crate::schema::{BODY, DEADLINE, META, SUB};
 
 pub(crate) use command::{
-    Attach, Attached, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command,
+    AtEnd, Attach, Attached, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command,
     ConfirmRoutes, Detach, End, EndRetained, Expire, Insert, InsertRetained, Keyed, Reconcile,
     ReleaseInbound, ReleaseWill, Reply, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target,
     Tidy, Unsubscribe, WillFate, WillSent,

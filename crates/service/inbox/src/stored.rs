@@ -29,6 +29,8 @@ pub struct StoredSession {
     /// Distance between the first and the last message in the queue of a session without a connection; 0 with one.
     /// Messages between them that were acknowledged or dropped count too, so that no message has to be read.
     pub queued: u64,
+    /// The [certificates](crate::Open::certificates) of the latest connection.
+    pub certificates: Vec<u128>,
 }
 
 impl StoredSession {

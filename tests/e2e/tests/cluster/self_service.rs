@@ -2,6 +2,7 @@
 
 mod authorities;
 mod bans;
+mod chains;
 mod crowd;
 mod declared;
 mod directions;
@@ -10,6 +11,7 @@ mod journey;
 mod methods;
 mod moving;
 mod plans;
+mod revocations;
 mod sick_nodes;
 mod sinks;
 mod urls;

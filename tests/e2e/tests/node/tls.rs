@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bifrust_e2e::authority::{Authority, Issued, Subject};
+use bifrust_e2e::authority::{Authority, Issued, KeyUsagePurpose, Subject};
 use bifrust_e2e::broker::run_cli;
 use bifrust_e2e::client::{PATIENCE, Transport};
 use bifrust_e2e::secure::{Options, Secure};
@@ -186,6 +186,35 @@ fn certificates_of_clients_are_checked() {
             !secured.lets_in(Some(&good), false)
         });
     }
+}
+
+#[test]
+fn a_listener_keeps_the_revocations_of_all_lists_and_can_be_strict() {
+    let ours = Authority::new("ours");
+    let client = |serial, usages: &[_]| {
+        let subject = Subject {
+            common_name: "device",
+            serial,
+            ..Subject::default()
+        };
+        ours.issue_for(&subject, usages)
+    };
+    let secured = Secured::start(|path| {
+        let (signers, list) = (path.join("ca.pem"), path.join("crl.pem"));
+        fs::write(&signers, ours.pem()).expect("written");
+        fs::write(&list, ours.revoke(&[]) + &ours.revoke(&[1])).expect("written");
+        format!("client_ca = {signers:?}\nclient_crl = {list:?}\nstrict_certificates = true")
+    });
+    let lets_in = |serial| secured.lets_in(Some(&client(serial, &[])), false);
+    assert_eq!([1, 2].map(lets_in), [false, true]);
+    assert!(!secured.lets_in(Some(&client(3, &[KeyUsagePurpose::KeyAgreement])), false));
+    wait_until("the log has the cause in words", || {
+        let log = secured.broker.log();
+        log.contains("invalid peer certificate: its key usage lacks digitalSignature")
+    });
+    fs::write(secured.folder.path().join("crl.pem"), ours.revoke(&[2])).expect("written");
+    wait_until("the list is in force", || !lets_in(2));
+    assert_eq!([1, 3].map(lets_in), [false, true]);
 }
 
 #[test]

@@ -53,16 +53,24 @@ function edit(view, kind, item, refresh) {
     controls = controlsOf(formOf(kind, choice.value), item);
     fill(part, controls.content);
   };
-  const fields = [!item && !kind.isSingle && field("Name", id), kind.forms.length > 1 && field("Kind", choice), part];
+  const ending = h("input", { type: "checkbox" });
+  const fields = [
+    !item && !kind.isSingle && field("Name", id),
+    kind.forms.length > 1 && field("Kind", choice),
+    part,
+    kind.endsSessions && h("label", { class: "row" }, ending, kind.endsSessions),
+  ];
   ask({ title: item ? `Edit ${subject(kind, item)}` : `New ${kind.noun}`, fields, label: "Save" }, async () => {
     const path = { tenant: view.tenant, name: id.value };
     const [changes, present] = await Promise.all([controls.changes(), unlessMissing(kind.store.get(path))]);
     if (present && !item) throw new Error(`${subject(kind, present)} exists; edit that one`);
     if (item && (!present || present.fields.kind !== item.fields.kind))
       throw new Error(`this ${kind.noun} was deleted or replaced meanwhile`);
-    await kind.store.put(path, { ...(kind.isReplaced && present?.fields), ...changes });
+    const body = { ...(kind.isReplaced && present?.fields), ...changes };
+    const { ended_sessions } = await kind.store.put(path, body, { end_sessions: ending.checked || undefined });
     refresh();
-    toast("good", `The ${kind.noun} is saved.`);
+    const ended = typeof ended_sessions === "number" ? ` Sessions ended: ${count(ended_sessions)}.` : "";
+    toast("good", `The ${kind.noun} is saved.${ended}`);
   });
 }
 
@@ -86,8 +94,9 @@ function details(kind, item) {
 }
 
 /** Errors can quote clients and servers, so their backticks mark nothing. @param {Item} item */
-const state = ({ problem, last_error, last_error_at }) => [
+const state = ({ problem, warning, last_error, last_error_at }) => [
   problem ? [badge("bad", "problem"), h("p", {}, problem)] : badge("good", "usable"),
+  warning && [" ", badge("warning", "warning"), h("p", {}, warning)],
   last_error &&
     h("p", {}, muted("Last error", last_error_at && ` at ${time(last_error_at)}`, ": "), cut(last_error, ERROR_MAX)),
 ];

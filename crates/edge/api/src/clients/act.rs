@@ -1,9 +1,10 @@
 //! Disconnects clients, ends sessions and changes subscriptions. A client may connect or disconnect at any moment, so
 //! each action finds the client, acts on exactly that connection or session, and starts again if it has changed.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bifrust_inbox::{InboxError, PendingWills, StoredSession};
+use bifrust_inbox::{InboxError, PendingWills, Sessions, StoredSession};
 use bifrust_model::TenantName;
 
 use super::ask::{INBOX_WITHIN, ask, ask_all, call, no_answer};
@@ -21,6 +22,12 @@ const AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 /// Maximum time to wait for the end of a tenant's idle sessions.
 const END_IDLE_WITHIN: Duration = Duration::from_secs(55);
+
+/// Within this time after a ban or revocation, all nodes refuse and disconnect its clients.
+const REFUSED_WITHIN: Duration = Duration::from_secs(2);
+
+/// Maximum time to end their sessions. The clients of a failed node count as connected for 15 s.
+const END_REFUSED_WITHIN: Duration = Duration::from_secs(30);
 
 /// The cluster version from which sessions without a connection can be changed.
 const STORED_CHANGES_VERSION: u16 = 3;
@@ -190,6 +197,32 @@ pub(crate) async fn end_idle_sessions(
     counts.map(|counts| counts.ended).map_err(|_| {
         Problem::unavailable("some of the sessions may not have ended yet; repeat the request")
     })
+}
+
+/// Ends the persistent sessions of clients that a new ban or revocation refuses, and returns their number. The nodes end the
+/// connections on their own, so this repeats until no chosen session has one.
+pub(crate) async fn end_refused_sessions(
+    broker: &Broker,
+    which: Sessions,
+    is_chosen: Arc<dyn Fn(&StoredSession) -> bool + Send + Sync>,
+) -> Result<u64, Problem> {
+    let (inbox, begun, mut ended) = (&broker.services.inbox, Instant::now(), 0);
+    while let Some(left) = END_REFUSED_WITHIN.checked_sub(begun.elapsed()) {
+        let (is_settled, is_chosen) = (begun.elapsed() >= REFUSED_WITHIN, is_chosen.clone());
+        let is_chosen = Box::new(move |it: &StoredSession| is_chosen(it));
+        let end = |done| inbox.end_chosen_sessions(which.clone(), is_chosen, done);
+        if let Ok(counts) = call(left, end).await {
+            ended += counts.ended;
+            if is_settled && counts.connected == 0 {
+                return Ok(ended);
+            }
+        }
+        tokio::time::sleep(REFUSED_WITHIN / 2).await;
+    }
+    Err(Problem::unavailable(format!(
+        "the object is stored and at least {ended} sessions have ended, but others may remain because a node does not \
+         answer; repeat the request"
+    )))
 }
 
 fn check_version(broker: &Broker) -> Result<(), Problem> {

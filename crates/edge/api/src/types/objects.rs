@@ -12,15 +12,20 @@ pub struct TenantObject {
     /// The fields that are set. A secret is shown as `(hidden)`.
     #[schema(value_type = Object)]
     pub fields: Map<String, Value>,
-    /// What its certificates say: `expires_at`; for an authority also `subject`, the number `revoked`, and the issuers of
-    /// its lists in `revoked_by`.
+    /// What its certificates say: `expires_at`; for an authority also `subject`, the number `revoked`, how many of
+    /// those are only `kept`, and the issuers of its lists in `revoked_by`.
     #[schema(value_type = Object)]
     pub facts: Value,
     /// Present if an authority, or a JWT method for tokens without rules, has rules for only one direction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unnamed_direction: Option<super::UnnamedDirection>,
-    /// Why at least one node cannot use it.
+    /// Why at least one node cannot use it, or why clients refuse the certificate of a host.
     pub problem: Option<String>,
+    /// A flaw that an authority accepts because `strict_certificates` is not set.
+    pub warning: Option<String>,
+    /// The number of sessions that have ended. Only in the answer to a request with `end_sessions`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended_sessions: Option<u64>,
     /// Accepted clients, or sent events.
     pub succeeded: u64,
     /// Clients that were refused or could not be checked, or dropped events.

@@ -2,6 +2,7 @@
 
 pub(super) mod changing;
 pub(super) mod key_files;
+pub(super) mod revoking;
 pub(super) mod showing;
 
 use axum::Extension;
@@ -12,6 +13,7 @@ use bifrust_objects::fields::{
 use bifrust_objects::{Fields, check_name, proof_name};
 use bifrust_registry::{Kind, Target};
 use serde::Deserialize;
+use utoipa::IntoParams;
 
 use crate::caller::Caller;
 use crate::extract::{Json, OfTenant, Path, Query, Running};
@@ -58,10 +60,19 @@ impl Named {
     }
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Ending {
+    /// Also end the persistent sessions of the banned clients, or of all revoked certificates. The answer takes at least 2 s.
+    /// After 503 or no answer, the object may be stored while sessions remain; repeat the request.
+    #[serde(default)]
+    end_sessions: bool,
+}
+
 /// Defines the four operations of a kind.
 macro_rules! operations {
     ($kind:ident, $fields:ident, $all:tt, $one:tt, $example:tt,
-     $(#$list_doc:tt)+ $list:ident, $(#$get_doc:tt)+ $get:ident, $(#$put_doc:tt)+ $put:ident,
+     $(#$list_doc:tt)+ $list:ident, $(#$get_doc:tt)+ $get:ident, $(#$put_doc:tt)+ $put:ident $(($query:ident))?,
      $(#$delete_doc:tt)+ $delete:ident $deleters:tt) => {
         $(#$list_doc)+
         #[utoipa::path(get, path = $all, tag = "objects", security(("key" = ["viewer"])), params(Paging),
@@ -88,7 +99,7 @@ macro_rules! operations {
 
         $(#$put_doc)+
         #[utoipa::path(put, path = $one, tag = "objects", security(("key" = ["admin"])), request_body = $fields,
-            params(("name" = String, Path, description = "Its name.", example = $example)),
+            params(("name" = String, Path, description = "Its name.", example = $example) $(, $query)?),
             responses((status = 200, description = "The changed object", body = TenantObject),
                 (status = 201, description = "The new object", body = TenantObject)))]
         async fn $put(
@@ -96,9 +107,11 @@ macro_rules! operations {
             caller: Caller,
             owner: Owner,
             Path(named): Path<Named>,
+            Query(ending): Query<Ending>,
             Json(fields): Json<Fields>,
         ) -> Result<(StatusCode, Json<TenantObject>), Problem> {
-            changing::put(&broker, &caller, named.target(owner, Kind::$kind)?, fields).await
+            let target = named.target(owner, Kind::$kind)?;
+            changing::put(&broker, &caller, target, fields, ending.end_sessions).await
         }
 
         $(#$delete_doc)+
@@ -138,9 +151,12 @@ operations! {
     get_authority,
     /// Register a certificate authority, or change its revocation list or rules
     ///
-    /// Devices with a revoked certificate are disconnected. Fields that are left out stay as they are, and null removes one.
-    put_authority,
+    /// Devices with a revoked certificate are disconnected. Earlier revocations stay, unless the request removes
+    /// `kept_revocations` or `revocation_list`. Fields that are left out stay as they are, and null removes one.
+    put_authority(Ending),
     /// Delete a certificate authority, and disconnect its devices
+    ///
+    /// If the tenant has another authority, its revocations move there.
     delete_authority ["admin"]
 }
 
@@ -181,7 +197,7 @@ operations! {
     /// Create or replace a ban of a tenant
     ///
     /// Matching clients are disconnected. The tenant's expired bans are deleted.
-    put_ban,
+    put_ban(Ending),
     /// Lift a ban of a tenant
     delete_ban ["admin"]
 }
@@ -195,7 +211,7 @@ operations! {
     /// Create or replace a ban for all tenants
     ///
     /// Matching clients are disconnected. Expired bans for all tenants are deleted.
-    put_global_ban,
+    put_global_ban(Ending),
     /// Lift a ban for all tenants
     delete_global_ban ["admin"]
 }
@@ -227,7 +243,7 @@ async fn put_chain(
     tenant: OfTenant,
     Json(fields): Json<Fields>,
 ) -> Result<(StatusCode, Json<TenantObject>), Problem> {
-    changing::put(&broker, &caller, chain_of(tenant), fields).await
+    changing::put(&broker, &caller, chain_of(tenant), fields, false).await
 }
 
 /// Return to the default order of authentication methods

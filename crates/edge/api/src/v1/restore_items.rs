@@ -3,8 +3,10 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bifrust_model::TenantName;
+use bifrust_objects::field_of_0_3;
 use bifrust_registry::{
-    Author, Change, ChangeError, Item, Kind, Registry, Target, TenantState, item_of_row, steps,
+    Author, Change, ChangeError, Item, Kind, PROTOCOL_0_3, Registry, Target, TenantState,
+    item_of_row, steps,
 };
 
 use super::objects::changing::check_host;
@@ -100,6 +102,11 @@ fn objection(broker: &Broker, caller: &Caller, change: &Change) -> Option<String
         (Some(_), _) => Some("it exists here with other contents".to_owned()),
         (None, Some(Item::Key(key))) if registry.key(&key.hash).is_some() => {
             Some("another key has the same secret".to_owned())
+        }
+        (None, Some(Item::Object(object)))
+            if registry.cluster_version() < PROTOCOL_0_3 && field_of_0_3(object).is_some() =>
+        {
+            Some("a node of 0.2.0 cannot read it; upgrade all nodes first".to_owned())
         }
         (None, _) => caller
             .check_grant(change, Time::now())

@@ -94,6 +94,7 @@ pub async fn create_session(
         expiry_seconds,
         window: 1,
         will: None,
+        certificates: Vec::new(),
     };
     let stored = store(services, &open).await;
     services.dict.release(&key, owner);

@@ -107,7 +107,7 @@ pub struct Entry {
     pub reason: Option<u8>,
     /// Further details as text.
     pub detail: String,
-    /// What the client was told, if `detail` is only for the operator.
+    /// What the tenant may read, if `detail` is only for the operator.
     pub told: Option<String>,
 }
 

@@ -1,17 +1,19 @@
 //! Finds the tenant of a client's certificate by its authority, and takes the client's rights away when that changes.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::SystemTime;
 
-use bifrust_model::{ClientInfo, TenantName};
+use bifrust_model::{ClientId, ClientInfo, TenantName};
 use bifrust_mqtt::{Grant, Offered, Permissions};
-use bifrust_plugin_api::{Access, Action, Answer, AuthError, Granted, Review};
+use bifrust_plugin_api::{Access, Action, Answer, AuthError, Granted, PeerCertificate, Review};
 use bifrust_registry::Kind;
-use bifrust_tls_files::{Issued, Issuer, Serial, Untrusted};
+use bifrust_tls_files::{Flaw, Issued, Issuer, Serial, Untrusted, subject_and_issuer};
 use bifrust_transport::read_certificate;
 
 use crate::authority::DeviceAuthority;
+use crate::fields::IdentitySource;
 use crate::{CERTIFICATE, Entry, Objects, Owned, time};
 
 /// Maximum number of a client's certificates that are used: its own, and three intermediate authorities.
@@ -19,6 +21,9 @@ const CHAIN_MAX: usize = 4;
 
 /// Maximum number of authorities whose signatures are tried.
 const CANDIDATES_MAX: usize = 4;
+
+/// Maximum number of a tenant's authorities that show why a certificate of none of them was refused.
+const NOTED_MAX: usize = 16;
 
 /// A name of an authority, its tenant and its number. `None` is only the start of a search.
 type Key = (Issuer, Option<TenantName>, u64);
@@ -97,7 +102,7 @@ pub enum Unidentified {
 /// A client whose certificate an authority of a tenant has signed. It is also the permissions of its connection.
 #[derive(Clone)]
 pub struct Device {
-    /// The common name of its certificate.
+    /// The identity in its certificate.
     pub user: Arc<str>,
     /// Its authority.
     pub entry: Arc<Entry>,
@@ -105,6 +110,10 @@ pub struct Device {
     objects: Arc<Objects>,
     serials: Box<[Serial]>,
     expires: SystemTime,
+    /// Whether a strict authority would refuse it.
+    has_flaw: bool,
+    /// Only until it is authenticated; its connection does not keep this.
+    pub(crate) certificate: Option<Arc<PeerCertificate>>,
 }
 
 impl Objects {
@@ -114,10 +123,10 @@ impl Objects {
         offered: Offered,
         only: Option<&TenantName>,
     ) -> Result<Result<Device, Unidentified>, AuthError> {
-        let (chain, issued) = linked(offered);
+        let (chain, issued) = linked(offered, SystemTime::now());
         let candidates = self.issuers.candidates(&issued, only);
         let Some(first) = candidates.first() else {
-            return Ok(Err(unknown(NOT_SIGNED)));
+            return Ok(Err(not_signed(&chain)));
         };
         if candidates.len() > CANDIDATES_MAX {
             let why = "too many authorities have the name of the certificate's issuer; connect by the tenant's host name, \
@@ -135,9 +144,19 @@ impl Objects {
             .await
     }
 
+    /// Tells a tenant that a client was refused whose certificate none of its authorities has signed. An authority has
+    /// already noted every other cause.
+    pub fn note_unsigned(&self, tenant: &TenantName, why: &str) {
+        if why.starts_with(NOT_SIGNED) {
+            let owned = self.of(tenant);
+            let all = owned.all(Kind::Authority).iter().take(NOTED_MAX);
+            all.for_each(|it| it.note_error(why));
+        }
+    }
+
     fn device(
         self: Arc<Self>,
-        (entry, authority): Signer<'_>,
+        (entry, authority, flaw): Signer<'_>,
         chain: &Offered,
         issued: &Issued,
     ) -> Result<Device, Unidentified> {
@@ -148,65 +167,89 @@ impl Objects {
             .chain([issued.serial])
             .chain(authority.signer.serial())
             .collect();
-        let user = read_certificate(&chain[0]).common_name;
+        let certificate = read_certificate(&chain[0]);
+        let user = authority.user_of(&certificate).map(Arc::<str>::from);
+        let name = user.as_deref().unwrap_or_default();
         if is_revoked(&owned, &serials) {
-            refuse(
-                entry,
-                &format!(
-                    "the certificate of {:?} is revoked",
-                    user.as_deref().unwrap_or_default()
-                ),
-            );
+            refuse(entry, &format!("the certificate of {name:?} is revoked"));
             return Err(Unidentified::Revoked(Granted {
                 tenant: entry.tenant.clone(),
-                user: user.map(Arc::from),
+                user: user.ok(),
             }));
         }
-        if !owned.uses(CERTIFICATE) {
+        if !owned.uses_certificates() {
             return Err(refuse(
                 entry,
                 "the tenant's chain lacks the method certificate",
             ));
         }
+        if let Some(flaw) = &flaw {
+            let why = format!("the certificate of {name:?} is not valid: {}", flaw.text);
+            if flaw.refuses(authority.is_strict) {
+                return Err(refuse(entry, &why));
+            }
+            entry.note_flaw(&why);
+        }
+        let user = user.map_err(|why| refuse(entry, &why))?;
+        if authority.binds_client_id
+            && let Err(error) = ClientId::new(&user)
+        {
+            let why = format!("the user in the certificate cannot be a client id: {error}");
+            return Err(refuse(entry, &why));
+        }
         Ok(Device {
-            user: user
-                .ok_or_else(|| refuse(entry, "the certificate has no common name"))?
-                .into(),
+            user,
             entry: entry.clone(),
             authority: authority.clone(),
             objects: self,
             serials,
             expires: time(issued.expires_at),
+            has_flaw: flaw.is_some(),
+            certificate: Some(Arc::new(certificate)),
         })
     }
 }
 
 const NOT_SIGNED: &str = "no authority of the tenant has signed the certificate";
 
-type Signer<'a> = (&'a Arc<Entry>, &'a Arc<DeviceAuthority>);
+/// Names the issuer at which the chain ends, because the usual cause is a missing intermediate authority.
+fn not_signed(chain: &Offered) -> Unidentified {
+    let Some((_, issuer)) = chain.last().and_then(|it| subject_and_issuer(it)) else {
+        return unknown(NOT_SIGNED);
+    };
+    let issuer: String = issuer.chars().take(128).collect();
+    Unidentified::Unknown(format!(
+        "{NOT_SIGNED}: its chain ends at the issuer {issuer:?}; if that is an intermediate authority, let the device send \
+         its certificate too, or register it"
+    ))
+}
+
+type Signer<'a> = (&'a Arc<Entry>, &'a Arc<DeviceAuthority>, Option<Flaw>);
 
 /// The first candidate that has signed the chain, unless one of another tenant has too.
 fn signer<'a>(candidates: &'a [Arc<Entry>], chain: &Offered) -> Result<Signer<'a>, Unidentified> {
-    let (mut signers, mut refusal) = (Vec::new(), unknown(NOT_SIGNED));
+    let (mut signers, mut refusal) = (Vec::new(), None);
     for (entry, authority) in candidates
         .iter()
         .filter_map(|it| Some((it, it.authority()?)))
     {
-        match authority.signer.verify(chain, SystemTime::now()) {
-            Ok(()) => signers.push((entry, authority)),
+        let uses_common_name = authority.identity == IdentitySource::CommonName;
+        match (authority.signer).verify(chain, uses_common_name, SystemTime::now()) {
+            Ok(flaw) => signers.push((entry, authority, flaw)),
             Err(Untrusted::Foreign) => {}
             Err(Untrusted::Invalid(why)) => {
                 let why = format!("the certificate is not valid: {why}");
-                // No signature was checked, so among several candidates it may be another tenant's device.
-                refusal = if candidates.len() == 1 {
-                    refuse(entry, &why)
-                } else {
-                    unknown(&why)
-                };
+                // No signature was checked, so among several tenants' candidates it may be another tenant's device.
+                let is_own = candidates.iter().all(|it| it.tenant == entry.tenant);
+                refusal = refusal.or(Some((why, is_own.then_some(entry))));
             }
         }
     }
-    let first = *signers.first().ok_or(refusal)?;
+    let first = signers.first().cloned().ok_or_else(|| match refusal {
+        Some((why, Some(entry))) => refuse(entry, &why),
+        Some((why, None)) => unknown(&why),
+        None => not_signed(chain),
+    })?;
     if signers.iter().any(|it| it.0.tenant != first.0.tenant) {
         return Err(refuse(
             first.0,
@@ -217,8 +260,8 @@ fn signer<'a>(candidates: &'a [Arc<Entry>], chain: &Offered) -> Result<Signer<'a
 }
 
 /// The client's certificate, then one issuer after the other. With several certificates of one name, the search for a path
-/// could try a hundred signatures.
-fn linked(offered: Offered) -> (Offered, Vec<Issued>) {
+/// could try a hundred signatures. So only one of them is used: the first valid one of the right key.
+fn linked(offered: Offered, now: SystemTime) -> (Offered, Vec<Issued>) {
     let read = offered
         .into_iter()
         .take(2 * CHAIN_MAX)
@@ -228,7 +271,14 @@ fn linked(offered: Offered) -> (Offered, Vec<Issued>) {
     while let Some(at) = next.filter(|_| chain.len() < CHAIN_MAX) {
         let (der, issued) = rest.remove(at);
         rest.retain(|it| it.1.subject != issued.subject);
-        next = rest.iter().position(|it| it.1.subject == issued.issuer);
+        let named = (0..rest.len()).filter(|at| rest[*at].1.subject == issued.issuer);
+        next = named.max_by_key(|at| {
+            let it = &rest[*at].1;
+            let has_key = (it.subject_key.zip(issued.issuer_key)).is_none_or(|(a, b)| a == b);
+            let is_valid = (time(it.valid_from)..=time(it.expires_at)).contains(&now);
+            // Otherwise the order of the client decides, as with an authority that several roots have signed.
+            (has_key, is_valid, Reverse(*at))
+        });
         chain.push((der, issued));
     }
     chain.into_iter().unzip()
@@ -241,6 +291,18 @@ fn is_revoked(owned: &Owned, serials: &[Serial]) -> bool {
         .iter()
         .filter_map(|it| it.authority());
     all.any(|it| serials.iter().any(|serial| it.revoked.contains(serial)))
+}
+
+impl Owned {
+    /// Whether one of the [certificates of a session](Permissions::certificates) is revoked, and not just superseded by
+    /// its renewal.
+    pub fn has_withdrawn(&self, certificates: &[u128]) -> bool {
+        let mut all = self.all(Kind::Authority).iter();
+        all.any(|entry| {
+            let mut serials = certificates.iter().map(|it| Serial(it.to_be_bytes()));
+            (entry.authority()).is_some_and(|it| serials.any(|one| it.revoked.is_withdrawn(&one)))
+        })
+    }
 }
 
 fn unknown(why: &str) -> Unidentified {
@@ -258,10 +320,45 @@ impl Device {
     /// The rights of its connection, which end with its certificate.
     pub fn grant(&self) -> Grant {
         Grant {
-            client_id: None,
+            client_id: self.client_id(),
             expires: Some(self.expires),
-            permissions: Box::new(self.clone()),
+            permissions: Box::new(self.for_connection()),
         }
+    }
+
+    /// The only client id that it may use.
+    pub(crate) fn client_id(&self) -> Option<ClientId> {
+        let bound = self.authority.binds_client_id.then_some(&*self.user);
+        ClientId::new(bound?).ok()
+    }
+
+    pub(crate) fn expires(&self) -> SystemTime {
+        self.expires
+    }
+
+    pub(crate) fn for_connection(&self) -> Self {
+        Self {
+            certificate: None,
+            ..self.clone()
+        }
+    }
+
+    /// Takes over the present version of its authority. Returns false if that would not accept the connection.
+    pub(crate) fn follow(&mut self, owned: &Owned, client: &ClientInfo) -> bool {
+        let present = owned
+            .find(Kind::Authority, &self.entry.name)
+            .and_then(|it| Some((it, it.authority()?)));
+        let Some((entry, authority)) = present.filter(|(_, it)| {
+            it.signer.is_same_as(&self.authority.signer)
+                && it.identity == self.authority.identity
+                && !(it.is_strict && self.has_flaw)
+                && (!it.binds_client_id || client.client.as_str() == &*self.user)
+                && !is_revoked(owned, &self.serials)
+        }) else {
+            return false;
+        };
+        (self.entry, self.authority) = (entry.clone(), authority.clone());
+        true
     }
 }
 
@@ -282,21 +379,19 @@ impl Permissions for Device {
         true
     }
 
-    fn review(&mut self, _: &Arc<ClientInfo>) -> Review {
-        let owned = self.objects.of(&self.entry.tenant);
-        let present = owned
-            .find(Kind::Authority, &self.entry.name)
-            .and_then(|it| Some((it, it.authority()?)));
-        let Some((entry, authority)) = present.filter(|(_, it)| {
-            it.signer.is_same_as(&self.authority.signer)
-                && owned.uses(CERTIFICATE)
-                && !is_revoked(&owned, &self.serials)
-        }) else {
-            return Review::Revoked;
-        };
-        let has_same_rules = authority.rules_hash == self.authority.rules_hash;
-        (self.entry, self.authority) = (entry.clone(), authority.clone());
-        if has_same_rules {
+    fn certificates(&self) -> Vec<u128> {
+        let all = self.serials.iter();
+        all.map(|it| u128::from_be_bytes(it.0)).collect()
+    }
+
+    fn review(&mut self, client: &Arc<ClientInfo>) -> Review {
+        let (owned, rules) = (
+            self.objects.of(&self.entry.tenant),
+            self.authority.rules_hash,
+        );
+        if !owned.uses(CERTIFICATE) || !self.follow(&owned, client) {
+            Review::Revoked
+        } else if rules == self.authority.rules_hash {
             Review::Same
         } else {
             Review::NewRules

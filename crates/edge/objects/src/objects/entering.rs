@@ -109,6 +109,7 @@ fn check_types(kind: Kind, all: &Fields) -> Result<(), String> {
 impl Objects {
     /// Checks and encrypts the object that results from a request. Null removes a field. With `keeps_others`, fields that
     /// `given` leaves out stay, unless its field `kind` changes or the object is a ban. Takes up to some milliseconds.
+    /// An authority has yet to be [completed](crate::StoredAuthorities::complete).
     pub fn enter(
         &self,
         target: &Target,
@@ -164,9 +165,7 @@ fn check_and_encrypt(
     reveal_kept_secrets(&opener.keyring, target, &mut fields, &old)?;
     opener.open(target, &fields)?;
     if let (Kind::Authority, Some(tenant)) = (target.kind, &target.tenant) {
-        let new = parse(&fields)?;
-        authority::check_proof(&new, tenant)?;
-        authority::check_lists(&new, &parse(&old)?)?;
+        authority::check_proof(&parse(&fields)?, tenant)?;
     }
     for field in SECRET_FIELDS {
         if let Some(Value::String(text)) = fields.get_mut(field) {
@@ -239,7 +238,7 @@ fn reveal_kept_secrets(
     Ok(())
 }
 
-fn object(kind: Kind, mut fields: Fields) -> Object {
+pub(crate) fn object(kind: Kind, mut fields: Fields) -> Object {
     fields.sort_keys();
     Object {
         kind,

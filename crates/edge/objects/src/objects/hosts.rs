@@ -12,7 +12,7 @@ use rustls::sign::CertifiedKey;
 
 use crate::entry::Opened;
 use crate::fields::HostFields;
-use crate::{CERTIFICATE, Objects, required};
+use crate::{Objects, required};
 
 pub(crate) fn open(name: &str, fields: &HostFields) -> Result<Option<Arc<CertifiedKey>>, String> {
     if fields.certificate.is_none() && fields.key.is_none() {
@@ -70,7 +70,8 @@ impl Chooser for AtListener {
                 Ok(Opened::Host(identity)) => identity.clone(),
                 _ => None,
             }),
-            asks_for_certificate: !owned.all(Kind::Authority).is_empty() && owned.uses(CERTIFICATE),
+            asks_for_certificate: !owned.all(Kind::Authority).is_empty()
+                && owned.uses_certificates(),
         }
     }
 }

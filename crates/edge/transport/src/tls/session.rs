@@ -64,6 +64,16 @@ fn connection(config: Arc<ServerConfig>) -> Result<ServerConnection, rustls::Err
     Ok(connection)
 }
 
+/// rustls prints the causes that it has no name for as `Other(OtherError(..))`.
+fn in_words(error: rustls::Error) -> io::Error {
+    match error {
+        rustls::Error::InvalidCertificate(rustls::CertificateError::Other(why)) => {
+            io::Error::other(format!("invalid peer certificate: {why}"))
+        }
+        error => io::Error::other(error),
+    }
+}
+
 impl TlsSession {
     pub(crate) fn new(tls: &Tls) -> Result<Self, rustls::Error> {
         let start = Start {
@@ -125,7 +135,7 @@ impl TlsSession {
         while !wire.is_empty() {
             let n = self.connection.read_tls(&mut wire)?;
             let state = self.connection.process_new_packets();
-            let state = state.map_err(io::Error::other)?;
+            let state = state.map_err(in_words)?;
             if state.plaintext_bytes_to_read() > 0 {
                 let mut reader = self.connection.reader();
                 // An error means that there is no more data for now.

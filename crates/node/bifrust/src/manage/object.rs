@@ -23,6 +23,11 @@ pub(crate) trait Flags: Args + Serialize {
     const COLUMNS: &[Column<TenantObject>];
     /// The end of the help of `set`.
     const EXAMPLES: &str;
+
+    /// Whether `set` also ends the sessions of the clients that the object refuses.
+    fn ends_sessions(&self) -> bool {
+        false
+    }
 }
 
 #[derive(Args, Debug)]
@@ -121,13 +126,22 @@ impl<F: Flags> Arguments<F> {
                         .iter()
                         .map(|field| (field.replace('-', "_"), Value::Null)),
                 );
+                let query = [("end_sessions", flags.ends_sessions().then_some("true"))];
                 let object: Answer<TenantObject> =
-                    client.send(ureq::http::Method::PUT, &path(name), &[], &fields)?;
+                    client.send(ureq::http::Method::PUT, &path(name), &query, &fields)?;
                 warn(&object);
-                output.done(
-                    &object,
-                    &format!("stored the {one} {} {owner}", object.name),
-                )
+                let stored = format!("stored the {one} {} {owner}", object.name);
+                match object.ended_sessions {
+                    Some(count) => {
+                        output.done(&object, &format!("{stored}; sessions ended: {count}"))
+                    }
+                    None if flags.ends_sessions() => {
+                        anyhow::bail!(
+                            "{stored}, but ended no session; repeat this at a node of 0.3.0 or later"
+                        )
+                    }
+                    None => output.done(&object, &stored),
+                }
             }
             Command::Delete { name } => output.done(
                 &client.delete::<Unread>(&path(name), &[])?,
@@ -171,8 +185,14 @@ pub(super) fn reencrypt(client: &Client, output: &Output) -> anyhow::Result<()> 
 
 fn warn(object: &TenantObject) {
     let name = printable(&object.name);
-    if let Some(problem) = &object.problem {
-        eprintln!("warning: {name}: {}", printable(problem));
+    for text in object.problem.iter().chain(&object.warning) {
+        eprintln!("warning: {name}: {}", printable(text));
+    }
+    if let Some(count @ 1..) = object.facts["kept"].as_u64() {
+        eprintln!(
+            "note: {name}: revoked certificates that its lists no longer name: {count}; --unset kept_revocations \
+             accepts them again"
+        );
     }
     if let Some(unnamed) = object.unnamed_direction {
         let verb = unnamed.direction.name();
@@ -210,6 +230,7 @@ fn show(object: &TenantObject) -> anyhow::Result<()> {
         .chain(object.facts.as_object().into_iter().flatten());
     let rest = [
         "problem",
+        "warning",
         "succeeded",
         "failed",
         "last_error",
@@ -223,6 +244,9 @@ fn show(object: &TenantObject) -> anyhow::Result<()> {
         let text = match value {
             Value::String(text) if text.contains("-----BEGIN") => {
                 format!("({} bytes of PEM; -o json shows them)", text.len())
+            }
+            Value::String(text) if name == "kept_revocations" => {
+                format!("({} bytes; -o json shows them)", text.len())
             }
             value => cell(value),
         };

@@ -179,6 +179,7 @@ impl Assembly<'_> {
         Habits {
             user_as_client_id: is_on(listener::USERNAME_AS_CLIENT_ID),
             emqx_prefixes: is_on(listener::EMQX_PREFIXES),
+            strict_certificates: is_on(listener::STRICT_CERTIFICATES),
         }
     }
 

@@ -16,6 +16,9 @@ keys! {
     CLIENT_AUTH = "client_auth", Word(&["off", "optional", "required"]),
         "whether clients need a certificate; required if client_ca is set",
         default("\"required\" with a client_ca, else \"off\""), restricting();
+    STRICT_CERTIFICATES = "strict_certificates", Switch,
+        "whether a client certificate is refused for a missing key usage, or for any common name outside a name constraint",
+        default("false"), restricting();
     MIN_VERSION = "min_version", Word(&["1.2", "1.3"]), "the oldest accepted version of TLS", default("\"1.2\"");
     AUTH = "auth", AuthMethods,
         "the chain of authentication methods; the first that applies to a client decides",

@@ -192,15 +192,7 @@ impl ListenerChain {
         request: &mut AuthRequest,
         offered: Offered,
     ) -> Result<Result<Identified, Denial>, AuthError> {
-        let name = request
-            .credentials
-            .user_name
-            .as_deref()
-            .filter(|name| name.contains('/'));
-        let asked = request
-            .listener_tenant
-            .clone()
-            .or_else(|| Some(tenant_of(name?, None)?.tenant));
+        let asked = named_tenant(request);
         let is_configured = |tenant| self.common.tenants.contains_key(tenant);
         Ok(match &objects.identify(offered, asked.as_ref()).await? {
             Ok(device) if !is_configured(&device.entry.tenant) => {
@@ -299,14 +291,25 @@ impl AuthChain for ListenerChain {
         };
         let (chain, registry) = (self.clone(), registry.clone());
         Box::pin(async move {
+            let is_named = named_tenant(&request).is_some();
             let identified = match chain.identify(&objects, &mut request, offered).await? {
                 Ok(identified) => identified,
                 Err(denial) => return Ok(Err(denial)),
             };
-            chain
-                .attempt(request, user_properties, None, Some(identified), &registry)
-                .run_counted()
-                .await
+            let why = identified.as_ref().err().cloned();
+            let attempt =
+                chain.attempt(request, user_properties, None, Some(identified), &registry);
+            // A client that names no tenant may be any tenant's device, so its certificate is explained only to the operator.
+            let tenant = attempt.applicant.tenant.clone();
+            let why = why.filter(|_| is_named && attempt.has_certificate_step());
+            let mut answer = attempt.run_counted().await;
+            if let (Ok(Err(denial)), Some(why)) = (&mut answer, why)
+                && denial.refusal == Refusal::BadUserOrPassword
+            {
+                objects.note_unsigned(&tenant, &why);
+                denial.certificate = Some(why);
+            }
+            answer
         })
     }
 
@@ -364,7 +367,15 @@ fn denial(refusal: Refusal, why: String) -> Denial {
         refusal,
         why,
         identity: None,
+        certificate: None,
     }
+}
+
+/// The tenant that the listener, the host name or the user name leads to.
+fn named_tenant(request: &AuthRequest) -> Option<TenantName> {
+    let name = request.credentials.user_name.as_deref();
+    let name = name.filter(|name| name.contains('/'));
+    (request.listener_tenant.clone()).or_else(|| Some(tenant_of(name?, None)?.tenant))
 }
 
 fn common_name(request: &AuthRequest) -> Option<&str> {

@@ -32,6 +32,8 @@ pub(super) fn steps(
     of_listener: impl FnOnce() -> Vec<Step>,
 ) -> Option<Arc<[Step]>> {
     let owned = objects.of(tenant);
+    let device = identified.clone().and_then(Result::ok);
+    let asked = |entry| Asked::new(objects, entry, device.as_ref());
     let mut certificate = identified.map(|it| Step::OfTenant(TenantStep::Certificate(it)));
     let method = |asked| Step::OfTenant(TenantStep::Method(asked));
     let Some(names) = owned.chain() else {
@@ -40,10 +42,7 @@ pub(super) fn steps(
             return None;
         }
         // A JWT method passes passwords on, but a service may deny the users that it does not know.
-        let (first, last): (Vec<_>, Vec<_>) = methods
-            .iter()
-            .map(|it| Asked::new(objects, it))
-            .partition(Asked::is_jwt);
+        let (first, last): (Vec<_>, Vec<_>) = methods.iter().map(asked).partition(Asked::is_jwt);
         let steps = certificate
             .into_iter()
             .chain(first.into_iter().map(method))
@@ -55,9 +54,7 @@ pub(super) fn steps(
         let step = match auth_method(name) {
             _ if name == CERTIFICATE => certificate.take(),
             Some(_) => of_listener.iter().find(|it| it.name() == name).cloned(),
-            None => owned
-                .find(Kind::Method, name)
-                .map(|it| method(Asked::new(objects, it))),
+            None => owned.find(Kind::Method, name).map(|it| method(asked(it))),
         };
         step.unwrap_or_else(|| Step::OfTenant(TenantStep::Absent(name.clone())))
     });

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bifrust_inbox::{Inbox, StoredSession};
+use bifrust_inbox::{Inbox, Sessions, StoredSession};
 use bifrust_kv::Clock;
 use bifrust_model::{Hlc, Tenant, TenantName};
 use bifrust_providers::PasswordAuth;
@@ -105,7 +105,8 @@ async fn end_sessions(
             session.connected_at <= it.stamp || !passwords.has_account(&name, user)
         })
     };
-    let ended = ask(|done| inbox.end_chosen_sessions(tenant.number, Box::new(is_chosen), done));
+    let which = Sessions::Of(tenant.number, String::new());
+    let ended = ask(|done| inbox.end_chosen_sessions(which, Box::new(is_chosen), done));
     match ended.await {
         Ok(sessions) => sessions.connected == 0,
         Err(error) => {

@@ -98,7 +98,7 @@ pub(super) fn mqtt_listener(
         Transport::Ws => ListenerKind::Ws,
         Transport::Wss => ListenerKind::Wss,
     };
-    let open = |files| certificates.open(kind, files);
+    let open = |files| certificates.open(kind, files, habits.strict_certificates);
     let tls = listener.tls.as_ref().map(open).transpose()?;
     let mut served = bifrust_mqtt::Listener {
         tenant: listener.tenant.clone(),

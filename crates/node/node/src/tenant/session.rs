@@ -209,6 +209,8 @@ impl Restoring {
         expiry_seconds: u32,
         claimed: Claimed,
     ) -> Result<Self, IntakeError> {
+        let keeps_certificates =
+            services.registry.cluster_version() >= bifrust_registry::PROTOCOL_0_3;
         let mut open = Open {
             tenant: tenant.clone(),
             client: Arc::new(ClientInfo {
@@ -223,6 +225,11 @@ impl Restoring {
             expiry_seconds: 1,
             window: saved.window,
             will: None,
+            certificates: if keeps_certificates {
+                saved.certificates
+            } else {
+                Vec::new()
+            },
         };
         let attach =
             |open: &Open| insist(TRY_FOR, |done| services.inbox.attach(open.clone(), done));

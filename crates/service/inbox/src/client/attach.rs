@@ -107,6 +107,7 @@ impl Inbox {
             expiry_seconds: request.expiry_seconds,
             window: request.window,
             will: request.will,
+            certificates: store::AtEnd(request.certificates),
         }));
         let inbox = self.clone();
         let lane = session.clone();

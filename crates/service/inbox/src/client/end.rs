@@ -42,7 +42,7 @@ impl Inbox {
         let now_ms = self.hub().clock.now_ms();
         let ending = Ending {
             inbox: self.clone(),
-            tenant,
+            which: Sessions::Of(tenant, String::new()),
             idle_since_ms: (!idle.is_zero()).then(|| now_ms.saturating_sub(idle_ms)),
             is_chosen: Box::new(|_| true),
             counts: EndedSessions::default(),
@@ -50,20 +50,20 @@ impl Inbox {
         };
         match wills {
             PendingWills::Send => ending.read_sessions(None),
-            PendingWills::Discard => ending.discard_wills(tenant.key().to_vec().into()),
+            PendingWills::Discard => ending.discard_wills(tenant, tenant.key().to_vec().into()),
         }
     }
 
-    /// The same for the sessions that `is_chosen` selects, however long they have been idle.
+    /// Ends the sessions without a connection that `is_chosen` selects, however long they have been idle.
     pub fn end_chosen_sessions(
         &self,
-        tenant: TenantNumber,
+        which: Sessions,
         is_chosen: Box<dyn Fn(&StoredSession) -> bool + Send>,
         done: Then<Result<EndedSessions, InboxError>>,
     ) {
         let ending = Ending {
             inbox: self.clone(),
-            tenant,
+            which,
             idle_since_ms: None,
             is_chosen,
             counts: EndedSessions::default(),
@@ -76,7 +76,7 @@ impl Inbox {
 /// The progress of [`Inbox::end_idle_sessions`].
 struct Ending {
     inbox: Inbox,
-    tenant: TenantNumber,
+    which: Sessions,
     /// Sessions end if their connection had ended at this time. `None`: all without a connection end.
     idle_since_ms: Option<u64>,
     is_chosen: Box<dyn Fn(&StoredSession) -> bool + Send>,
@@ -86,7 +86,7 @@ struct Ending {
 
 impl Ending {
     /// Deletes the tenant's wills from this key on, then ends the sessions.
-    fn discard_wills(self, from: Bytes) {
+    fn discard_wills(self, tenant: TenantNumber, from: Bytes) {
         let client = self.inbox.inner.client.clone();
         let query = Query::Deadlines {
             from: Some(from.clone()),
@@ -96,9 +96,9 @@ impl Ending {
             let Ok((Answer::Deadlines { found, next }, range_end)) = answer else {
                 return (self.done)(Err(InboxError::Refused));
             };
-            let next = (next.or(range_end)).filter(|key| key.starts_with(&self.tenant.key()));
+            let next = (next.or(range_end)).filter(|key| key.starts_with(&tenant.key()));
             let wills = found.into_iter().filter_map(|(session, due)| match due {
-                Due::Will { epoch, .. } if session.tenant == self.tenant => Some((session, epoch)),
+                Due::Will { epoch, .. } if session.tenant == tenant => Some((session, epoch)),
                 _ => None,
             });
             let wills = wills.collect();
@@ -113,7 +113,7 @@ impl Ending {
                 next,
             ) {
                 (Some(error), _) => (self.done)(Err(error)),
-                (None, Some(next)) => self.discard_wills(next),
+                (None, Some(next)) => self.discard_wills(tenant, next),
                 (None, None) => self.read_sessions(None),
             };
             gather(wills, discard, Box::new(discarded));
@@ -122,7 +122,7 @@ impl Ending {
     }
 
     fn read_sessions(self, after: Option<&SessionKey>) {
-        let (inbox, which) = (self.inbox.clone(), Sessions::Of(self.tenant, String::new()));
+        let (inbox, which) = (self.inbox.clone(), self.which.clone());
         let read = move |page| match page {
             Ok(page) => self.end_page(page),
             Err(error) => (self.done)(Err(error)),

@@ -355,6 +355,7 @@ impl Bed {
             expiry_seconds: 1000,
             window: 10,
             will: None,
+            certificates: Vec::new(),
         }
     }
 

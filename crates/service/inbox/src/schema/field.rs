@@ -47,6 +47,10 @@ impl Reader {
         Self(bytes)
     }
 
+    pub(crate) fn is_at_end(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn u8(&mut self) -> Result<u8, RecordError> {
         Ok(u8::from_be_bytes(self.array()?))
     }

@@ -43,6 +43,8 @@ pub(crate) struct Meta {
     /// Whether the latest connection has set a will.
     pub(crate) has_will: bool,
     pub(crate) limits: SessionLimits,
+    /// Identifies the certificates of the latest connection.
+    pub(crate) certificates: Vec<u128>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -77,6 +79,9 @@ struct MetaRecord {
     bytes_max: Option<u64>,
     #[prost(bool, tag = "15")]
     refuses_publishers: bool,
+    /// 16 bytes for each.
+    #[prost(bytes = "vec", tag = "16")]
+    certificates: Vec<u8>,
 }
 
 impl Meta {
@@ -97,6 +102,7 @@ impl Meta {
             messages_max: self.limits.messages,
             bytes_max: self.limits.bytes,
             refuses_publishers: self.limits.refuses_publishers,
+            certificates: (self.certificates.iter().flat_map(|it| it.to_be_bytes())).collect(),
         };
         record::encode(VERSION, &record)
     }
@@ -104,6 +110,7 @@ impl Meta {
     pub(crate) fn decode(value: Bytes) -> Result<Self, RecordError> {
         let record: MetaRecord = record::decode(value, VERSION)?;
         let node = record.node.as_ref().ok_or(RecordError::Invalid("node"))?;
+        let (certificates, _) = record.certificates.as_chunks();
         Ok(Self {
             user: record.user.map(Into::into),
             incarnation: record.incarnation,
@@ -126,6 +133,11 @@ impl Meta {
                 bytes: record.bytes_max,
                 refuses_publishers: record.refuses_publishers,
             },
+            certificates: certificates
+                .iter()
+                .copied()
+                .map(u128::from_be_bytes)
+                .collect(),
         })
     }
 
@@ -165,6 +177,7 @@ mod tests {
                 sent_before: numbers[4],
                 has_will: flags[2],
                 limits: SessionLimits { messages: limits.0, bytes: limits.1, refuses_publishers: limits.2 },
+                certificates: vec![id; usize::from(shard % 3)],
             };
             prop_assert_eq!(Meta::decode(meta.encode()).unwrap(), meta);
         }

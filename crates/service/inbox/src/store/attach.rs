@@ -161,6 +161,7 @@ fn begin(prefix: Prefix, command: &Attach, incarnation: u64) -> Head {
         sent_before: 1,
         has_will: command.will.is_some(),
         limits: Default::default(),
+        certificates: command.certificates.0.clone(),
     };
     let deadline = SessionDeadline::of(&meta);
     Head::new(prefix, meta, deadline)
@@ -184,6 +185,7 @@ fn resume(head: &mut Head, rows: &mut Rows<'_>, command: &Attach, effects: &mut 
     meta.expiry_seconds = command.expiry_seconds;
     meta.expires_ms = None;
     meta.window = command.window;
+    meta.certificates.clone_from(&command.certificates.0);
     meta.has_will = command.will.is_some();
     let before = head.deadline;
     // The clock of the node that made the change was far ahead of the others.

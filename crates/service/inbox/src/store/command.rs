@@ -66,7 +66,14 @@ pub(crate) struct Attach {
     pub(crate) expiry_seconds: u32,
     pub(crate) window: u16,
     pub(crate) will: Option<Will>,
+    /// Empty before cluster version 5.
+    pub(crate) certificates: AtEnd<Vec<u128>>,
 }
+
+/// The last field of an encoding, which is left out if it has its default. So programs without the field read and write
+/// the same bytes as long as nobody uses it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct AtEnd<T>(pub(crate) T);
 
 /// Ends the connection of a session.
 #[derive(Clone, Debug, PartialEq)]

@@ -206,6 +206,7 @@ impl Head {
         const IN_A_TREE: usize = 48;
         size_of::<Self>()
             + 2 * self.prefix.as_bytes().len()
+            + size_of_val(&self.meta.certificates[..])
             + self.queue.slots() * 4
             + (self.received.len() + self.inbound.len()) * IN_A_TREE
     }

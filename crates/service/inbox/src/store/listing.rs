@@ -73,6 +73,7 @@ fn session(read: &dyn Read, key: &SessionKey) -> Result<Option<StoredSession>, S
         expiry_seconds: meta.expiry_seconds,
         expires_ms: meta.expires_ms,
         queued,
+        certificates: meta.certificates,
     }))
 }
 

@@ -96,6 +96,7 @@ pub(super) fn attach_at(ms: u64) -> Attach {
         expiry_seconds: 100,
         window: 2,
         will: None,
+        certificates: AtEnd::default(),
     }
 }
 

@@ -71,7 +71,13 @@ pub(super) fn of(entry: &Happening) -> Option<&'static str> {
         }
         _ => {}
     }
+    let is_of_certificate =
+        (entry.detail.as_ref()).is_some_and(|it| it.contains("the certificate"));
     Some(match kind {
+        Kind::UnauthenticatedClient if is_of_certificate => {
+            "Check that `bifrust authority list` has the issuer of the client's certificate, or that the client sends all \
+             intermediate authorities up to a registered one. `bifrust authority show` has the last error."
+        }
         Kind::UnauthenticatedClient | Kind::ReAuthFailed | Kind::EnhancedAuthAbortByClient => {
             "Check the client's user name and password, and that `bifrust user list` has the user in this tenant. With HTTP, JWT or \
              LDAP, the reason names the method that refused it."

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use bifrust_model::{DEFAULT_TENANT, Tenant};
-use bifrust_objects::{BUILT_IN, Entered, Fields, stored_fields};
+use bifrust_objects::{BUILT_IN, Entered, Fields, drops_revocations, stored_fields};
 use bifrust_registry::{
     Author, CHANGES_MAX, Change, ChangeError, Item, Kind, Object, Target, steps,
 };
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
-use super::{key_files, showing};
+use super::{key_files, revoking, showing};
 use crate::broker::Broker;
 use crate::caller::Caller;
 use crate::declared::fields::Time;
@@ -21,17 +21,21 @@ use crate::problem::Problem;
 use crate::types::{Reencrypted, TenantObject};
 
 /// One object is checked at a time, so that tenants cannot take more than one core from the connections.
-static CHECKING: Semaphore = Semaphore::const_new(1);
+pub(super) static CHECKING: Semaphore = Semaphore::const_new(1);
 
 pub(super) async fn put(
     broker: &Broker,
     caller: &Caller,
     target: Target,
     mut fields: Fields,
+    ends_sessions: bool,
 ) -> Result<(StatusCode, Json<TenantObject>), Problem> {
     let registry = &broker.services.registry;
     check_author(caller, &target)?;
     check_host(broker, &target)?;
+    if ends_sessions {
+        revoking::check_ending(registry, &target, &fields)?;
+    }
     if target.kind != Kind::Ban {
         broker.objects.opener().map_err(Problem::conflict)?;
     }
@@ -57,30 +61,40 @@ pub(super) async fn put(
             .map_or(StatusCode::CREATED, |_| StatusCode::OK);
         let object = enter(broker, &target, fields.clone(), before.clone()).await?;
         let mut changes = expired_bans(broker, &target);
-        changes.push(Change {
+        let change = Change {
             target: target.clone(),
-            before,
-            after: Some(Item::Object(object.clone())),
-        });
+            before: before.clone(),
+            after: Some(Item::Object(object)),
+        };
+        changes.extend(revoking::complete(registry, change, drops_revocations(&fields)).await?);
+        let stored = changes.last().map_or(before, |it| it.after.clone());
         key_files::check(broker, &changes).await?;
         caller.confirm(registry, Time::now())?;
         match declared::commit(caller.author(), registry, changes).await {
-            Ok(()) => {
-                let shown = showing::with_reports(broker, target.clone(), &object).await;
-                // Other nodes may still report the version before this one.
-                return Ok((
-                    status,
-                    Json(TenantObject {
-                        problem: broker.objects.problem(&target),
-                        ..shown
-                    }),
-                ));
-            }
+            Ok(()) => return Ok((status, answer(broker, target, stored, ends_sessions).await?)),
             Err(ChangeError::Conflict(_)) => {}
             Err(error) => return Err(error.into()),
         }
     }
     Err(ChangeError::Conflict(target).into())
+}
+
+/// Shows an object that was just stored, after the sessions that it refuses have ended if the request asks for that.
+async fn answer(
+    broker: &Broker,
+    target: Target,
+    stored: Option<Item>,
+    ends_sessions: bool,
+) -> Result<Json<TenantObject>, Problem> {
+    let object = stored.as_ref().and_then(Item::object);
+    let object = object.ok_or_else(|| declared::missing(&target))?;
+    let mut shown = showing::with_reports(broker, target.clone(), object).await;
+    // Other nodes may still report the version before this one.
+    shown.problem = broker.objects.problem(&target);
+    if ends_sessions {
+        shown.ended_sessions = Some(revoking::end_sessions(broker, &target, &shown.fields).await?);
+    }
+    Ok(Json(shown))
 }
 
 /// All clients that name no tenant take the chain of `default`, also with the operator's tokens for other tenants.
@@ -128,7 +142,7 @@ pub(super) async fn reencrypt(
             warnings.extend(
                 broker
                     .objects
-                    .problem(&target)
+                    .open_error(&target)
                     .map(|why| format!("{target}: {why}")),
             );
             let after =
@@ -269,6 +283,9 @@ pub(super) async fn delete(
             )));
         }
     }
-    declared::remove(registry, caller, target).await?;
+    match target.kind {
+        Kind::Authority => revoking::delete_authority(registry, caller, target).await?,
+        _ => declared::remove(registry, caller, target).await?,
+    }
     Ok(StatusCode::NO_CONTENT)
 }

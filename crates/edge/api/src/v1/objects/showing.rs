@@ -127,13 +127,16 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
         direction,
         denied: registry.denies_unnamed_direction(tenant),
     });
-    let facts = tenant.and_then(|it| Some(broker.objects.of(&it).find(kind, &name)?.facts()));
+    let entry = tenant.and_then(|it| broker.objects.of(&it).find(kind, &name).cloned());
     TenantObject {
         name,
         fields,
         unnamed_direction,
-        facts: facts.unwrap_or_else(|| json!({})),
-        problem,
+        facts: entry.as_ref().map_or_else(|| json!({}), |it| it.facts()),
+        // Nodes of 0.2.0 do not report an expired certificate.
+        problem: entry.and_then(|it| it.lapse()).or(problem),
+        warning: own.iter().find_map(|it| it.warning.clone()),
+        ended_sessions: None,
         succeeded: own.iter().map(|it| it.succeeded).sum(),
         failed: own.iter().map(|it| it.failed).sum(),
         last_error,

@@ -25,6 +25,9 @@ pub(super) fn difference_of(change: &Change, warnings: Vec<String>) -> Differenc
         Some(Value::String(text)) if text.contains("-----BEGIN") => {
             format!("({} bytes of PEM)", text.len()).into()
         }
+        Some(Value::String(text)) if name == "kept_revocations" => {
+            format!("({} certificates)", text.split_whitespace().count()).into()
+        }
         value => value.cloned().unwrap_or_default(),
     };
     let fields = differing.map(|name| FieldDifference {

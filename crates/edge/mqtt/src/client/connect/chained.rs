@@ -13,6 +13,8 @@ use crate::convert::model_qos;
 use crate::edge::late_answer;
 use crate::mailbox::Completion;
 
+const NO_CREDENTIALS: &str = "neither the certificate nor a password or token is accepted";
+
 impl Handshake<'_> {
     /// Handles the answer of a chain, to a CONNECT or to a step of enhanced authentication.
     pub(crate) fn chain_answered(&mut self, answer: ChainAnswer) -> Result<(), Ending> {
@@ -40,11 +42,17 @@ impl Handshake<'_> {
                 refusal,
                 why,
                 identity,
+                certificate,
             })) => {
+                let told = match certificate {
+                    Some(_) => NO_CREDENTIALS.to_owned(),
+                    None => refusal.to_string(),
+                };
                 let refused = Refused {
                     detail: why,
                     identity,
-                    told: Some(refusal.to_string()),
+                    for_tenant: certificate.map(|why| format!("{told}: {why}")),
+                    told: Some(told),
                     ..judge::refusal(refusal)
                 };
                 return Err(self.refuse(None, &refused));

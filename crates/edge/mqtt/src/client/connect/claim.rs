@@ -7,6 +7,7 @@ use bifrust_model::{EventKind, Message, SessionKey, Tenant, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
+use bifrust_registry::PROTOCOL_0_3;
 use bifrust_session_dict::{Claim, Claimant, ConnectTime};
 use bifrust_usage::Reservation;
 
@@ -89,6 +90,7 @@ impl Handshake<'_> {
             let refused = Refused::new(ReasonCode::SERVER_BUSY, EventKind::ServerBusy, detail);
             return Err(self.refuse(None, &refused));
         }
+        let records_certificates = self.cx.edge.services.registry.cluster_version() >= PROTOCOL_0_3;
         let inbox = self.cx.edge.services.inbox.clone();
         let stamp = self.cx.edge.services.clock.stamp();
         let owner = self.cx.reference(self.id);
@@ -118,6 +120,7 @@ impl Handshake<'_> {
                 is_permitted: accepted.grant.is_some(),
             })
         });
+        let grant = accepted.grant.as_ref().filter(|_| records_certificates);
         let request = Open {
             tenant: accepted.tenant.clone(),
             client: accepted.client.clone(),
@@ -126,6 +129,7 @@ impl Handshake<'_> {
             expiry_seconds: accepted.expiry_seconds,
             window: accepted.window,
             will,
+            certificates: grant.map_or_else(Vec::new, |it| it.permissions.certificates()),
         };
         connecting.go_to(ConnectState::Attaching);
         let is_without_rows = connecting.is_without_rows;

@@ -25,6 +25,8 @@ pub(super) struct Refused {
     pub(super) detail: String,
     /// The reason string for the client, if `detail` is only for the operator.
     pub(super) told: Option<String>,
+    /// What the tenant reads in place of `told`.
+    pub(super) for_tenant: Option<String>,
     pub(super) reference: Option<String>,
     /// Who the client is, if the method that denies it knows.
     pub(super) identity: Option<Granted>,
@@ -37,6 +39,7 @@ impl Refused {
             event,
             detail: detail.into(),
             told: None,
+            for_tenant: None,
             reference: None,
             identity: None,
         }
@@ -160,7 +163,7 @@ impl Handshake<'_> {
                 peer: applicant.peer,
                 reason: Some(refused.reason.0),
                 detail: refused.detail.clone(),
-                told: refused.told.clone(),
+                told: (refused.for_tenant.clone()).or_else(|| refused.told.clone()),
                 ..Entry::new(Step::Refused)
             };
             edge.services.diagnosis.record(tenant, entry);

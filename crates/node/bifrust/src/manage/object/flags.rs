@@ -54,7 +54,21 @@ pub(crate) struct Authority {
     #[arg(long, value_name = "FILE")]
     #[serde(serialize_with = "contents")]
     revocation_list: Option<PathBuf>,
-    /// A topic filter that its devices may publish to, with %u for the common name; '' for none [default: all topics]
+    /// Also end the persistent sessions of all revoked certificates, except superseded ones
+    #[arg(long)]
+    #[serde(skip)]
+    end_sessions: bool,
+    /// The name in a device's certificate that is its user [default: common-name]
+    #[arg(long, value_name = "NAME", value_parser = ["common-name", "san-dns", "san-email", "san-uri"])]
+    identity: Option<String>,
+    /// Whether a device must use its user as its client id [default: false]
+    #[arg(long, value_name = "BOOL")]
+    bind_client_id: Option<bool>,
+    /// Whether a missing key usage, or any common name outside a name constraint, refuses a device [default for a new
+    /// authority: true]
+    #[arg(long, value_name = "BOOL")]
+    strict_certificates: Option<bool>,
+    /// A topic filter that its devices may publish to, with %u for the user; '' for none [default: all topics]
     #[arg(long, value_name = "FILTER")]
     #[serde(serialize_with = "list")]
     publish: Option<Vec<String>>,
@@ -76,7 +90,12 @@ impl Flags for Authority {
     );
     const EXAMPLES: &str = "What is left out stays as it is. Examples:
   bifrust authority set devices --certificate ca.pem --proof proof.pem --publish 'devices/%u/#'
-  bifrust authority set devices --revocation-list crl.pem";
+  bifrust authority set devices --revocation-list crl.pem --end-sessions
+  bifrust authority set devices --unset kept_revocations      only its present lists count";
+
+    fn ends_sessions(&self) -> bool {
+        self.end_sessions
+    }
 }
 
 #[derive(Args, Debug, Serialize)]
@@ -203,7 +222,7 @@ pub(crate) struct Ban {
     /// Ban this client identifier
     #[arg(long, value_name = "ID")]
     client_id: Option<String>,
-    /// Ban this user, or the device with this common name
+    /// Ban this user, or the device with this identity in its certificate
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// Ban this address, or a network such as 203.0.113.0/24
@@ -216,6 +235,10 @@ pub(crate) struct Ban {
     /// A note for other admins
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
+    /// Also end the persistent sessions of the user or the client id
+    #[arg(long)]
+    #[serde(skip)]
+    end_sessions: bool,
 }
 
 impl Flags for Ban {
@@ -229,8 +252,12 @@ impl Flags for Ban {
         "REASON" => it.fields.get("reason"),
     );
     const EXAMPLES: &str = "A ban is replaced as a whole. Examples:
-  bifrust ban set stolen --user pump-7
+  bifrust ban set stolen --user pump-7 --end-sessions
   bifrust ban set scanner --all-tenants --network 203.0.113.0/24 --expires 1d";
+
+    fn ends_sessions(&self) -> bool {
+        self.end_sessions
+    }
 }
 
 fn read<E: Error>(path: &Path) -> Result<String, E> {

@@ -11,7 +11,7 @@ use bifrust_plugin_api::{
 use bifrust_providers::JwtAuth;
 use bytes::Bytes;
 
-use super::{Attempt, Reply, Step, ask, common_name, count, denial};
+use super::{Attempt, Reply, Step, TenantStep, ask, common_name, count, denial};
 
 impl Attempt {
     /// The names of the methods that may be asked.
@@ -85,6 +85,12 @@ impl Attempt {
         let state = self.exchange.as_mut()?.state.as_mut()?;
         let end = state.iter().position(|it| *it == 0)?;
         Some(state.split_to(end + 1).slice(..end))
+    }
+
+    /// Whether the tenant's authorities are among the steps.
+    pub(super) fn has_certificate_step(&self) -> bool {
+        let mut steps = self.steps.iter().flat_map(|steps| steps.iter());
+        steps.any(|step| matches!(step, Step::OfTenant(TenantStep::Certificate(_))))
     }
 
     fn has_token(&self) -> bool {

@@ -7,6 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
 use crate::schema::{Entry, Reader, SessionDeadline, WillDeadline, message_len};
+use crate::store::AtEnd;
 use crate::store::query::{Answer, Due, RouteChange};
 use crate::{QueueSize, SessionPage, StoredSession};
 
@@ -84,9 +85,59 @@ in_order! {
     RouteChange { incarnation, changed_at, epoch }
     Entry { header, message }
     SessionDeadline { epoch, incarnation, owner, due_ms, is_unrouted, changed_at }
-    SessionPage { sessions, last }
-    StoredSession { key, user, incarnation, epoch, owner, node, connected_at, expiry_seconds, expires_ms, queued }
     QueueSize { messages, qos0_messages, bytes }
+}
+
+/// The certificates of all sessions follow the page, because nodes of cluster version 4 read this answer too.
+impl Field for SessionPage {
+    fn put(&self, out: &mut BytesMut) {
+        self.sessions.put(out);
+        self.last.put(out);
+        if self.sessions.iter().any(|it| !it.certificates.is_empty()) {
+            Vec::from_iter(self.sessions.iter().map(|it| it.certificates.clone())).put(out);
+        }
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        let (mut sessions, last): (Vec<StoredSession>, _) = Field::take(from)?;
+        let AtEnd(all): AtEnd<Vec<Vec<u128>>> = Field::take(from)?;
+        for (session, certificates) in sessions.iter_mut().zip(all) {
+            session.certificates = certificates;
+        }
+        Ok(Self { sessions, last })
+    }
+}
+
+/// Without `certificates`, which the page has.
+impl Field for StoredSession {
+    fn put(&self, out: &mut BytesMut) {
+        self.key.put(out);
+        self.user.put(out);
+        self.incarnation.put(out);
+        self.epoch.put(out);
+        self.owner.put(out);
+        self.node.put(out);
+        self.connected_at.put(out);
+        self.expiry_seconds.put(out);
+        self.expires_ms.put(out);
+        self.queued.put(out);
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        Ok(Self {
+            key: Field::take(from)?,
+            user: Field::take(from)?,
+            incarnation: Field::take(from)?,
+            epoch: Field::take(from)?,
+            owner: Field::take(from)?,
+            node: Field::take(from)?,
+            connected_at: Field::take(from)?,
+            expiry_seconds: Field::take(from)?,
+            expires_ms: Field::take(from)?,
+            queued: Field::take(from)?,
+            certificates: Vec::new(),
+        })
+    }
 }
 
 /// Without `is_claim_lasting`: only commands use it, and nodes of cluster version 3 read this answer too.

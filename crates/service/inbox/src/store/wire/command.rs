@@ -99,7 +99,7 @@ in_order! {
     Keyed { key, floor }
     Bounds { messages, bytes, queues_qos0, drops_oldest_qos0 }
     Target { client, incarnation, header }
-    Attach { session, stamp, user, owner, clean_start, expiry_seconds, window, will }
+    Attach { session, stamp, user, owner, clean_start, expiry_seconds, window, will, certificates }
     Detach { session, epoch, stamp, will, expiry_seconds, sent_before, routed }
     Subscribe { session, epoch, stamp, subscriptions, max_filters }
     Unsubscribe { session, epoch, stamp, filters }

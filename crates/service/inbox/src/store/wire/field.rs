@@ -13,6 +13,7 @@ use bifrust_session_dict::ConnectionRef;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::schema::{EntryHeader, Reader, WillRow, put_bytes, put_varint};
+use crate::store::AtEnd;
 
 /// Most values of a list for which memory is reserved. Its length is not trustworthy, and a value can be much larger than
 /// its shortest encoding.
@@ -226,6 +227,21 @@ impl<T: Field> Field for Vec<T> {
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
         let count = from.count()?;
         T::take_list(from, count)
+    }
+}
+
+impl<T: Field + Default + PartialEq> Field for AtEnd<T> {
+    fn put(&self, out: &mut BytesMut) {
+        if self.0 != T::default() {
+            self.0.put(out);
+        }
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        if from.is_at_end() {
+            return Ok(Self::default());
+        }
+        T::take(from).map(Self)
     }
 }
 

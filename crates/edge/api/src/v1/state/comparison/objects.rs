@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use bifrust_model::TenantName;
-use bifrust_objects::{Fields, check_name};
+use bifrust_objects::{Fields, check_name, drops_revocations};
 use bifrust_registry::{Change, Item, Kind, Target};
 
 use super::{Comparison, mistake};
 use crate::v1::objects::changing::{check_chain, convert_expiry};
+use crate::v1::objects::revoking::stored_authorities;
 use crate::v1::state::document::{DeclaredTenant, Mistake, Objects};
 
 impl Comparison<'_> {
@@ -18,7 +19,7 @@ impl Comparison<'_> {
     ) -> Result<(), Mistake> {
         let owner = Some(name);
         self.objects(owner, Kind::Host, &tenant.hosts)?;
-        self.objects(owner, Kind::Authority, &tenant.authorities)?;
+        self.authorities(name, &tenant.authorities)?;
         self.objects(owner, Kind::Method, &tenant.methods)?;
         self.objects(owner, Kind::Sink, &tenant.sinks)?;
         self.objects(owner, Kind::Ban, &tenant.bans)?;
@@ -43,6 +44,18 @@ impl Comparison<'_> {
                         .get(&Target::new(owner, Kind::Method, method))
                         .is_some()
         })
+    }
+
+    fn authorities(&mut self, tenant: &TenantName, objects: &Objects) -> Result<(), Mistake> {
+        let first = self.changes.len();
+        self.objects(Some(tenant), Kind::Authority, objects)?;
+        if self.changes.len() > first {
+            let drops = |name: &str| objects.0.get(name).is_some_and(drops_revocations);
+            let stored = stored_authorities(self.registry, tenant);
+            let completed = stored.complete(self.changes.split_off(first), drops);
+            (self.changes).extend(completed.map_err(|(target, why)| mistake(&target, why))?);
+        }
+        Ok(())
     }
 
     pub(super) fn objects(

@@ -114,6 +114,7 @@ fn any_sessions() -> impl Strategy<Value = Answer> {
                 expiry_seconds,
                 expires_ms,
                 queued: numbers[3],
+                certificates: expires_ms.map(u128::from).into_iter().collect(),
             },
         );
     (vec(session, 0..4), proptest::option::of(any_session()))

@@ -43,6 +43,7 @@ fn any_attach() -> impl Strategy<Value = Command> {
                     expiry_seconds: ints[2],
                     window: shorts[1],
                     will,
+                    certificates: crate::store::AtEnd(vec![id; usize::from(shorts[0] % 3)]),
                 }))
             },
         )

@@ -1,0 +1,125 @@
+//! What only authorities and bans need: no change drops a revocation, and the sessions of refused clients can end.
+
+use std::sync::Arc;
+
+use bifrust_inbox::{Sessions, StoredSession};
+use bifrust_objects::{Fields, StoredAuthorities};
+use bifrust_registry::{Change, ChangeError, Kind, PROTOCOL_0_3, Registry, Target};
+use serde_json::Value;
+
+use super::changing::CHECKING;
+use crate::broker::Broker;
+use crate::caller::Caller;
+use crate::clients::end_refused_sessions;
+use crate::declared::fields::Time;
+use crate::declared::{self, TRIES};
+use crate::problem::Problem;
+
+pub(crate) fn stored_authorities(
+    registry: &Registry,
+    tenant: &bifrust_model::TenantName,
+) -> StoredAuthorities {
+    let all = Target::new(Some(tenant), Kind::Authority, "");
+    let items = registry.list(&all, usize::MAX);
+    StoredAuthorities::new(tenant, items, registry.cluster_version())
+}
+
+/// The changes that make this one without dropping a revocation, unless the request `drops` them.
+pub(super) async fn complete(
+    registry: &Registry,
+    change: Change,
+    drops: bool,
+) -> Result<Vec<Change>, Problem> {
+    let target = change.target.clone();
+    let (Kind::Authority, Some(tenant)) = (target.kind, &target.tenant) else {
+        return Ok(vec![change]);
+    };
+    let _permit = CHECKING.acquire().await;
+    let stored = stored_authorities(registry, tenant);
+    let completed = tokio::task::spawn_blocking(move || stored.complete(vec![change], |_| drops));
+    let completed = completed.await;
+    let completed = completed
+        .map_err(|error| Problem::unavailable(format!("the object was not checked: {error}")))?;
+    completed.map_err(|(at_fault, why)| {
+        if at_fault == target {
+            return Problem::invalid(why);
+        }
+        Problem::conflict(format!(
+            "the {at_fault} cannot take over the revocations: {why}"
+        ))
+    })
+}
+
+/// Deletes an authority. Another authority of the tenant gets its revocations in the same step.
+pub(super) async fn delete_authority(
+    registry: &Registry,
+    caller: &Caller,
+    target: Target,
+) -> Result<(), Problem> {
+    for _ in 0..TRIES {
+        declared::catch_up(registry).await?;
+        let removal = Change {
+            before: Some(declared::existing(registry, &target)?),
+            target: target.clone(),
+            after: None,
+        };
+        let changes = complete(registry, removal, false).await?;
+        caller.confirm(registry, Time::now())?;
+        match declared::commit(bifrust_registry::Author::Operator, registry, changes).await {
+            Err(ChangeError::Conflict(_)) => {}
+            result => return Ok(result?),
+        }
+    }
+    Err(ChangeError::Conflict(target).into())
+}
+
+/// Fails if no session can be found for the object. Runs before the object is stored.
+pub(super) fn check_ending(
+    registry: &Registry,
+    target: &Target,
+    fields: &Fields,
+) -> Result<(), Problem> {
+    match target.kind {
+        Kind::Ban if fields.get("network").is_some_and(|it| !it.is_null()) => {
+            Err(Problem::invalid(
+                "end_sessions: a stored session has no address; ban the user or the client id",
+            ))
+        }
+        Kind::Authority if registry.cluster_version() < PROTOCOL_0_3 => Err(Problem::conflict(
+            "end_sessions: sessions record their certificate only after all nodes are upgraded to 0.3.0; ban the \
+             device's user with end_sessions instead",
+        )),
+        Kind::Ban | Kind::Authority => Ok(()),
+        _ => Err(Problem::invalid(
+            "end_sessions: only an authority or a ban can end sessions",
+        )),
+    }
+}
+
+/// Ends the persistent sessions of the clients that a stored ban or authority refuses, and returns their number.
+pub(super) async fn end_sessions(
+    broker: &Broker,
+    target: &Target,
+    fields: &Fields,
+) -> Result<u64, Problem> {
+    let registry = &broker.services.registry;
+    let which = match &target.tenant {
+        None => Sessions::All,
+        Some(name) => match registry.known(name) {
+            Some(tenant) => Sessions::Of(tenant.number, String::new()),
+            None => return Ok(0),
+        },
+    };
+    if let (Kind::Authority, Some(tenant)) = (target.kind, &target.tenant) {
+        let owned = broker.objects.of(tenant);
+        let is_revoked = move |it: &StoredSession| owned.has_withdrawn(&it.certificates);
+        return end_refused_sessions(broker, which, Arc::new(is_revoked)).await;
+    }
+    let text = |name: &str| fields.get(name).and_then(Value::as_str).map(str::to_owned);
+    let (client_id, user) = (text("client_id"), text("user"));
+    let is_banned = move |it: &StoredSession| {
+        client_id.as_deref() == Some(it.key.client.as_str())
+            || (user.is_some() && user.as_deref() == it.user.as_deref())
+    };
+    end_refused_sessions(broker, which, Arc::new(is_banned)).await
+}

@@ -1,0 +1,234 @@
+//! Completes the changes of a tenant's authorities, so that no change drops a revocation by accident.
+//!
+//! A revocation that leaves the lists of an authority moves to its field `kept_revocations`. The revocations of a deleted
+//! authority move to one that remains, because every authority's revocations apply to the whole tenant.
+
+use std::collections::BTreeMap;
+
+use bifrust_model::TenantName;
+use bifrust_registry::{Change, Item, Kind, Object, Target};
+use bifrust_tls_files::{Authority, Lists, Revoked};
+use serde_json::Value;
+
+use super::DeviceAuthority;
+use crate::objects::entering::{object, parse};
+use crate::{Fields, in_field, stored_fields};
+
+const LISTS: &str = "revocation_list";
+const KEPT: &str = "kept_revocations";
+const STRICT: &str = "strict_certificates";
+
+/// The fields that a node of 0.2.0 cannot read.
+const FIELDS_OF_0_3: [&str; 4] = [KEPT, STRICT, "identity", "bind_client_id"];
+
+/// Whether a request says that revocations may be dropped: it removes the lists or the kept revocations.
+pub fn drops_revocations(given: &Fields) -> bool {
+    [LISTS, KEPT]
+        .iter()
+        .any(|field| given.get(*field).is_some_and(Value::is_null))
+}
+
+/// A field of an authority that needs cluster version 5.
+pub fn field_of_0_3(object: &Object) -> Option<&'static str> {
+    let fields = (object.kind == Kind::Authority).then(|| stored_fields(object))?;
+    let mut all = FIELDS_OF_0_3.into_iter();
+    all.find(|field| fields.contains_key(*field))
+}
+
+/// The authorities of a tenant before a request.
+pub struct StoredAuthorities {
+    tenant: TenantName,
+    objects: BTreeMap<String, Object>,
+    has_version_5: bool,
+}
+
+impl StoredAuthorities {
+    /// `items` are all authorities of the tenant by name.
+    pub fn new(tenant: &TenantName, items: Vec<(String, Item)>, cluster_version: u16) -> Self {
+        let objects = items.into_iter();
+        let objects = objects.filter_map(|(name, item)| Some((name, item.object()?.clone())));
+        Self {
+            tenant: tenant.clone(),
+            objects: objects.collect(),
+            has_version_5: cluster_version >= bifrust_registry::PROTOCOL_0_3,
+        }
+    }
+
+    /// Checks and completes all changes that one request makes to these authorities. `drops` says for a name whether the
+    /// request [drops revocations](drops_revocations). The error names the authority at fault.
+    pub fn complete(
+        &self,
+        mut changes: Vec<Change>,
+        drops: impl Fn(&str) -> bool,
+    ) -> Result<Vec<Change>, (Target, String)> {
+        let entered = changes.iter().filter_map(|it| it.after.as_ref()?.object());
+        let all = entered.chain(self.objects.values());
+        let signers: Vec<_> = all.filter_map(|it| signer(&stored_fields(it))).collect();
+        for change in &mut changes {
+            let Some(Item::Object(after)) = &mut change.after else {
+                continue;
+            };
+            let before = change.before.as_ref().and_then(Item::object);
+            let before = before.map(stored_fields);
+            let drops = drops(&change.target.name);
+            *after = (self.completed(stored_fields(after), before.as_ref(), &signers, drops))
+                .map_err(|why| (change.target.clone(), why))?;
+        }
+        self.hand_over(&mut changes)?;
+        changes.retain(|it| it.before != it.after);
+        Ok(changes)
+    }
+
+    fn completed(
+        &self,
+        mut fields: Fields,
+        before: Option<&Fields>,
+        signers: &[Authority],
+        drops: bool,
+    ) -> Result<Object, String> {
+        let none = Fields::new();
+        let old = before.unwrap_or(&none);
+        if before == Some(&fields) && !drops {
+            return Ok(object(Kind::Authority, fields));
+        }
+        if !fields.contains_key(STRICT) {
+            let strictness = match before {
+                Some(before) => before.get(STRICT).cloned(),
+                None => self.first_strictness(&fields),
+            };
+            fields.extend(strictness.map(|it| (STRICT.to_owned(), it)));
+        }
+        let (new_lists, old_lists) = (lists(&fields), lists(old));
+        (new_lists.check_new(&old_lists, signers)).map_err(in_field(LISTS))?;
+        if drops {
+            fields.remove(KEPT);
+            return self.checked(fields);
+        }
+        if fields.contains_key(LISTS)
+            && has_same_signer(&fields, old)
+            && let Some(issuer) = new_lists.outdated_issuer(&old_lists)
+        {
+            return Err(format!(
+                "{LISTS}: it lacks the list of {issuer}, or has an older one; give the newest lists of all issuers \
+                 together. To accept revoked certificates again, remove {KEPT} in the same request"
+            ));
+        }
+        self.keeping(fields, &revoked(old))
+    }
+
+    /// A new authority is strict. One that is only registered under another name stays as it was.
+    fn first_strictness(&self, fields: &Fields) -> Option<Value> {
+        let mut stored = self.objects.values().map(stored_fields);
+        match stored.find(|it| has_same_signer(it, fields)) {
+            Some(twin) => twin.get(STRICT).cloned(),
+            None => self.has_version_5.then_some(true.into()),
+        }
+    }
+
+    /// The authority with these revocations besides its own.
+    fn keeping(&self, mut fields: Fields, more: &Revoked) -> Result<Object, String> {
+        let lists = lists(&fields);
+        let all = Revoked::of(&lists, &[&kept(&fields), more]);
+        let unlisted = all.without(&Revoked::of(&lists, &[]));
+        fields.remove(KEPT);
+        if unlisted.count() > 0 {
+            if !self.has_version_5 {
+                return Err(format!(
+                    "{} revoked certificates would be accepted again, and the broker can keep them revoked only after \
+                     all nodes are upgraded to 0.3.0; give an authority that stays all current lists together, or \
+                     remove {LISTS} first",
+                    unlisted.count()
+                ));
+            }
+            fields.insert(KEPT.to_owned(), unlisted.to_string().into());
+        }
+        self.checked(fields)
+    }
+
+    fn checked(&self, fields: Fields) -> Result<Object, String> {
+        DeviceAuthority::open(&parse(&fields)?)?;
+        let (object, max) = (object(Kind::Authority, fields), Kind::Authority.bytes_max());
+        if let Some(field) = field_of_0_3(&object).filter(|_| !self.has_version_5) {
+            return Err(format!(
+                "{field}: this field can be set only after all nodes of the cluster are upgraded to 0.3.0"
+            ));
+        }
+        if object.json.len() > max {
+            return Err(format!(
+                "with the revocations that it has to keep, the authority would exceed {max} bytes; give all current \
+                 lists, and remove {KEPT} in the same request. To delete an authority with its revocations, remove its \
+                 {LISTS} first"
+            ));
+        }
+        Ok(object)
+    }
+
+    /// Gives the revocations of deleted authorities to one that remains, which may be the root above them.
+    fn hand_over(&self, changes: &mut Vec<Change>) -> Result<(), (Target, String)> {
+        let deleted = changes.iter().filter(|it| it.after.is_none());
+        let deleted = deleted.filter_map(|it| it.before.as_ref()?.object());
+        let deleted: Vec<_> = deleted.map(|it| revoked(&stored_fields(it))).collect();
+        let orphans = Revoked::of(&Lists::default(), &Vec::from_iter(&deleted));
+        if orphans.count() == 0 {
+            return Ok(());
+        }
+        let mut remaining = self.objects.clone();
+        for Change { target, after, .. } in &*changes {
+            match after.as_ref().and_then(Item::object) {
+                Some(object) => remaining.insert(target.name.clone(), object.clone()),
+                None => remaining.remove(&target.name),
+            };
+        }
+        let ranked = remaining.iter().map(|(name, object)| {
+            let needs_more = orphans.without(&revoked(&stored_fields(object))).count() > 0;
+            let is_new = !self.objects.contains_key(name);
+            (needs_more, is_new, object.json.len(), name)
+        });
+        let Some((true, is_new, _, name)) = ranked.min() else {
+            return Ok(());
+        };
+        let target = Target::new(Some(&self.tenant), Kind::Authority, name);
+        let heir = self.keeping(stored_fields(&remaining[name]), &orphans);
+        let heir = heir.map_err(|why| (target.clone(), why))?;
+        changes.retain(|it| it.target != target);
+        // Before the deletions, in case the request fails between two steps. A new authority may need the room that they make.
+        let at = changes.iter().take_while(|it| is_new && it.after.is_none());
+        changes.insert(
+            at.count(),
+            Change {
+                before: self.objects.get(name).cloned().map(Item::Object),
+                after: Some(Item::Object(heir)),
+                target,
+            },
+        );
+        Ok(())
+    }
+}
+
+// Entering has checked these fields, or they are stored. An authority that cannot be read must not block its replacement.
+
+fn signer(fields: &Fields) -> Option<Authority> {
+    Authority::of_text(fields.get("certificate")?.as_str()?).ok()
+}
+
+fn has_same_signer(one: &Fields, other: &Fields) -> bool {
+    (signer(one).zip(signer(other))).is_some_and(|(one, other)| one.is_same_as(&other))
+}
+
+fn lists(fields: &Fields) -> Lists {
+    let text = fields.get(LISTS).and_then(Value::as_str);
+    text.and_then(|it| Lists::of_text(it).ok())
+        .unwrap_or_default()
+}
+
+fn kept(fields: &Fields) -> Revoked {
+    let text = fields.get(KEPT).and_then(Value::as_str);
+    text.and_then(|it| it.parse().ok()).unwrap_or_default()
+}
+
+fn revoked(fields: &Fields) -> Revoked {
+    Revoked::of(&lists(fields), &[&kept(fields)])
+}
+
+#[cfg(test)]
+mod tests;

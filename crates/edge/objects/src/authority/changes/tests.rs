@@ -1,0 +1,186 @@
+//! The files are made by `tests/files/pki/make` of the crate `bifrust-tls-files`.
+
+use bifrust_tls_files::Issued;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use serde_json::json;
+
+use super::*;
+
+fn file(name: &str) -> String {
+    let folder = env!("CARGO_MANIFEST_DIR");
+    let path = format!("{folder}/../../platform/tls-files/tests/files/pki/{name}.pem");
+    std::fs::read_to_string(path).unwrap()
+}
+
+fn list(name: &str) -> Value {
+    json!({LISTS: file(&format!("{name}.crl"))})
+}
+
+/// The authorities of a tenant.
+struct Bed {
+    stored: BTreeMap<String, Item>,
+    version: u16,
+}
+
+impl Bed {
+    /// With the authority `ca` as 0.2.0 has stored it.
+    fn new(version: u16, first: &str) -> Self {
+        let fields = json!({"certificate": file("ca"), LISTS: list(first)[LISTS]});
+        let object = object(Kind::Authority, fields.as_object().unwrap().clone());
+        let stored = [("ca".to_owned(), Item::Object(object))].into();
+        Self { stored, version }
+    }
+
+    fn fields(&self, name: &str) -> Fields {
+        let stored = self.stored.get(name).and_then(Item::object);
+        stored.map(stored_fields).unwrap_or_default()
+    }
+
+    /// Makes the changes of one request. Null deletes an authority.
+    fn change(&mut self, all: &[(&str, Value)]) -> Result<(), String> {
+        let tenant = TenantName::new("acme").unwrap();
+        let changes = all.iter().map(|(name, given)| Change {
+            target: Target::new(Some(&tenant), Kind::Authority, name),
+            before: self.stored.get(*name).cloned(),
+            after: given.as_object().map(|given| {
+                let mut fields = self.fields(name);
+                fields.extend(given.clone());
+                fields.retain(|_, value| !value.is_null());
+                Item::Object(object(Kind::Authority, fields))
+            }),
+        });
+        let drops = |_: &str| all[0].1.as_object().is_some_and(drops_revocations);
+        let items = self.stored.clone().into_iter().collect();
+        let stored = StoredAuthorities::new(&tenant, items, self.version);
+        let changes = stored.complete(changes.collect(), drops);
+        for Change { target, after, .. } in changes.map_err(|it| it.1)? {
+            match after {
+                Some(item) => self.stored.insert(target.name, item),
+                None => self.stored.remove(&target.name),
+            };
+        }
+        Ok(())
+    }
+
+    fn put(&mut self, name: &str, given: Value) -> Result<(), String> {
+        self.change(&[(name, given)])
+    }
+
+    fn register(&mut self, name: &str) {
+        self.put(name, json!({"certificate": file(name)})).unwrap();
+    }
+
+    /// The devices for which `is_chosen` is true with the revocations of any authority.
+    fn devices(&self, is_chosen: fn(&Revoked, &Issued) -> bool) -> Vec<&'static str> {
+        let open = |name: &String| DeviceAuthority::open(&parse(&self.fields(name)).unwrap());
+        let all: Vec<_> = self.stored.keys().map(|it| open(it).unwrap()).collect();
+        let chosen = ["one", "two"].into_iter().filter(|name| {
+            let der = CertificateDer::from_pem_slice(file(name).as_bytes()).unwrap();
+            (all.iter()).any(|it| is_chosen(&it.revoked, &Issued::read(&der).unwrap()))
+        });
+        chosen.collect()
+    }
+
+    fn revoked(&self) -> Vec<&'static str> {
+        self.devices(|revoked, it| revoked.contains(&it.serial))
+    }
+}
+
+#[test]
+fn a_new_list_drops_no_revocation_unless_the_request_says_so() {
+    let cases: [(_, &[_], &[_]); 4] = [
+        ("delta", &["one", "two"], &["two"]),
+        ("part", &["one", "two"], &["two"]),
+        ("next", &["one"], &[]),
+        ("empty", &["one"], &[]),
+    ];
+    for (name, kept, listed) in cases {
+        let mut bed = Bed::new(5, "base");
+        bed.register("next");
+        bed.put("ca", list(name)).unwrap();
+        assert_eq!(bed.revoked(), kept, "{name}");
+        bed.put("ca", json!({KEPT: null})).unwrap();
+        assert_eq!(bed.revoked(), listed, "{name}");
+    }
+}
+
+#[test]
+fn a_superseded_certificate_is_revoked_but_not_withdrawn() {
+    let mut bed = Bed::new(5, "delta");
+    bed.put("ca", list("base")).unwrap();
+    assert_eq!(bed.revoked(), ["one", "two"]);
+    let withdrawn = bed.devices(|revoked, it| revoked.is_withdrawn(&it.serial));
+    assert_eq!(withdrawn, ["one"]);
+}
+
+#[test]
+fn only_a_later_list_of_its_series_lifts_a_hold() {
+    for lifting in ["release", "empty"] {
+        let mut bed = Bed::new(5, "hold");
+        bed.register("next");
+        for other in ["next", "base"] {
+            bed.put("ca", list(other)).unwrap();
+            assert_eq!(bed.revoked(), ["one", "two"], "{other}");
+        }
+        bed.put("ca", list(lifting)).unwrap();
+        assert_eq!(bed.revoked(), ["one"], "{lifting}");
+    }
+}
+
+#[test]
+fn a_new_list_is_checked_and_a_stored_one_is_not() {
+    for (name, words) in [
+        ("old", "has an older one"),
+        ("next", "no registered authority of that name has signed it"),
+        ("critical", "critical extension 1.3.6.1.4.1.32473.1"),
+    ] {
+        let error = Bed::new(5, "base").put("ca", list(name)).unwrap_err();
+        assert!(error.contains(words), "{error}");
+        Bed::new(5, name).put("ca", json!({"publish": []})).unwrap();
+    }
+}
+
+#[test]
+fn the_revocations_of_a_deleted_or_replaced_authority_stay() {
+    let root = json!({"certificate": file("root"), LISTS: list("root")[LISTS]});
+    let requests = [
+        vec![("ca", root.clone())],
+        vec![("ca", Value::Null), ("root", root.clone())],
+    ];
+    for request in requests {
+        let mut bed = Bed::new(5, "base");
+        bed.change(&request).unwrap();
+        assert_eq!((bed.revoked(), bed.stored.len()), (vec!["one"], 1));
+    }
+    let mut bed = Bed::new(5, "base");
+    bed.register("root");
+    bed.put("ca", Value::Null).unwrap();
+    assert_eq!((bed.revoked(), bed.stored.len()), (vec!["one"], 1));
+}
+
+#[test]
+fn a_cluster_with_an_older_node_refuses_what_that_node_cannot_read() {
+    let mut bed = Bed::new(4, "base");
+    bed.register("root");
+    for given in [list("delta"), Value::Null, json!({"bind_client_id": true})] {
+        let error = bed.put("ca", given).unwrap_err();
+        assert!(error.contains("upgraded to 0.3.0"), "{error}");
+    }
+    bed.put("ca", list("hold")).unwrap();
+    let mut objects = bed.stored.values().filter_map(Item::object);
+    assert_eq!(objects.find_map(field_of_0_3), None);
+}
+
+#[test]
+fn only_a_new_authority_is_strict() {
+    let mut bed = Bed::new(5, "base");
+    bed.register("root");
+    bed.put("ca", list("hold")).unwrap();
+    bed.put("renamed", json!({"certificate": file("ca")}))
+        .unwrap();
+    let is_strict = ["root", "ca", "renamed"].map(|it| bed.fields(it).contains_key(STRICT));
+    assert_eq!(is_strict, [true, false, false]);
+    let error = bed.put("unfit", json!({"certificate": file("unfit")}));
+    assert!(error.unwrap_err().contains("lacks keyCertSign"));
+}
