@@ -37,6 +37,7 @@ mod numbered;
 mod reclaim;
 mod salvage;
 mod scan;
+mod sealing;
 mod tail;
 mod tombstones;
 mod trickle;
@@ -128,6 +129,10 @@ struct Table {
     rows: fjall::Keyspace,
     /// Counts tombstones, in keyspaces that are scanned.
     tombstones: Option<Tombstones>,
+    /// Held while a memtable is sealed.
+    sealing: Mutex<()>,
+    /// Whether the memtable has to be flushed so that old journals can be removed.
+    keeps_journals: AtomicBool,
 }
 
 impl Tables {
@@ -182,6 +187,8 @@ impl Disk {
                 keyspace,
                 rows,
                 tombstones,
+                sealing: Mutex::default(),
+                keeps_journals: AtomicBool::new(false),
             }
         });
         let tables: Vec<_> = tables.collect();
@@ -199,7 +206,7 @@ impl Disk {
             sync: config.sync,
             leftovers: reclaim::Leftovers::default(),
             journal_bytes_max: config.journal_bytes_max,
-            memtables: Memtables::within(config.memtables_bytes_max),
+            memtables: Memtables::within(config),
             journals_freed: Mutex::default(),
             has_tombstones: AtomicBool::new(false),
         })
@@ -245,11 +252,12 @@ fn try_open_database(
     keyspaces: &[Keyspace],
     config: &FjallConfig,
 ) -> fjall::Result<(Database, OpenedTables)> {
+    sealing::lift_stored_limits(path)?;
     let db = Database::builder(path)
         .cache_size(config.cache_bytes)
         // The buffer of the journal is written in `sync`, not after each batch.
         .manual_journal_persist(true)
-        .max_journaling_size(config.journal_bytes_max.max(64 * 1024 * 1024))
+        .max_journaling_size(sealing::UNLIMITED)
         .worker_threads(config.background_threads.max(1))
         .open()?;
     let options = |ks: &Keyspace| {
@@ -260,7 +268,7 @@ fn try_open_database(
         };
         let mut options = KeyspaceCreateOptions::default()
             .manual_journal_persist(true)
-            .max_memtable_size(config.memtable_bytes)
+            .max_memtable_size(sealing::UNLIMITED)
             .compaction_strategy(Arc::new(
                 Leveled::default().with_table_target_size(table_bytes),
             ))
@@ -414,8 +422,7 @@ impl Engine for Disk {
             self.next_seqno.fetch_max(seqno + 1, Ordering::Release);
         }
         self.trickle.note_write(bytes);
-        self.memtables
-            .note_write(bytes, is_bulk, &self.db, &self.tables)
+        self.memtables.note_write(bytes, is_bulk, self)
     }
 
     fn sync(&self) -> Result<(), StorageError> {

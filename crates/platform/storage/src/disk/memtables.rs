@@ -1,7 +1,6 @@
-//! Limits the memory of all memtables together. The engine has only a limit for each keyspace, and
-//! a dozen full memtables need more memory than a small machine has. The engine also exceeds its
-//! own limit: it flushes a full memtable when a thread is free, and writes continue to fill it
-//! meanwhile.
+//! Decides when memtables are flushed: when one is full, when all together hold too much, and when
+//! they keep too many journals on disk. The engine's own limits are not used, because it
+//! [seals memtables at unsafe moments](super::sealing), and has no limit for all keyspaces together.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -9,13 +8,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-use fjall::{AbstractTree as _, Database};
+use fjall::AbstractTree as _;
 
-use super::{Table, Tables, engine_error, tombstones::WAITING_TABLES_MAX};
-use crate::StorageError;
+use super::{
+    Disk, Table, Tables, engine_error, journal::active_journal, tombstones::WAITING_TABLES_MAX,
+};
+use crate::{FjallConfig, StorageError};
 
-/// The sizes are checked each time that 1/64 of the limit was written.
-const CHECKS: u64 = 64;
+/// The sizes are checked each time that this fraction of the limit for all memtables, or of the
+/// limit for one, was written.
+const CHECKS_OF_ALL: u64 = 64;
+const CHECKS_OF_ONE: u64 = 16;
+
+/// The length with which the engine creates a journal.
+const NEW_JOURNAL_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Time between two checks of a flush that writes wait for.
 const FLUSH_POLL: Duration = Duration::from_millis(2);
@@ -28,49 +34,91 @@ const FLUSH_WAIT: Duration = Duration::from_secs(60);
 /// during which syncs wait. Smaller flushes leave gaps for them.
 const BULK_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Limit for memtables that accept writes. Those being flushed may use as much again.
+/// Limits for memtables that accept writes. Those being flushed may use as much again.
 #[derive(Debug)]
 pub(super) struct Memtables {
-    bytes_max: u64,
+    bytes_of_one: u64,
+    bytes_of_all: u64,
     /// Bytes written since the last check.
     unchecked: AtomicU64,
+    /// Number of the journal that was the newest when the journals last exceeded their limit.
+    journal_at_excess: AtomicU64,
 }
 
 impl Memtables {
-    pub(super) fn within(bytes_max: u64) -> Self {
+    pub(super) fn within(config: &FjallConfig) -> Self {
         Self {
-            bytes_max,
+            bytes_of_one: config.memtable_bytes,
+            bytes_of_all: config.memtables_bytes_max,
             unchecked: AtomicU64::new(0),
+            journal_at_excess: AtomicU64::new(0),
         }
     }
 
-    /// Handles a write of `bytes`. Flushes the largest memtable if all of them exceed the limit,
-    /// and waits if flushes are too slow.
+    /// Handles a write of `bytes`. Flushes the memtables that are due, and waits if flushes are too
+    /// slow.
     pub(super) fn note_write(
         &self,
         bytes: u64,
         is_bulk: bool,
-        db: &Database,
-        tables: &Tables,
+        disk: &Disk,
     ) -> Result<(), StorageError> {
+        let tables = &disk.tables;
         if is_bulk && tables.all.iter().all(is_compaction_on_time) {
-            rotate_largest(tables, self.bytes_max.min(BULK_BYTES_MAX))?;
+            seal_largest(tables, self.bytes_of_all.min(BULK_BYTES_MAX))?;
         }
-        let step = self.bytes_max / CHECKS;
+        let step = (self.bytes_of_all / CHECKS_OF_ALL).min(self.bytes_of_one / CHECKS_OF_ONE);
         let unchecked = self.unchecked.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if unchecked < step || self.unchecked.swap(0, Ordering::Relaxed) < step {
             return Ok(());
         }
-        rotate_largest(tables, self.bytes_max)?;
+        self.check_journals(disk)?;
+        self.seal_due(tables)?;
         let mut since = None;
-        while db.write_buffer_size() > 2 * self.bytes_max
+        while disk.db.write_buffer_size() > 2 * self.bytes_of_all
             && since.get_or_insert_with(Instant::now).elapsed() < FLUSH_WAIT
         {
             thread::sleep(FLUSH_POLL);
-            rotate_largest(tables, self.bytes_max)?;
+            self.seal_due(tables)?;
         }
         Ok(())
     }
+
+    /// Makes all memtables due, once for each new journal, while the older journals exceed their
+    /// limit. The engine removes a journal when all keyspaces have flushed its rows.
+    fn check_journals(&self, disk: &Disk) -> Result<(), StorageError> {
+        if disk.db.journal_count() == 1 {
+            return Ok(());
+        }
+        let bytes = disk.db.journal_disk_space().map_err(engine_error)?;
+        if bytes.saturating_sub(NEW_JOURNAL_BYTES) < disk.journal_bytes_max {
+            return Ok(());
+        }
+        // If the folder cannot be listed, for example without a free file descriptor, the next check tries again.
+        if let Ok(Some((newest, _))) = active_journal(&disk.path)
+            && self.journal_at_excess.fetch_max(newest, Ordering::Relaxed) < newest
+        {
+            for table in &disk.tables.all {
+                table.keeps_journals.store(true, Ordering::Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    fn seal_due(&self, tables: &Tables) -> Result<(), StorageError> {
+        for table in &tables.all {
+            let is_due = table.keeps_journals.load(Ordering::Relaxed)
+                || memtable_bytes(table) > self.bytes_of_one;
+            if is_due && table.seal()? {
+                table.keeps_journals.store(false, Ordering::Relaxed);
+            }
+        }
+        seal_largest(tables, self.bytes_of_all)
+    }
+}
+
+fn memtable_bytes(table: &Table) -> u64 {
+    table.rows.tree.active_memtable().size()
 }
 
 /// Whether compaction keeps up with flushes.
@@ -79,30 +127,26 @@ fn is_compaction_on_time(table: &Table) -> bool {
 }
 
 /// Flushes the largest memtable if all of them together exceed `bytes_max`.
-fn rotate_largest(tables: &Tables, bytes_max: u64) -> Result<(), StorageError> {
-    let sizes = tables.all.iter().map(|table| {
-        let size = table.rows.tree.active_memtable().size();
-        (size, &table.rows)
-    });
+fn seal_largest(tables: &Tables, bytes_max: u64) -> Result<(), StorageError> {
     let (mut sum, mut fullest) = (0, None);
-    for (size, rows) in sizes {
+    for table in &tables.all {
+        let size = memtable_bytes(table);
         sum += size;
         if fullest.is_none_or(|(most, _)| size > most) {
-            fullest = Some((size, rows));
+            fullest = Some((size, table));
         }
     }
     match fullest {
-        // A keyspace whose previous memtable is still being flushed has to wait.
-        Some((_, rows)) if sum > bytes_max && rows.sealed_memtable_count() == 0 => {
-            rows.rotate_memtable().map_err(engine_error).map(|_| ())
-        }
+        Some((_, table)) if sum > bytes_max => table.seal().map(drop),
         _ => Ok(()),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use fjall::AbstractTree as _;
+    use std::time::{Duration, Instant};
+
+    use fjall::{AbstractTree as _, Database, KeyspaceCreateOptions};
 
     use super::super::Disk;
     use crate::{Engine as _, FjallConfig, Keyspace, WriteBatch};
@@ -128,6 +172,78 @@ mod tests {
         assert!(held > 8 << 20, "{held}");
         let held = write(32, true);
         assert!(held < 1 << 20, "{held}");
+    }
+
+    /// The flush would take the second memtable along, although it has synced the journal before those writes.
+    #[test]
+    fn no_memtable_is_sealed_while_the_previous_one_waits_for_its_flush() {
+        const LIMIT: u64 = 64 << 10;
+        for is_of_earlier_release in [false, true] {
+            let folder = tempfile::tempdir().unwrap();
+            if is_of_earlier_release {
+                let db = Database::builder(folder.path()).open().unwrap();
+                let options = || KeyspaceCreateOptions::default().max_memtable_size(LIMIT);
+                db.keyspace(ROWS.0, options).unwrap();
+            }
+            let config = FjallConfig {
+                memtable_bytes: LIMIT,
+                ..FjallConfig::default()
+            };
+            let disk = Disk::open(folder.path(), &[ROWS], &config).unwrap();
+            let rows = disk.tables.rows(ROWS).unwrap();
+            let fill_memtable = |key: &'static str| {
+                let mut batch = WriteBatch::new();
+                batch.put(ROWS, key, vec![7; 2 * LIMIT as usize]);
+                disk.write(batch).unwrap();
+            };
+            let wait_until_sealed = |count| {
+                let give_up = Instant::now() + Duration::from_secs(300);
+                while rows.sealed_memtable_count() != count {
+                    assert!(Instant::now() < give_up);
+                    std::thread::sleep(Duration::from_millis(1));
+                }
+            };
+            let flush_lock = rows.tree.get_flush_lock();
+            fill_memtable("first");
+            wait_until_sealed(1);
+            fill_memtable("second");
+            // Time for a thread of the engine to seal it.
+            std::thread::sleep(Duration::from_millis(200));
+            let sealed = rows.sealed_memtable_count();
+            drop(flush_lock);
+            assert_eq!(sealed, 1, "earlier release: {is_of_earlier_release}");
+            wait_until_sealed(0);
+            fill_memtable("third");
+            assert!(rows.tree.active_memtable().is_empty());
+        }
+    }
+
+    #[test]
+    fn a_keyspace_with_few_writes_is_flushed_when_it_keeps_too_many_journals() {
+        const QUIET: Keyspace = Keyspace("test.quiet");
+        let folder = tempfile::tempdir().unwrap();
+        let config = FjallConfig {
+            memtable_bytes: 4 << 20,
+            journal_bytes_max: 64 << 20,
+            ..FjallConfig::default()
+        };
+        let disk = Disk::open(folder.path(), &[ROWS, QUIET], &config).unwrap();
+        let write = |keyspace, rows| {
+            let mut batch = WriteBatch::new();
+            // The journal does not compress values as short as these.
+            let value = bytes::Bytes::from(vec![7; 4_000]);
+            (0..rows).for_each(|_| batch.put(keyspace, "key", value.clone()));
+            disk.write(batch).unwrap();
+        };
+        write(QUIET, 1);
+        let quiet = &disk.tables.rows(QUIET).unwrap().tree;
+        let mut written_mb = 0;
+        while !quiet.active_memtable().is_empty() {
+            assert!(written_mb < 500, "{} journals", disk.db.journal_count());
+            write(ROWS, 250);
+            written_mb += 1;
+        }
+        assert!(written_mb > 64, "{written_mb}");
     }
 
     #[test]

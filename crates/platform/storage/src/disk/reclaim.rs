@@ -120,8 +120,8 @@ fn flush(
         .all
         .iter()
         .enumerate()
-        .map(|(at, table)| (table.rows.tree.active_memtable().size(), at, &table.rows))
-        .filter(|(size, _, table)| *size > 0 && table.sealed_memtable_count() == 0)
+        .map(|(at, table)| (table.rows.tree.active_memtable().size(), at, table))
+        .filter(|(size, _, table)| *size > 0 && table.rows.sealed_memtable_count() == 0)
         .collect();
     memtables.sort_by_key(|(size, ..)| *size);
     let mut left = room;
@@ -130,10 +130,10 @@ fn flush(
         let highest_seqnos = highest_seqnos
             .as_ref()
             .and_then(|all| all.get(at).copied()?);
-        let contents = contents(table, highest_seqnos);
+        let contents = contents(&table.rows, highest_seqnos);
         let freed = contents
             .tombstones
-            .saturating_mul(mean_row_bytes(table))
+            .saturating_mul(mean_row_bytes(&table.rows))
             .saturating_add(size);
         if !is_journal_due && freed < FREED_BYTES_MIN {
             continue;
@@ -143,7 +143,7 @@ fn flush(
             continue;
         }
         left -= needed;
-        flushed |= table.rotate_memtable().map_err(engine_error)?;
+        flushed |= table.seal()?;
     }
     Ok(flushed)
 }

@@ -171,7 +171,7 @@ pub(super) fn clear(disk: &Disk, room: u64, now: Instant) -> Result<(), StorageE
             tombstones.schedule().flushed_at = Some(now);
             let flushed = tombstones.in_memtable.swap(0, Ordering::Relaxed);
             tombstones.in_tables.fetch_add(flushed, Ordering::Relaxed);
-            if !flush(rows)? {
+            if !flush(table)? {
                 continue;
             }
             tombstones.update(rows);
@@ -207,15 +207,15 @@ fn compact(table: &Table, tombstones: &Tombstones, now: Instant) -> Result<(), S
 }
 
 /// Flushes the memtable. Returns whether the flush was completed in time.
-fn flush(rows: &fjall::Keyspace) -> Result<bool, StorageError> {
-    write_tombstone(rows)?;
-    rows.rotate_memtable().map_err(engine_error)?;
-    let begun = Instant::now();
-    while rows.sealed_memtable_count() > 0 {
+fn flush(table: &Table) -> Result<bool, StorageError> {
+    write_tombstone(&table.rows)?;
+    let (begun, mut is_sealed) = (Instant::now(), table.seal()?);
+    while !is_sealed || table.rows.sealed_memtable_count() > 0 {
         if begun.elapsed() > FLUSH_WAIT {
             return Ok(false);
         }
         thread::sleep(FLUSH_POLL);
+        is_sealed = is_sealed || table.seal()?;
     }
     Ok(true)
 }
@@ -240,7 +240,7 @@ fn free_journals(disk: &Disk) -> Result<(), StorageError> {
     for table in &disk.tables.all {
         let rows = &table.rows;
         if rows.tree.active_memtable().is_empty() && rows.sealed_memtable_count() == 0 {
-            flush(rows)?;
+            flush(table)?;
         }
     }
     Ok(())
