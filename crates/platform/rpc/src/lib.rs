@@ -40,6 +40,6 @@ pub use node::{Node, Pending};
 pub use rpc::cluster_link::{CLUSTER_SERVICE, ClusterMessages};
 pub use rpc::{Rpc, Setup, SetupError};
 pub use service::{HeldCredit, MessageCredit, NodeClock, Reply, Request, Service};
-pub use socket::{Segments, Socket};
+pub use socket::{Segments, Socket, Traffic};
 pub use tls::{Certificates, TlsError};
 pub use wakes::{gather_wakes, wake};

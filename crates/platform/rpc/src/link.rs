@@ -13,6 +13,7 @@
 
 mod limits;
 mod outbox;
+mod ping;
 mod receive;
 mod send;
 #[cfg(test)]
@@ -33,6 +34,7 @@ use crate::frame::{Answer, Call, CallKind, Frame, Priority, Side, Target};
 pub use limits::Limits;
 pub(crate) use limits::WINDOW_MIN;
 use outbox::Outbox;
+use ping::AwaitedPing;
 
 /// Content of a message: a header that the service decodes, and a payload of raw bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -213,6 +215,7 @@ pub struct Link<W> {
     assemblies: HashMap<(u64, Side), Assembly>,
     last_received_ms: u64,
     ping_sent_ms: Option<u64>,
+    awaited_ping: Option<AwaitedPing<W>>,
 }
 
 /// Bytes that a flow of weight 1 may send per turn.
@@ -250,6 +253,7 @@ impl<W> Link<W> {
             assemblies: HashMap::new(),
             last_received_ms: 0,
             ping_sent_ms: None,
+            awaited_ping: None,
         }
     }
 
@@ -263,6 +267,7 @@ impl<W> Link<W> {
         self.last_received_ms = now_ms;
         self.ping_sent_ms = None;
         self.refuse_too_large(effects);
+        self.send_awaited_ping(now_ms);
         self.pump(now_ms);
     }
 
@@ -283,6 +288,7 @@ impl<W> Link<W> {
         self.waiting_answer_bytes = 0;
         self.assemblies.clear();
         self.open_requests = 0;
+        self.end_awaited_ping(Err(CallError::Lost), effects);
         for (_, request) in self.peer_requests.drain() {
             request.cancelled.store(true, Ordering::Relaxed);
         }
@@ -297,6 +303,7 @@ impl<W> Link<W> {
 
     /// Fails all queued calls with `error`, because no connection can be made.
     pub fn refuse_waiting(&mut self, error: &CallError, effects: &mut Vec<Effect<W>>) {
+        self.end_awaited_ping(Err(error.clone()), effects);
         for waiting in &mut self.waiting {
             waiting.extract(|_| true);
         }
@@ -309,9 +316,10 @@ impl<W> Link<W> {
         });
     }
 
-    /// Whether calls are queued for a connection or for credit.
+    /// Whether calls or a ping are queued for a connection or for credit.
     pub fn has_waiting(&self) -> bool {
         self.waiting.iter().any(|waiting| !waiting.is_empty())
+            || (self.awaited_ping.as_ref()).is_some_and(|ping| !ping.is_sent)
     }
 
     /// Whether no request is open and nothing is left to send on this connection.
@@ -369,7 +377,7 @@ impl<W> Link<W> {
 
     /// A peer that owes an answer or credit is pinged sooner.
     fn ping_after_ms(&self) -> u64 {
-        let owes = self.open_requests > 0 || self.has_waiting();
+        let owes = self.open_requests > 0 || self.has_waiting() || self.awaited_ping.is_some();
         if owes {
             self.bounds.ping_after_ms
         } else {

@@ -15,7 +15,7 @@ use crate::link::{Body, CallId, Outgoing};
 use crate::rpc::{Inner, PeerLinks};
 use crate::service::{MessageCredit, Reply, Request, Service};
 use crate::shell::{Clock, LinkHandle, Waiter};
-use crate::socket::{Segments, Socket};
+use crate::socket::{Segments, Socket, Traffic};
 
 /// A node that can be called, in the same way whether it is this node or another one. Cheap to
 /// clone.
@@ -88,8 +88,43 @@ impl Node {
 
     /// The segments of the present connection for consensus; `None` without one, or if the kernel does not tell them.
     pub fn segments(&self) -> Option<Segments> {
-        let (from, to) = self.links().first()?.read(|core| core.ends)?;
-        Socket::find(from, to).ok()??.segments
+        socket(self.links().first()?)?.segments
+    }
+
+    /// The traffic of the present connection for consensus; `None` without one, or if the kernel does not tell it.
+    pub fn consensus_traffic(&self) -> Option<Traffic> {
+        socket(self.links().first()?)?.traffic
+    }
+
+    /// The traffic of the present connection for data; `None` without one, or if the kernel does not tell it.
+    pub fn data_traffic(&self) -> Option<Traffic> {
+        socket(self.data_link()?)?.traffic
+    }
+
+    /// Sends about `bytes` over the connection for data, and has the node return them. `waiter` is called once, as for a
+    /// [request](Self::request). There is no deadline: the ping fails when the link gives up its connection.
+    pub fn ping_data(
+        &self,
+        bytes: usize,
+        waiter: impl FnOnce(Result<(), CallError>) + Send + 'static,
+    ) {
+        let Some(handle) = self.data_link() else {
+            return waiter(Ok(()));
+        };
+        let waiter: Waiter = Box::new(move |result| waiter(result.map(drop)));
+        let now_ms = handle.clock.now_ms();
+        let sent = handle.update(|core| match core.check(now_ms) {
+            Ok(()) => core.link.ping(now_ms, bytes, waiter),
+            Err(error) => Err((error, waiter)),
+        });
+        if let Err((error, waiter)) = sent {
+            waiter(Err(error));
+        }
+    }
+
+    /// The first link for data; `None` for this node.
+    fn data_link(&self) -> Option<&Arc<LinkHandle>> {
+        self.links().get(1)
     }
 
     fn links(&self) -> &[Arc<LinkHandle>] {
@@ -200,6 +235,11 @@ impl Node {
             Ok(())
         })
     }
+}
+
+fn socket(link: &LinkHandle) -> Option<Socket> {
+    let (from, to) = link.read(|core| core.ends)?;
+    Socket::find(from, to).ok()?
 }
 
 /// Chooses the link for a message: one is reserved for consensus, and messages of one lane or flow

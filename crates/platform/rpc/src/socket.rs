@@ -12,6 +12,9 @@ use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, Socket
 /// Offsets in the kernel's `tcp_info`, which only grows at its end. The library's parser needs all fields of the newest
 /// kernels; these are there since Linux 4.19.
 const TOTAL_RETRANS: usize = 100;
+const BYTES_ACKED: usize = 120;
+const BYTES_RECEIVED: usize = 128;
+const NOTSENT_BYTES: usize = 144;
 const DATA_SEGS_OUT: usize = 156;
 const DSACK_DUPS: usize = 216;
 
@@ -22,6 +25,19 @@ pub struct Socket {
     pub user: u32,
     /// `None` if the kernel does not count them.
     pub segments: Option<Segments>,
+    /// `None` if the kernel does not count it.
+    pub traffic: Option<Traffic>,
+}
+
+/// The bytes that a TCP connection has carried since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// Bytes that the other end's kernel has acknowledged.
+    pub delivered: u64,
+    /// Bytes that have arrived without a gap before them.
+    pub received: u64,
+    /// Whether bytes wait in the socket, because the network does not take them yet.
+    pub has_backlog: bool,
 }
 
 /// The segments with data that a TCP connection has sent since its start, modulo 2^32.
@@ -59,13 +75,17 @@ impl Socket {
         let id = &found.header.socket_id;
         let is_it = canonical((id.source_address, id.source_port).into()) == from
             && canonical((id.destination_address, id.destination_port).into()) == to;
-        let segments = found.nlas.iter().find_map(|attribute| match attribute {
-            Nla::TcpInfo(info) => Segments::read(info),
+        let info = found.nlas.iter().find_map(|attribute| match attribute {
+            Nla::TcpInfo(info) => Some(&info[..]),
             _ => None,
         });
-        let user = found.header.uid;
+        let socket = Self {
+            user: found.header.uid,
+            segments: info.and_then(Segments::read),
+            traffic: info.and_then(Traffic::read),
+        };
         // A socket that its process has closed has the inode 0 and is listed as root's.
-        Ok((is_it && found.header.inode != 0).then_some(Self { user, segments }))
+        Ok((is_it && found.header.inode != 0).then_some(socket))
     }
 }
 
@@ -75,6 +95,24 @@ impl Segments {
         Some(Self {
             sent: field(DATA_SEGS_OUT)?,
             lost: field(TOTAL_RETRANS)?.wrapping_sub(field(DSACK_DUPS)?),
+        })
+    }
+}
+
+impl Traffic {
+    /// The bytes that have moved since `before`, and that a waiting request or its answer may be behind. Without a
+    /// backlog the request has left, and delivered bytes say nothing about the way back.
+    pub fn progress_since(self, before: Self) -> u64 {
+        let delivered = self.delivered.saturating_sub(before.delivered);
+        self.received.saturating_sub(before.received) + delivered * u64::from(before.has_backlog)
+    }
+
+    fn read(info: &[u8]) -> Option<Self> {
+        let bytes = |at: usize| Some(u64::from_ne_bytes(*info.get(at..)?.first_chunk()?));
+        Some(Self {
+            delivered: bytes(BYTES_ACKED)?,
+            received: bytes(BYTES_RECEIVED)?,
+            has_backlog: u32::from_ne_bytes(*info.get(NOTSENT_BYTES..)?.first_chunk()?) > 0,
         })
     }
 }

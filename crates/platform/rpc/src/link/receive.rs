@@ -57,7 +57,10 @@ impl<W> Link<W> {
                 self.outbox.frame(Priority::Consensus, &Frame::Pong { id });
                 Ok(())
             }
-            Frame::Pong { .. } => Ok(()),
+            Frame::Pong { id } => {
+                self.receive_pong(id, effects);
+                Ok(())
+            }
             Frame::Clock { stamp } => {
                 effects.push(Effect::Clock(stamp));
                 Ok(())

@@ -194,3 +194,43 @@ fn unexpected_answers_and_parts_end_the_link() {
         assert_eq!(refused, Err(LinkError::UnexpectedFrame));
     }
 }
+
+#[test]
+fn a_ping_is_returned_in_full_by_a_peer_that_holds_all_requests() {
+    let mut bed = Bed::new();
+    for waiter in 0..=small().requests {
+        bed.ask(waiter, outgoing("held"));
+    }
+    bed.reach_b();
+    assert!(bed.a.has_waiting());
+    bed.a.ping(bed.now_ms, 9_000, 77).unwrap();
+    assert!(bed.reach_b().is_empty());
+    let mut out = VecDeque::new();
+    bed.b.take(usize::MAX, &mut out);
+    let mut returned: BytesMut = out.iter().flatten().collect();
+    assert!(returned.len() >= 9_000);
+    let (mut start, mut effects) = (returned.split_to(8_000), Vec::new());
+    bed.a.receive(bed.now_ms, &mut start, &mut effects).unwrap();
+    assert!(effects.is_empty());
+    (bed.a.receive(bed.now_ms, &mut returned, &mut effects)).unwrap();
+    assert_eq!(results(effects), [(77, Ok(Body::default()))]);
+}
+
+#[test]
+fn a_ping_waits_for_a_connection_and_fails_with_it() {
+    let mut bed = Bed::new();
+    let mut effects = Vec::new();
+    bed.a.ping(bed.now_ms, 0, 1).unwrap();
+    let silence = bed.a.tick(bed.now_ms + 3_000, &mut effects);
+    assert_eq!(silence, Err(LinkError::Silent));
+    bed.a.disconnect(&mut effects);
+    bed.a.ping(bed.now_ms, 0, 2).unwrap();
+    bed.a.refuse_waiting(&CallError::Unreachable, &mut effects);
+    let failures = [(1, Err(CallError::Lost)), (2, Err(CallError::Unreachable))];
+    assert_eq!(results(effects), failures);
+    bed.a.ping(bed.now_ms, 0, 3).unwrap();
+    assert!(bed.a.has_waiting());
+    bed.connect();
+    bed.reach_b();
+    assert_eq!(results(bed.reach_a()), [(3, Ok(Body::default()))]);
+}
