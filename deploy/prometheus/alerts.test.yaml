@@ -192,6 +192,16 @@ tests:
       - eval_time: 55m
         expr: 'sum by (job, instance) (ALERTS{alertname="BifrustReplicasDiffer", alertstate="firing"})'
         exp_samples: [{labels: '{job="mqtt"}', value: 1}]
+  # The second node only fetches a copy for a few minutes.
+  - interval: 1m
+    input_series:
+      - {series: 'bifrust_kv_stuck_replicas{job="mqtt", instance="a"}', values: 0x20 1x39}
+      - {series: 'bifrust_kv_stuck_replicas{job="mqtt", instance="b"}', values: 0x50 1x9}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'ALERTS{alertname="BifrustReplicaStuck", alertstate="firing"}', exp_samples: []}
+      - eval_time: 55m
+        expr: 'sum by (job, instance) (ALERTS{alertname="BifrustReplicaStuck", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt", instance="a"}', value: 1}]
   # The clock of a test starts at 0. The first certificate expires after 7 days and 30 minutes.
   - interval: 1m
     input_series:

@@ -133,6 +133,13 @@ groups:
         annotations:
           summary: "Nodes of {{ $labels.job }} have different copies of the same data."
           description: Run `bifrust cluster check`, choose the node whose rows are right, and run `bifrust cluster repair`.
+      - alert: BifrustReplicaStuck
+        expr: bifrust_kv_stuck_replicas > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A replica on {{ $labels.instance }} cannot follow the log of its range."
+          description: Run `bifrust cluster status` to see the reason; stop no other node meanwhile.
       - alert: BifrustCertificateExpiring
         expr: bifrust_tls_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         labels: {severity: warning}

@@ -8,11 +8,13 @@ use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
 use bifrust_cluster::{Cluster, MemberState, NodeId};
+use bifrust_kv::StuckReplicas;
 use bifrust_registry::{MAINTENANCE_PROTOCOL, Registry};
 
 use crate::maintenance::{Gatekeeper, OR_FORCE};
 use crate::nodes::Nodes;
 use crate::problem::{LEFT_CLUSTER, Problem};
+use crate::types::StuckReplica;
 
 /// How long `GET /cluster` shows a refused link. Nodes without a cluster try again every 5 s.
 const REFUSED_FOR: Duration = Duration::from_secs(30);
@@ -46,6 +48,7 @@ struct Inner {
     waiting: Mutex<Option<String>>,
     differing: Mutex<Vec<(NodeId, &'static str)>>,
     replicas_differ: AtomicBool,
+    stuck_replicas: Mutex<StuckReplicas>,
     share: OnceLock<Box<ShareData>>,
     drains: OnceLock<Box<dyn Drains>>,
     /// Weak, because it holds the links, which hold this slot.
@@ -87,6 +90,11 @@ impl ClusterSlot {
         self.0.replicas_differ.store(differ, Ordering::Relaxed);
     }
 
+    /// Sets the replicas that cannot follow the log of their range.
+    pub fn set_stuck_replicas(&self, stuck: StuckReplicas) {
+        *(self.0.stuck_replicas.lock()).unwrap_or_else(PoisonError::into_inner) = stuck;
+    }
+
     /// Sets what makes a node with data of its own share it. Further calls have no effect.
     pub fn set_share(&self, share: impl Fn() -> Result<(), String> + Send + Sync + 'static) {
         let _ = self.0.share.set(Box::new(share)); // as said above
@@ -125,6 +133,17 @@ impl ClusterSlot {
 
     pub(crate) fn replicas_differ(&self) -> bool {
         self.0.replicas_differ.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn stuck_replicas(&self) -> Vec<StuckReplica> {
+        let stuck = (self.0.stuck_replicas.lock()).unwrap_or_else(PoisonError::into_inner);
+        let replicas = stuck.iter().map(|((range, node), reason)| StuckReplica {
+            range: format!("{:016x}", range.0),
+            node: node.to_string(),
+            reason: reason.name().to_owned(),
+            explanation: reason.explanation().to_owned(),
+        });
+        replicas.collect()
     }
 
     /// Makes the node share its data from its next start on.

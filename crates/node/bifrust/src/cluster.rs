@@ -4,13 +4,14 @@ mod check;
 mod drain;
 pub(crate) mod repair;
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::Write as _;
 
 use std::process::ExitCode;
 
 use anyhow::anyhow;
-use bifrust_api::types::{Cluster, Copies, Node, RefusedLink};
+use bifrust_api::types::{Cluster, Copies, Node, RefusedLink, StuckReplica};
 use ureq::http::Method;
 
 use crate::arguments::{ClusterArguments, ClusterCommand};
@@ -162,10 +163,34 @@ fn in_words(cluster: &Cluster) -> String {
             differs(&node.differs)
         );
     }
+    text.push_str(&stuck_replicas(&cluster.stuck_replicas));
     for RefusedLink { address, reason } in &cluster.refused {
         let _ = writeln!(text, "link with {address} {}", escape::printable(reason));
     }
     escape::lines(&text)
+}
+
+/// A line for each node and reason.
+fn stuck_replicas(stuck: &[StuckReplica]) -> String {
+    let mut ranges: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for replica in stuck {
+        let key = (&replica.node, &replica.explanation);
+        ranges.entry(key).or_default().push(&replica.range);
+    }
+    let mut text = String::new();
+    for ((node, explanation), ranges) in ranges {
+        let each = if ranges.len() > 1 {
+            "each of the ranges"
+        } else {
+            "range"
+        };
+        let ranges = ranges.join(", ");
+        let _ = writeln!(
+            text,
+            "the replica of {each} {ranges} on node {node} cannot follow the log: {explanation}"
+        );
+    }
+    text
 }
 
 /// The lines that say which failures the data survives.
@@ -234,6 +259,7 @@ mod tests {
         serde_json::from_value(serde_json::json!({
             "cluster": "c1", "waiting": null, "node": "ab1", "may_fail": 1,
             "nodes": [node("ab1", "alive"), node("ab2", "suspect"), node("c", "down")],
+            "stuck_replicas": [{"range": "03", "node": "ab2", "reason": "stalled", "explanation": "why"}],
             "refused": [{"address": "10.0.0.2:8092", "reason": "refused by this node: the keys differ"}],
         }))
         .unwrap()
@@ -248,6 +274,7 @@ mod tests {
              ab1  10.0.0.1:8092  alive    start 2  leads 3 of 4 ranges  (this node)\n\
              ab2  10.0.0.1:8092  suspect  start 2  (has data of its own)\n\
              c  10.0.0.1:8092  down     start 2  (has other users and settings)\n\
+             the replica of range 03 on node ab2 cannot follow the log: why\n\
              link with 10.0.0.2:8092 refused by this node: the keys differ\n"
         );
     }

@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::counts::Counters;
 use crate::descriptor::Descriptor;
-use crate::group::{Body, Message};
+use crate::group::{Body, Message, Refusal};
 use crate::replica::{AfterTurn, Driven, Wake};
 use crate::rows::meta;
 use crate::{Bounds, ChangeError, Config, RangeId, Replica, Role, SplitError, Status};
@@ -35,6 +35,7 @@ mod samples;
 mod services;
 mod size;
 mod sleep;
+mod stuck;
 mod survey;
 mod turn;
 
@@ -44,6 +45,7 @@ pub(crate) use recovery::INQUIRIES_MAX;
 pub use recovery::{FirstCommand, Intent};
 pub use repair::{RepairError, RepairState};
 pub use report::{RecoveryError, RecoveryReport, Survivor};
+pub use stuck::{StuckReason, StuckReplicas};
 pub use survey::RangeInfo;
 pub use turn::{ReplicaTurn, Work};
 
@@ -54,6 +56,7 @@ use repair::Repairs;
 use services::{EarlyRequest, Hosted, Joining};
 use size::Sizes;
 use sleep::Sleepers;
+use stuck::Stuck;
 
 /// Drives the replicas of one node.
 pub struct Core {
@@ -86,6 +89,7 @@ pub struct Core {
     sizes: Sizes,
     checks: Checks,
     repairs: Repairs,
+    stuck: Stuck,
     /// How many ids were drawn for new ranges.
     drawn: u64,
     events: Vec<Event>,
@@ -119,6 +123,7 @@ impl Core {
             sizes: Sizes::default(),
             checks: Checks::default(),
             repairs: Repairs::default(),
+            stuck: Stuck::default(),
             drawn: 0,
             events: Vec::new(),
             counters: Arc::default(),
@@ -153,12 +158,16 @@ impl Core {
         if let Some(Body::DigestReport(report)) = message.body {
             return self.handle_digest_report(from, range, report);
         }
+        let is_heartbeat = matches!(message.body, Some(Body::Heartbeat(_)));
         let taken = if self.replicas.contains_key(&range) {
             self.with(range, |replica| replica.receive(from, message))
         } else {
             Some(self.handle_unknown_replica(from, message))
         };
         if let Some(Err(why)) = taken {
+            if is_heartbeat && why == Refusal::Beyond {
+                self.stuck.handle_refused_heartbeat(range);
+            }
             self.events.push(Event::Refused { range, from, why });
         }
     }
@@ -303,6 +312,7 @@ impl Core {
         }
         self.due.remove(&range);
         self.sleepers.forget(range);
+        self.stuck.handle_stopped(range);
         self.events.push(Event::Stopped { range, why });
     }
 }

@@ -33,6 +33,7 @@ mod sleep;
 
 #[cfg(feature = "testing")]
 pub(crate) use fuzz::check_messages;
+pub(crate) use lag::Lag;
 pub use message::Message;
 pub(crate) use message::{
     AppendAccepted, Body, Excluded, Fetch, Heartbeat, Join, NodeHeartbeat, Piece, Position,

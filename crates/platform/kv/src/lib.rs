@@ -96,7 +96,7 @@ pub use check::{Compared, Comparison, Comparisons, Digest, Hashing, Round};
 pub use clock::{Clock, Clocks};
 pub use config::{Config, Replication};
 pub use coprocessor::{Ack, Coprocessor, Then};
-pub use core::{ChecksSummary, RangeChecks, RepairError, RepairState};
+pub use core::{ChecksSummary, RangeChecks, RepairError, RepairState, StuckReason, StuckReplicas};
 pub use core::{
     Core, Event, FirstCommand, Intent, RangeInfo, RecoveryError, RecoveryReport, ReplicaTurn,
     Survivor, Work,

@@ -14,7 +14,7 @@ use bifrust_storage::{Keyspace, Read, StorageError, WriteBatch};
 use crate::check::Check;
 use crate::core::Event;
 use crate::descriptor::{ChangeError, Descriptor, RangeId, Role, SplitError};
-use crate::group::{Body, Group, Message, Position, Refusal, State};
+use crate::group::{Body, Group, Lag, Message, Position, Refusal, State};
 use crate::queue::Queue;
 use crate::queue::outbox::Outbox;
 use crate::rows::meta::Progress;
@@ -111,6 +111,9 @@ pub(crate) trait Driven: Send {
 
     /// Ids of the replicas that do not keep up, if this one leads.
     fn behind(&self) -> Vec<u64>;
+
+    /// The replicas that lack committed entries, if this one leads.
+    fn lagging(&self) -> Vec<Lag>;
 
     /// The keyspaces of the service.
     fn keyspaces(&self) -> &'static [Keyspace];
@@ -546,6 +549,10 @@ impl<C: Coprocessor> Driven for Replica<C> {
     fn behind(&self) -> Vec<u64> {
         let ids = self.descriptor.replicas.iter().map(|one| one.id);
         ids.filter(|id| self.group.is_behind(*id)).collect()
+    }
+
+    fn lagging(&self) -> Vec<Lag> {
+        self.group.lagging()
     }
 
     fn keyspaces(&self) -> &'static [Keyspace] {

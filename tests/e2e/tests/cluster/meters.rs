@@ -92,6 +92,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "tests/e2e/tests/cluster/replicas.rs",
     ),
     (
+        "bifrust_kv_stuck_replicas",
+        "tests/e2e/tests/cluster/replicas.rs",
+    ),
+    (
         "bifrust_kv_refused_total",
         "tests/e2e/tests/cluster/meters.rs",
     ),

@@ -57,6 +57,9 @@ function verdict(cluster) {
       : note("warning", "No node may fail now: data could become unavailable."),
     cluster.zone_may_fail === false && note("warning", "No zone may fail now."),
     cluster.replicas_differ && note("bad", withCode("Replicas of a range differ. Run `bifrust cluster check`.")),
+    cluster.stuck_replicas.map((it) =>
+      note("warning", `Range ${it.range} on node ${it.node.slice(0, 8)} cannot follow the log: ${it.explanation}.`),
+    ),
     cluster.refused.map((it) => note("warning", `In the last 30 s, link with ${it.address} ${it.reason}.`)),
   ];
 }

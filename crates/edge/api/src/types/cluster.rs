@@ -36,12 +36,29 @@ pub struct Cluster {
     #[serde(default)]
     #[schema(required)]
     pub replicas_differ: bool,
+    /// Replicas on running nodes that cannot follow the log of their range.
+    #[serde(default)]
+    #[schema(required)]
+    pub stuck_replicas: Vec<StuckReplica>,
     /// All known nodes by id.
     pub nodes: Vec<Node>,
     /// Links that this node or another one has refused in the last 30 s.
     #[serde(default)]
     #[schema(required)]
     pub refused: Vec<RefusedLink>,
+}
+
+/// A replica that cannot follow the log of its range.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct StuckReplica {
+    /// The id of the range, 16 hex digits.
+    pub range: String,
+    /// The node that has the replica.
+    pub node: String,
+    /// `stopped`, `lost_entries`, `copying` or `stalled`.
+    pub reason: String,
+    /// The reason in words, with what to do.
+    pub explanation: String,
 }
 
 #[derive(Debug, Serialize, Deserialize, ToSchema)]

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::MissingNode;
+use super::{MissingNode, StuckReplica};
 use crate::declared::fields::NodeName;
 
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -12,6 +12,10 @@ pub struct CheckReport {
     pub items: Vec<CheckedRange>,
     /// Nodes that did not answer and may have replicas. A range is missing only if all its replicas are on these nodes.
     pub missing_nodes: Vec<MissingNode>,
+    /// Replicas that cannot follow the log of their range. A check does not wait for them.
+    #[serde(default)]
+    #[schema(required)]
+    pub stuck_replicas: Vec<StuckReplica>,
 }
 
 /// The start of a check.

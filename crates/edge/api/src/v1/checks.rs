@@ -4,6 +4,7 @@ mod node;
 
 use std::collections::BTreeMap;
 
+use axum::extract::State;
 use axum::http::StatusCode;
 use bifrust_cluster::PROTOCOL_0_2;
 use bifrust_model::NodeId;
@@ -11,6 +12,7 @@ use bifrust_model::NodeId;
 pub use self::node::serve_checks;
 use self::node::{AskChecks, BeginCheck, BeginRepair};
 use crate::broker::Broker;
+use crate::cluster::ClusterSlot;
 use crate::extract::{Json, Running};
 use crate::handler::{Routes, routes};
 use crate::nodes::NoAnswer;
@@ -39,6 +41,8 @@ async fn gather(broker: &Broker) -> Result<(Vec<CheckedRange>, Vec<(NodeId, NoAn
     let answers = broker.nodes.ask_all(&AskChecks).await;
     let mut best: BTreeMap<_, (_, CheckedRange)> = BTreeMap::new();
     for (rank, mut range) in answers.answered.into_iter().flat_map(|(_, ranges)| ranges) {
+        // The leader is the first to stop waiting for a replica that is stuck.
+        let rank = (rank, !range.is_running);
         let key = (range.service.clone(), range.id.clone());
         if let Some((known_rank, known)) = best.get_mut(&key) {
             // Only the node with the kept replica knows of a repair.
@@ -59,7 +63,10 @@ async fn gather(broker: &Broker) -> Result<(Vec<CheckedRange>, Vec<(NodeId, NoAn
 /// Answers 409 on a node that shares no data, and while a node runs a version before 0.2.0.
 #[utoipa::path(get, path = "/v1/cluster/check", tag = "cluster", security(("key" = ["viewer"])),
     responses((status = 200, description = "The ranges", body = CheckReport)))]
-async fn get_check(Running(broker): Running) -> Result<Json<CheckReport>, Problem> {
+async fn get_check(
+    State(slot): State<ClusterSlot>,
+    Running(broker): Running,
+) -> Result<Json<CheckReport>, Problem> {
     let (items, mut missing) = gather(&broker).await?;
     // A node that was replaced is listed as down for an hour.
     let is_named = |node: NodeId| {
@@ -78,6 +85,7 @@ async fn get_check(Running(broker): Running) -> Result<Json<CheckReport>, Proble
     Ok(Json(CheckReport {
         items,
         missing_nodes,
+        stuck_replicas: slot.stuck_replicas(),
     }))
 }
 

@@ -77,6 +77,7 @@ fn cluster_of(
         version: status.version(),
         clients: None,
         replicas_differ: false,
+        stuck_replicas: Vec::new(),
         nodes,
         refused,
     }
@@ -123,6 +124,7 @@ pub(crate) async fn get_cluster(State(slot): State<ClusterSlot>) -> Result<Json<
     Ok(Json(Cluster {
         clients,
         replicas_differ,
+        stuck_replicas: slot.stuck_replicas(),
         ..shown
     }))
 }

@@ -8,6 +8,7 @@ use bifrust_api::types::{
     CheckReport, CheckStart, CheckedRange, MissingNode, Outcome, ReplicaDigest,
 };
 
+use super::stuck_replicas;
 use crate::escape;
 use crate::manage::{Answer, Client, Unread};
 
@@ -49,6 +50,7 @@ pub(super) fn check(node: &Client) -> anyhow::Result<Report> {
     let since_ms = start.since_ms.unwrap_or_default();
     let (mut active, mut asked) = (Instant::now(), Instant::now());
     let (mut last_left, mut last_begun, mut attempts) = (0, None, 0);
+    let mut has_named_stuck = false;
     loop {
         std::thread::sleep(LOOK_EVERY);
         let report = Report {
@@ -63,6 +65,11 @@ pub(super) fn check(node: &Client) -> anyhow::Result<Report> {
             .count();
         if left == 0 {
             return Ok(report);
+        }
+        // The other ranges may take long.
+        if !has_named_stuck && !report.answer.stuck_replicas.is_empty() {
+            has_named_stuck = true;
+            eprint!("{}", stuck_replicas(&report.answer.stuck_replicas));
         }
         let begun = report
             .answer
@@ -117,7 +124,14 @@ impl Report {
                 .iter()
                 .any(|one| one.node == *node)
         };
-        self.is_fresh(range) && !range.is_running && range.unchecked_nodes.iter().all(is_missing)
+        let is_stuck = |node: &String| {
+            (self.answer.stuck_replicas.iter())
+                .any(|one| one.node == *node && one.range == range.id)
+        };
+        let mut unchecked = range.unchecked_nodes.iter();
+        self.is_fresh(range)
+            && !range.is_running
+            && unchecked.all(|node| is_missing(node) || is_stuck(node))
     }
 
     fn is_equal(&self, range: &CheckedRange) -> bool {
@@ -131,7 +145,7 @@ impl Report {
     }
 
     pub(super) fn in_words(&self) -> String {
-        let mut text = String::new();
+        let mut text = stuck_replicas(&self.answer.stuck_replicas);
         for MissingNode { node, reason } in &self.answer.missing_nodes {
             let _ = writeln!(text, "node {node} {reason}");
         }

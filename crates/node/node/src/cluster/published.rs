@@ -14,10 +14,20 @@ pub(crate) async fn publish<const N: usize>(
     name: &str,
     numbers: [u64; N],
 ) -> bool {
+    publish_list(cluster, name, &[numbers]).await
+}
+
+/// Like [`publish`], for any number of entries.
+pub(crate) async fn publish_list<const N: usize>(
+    cluster: &Cluster,
+    name: &str,
+    entries: &[[u64; N]],
+) -> bool {
     let Some(key) = key(name) else {
         return false;
     };
-    let row = numbers.map(u64::to_be_bytes).concat();
+    let numbers = entries.iter().flatten();
+    let row: Vec<u8> = numbers.flat_map(|number| number.to_be_bytes()).collect();
     matches!(cluster.put_row(key, row.into()).await, Ok(Ok(())))
 }
 
@@ -37,6 +47,25 @@ pub(crate) fn of_others<const N: usize>(
         Some((row.owner.id, numbers.map(u64::from_be_bytes)))
     });
     decoded.collect()
+}
+
+/// The entries of the lists that the nodes other than `this` have published under a name.
+pub(crate) fn lists_of_others<const N: usize>(
+    seen: &Snapshot,
+    name: &str,
+    this: NodeId,
+) -> Vec<[u64; N]> {
+    let Some(key) = key(name) else {
+        return Vec::new();
+    };
+    let rows = seen.rows(&key).filter(|row| row.owner.id != this);
+    let mut entries = Vec::new();
+    for row in rows {
+        let (numbers, _) = row.value.as_chunks::<8>();
+        let (list, _) = numbers.as_chunks::<N>();
+        entries.extend(list.iter().map(|entry| entry.map(u64::from_be_bytes)));
+    }
+    entries
 }
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
-//! Gives the checks and repairs of this node's ranges their rounds, and reports differences.
+//! Gives the checks and repairs of this node's ranges their rounds, and reports differences and stuck replicas.
+
+mod stuck;
 
 use std::time::{Duration, Instant};
 
@@ -11,6 +13,7 @@ use bifrust_plugin_api::{Meter, Meters};
 use bifrust_registry::Registry;
 use tokio::sync::oneshot;
 
+use self::stuck::StuckReport;
 use crate::cluster::published;
 
 /// Under this name, nodes publish for how many of their ranges the replicas differ.
@@ -43,6 +46,7 @@ impl Checks {
             "bifrust_kv_differing_ranges",
             "Ranges with a replica on this node whose replicas have different rows.",
         ));
+        let mut stuck_report = StuckReport::new(meters);
         let period = super::number_of_test("BIFRUST_TEST_CHECK_EVERY_MS");
         let period = period.map_or(PERIOD, Duration::from_millis);
         async move {
@@ -52,9 +56,11 @@ impl Checks {
                     && self.registry.cluster_version() >= PROTOCOL_0_2;
                 let round = self.round(may_begin.then_some(period));
                 let (tell, told) = oneshot::channel();
-                (self.driver)
-                    .call(move |core| tell.send(core.handle_round(&round)).unwrap_or_default());
-                let Ok(summary) = told.await else {
+                self.driver.call(move |core| {
+                    let summary = core.handle_round(&round);
+                    drop(tell.send((summary, core.stuck_replicas().clone())));
+                });
+                let Ok((summary, stuck)) = told.await else {
                     return;
                 };
                 if summary.is_running {
@@ -70,6 +76,8 @@ impl Checks {
                 let others = published::of_others(&self.cluster.landscape().load(), ROW, self.this);
                 (self.api)
                     .set_replicas_differ(differing > 0 || others.iter().any(|one| one.1 != [0]));
+                let stuck = stuck_report.exchange(&self.cluster, self.this, stuck).await;
+                self.api.set_stuck_replicas(stuck);
                 tokio::time::sleep(if summary.is_awaited {
                     AWAITED_ROUND
                 } else {

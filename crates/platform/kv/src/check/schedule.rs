@@ -21,20 +21,26 @@ pub struct Round {
     pub boot_ms: u64,
     /// The nodes that the cluster sees, this one included.
     pub up: BTreeSet<NodeId>,
-    /// The nodes that an operator wants to stop, and those that give way.
+    /// The nodes that an operator wants to stop, and those that step down.
     pub unavailable: BTreeSet<NodeId>,
     /// Milliseconds between two checks of a range in the background. `None`: none may begin in this round.
     pub period_ms: Option<u64>,
 }
 
-/// Whether a range has to be checked for an operator who asked at `since_ms`.
-pub(crate) fn is_due_since(known: &Comparisons, since_ms: u64, round: &Round) -> bool {
+/// Whether a range has to be checked for an operator who asked at `since_ms`. A check is not repeated for a replica that
+/// is stuck, which would miss it again.
+pub(crate) fn is_due_since(
+    known: &Comparisons,
+    since_ms: u64,
+    round: &Round,
+    is_stuck: impl Fn(NodeId) -> bool,
+) -> bool {
     let Some(latest) = known.latest.as_ref().filter(|one| one.time_ms >= since_ms) else {
         return true;
     };
     let mut lacking = latest.replicas.iter().filter(|one| one.digest.is_none());
     !latest.is_running()
-        && lacking.any(|one| round.up.contains(&one.node()))
+        && lacking.any(|one| round.up.contains(&one.node()) && !is_stuck(one.node()))
         && round.now_ms.abs_diff(latest.time_ms) >= URGENT_RETRY_MS
 }
 

@@ -18,6 +18,9 @@ const ASK_EVERY_MS: u64 = 1_000;
 /// Milliseconds without an answer after which a comparison ends without that replica.
 const PATIENCE_MS: u64 = 15_000;
 
+/// The same for a node that has a stuck replica of another range. Its other replicas are often stuck too.
+const SHORT_PATIENCE_MS: u64 = 2 * ASK_EVERY_MS + 500;
+
 /// Milliseconds after which a check entry that was not applied counts as lost.
 const PROPOSAL_MS: u64 = 3_000;
 
@@ -140,6 +143,7 @@ impl Core {
     /// next check. To be called at least once per second.
     pub fn handle_round(&mut self, round: &Round) -> ChecksSummary {
         self.announce_recoveries(round);
+        self.find_stuck_replicas(round);
         for range in self.checks.running.keys().copied().collect::<Vec<_>>() {
             self.ask_for_digests(range, round);
         }
@@ -204,9 +208,10 @@ impl Core {
         {
             running.heard_ms.remove(&from);
         }
-        // A replica that has yet to apply the entry stays silent. It reports when it has hashed its rows.
-        let is_behind = (self.status(range))
-            .is_some_and(|own| (1..=report.index).contains(&own.applied) && !own.is_installing);
+        // A replica that has yet to apply the entry stays silent, unless it cannot. It reports when it has hashed its rows.
+        let is_behind = !self.stuck.contains(range, self.node)
+            && (self.status(range))
+                .is_some_and(|own| (1..=report.index).contains(&own.applied) && !own.is_installing);
         let missed = DigestReport {
             index: report.index,
             time_ms: report.time_ms,
@@ -249,7 +254,7 @@ impl Core {
         }
     }
 
-    /// Asks again for the digests that are missing, and stops waiting for nodes that are down or silent.
+    /// Asks again for the digests that are missing, and stops waiting for nodes that are down or silent, and for stuck replicas.
     fn ask_for_digests(&mut self, range: RangeId, round: &Round) {
         let replicas = self.checks.latest(range).into_iter();
         let pending = replicas
@@ -262,7 +267,12 @@ impl Core {
         let now_ms = round.now_ms;
         silent.retain(|node| {
             let heard_ms = *running.heard_ms.entry(*node).or_insert(now_ms);
-            let is_silent = !round.up.contains(node) || now_ms.abs_diff(heard_ms) >= PATIENCE_MS;
+            let patience_ms = match self.stuck.has_any_on(*node) {
+                true if self.stuck.contains(range, *node) => 0,
+                true => SHORT_PATIENCE_MS,
+                false => PATIENCE_MS,
+            };
+            let is_silent = !round.up.contains(node) || now_ms.abs_diff(heard_ms) >= patience_ms;
             *node != self.node && is_silent
         });
         if now_ms.abs_diff(*running.asked_ms.get_or_insert(now_ms)) >= ASK_EVERY_MS {
@@ -289,7 +299,9 @@ impl Core {
             is_running |=
                 (known.latest.as_ref()).is_some_and(|one| one.is_running() && counts(one));
             let is_due = match since_ms {
-                Some(since_ms) => is_due_since(known, since_ms, round),
+                Some(since_ms) => is_due_since(known, since_ms, round, |node| {
+                    self.stuck.contains(*range, node)
+                }),
                 None => {
                     let mut replicas = replica.descriptor().replicas.iter();
                     replicas.all(|one| round.up.contains(&one.node))

@@ -12,7 +12,32 @@ pub(super) struct CommitMarks {
     ticks: u8,
 }
 
+/// A follower that lacks committed entries.
+pub(crate) struct Lag {
+    pub(crate) replica: u64,
+    /// The last entry that it is known to have synced.
+    pub(crate) index: u64,
+    /// Whether it fetches a snapshot.
+    pub(crate) is_copying: bool,
+}
+
 impl Group {
+    /// The followers that lack committed entries, if this replica leads.
+    pub(crate) fn lagging(&self) -> Vec<Lag> {
+        if !self.leads() {
+            return Vec::new();
+        }
+        let (raft, commit) = (&self.raw.raft, self.state().commit);
+        let lagging =
+            (raft.prs().iter()).filter(|(id, one)| **id != raft.id && one.matched < commit);
+        let lags = lagging.map(|(id, one)| Lag {
+            replica: *id,
+            index: one.matched,
+            is_copying: one.state == raft::ProgressState::Snapshot,
+        });
+        lags.collect()
+    }
+
     pub(super) fn tick_commit_marks(&mut self) {
         if !self.leads() {
             self.commit_marks = CommitMarks::default();

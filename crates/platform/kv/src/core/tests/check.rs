@@ -1,5 +1,5 @@
 use super::*;
-use crate::{Comparisons, Round};
+use crate::{Comparisons, Round, StuckReason};
 
 impl Cluster {
     /// Gives each running node a round after another second, and hashes what that has begun.
@@ -46,6 +46,14 @@ impl Cluster {
 
     fn comparisons(&self, node: usize) -> Comparisons {
         self.nodes[node].0.checks().remove(0).comparisons
+    }
+
+    /// The nodes whose replicas a node finds stuck.
+    fn stuck(&self, node: usize) -> Vec<(usize, StuckReason)> {
+        let stuck = self.nodes[node].0.stuck_replicas().iter();
+        stuck
+            .map(|((_, node), why)| (node.0 as usize - 1, *why))
+            .collect()
     }
 
     fn differences(&self) -> Vec<bool> {
@@ -129,14 +137,55 @@ fn ranges_are_checked_in_the_background_once_per_period() {
 }
 
 #[test]
-fn a_comparison_ends_without_a_replica_that_does_not_answer() {
+fn a_check_ends_soon_without_a_replica_that_stores_no_entries_and_is_repeated_when_it_does() {
     let (mut cluster, leader) = filled();
-    cluster.away = Some((leader + 1) % 3);
+    let away = (leader + 1) % 3;
+    cluster.away = Some(away);
+    let latest = |cluster: &Cluster| cluster.comparisons(leader).latest.unwrap();
+    cluster.check();
+    let first = latest(&cluster);
+    assert!(first.is_running() && cluster.stuck(leader).is_empty());
+    (0..7).for_each(|_| cluster.round(None));
+    assert_eq!(cluster.stuck(leader), [(away, StuckReason::Stalled)]);
+    let ended = latest(&cluster);
+    assert!(!ended.is_running() && ended.index == first.index);
+    cluster.away = None;
+    cluster.ticks(5);
+    (0..3).for_each(|_| cluster.round(None));
+    assert!(cluster.stuck(leader).is_empty() && latest(&cluster).is_complete());
+}
+
+#[test]
+fn a_comparison_ends_without_a_replica_that_has_the_entry_and_does_not_answer() {
+    let (mut cluster, leader) = filled();
     let is_running = |cluster: &Cluster| cluster.comparisons(leader).latest.unwrap().is_running();
-    cluster.round(Some(1_000_000));
+    cluster.begin_round(Some(1_000_000));
+    cluster.away = Some((leader + 1) % 3);
+    (0..10).for_each(|_| cluster.round(None));
     assert!(is_running(&cluster));
-    (0..20).for_each(|_| cluster.round(None));
+    (0..10).for_each(|_| cluster.round(None));
     assert!(!is_running(&cluster));
+}
+
+#[test]
+fn a_replica_that_has_lost_entries_or_stopped_says_so_without_any_command() {
+    let (mut cluster, leader) = filled();
+    let lost = (leader + 1) % 3;
+    let disk = Rows(Journaled::new(&all_keyspaces()));
+    let first_rows = Core::first_rows(RANGE, "toy", &[1, 2, 3].map(NodeId));
+    disk.0.write(first_rows).unwrap();
+    let (core, handles) = open(NodeId(lost as u128 + 1), &disk, channel().0);
+    cluster.nodes[lost] = (core, disk, handles);
+    cluster.ticks(5);
+    cluster.round(None);
+    assert_eq!(cluster.stuck(lost), [(lost, StuckReason::LostEntries)]);
+    cluster.ticks(5);
+    cluster.check();
+    assert!(!cluster.comparisons(leader).latest.unwrap().is_running());
+
+    cluster.nodes[lost].0.stop(RANGE, "an error".to_owned());
+    cluster.round(None);
+    assert_eq!(cluster.stuck(lost), [(lost, StuckReason::Stopped)]);
 }
 
 /// Adds the replicas that a repair has removed, as the balancer does.
