@@ -460,7 +460,7 @@ pub fn run(plan: &Plan) -> Report {
 }
 
 /// A config that accepts clients without a password, also on other addresses than loopback ones.
-fn anonymous(home: &Path) -> String {
+pub fn anonymous(home: &Path) -> String {
     let users = home.join("users.toml").display().to_string();
     let args = ["user", "add", "--file", &users, "--tenant", "default"];
     let added = run_cli(&[&args[..], &["--user", "anonymous"]].concat(), "unused\n");

@@ -128,6 +128,11 @@ impl Network {
         );
     }
 
+    /// Drops the packets above 1,400 bytes between a host and some others, as a wrong MTU does.
+    pub fn lose_large_packets(&self, host: usize, others: &[usize]) {
+        self.drop_between(host, others, "ether type ip ip length > 1400");
+    }
+
     fn drop_between(&self, host: usize, others: &[usize], packets: &str) {
         let rules = pairs(&[&[host], others]).into_iter();
         let rules: String = rules

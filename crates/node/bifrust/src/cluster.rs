@@ -163,11 +163,23 @@ fn in_words(cluster: &Cluster) -> String {
             differs(&node.differs)
         );
     }
+    text.extend(cluster.nodes.iter().filter_map(link_fault));
     text.push_str(&stuck_replicas(&cluster.stuck_replicas));
     for RefusedLink { address, reason } in &cluster.refused {
         let _ = writeln!(text, "link with {address} {}", escape::printable(reason));
     }
     escape::lines(&text)
+}
+
+/// The line that says what is wrong with the link to a node.
+fn link_fault(node: &Node) -> Option<String> {
+    let fault = match node.link.as_deref()? {
+        "silent" => "does not answer",
+        "lossy" => "loses packets",
+        "large_packets_lost" => "carries small packets and loses large ones; check the MTU",
+        other => other,
+    };
+    Some(format!("the link to node {} {fault}\n", node.id))
 }
 
 /// A line for each node and reason.
@@ -254,6 +266,7 @@ mod tests {
                 "stores_data": true,
                 "differs": if state == "down" { vec!["users", "settings"] } else { vec![] },
                 "ranges": if state == "alive" { 4 } else { 0 }, "leads": 3,
+                "link": (state == "suspect").then_some("large_packets_lost"),
             })
         };
         serde_json::from_value(serde_json::json!({
@@ -274,6 +287,7 @@ mod tests {
              ab1  10.0.0.1:8092  alive    start 2  leads 3 of 4 ranges  (this node)\n\
              ab2  10.0.0.1:8092  suspect  start 2  (has data of its own)\n\
              c  10.0.0.1:8092  down     start 2  (has other users and settings)\n\
+             the link to node ab2 carries small packets and loses large ones; check the MTU\n\
              the replica of range 03 on node ab2 cannot follow the log: why\n\
              link with 10.0.0.2:8092 refused by this node: the keys differ\n"
         );

@@ -90,6 +90,8 @@ pub struct Core {
     checks: Checks,
     repairs: Repairs,
     stuck: Stuck,
+    /// Nodes whose messages are dropped.
+    ignored: BTreeSet<NodeId>,
     /// How many ids were drawn for new ranges.
     drawn: u64,
     events: Vec<Event>,
@@ -124,6 +126,7 @@ impl Core {
             checks: Checks::default(),
             repairs: Repairs::default(),
             stuck: Stuck::default(),
+            ignored: BTreeSet::new(),
             drawn: 0,
             events: Vec::new(),
             counters: Arc::default(),
@@ -146,8 +149,16 @@ impl Core {
         meta::first_rows(service, &Descriptor::whole(range, nodes))
     }
 
+    /// Drops the messages of [these nodes](crate::fitness::Observed::ignored) from now on, and no others.
+    pub fn ignore(&mut self, nodes: BTreeSet<NodeId>) {
+        self.ignored = nodes;
+    }
+
     /// Handles a message from the core of another node.
     pub fn handle_message(&mut self, from: NodeId, message: Message) {
+        if self.ignored.contains(&from) {
+            return;
+        }
         if let Some(Body::NodeHeartbeat(heartbeat)) = message.body {
             return self.handle_node_heartbeat(from, heartbeat);
         }

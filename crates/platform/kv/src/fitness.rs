@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! its disk ---------------------------------+               +--> its row in the landscape --> balancers, status, metrics
-//! probes of the other nodes --> Links ------+--> Observer --+--> Observed --> readiness, clients, the other services
+//! probes and pings --> Link --> Mesh -------+--> Observer --+--> Observed --> readiness, clients, the other services
 //! their answers (Report) -----> their times-+               +--> the node's clock
 //! ```
 //!
@@ -10,20 +10,23 @@
 //!
 //! Fitness makes the cluster more available. Acknowledged data never depends on it, so it may be old or wrong.
 
+mod data_connection;
 mod identity;
 mod judge;
 mod links;
+mod mesh;
 mod monitor;
 mod observer;
 mod report;
 mod time;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bifrust_cluster::{HostState, HostView, RowKey, RowKind, RowName, Snapshot};
 use bifrust_model::{NodeId, record};
 use bytes::Bytes;
 
+pub use self::data_connection::DataProbe;
 pub use self::identity::{IdentityError, check_identity};
 pub use self::judge::SAMPLE_EVERY;
 pub use self::monitor::Admission;
@@ -45,9 +48,12 @@ pub enum Symptom {
     /// The free space is below its limit.
     #[error("its disk is nearly full")]
     FullDisk,
-    /// Links to nodes that run do not answer, or lose many packets.
-    #[error("its links to other nodes are broken or lose packets")]
+    /// Links to nodes that run do not answer in time.
+    #[error("its links to other nodes are broken")]
     BrokenLinks,
+    /// Most of its links lose many packets, though they answer in time.
+    #[error("its links to other nodes lose packets")]
+    LossyLinks,
     /// Its time is too far from that of the others to be corrected while it runs.
     #[error("its time differs from the cluster's")]
     WrongTime,
@@ -55,10 +61,11 @@ pub enum Symptom {
 
 impl Symptom {
     /// All symptoms.
-    pub const ALL: [Self; 4] = [
+    pub const ALL: [Self; 5] = [
         Self::SlowDisk,
         Self::FullDisk,
         Self::BrokenLinks,
+        Self::LossyLinks,
         Self::WrongTime,
     ];
 
@@ -68,8 +75,50 @@ impl Symptom {
             Self::SlowDisk => "slow_disk",
             Self::FullDisk => "full_disk",
             Self::BrokenLinks => "broken_links",
+            Self::LossyLinks => "lossy_links",
             Self::WrongTime => "wrong_time",
         }
+    }
+}
+
+/// What is wrong with the link of this node to another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkFault {
+    /// Small packets pass, and large ones do not.
+    LargePacketsLost,
+    /// It does not answer in time.
+    Silent,
+    /// It loses many packets.
+    Lossy,
+}
+
+impl LinkFault {
+    /// All faults.
+    pub const ALL: [Self; 3] = [Self::LargePacketsLost, Self::Silent, Self::Lossy];
+
+    /// Its name in metrics and in the API.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::LargePacketsLost => "large_packets_lost",
+            Self::Silent => "silent",
+            Self::Lossy => "lossy",
+        }
+    }
+
+    /// The faults of this node's links to the nodes that the membership finds alive.
+    pub(crate) fn all_in(seen: &Snapshot) -> BTreeMap<NodeId, Self> {
+        let own = FitnessRecord::own(seen).unwrap_or_default();
+        let mut faults = BTreeMap::new();
+        // A later fault of a link replaces an earlier one.
+        for (nodes, fault) in [
+            (own.lossy, Self::Lossy),
+            (own.silent, Self::Silent),
+            (own.losing_large_packets, Self::LargePacketsLost),
+        ] {
+            faults.extend(report::ids(&nodes).into_iter().map(|node| (node, fault)));
+        }
+        faults.retain(|node, _| (seen.host(*node)).is_some_and(|it| it.state == HostState::Alive));
+        faults
     }
 }
 
@@ -80,8 +129,8 @@ pub struct Fitness {
     pub symptom: Option<Symptom>,
     /// Whether it leaves all leads and new replicas to fitter nodes.
     pub gives_way: bool,
-    /// Whether it had a slow sync in the last seconds. Others learn this before any node has a symptom, so none gives
-    /// way when all disks become slow together.
+    /// Whether it had a slow sync in the last seconds. Others learn this before any node has a symptom, so none steps
+    /// down when all disks become slow together.
     is_strained: bool,
     /// What its wall clock is ahead of those of the others, in seconds; 0 up to 2 s. This harms no client.
     pub clock_ahead_seconds: i64,
@@ -103,6 +152,12 @@ struct FitnessRecord {
     /// [`Observed::silent`].
     #[prost(bytes = "vec", repeated, tag = "6")]
     silent: Vec<Vec<u8>>,
+    /// [`Observed::lossy`].
+    #[prost(bytes = "vec", repeated, tag = "7")]
+    lossy: Vec<Vec<u8>>,
+    /// [`Observed::losing_large_packets`].
+    #[prost(bytes = "vec", repeated, tag = "8")]
+    losing_large_packets: Vec<Vec<u8>>,
 }
 
 impl FitnessRecord {
@@ -155,6 +210,8 @@ impl Observed {
             clock_ahead_seconds: fitness.clock_ahead_seconds,
             excluded: report::encoded_ids(&self.excluded),
             silent: report::encoded_ids(&self.silent),
+            lossy: report::encoded_ids(&self.lossy),
+            losing_large_packets: report::encoded_ids(&self.losing_large_packets),
         };
         Some((row_key()?, record::encode(VERSION, &record)))
     }

@@ -1,14 +1,16 @@
 //! Links between nodes that are broken although all nodes stay members, while clients on all nodes keep publishing and
 //! subscribing. `BIFRUST_SICK_SECONDS` works as in `fitness`.
 
+use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::chaos::nonstop::run_with;
-use bifrust_e2e::chaos::{Loss, Plan};
+use bifrust_e2e::chaos::{Loss, Plan, anonymous};
 use bifrust_e2e::network::Network;
-use bifrust_e2e::nodes::{status, wait_for};
+use bifrust_e2e::nodes::{status, wait_for, wait_for_voters};
 use bifrust_e2e::{Broker, Client, Connect, Packet, Publish};
+use serde_json::Value;
 
 use crate::fitness::{fault_lasts, limit, node, nodes};
 
@@ -19,7 +21,7 @@ fn health(node: &Broker) -> String {
     told.stdout + &told.stderr
 }
 
-/// `fault` gets the node with the highest id, which has to give way if only one of its links is broken, and the others.
+/// `fault` gets the node with the highest id, which has to step down if only one of its links is broken, and the others.
 fn sicken(fault: fn(&Network, usize, [usize; 2])) {
     let plan = Plan::of_cluster(1, Loss::Connection, 1);
     let network = plan.network.clone().expect("a network");
@@ -29,7 +31,9 @@ fn sicken(fault: fn(&Network, usize, [usize; 2])) {
             broker,
             limit(30),
             "a lead on each node and version 4",
-            |seen| nodes(seen).all(|node| node["leads"] != 0) && seen["version"] == 4,
+            |seen| {
+                nodes(seen).all(|node| node["leads"] != 0) && seen["version"].as_u64() >= Some(4)
+            },
         );
         let ids = [0, 1, 2].map(|number| status(broker.node(number))["node"].take());
         let sick = (0..3)
@@ -105,12 +109,75 @@ fn a_node_that_loses_30_percent_of_its_packets_closes_its_clients() {
     sicken(|network, sick, others| network.lose_between(sick, &others, 30));
 }
 
+/// Three nodes on a network; their ids; and their numbers, that of the lowest id first. That node would win a tie.
+fn start_by_id(home: &Path) -> (Network, Broker, [Value; 3], [usize; 3]) {
+    let network = Network::new(4);
+    network.enter(3);
+    let builder = Broker::builder().nodes(3).on(&network).real_waits();
+    let broker = builder.strict().config(anonymous(home)).start();
+    wait_for_voters(&broker);
+    wait_for(&broker, limit(30), "a lead on each node", |seen| {
+        nodes(seen).all(|node| node["leads"] != 0)
+    });
+    let ids = [0, 1, 2].map(|number| status(broker.node(number))["node"].take());
+    let mut numbers = [0, 1, 2];
+    numbers.sort_by_key(|number| ids[*number].as_str());
+    (network, broker, ids, numbers)
+}
+
+#[test]
+fn a_node_that_loses_10_percent_of_its_packets_steps_down_and_all_clients_stay() {
+    let home = tempfile::tempdir().expect("a folder");
+    let (network, broker, ids, [sick, first, second]) = start_by_id(home.path());
+    let mut clients = [sick, first, second]
+        .map(|number| Client::connect(broker.tcp_of(number), &Connect::v5(format!("c{number}"))));
+    network.lose_between(sick, &[first, second], 10);
+    wait_for(broker.node(first), limit(30), "the hand-over", |seen| {
+        let sick = node(seen, &ids[sick]);
+        sick["unfit"] == "lossy_links" && sick["link"] == "lossy" && sick["leads"] == 0
+    });
+    // A node with broken links would close its clients 4 s after it has stepped down.
+    sleep(fault_lasts().unwrap_or(Duration::from_secs(5)));
+    clients.iter_mut().for_each(Client::ping);
+}
+
+#[test]
+fn a_node_that_loses_large_packets_closes_its_clients_and_the_others_suspect_the_mtu() {
+    let home = tempfile::tempdir().expect("a folder");
+    let (network, broker, ids, [sick, first, second]) = start_by_id(home.path());
+    let mut subscriber = Client::connect(broker.tcp_of(sick), &Connect::v5("subscriber"));
+    subscriber.subscribe("t", 1);
+    let mut publisher = Client::connect(broker.tcp_of(second), &Connect::v5("publisher"));
+    network.lose_large_packets(sick, &[first, second]);
+    let large = Publish::new("t", "x".repeat(3_000)).qos(1);
+    assert_eq!(publisher.publish(&large), 0);
+    for other in [first, second] {
+        wait_for(broker.node(other), limit(15), "hint and leads", |seen| {
+            let leads = |number: usize| node(seen, &ids[number])["leads"].as_u64();
+            let sick = node(seen, &ids[sick]);
+            sick["unfit"] == "broken_links"
+                && sick["link"] == "large_packets_lost"
+                && leads(first)
+                    .zip(leads(second))
+                    .is_some_and(|(a, b)| a + b >= 4)
+        });
+    }
+    let packet = subscriber.next_packet();
+    assert!(
+        matches!(packet, Packet::Disconnect { code, .. } if code == SERVER_BUSY),
+        "{packet:?}"
+    );
+    assert_eq!(publisher.publish(&large), 0);
+    let metric = "bifrust_cluster_faulty_links{fault=\"large_packets_lost\"}";
+    assert!(broker.metric(metric) > 0.0 && broker.log().contains("check the MTU"));
+}
+
 /// The message waits in the memory of the publisher's node, which then fails.
 #[test]
 fn a_transient_session_ends_if_an_acknowledged_message_was_lost_while_its_node_stood_still() {
     let mut broker = Broker::builder().real_waits().nodes(3).start();
     wait_for(&broker, limit(30), "three copies and version 4", |seen| {
-        seen["may_fail"] == 1 && seen["version"] == 4
+        seen["may_fail"] == 1 && seen["version"].as_u64() >= Some(4)
     });
     let subscriber = |name, qos| {
         let mut client = Client::connect(broker.tcp_of(1), &Connect::v5(name));
@@ -146,7 +213,7 @@ fn a_transient_session_ends_if_an_acknowledged_message_was_lost_while_its_node_s
 fn messages_of_a_group_wait_for_its_only_member_while_its_node_stands_still() {
     let mut broker = Broker::builder().real_waits().nodes(3).start();
     wait_for(&broker, limit(30), "three copies and version 4", |seen| {
-        seen["may_fail"] == 1 && seen["version"] == 4
+        seen["may_fail"] == 1 && seen["version"].as_u64() >= Some(4)
     });
     let mut member = Client::connect(broker.tcp_of(1), &Connect::v5("member"));
     member.subscribe("$share/g/t", 2);

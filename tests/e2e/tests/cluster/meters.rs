@@ -96,6 +96,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "tests/e2e/tests/cluster/replicas.rs",
     ),
     (
+        "bifrust_cluster_faulty_links",
+        "tests/e2e/tests/cluster/links.rs",
+    ),
+    (
         "bifrust_kv_refused_total",
         "tests/e2e/tests/cluster/meters.rs",
     ),

@@ -36,11 +36,18 @@ function state({ member, report }) {
   return badge(member.state === "left" ? "plain" : "bad", member.state);
 }
 
+const LINK_FAULTS = new Map([
+  ["silent", "link does not answer"],
+  ["lossy", "link loses packets"],
+  ["large_packets_lost", "link loses large packets: check the MTU"],
+]);
+
 /** @param {Row} node */
 function fitness({ member, report }) {
   if (!member || !report?.state) return "–";
   const unfit = member.unfit ? badge("bad", member.unfit.replace("_", " ")) : badge("good", "fit");
-  return [unfit, member.differs.map((it) => [" ", badge("warning", `other ${it}`)])];
+  const link = member.link && [" ", badge("warning", LINK_FAULTS.get(member.link) ?? member.link)];
+  return [unfit, link, member.differs.map((it) => [" ", badge("warning", `other ${it}`)])];
 }
 
 /** @param {Schemas["Cluster"] | null} cluster */

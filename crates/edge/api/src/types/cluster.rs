@@ -79,8 +79,10 @@ pub struct Node {
     pub state: String,
     /// Its `cluster.zone`; null without one, and while the node is down.
     pub zone: Option<String>,
-    /// Why the node is unfit: `slow_disk`, `full_disk`, `broken_links` or `wrong_time`; null if it is fit.
+    /// Why the node is unfit: `slow_disk`, `full_disk`, `broken_links`, `lossy_links` or `wrong_time`; null if it is fit.
     pub unfit: Option<String>,
+    /// The fault of the responding node's link to it: `silent`, `lossy` or `large_packets_lost`; null without one.
+    pub link: Option<String>,
     /// What its system clock is ahead of those of the other nodes, in seconds; negative if it is behind, 0 up to 2 s.
     #[serde(default)]
     #[schema(required)]

@@ -53,6 +53,7 @@ fn cluster_of(
         unfit: fitness(host)
             .symptom
             .map(|symptom| symptom.name().to_owned()),
+        link: (hosted.faulty_links.get(&host.node.id)).map(|fault| fault.name().to_owned()),
         clock_ahead_seconds: fitness(host).clock_ahead_seconds,
         zone: hosted.zones.get(&host.node.id).cloned(),
         shares_data: host.shares_data(),

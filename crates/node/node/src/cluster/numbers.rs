@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bifrust_cluster::{Counters, MemberState, Status};
 use bifrust_kv::Hosted;
-use bifrust_kv::fitness::Symptom;
+use bifrust_kv::fitness::{LinkFault, Symptom};
 use bifrust_plugin_api::{Counter, Gauge, Meter, Meters};
 
 /// Reads one value of the counters.
@@ -70,6 +70,7 @@ pub(super) struct Numbers {
     may_fail: Gauge,
     zones: Gauge,
     unfit: [(Gauge, Symptom); Symptom::ALL.len()],
+    faulty_links: [(Gauge, LinkFault); LinkFault::ALL.len()],
     clock_ahead: Gauge,
     zone_may_fail: Gauge,
 }
@@ -100,6 +101,13 @@ impl Numbers {
             );
             (meters.gauge(meter.label("reason", symptom.name())), symptom)
         };
+        let faulty_links = |fault: LinkFault| {
+            let meter = Meter::new(
+                "bifrust_cluster_faulty_links",
+                "Other nodes that are alive, and whose link to this node has this fault.",
+            );
+            (meters.gauge(meter.label("fault", fault.name())), fault)
+        };
         Self {
             counters: refused.chain(plain).collect(),
             nodes: [
@@ -116,6 +124,7 @@ impl Numbers {
                 "Nodes that may fail at present, whichever they are, without any data becoming unavailable.",
             )),
             unfit: Symptom::ALL.map(unfit),
+            faulty_links: LinkFault::ALL.map(faulty_links),
             clock_ahead: meters.gauge(Meter::new(
                 "bifrust_cluster_clock_ahead_seconds",
                 "What the system clock is ahead of those of the other nodes; negative if it is behind, 0 up to 2 s.",
@@ -136,6 +145,10 @@ impl Numbers {
             .unwrap_or_default();
         for (gauge, symptom) in &self.unfit {
             gauge.set((own.symptom == Some(*symptom)).into());
+        }
+        for (gauge, fault) in &self.faulty_links {
+            let links = hosted.faulty_links.values().filter(|it| *it == fault);
+            gauge.set(i64::try_from(links.count()).unwrap_or(i64::MAX));
         }
         self.clock_ahead.set(own.clock_ahead_seconds);
         let zones: BTreeSet<_> = hosted.zones.values().collect();

@@ -87,9 +87,7 @@ fn tell(may_serve: bool, is_excluded: bool, Nodes { reached, known }: Nodes) {
     if may_serve {
         tracing::info!("this node serves clients again");
     } else if is_excluded {
-        tracing::warn!(
-            "this node closes its clients, because its links to other nodes are broken or lose packets"
-        );
+        tracing::warn!("this node closes its clients, because its links to other nodes are broken");
     } else {
         tracing::warn!(
             "this node stood still, or was cut off from the others, so it closes its clients; it reaches {reached} of \

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::redundancy::Voters;
 use crate::Role;
 use crate::core::RangeInfo;
-use crate::fitness::{Fitness, unreachable};
+use crate::fitness::{Fitness, LinkFault, unreachable};
 
 const VERSION: u8 = 1;
 
@@ -226,6 +226,8 @@ pub struct Hosted {
     pub may_fail: usize,
     /// The fitness of the nodes that have published one.
     pub fitness: BTreeMap<NodeId, Fitness>,
+    /// The nodes that are alive, and whose links to this one have a fault.
+    pub faulty_links: BTreeMap<NodeId, LinkFault>,
     /// The zones of the nodes that have one.
     pub zones: BTreeMap<NodeId, String>,
     /// Whether any one zone can fail at present without a range losing its majority; `None` if no node has a zone.
@@ -288,6 +290,7 @@ impl Hosted {
             may_fail: sum.may_fail.min(spare),
             zone_may_fail: sum.zone_may_fail.map(|may| may && suspects == 0),
             fitness: fitness.collect(),
+            faulty_links: LinkFault::all_in(seen),
             ..sum
         }
     }
@@ -322,6 +325,7 @@ impl Hosted {
             perhaps_by: None,
             stores: 0,
             fitness: BTreeMap::new(),
+            faulty_links: BTreeMap::new(),
             led: leaders.clone().map(|load| load.leads as usize).sum(),
             voters: fewest(|load| load.voters) as usize,
             may_fail,

@@ -1,57 +1,100 @@
-//! Judges the links between nodes by probes, and finds the nodes without which all links work.
+//! Judges the link of this node to one other node.
 //!
 //! Time is counted in samples, so a process that was paused blames no link.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
-use bifrust_model::NodeId;
-use bifrust_rpc::Segments;
+use bifrust_rpc::{Segments, Traffic};
 
+use super::data_connection::DataConnection;
 use super::judge::SAMPLES_PER_SECOND;
 
-/// A link does not work if it has brought no answer for more than this many samples.
+/// A link is broken if it has brought no answer for this many samples.
 const SILENT_AFTER: u32 = SAMPLES_PER_SECOND + 1;
+
+/// Bytes of progress in one sample from which a probe counts as waiting behind a transfer, such as large log entries.
+const TRANSFER_BYTES: u64 = 4 << 10;
 
 /// Samples for which an answer counts.
 const FRESH_FOR: u32 = 2 * SAMPLES_PER_SECOND;
 
-/// A link does not work if it has lost one in this many segments. Congestion costs far fewer.
-const LOSSY_ONE_IN: u64 = 10;
+/// Samples for which a link that was broken still counts as doubtful.
+pub(super) const DOUBTFUL_FOR: u32 = 10 * SAMPLES_PER_SECOND;
 
-/// That counts if this many of its last probes have found losses. An outage of a few seconds costs one or two.
-const LOSSY_PROBES: usize = 3;
-const LAST_PROBES: usize = 12;
+/// Number of probes over which losses are counted.
+const LAST_PROBES: usize = 40;
+
+/// A link becomes lossy when this many of these probes have found losses, and one in so many segments was lost. An
+/// outage of a few seconds costs one or two probes, and congestion costs far fewer segments.
+const BECOMES_LOSSY: (usize, i64) = (4, 25);
+
+/// The same for staying lossy. These limits are lower, so that chance does not change the result all the time.
+const STAYS_LOSSY: (usize, i64) = (2, 100);
 
 /// The link to one node.
 #[derive(Default)]
 pub(super) struct Link {
     /// Samples since the last answer.
     unanswered: u32,
+    /// Samples since the last answer or transfer.
+    silent_for: u32,
+    /// The traffic at the last sample, while a probe waits.
+    traffic: Option<Traffic>,
     is_port_closed: bool,
+    /// Samples until the link no longer counts as recently broken.
+    doubtful_for: u32,
     /// The segments between each of the last probes and the one before.
-    probes: VecDeque<Segments>,
+    probes: VecDeque<Interval>,
     segments: Option<Segments>,
+    is_lossy: bool,
+    pub(super) data: DataConnection,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Interval {
+    sent: i64,
+    /// Negative if segments that seemed lost earlier have turned out to be only late.
+    lost: i64,
 }
 
 impl Link {
     pub(super) fn handle_sample(&mut self) {
         self.unanswered = self.unanswered.saturating_add(1);
+        self.silent_for = self.silent_for.saturating_add(1);
+        self.doubtful_for = match self.is_broken() {
+            true => DOUBTFUL_FOR,
+            false => self.doubtful_for.saturating_sub(1),
+        };
     }
 
     /// `segments` are those of the connection after the answer.
     pub(super) fn handle_answer(&mut self, segments: Option<Segments>) {
         (self.unanswered, self.is_port_closed) = (0, false);
+        (self.silent_for, self.traffic) = (0, None);
         let before = std::mem::replace(&mut self.segments, segments);
-        // The numbers fall with a new connection, and `lost` when a segment turns out to have arrived twice.
-        let rise = |from: u32, to: u32| to.wrapping_sub(from).cast_signed().max(0).cast_unsigned();
-        let between = before.zip(segments).map(|(before, now)| Segments {
+        let rise = |from: u32, to: u32| i64::from(to.wrapping_sub(from).cast_signed());
+        let between = before.zip(segments).map(|(before, now)| Interval {
             sent: rise(before.sent, now.sent),
             lost: rise(before.lost, now.lost),
         });
         if self.probes.len() == LAST_PROBES {
             self.probes.pop_front();
         }
+        // The numbers begin anew with a new connection.
         (self.probes).push_back(between.filter(|it| it.sent > 0).unwrap_or_default());
+        self.is_lossy = self.has_lost(match self.is_lossy {
+            true => STAYS_LOSSY,
+            false => BECOMES_LOSSY,
+        });
+    }
+
+    /// `traffic` is that of the connection on which a probe waits.
+    pub(super) fn handle_traffic(&mut self, traffic: Option<Traffic>) {
+        let before = std::mem::replace(&mut self.traffic, traffic);
+        let progress = (before.zip(traffic)).map(|(before, now)| now.progress_since(before));
+        if progress >= Some(TRANSFER_BYTES) {
+            self.silent_for = 0;
+        }
     }
 
     pub(super) fn handle_port_closed(&mut self) {
@@ -72,44 +115,31 @@ impl Link {
         self.unanswered <= FRESH_FOR && !self.is_port_closed
     }
 
-    pub(super) fn works(&self) -> bool {
-        self.is_answering() && !self.is_lossy()
+    /// Whether one of its connections neither answers in time nor makes progress.
+    pub(super) fn is_broken(&self) -> bool {
+        self.silent_for >= SILENT_AFTER || self.is_port_closed || self.data.is_stalled()
     }
 
-    fn is_lossy(&self) -> bool {
-        let since_loss = || self.probes.iter().skip_while(|it| it.lost == 0);
-        let sum = |part: fn(&Segments) -> u32| since_loss().map(part).map(u64::from).sum::<u64>();
-        since_loss().filter(|it| it.lost > 0).count() >= LOSSY_PROBES
-            && LOSSY_ONE_IN * sum(|it| it.lost) >= sum(|it| it.sent)
+    /// Whether it loses many packets, which TCP sends again.
+    pub(super) fn is_lossy(&self) -> bool {
+        self.is_lossy
     }
-}
 
-/// The nodes that have to give way so that all links between the others work: first the one with the most broken links,
-/// and of equal ones the one with the higher id. `unlinked` has what nodes report; one end suffices to break a link.
-///
-/// All nodes that have the same reports get the same result.
-pub(super) fn outsiders(
-    nodes: &BTreeSet<NodeId>,
-    unlinked: &BTreeMap<NodeId, &BTreeSet<NodeId>>,
-) -> BTreeSet<NodeId> {
-    let mut broken: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
-    for (from, others) in unlinked {
-        for to in others.iter().filter(|to| *to != from && nodes.contains(to)) {
-            broken.entry(*from).or_default().insert(*to);
-            broken.entry(*to).or_default().insert(*from);
-        }
+    /// Whether it loses so many packets that it breaks again and again.
+    pub(super) fn is_intermittent(&self) -> bool {
+        self.is_lossy && self.doubtful_for > 0
     }
-    let mut outside = BTreeSet::new();
-    while let Some((&worst, _)) =
-        (broken.iter()).max_by_key(|(node, others)| (others.len(), **node))
-    {
-        outside.insert(worst);
-        broken.retain(|node, others| {
-            others.remove(&worst);
-            *node != worst && !others.is_empty()
-        });
+
+    /// Whether large packets are lost, and others are not.
+    pub(super) fn loses_large_packets(&self) -> bool {
+        self.data.loses_large_packets() && !self.is_lossy
     }
-    outside
+
+    fn has_lost(&self, (probes, one_in): (usize, i64)) -> bool {
+        let sum = |part: fn(&Interval) -> i64| self.probes.iter().map(part).sum::<i64>();
+        self.probes.iter().filter(|it| it.lost > 0).count() >= probes
+            && one_in * sum(|it| it.lost) >= sum(|it| it.sent)
+    }
 }
 
 /// Turns samples that come and go into a finding that is steady.
@@ -140,54 +170,46 @@ impl Score {
 mod tests {
     use super::*;
 
-    fn outside(nodes: u128, broken: &[(u128, u128)]) -> Vec<u128> {
-        let mut reports: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
-        for (from, to) in broken {
-            reports
-                .entry(NodeId(*from))
-                .or_default()
-                .insert(NodeId(*to));
-        }
-        let reports = reports
-            .iter()
-            .map(|(node, others)| (*node, others))
-            .collect();
-        let outside = outsiders(&(1..=nodes).map(NodeId).collect(), &reports);
-        outside.into_iter().map(|node| node.0).collect()
-    }
-
-    #[test]
-    fn the_node_with_fewer_working_links_gives_way_and_of_equal_ones_the_higher_id() {
-        assert_eq!(outside(3, &[]), [0; 0]);
-        assert_eq!(outside(3, &[(1, 2)]), [2]);
-        assert_eq!(outside(3, &[(2, 1), (3, 1)]), [1]);
-        assert_eq!(outside(5, &[(1, 2), (1, 3), (4, 5)]), [1, 5]);
-        assert_eq!(outside(3, &[(1, 2), (2, 3), (3, 1)]), [2, 3]);
-        assert_eq!(outside(3, &[(1, 9)]), [0; 0], "node 9 is down");
-    }
-
-    /// Whether a link works after probes with these numbers of sent and lost segments.
-    fn works_after(probes: impl IntoIterator<Item = (u32, u32)>) -> bool {
+    /// Whether a link is lossy after probes with these numbers of sent and lost segments.
+    fn is_lossy_after(probes: impl IntoIterator<Item = (u32, i32)>) -> bool {
         let (mut link, mut all) = (Link::default(), Segments::default());
         link.handle_answer(Some(all));
         for (sent, lost) in probes {
             all = Segments {
                 sent: all.sent + sent,
-                lost: all.lost + lost,
+                lost: all.lost.wrapping_add_signed(lost),
             };
             link.handle_sample();
             link.handle_answer(Some(all));
         }
-        link.works()
+        assert!(!link.is_broken());
+        link.is_lossy()
     }
 
     #[test]
-    fn steady_loss_breaks_a_link_but_neither_congestion_nor_a_short_outage_does() {
-        assert!(!works_after([(2, 1), (1, 0), (1, 0)].repeat(3)));
-        assert!(!works_after([(1_000, 300); 3]));
-        assert!(works_after([(1_000, 20); 50]));
-        assert!(works_after([(15, 1), (15, 0), (15, 0), (15, 0)].repeat(3)));
-        assert!(works_after([(1, 0), (9, 5), (3, 1), (1, 0)]));
-        assert!(works_after([[(2, 1); 10], [(1, 0); 10]].concat()));
+    fn a_probe_that_waits_behind_a_transfer_breaks_no_link() {
+        let is_broken_with = |bytes_per_sample: u64| {
+            let mut link = Link::default();
+            for sample in 0..20 {
+                link.handle_sample();
+                link.handle_traffic(Some(Traffic {
+                    delivered: sample * bytes_per_sample,
+                    received: 0,
+                    has_backlog: true,
+                }));
+            }
+            link.is_broken()
+        };
+        assert_eq!([0, 500, 50_000].map(is_broken_with), [true, true, false]);
+    }
+
+    #[test]
+    fn steady_loss_makes_a_link_lossy_but_congestion_delays_and_a_short_outage_do_not() {
+        assert!(is_lossy_after([(2, 1), (1, 0), (1, 0)].repeat(4)));
+        assert!(is_lossy_after([(1_000, 300); 4]));
+        assert!(!is_lossy_after([(1_000, 20); 50]));
+        assert!(!is_lossy_after([(1, 0), (9, 5), (3, 1), (1, 0)]));
+        assert!(!is_lossy_after([(2, 1), (1, -1)].repeat(20)));
+        assert!(!is_lossy_after([[(2, 1); 40], [(1, 0); 40]].concat()));
     }
 }

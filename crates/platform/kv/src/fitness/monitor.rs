@@ -17,7 +17,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::identity::{self, Memory};
 use super::judge::{SAMPLE_EVERY, SAMPLES_PER_SECOND};
-use super::{Answer, Fitness, Observed, Observer, Peer, Report, Sample};
+use super::{Answer, DataProbe, Fitness, Observed, Observer, Peer, Report, Sample};
 use crate::{Clock, Driver, OtherNodes, Stores};
 
 /// Number of the service of the links that answers probes, and its methods.
@@ -40,7 +40,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// True also with a full disk while this node gives way, or decides about that with its next sample: the leaders then
+    /// True also with a full disk while this node steps down, or decides about that with its next sample: the leaders then
     /// store the data, and judge their own space.
     pub fn admits_writes(&self) -> bool {
         let leaves_it_to_others = |fitness: Fitness| fitness.gives_way || fitness.symptom.is_none();
@@ -158,6 +158,10 @@ impl Monitor {
             if is_strained || number == MARK_EVERY {
                 self.mark(seen.hosts.len() > 1);
             }
+            if observed.ignored != self.observed.borrow().ignored {
+                let ignored = observed.ignored.clone();
+                self.driver.call(move |core| core.ignore(ignored));
+            }
             let row = observed.row();
             if published != row
                 && let Some((key, value)) = row.clone()
@@ -196,9 +200,18 @@ impl Monitor {
         let mut state = self.inner.lock();
         let observed = state.0.handle_sample(&sample).clone();
         let probes = state.0.take_probes();
+        let data_probes = state.0.take_data_probes();
         drop(state);
-        for view in hosts.filter(|view| probes.contains(&view.host.node)) {
-            self.probe(view.host.node, view.host.rpc);
+        for host in hosts.map(|view| view.host) {
+            if probes.contains(&host.node) {
+                self.probe(host.node, host.rpc);
+            } else if let Ok(remote) = self.rpc.node(host.node, host.rpc) {
+                let traffic = remote.consensus_traffic();
+                (self.inner.lock().0).handle_probe_traffic(host.node, traffic);
+            }
+            if let Some((_, probe)) = data_probes.iter().find(|(node, _)| *node == host.node) {
+                self.probe_data(host.node, host.rpc, *probe);
+            }
         }
         let stores = peers.iter().filter(|peer| peer.is_alive && peer.has_store);
         let mut fitness = stores
@@ -242,6 +255,19 @@ impl Monitor {
         drop(remote.request(outgoing(PROBE), Instant::now() + PROBE_FOR, answered));
     }
 
+    fn probe_data(&self, node: NodeRef, address: SocketAddr, probe: DataProbe) {
+        let inner = self.inner.clone();
+        let answered = move |result| inner.lock().0.handle_pong(node, &result);
+        match (probe, self.rpc.node(node, address)) {
+            (DataProbe::Ping(bytes), Ok(remote)) => remote.ping_data(bytes, answered),
+            (DataProbe::Ping(_), Err(error)) => answered(Err(error)),
+            (DataProbe::Traffic, remote) => {
+                let traffic = remote.ok().and_then(|remote| remote.data_traffic());
+                self.inner.lock().0.handle_traffic(node, traffic);
+            }
+        }
+    }
+
     /// Writes and syncs a mark, unless the last one is not synced yet. It rises only among other nodes: an outdated folder
     /// must not catch up with what they remember while it waits for them.
     fn mark(&self, has_others: bool) {
@@ -270,6 +296,16 @@ fn log_changes(before: &Observed, now: &Observed) {
     }
     for node in now.excluded.difference(&before.excluded) {
         tracing::warn!(%node, "the links of most nodes to another one do not work; it counts as down for clients");
+    }
+    for node in now.lossy.difference(&before.lossy) {
+        tracing::warn!(%node, "the link to another node loses packets, which delays clients");
+    }
+    for node in (now.losing_large_packets).difference(&before.losing_large_packets) {
+        tracing::warn!(
+            %node,
+            "the link to another node carries small packets and loses large ones; check the MTU of both machines \
+             and of the network between them"
+        );
     }
 }
 

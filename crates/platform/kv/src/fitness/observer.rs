@@ -1,5 +1,6 @@
 //! Turns samples of a node and the answers to its probes into its fitness, its view of the others, and its time.
 
+mod exclusion;
 #[cfg(test)]
 mod tests;
 
@@ -8,10 +9,12 @@ use std::time::Duration;
 
 use bifrust_model::{MAX_DRIFT_MS, NodeId, NodeRef};
 use bifrust_planted::{planted, ranges::Fault};
-use bifrust_rpc::Segments;
+use bifrust_rpc::{CallError, Segments, Traffic};
 
+use super::data_connection::DataProbe;
 use super::judge::{self, Finding, Judge, SAMPLES_PER_SECOND};
-use super::links::{Link, Score, outsiders};
+use super::links::{Link, Score};
+use super::mesh::Mesh;
 use super::report::{Report, TimeSource};
 use super::time::{self, Correction, Reading};
 use super::{Fitness, Symptom};
@@ -74,14 +77,21 @@ pub struct Observed {
     pub closes_clients: bool,
     /// Whether it has to start again to get the cluster's time.
     pub must_restart: bool,
-    /// The nodes that have not answered its probes for a second.
+    /// The nodes that have not answered its probes for a second, or whose data connection is stalled.
     pub silent: BTreeSet<NodeId>,
-    /// Those whose process has ended: their port is closed, and they do not answer the membership either.
+    /// Those whose links carry small packets and lose large ones.
+    pub losing_large_packets: BTreeSet<NodeId>,
+    /// The nodes whose links to this one lose many packets.
+    pub lossy: BTreeSet<NodeId>,
+    /// The nodes whose process has ended: their port is closed, and they do not answer the membership either.
     pub ended: BTreeSet<NodeRef>,
     /// The nodes that are at this moment outside a majority whose links work, if this one is inside.
     pub outsiders: BTreeSet<NodeId>,
     /// The nodes that most nodes have found so for seconds. They close their clients, and count as down for these.
     pub excluded: BTreeSet<NodeId>,
+    /// The silent nodes whose messages to replicas it has to ignore, because it or they have to step down. Small
+    /// heartbeats may still pass, and would keep a leader in place that gets no commands and can hand nothing over.
+    pub ignored: BTreeSet<NodeId>,
 }
 
 /// The deterministic core of fitness.
@@ -91,8 +101,13 @@ pub struct Observer {
     source: TimeSource,
     peers: BTreeMap<NodeRef, Watched>,
     judge: Judge,
-    /// For each node including this one, whether it is outside the majority whose links work.
-    suspicions: BTreeMap<NodeId, Score>,
+    mesh: Mesh,
+    /// Whether this node is at this moment outside a majority whose links work.
+    is_outside: bool,
+    /// The nodes that have been outside for seconds; this one may be among them.
+    suspects: BTreeSet<NodeId>,
+    /// Samples for which no majority would be left without them.
+    without_majority_for: u32,
     /// Whether links are broken, and no such majority is left.
     impairment: Score,
     wrong_time: Score,
@@ -142,7 +157,10 @@ impl Observer {
             },
             peers: BTreeMap::new(),
             judge: Judge::default(),
-            suspicions: BTreeMap::new(),
+            mesh: Mesh::default(),
+            is_outside: false,
+            suspects: BTreeSet::new(),
+            without_majority_for: 0,
             impairment: Score::default(),
             wrong_time: Score::default(),
             suspected_for: 0,
@@ -153,12 +171,14 @@ impl Observer {
 
     /// The answer to a probe of another node.
     pub fn report(&self) -> Report {
+        let links = self.link_report();
         Report {
             node_ms: self.clock.now_ms(),
             wall_ms: self.clock.wall_ms(),
             source: self.source,
-            unlinked: self.unlinked(),
-            suspects: self.suspects().collect(),
+            unlinked: self.unlinked_for_0_2(&links),
+            links,
+            suspects: self.suspects.clone(),
             mark: 0,
         }
     }
@@ -194,6 +214,37 @@ impl Observer {
         }
     }
 
+    /// Handles the traffic of the connection on which a probe still waits after a sample.
+    pub fn handle_probe_traffic(&mut self, node: NodeRef, traffic: Option<Traffic>) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.link.handle_traffic(traffic);
+        }
+    }
+
+    /// What to find out about the data connections after a sample.
+    pub fn take_data_probes(&mut self) -> Vec<(NodeRef, DataProbe)> {
+        let ends = self.mesh.ends_of_broken_links();
+        let probes = self.peers.iter_mut().filter_map(|(node, peer)| {
+            let is_urgent = ends.contains(&self.own) || ends.contains(&node.id);
+            Some((*node, peer.link.data.next_probe(is_urgent)?))
+        });
+        probes.collect()
+    }
+
+    /// Handles the result of a [`DataProbe::Ping`].
+    pub fn handle_pong(&mut self, node: NodeRef, result: &Result<(), CallError>) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.link.data.handle_pong(result);
+        }
+    }
+
+    /// Handles the result of a [`DataProbe::Traffic`].
+    pub fn handle_traffic(&mut self, node: NodeRef, traffic: Option<Traffic>) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.link.data.handle_traffic(traffic);
+        }
+    }
+
     /// Whether this incarnation of a node has answered a moment ago.
     pub(super) fn is_answering(&self, node: NodeRef) -> bool {
         (self.peers.get(&node)).is_some_and(|peer| peer.link.is_answering())
@@ -204,7 +255,8 @@ impl Observer {
         let listed: BTreeSet<_> = sample.peers.iter().map(|peer| peer.node).collect();
         let ended = self.peers.extract_if(.., |node, _| !listed.contains(node));
         for (node, _) in ended {
-            self.suspicions.remove(&node.id);
+            self.mesh.forget(node.id);
+            self.suspects.remove(&node.id);
         }
         for node in listed {
             self.peers.entry(node).or_default().link.handle_sample();
@@ -216,16 +268,16 @@ impl Observer {
         let stores: Vec<_> = stores
             .map(|peer| peer.fitness.filter(|_| peer.is_alive))
             .collect();
+        let finding = of_links.or(of_time).or_else(|| self.judge_losses());
         let fitness = self.judge.handle(judge::Sample {
             busy_for: sample.busy_for,
             is_full: sample.is_full,
-            finding: of_links.or(of_time),
+            finding,
             peers: &stores,
         });
         let wall_ahead_ms = self.compare_wall_clocks();
-        let silent = (self.peers.iter()).filter(|(_, peer)| !peer.link.is_answering());
+        self.note_faulty_links();
         let observed = &mut self.observed;
-        observed.silent = silent.map(|(node, _)| node.id).collect();
         let suspected = sample.peers.iter().filter(|peer| !peer.is_alive);
         observed.ended = (suspected.map(|peer| peer.node))
             .filter(|node| {
@@ -253,81 +305,20 @@ impl Observer {
         observed
     }
 
-    fn unlinked(&self) -> BTreeSet<NodeId> {
-        let broken = self.peers.iter().filter(|(_, peer)| !peer.link.works());
-        broken.map(|(node, _)| node.id).collect()
+    fn note_faulty_links(&mut self) {
+        self.observed.silent = self.peers_that(|it| it.link.is_broken());
+        self.observed.ignored = match self.suspected_for {
+            0 => &self.observed.silent & &self.observed.excluded,
+            _ => self.observed.silent.clone(),
+        };
+        self.observed.losing_large_packets = self.peers_that(|it| it.link.loses_large_packets());
+        let others = self.peers.keys().map(|node| node.id);
+        let lossy = others.filter(|node| self.mesh.is_lossy(self.own, *node));
+        self.observed.lossy = lossy.collect();
     }
 
-    fn suspects(&self) -> impl Iterator<Item = NodeId> {
-        let raised = self
-            .suspicions
-            .iter()
-            .filter(|(_, score)| score.is_raised());
-        raised.map(|(node, _)| *node)
-    }
-
-    fn reports(&self) -> impl Iterator<Item = (NodeId, &Report)> {
-        (self.peers.iter()).filter_map(|(node, peer)| Some((node.id, peer.report()?)))
-    }
-
-    fn judge_links(&mut self, sample: &Sample<'_>) -> Option<Finding> {
-        let peers = || sample.peers.iter();
-        let nodes: BTreeSet<_> = peers().map(|peer| peer.node.id).chain([self.own]).collect();
-        let own = if sample.is_upgrading {
-            BTreeSet::new()
-        } else {
-            self.unlinked()
-        };
-        let reports = self.reports().filter(|_| !sample.is_upgrading);
-        let unlinked = reports.map(|(node, report)| (node, &report.unlinked));
-        let mut outside = outsiders(&nodes, &unlinked.chain([(self.own, &own)]).collect());
-        // A node that is cut off altogether suspects all others, and so knows of no fitter majority.
-        let alive = || {
-            peers()
-                .filter(|peer| peer.is_alive)
-                .map(|peer| peer.node.id)
-        };
-        let inside = alive()
-            .chain([self.own])
-            .filter(|node| !outside.contains(node));
-        let has_majority = 2 * inside.count() > nodes.len();
-        if !has_majority {
-            outside.clear();
-        }
-        for node in &nodes {
-            self.suspicions
-                .entry(*node)
-                .or_default()
-                .add(outside.contains(node), STEADY);
-        }
-        let is_impaired = !has_majority && alive().any(|node| own.contains(&node));
-        let is_impaired = self.impairment.add(is_impaired, STEADY);
-
-        let suspects: BTreeSet<_> = self.suspects().collect();
-        let others_suspecting = |node| {
-            self.reports()
-                .filter(|(_, it)| it.suspects.contains(&node))
-                .count()
-        };
-        let is_excluded =
-            |node: &NodeId| *node != self.own && 2 * (1 + others_suspecting(*node)) > nodes.len();
-        let excluded = suspects.iter().copied().filter(is_excluded).collect();
-        // One node suffices: it may belong to a majority whose other members this one does not hear.
-        let is_suspect = suspects.contains(&self.own) || others_suspecting(self.own) > 0;
-        let has_lost_touch =
-            self.suspected_for > 0 && !sample.peers.is_empty() && self.reports().next().is_none();
-        self.suspected_for = match is_suspect || has_lost_touch {
-            true => (self.suspected_for + 1).min(SERVES_FOR),
-            false => self.suspected_for.saturating_sub(SAMPLES_PER_SECOND),
-        };
-        if outside.contains(&self.own) {
-            outside.clear();
-        }
-        (self.observed.outsiders, self.observed.excluded) = (outside, excluded);
-        (is_suspect || is_impaired).then_some(Finding {
-            symptom: Symptom::BrokenLinks,
-            is_outvoted: is_suspect,
-        })
+    fn reports(&self) -> impl Iterator<Item = &Report> {
+        self.peers.values().filter_map(Watched::report)
     }
 
     /// Where the times of the peers come from, and what they are ahead of this node's.

@@ -27,12 +27,38 @@ pub struct Report {
     pub(super) node_ms: u64,
     pub(super) wall_ms: u64,
     pub(super) source: TimeSource,
-    /// The nodes to which its links do not work at present.
+    pub(super) links: LinkReport,
+    /// What release 0.2.0 reads instead of `links`: the nodes to which its links do not work at present.
     pub(super) unlinked: BTreeSet<NodeId>,
     /// The nodes that it has found for seconds to be outside the majority whose links work.
     pub(super) suspects: BTreeSet<NodeId>,
     /// The last [mark](super::identity) that its disk has synced.
     pub(super) mark: u64,
+}
+
+/// What a node finds of its links at present, each named by the node at the other end.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct LinkReport {
+    /// Those that do not answer in time.
+    pub(super) broken: BTreeSet<NodeId>,
+    /// Those that lose many of its packets.
+    pub(super) lossy: BTreeSet<NodeId>,
+    /// Those that the other end reports as lossy. Only a sender notices a loss, and not all nodes may hear that sender.
+    pub(super) lossy_inbound: BTreeSet<NodeId>,
+    /// [`Observed::excluded`](super::Observed::excluded).
+    pub(super) excluded: BTreeSet<NodeId>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct LinksRecord {
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    broken: Vec<Vec<u8>>,
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    lossy: Vec<Vec<u8>>,
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    lossy_inbound: Vec<Vec<u8>>,
+    #[prost(bytes = "vec", repeated, tag = "4")]
+    excluded: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -49,6 +75,8 @@ struct Record {
     suspects: Vec<Vec<u8>>,
     #[prost(uint64, tag = "6")]
     mark: u64,
+    #[prost(message, optional, tag = "7")]
+    links: Option<LinksRecord>,
 }
 
 impl Report {
@@ -60,13 +88,31 @@ impl Report {
             unlinked: encoded_ids(&self.unlinked),
             suspects: encoded_ids(&self.suspects),
             mark: self.mark,
+            links: Some(LinksRecord {
+                broken: encoded_ids(&self.links.broken),
+                lossy: encoded_ids(&self.links.lossy),
+                lossy_inbound: encoded_ids(&self.links.lossy_inbound),
+                excluded: encoded_ids(&self.links.excluded),
+            }),
         };
         record::encode(VERSION, &record)
     }
 
     pub(super) fn decode(bytes: Bytes) -> Result<Self, RecordError> {
         let record: Record = record::decode(bytes, VERSION)?;
+        // Release 0.2.0 does not say whom it has excluded, so each of its suspects may be.
+        let links = record.links.unwrap_or_else(|| LinksRecord {
+            broken: record.unlinked.clone(),
+            excluded: record.suspects.clone(),
+            ..LinksRecord::default()
+        });
         Ok(Self {
+            links: LinkReport {
+                broken: ids(&links.broken),
+                lossy: ids(&links.lossy),
+                lossy_inbound: ids(&links.lossy_inbound),
+                excluded: ids(&links.excluded),
+            },
             node_ms: record.node_ms,
             wall_ms: record.wall_ms,
             source: match record.source {
@@ -102,13 +148,27 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn a_report_of_0_2_names_broken_links_and_nodes_that_may_be_excluded() {
+        let [broken, excluded] = [1, 2].map(|id| BTreeSet::from([NodeId(id)]));
+        let old = Record {
+            unlinked: encoded_ids(&broken),
+            suspects: encoded_ids(&excluded),
+            ..Record::default()
+        };
+        let links = Report::decode(record::encode(VERSION, &old)).unwrap().links;
+        assert_eq!((links.broken, links.excluded), (broken, excluded));
+    }
+
     proptest! {
         #[test]
-        fn reports_read_back(numbers in any::<[u64; 3]>(), nodes in any::<[Vec<u128>; 2]>(), source in 0..3_usize) {
-            let [unlinked, suspects] = nodes.map(|ids| ids.into_iter().map(NodeId).collect());
+        fn reports_read_back(numbers in any::<[u64; 3]>(), nodes in any::<[Vec<u128>; 6]>(), source in 0..3_usize) {
+            let [unlinked, suspects, broken, lossy, lossy_inbound, excluded] =
+                nodes.map(|ids| ids.into_iter().map(NodeId).collect());
+            let links = LinkReport { broken, lossy, lossy_inbound, excluded };
             let [node_ms, wall_ms, mark] = numbers;
             let source = [TimeSource::WallClock, TimeSource::Stored, TimeSource::Cluster][source];
-            let report = Report { node_ms, wall_ms, source, unlinked, suspects, mark };
+            let report = Report { node_ms, wall_ms, source, links, unlinked, suspects, mark };
             prop_assert_eq!(Report::decode(report.encode()).unwrap(), report);
         }
     }

@@ -3,6 +3,8 @@ use bifrust_model::Incarnation;
 use super::*;
 use crate::testing::SetClocks;
 
+mod networks;
+
 const HOUR_MS: u64 = 3_600_000;
 const BEGIN_MS: u64 = 500_000 * HOUR_MS;
 
@@ -18,8 +20,7 @@ struct Nodes {
     clocks: Vec<SetClocks>,
     /// Probes from the first node to the second get no answer.
     broken: Vec<(usize, usize)>,
-    /// Whether all links lose each of their segments once.
-    loses_all: bool,
+    network: networks::Network,
     /// A node that has failed or stands still, and that the membership does not list as down yet.
     suspect: Option<usize>,
     is_upgrading: bool,
@@ -33,7 +34,7 @@ impl Nodes {
             observers: (0..clocks.len()).map(start).collect(),
             clocks,
             broken: Vec::new(),
-            loses_all: false,
+            network: networks::Network::new(),
             suspect: None,
             is_upgrading: false,
         }
@@ -50,6 +51,7 @@ impl Nodes {
         for _ in 0..seconds * SAMPLES_PER_SECOND {
             self.clocks.iter().for_each(|clocks| clocks.pass(250));
             (0..count).for_each(|at| self.sample(at));
+            self.network.pass_sample();
         }
     }
 
@@ -72,17 +74,7 @@ impl Nodes {
             is_upgrading: self.is_upgrading,
             has_majority: true,
         });
-        for peer in self.observers[at].take_probes() {
-            let to = peer.id.0 as usize;
-            let asked_ms = self.observers[at].clock.boot_ms();
-            let (sent, lost) = (asked_ms as u32, asked_ms as u32);
-            let segments = self.loses_all.then_some(Segments { sent, lost });
-            let answer = match self.broken.contains(&(at, to)) || self.suspect == Some(to) {
-                true => Answer::Missing,
-                false => Answer::Given(Some(self.observers[to].report()), segments),
-            };
-            self.observers[at].handle_answer(peer, asked_ms, answer);
-        }
+        self.exchange(at);
     }
 
     /// The numbers of the nodes that have concluded this.
@@ -108,7 +100,7 @@ impl Nodes {
 }
 
 #[test]
-fn one_node_gives_way_closes_its_clients_and_returns_whichever_of_its_links_are_broken() {
+fn one_node_steps_down_closes_its_clients_and_returns_whichever_of_its_links_are_broken() {
     let all = vec![(0, 1), (1, 0), (2, 1), (1, 2)];
     for broken in [
         all,
@@ -158,9 +150,9 @@ fn a_dead_node_makes_no_survivor_unfit() {
 }
 
 #[test]
-fn no_node_gives_way_if_no_majority_with_working_links_would_be_left() {
+fn no_node_steps_down_if_no_majority_with_working_links_would_be_left() {
     let mut nodes = Nodes::running(3);
-    nodes.loses_all = true;
+    nodes.broken = vec![(0, 1), (1, 2), (2, 0)];
     nodes.run(20);
     assert_eq!(
         nodes.that(|it| it.fitness.gives_way || it.closes_clients),
