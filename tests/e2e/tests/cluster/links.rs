@@ -9,7 +9,7 @@ use bifrust_e2e::chaos::nonstop::run_with;
 use bifrust_e2e::chaos::{Loss, Plan, anonymous};
 use bifrust_e2e::network::Network;
 use bifrust_e2e::nodes::{status, wait_for, wait_for_voters};
-use bifrust_e2e::{Broker, Client, Connect, Packet, Publish};
+use bifrust_e2e::{Api, Broker, Client, Connect, Packet, Publish};
 use serde_json::Value;
 
 use crate::fitness::{fault_lasts, limit, node, nodes};
@@ -168,8 +168,32 @@ fn a_node_that_loses_large_packets_closes_its_clients_and_the_others_suspect_the
         "{packet:?}"
     );
     assert_eq!(publisher.publish(&large), 0);
-    let metric = "bifrust_cluster_faulty_links{fault=\"large_packets_lost\"}";
-    assert!(broker.metric(metric) > 0.0 && broker.log().contains("check the MTU"));
+    assert!(broker.log().contains("check the MTU"));
+
+    // The replicas of the sick node get no entries any more.
+    for number in [sick, first] {
+        wait_for(broker.node(number), limit(15), "a stuck replica", |seen| {
+            let mut stuck = seen["stuck_replicas"].as_array().into_iter().flatten();
+            stuck.any(|replica| replica["node"] == ids[sick])
+        });
+    }
+    let id = ids[sick].as_str().expect("an id");
+    let named = format!("on node {id} cannot follow the log");
+    let api = broker.api_of(first).to_string();
+    for (command, code) in [("status", 0), ("check", 1)] {
+        let told = (broker.node(first)).run_cli(&["cluster", command, "--api", &api]);
+        assert!(
+            told.code == code && told.stdout.contains(&named),
+            "{told:?}"
+        );
+    }
+    let metrics_of = |number| {
+        network.enter(number);
+        Api::at(broker.api_of(number)).get("/metrics").text()
+    };
+    let hint = "\nbifrust_cluster_faulty_links{fault=\"large_packets_lost\"} 1\n";
+    assert!(metrics_of(first).contains(hint));
+    assert!(!metrics_of(sick).contains("\nbifrust_kv_stuck_replicas 0\n"));
 }
 
 /// The message waits in the memory of the publisher's node, which then fails.

@@ -93,7 +93,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ),
     (
         "bifrust_kv_stuck_replicas",
-        "tests/e2e/tests/cluster/replicas.rs",
+        "tests/e2e/tests/cluster/links.rs",
     ),
     (
         "bifrust_cluster_faulty_links",

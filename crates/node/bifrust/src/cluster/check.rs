@@ -145,7 +145,11 @@ impl Report {
     }
 
     pub(super) fn in_words(&self) -> String {
-        let mut text = stuck_replicas(&self.answer.stuck_replicas);
+        let mut text = String::new();
+        // A replica is still listed for a moment after it has caught up.
+        if !self.is_clean() {
+            text.push_str(&stuck_replicas(&self.answer.stuck_replicas));
+        }
         for MissingNode { node, reason } in &self.answer.missing_nodes {
             let _ = writeln!(text, "node {node} {reason}");
         }
