@@ -5,6 +5,7 @@ pub(crate) mod chains;
 pub(crate) mod cluster;
 pub(crate) mod export;
 mod listeners;
+pub(crate) mod options;
 mod self_service;
 
 use std::collections::{BTreeSet, HashMap};
@@ -204,7 +205,10 @@ impl Assembly<'_> {
             .into_iter()
             .zip(config.listeners.iter().map(|listener| listener.address))
             .chain(config.api.map(|api| (keys::API_ADDRESS.to_owned(), api)))
-            .chain((config.chains.tenant_api).map(|api| (keys::API_TENANT_ADDRESS.to_owned(), api)))
+            .chain(
+                (config.chains.options.tenant_api)
+                    .map(|api| (keys::API_TENANT_ADDRESS.to_owned(), api)),
+            )
             .chain(
                 config
                     .cluster

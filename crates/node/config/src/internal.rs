@@ -12,7 +12,7 @@ use bifrust_mqtt::Habits;
 pub use crate::assemble::chains::{ChainNames, MethodConfig};
 pub use crate::assemble::cluster::placement_of;
 pub use crate::value_kind::auth_method;
-use crate::{Config, FirstUser, Problems};
+use crate::{Config, FirstUser, Options, Problems};
 
 /// The named authentication methods, by name.
 pub fn named_methods(config: &Config) -> &BTreeMap<String, MethodConfig> {
@@ -33,7 +33,7 @@ pub fn listener_chain(config: &Config, index: usize) -> Option<&ChainNames> {
 
 /// Which habits of other brokers the listener at this position has.
 pub fn listener_habits(config: &Config, index: usize) -> Habits {
-    let found = (config.chains.habits.iter()).find(|(place, _)| place.index == index);
+    let found = (config.chains.options.habits.iter()).find(|(place, _)| place.index == index);
     found.map(|(_, habits)| *habits).unwrap_or_default()
 }
 
@@ -52,7 +52,7 @@ pub fn tenant_chains(config: &Config) -> &HashMap<TenantName, ChainNames> {
 pub fn check_listeners(config: &Config) -> Result<(), String> {
     let chains = (config.chains.listeners.iter())
         .map(|(place, chain)| (place, format!("{}: this chain", chain.origin)));
-    let habits = (config.chains.habits.iter()).map(|(place, _)| {
+    let habits = (config.chains.options.habits.iter()).map(|(place, _)| {
         (
             place,
             "strict_certificates, username_as_client_id or emqx_prefixes".to_owned(),
@@ -71,34 +71,44 @@ pub fn check_listeners(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
+/// Replaces the options of a config.
+pub fn set_options(config: &mut Config, options: Options) {
+    config.chains.options = options;
+}
+
+/// Whether an embedding program has replaced `Config::chains`, and has not passed on the options.
+pub fn has_lost_options(config: &Config) -> bool {
+    !config.chains.options.is_loaded
+}
+
 /// Whether the HTTP port answers on the routes of version 0.1.0.
 pub fn has_legacy_routes(config: &Config) -> bool {
-    !config.chains.refuses_legacy_routes
+    !config.chains.options.refuses_legacy_routes
 }
 
 /// The address of the HTTP port for tenants.
 pub fn tenant_api(config: &Config) -> Option<std::net::SocketAddr> {
-    config.chains.tenant_api
+    config.chains.options.tenant_api
 }
 
 /// The node's zone, in lower case.
 pub fn zone(config: &Config) -> Option<&str> {
-    config.chains.zone.as_deref()
+    config.chains.options.zone.as_deref()
 }
 
 /// The most threads that run the node's replicas.
 pub fn replica_threads(config: &Config) -> NonZeroUsize {
-    NonZeroUsize::new(config.chains.cluster_threads.0).unwrap_or(NonZeroUsize::MIN)
+    NonZeroUsize::new(config.chains.options.cluster_threads.0).unwrap_or(NonZeroUsize::MIN)
 }
 
 /// The threads that read the links to other nodes.
 pub fn link_threads(config: &Config) -> usize {
-    config.chains.cluster_threads.1
+    config.chains.options.cluster_threads.1
 }
 
 /// Whether the node does without the waits that save CPU time.
 pub fn is_low_latency(config: &Config) -> bool {
-    config.chains.is_low_latency
+    config.chains.options.is_low_latency
 }
 
 /// The event sinks and the OTLP export.
@@ -130,5 +140,5 @@ pub fn host_tenants(listener: &crate::Listener) -> bifrust_mqtt::HostTenants {
 
 /// What tenants may set up alone; `None` if that is turned off.
 pub fn self_service(config: &Config) -> Option<&bifrust_objects::Config> {
-    config.chains.self_service.as_ref()
+    config.chains.options.self_service.as_ref()
 }

@@ -32,6 +32,7 @@ use bifrust_text::{problem, suggest};
 
 pub use assemble::chains::Chains;
 pub use assemble::export::Export;
+pub use assemble::options::Options;
 pub use documented::{Documented, documented};
 pub use effective::Effective;
 pub use first_user::FirstUser;

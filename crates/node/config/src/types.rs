@@ -45,7 +45,8 @@ pub struct Config {
     /// The user that `BIFRUST_FIRST_USER` names.
     pub first_user: Option<FirstUser>,
     /// Named authentication methods and their chains. They refer to `listeners` by position, so the start fails if a
-    /// listener with a named method has another position, transport or address than in the config text.
+    /// listener with a named method has another position, transport or address than in the config text. Replacing
+    /// this field also resets [`Self::options`].
     pub chains: Chains,
     /// Limits of the node.
     pub limits: Limits,

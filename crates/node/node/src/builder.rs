@@ -3,10 +3,12 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use bifrust_config::internal;
 use bifrust_plugin_api::{
     Auth, Balancer, EventSink, NoRedirect, Quotas, SettingsSource, Unlimited,
 };
 
+use crate::config::Options;
 use crate::guarded::Guarded;
 use crate::{Config, Ended, RunningNode, StartError};
 
@@ -51,6 +53,13 @@ impl Builder {
             when_ended: Box::new(|_| {}),
             before_restart: Box::new(|| {}),
         }
+    }
+
+    /// Uses these values for the config keys that have no field in [`Config`]. A loaded config has its own, so only a
+    /// program that replaces [`Config::chains`] needs this; it passes what [`Config::options`] returned before.
+    pub fn options(mut self, options: Options) -> Self {
+        internal::set_options(&mut self.config, options);
+        self
     }
 
     /// Authenticates and authorises clients with `provider` instead of the users of the file and the registry.
@@ -118,6 +127,12 @@ impl Builder {
 
     /// Starts the node; returns when it serves clients. The first nodes of a cluster wait for each other before that.
     pub fn start(self) -> Result<RunningNode, StartError> {
+        if internal::has_lost_options(&self.config) {
+            tracing::warn!(
+                "Config::chains was replaced, so cluster.zone, api.legacy_routes, [self_service] and other keys have \
+                 their defaults; to keep them, pass Config::options of the loaded config to Builder::options"
+            );
+        }
         crate::start::launch(
             self.config,
             self.providers,

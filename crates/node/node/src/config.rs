@@ -8,8 +8,8 @@ pub use bifrust_config::internal::is_temporary;
 pub use bifrust_config::{
     Advertised, Auth, Chains, ClientFiles, Cluster, ClusterFiles, ClusterTimes, Config,
     DEFAULT_FILE, Documented, Effective, Export, FirstUser, Flags, HostFiles, IdentityFiles,
-    Limits, Listener, Loaded, Log, LogFormat, Place, Problem, Problems, Sources, Storage, Sys,
-    TlsFiles, Transport, documented,
+    Limits, Listener, Loaded, Log, LogFormat, Options, Place, Problem, Problems, Sources, Storage,
+    Sys, TlsFiles, Transport, documented,
 };
 pub use bifrust_mqtt::{CertificateTenant, Network, Proxies, TcpKeepAlive, WebSocketRules};
 pub use bifrust_plugin_api::AuthMethod;

@@ -58,7 +58,7 @@ impl Assembly<'_> {
     }
 
     pub(crate) fn check_api_ports(&mut self, config: &Config) {
-        let of_tenants = config.chains.tenant_api;
+        let of_tenants = config.chains.options.tenant_api;
         if of_tenants.is_some() && config.api.is_none() {
             self.tell(
                 keys::API_TENANT_ADDRESS,

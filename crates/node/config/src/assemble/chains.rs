@@ -7,15 +7,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use bifrust_model::TenantName;
-use bifrust_mqtt::Habits;
 use bifrust_providers::{HttpConfig, JwtConfig, KeySource, LdapConfig};
 
 use self::section::Section;
 use crate::assemble::Assembly;
 use crate::assemble::listeners::entry_of;
-use crate::keys::{self, listener, method};
+use crate::keys::{listener, method};
 use crate::value_kind::{auth_method, items};
-use crate::{Listener, Transport};
+use crate::{Listener, Options, Transport};
 
 /// Named authentication methods, and the chains that [`Listener::auth`] cannot express.
 #[derive(Clone, Debug, Default)]
@@ -27,28 +26,16 @@ pub struct Chains {
     pub(crate) tenants: HashMap<TenantName, ChainNames>,
     /// The chain of `[listen]`, which all listeners may override.
     default: Option<ChainNames>,
-    /// `api.legacy_routes = false`. It is here because `Config` and its `api_access` cannot get new fields.
-    pub(crate) refuses_legacy_routes: bool,
-    /// The listeners with options that `Listener` has no field for, for the same reason.
-    pub(crate) habits: Vec<(ListenerPlace, Habits)>,
     /// Equal on nodes whose listeners and tenants have the same chains, of the same methods.
     pub(crate) fingerprint: u64,
-    /// `cluster.zone`, for the same reason.
-    pub(crate) zone: Option<String>,
-    /// `cluster.replica_threads` and `cluster.link_threads`, for the same reason; 0 counts as 1.
-    pub(crate) cluster_threads: (usize, usize),
-    /// `limits.low_latency`, for the same reason.
-    pub(crate) is_low_latency: bool,
-    /// `api.tenant_address`, for the same reason.
-    pub(crate) tenant_api: Option<std::net::SocketAddr>,
-    /// `[self_service]`, if it is turned on.
-    pub(crate) self_service: Option<bifrust_objects::Config>,
+    /// The released `Config` can get no field, so this one carries the options from `Sources::load` to the builder.
+    pub(crate) options: Options,
 }
 
 impl Chains {
     /// Whether a chain has a method that can accept clients without an entry among the users.
     pub fn has_named_methods(&self) -> bool {
-        self.self_service.is_some() || self.all().any(ChainNames::has_named_method)
+        self.options.self_service.is_some() || self.all().any(ChainNames::has_named_method)
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &ChainNames> {
@@ -63,6 +50,23 @@ pub(crate) struct ListenerPlace {
     pub(crate) index: usize,
     pub(crate) transport: Transport,
     pub(crate) address: SocketAddr,
+}
+
+impl ListenerPlace {
+    /// The place of each listener, with the name of its entry in the config.
+    pub(crate) fn all(listeners: &[(String, Listener)]) -> impl Iterator<Item = (Self, &str)> {
+        listeners
+            .iter()
+            .enumerate()
+            .map(|(index, (key, listener))| {
+                let place = Self {
+                    index,
+                    transport: listener.transport,
+                    address: listener.address,
+                };
+                (place, entry_of(key))
+            })
+    }
 }
 
 /// A chain as the config has it. Its names are checked at the start, when the providers of an embedding program are known.
@@ -118,27 +122,11 @@ impl MethodConfig {
 impl Assembly<'_> {
     /// `listeners` are those of the config, each with the key of its address.
     pub(crate) fn chains(&mut self, listeners: &[(String, Listener)], threads: usize) -> Chains {
-        let places = listeners
-            .iter()
-            .enumerate()
-            .map(|(index, (key, listener))| {
-                let Listener {
-                    transport, address, ..
-                } = *listener;
-                (
-                    ListenerPlace {
-                        index,
-                        transport,
-                        address,
-                    },
-                    entry_of(key),
-                )
-            });
-        let of_listeners = places.clone().filter_map(|(place, entry)| {
+        let options = self.options(listeners);
+        let of_listeners = ListenerPlace::all(listeners).filter_map(|(place, entry)| {
             let chain = self.chain(&self.option_key(entry, listener::AUTH))?;
             chain.has_named_method().then_some((place, chain))
         });
-        let habits = places.map(|(place, entry)| (place, self.habits(entry)));
         let of_tenants = self.values.under("tenants.").filter_map(|(rest, _)| {
             let name = rest.strip_suffix(listener::AUTH)?.strip_suffix('.')?;
             let tenant = TenantName::new(name).ok()?;
@@ -148,19 +136,9 @@ impl Assembly<'_> {
             methods: BTreeMap::new(),
             listeners: of_listeners.collect(),
             tenants: of_tenants.collect(),
-            habits: habits
-                .filter(|(_, habits)| *habits != Habits::default())
-                .collect(),
             fingerprint: 0,
-            self_service: self.self_service(),
-            cluster_threads: self.cluster_threads(),
-            is_low_latency: self.values.switch(keys::LIMITS_LOW_LATENCY),
-            tenant_api: self.values.address_if_given(keys::API_TENANT_ADDRESS),
             default: self.chain(&listener::for_all(listener::AUTH)),
-            refuses_legacy_routes: !self.has_legacy_routes(),
-            zone: (self.values.text(keys::CLUSTER_ZONE))
-                .filter(|zone| !zone.is_empty())
-                .map(str::to_ascii_lowercase),
+            options,
         };
         for (kind, _) in method::KINDS {
             let prefix = format!("auth.{kind}.");
@@ -172,15 +150,6 @@ impl Assembly<'_> {
         }
         chains.fingerprint = self.fingerprint(&chains, listeners);
         chains
-    }
-
-    fn habits(&self, entry: &str) -> Habits {
-        let is_on = |name| self.values.switch(&self.option_key(entry, name));
-        Habits {
-            user_as_client_id: is_on(listener::USERNAME_AS_CLIENT_ID),
-            emqx_prefixes: is_on(listener::EMQX_PREFIXES),
-            strict_certificates: is_on(listener::STRICT_CERTIFICATES),
-        }
     }
 
     /// Leaves out what differs between the nodes of a healthy cluster, or must not leave the node: addresses of
@@ -202,12 +171,9 @@ impl Assembly<'_> {
             (chains.tenants.iter())
                 .map(|(tenant, chain)| format!("tenant {tenant} {:?}", chain.names)),
         );
-        lines.extend(
-            chains
-                .self_service
-                .as_ref()
-                .map(|_| "self_service".to_owned()),
-        );
+        if chains.options.self_service.is_some() {
+            lines.insert("self_service".to_owned());
+        }
         for (name, config) in &chains.methods {
             let path = format!("auth.{}.{name}", config.kind());
             let value = |key| self.values.text(&format!("{path}.{key}"));

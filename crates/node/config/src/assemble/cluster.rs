@@ -545,7 +545,7 @@ mod tests {
     fn a_zone_is_a_plain_name_in_any_case_or_empty() {
         let text =
             |zone: &str| format!("{KEY}bind = \"127.0.0.1:0\"\nexpect = 1\nzone = {zone:?}\n");
-        let zone = |zone| sources(&text(zone)).load().unwrap().config.chains.zone;
+        let zone = |zone| sources(&text(zone)).load().unwrap().config.options().zone;
         assert_eq!(zone("EU-West_1.a").as_deref(), Some("eu-west_1.a"));
         assert_eq!(zone(""), None);
         for wrong in ["a ", "a\nb", &"a".repeat(64)] {

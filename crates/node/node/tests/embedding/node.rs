@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use bifrust_model::Settings;
-use bifrust_node::config::{Config, Flags, Sources, Transport};
-use bifrust_node::{RunningNode, StartError, start};
+use bifrust_node::config::{Chains, Config, Flags, Sources, Transport};
+use bifrust_node::{Builder, RunningNode, StartError, start};
 
 /// A guard against hanging.
 const WITHIN: Duration = Duration::from_secs(60);
@@ -105,6 +105,31 @@ fn a_locked_data_folder_and_a_taken_port_are_told_apart() {
     start(config(&folder.path().join("b")))
         .unwrap()
         .stop(WITHIN);
+    node.stop(WITHIN);
+}
+
+#[test]
+fn options_outlast_new_chains_if_the_builder_gets_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = Some((
+        "bifrust.toml".into(),
+        "[api]\nlegacy_routes = false\n".to_owned(),
+    ));
+    let loaded = Sources {
+        file,
+        ..Sources::default()
+    }
+    .load()
+    .unwrap()
+    .config;
+    let mut config = config(folder.path());
+    config.chains = Chains::default();
+    let node = Builder::new(config)
+        .options(loaded.options())
+        .start()
+        .unwrap();
+    let answer = ask(node.api_address().unwrap(), "/cluster");
+    assert!(answer.contains("api.legacy_routes is false"), "{answer}");
     node.stop(WITHIN);
 }
 

@@ -332,7 +332,7 @@ mod config {
         Transport { Tcp, Tls, Ws, Wss }
     }
 
-    opaque! { Advertised, Chains, Effective, Export, FirstUser, Network }
+    opaque! { Advertised, Chains, Effective, Export, FirstUser, Network, Options }
 
     const _: fn(Effective) -> (String, Option<String>, Place) = |it| (it.key, it.value, it.place);
     const _: fn(&Sources) -> Result<Loaded, Problems> = Sources::load;

@@ -1,0 +1,70 @@
+//! The keys for which the released types of the config have no field. New keys belong here.
+
+use std::net::SocketAddr;
+
+use bifrust_mqtt::Habits;
+
+use crate::assemble::Assembly;
+use crate::assemble::chains::ListenerPlace;
+use crate::keys::{self, listener};
+use crate::{Config, Listener};
+
+/// The values of all config keys that have no public field in [`Config`], such as `cluster.zone`, `limits.low_latency`,
+/// `api.legacy_routes` and `[self_service]`. [`Config::options`] returns those of a loaded config.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// False for the defaults that a new value of `Config::chains` has put in the place of the loaded options.
+    pub(crate) is_loaded: bool,
+    /// `api.legacy_routes = false`.
+    pub(crate) refuses_legacy_routes: bool,
+    /// `api.tenant_address`.
+    pub(crate) tenant_api: Option<SocketAddr>,
+    /// The listeners with `strict_certificates`, `username_as_client_id` or `emqx_prefixes`.
+    pub(crate) habits: Vec<(ListenerPlace, Habits)>,
+    /// `cluster.zone`.
+    pub(crate) zone: Option<String>,
+    /// `cluster.replica_threads` and `cluster.link_threads`; 0 counts as 1.
+    pub(crate) cluster_threads: (usize, usize),
+    /// `limits.low_latency`.
+    pub(crate) is_low_latency: bool,
+    /// `[self_service]`, if it is turned on.
+    pub(crate) self_service: Option<bifrust_objects::Config>,
+}
+
+impl Config {
+    /// The values of the keys that have no public field. Replacing [`Self::chains`] resets them, so take them before
+    /// that, and pass them to `Builder::options`.
+    pub fn options(&self) -> Options {
+        self.chains.options.clone()
+    }
+}
+
+impl Assembly<'_> {
+    /// `listeners` are those of the config, each with the key of its address.
+    pub(crate) fn options(&mut self, listeners: &[(String, Listener)]) -> Options {
+        let habits = ListenerPlace::all(listeners)
+            .map(|(place, entry)| (place, self.habits(entry)))
+            .filter(|(_, habits)| *habits != Habits::default());
+        Options {
+            is_loaded: true,
+            habits: habits.collect(),
+            self_service: self.self_service(),
+            cluster_threads: self.cluster_threads(),
+            is_low_latency: self.values.switch(keys::LIMITS_LOW_LATENCY),
+            tenant_api: self.values.address_if_given(keys::API_TENANT_ADDRESS),
+            refuses_legacy_routes: !self.has_legacy_routes(),
+            zone: (self.values.text(keys::CLUSTER_ZONE))
+                .filter(|zone| !zone.is_empty())
+                .map(str::to_ascii_lowercase),
+        }
+    }
+
+    fn habits(&self, entry: &str) -> Habits {
+        let is_on = |name| self.values.switch(&self.option_key(entry, name));
+        Habits {
+            user_as_client_id: is_on(listener::USERNAME_AS_CLIENT_ID),
+            emqx_prefixes: is_on(listener::EMQX_PREFIXES),
+            strict_certificates: is_on(listener::STRICT_CERTIFICATES),
+        }
+    }
+}
