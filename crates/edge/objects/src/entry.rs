@@ -62,6 +62,10 @@ pub struct Report {
     pub problem: Option<String>,
     /// What a stricter check would refuse.
     pub warning: Option<String>,
+    /// For a webhook whose receiver has to confirm its URL: the time of the last handshake as in RFC 3339, and `pending`,
+    /// `confirmed` or `refused`.
+    #[serde(default)]
+    pub confirmation: Option<(String, String)>,
 }
 
 impl Entry {
@@ -132,6 +136,7 @@ impl Entry {
         Report {
             problem: (self.opened.as_ref().err().cloned()).or_else(|| self.lapse()),
             warning: flaw.map(|it| format!("{it}; strict_certificates would refuse this")),
+            confirmation: self.confirmation(),
             ..report
         }
     }

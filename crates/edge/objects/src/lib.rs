@@ -17,6 +17,7 @@ mod objects;
 mod opening;
 mod secrets;
 mod sink;
+mod traffic;
 
 pub use authority::changes::{StoredAuthorities, drops_revocations, field_of_0_3};
 pub use authority::proof_name;
@@ -30,6 +31,7 @@ pub use objects::{Objects, Owned};
 pub use opening::{Config, Opener};
 pub use secrets::Keyring;
 pub use sink::{Sink, Webhook};
+pub use traffic::{Accounts, Traffic};
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -15,7 +15,7 @@ use crate::fields::ChainFields;
 use crate::method::Method;
 use crate::objects::entering::parse;
 use crate::objects::hosts;
-use crate::{Fields, Keyring, Sink, in_field};
+use crate::{Fields, Keyring, Sink, Traffic, in_field};
 
 /// Maximum number of names in a chain.
 const CHAIN_MAX: usize = 32;
@@ -36,6 +36,7 @@ pub struct Opener {
     pub(crate) keyring: Keyring,
     pub(crate) share: Arc<TenantShare>,
     egress: Arc<Egress>,
+    traffic: Traffic,
     method_slots: Arc<Slots>,
     /// Apart from those of methods, so that events never delay logins.
     sink_slots: Arc<Slots>,
@@ -52,6 +53,11 @@ impl Opener {
         self.keyring.fingerprints()
     }
 
+    /// Meters the requests of all objects.
+    pub fn traffic(&self) -> &Traffic {
+        &self.traffic
+    }
+
     /// Reads the file of keys.
     pub fn new(
         config: &Config,
@@ -62,6 +68,7 @@ impl Opener {
             keyring: Keyring::read(config.key_file.as_deref())?,
             share,
             egress,
+            traffic: Traffic::default(),
             method_slots: Slots::new(config.requests_max),
             sink_slots: Slots::new(config.requests_max),
             lanes: Mutex::default(),
@@ -100,8 +107,9 @@ impl Opener {
         ca: Option<&str>,
         token: Option<&str>,
     ) -> Result<Endpoint, String> {
+        let sent = self.traffic.counter(target);
         let mut endpoint =
-            Endpoint::new(&self.egress, &self.lane(target), url).map_err(in_field(field))?;
+            Endpoint::new(&self.egress, &self.lane(target), url, sent).map_err(in_field(field))?;
         ca.map_or(Ok(()), |ca| endpoint.trust(ca))
             .map_err(in_field("ca"))?;
         token

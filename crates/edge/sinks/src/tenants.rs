@@ -207,6 +207,7 @@ impl TenantSinks {
         webhook: &Webhook,
         node: NodeRef,
     ) -> Result<(), String> {
+        (self.objects.opener()?.traffic()).check_webhooks(&entry.tenant)?;
         let turn = webhook
             .endpoint
             .turn(Cause::Tenant, 0)

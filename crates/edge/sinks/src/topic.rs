@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-use bifrust_dist::{Matched, Publication};
+use bifrust_dist::{Matched, MemberId, Publication};
 use bifrust_model::{ClientId, EventKind, Message, Qos, TenantNumber, Topic};
 use bifrust_mqtt::{DROPS, EventType, Mailboxes, Services};
+use bifrust_registry::Quota;
 
 use crate::pump::{Failure, Target};
 use crate::queue::{Batching, Queued};
@@ -24,6 +25,10 @@ pub(crate) const BATCHING: Batching = Batching {
 
 /// Maximum time to wait for the subscribers of a batch, and then for its delivery.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Events are refused while their tenant is more than this above a rate of fan-out. Publishers that use all of a rate
+/// pause much sooner, so their tenant still gets the events that report it.
+const DEBT_MAX: Duration = Duration::from_secs(10);
 
 /// Whether the delivery of a message below `$events/` may have caused this event. Publishing it could cause the next
 /// one, without end. If such an event names no topic, it may be about one of those messages, too.
@@ -75,6 +80,46 @@ impl Topics {
         std::iter::from_fn(next).collect()
     }
 
+    /// Applies the tenant's quotas to the copies of an event.
+    fn admit(
+        &self,
+        tenant: TenantNumber,
+        message: &Message,
+        matched: &Matched,
+    ) -> Result<(), String> {
+        let (services, usage) = (&self.services, &self.services.usage);
+        (services.check_session_space(tenant, message, matched)).map_err(|it| it.to_string())?;
+        let Some(limits) = usage.limits(tenant) else {
+            return Ok(());
+        };
+        let picks = matched.pick_members(&message.publisher, message.stamp.0, usize::MAX);
+        let members = picks.iter().filter_map(|pick| matched.picked(*pick));
+        let stored = members.filter(|(_, member)| matches!(member.id, MemberId::Inbox { .. }));
+        let stored_members = stored.count();
+        let copies = matched.inboxes.len() + stored_members;
+        let has_live = !matched.live.is_empty() || picks.len() > stored_members;
+        let stored_bytes = copies.saturating_mul(message.weight()) as u64;
+        let account = usage.account(tenant);
+        for (applies, quota, bytes) in [
+            // The shards of the receivers charge these copies.
+            (has_live, Quota::TotalTransientFanOutBytesPerSeconds, 0),
+            (
+                copies > 0,
+                Quota::TotalPersistentFanOutBytesPerSeconds,
+                stored_bytes,
+            ),
+        ] {
+            let Some(limit) = limits.get(quota).filter(|_| applies) else {
+                continue;
+            };
+            if account.spend(quota, 0, limit) > DEBT_MAX {
+                return Err(usage.exceeded(quota).to_string());
+            }
+            account.spend(quota, bytes, limit);
+        }
+        Ok(())
+    }
+
     fn message(&self, event: &Queued<Record>, topic: &Topic) -> Message {
         let mut payload = Vec::new();
         write_json(event, self.services.node, &mut payload);
@@ -121,10 +166,7 @@ impl Target<Record> for Topics {
                 continue;
             }
             let message = self.message(event, topic);
-            if let Err(exceeded) = self
-                .services
-                .check_session_space(*number, &message, matched)
-            {
+            if let Err(exceeded) = self.admit(*number, &message, matched) {
                 why = format!("tenant {}: {exceeded}", tenant.name);
                 continue;
             }

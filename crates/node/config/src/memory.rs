@@ -18,7 +18,9 @@
 //! | queues of transient sessions (`mqtt`) | 16/96 | | in the fullest, QoS 0 is dropped, others end the session (0x97) |
 //! | messages of persistent sessions, ready to send (`mqtt`) | a quarter of the share for transient sessions | | those for slow clients are dropped, and read again |
 //!
-//! Not included: connections and their input and output, live subscriptions, the queues of sinks, the
+//! The requests and responses of the HTTP API are not included. Those of tenants can take a further quarter of the limit.
+//!
+//! Also not included: connections and their input and output, live subscriptions, the queues of sinks, the
 //! engine's memory while it compacts tables, and the program itself.
 
 use std::fs;

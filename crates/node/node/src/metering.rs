@@ -2,13 +2,14 @@
 //! writes the metering records.
 
 use std::collections::VecDeque;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bifrust_api::{Nodes, UsageChanges};
 use bifrust_kv::Clock;
 use bifrust_model::{NodeId, NodeRef};
 use bifrust_mqtt::Services;
+use bifrust_objects::{Accounts, Objects};
 use bifrust_registry::{MeteringError, Registry, Report};
 use bifrust_usage::{Changes, ChangesWanted, Ledger, Peers, ROUND};
 use tokio::sync::oneshot;
@@ -33,10 +34,16 @@ pub(crate) struct Metering {
     pub(crate) ledger: Ledger,
     stop: oneshot::Sender<mpsc::Sender<()>>,
     _runtime: Runtime,
+    /// Meters the requests to the URLs of tenants.
+    _objects: Option<Arc<Accounts>>,
 }
 
 impl Metering {
-    pub(crate) fn start(services: &Services, nodes: &Nodes) -> std::io::Result<Self> {
+    pub(crate) fn start(
+        services: &Services,
+        nodes: &Nodes,
+        objects: &Objects,
+    ) -> std::io::Result<Self> {
         let runtime = Runtime::start("usage")?;
         let ledger = Ledger::new(services.usage.clone());
         let asked = ledger.clone();
@@ -58,7 +65,9 @@ impl Metering {
         };
         let (stop, stopped) = oneshot::channel();
         runtime.handle.spawn(reporter.run(stopped));
+        let (registry, usage) = (services.registry.clone(), services.usage.clone());
         Ok(Self {
+            _objects: (objects.opener().ok()).map(|it| it.traffic().start(registry, usage)),
             ledger,
             stop,
             _runtime: runtime,

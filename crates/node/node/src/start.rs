@@ -284,7 +284,8 @@ fn open(
         },
         drain: drain.clone(),
     };
-    let metering = Metering::start(&services, &nodes).map_err(StartError::service("usage"))?;
+    let metering =
+        Metering::start(&services, &nodes, &objects).map_err(StartError::service("usage"))?;
     let ledger = metering.ledger.clone();
     node.metering = Some(metering);
     let intake = Arc::new(tenant::Services {

@@ -19,6 +19,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use self::budget::Budget;
+use crate::consent::ALLOWED_ORIGIN;
 use crate::endpoint::{RESPONSE_BYTES_MAX, RequestError, failed};
 use crate::{Egress, Task};
 
@@ -42,6 +43,10 @@ pub(crate) struct Connection {
     budget: Budget,
     /// The pause that the last response has asked for.
     pub(crate) pause: Option<Duration>,
+    /// The origin that the last response has allowed.
+    pub(crate) allowed_origin: Option<String>,
+    /// The address of the server.
+    pub(crate) peer: IpAddr,
     _driver: Task<()>,
 }
 
@@ -121,11 +126,12 @@ impl Connection {
             .map(|(stream, _)| stream)
             .map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
+        let peer = stream.peer_addr().map_err(failed)?.ip();
         let budget = Budget::default();
         budget.set(WIRE_BYTES_MAX);
         let stream = budget.limit(stream);
         let Some(tls) = tls else {
-            return Self::over(egress, stream, budget).await;
+            return Self::over(egress, stream, peer, budget).await;
         };
         let name = ServerName::try_from(location.host.clone()).map_err(failed)?;
         let stream = Box::pin(TlsConnector::from(tls).connect(name, stream)).await;
@@ -140,12 +146,13 @@ impl Connection {
                 }
             ))
         })?;
-        Self::over(egress, Box::new(stream), budget).await
+        Self::over(egress, Box::new(stream), peer, budget).await
     }
 
     async fn over(
         egress: &Egress,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        peer: IpAddr,
         budget: Budget,
     ) -> Result<Self, RequestError> {
         let opened = Builder::new()
@@ -159,6 +166,8 @@ impl Connection {
             sender,
             budget,
             pause: None,
+            allowed_origin: None,
+            peer,
             _driver,
         })
     }
@@ -181,6 +190,8 @@ impl Connection {
         let status = response.status().as_u16();
         self.pause =
             pause_of(response.headers(), SystemTime::now()).filter(|_| matches!(status, 429 | 503));
+        let allowed = response.headers().get(ALLOWED_ORIGIN);
+        self.allowed_origin = allowed.and_then(|it| Some(it.to_str().ok()?.to_owned()));
         match Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
             .collect()
             .await

@@ -1,12 +1,13 @@
 //! One URL of a tenant, with its idle connections.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bifrust_http_client::{Location, Response};
 use bifrust_tls_files::ServerCheck;
 use bytes::Bytes;
 use http_body_util::Full;
+use hyper::body::Body as _;
 use hyper::header::{AUTHORIZATION, HOST, HeaderValue, USER_AGENT};
 use hyper::{Method, Request, Uri};
 use rustls::ClientConfig;
@@ -15,6 +16,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 
 use crate::connection::{Connection, addresses};
+use crate::consent::{Confirmation, Consent, REQUEST_ORIGIN};
 use crate::slots::{Cause, Gate, Lane, Slot};
 use crate::{Egress, Task};
 
@@ -32,6 +34,15 @@ const URL_BYTES_MAX: usize = 2048;
 
 /// Maximum number of the authorities in a server's chain that are used.
 const CHAIN_MAX: usize = 3;
+
+/// Minimum time between a handshake that got no consent and the tenant's next one, whatever their URLs are.
+const HANDSHAKE_PAUSE: Duration = Duration::from_secs(1);
+
+/// Maximum number of new connections for one request. Each may go to another address, which needs its own handshake.
+const CONNECTIONS_MAX: usize = 4;
+
+/// Gets the size of each request that is sent: its target, headers and body.
+pub type SentBytes = Arc<dyn Fn(u64) + Send + Sync>;
 
 /// Why a request has no response. The texts are for the tenant, so they name no address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -67,6 +78,9 @@ pub struct Endpoint {
     /// TLS that trusts the tenant's authorities instead of the system's.
     own_tls: Option<Arc<ClientConfig>>,
     authorization: Option<HeaderValue>,
+    sent: SentBytes,
+    /// `None` if requests need no consent.
+    consent: Option<Mutex<Consent>>,
     gate: Gate,
     /// The end of the pause that the server has asked for with `Retry-After`.
     paused_until: Mutex<Option<Instant>>,
@@ -83,7 +97,12 @@ struct Idle {
 
 impl Endpoint {
     /// Checks the form of the URL; does not connect yet.
-    pub fn new(egress: &Arc<Egress>, lane: &Arc<Lane>, url: &str) -> Result<Self, String> {
+    pub fn new(
+        egress: &Arc<Egress>,
+        lane: &Arc<Lane>,
+        url: &str,
+        sent: SentBytes,
+    ) -> Result<Self, String> {
         if url.len() > URL_BYTES_MAX {
             return Err(format!("the URL is longer than {URL_BYTES_MAX} bytes"));
         }
@@ -102,6 +121,8 @@ impl Endpoint {
             location,
             own_tls: None,
             authorization: None,
+            sent,
+            consent: None,
             gate: Gate::new(false),
             paused_until: Mutex::default(),
             idle: Arc::default(),
@@ -124,12 +145,36 @@ impl Endpoint {
         Ok(())
     }
 
+    /// Sends requests only to servers that have agreed to them, if the config asks for that.
+    pub fn require_consent(&mut self) {
+        let origin = self.egress.webhook_origin.clone();
+        self.consent = origin.map(|origin| Mutex::new(Consent::new(origin)));
+    }
+
+    /// The result of the last handshake; `None` if requests need no consent.
+    pub fn confirmation(&self) -> Option<Confirmation> {
+        Some(lock(self.consent.as_ref()?).last)
+    }
+
+    /// Asks for the server's consent now, instead of before the first request.
+    pub async fn confirm(&self) -> Result<(), RequestError> {
+        let confirmed = async {
+            let turn = self.turn(Cause::Tenant, 0).await;
+            let _turn = turn.ok_or_else(|| failed("too many requests of the tenant wait"))?;
+            self.check_pause()?;
+            let connection = self.lane.pace.run(Box::pin(self.open())).await?;
+            self.keep(connection);
+            Ok(())
+        };
+        (timeout(TIMEOUT, confirmed).await).unwrap_or(Err(RequestError::Timeout))
+    }
+
     /// An endpoint of the same tenant with the same trust, and without the token.
     pub fn sibling(&self, url: &str) -> Result<Self, String> {
         let own_tls = self.own_tls.clone();
         Ok(Self {
             own_tls,
-            ..Self::new(&self.egress, &self.lane, url)?
+            ..Self::new(&self.egress, &self.lane, url, self.sent.clone())?
         })
     }
 
@@ -168,26 +213,108 @@ impl Endpoint {
         })
     }
 
+    fn check_pause(&self) -> Result<(), RequestError> {
+        if *lock(&self.paused_until) > Some(Instant::now()) {
+            return Err(failed(bifrust_http_client::RequestError::Paused));
+        }
+        Ok(())
+    }
+
+    fn request(
+        &self,
+        method: Method,
+        headers: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<Request<Full<Bytes>>, RequestError> {
+        let mut request = (Request::builder().method(method).uri(&self.location.target))
+            .header(HOST, &self.location.authority)
+            .header(USER_AGENT, concat!("bifrust/", env!("CARGO_PKG_VERSION")));
+        if let Some(value) = &self.authorization {
+            request = request.header(AUTHORIZATION, value);
+        }
+        if let Some(consent) = &self.consent {
+            request = request.header(REQUEST_ORIGIN, lock(consent).origin.as_str());
+        }
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        request.body(Full::new(body)).map_err(failed)
+    }
+
     async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Response, RequestError> {
         let mut newest = std::iter::from_fn(|| Some(lock(&self.idle).pop()?.connection));
-        if let Some(mut connection) = newest.find(|it| !it.is_closed()) {
-            match connection.exchange(request.clone()).await {
+        let is_usable = |it: &Connection| !it.is_closed() && self.lacks_consent(it).is_none();
+        if let Some(mut connection) = newest.find(is_usable) {
+            match self.exchange_on(&mut connection, request.clone()).await {
                 Err(RequestError::Failed(_)) => {} // The server may have closed it just now.
                 result => return result.inspect(|_| self.keep(connection)),
             }
         }
-        let tls = self.location.has_tls.then(|| self.tls()).transpose()?;
-        let mut connection = Connection::open(&self.egress, &self.location, tls).await?;
-        connection
-            .exchange(request)
-            .await
-            .inspect(|_| self.keep(connection))
+        let mut connection = self.open().await?;
+        (self.exchange_on(&mut connection, request).await).inspect(|_| self.keep(connection))
     }
 
-    fn keep(&self, connection: Connection) {
+    async fn exchange_on(
+        &self,
+        connection: &mut Connection,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response, RequestError> {
+        let headers = request.headers().iter();
+        let head = headers.map(|(name, value)| name.as_str().len() + value.len());
+        let head = self.location.target.len() + head.sum::<usize>();
+        (self.sent)(head as u64 + request.body().size_hint().lower());
+        let response = connection.exchange(request).await?;
         if let Some(pause) = connection.pause {
             *lock(&self.paused_until) = Some(Instant::now() + pause);
         }
+        Ok(response)
+    }
+
+    /// A new connection to a server that may get requests. The connection of a handshake is not used again, because the
+    /// server may be closing it.
+    async fn open(&self) -> Result<Connection, RequestError> {
+        for _ in 0..CONNECTIONS_MAX {
+            let tls = self.location.has_tls.then(|| self.tls()).transpose()?;
+            let connection = Connection::open(&self.egress, &self.location, tls).await?;
+            match self.lacks_consent(&connection) {
+                Some(consent) => self.ask_consent(connection, consent).await?,
+                None => return Ok(connection),
+            }
+        }
+        Err(failed(
+            "the name leads to a new address with each connection",
+        ))
+    }
+
+    /// The record of consent, if the server of this connection has to be asked first.
+    fn lacks_consent(&self, connection: &Connection) -> Option<&Mutex<Consent>> {
+        (self.consent.as_ref()).filter(|it| !lock(it).covers(connection.peer, Instant::now()))
+    }
+
+    async fn ask_consent(
+        &self,
+        mut connection: Connection,
+        consent: &Mutex<Consent>,
+    ) -> Result<(), RequestError> {
+        let mut next = self.lane.next_handshake.lock().await;
+        if let Some(at) = *next {
+            tokio::time::sleep_until(at).await;
+        }
+        *next = Some(Instant::now() + HANDSHAKE_PAUSE);
+        let request = self.request(Method::OPTIONS, &[], Bytes::new())?;
+        // The caller would take `TooLarge` for the response to its own request.
+        let status = match self.exchange_on(&mut connection, request).await {
+            Ok(Response { status, .. }) | Err(RequestError::TooLarge { status }) => status,
+            Err(error) => return Err(error),
+        };
+        let answer = (status, connection.allowed_origin.as_deref());
+        let now = (Instant::now(), SystemTime::now());
+        (lock(consent).record(connection.peer, answer, now)).map_err(failed)?;
+        *next = None;
+        Ok(())
+    }
+
+    fn keep(&self, connection: Connection) {
         let Ok(_place) = self.egress.idle.clone().try_acquire_owned() else {
             return;
         };
@@ -235,27 +362,9 @@ impl Turn<'_> {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<Response, RequestError> {
-        let Endpoint {
-            location,
-            authorization,
-            gate,
-            lane,
-            paused_until,
-            ..
-        } = self.endpoint;
-        if *lock(paused_until) > Some(Instant::now()) {
-            return Err(failed(bifrust_http_client::RequestError::Paused));
-        }
-        let mut request = (Request::builder().method(method).uri(&location.target))
-            .header(HOST, &location.authority)
-            .header(USER_AGENT, concat!("bifrust/", env!("CARGO_PKG_VERSION")));
-        if let Some(value) = authorization {
-            request = request.header(AUTHORIZATION, value);
-        }
-        for (name, value) in headers {
-            request = request.header(*name, *value);
-        }
-        let request = request.body(Full::new(body)).map_err(failed)?;
+        let Endpoint { gate, lane, .. } = self.endpoint;
+        self.endpoint.check_pause()?;
+        let request = self.endpoint.request(method, headers, body)?;
         // Boxed, so that a request that waits for its turn stays small.
         let result = timeout(
             TIMEOUT,

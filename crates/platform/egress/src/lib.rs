@@ -8,6 +8,7 @@
 //! followed. No proxy is used, because the address that it connects to could not be checked.
 
 mod connection;
+mod consent;
 mod endpoint;
 mod pace;
 mod policy;
@@ -27,7 +28,8 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-pub use self::endpoint::{Endpoint, RequestError, Turn};
+pub use self::consent::Confirmation;
+pub use self::endpoint::{Endpoint, RequestError, SentBytes, Turn};
 use self::policy::Policy;
 pub use self::policy::network;
 pub use self::slots::{Cause, Lane, Slots};
@@ -43,6 +45,8 @@ pub struct Config {
     pub allowed_networks: Vec<IpNet>,
     /// The name servers; those of the system if there are none.
     pub name_servers: Vec<SocketAddr>,
+    /// The name of this service that the receivers of webhooks must agree to; `None` if they are not asked.
+    pub webhook_origin: Option<String>,
 }
 
 /// What all endpoints of a node share.
@@ -55,6 +59,7 @@ pub struct Egress {
     system_tls: OnceLock<Option<Arc<ClientConfig>>>,
     idle: Arc<Semaphore>,
     first_reserved: u64,
+    webhook_origin: Option<String>,
 }
 
 impl Egress {
@@ -69,9 +74,15 @@ impl Egress {
             policy: Policy::allowing(config.allowed_networks.clone()),
             resolver: resolver.ok(),
             first_reserved,
+            webhook_origin: config.webhook_origin.clone(),
             system_tls: OnceLock::new(),
             idle: Arc::new(Semaphore::new(IDLE_MAX)),
         })
+    }
+
+    /// Whether a server has to show that it expects a tenant's requests before it gets many.
+    pub fn needs_consent(&self) -> bool {
+        self.webhook_origin.is_some()
     }
 
     /// The runtime in which endpoints have to be used.

@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit, watch};
+use tokio::time::Instant;
 
 use crate::pace::Pace;
 
@@ -67,6 +68,7 @@ impl Slots {
             },
             waiting: [WAITING_KIB_MAX; 2].map(Semaphore::new),
             pace: Pace::new(),
+            next_handshake: Mutex::default(),
         })
     }
 }
@@ -77,6 +79,8 @@ pub struct Lane {
     own: Slots,
     waiting: [Semaphore; 2],
     pub(crate) pace: Pace,
+    /// The earliest time at which another receiver is asked for its consent. Locked while one is asked.
+    pub(crate) next_handshake: Mutex<Option<Instant>>,
 }
 
 /// One slot of the tenant and one of all.

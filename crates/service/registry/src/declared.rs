@@ -188,12 +188,13 @@ impl Kind {
     pub fn quota(self) -> Option<Quota> {
         match self {
             Self::User => Some(Quota::TotalUsers),
+            Self::Key => Some(Quota::TotalKeys),
             Self::Host => Some(Quota::TotalHosts),
             Self::Authority => Some(Quota::TotalAuthorities),
             Self::Method => Some(Quota::TotalMethods),
             Self::Sink => Some(Quota::TotalSinks),
             Self::Ban => Some(Quota::TotalBans),
-            Self::Tenant | Self::Key | Self::Placement | Self::Chain | Self::Plan => None,
+            Self::Tenant | Self::Placement | Self::Chain | Self::Plan => None,
         }
     }
 
@@ -257,6 +258,11 @@ impl Item {
                 || !state.labels.is_empty()
         };
         match self {
+            Self::Tenant(TenantState { quotas, .. }) | Self::Plan(Plan { quotas, .. })
+                if quotas.needs_0_3() =>
+            {
+                crate::PROTOCOL_0_3
+            }
             Self::Object(_) | Self::Plan(_) => OBJECTS_PROTOCOL,
             Self::Tenant(state) if is_extended(state) => OBJECTS_PROTOCOL,
             Self::User(user) if user.acl.is_some() => PROTOCOL_0_3,

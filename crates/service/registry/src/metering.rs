@@ -26,6 +26,15 @@ pub struct Metered {
     /// The size of queued and retained messages, times the milliseconds for which they were stored.
     #[prost(uint64, tag = "7")]
     pub stored_byte_ms: u64,
+    /// Bodies of the API's responses.
+    #[prost(uint64, tag = "8")]
+    pub api_bytes_out: u64,
+    /// Requests to the tenant's webhooks.
+    #[prost(uint64, tag = "9")]
+    pub webhook_bytes_out: u64,
+    /// Requests to the servers of the tenant's authentication methods.
+    #[prost(uint64, tag = "10")]
+    pub auth_bytes_out: u64,
 }
 
 impl Metered {
@@ -39,6 +48,9 @@ impl Metered {
             (&mut self.messages_out, more.messages_out),
             (&mut self.bytes_out, more.bytes_out),
             (&mut self.stored_byte_ms, more.stored_byte_ms),
+            (&mut self.api_bytes_out, more.api_bytes_out),
+            (&mut self.webhook_bytes_out, more.webhook_bytes_out),
+            (&mut self.auth_bytes_out, more.auth_bytes_out),
         ] {
             *sum = sum.saturating_add(more);
         }
@@ -49,9 +61,15 @@ impl Metered {
         *self == Self::default()
     }
 
-    /// Bytes in both directions.
+    /// Bytes of MQTT in both directions.
     pub fn bytes(&self) -> u64 {
         self.bytes_in.saturating_add(self.bytes_out)
+    }
+
+    /// Bytes that were sent by HTTP.
+    pub fn http_bytes(&self) -> u64 {
+        (self.api_bytes_out.saturating_add(self.webhook_bytes_out))
+            .saturating_add(self.auth_bytes_out)
     }
 }
 
@@ -80,6 +98,18 @@ pub struct Report {
     pub keep_from: u32,
     /// The use since the previous report.
     pub tenants: Vec<TenantUse>,
+}
+
+impl Report {
+    /// Removes the use that programs of version 0.2.0 do not know. Their replicas would leave it out of their rows, and
+    /// so differ from the others.
+    pub(crate) fn remove_http_bytes(&mut self) {
+        self.tenants.retain_mut(|TenantUse { metered, .. }| {
+            (metered.api_bytes_out, metered.webhook_bytes_out) = (0, 0);
+            metered.auth_bytes_out = 0;
+            !metered.is_zero()
+        });
+    }
 }
 
 /// Which records to read. They are ordered by hour, then by the tenant's number.

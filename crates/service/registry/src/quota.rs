@@ -91,6 +91,12 @@ quotas! {
     TotalSinks in Count,
     /// Bans.
     TotalBans in Count,
+    /// API keys.
+    TotalKeys in Count,
+    /// Responses of the API to the tenant's keys.
+    TotalApiBytesPerSecond in BytesPerSecond,
+    /// Requests to the tenant's webhooks.
+    TotalWebhookBytesPerSecond in BytesPerSecond,
 }
 
 impl Quota {
@@ -194,6 +200,11 @@ impl Limits {
         self.0.is_empty()
     }
 
+    /// Whether it limits a quota that programs of version 0.2.0 cannot read.
+    pub(crate) fn needs_0_3(&self) -> bool {
+        self.iter().any(|(quota, _)| quota >= Quota::TotalKeys)
+    }
+
     /// The quotas that have a limit, in the order of [`Quota::ALL`].
     pub fn iter(&self) -> impl Iterator<Item = (Quota, u64)> + '_ {
         self.0.iter().copied()
@@ -217,7 +228,7 @@ mod tests {
 
     #[test]
     fn names_are_read_in_several_spellings() {
-        assert_eq!(Quota::ALL.len(), 28);
+        assert_eq!(Quota::ALL.len(), 31);
         for quota in Quota::ALL {
             assert_eq!(quota.name().parse(), Ok(*quota));
         }

@@ -211,7 +211,9 @@ impl Account {
     /// Whether dropping the account loses nothing.
     pub(crate) fn is_empty(&self) -> bool {
         let state = self.lock();
-        state.own.is_zero() && state.others.is_none() && state.metered.is_zero()
+        let mut rates = state.limited.iter().flat_map(|limited| &limited.rates);
+        let is_paid = rates.all(|(_, rate)| rate.wait(Instant::now()).is_zero());
+        is_paid && state.own.is_zero() && state.others.is_none() && state.metered.is_zero()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -77,7 +77,8 @@ impl Largest {
         levels: Levels,
         metered: &Metered,
     ) {
-        entry.recent_bytes = entry.recent_bytes.saturating_add(metered.bytes());
+        let bytes = metered.bytes().saturating_add(metered.http_bytes());
+        entry.recent_bytes = entry.recent_bytes.saturating_add(bytes);
         if let Some(shown) = self.named.get_mut(&tenant) {
             let total = entry.shown.get_or_insert_default();
             total.add(metered);

@@ -133,7 +133,7 @@ impl Ledger {
                 let Some(name) = entry.name.as_ref().filter(|_| !entry.unreported.is_zero()) else {
                     continue;
                 };
-                if entry.unreported.bytes() == 0 {
+                if entry.unreported.bytes() == 0 && entry.unreported.http_bytes() == 0 {
                     if quiet_left == 0 {
                         continue;
                     }

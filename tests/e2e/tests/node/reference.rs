@@ -83,7 +83,7 @@ $ bifrust usage --tenant acme
 ```
 
 Totals hold for the whole cluster, and rates for each node. A rate allows one second's worth at once. The first 21 names are BifroMQ's.
-Each refusal and each pause of a client is an event `OUT_OF_TENANT_RESOURCE` with the name of the quota, and is counted in `bifrust_quota_exceeded_total`.
+Each refusal and each pause of a client is an event `OUT_OF_TENANT_RESOURCE` with the name of the quota, and is counted in `bifrust_quota_exceeded_total`. Events that wait or are refused are only counted.
 
 | Quota | Unit | What counts | When it is exceeded |
 |---|---|---|---|
@@ -130,7 +130,7 @@ A pause lasts at most a minute, so each connection can still publish once a minu
 | `TotalSessionMemoryBytes` | the growth of connected sessions, which `SessionInboxBytes` bounds. The estimate is 1.5 KiB per client; 0.5 KiB per subscription of a transient session, and its filter, twice if that has wildcards; and what connections hold: waiting and unacknowledged messages, incomplete packets, topic aliases, long names, and rules from a token or an HTTP method. The last part is up to 2 s old |
 
 The limits of retained topics and bytes also hold for wills. [Messages of the API](../operating/managing-messages.md) count like those of clients; where a client
-would pause or get 0x97, the API answers 429.
+would pause or get 0x97, the API answers 429. [What a tenant can use](tenant-use.md) lists the limits of all operations and objects.
 
 `tests/e2e/tests/cluster/quotas.rs` and `self_service/` beside it exceed each quota.
 ";
@@ -337,7 +337,11 @@ fn when_exceeded(quota: Quota) -> &'static str {
              not retained"
         }
         TotalRetainMatchBytesPerSecond => "further retained messages are sent later",
-        TotalUsers => "the API answers 409",
+        TotalUsers | TotalKeys => "the API answers 409",
+        TotalApiBytesPerSecond => "the API answers 429, except to POST and DELETE",
+        TotalWebhookBytesPerSecond => {
+            "events wait. If it is not set, webhooks have the limit of `TotalTransientFanOutBytesPerSeconds`, and count apart from subscribers"
+        }
         TotalHosts | TotalAuthorities | TotalMethods | TotalSinks | TotalBans => {
             "the API answers 409; [there is a limit even if none is set](objects.md)"
         }

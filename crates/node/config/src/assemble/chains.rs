@@ -171,8 +171,11 @@ impl Assembly<'_> {
             (chains.tenants.iter())
                 .map(|(tenant, chain)| format!("tenant {tenant} {:?}", chain.names)),
         );
-        if chains.options.self_service.is_some() {
+        if let Some(own) = &chains.options.self_service {
             lines.insert("self_service".to_owned());
+            lines.extend(
+                (own.egress.webhook_origin.iter()).map(|it| format!("webhook_origin {it}")),
+            );
         }
         for (name, config) in &chains.methods {
             let path = format!("auth.{}.{name}", config.kind());

@@ -55,6 +55,8 @@ impl Assembly<'_> {
             egress: bifrust_egress::Config {
                 allowed_networks,
                 name_servers,
+                webhook_origin: (self.values.text(keys::SELF_SERVICE_WEBHOOK_ORIGIN))
+                    .map(str::to_owned),
             },
             requests_max: size(self.values.number(keys::SELF_SERVICE_MAX_REQUESTS, 4096)),
         })

@@ -143,6 +143,8 @@ keys! {
         "networks that the URLs of all tenants may lead to, although they are not public";
     SELF_SERVICE_NAME_SERVERS = "self_service.name_servers", List("a list of addresses, with or without a port"),
         "the name servers for the URLs of tenants; those of the system if left out";
+    SELF_SERVICE_WEBHOOK_ORIGIN = "self_service.webhook_origin", Host,
+        "the host name of this service; if it is set, a tenant's webhook gets events only after its receiver has confirmed its URL for this name";
     SELF_SERVICE_MAX_REQUESTS = "self_service.max_requests", Number(2..=1_000_000),
         "maximum number of simultaneous requests of all tenants' methods, and again of their webhooks; until half as many tenants wait for a server, no other tenant does",
         default("4096");

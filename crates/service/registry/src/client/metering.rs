@@ -6,7 +6,7 @@ use super::OWN_LANE;
 use crate::schema::command::Command;
 use crate::schema::tenant;
 use crate::store::{Answer, Query, Reply};
-use crate::{PROTOCOL, Record, RecordsWanted, Registry, Report, Then};
+use crate::{PROTOCOL, PROTOCOL_0_3, Record, RecordsWanted, Registry, Report, Then};
 
 /// Why metering records were not written or read.
 #[derive(Debug, thiserror::Error)]
@@ -27,9 +27,12 @@ pub enum MeteringError {
 
 impl Registry {
     /// Adds a report durably. After an error, repeat it unchanged.
-    pub fn report(&self, report: Report, done: Then<Result<(), MeteringError>>) {
+    pub fn report(&self, mut report: Report, done: Then<Result<(), MeteringError>>) {
         if self.cluster_version() < PROTOCOL {
             return done(Err(MeteringError::OlderNode));
+        }
+        if self.cluster_version() < PROTOCOL_0_3 {
+            report.remove_http_bytes();
         }
         let replied = Box::new(move |reply| {
             done(match reply {

@@ -11,6 +11,7 @@ use bifrust_storage::{Keyspace, Store};
 use super::*;
 
 mod follow;
+mod http_use;
 
 fn node() -> Node {
     let keyspaces: Vec<Keyspace> = [bifrust_kv::keyspaces(), crate::keyspaces()].concat();

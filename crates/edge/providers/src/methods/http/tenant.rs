@@ -1,5 +1,6 @@
 //! The HTTP service of a tenant, behind a circuit breaker of its own.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -14,12 +15,19 @@ use crate::methods::share::LIMITS;
 pub(super) struct TenantServer {
     endpoint: Endpoint,
     breaker: Mutex<Breaker>,
+    /// Whether the server has to show by a valid answer that it expects these requests. Until then, each other response
+    /// counts as an outage, so the breaker protects a web site whose URL a tenant has entered.
+    is_unproven: AtomicBool,
 }
 
 impl TenantServer {
     pub(super) fn new(endpoint: Endpoint) -> Arc<Self> {
         let breaker = Breaker::new(LIMITS.breaker_failures, LIMITS.breaker_pause).into();
-        Arc::new(Self { endpoint, breaker })
+        Arc::new(Self {
+            is_unproven: endpoint.egress().needs_consent().into(),
+            endpoint,
+            breaker,
+        })
     }
 
     pub(super) async fn ask(
@@ -54,6 +62,12 @@ impl TenantServer {
             Ok(response) => results(&response, 1),
             Err(error @ RequestError::TooLarge { .. }) => Err(Failure::Rejected(error.to_string())),
             Err(error) => Err(Failure::Outage(error.to_string())),
+        };
+        let result = match result {
+            Err(Failure::Rejected(why)) if self.is_unproven.load(Ordering::Relaxed) => {
+                Err(Failure::Outage(why))
+            }
+            result => result.inspect(|_| self.is_unproven.store(false, Ordering::Relaxed)),
         };
         self.breaker().end(
             Instant::now(),

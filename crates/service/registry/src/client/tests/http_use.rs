@@ -1,0 +1,96 @@
+//! The quota of API keys, and the quotas and records of HTTP traffic.
+
+use bifrust_model::{Incarnation, NodeId, NodeRef};
+
+use super::*;
+use crate::{
+    ApiKey, Change, ChangeError, Item, Metered, OBJECTS_PROTOCOL, PROTOCOL_0_3, Plan, Quota,
+    RecordsWanted, Report, Role, Target, TenantUse,
+};
+
+fn set(registry: &Registry, target: Target, after: Option<Item>) -> Result<(), ChangeError> {
+    let before = registry.get(&target);
+    let change = Change {
+        target,
+        before,
+        after,
+    };
+    wait(|done| registry.change(vec![change], done))
+}
+
+#[test]
+fn a_tenant_above_a_new_quota_of_keys_keeps_them_and_gets_no_more() {
+    let node = node();
+    let registry = Registry::open(&node, Arc::new(DefaultSettings::default())).unwrap();
+    let acme = find(&registry, "acme").unwrap();
+    let target = |number: u8| Target::key(Some(&acme.name), &number.to_string());
+    let add = |number| {
+        let key = ApiKey {
+            hash: [number; 32],
+            role: Role::Viewer,
+            expires_at: None,
+        };
+        set(&registry, target(number), Some(Item::Key(key)))
+    };
+    (0..3).for_each(|number| add(number).unwrap());
+    let plan = Item::Plan(Plan {
+        quotas: [(Quota::TotalKeys, 2)].into_iter().collect(),
+        ..Plan::default()
+    });
+    let limit = || set(&registry, Target::plan("default"), Some(plan.clone()));
+    registry.set_cluster_version(OBJECTS_PROTOCOL);
+    assert_eq!(limit(), Err(ChangeError::OlderNode));
+    registry.set_cluster_version(PROTOCOL_0_3);
+    limit().unwrap();
+    for number in 0..2 {
+        assert_eq!(add(9), Err(ChangeError::Quota(target(9), Quota::TotalKeys)));
+        set(&registry, target(number), None).unwrap();
+    }
+    add(9).unwrap();
+    node.stop();
+}
+
+#[test]
+fn http_traffic_is_recorded_once_all_nodes_can_read_it() {
+    let node = node();
+    let registry = Registry::open(&node, Arc::new(DefaultSettings::default())).unwrap();
+    let acme = find(&registry, "acme").unwrap();
+    let metered = Metered {
+        bytes_out: 1,
+        api_bytes_out: 2,
+        webhook_bytes_out: 3,
+        auth_bytes_out: 4,
+        ..Metered::default()
+    };
+    for version in [OBJECTS_PROTOCOL, PROTOCOL_0_3] {
+        registry.set_cluster_version(version);
+        let report = Report {
+            node: NodeRef {
+                id: NodeId(1),
+                incarnation: Incarnation(1),
+            },
+            number: version.into(),
+            hour: 7,
+            keep_from: 0,
+            tenants: vec![TenantUse {
+                number: acme.number,
+                name: acme.name.clone(),
+                metered,
+            }],
+        };
+        wait(|done| registry.report(report, done)).unwrap();
+    }
+    let wanted = RecordsWanted {
+        first: (0, TenantNumber(0)),
+        until: 8,
+        tenant: None,
+        limit: 9,
+    };
+    let records = wait(|done| registry.records(wanted, done)).unwrap();
+    let expected = Metered {
+        bytes_out: 2,
+        ..metered
+    };
+    assert_eq!(records[0].1.metered, expected);
+    node.stop();
+}
