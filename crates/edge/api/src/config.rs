@@ -24,6 +24,8 @@ pub struct Config {
     pub access: Access,
     /// Whether `/cluster`, `/backup` and `/restore` answer.
     pub has_legacy_routes: bool,
+    /// The node's memory limit in bytes, from which that of requests and responses follows.
+    pub memory_limit: usize,
     /// Makes the port speak HTTPS only.
     pub tls: Option<Tls>,
     /// The services, once they run.

@@ -1,25 +1,23 @@
 //! Parts of a request for handlers. Unlike axum's extractors of the same names, these fail with a [`Problem`].
 
+mod body;
+
 use std::sync::Arc;
 
-use axum::extract::{FromRequest, FromRequestParts, Request};
+use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bifrust_model::TenantName;
-use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub(crate) use self::body::{Body, reserve_for_body, with_json};
 use crate::broker::Broker;
 use crate::caller::Caller;
-use crate::declared::fields::Time;
 use crate::handler::ApiState;
 use crate::health::Readiness;
 use crate::problem::Problem;
-
-/// Maximum size of a request's body, unless its route has its own `DefaultBodyLimit`.
-pub(crate) const BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The services of the node; 503 while it starts or stops.
 pub(crate) struct Running(pub(crate) Arc<Broker>);
@@ -102,43 +100,9 @@ impl<T: DeserializeOwned> FromRequestParts<ApiState> for Query<T> {
     }
 }
 
-/// The bytes of a request's body, at most [`BODY_BYTES_MAX`] unless the route sets another limit.
-pub(crate) struct Body(pub(crate) Bytes);
-
-impl FromRequest<ApiState> for Body {
-    type Rejection = Problem;
-
-    async fn from_request(request: Request, api: &ApiState) -> Result<Self, Problem> {
-        let caller = request.extensions().get::<Caller>().cloned();
-        let bytes = Bytes::from_request(request, api).await;
-        let bytes = bytes.map_err(|error| Problem::new(error.status(), error.body_text()))?;
-        // The caller decides how long the body takes.
-        if let Some((caller, broker)) = caller.zip(api.broker.get()) {
-            caller.confirm(&broker.services.registry, Time::now())?;
-        }
-        Ok(Self(bytes))
-    }
-}
-
 /// A JSON body of a request or response. The request's `Content-Type` does not matter, so that `curl -d` works, and an
 /// empty body counts as `{}`.
 pub(crate) struct Json<T>(pub(crate) T);
-
-impl<T: DeserializeOwned> FromRequest<ApiState> for Json<T> {
-    type Rejection = Problem;
-
-    async fn from_request(request: Request, api: &ApiState) -> Result<Self, Problem> {
-        let Body(bytes) = Body::from_request(request, api).await?;
-        let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-        let text = if text.is_empty() { b"{}" } else { text };
-        let mut parser = serde_json::Deserializer::from_slice(text);
-        let refuse = |error: String| Problem::invalid(format!("invalid request: {error}"));
-        let value = serde_path_to_error::deserialize(&mut parser);
-        let value = value.map_err(|error| refuse(error.to_string()))?;
-        parser.end().map_err(|error| refuse(error.to_string()))?;
-        Ok(Self(value))
-    }
-}
 
 impl<T: Serialize> IntoResponse for Json<T> {
     fn into_response(self) -> Response {

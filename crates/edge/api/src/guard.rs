@@ -1,14 +1,16 @@
 //! Decides whether a request may reach its operation.
 //!
 //! ```text
-//! Host -> who is the caller -> rate limit -> role and tenant -> query -> operation -> audit log
-//! the legacy routes, with checks of their own -------------------------------> audit log
+//! Host -> who is the caller -> rate limit -> role and tenant -> query -> quotas, memory -> operation -> audit log
+//! the legacy routes, with checks of their own -------------------------------------------------> audit log
 //! ```
 
 mod audit;
 mod catch_up;
 mod denials;
 mod identity;
+mod outbound;
+mod pace;
 pub(crate) mod proxy;
 mod rate;
 mod rule;
@@ -33,10 +35,13 @@ use self::audit::{Record, is_denial};
 use self::catch_up::CatchUp;
 use self::identity::LOGIN_PATH;
 pub(crate) use self::identity::TenantsOnly;
+use self::outbound::Payer;
+use self::pace::Paces;
 use self::rate::Rates;
 pub(crate) use self::rule::{Rule, Rules};
 use self::under_way::UnderWay;
 use crate::broker::Broker;
+use crate::budget::{Budget, RETAINED_MESSAGE_PATH, Sizes};
 use crate::caller::{Caller, UNKNOWN_KEY};
 use crate::declared::fields::Time;
 use crate::extract::{OfTenant, Running};
@@ -62,6 +67,8 @@ pub(crate) struct Guard {
     requests: Mutex<Rates<Account>>,
     failures: Mutex<Rates<Option<IpAddr>>>,
     running: UnderWay<Account>,
+    budget: Arc<Budget>,
+    paces: Paces,
     outcomes: Outcomes,
     catch_up: CatchUp,
 }
@@ -74,6 +81,8 @@ impl Guard {
             requests: Mutex::new(Rates::new(api.access.requests_per_second)),
             failures: Mutex::new(Rates::new(FAILURES_PER_SECOND)),
             running: UnderWay::default(),
+            budget: Budget::new(api.memory_limit),
+            paces: Paces::default(),
             catch_up: CatchUp::default(),
             outcomes: Outcomes::new(&*api.meters),
             api: api.clone(),
@@ -192,6 +201,40 @@ impl Guard {
         self.number_of(&extensions.get::<OfTenant>()?.0)
     }
 
+    /// Who pays for the response: the tenant of the key. A tenant also pays for its retained message that the operator
+    /// reads, as it does for a message that the operator publishes.
+    fn payer(&self, own: Option<Arc<Tenant>>, parts: &Parts, path: &str) -> Option<Payer> {
+        let (broker, is_own) = (self.api.broker.get()?, own.is_some());
+        let is_retained = parts.method.is_safe() && path == RETAINED_MESSAGE_PATH;
+        let named = parts.extensions.get::<OfTenant>().filter(|_| is_retained);
+        let tenant = own.or_else(|| broker.services.registry.known(&named?.0))?;
+        Some(Payer::new(broker, tenant, is_own, is_retained))
+    }
+
+    /// Runs an allowed operation within the quotas of its tenant and the budget of memory.
+    async fn run(&self, own: Option<Arc<Tenant>>, request: Request, next: Next) -> Response {
+        let (mut parts, body) = request.into_parts();
+        let path = parts.extensions.get::<MatchedPath>().cloned();
+        let path = path.as_ref().map_or("", MatchedPath::as_str);
+        let (method, payer) = (parts.method.clone(), self.payer(own, &parts, path));
+        if let Some(refusal) = payer.as_ref().and_then(|it| it.refusal(&method)) {
+            return outbound::counted(refusal, None, payer);
+        }
+        let holder = (parts.extensions.get()).map_or(Holder::Administrators, Holder::of);
+        let charge = self.budget.open(holder, parts.extensions.get().cloned());
+        let sizes = Sizes::of(&method, path);
+        if let Err(problem) = charge.reserve(head_bytes(&parts) + sizes.working).await {
+            return outbound::counted(problem.into_response(), None, payer);
+        }
+        parts.extensions.insert(sizes);
+        parts.extensions.insert(charge.clone());
+        let response = next.run(Request::from_parts(parts, body)).await;
+        // Reads that ran at the same time have all passed the first check.
+        let refusal =
+            (payer.as_ref().filter(|_| method.is_safe())).and_then(|it| it.refusal(&method));
+        outbound::counted(refusal.unwrap_or(response), Some(charge), payer)
+    }
+
     async fn serve(&self, peer: Peer, request: Request, next: Next) -> Response {
         let (mut parts, body) = request.into_parts();
         let mut record = Record::of(peer, &parts);
@@ -215,8 +258,17 @@ impl Guard {
         let allowed = allowed.await;
         let is_change = allowed.is_ok() && !parts.method.is_safe();
         let mut response = match allowed {
-            Ok(_running) => next.run(Request::from_parts(parts, body)).await,
-            Err(problem) => problem.into_response(),
+            Ok(_running) => {
+                let run = Box::pin(self.run(own.clone(), Request::from_parts(parts, body), next));
+                match &own {
+                    Some(tenant) => self.paces.run(tenant.number, run).await,
+                    None => run.await,
+                }
+            }
+            Err(problem) => {
+                let payer = self.payer(own.clone(), &parts, "");
+                outbound::counted(problem.into_response(), None, payer)
+            }
         };
         // Operations find a tenant by its name, which a later tenant may have by now.
         if own.is_some_and(|own| self.number_of(&own.name) != Some(own.number)) {
@@ -259,6 +311,12 @@ impl Guard {
         }
         response
     }
+}
+
+/// The size of a request without its body.
+fn head_bytes(parts: &Parts) -> usize {
+    let headers = (parts.headers.iter()).map(|(name, value)| name.as_str().len() + value.len());
+    headers.sum::<usize>() + parts.uri.path_and_query().map_or(0, |it| it.as_str().len())
 }
 
 /// The middleware in front of all operations.

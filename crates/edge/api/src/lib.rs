@@ -7,7 +7,7 @@
 //! ```
 //!
 //! It runs on its own thread, so that requests do not delay clients. The number of connections, their duration and the
-//! size of bodies are limited. It holds no rule of MQTT and no data: handlers turn requests into calls of services.
+//! memory of requests and responses are limited. It holds no rule of MQTT and no data: handlers turn requests into calls of services.
 //!
 //! Imports run one way: `server` -> `legacy`, `openapi` -> `v1`, `guard` -> `compat`, `recovery` -> `extract` -> `handler`
 //! -> `config` -> the slots, which the node fills as it starts (`broker`, `cluster`, `backup`, `intake`).
@@ -15,6 +15,7 @@
 mod audit_records;
 mod backup;
 mod broker;
+mod budget;
 mod caller;
 mod clients;
 mod cluster;

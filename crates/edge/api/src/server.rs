@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use axum::extract::{DefaultBodyLimit, State};
+use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Redirect};
 use axum::routing::get;
@@ -19,7 +19,6 @@ use serde_json::json;
 use tokio::sync::oneshot;
 
 use crate::config::Config;
-use crate::extract::BODY_BYTES_MAX;
 use crate::guard::{self, Audit, Guard, Rules, TenantsOnly};
 use crate::handler::ApiState;
 use crate::health::Readiness;
@@ -203,9 +202,8 @@ fn routers(api: ApiState, audit: Audit) -> (Router, Option<Router>) {
         Rules::from_document(&json!({"paths": declared.paths})),
         audit,
     );
-    let operations = operations
-        .route_layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .route_layer(middleware::from_fn_with_state(guard.clone(), guard::check));
+    let operations =
+        operations.route_layer(middleware::from_fn_with_state(guard.clone(), guard::check));
     let json = [(header::CONTENT_TYPE, "application/json")];
     let common = Router::new()
         .route("/healthz", get("ok\n"))
@@ -285,6 +283,7 @@ mod tests {
             },
             has_legacy_routes: true,
             tenant_address: None,
+            memory_limit: 128 << 20,
             tls: None,
             broker: BrokerSlot::default(),
             meters: Arc::default(),

@@ -23,7 +23,7 @@ impl NodeRequest for UsageChanges {
 /// The name, description and value of a counter per tenant.
 type Counter = (&'static str, &'static str, fn(&Metered) -> f64);
 
-const COUNTERS: [Counter; 6] = [
+const COUNTERS: [Counter; 9] = [
     ("connects", "Accepted CONNECT packets.", |it| {
         it.connects as f64
     }),
@@ -49,6 +49,19 @@ const COUNTERS: [Counter; 6] = [
         "bytes_sent",
         "Bytes of MQTT packets sent to clients.",
         |it| it.bytes_out as f64,
+    ),
+    ("api_bytes_sent", "Bytes of responses of the API.", |it| {
+        it.api_bytes_out as f64
+    }),
+    (
+        "webhook_bytes_sent",
+        "Bytes of requests to the tenant's webhooks.",
+        |it| it.webhook_bytes_out as f64,
+    ),
+    (
+        "auth_bytes_sent",
+        "Bytes of requests to the servers of the tenant's authentication methods.",
+        |it| it.auth_bytes_out as f64,
     ),
 ];
 

@@ -284,10 +284,9 @@ fn open(
         },
         drain: drain.clone(),
     };
-    let metering =
+    let usage =
         Metering::start(&services, &nodes, &objects).map_err(StartError::service("usage"))?;
-    let ledger = metering.ledger.clone();
-    node.metering = Some(metering);
+    let ledger = node.metering.insert(usage).ledger.clone();
     let intake = Arc::new(tenant::Services {
         registry: services.registry.clone(),
         retain: services.retain.clone(),
@@ -547,6 +546,7 @@ fn open_api(
         tenant_address: internal::tenant_api(config),
         access: config.api_access.clone(),
         has_legacy_routes: internal::has_legacy_routes(config),
+        memory_limit: size(config.memory.limit),
         tls: tls.transpose()?,
         broker: broker.clone(),
         meters: meters.clone(),

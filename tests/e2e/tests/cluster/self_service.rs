@@ -2,7 +2,9 @@
 
 mod authorities;
 mod bans;
+mod bills;
 mod chains;
+mod confirmation;
 mod crowd;
 mod declared;
 mod directions;

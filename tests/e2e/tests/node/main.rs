@@ -2,6 +2,7 @@
 
 mod api_access;
 mod api_generated;
+mod api_memory;
 mod auth_methods;
 mod backup;
 mod chaos;

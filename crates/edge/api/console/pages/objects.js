@@ -82,13 +82,14 @@ function details(kind, item) {
     label,
     unnamed?.denied && unnamed.direction === key ? denied() : type.show(item.fields[key]),
   ]);
-  const { subject, expires_at, revoked } = item.facts ?? {};
+  const { subject, expires_at, revoked, confirmation } = item.facts ?? {};
   return facts({
     Kind: form.kind,
     Subject: typeof subject === "string" && name(subject),
     "Valid until": typeof expires_at === "string" && EXPIRY.show(expires_at),
     ...Object.fromEntries(shown),
     Warning: unnamed && !unnamed.denied && note("warning", unnamedInWords(unnamed)),
+    "URL confirmation": typeof confirmation === "string" && confirmation,
     "Revoked certificates": !!revoked && count(Number(revoked)),
   });
 }

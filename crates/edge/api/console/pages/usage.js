@@ -45,6 +45,9 @@ function total(records) {
     bytesIn: sum("bytes_in"),
     bytesOut: sum("bytes_out"),
     stored: sum("stored_byte_hours"),
+    api: sum("api_bytes_out"),
+    webhooks: sum("webhook_bytes_out"),
+    auth: sum("auth_bytes_out"),
   };
 }
 
@@ -86,6 +89,9 @@ function draw(records, labels, labelOf) {
         ["Bytes in", (it) => bytes(it.bytesIn), "number"],
         ["Delivered", (it) => count(it.messagesOut), "number"],
         ["Bytes out", (it) => bytes(it.bytesOut), "number"],
+        ["API", (it) => bytes(it.api), "number"],
+        ["Webhooks", (it) => bytes(it.webhooks), "number"],
+        ["Authentication", (it) => bytes(it.auth), "number"],
         ["Storage", (it) => `${bytes(it.stored)}·h`, "number"],
       ]),
     ),

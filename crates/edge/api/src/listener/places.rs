@@ -31,9 +31,15 @@ impl Table {
         loop {
             let all = self.entries.iter().map(|(id, entry)| (*id, &entry.share));
             let loser = shares::loser(all, self.places);
-            let Some(entry) = loser.and_then(|id| self.entries.remove(&id)) else {
+            let Some(id) = loser else {
                 return;
             };
+            self.displace(id);
+        }
+    }
+
+    fn displace(&mut self, id: u64) {
+        if let Some(entry) = self.entries.remove(&id) {
             self.displaced.add(1);
             if let Some(waker) = entry.waker {
                 waker.wake();
@@ -148,6 +154,11 @@ impl Place {
             }
             None => Poll::Ready(()),
         }
+    }
+
+    /// Closes the connection to make room for others.
+    pub(crate) fn displace(&self) {
+        self.all.table().displace(self.id);
     }
 
     pub(super) fn leave(&self) {

@@ -14,6 +14,7 @@ pub struct TenantObject {
     pub fields: Map<String, Value>,
     /// What its certificates say: `expires_at`; for an authority also `subject`, the number `revoked`, how many of
     /// those are only `kept`, and the issuers of its lists in `revoked_by`.
+    /// A webhook whose receiver has to confirm its URL has `confirmation`: `pending`, `confirmed` or `refused`.
     #[schema(value_type = Object)]
     pub facts: Value,
     /// Present if an authority, or a JWT method for tokens without rules, has rules for only one direction.

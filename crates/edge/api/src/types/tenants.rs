@@ -193,6 +193,18 @@ pub struct MeteredUse {
     pub bytes_out: u64,
     /// The size of queued and retained messages, times the hours for which they were stored.
     pub stored_byte_hours: f64,
+    /// Bytes of the API's responses to the tenant's keys, and of retained messages that the operator reads.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub api_bytes_out: u64,
+    /// Bytes of requests to the tenant's webhooks.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub webhook_bytes_out: u64,
+    /// Bytes of requests to the servers of the tenant's authentication methods.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub auth_bytes_out: u64,
 }
 
 /// What a tenant has used in one hour.
@@ -264,5 +276,10 @@ impl MeteredUse {
         self.messages_out = self.messages_out.saturating_add(more.messages_out);
         self.bytes_out = self.bytes_out.saturating_add(more.bytes_out);
         self.stored_byte_hours += more.stored_byte_ms as f64 / 3600e3;
+        self.api_bytes_out = self.api_bytes_out.saturating_add(more.api_bytes_out);
+        self.webhook_bytes_out = self
+            .webhook_bytes_out
+            .saturating_add(more.webhook_bytes_out);
+        self.auth_bytes_out = self.auth_bytes_out.saturating_add(more.auth_bytes_out);
     }
 }

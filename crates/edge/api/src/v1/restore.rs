@@ -2,7 +2,7 @@
 
 use axum::extract::{Request, State};
 
-use crate::extract::{Json, Path};
+use crate::extract::{Json, Path, reserve_for_body};
 use crate::handler::{Routes, routes};
 use crate::intake::{IntakeSlot, Restored};
 use crate::problem::Problem;
@@ -40,5 +40,6 @@ pub(crate) async fn put_restore_piece(
     Path((id, number)): Path<(String, u64)>,
     request: Request,
 ) -> Result<Json<Restored>, Problem> {
+    reserve_for_body(&request).await?;
     slot.store(&id, number, request.into_body()).await.map(Json)
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bifrust_model::{Expiry, Message, Topic, TopicFilter};
@@ -14,9 +15,11 @@ use super::entry::time;
 use super::messages::decode_properties;
 use super::messages::draft_of;
 use crate::broker::Broker;
+use crate::caller::Caller;
 use crate::clients::wall_ms;
-use crate::extract::{Json, OfTenant, Query, Running};
+use crate::extract::{Json, OfTenant, Query, Running, with_json};
 use crate::handler::{Routes, routes};
+use crate::holder::Holder;
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{
@@ -126,27 +129,36 @@ impl Named {
 }
 
 /// Read a retained message
+///
+/// The response counts against the tenant's quotas like a retained message that a transient session gets.
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/retained/message", tag = "messages", security(("key" = ["operator"])),
     params(Named),
     responses(
         (status = 200, description = "The message", body = RetainedMessage),
-        (status = 404, description = "The topic has no retained message")))]
+        (status = 404, description = "The topic has no retained message"),
+        (status = 429, description = "A quota of the tenant is used up")))]
 async fn get_retained_message(
     Running(broker): Running,
+    caller: Caller,
     OfTenant(name): OfTenant,
     Query(named): Query<Named>,
-) -> Result<Json<RetainedMessage>, Problem> {
+) -> Result<Response, Problem> {
     let filter = named.filter()?;
     let tenant = broker.existing_tenant(&name).await?.number;
     let page = broker.scan_retained(tenant, &filter, None, 1).await?;
-    let message = page.messages.first().ok_or_else(|| named.absent())?;
-    let (payload, payload_encoding) = PayloadEncoding::encode(&message.payload);
-    Ok(Json(RetainedMessage {
-        head: head_of(message, &broker),
-        payload,
-        payload_encoding,
-        properties: decode_properties(&message.properties),
-    }))
+    let message = (page.messages.into_iter().next()).ok_or_else(|| named.absent())?;
+    let (head, bytes) = (head_of(&message, &broker), message.weight());
+    let write = move || {
+        let (payload, payload_encoding) = PayloadEncoding::encode(&message.payload);
+        let shown = RetainedMessage {
+            head,
+            payload,
+            payload_encoding,
+            properties: decode_properties(&message.properties),
+        };
+        Json(shown).into_response()
+    };
+    with_json(Holder::of(&caller), bytes, write).await
 }
 
 /// Store a retained message

@@ -5,7 +5,7 @@ mod difference;
 pub(crate) mod document;
 mod rights;
 
-use axum::extract::{DefaultBodyLimit, FromRequest as _, Request, State};
+use axum::extract::{FromRequest as _, Request, State};
 use axum::http::header;
 use axum::response::IntoResponse;
 use bifrust_registry::{Change, Kind, steps};
@@ -14,7 +14,6 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use utoipa::IntoParams;
-use utoipa_axum::router::UtoipaMethodRouterExt as _;
 
 use self::difference::difference_of;
 use self::document::{DeclaredState, Source};
@@ -28,9 +27,6 @@ use crate::handler::{ApiState, Routes, routes};
 use crate::problem::Problem;
 use crate::types::DifferenceList;
 
-/// Maximum size of a document. That is enough for about 100,000 users.
-const DOCUMENT_BYTES_MAX: usize = 32 << 20;
-
 /// Maximum number of changed URLs in a document whose addresses are looked up.
 const CHECKED_URLS_MAX: usize = 256;
 
@@ -41,11 +37,10 @@ static HANDLING: Semaphore = Semaphore::const_new(1);
 const PERMIT_WITHIN: std::time::Duration = std::time::Duration::from_secs(20);
 
 pub(super) fn routes() -> Routes {
-    let limit = DefaultBodyLimit::max(DOCUMENT_BYTES_MAX);
     Routes::new()
         .routes(routes!(get_state))
-        .routes(routes!(diff_state).layer(limit))
-        .routes(routes!(apply_state).layer(limit))
+        .routes(routes!(diff_state))
+        .routes(routes!(apply_state))
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -30,7 +30,7 @@ const HOUR_MAX: u32 = 70_389_527;
 const SEARCHED_PAGES_MAX: usize = 50;
 
 const CSV_HEAD: &str = "tenant,tenant_number,from,to,connects,connection_minutes,messages_in,bytes_in,messages_out,\
-                        bytes_out,stored_byte_hours\r\n";
+                        bytes_out,stored_byte_hours,api_bytes_out,webhook_bytes_out,auth_bytes_out\r\n";
 
 /// Maximum time for a page of records.
 const READ_WITHIN: Duration = Duration::from_secs(15);
@@ -208,7 +208,7 @@ fn lines(page: Vec<Record>, format: Format) -> String {
 fn csv_line(record: &UsageRecord) -> String {
     let used = &record.metered;
     format!(
-        "{},{},{},{},{},{},{},{},{},{},{}\r\n",
+        "{},{},{},{},{},{},{},{},{},{},{},{},{},{}\r\n",
         record.tenant,
         record.tenant_number,
         used.from,
@@ -220,6 +220,9 @@ fn csv_line(record: &UsageRecord) -> String {
         used.messages_out,
         used.bytes_out,
         used.stored_byte_hours,
+        used.api_bytes_out,
+        used.webhook_bytes_out,
+        used.auth_bytes_out,
     )
 }
 

@@ -3,32 +3,28 @@
 pub(super) mod files;
 mod showing;
 
-use std::time::Duration;
-
 use axum::http::StatusCode;
 use base64::Engine as _;
 use bifrust_providers::{ScramVerifier, hash_password, is_password};
-use bifrust_registry::{Change, Item, Registry, Target};
+use bifrust_registry::{Change, ChangeError, ITEM_BYTES_MAX, Item, Registry, Target};
 use serde::Deserialize;
-use tokio::sync::Semaphore;
 use utoipa::IntoParams;
 
 use self::files::FileUser;
 use crate::broker::Broker;
+use crate::budget::Turns;
 use crate::caller::Caller;
 use crate::declared::fields::{Rule, Time, UserName, texts};
 use crate::declared::{self, update_as};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::{Routes, routes};
+use crate::holder::Holder;
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{ClusterPage, User, UserChanges};
 
 /// One password is hashed at a time: a hash takes 19 MiB and a core, which the connections need.
-static HASHING: Semaphore = Semaphore::const_new(1);
-
-/// Maximum time that a password waits for those of other requests.
-const PERMIT_WITHIN: Duration = Duration::from_secs(20);
+static HASHING: Turns = Turns::new("hash a password");
 
 /// Maximum length of a password in CONNECT.
 const PASSWORD_BYTES_MAX: usize = u16::MAX as usize;
@@ -64,6 +60,15 @@ fn password_of(changes: &UserChanges) -> Result<Option<Vec<u8>>, Problem> {
         return Err(Problem::invalid(why));
     }
     Ok(Some(password))
+}
+
+fn rule_bytes(given: &Option<Option<Vec<Rule>>>) -> usize {
+    given
+        .iter()
+        .flatten()
+        .flatten()
+        .map(|rule| rule.0.len())
+        .sum()
 }
 
 fn has_scram_after(
@@ -122,14 +127,12 @@ fn changed_user(
 /// Hashes a password on another thread. Hashes that the user has of the same password stay, because new ones would
 /// disconnect its clients.
 async fn hash(
+    caller: &Caller,
     password: Vec<u8>,
     old: Option<bifrust_registry::User>,
     wants_scram: bool,
 ) -> Result<Hashes, Problem> {
-    let permit = tokio::time::timeout(PERMIT_WITHIN, HASHING.acquire()).await;
-    let _permit =
-        permit.map_err(|_| Problem::unavailable("too many passwords wait to be hashed"))?;
-    let hashed = tokio::task::spawn_blocking(move || {
+    let hashed = HASHING.run(Holder::of(caller), move || {
         let same = old.filter(|old| is_password(&password, &old.password_hash));
         let (hash, scram) = match same {
             Some(old) => (old.password_hash, old.scram),
@@ -144,7 +147,7 @@ async fn hash(
             scram,
         })
     });
-    let hashes = hashed.await.ok().flatten();
+    let hashes = hashed.await?;
     hashes.ok_or_else(|| Problem::unavailable("the system gave no random bytes for the salt"))
 }
 
@@ -245,6 +248,10 @@ async fn put_user(
         &broker.services.registry,
         Target::user(&tenant, &named.user.0),
     );
+    // Before a password is hashed, and before the rules are copied.
+    if rule_bytes(&changes.publish) + rule_bytes(&changes.subscribe) > ITEM_BYTES_MAX {
+        return Err(ChangeError::TooLarge(target).into());
+    }
     let password = password_of(&changes)?;
     let hidden = in_files(&broker, &target).await?;
     let (hidden, mut hashes) = (hidden.as_ref(), None);
@@ -252,7 +259,7 @@ async fn put_user(
         declared::catch_up(registry).await?;
         let old = stored(registry, &target);
         let wants_scram = has_scram_after(&changes, old.as_ref(), hidden);
-        hashes = Some(hash(password, old, wants_scram).await?);
+        hashes = Some(hash(&caller, password, old, wants_scram).await?);
     }
     let (mut status, mut shown) = (StatusCode::OK, None);
     let plan = || {

@@ -213,6 +213,13 @@ fn warn(object: &TenantObject) {
             "note: {name}: the slash counts as part of the user; a client that logs in as acme/bob is the user bob"
         );
     }
+    if matches!(
+        object.facts["confirmation"].as_str(),
+        Some("pending" | "refused")
+    ) {
+        let why = printable(object.last_error.as_deref().unwrap_or("no answer yet"));
+        eprintln!("note: {name}: no events are sent until the URL is confirmed: {why}");
+    }
     let issuers = object.facts["revoked_by"].as_array().into_iter().flatten();
     for issuer in issuers.filter(|it| **it != object.facts["subject"]) {
         eprintln!(

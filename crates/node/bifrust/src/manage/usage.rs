@@ -33,6 +33,9 @@ const METERED: &[Column<MeteredUse>] = columns!(|it: MeteredUse|
     "Messages out" => it.messages_out,
     "Bytes out" => it.bytes_out,
     "Stored byte-hours" => format!("{:.2}", it.stored_byte_hours),
+    "API bytes out" => it.api_bytes_out,
+    "Webhook bytes out" => it.webhook_bytes_out,
+    "Auth bytes out" => it.auth_bytes_out,
 );
 
 const QUOTAS: &[Column<QuotaUse>] = columns!(|it: QuotaUse|

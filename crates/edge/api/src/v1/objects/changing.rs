@@ -6,22 +6,26 @@ use axum::http::StatusCode;
 use bifrust_model::{DEFAULT_TENANT, Tenant};
 use bifrust_objects::{BUILT_IN, Entered, Fields, drops_revocations, stored_fields};
 use bifrust_registry::{
-    Author, CHANGES_MAX, Change, ChangeError, Item, Kind, Object, Target, steps,
+    Author, CHANGES_MAX, Change, ChangeError, Item, Kind, NAME_BYTES_MAX, Object, Target, steps,
 };
 use serde_json::Value;
-use tokio::sync::Semaphore;
 
 use super::{key_files, revoking, showing};
 use crate::broker::Broker;
+use crate::budget::Turns;
 use crate::caller::Caller;
 use crate::declared::fields::Time;
 use crate::declared::{self, TRIES};
 use crate::extract::Json;
+use crate::holder::{Account, Holder};
 use crate::problem::Problem;
 use crate::types::{Reencrypted, TenantObject};
 
 /// One object is checked at a time, so that tenants cannot take more than one core from the connections.
-pub(super) static CHECKING: Semaphore = Semaphore::const_new(1);
+pub(super) static CHECKING: Turns = Turns::new("check an object");
+
+/// Maximum size of a tenant's ban as JSON, without its subject: a reason of 1 KiB, an expiry and the names of the fields.
+const BAN_BYTES_MAX: usize = 1536;
 
 pub(super) async fn put(
     broker: &Broker,
@@ -60,6 +64,9 @@ pub(super) async fn put(
             .as_ref()
             .map_or(StatusCode::CREATED, |_| StatusCode::OK);
         let object = enter(broker, &target, fields.clone(), before.clone()).await?;
+        if before.as_ref().and_then(Item::object) != Some(&object) {
+            check_ban_size(broker, &target, &object)?;
+        }
         let mut changes = expired_bans(broker, &target);
         let change = Change {
             target: target.clone(),
@@ -71,7 +78,15 @@ pub(super) async fn put(
         key_files::check(broker, &changes).await?;
         caller.confirm(registry, Time::now())?;
         match declared::commit(caller.author(), registry, changes).await {
-            Ok(()) => return Ok((status, answer(broker, target, stored, ends_sessions).await?)),
+            Ok(()) => {
+                let owned = target.tenant.as_ref().map(|it| broker.objects.of(it));
+                if let Some(entry) =
+                    owned.and_then(|it| it.find(target.kind, &target.name).cloned())
+                {
+                    entry.confirm().await;
+                }
+                return Ok((status, answer(broker, target, stored, ends_sessions).await?));
+            }
             Err(ChangeError::Conflict(_)) => {}
             Err(error) => return Err(error.into()),
         }
@@ -173,25 +188,35 @@ pub(super) async fn reencrypt(
     })
 }
 
+/// Keeps the bans that a quota allows from filling the registry. A larger ban that exists stays.
+fn check_ban_size(broker: &Broker, target: &Target, object: &Object) -> Result<(), Problem> {
+    let tenant = target.tenant.as_ref().filter(|_| target.kind == Kind::Ban);
+    let Some(tenant) = tenant.and_then(|name| broker.services.registry.known(name)) else {
+        return Ok(());
+    };
+    let id_max = tenant.settings.load().max_client_id_length as usize;
+    let max = BAN_BYTES_MAX + id_max.max(NAME_BYTES_MAX);
+    if object.json.len() <= max {
+        return Ok(());
+    }
+    Err(Problem::invalid(format!(
+        "{target} is larger than {max} bytes; give the client id, user or network as it is, and a shorter reason"
+    )))
+}
+
 async fn enter(
     broker: &Broker,
     target: &Target,
     fields: Fields,
     before: Option<Item>,
 ) -> Result<Object, Problem> {
-    let (objects, own, permit) = (
-        broker.objects.clone(),
-        target.clone(),
-        CHECKING.acquire().await,
-    );
-    let entered = tokio::task::spawn_blocking(move || {
+    let tenant = target.tenant.clone().map(Account::Tenant);
+    let holder = tenant.map_or(Holder::Administrators, Holder::Account);
+    let (objects, own) = (broker.objects.clone(), target.clone());
+    let entered = CHECKING.run(holder, move || {
         objects.enter(&own, &fields, before.as_ref().and_then(Item::object), true)
-    })
-    .await;
-    drop(permit);
-    let entered = entered
-        .map_err(|error| Problem::unavailable(format!("the object was not checked: {error}")))?;
-    let Entered { object, url } = entered.map_err(Problem::invalid)?;
+    });
+    let Entered { object, url } = entered.await?.map_err(Problem::invalid)?;
     if let Some((opener, url)) = broker.objects.opener().ok().zip(url) {
         opener
             .check_url(target, &url)

@@ -13,6 +13,7 @@ use crate::caller::Caller;
 use crate::clients::end_refused_sessions;
 use crate::declared::fields::Time;
 use crate::declared::{self, TRIES};
+use crate::holder::{Account, Holder};
 use crate::problem::Problem;
 
 pub(crate) fn stored_authorities(
@@ -34,12 +35,10 @@ pub(super) async fn complete(
     let (Kind::Authority, Some(tenant)) = (target.kind, &target.tenant) else {
         return Ok(vec![change]);
     };
-    let _permit = CHECKING.acquire().await;
-    let stored = stored_authorities(registry, tenant);
-    let completed = tokio::task::spawn_blocking(move || stored.complete(vec![change], |_| drops));
-    let completed = completed.await;
-    let completed = completed
-        .map_err(|error| Problem::unavailable(format!("the object was not checked: {error}")))?;
+    let (registry, tenant) = (registry.clone(), tenant.clone());
+    let holder = Holder::Account(Account::Tenant(tenant.clone()));
+    let complete = move || stored_authorities(&registry, &tenant).complete(vec![change], |_| drops);
+    let completed = CHECKING.run(holder, complete).await?;
     completed.map_err(|(at_fault, why)| {
         if at_fault == target {
             return Problem::invalid(why);

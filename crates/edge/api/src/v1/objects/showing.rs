@@ -128,11 +128,15 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
         denied: registry.denies_unnamed_direction(tenant),
     });
     let entry = tenant.and_then(|it| broker.objects.of(&it).find(kind, &name).cloned());
+    let mut facts = entry.as_ref().map_or_else(|| json!({}), |it| it.facts());
+    if let Some((_, newest)) = own.iter().filter_map(|it| it.confirmation.clone()).max() {
+        facts["confirmation"] = newest.into();
+    }
     TenantObject {
         name,
         fields,
         unnamed_direction,
-        facts: entry.as_ref().map_or_else(|| json!({}), |it| it.facts()),
+        facts,
         // Nodes of 0.2.0 do not report an expired certificate.
         problem: entry.and_then(|it| it.lapse()).or(problem),
         warning: own.iter().find_map(|it| it.warning.clone()),

@@ -148,15 +148,13 @@ impl Comparison<'_> {
         }
         let is_named = |user: &str| tenant.users.0.contains_key(&UserName(user.to_owned()));
         self.prune(&Target::user(name, ""), is_named);
+        self.keys(Some(name), &tenant.keys)?;
         if self.registry.known(name).is_some_and(|it| {
-            self.registry
-                .limits(it.number)
-                .get(Quota::TotalUsers)
-                .is_some()
+            let limits = self.registry.limits(it.number);
+            limits.get(Quota::TotalUsers).is_some() || limits.get(Quota::TotalKeys).is_some()
         }) {
             self.changes[first..].sort_by_key(|it| it.after.is_some()); // Removals make room.
         }
-        self.keys(Some(name), &tenant.keys)?;
         self.objects_of(name, tenant)
     }
 

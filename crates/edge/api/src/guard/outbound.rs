@@ -1,0 +1,163 @@
+//! Meters responses, applies their tenant's quotas, and keeps them in the budget of memory until they are sent.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use axum::body::{Body, HttpBody};
+use axum::http::{Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use bifrust_model::{Event, EventKind, Tenant};
+use bifrust_registry::{Metered, Quota};
+use bifrust_usage::Account;
+use bytes::Bytes;
+use hyper::body::{Frame, SizeHint};
+
+use crate::broker::Broker;
+use crate::budget::Charge;
+use crate::problem::Problem;
+
+/// The size of the pieces of a response. The connection copies each piece, and asks for the next when it has room.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// A retained message that the API returns counts like one that a new subscription gets.
+const OF_RETAINED: [Quota; 2] = [
+    Quota::TotalRetainMatchBytesPerSecond,
+    Quota::TotalTransientFanOutBytesPerSeconds,
+];
+
+/// The tenant that pays for a response.
+pub(super) struct Payer {
+    broker: Arc<Broker>,
+    tenant: Arc<Tenant>,
+    account: Arc<Account>,
+    /// The quotas that apply, with their limits.
+    rates: Vec<(Quota, u64)>,
+}
+
+impl Payer {
+    /// `is_own` says that a key of the tenant asks, and `is_retained` that the response is a retained message.
+    pub(super) fn new(
+        broker: Arc<Broker>,
+        tenant: Arc<Tenant>,
+        is_own: bool,
+        is_retained: bool,
+    ) -> Self {
+        let limits = broker.services.registry.limits(tenant.number);
+        let rates = limits.iter().filter(|(quota, _)| {
+            (is_own && *quota == Quota::TotalApiBytesPerSecond)
+                || (is_retained && OF_RETAINED.contains(quota))
+        });
+        Self {
+            account: broker.services.usage.account(tenant.number),
+            rates: rates.collect(),
+            broker,
+            tenant,
+        }
+    }
+
+    /// The response to a request while the tenant is above one of the rates. POST and DELETE have small responses and are
+    /// never refused, so that the tenant can still publish, and delete a key that uses up its rate.
+    pub(super) fn refusal(&self, method: &Method) -> Option<Response> {
+        if method == Method::POST || method == Method::DELETE {
+            return None;
+        }
+        let waits =
+            (self.rates.iter()).map(|&(quota, limit)| (self.account.spend(quota, 0, limit), quota));
+        let (wait, quota) = waits.max().filter(|(wait, _)| !wait.is_zero())?;
+        let (services, kind) = (&self.broker.services, EventKind::OutOfTenantResource);
+        let exceeded = services.usage.exceeded(quota);
+        services.events.emit(kind, || {
+            let event = Event::new(kind, services.clock.event_stamp());
+            event.tenant(&self.tenant.name).detail(exceeded.to_string())
+        });
+        let seconds = wait.as_secs() + 1;
+        let why = format!("{exceeded}; repeat the request in {seconds} s");
+        let mut response = Problem::new(StatusCode::TOO_MANY_REQUESTS, why).into_response();
+        (response.headers_mut()).insert(header::RETRY_AFTER, seconds.into());
+        Some(response)
+    }
+
+    fn spend(&self, bytes: u64) {
+        for &(quota, limit) in &self.rates {
+            self.account.spend(quota, bytes, limit);
+        }
+    }
+}
+
+/// Makes the response count for its payer and in its charge.
+pub(super) fn counted(
+    response: Response,
+    charge: Option<Arc<Charge>>,
+    payer: Option<Payer>,
+) -> Response {
+    let size = response.body().size_hint().lower();
+    if let Some(charge) = &charge {
+        charge.set(usize::try_from(size).unwrap_or(usize::MAX));
+        charge.begin_transfer();
+    }
+    // Otherwise a caller that repeats a refused request would never be within its rate again.
+    if let Some(payer) = &payer
+        && response.status() != StatusCode::TOO_MANY_REQUESTS
+    {
+        payer.spend(size);
+    }
+    response.map(|body| {
+        Body::new(Counted {
+            body,
+            rest: Bytes::new(),
+            prepaid: size,
+            payer,
+            _charge: charge,
+        })
+    })
+}
+
+struct Counted {
+    body: Body,
+    /// What the body has produced and the connection has not taken yet.
+    rest: Bytes,
+    /// The bytes to come that the quotas have counted already. The size of a stream is not known in advance.
+    prepaid: u64,
+    payer: Option<Payer>,
+    _charge: Option<Arc<Charge>>,
+}
+
+impl HttpBody for Counted {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        if self.rest.is_empty() {
+            match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+                Some(Ok(frame)) => self.rest = frame.into_data().unwrap_or_default(),
+                end => return Poll::Ready(end),
+            }
+        }
+        let length = self.rest.len().min(PIECE_BYTES);
+        let (piece, bytes) = (self.rest.split_to(length), length as u64);
+        if let Some(payer) = &self.payer {
+            payer.spend(bytes.saturating_sub(self.prepaid));
+            payer.account.meter(&Metered {
+                api_bytes_out: bytes,
+                ..Metered::default()
+            });
+        }
+        self.prepaid = self.prepaid.saturating_sub(bytes);
+        Poll::Ready(Some(Ok(Frame::data(piece))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let exact = self.body.size_hint().exact();
+        exact.map_or_else(SizeHint::new, |more| {
+            SizeHint::with_exact(more + self.rest.len() as u64)
+        })
+    }
+}
