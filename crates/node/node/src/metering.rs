@@ -15,6 +15,7 @@ use bifrust_usage::{Changes, ChangesWanted, Ledger, Peers, ROUND};
 use tokio::sync::oneshot;
 use tokio::time::{Interval, MissedTickBehavior};
 
+use crate::StartError;
 use crate::sharing::Runtime;
 
 /// Time between two reports. With a round of the ledger and a tick of the shards, a crash loses about 5 s of use.
@@ -43,8 +44,8 @@ impl Metering {
         services: &Services,
         nodes: &Nodes,
         objects: &Objects,
-    ) -> std::io::Result<Self> {
-        let runtime = Runtime::start("usage")?;
+    ) -> Result<Self, StartError> {
+        let runtime = Runtime::start("usage").map_err(StartError::service("usage"))?;
         let ledger = Ledger::new(services.usage.clone());
         let asked = ledger.clone();
         nodes.serve(move |UsageChanges(wanted)| {

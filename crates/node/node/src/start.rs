@@ -284,9 +284,8 @@ fn open(
         },
         drain: drain.clone(),
     };
-    let usage =
-        Metering::start(&services, &nodes, &objects).map_err(StartError::service("usage"))?;
-    let ledger = node.metering.insert(usage).ledger.clone();
+    let metering = Metering::start(&services, &nodes, &objects)?;
+    let ledger = node.metering.insert(metering).ledger.clone();
     let intake = Arc::new(tenant::Services {
         registry: services.registry.clone(),
         retain: services.retain.clone(),
