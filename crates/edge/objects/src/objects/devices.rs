@@ -241,7 +241,7 @@ fn signer<'a>(candidates: &'a [Arc<Entry>], chain: &Offered) -> Result<Signer<'a
                 let why = format!("the certificate is not valid: {why}");
                 // No signature was checked, so among several tenants' candidates it may be another tenant's device.
                 let is_own = candidates.iter().all(|it| it.tenant == entry.tenant);
-                refusal = refusal.or(Some((why, is_own.then_some(entry))));
+                refusal.get_or_insert_with(|| (why, is_own.then_some(entry)));
             }
         }
     }

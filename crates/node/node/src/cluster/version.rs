@@ -226,7 +226,7 @@ impl Version {
         let checked = check_ranges(status, &ranges, running);
         let has_waited = running >= ANSWERS_WITHIN || !self.store.manifest().is_replicated();
         let agrees = checked.is_ok() && has_waited;
-        if let Some(objection) = older.map(Objection::Older).or(checked.err())
+        if let Some(objection) = older.map(Objection::Older).or_else(|| checked.err())
             && self.is_time_to_say()
         {
             tracing::info!("the cluster version is not raised to {OWN} yet: {objection}");

@@ -51,7 +51,7 @@ impl Handshake<'_> {
                 let refused = Refused {
                     detail: why,
                     identity,
-                    for_tenant: certificate.map(|why| format!("{told}: {why}")),
+                    for_tenant: certificate.map(|why| format!("{told}: {why}").into()),
                     told: Some(told),
                     ..judge::refusal(refusal)
                 };

@@ -26,7 +26,7 @@ pub(super) struct Refused {
     /// The reason string for the client, if `detail` is only for the operator.
     pub(super) told: Option<String>,
     /// What the tenant reads in place of `told`.
-    pub(super) for_tenant: Option<String>,
+    pub(super) for_tenant: Option<Box<str>>,
     pub(super) reference: Option<String>,
     /// Who the client is, if the method that denies it knows.
     pub(super) identity: Option<Granted>,
@@ -163,7 +163,8 @@ impl Handshake<'_> {
                 peer: applicant.peer,
                 reason: Some(refused.reason.0),
                 detail: refused.detail.clone(),
-                told: (refused.for_tenant.clone()).or_else(|| refused.told.clone()),
+                told: (refused.for_tenant.as_deref().map(str::to_owned))
+                    .or_else(|| refused.told.clone()),
                 ..Entry::new(Step::Refused)
             };
             edge.services.diagnosis.record(tenant, entry);
