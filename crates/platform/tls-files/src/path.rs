@@ -121,15 +121,15 @@ fn name_flaw(name: &str, issuer: &X509Certificate<'_>) -> Option<Flaw> {
     let permitted = constraints.permitted_subtrees.as_deref();
     let excluded = constraints.excluded_subtrees.as_deref();
     let has = |subtrees: &[GeneralSubtree<'_>]| subtrees.iter().any(|it| is_within(name, &it.base));
-    let is_excluded = excluded.is_some_and(has);
+    let is_excluded =
+        excluded.is_some_and(|all| all.iter().any(|it| is_excluded_by(name, &it.base)));
     if !is_excluded && permitted.is_none_or(has) {
         return None;
     }
     // OpenSSL applies constraints only to a common name that is a host name, so fleets may have others such as `pump-7`.
     let is_domain = |it: &GeneralSubtree<'_>| matches!(it.base, GeneralName::DNSName(_));
-    let is_foreign_host = name.contains('.')
-        && DnsName::try_from(name).is_ok()
-        && permitted.is_some_and(|all| all.iter().any(is_domain));
+    let is_foreign_host =
+        is_host_name(name) && permitted.is_some_and(|all| all.iter().any(is_domain));
     Some(Flaw {
         text: format!(
             "its common name {name:?} is outside the name constraints of the authority {}",
@@ -137,6 +137,19 @@ fn name_flaw(name: &str, issuer: &X509Certificate<'_>) -> Option<Flaw> {
         ),
         is_minor: !is_excluded && !is_foreign_host,
     })
+}
+
+fn is_host_name(name: &str) -> bool {
+    name.contains('.') && DnsName::try_from(name).is_ok()
+}
+
+/// An authority for clients often excludes the empty domain, so that it cannot sign for any server. That does not
+/// exclude common names such as `pump-7`.
+fn is_excluded_by(name: &str, base: &GeneralName<'_>) -> bool {
+    match base {
+        GeneralName::DNSName("") => is_host_name(name),
+        _ => is_within(name, base),
+    }
 }
 
 fn is_within(name: &str, base: &GeneralName<'_>) -> bool {
@@ -226,4 +239,16 @@ pub(crate) fn explain(error: &Error) -> String {
         other => return format!("it or an intermediate authority is malformed ({other})"),
     };
     text.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn excluding_all_host_names_excludes_no_other_common_name() {
+        let names = ["pump.a.example", "pump-7", "Pump 7", "pump@a.example"];
+        let excluded = names.map(|it| is_excluded_by(it, &GeneralName::DNSName("")));
+        assert_eq!(excluded, [true, false, false, false]);
+    }
 }
