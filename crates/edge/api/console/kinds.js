@@ -146,7 +146,7 @@ export const KINDS = {
     title: "Authorities",
     noun: "authority",
     about: "A device with a certificate of one of these authorities connects without a user.",
-    onDelete: "Its devices are disconnected. If the tenant has another authority, the revocations move there.",
+    onDelete: "Its devices are disconnected.",
     endsSessions: "Also end the persistent sessions of revoked certificates",
     store: storeAt("/v1/tenants/{tenant}/authorities"),
     hasState: true,

@@ -19,7 +19,9 @@ mod secrets;
 mod sink;
 mod traffic;
 
-pub use authority::changes::{StoredAuthorities, drops_revocations, field_of_0_3};
+pub use authority::changes::{
+    StoredAuthorities, drops_revocations, field_of_0_3, revocation_count,
+};
 pub use authority::proof_name;
 pub use entry::{Entry, Report};
 pub use method::Asked;

@@ -94,6 +94,16 @@ function details(kind, item) {
   });
 }
 
+/** What the deletion of an object causes. @param {Kind} kind @param {Item} item */
+function onDelete(kind, item) {
+  const { revoked = 0 } = /** @type {{ revoked?: number }} */ (item.facts ?? {});
+  if (!revoked) return kind.onDelete;
+  return (
+    `${kind.onDelete} Its revocations (${count(revoked)}) move to another authority of the tenant. ` +
+    "If there is none, they end: give all its lists when you register it again."
+  );
+}
+
 /** Errors can quote clients and servers, so their backticks mark nothing. @param {Item} item */
 const state = ({ problem, warning, last_error, last_error_at }) => [
   problem ? [badge("bad", "problem"), h("p", {}, problem)] : badge("good", "usable"),
@@ -112,7 +122,7 @@ function section(view, kind, route) {
   const mayAdd = view.may("admin") && !(kind.isGranted && view.caller.tenant);
   const add = () => mayAdd && button(`Add ${kind.noun}`, () => edit(view, kind, null, list.refresh), "primary");
   const remove = (/** @type {Item} */ it) =>
-    ask({ title: `Delete ${subject(kind, it)}?`, text: kind.onDelete, label: "Delete", kind: "danger" }, () =>
+    ask({ title: `Delete ${subject(kind, it)}?`, text: onDelete(kind, it), label: "Delete", kind: "danger" }, () =>
       kind.store.remove({ tenant: view.tenant, name: it.name }).then(list.refresh),
     );
   const actions = (/** @type {Item} */ it) => [

@@ -6,7 +6,7 @@ pub(super) mod revoking;
 pub(super) mod showing;
 
 use axum::Extension;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use bifrust_objects::fields::{
     AuthorityFields, BanFields, ChainFields, HostFields, MethodFields, SinkFields,
 };
@@ -123,7 +123,7 @@ macro_rules! operations {
             caller: Caller,
             owner: Owner,
             Path(named): Path<Named>,
-        ) -> Result<StatusCode, Problem> {
+        ) -> Result<(StatusCode, HeaderMap), Problem> {
             changing::delete(&broker, &caller, named.target(owner, Kind::$kind)?).await
         }
     };
@@ -156,7 +156,8 @@ operations! {
     put_authority(Ending),
     /// Delete a certificate authority, and disconnect its devices
     ///
-    /// If the tenant has another authority, its revocations move there.
+    /// If the tenant has another authority, its revocations move there. Otherwise they end, and the header
+    /// `Bifrust-Dropped-Revocations` of the answer has their number.
     delete_authority ["admin"]
 }
 
@@ -255,7 +256,7 @@ async fn delete_chain(
     Running(broker): Running,
     caller: Caller,
     tenant: OfTenant,
-) -> Result<StatusCode, Problem> {
+) -> Result<(StatusCode, HeaderMap), Problem> {
     changing::delete(&broker, &caller, chain_of(tenant)).await
 }
 

@@ -35,11 +35,18 @@ pub fn field_of_0_3(object: &Object) -> Option<&'static str> {
     all.find(|field| fields.contains_key(*field))
 }
 
+/// The number of certificates that an authority revokes. They end if it is deleted as the last one of its tenant.
+pub fn revocation_count(authority: &Object) -> usize {
+    revoked(&stored_fields(authority)).count()
+}
+
 /// The authorities of a tenant before a request.
 pub struct StoredAuthorities {
     tenant: TenantName,
     objects: BTreeMap<String, Object>,
     has_version_5: bool,
+    /// Whether a new authority is strict if the request does not say.
+    is_strict_by_default: bool,
 }
 
 impl StoredAuthorities {
@@ -47,11 +54,21 @@ impl StoredAuthorities {
     pub fn new(tenant: &TenantName, items: Vec<(String, Item)>, cluster_version: u16) -> Self {
         let objects = items.into_iter();
         let objects = objects.filter_map(|(name, item)| Some((name, item.object()?.clone())));
+        let has_version_5 = cluster_version >= bifrust_registry::PROTOCOL_0_3;
         Self {
             tenant: tenant.clone(),
             objects: objects.collect(),
-            has_version_5: cluster_version >= bifrust_registry::PROTOCOL_0_3,
+            has_version_5,
+            is_strict_by_default: has_version_5,
         }
+    }
+
+    /// For the changes of a document. The export of an authority that was registered before 0.3.0 has no
+    /// `strict_certificates`, and its devices must also get into the cluster that the export is applied to.
+    #[must_use]
+    pub fn for_document(mut self) -> Self {
+        self.is_strict_by_default = false;
+        self
     }
 
     /// Checks and completes all changes that one request makes to these authorities. `drops` says for a name whether the
@@ -116,12 +133,12 @@ impl StoredAuthorities {
         self.keeping(fields, &revoked(old))
     }
 
-    /// A new authority is strict. One that is only registered under another name stays as it was.
+    /// An authority that is only registered under another name stays as strict as it was.
     fn first_strictness(&self, fields: &Fields) -> Option<Value> {
         let mut stored = self.objects.values().map(stored_fields);
         match stored.find(|it| has_same_signer(it, fields)) {
             Some(twin) => twin.get(STRICT).cloned(),
-            None => self.has_version_5.then_some(true.into()),
+            None => self.is_strict_by_default.then_some(true.into()),
         }
     }
 
@@ -135,8 +152,8 @@ impl StoredAuthorities {
             if !self.has_version_5 {
                 return Err(format!(
                     "{} revoked certificates would be accepted again, and the broker can keep them revoked only after \
-                     all nodes are upgraded to 0.3.0; give an authority that stays all current lists together, or \
-                     remove {LISTS} first",
+                     all nodes are upgraded to 0.3.0; give all current lists together, and remove {KEPT} in the same \
+                     request. To delete an authority with its revocations, remove its {LISTS} first",
                     unlisted.count()
                 ));
             }

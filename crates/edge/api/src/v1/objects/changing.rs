@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use bifrust_model::{DEFAULT_TENANT, Tenant};
 use bifrust_objects::{BUILT_IN, Entered, Fields, drops_revocations, stored_fields};
 use bifrust_registry::{
@@ -292,7 +292,7 @@ pub(super) async fn delete(
     broker: &Broker,
     caller: &Caller,
     target: Target,
-) -> Result<StatusCode, Problem> {
+) -> Result<(StatusCode, HeaderMap), Problem> {
     check_author(caller, &target)?;
     let registry = &broker.services.registry;
     if let (Kind::Method, Some(tenant)) = (target.kind, &target.tenant) {
@@ -308,9 +308,12 @@ pub(super) async fn delete(
             )));
         }
     }
-    match target.kind {
-        Kind::Authority => revoking::delete_authority(registry, caller, target).await?,
-        _ => declared::remove(registry, caller, target).await?,
+    let mut headers = HeaderMap::new();
+    if target.kind == Kind::Authority {
+        let dropped = revoking::delete_authority(registry, caller, target).await?;
+        headers.insert("bifrust-dropped-revocations", HeaderValue::from(dropped));
+    } else {
+        declared::remove(registry, caller, target).await?;
     }
-    Ok(StatusCode::NO_CONTENT)
+    Ok((StatusCode::NO_CONTENT, headers))
 }

@@ -1,10 +1,11 @@
 //! What only authorities and bans need: no change drops a revocation, and the sessions of refused clients can end.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bifrust_inbox::{Sessions, StoredSession};
-use bifrust_objects::{Fields, StoredAuthorities};
-use bifrust_registry::{Change, ChangeError, Kind, PROTOCOL_0_3, Registry, Target};
+use bifrust_objects::{Fields, StoredAuthorities, revocation_count};
+use bifrust_registry::{Change, ChangeError, Item, Kind, PROTOCOL_0_3, Registry, Target};
 use serde_json::Value;
 
 use super::changing::CHECKING;
@@ -49,12 +50,53 @@ pub(super) async fn complete(
     })
 }
 
-/// Deletes an authority. Another authority of the tenant gets its revocations in the same step.
+/// The deletions of authorities after which their tenant has none, so that their revocations end. The changes may be
+/// committed already.
+pub(crate) fn last_deletions<'a>(
+    registry: &Registry,
+    changes: &'a [Change],
+) -> BTreeSet<&'a Target> {
+    let (mut deleted, mut tenants_with_heir) = (BTreeSet::new(), BTreeSet::new());
+    for change in changes
+        .iter()
+        .filter(|it| it.target.kind == Kind::Authority)
+    {
+        if change.after.is_some() {
+            tenants_with_heir.insert(&change.target.tenant);
+        } else {
+            deleted.insert(&change.target);
+        }
+    }
+    let tenants: BTreeSet<_> = deleted.iter().copied().map(|it| &it.tenant).collect();
+    for tenant in tenants {
+        let target = |name: &str| Target::new(tenant.as_ref(), Kind::Authority, name);
+        let stored = registry.list(&target(""), usize::MAX);
+        if stored
+            .iter()
+            .any(|(name, _)| !deleted.contains(&target(name)))
+        {
+            tenants_with_heir.insert(tenant);
+        }
+    }
+    deleted.retain(|it| !tenants_with_heir.contains(&it.tenant));
+    deleted
+}
+
+/// The number of revocations that end with a change, if it is one of the [`last_deletions`].
+pub(crate) fn dropped_count(change: &Change, last: &BTreeSet<&Target>) -> usize {
+    let before = change.before.as_ref().and_then(Item::object);
+    before
+        .filter(|_| last.contains(&change.target))
+        .map_or(0, revocation_count)
+}
+
+/// Deletes an authority. Another authority of the tenant gets its revocations in the same step. Returns the number of
+/// revocations that end because there is none.
 pub(super) async fn delete_authority(
     registry: &Registry,
     caller: &Caller,
     target: Target,
-) -> Result<(), Problem> {
+) -> Result<usize, Problem> {
     for _ in 0..TRIES {
         declared::catch_up(registry).await?;
         let removal = Change {
@@ -63,10 +105,15 @@ pub(super) async fn delete_authority(
             after: None,
         };
         let changes = complete(registry, removal, false).await?;
+        let dropped: usize = {
+            let last = last_deletions(registry, &changes);
+            changes.iter().map(|it| dropped_count(it, &last)).sum()
+        };
         caller.confirm(registry, Time::now())?;
         match declared::commit(bifrust_registry::Author::Operator, registry, changes).await {
+            Ok(()) => return Ok(dropped),
             Err(ChangeError::Conflict(_)) => {}
-            result => return Ok(result?),
+            Err(error) => return Err(error.into()),
         }
     }
     Err(ChangeError::Conflict(target).into())

@@ -13,6 +13,7 @@ use super::document::Mistake;
 use crate::nodes::Nodes;
 use crate::problem::Problem;
 use crate::types::{Direction, UnnamedDirection};
+use crate::v1::objects::revoking::{dropped_count, last_deletions};
 use crate::v1::plans;
 use crate::v1::users::files::{self, FileUser, Key, key_of};
 
@@ -60,6 +61,7 @@ impl Namesakes {
             (changed.get(&target)).map_or_else(|| registry.get(&target), |item| (*item).clone())
         };
         let mut denials = HashMap::new();
+        let last = last_deletions(registry, changes);
         let of_change = |change: &Change| {
             let namesake = self.get(&change.target).map(|_| match change.after {
                 Some(_) => "it hides the user of the same name in the users file",
@@ -75,10 +77,18 @@ impl Namesakes {
                             .or_insert_with_key(|it| denies(it, after));
                         UnnamedDirection { direction, denied }.warning()
                     });
+            let count = dropped_count(change, &last);
+            let dropped = (count > 0).then(|| {
+                format!(
+                    "the tenant has no other authority, so its revocations end: {count}; if you register it again, \
+                     give all its lists"
+                )
+            });
             namesake
                 .map(str::to_owned)
                 .into_iter()
                 .chain(unnamed)
+                .chain(dropped)
                 .collect()
         };
         changes.iter().map(of_change).collect()

@@ -21,6 +21,7 @@ fn list(name: &str) -> Value {
 struct Bed {
     stored: BTreeMap<String, Item>,
     version: u16,
+    has_documents: bool,
 }
 
 impl Bed {
@@ -29,7 +30,11 @@ impl Bed {
         let fields = json!({"certificate": file("ca"), LISTS: list(first)[LISTS]});
         let object = object(Kind::Authority, fields.as_object().unwrap().clone());
         let stored = [("ca".to_owned(), Item::Object(object))].into();
-        Self { stored, version }
+        Self {
+            stored,
+            version,
+            has_documents: false,
+        }
     }
 
     fn fields(&self, name: &str) -> Fields {
@@ -52,7 +57,10 @@ impl Bed {
         });
         let drops = |_: &str| all[0].1.as_object().is_some_and(drops_revocations);
         let items = self.stored.clone().into_iter().collect();
-        let stored = StoredAuthorities::new(&tenant, items, self.version);
+        let mut stored = StoredAuthorities::new(&tenant, items, self.version);
+        if self.has_documents {
+            stored = stored.for_document();
+        }
         let changes = stored.complete(changes.collect(), drops);
         for Change { target, after, .. } in changes.map_err(|it| it.1)? {
             match after {
@@ -100,6 +108,8 @@ fn a_new_list_drops_no_revocation_unless_the_request_says_so() {
         bed.register("next");
         bed.put("ca", list(name)).unwrap();
         assert_eq!(bed.revoked(), kept, "{name}");
+        let count = bed.stored["ca"].object().map(revocation_count);
+        assert_eq!(count, Some(kept.len()), "{name}");
         bed.put("ca", json!({KEPT: null})).unwrap();
         assert_eq!(bed.revoked(), listed, "{name}");
     }
@@ -168,6 +178,14 @@ fn a_cluster_with_an_older_node_refuses_what_that_node_cannot_read() {
         assert!(error.contains("upgraded to 0.3.0"), "{error}");
     }
     bed.put("ca", list("hold")).unwrap();
+    // A complete list lacks the certificates that have expired. The advice must work without a moment of no list.
+    let error = bed.put("ca", list("empty")).unwrap_err();
+    assert!(
+        error.contains("remove kept_revocations in the same request"),
+        "{error}"
+    );
+    let given = json!({LISTS: list("empty")[LISTS], KEPT: null});
+    bed.put("ca", given).unwrap();
     let mut objects = bed.stored.values().filter_map(Item::object);
     assert_eq!(objects.find_map(field_of_0_3), None);
 }
@@ -183,4 +201,17 @@ fn only_a_new_authority_is_strict() {
     assert_eq!(is_strict, [true, false, false]);
     let error = bed.put("unfit", json!({"certificate": file("unfit")}));
     assert!(error.unwrap_err().contains("lacks keyCertSign"));
+}
+
+#[test]
+fn a_document_makes_no_authority_strict_that_was_not() {
+    let mut bed = Bed::new(5, "base");
+    bed.register("root");
+    bed.has_documents = true;
+    bed.register("unfit");
+    let renamed = json!({"certificate": file("root")});
+    bed.change(&[("root", Value::Null), ("renamed", renamed)])
+        .unwrap();
+    let is_strict = ["unfit", "renamed"].map(|it| bed.fields(it).contains_key(STRICT));
+    assert_eq!(is_strict, [false, true]);
 }

@@ -92,6 +92,7 @@ impl Flags for Authority {
   bifrust authority set devices --certificate ca.pem --proof proof.pem --publish 'devices/%u/#'
   bifrust authority set devices --revocation-list crl.pem --end-sessions
   bifrust authority set devices --unset kept_revocations      only its present lists count";
+    const HAS_REVOCATIONS: bool = true;
 
     fn ends_sessions(&self) -> bool {
         self.end_sessions
