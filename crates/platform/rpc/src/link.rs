@@ -214,6 +214,10 @@ pub struct Link<W> {
     peer_requests: HashMap<u64, PeerRequest>,
     assemblies: HashMap<(u64, Side), Assembly>,
     last_received_ms: u64,
+    /// Length of the incomplete frame that the last call of `receive` has left in its buffer.
+    incomplete_bytes: usize,
+    /// When the first bytes arrived after this side's last output.
+    listening_since_ms: Option<u64>,
     ping_sent_ms: Option<u64>,
     awaited_ping: Option<AwaitedPing<W>>,
 }
@@ -252,6 +256,8 @@ impl<W> Link<W> {
             peer_requests: HashMap::new(),
             assemblies: HashMap::new(),
             last_received_ms: 0,
+            incomplete_bytes: 0,
+            listening_since_ms: None,
             ping_sent_ms: None,
             awaited_ping: None,
         }
@@ -265,6 +271,8 @@ impl<W> Link<W> {
         self.peer_is_leaving = false;
         self.credit = [agreed.windows; 2];
         self.last_received_ms = now_ms;
+        self.incomplete_bytes = 0;
+        self.listening_since_ms = None;
         self.ping_sent_ms = None;
         self.refuse_too_large(effects);
         self.send_awaited_ping(now_ms);
@@ -357,6 +365,9 @@ impl<W> Link<W> {
 
     /// Moves about `budget` bytes of output to `out`.
     pub fn take(&mut self, budget: usize, out: &mut VecDeque<Bytes>) {
+        if self.has_output() {
+            self.listening_since_ms = None;
+        }
         self.outbox.take(budget, out);
     }
 

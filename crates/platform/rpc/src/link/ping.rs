@@ -1,4 +1,5 @@
-//! Pings whose answer a caller waits for. They need no credit, so a peer that holds back messages still answers them.
+//! Pings whose answer a caller waits for, and pongs that acknowledge a long transfer. Neither needs credit, so a peer that
+//! holds back messages still sends them.
 
 use super::{Body, Effect, Link, report};
 use crate::error::CallError;
@@ -44,6 +45,15 @@ impl<W> Link<W> {
             self.outbox.frame(Priority::Consensus, &Frame::Ping { id });
         }
         self.ping_sent_ms.get_or_insert(now_ms);
+    }
+
+    /// Shows the peer that its bytes are read. On a saturated link its ping waits behind them for longer than its keepalive
+    /// allows. The acknowledgements of TCP would not do, because the kernel also sends them for a frozen process.
+    pub(super) fn acknowledge_bytes(&mut self, now_ms: u64) {
+        let since_ms = *self.listening_since_ms.get_or_insert(now_ms);
+        if now_ms >= since_ms + self.bounds.ping_after_ms && !self.has_output() {
+            (self.outbox).frame(Priority::Consensus, &Frame::Pong { id: 0 });
+        }
     }
 
     pub(super) fn receive_pong(&mut self, id: u64, effects: &mut Vec<Effect<W>>) {

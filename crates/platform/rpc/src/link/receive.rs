@@ -19,7 +19,8 @@ impl<W> Link<W> {
         buffer: &mut BytesMut,
         effects: &mut Vec<Effect<W>>,
     ) -> Result<(), LinkError> {
-        if self.agreed.is_none() {
+        // The start of a frame stays in the buffer, and is no sign of life when it is seen again.
+        if self.agreed.is_none() || buffer.len() == self.incomplete_bytes {
             return Ok(());
         }
         self.last_received_ms = now_ms;
@@ -27,6 +28,8 @@ impl<W> Link<W> {
         while let Some(frame) = frame::read(buffer)? {
             self.receive_frame(now_ms, frame, effects)?;
         }
+        self.incomplete_bytes = buffer.len();
+        self.acknowledge_bytes(now_ms);
         Ok(())
     }
 

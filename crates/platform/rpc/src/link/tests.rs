@@ -8,6 +8,7 @@ use crate::link::limits::WINDOW_MIN;
 
 mod calls;
 mod flood;
+mod keepalive;
 mod order;
 mod random;
 
