@@ -23,7 +23,8 @@ const WARN_EVERY: Duration = Duration::from_secs(10);
 /// How long leaders may take to notice that the node's old id is gone. Until then they count its replicas.
 const NOTICED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Opens the data folder. Also returns the damaged files that wait for their replacement, if there are any.
+/// Opens the data folder. Also returns the damaged files that wait for their replacement, if there are any. An accepted
+/// loss stays noted in the folder until the registry has recorded it.
 pub(crate) fn open_store(
     config: &Config,
     accepts_loss: bool,
@@ -41,9 +42,6 @@ pub(crate) fn open_store(
     if store.has_accepted_loss() {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         bifrust_kv::repair_after_loss(&store, &SERVICES, now).map_err(StartError::service("kv"))?;
-        store
-            .note_loss_repaired()
-            .map_err(StartError::service("storage"))?;
         tracing::warn!(
             "this node goes on without its damaged data, so acknowledged messages may be lost; start it without \
              --accept-data-loss from now on; in a cluster, run `bifrust cluster check` once it serves clients"
@@ -117,6 +115,25 @@ mod tests {
     use bifrust_kv::Shares;
 
     use super::*;
+    use crate::config::{Flags, Sources};
+
+    #[test]
+    fn a_start_that_ends_before_the_registry_knows_of_an_accepted_loss_leaves_it_noted() {
+        let folder = tempfile::tempdir().unwrap();
+        let sources = Sources {
+            flags: Flags {
+                data: Some(folder.path().to_owned()),
+                is_dev: true,
+                ..Flags::default()
+            },
+            ..Sources::default()
+        };
+        let config = sources.load().unwrap().config;
+        let has_loss = || open_store(&config, false).unwrap().0.has_accepted_loss();
+        assert!(!has_loss());
+        std::fs::write(config.data.join("engine/loss-accepted"), "").unwrap();
+        assert_eq!([has_loss(), has_loss()], [true, true]);
+    }
 
     #[test]
     fn copies_are_complete_when_a_node_may_fail_without_counting_the_old_replicas() {

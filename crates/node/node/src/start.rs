@@ -389,7 +389,7 @@ fn open(
         retain: services.retain.clone(),
     };
     if store.has_accepted_loss() {
-        rollbacks.record();
+        (rollbacks.record_loss(&store)).map_err(StartError::service("storage"))?;
     }
     background.handle.spawn(rollbacks.clone().run(shares));
     rollbacks.wait_until_reconciled(&node.cluster_slot);

@@ -12,6 +12,7 @@ use bifrust_kv::Then;
 use bifrust_model::TenantNumber;
 use bifrust_registry::{Registry, Rollback};
 use bifrust_retain::Retain;
+use bifrust_storage::Store;
 
 use super::deletions::{Failure, ask};
 
@@ -117,11 +118,13 @@ impl Rollbacks {
         Ok(true)
     }
 
-    /// Records that this node has lost writes to damage. Blocks until the record is durable.
-    pub(crate) fn record(&self) {
+    /// Records that this node has lost writes to damage. Blocks until the record is durable. The folder keeps its note of
+    /// the loss until then, because a node may be stopped while it waits for a majority.
+    pub(crate) fn record_loss(&self, store: &Store) -> std::io::Result<()> {
         while wait(|done| self.registry.record_rollback(done)).is_none() {
             std::thread::sleep(INTERVAL);
         }
+        store.note_loss_repaired()
     }
 
     /// Blocks until no rollback waits for its reconciliation. Until then, messages could be acknowledged that miss a
