@@ -132,14 +132,15 @@ impl Rollbacks {
     pub(crate) fn wait_until_reconciled(&self, operators: &ClusterSlot) {
         let mut said = Instant::now();
         loop {
-            match wait(|done| self.registry.rollback(done)) {
+            let reason = match wait(|done| self.registry.rollback(done)) {
                 Some(rollback) if rollback.is_none_or(|it| it.is_overdue) => break,
-                Some(_) => operators.set_waiting(Some(WAITING.to_owned())),
-                None => {}
-            }
+                Some(_) => WAITING,
+                None => "the tenant registry does not answer",
+            };
+            operators.set_waiting(Some(reason.to_owned()));
             if said.elapsed() >= SAY_EVERY {
                 said = Instant::now();
-                tracing::warn!("this node serves no clients yet: {WAITING}");
+                tracing::warn!("this node serves no clients yet: {reason}");
             }
             std::thread::sleep(WAITING_INTERVAL);
         }
