@@ -20,7 +20,8 @@ fn cluster() -> Broker {
     wait_for_voters(&broker);
     for node in 0..3 {
         let began = Instant::now();
-        while Api::at(broker.api_of(node)).get("/v1/cluster").ok()["version"] != 4 {
+        let api = Api::at(broker.api_of(node));
+        while api.get("/v1/cluster").ok()["version"].as_u64() < Some(4) {
             assert!(began.elapsed() < WITHIN, "the record of maintenance is off");
             thread::sleep(Duration::from_millis(50));
         }
