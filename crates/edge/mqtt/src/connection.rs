@@ -147,7 +147,6 @@ pub(crate) struct Connection {
     /// Set if the tenant limits the client's rate.
     pub(crate) rate: Option<Box<Rate>>,
     pub(crate) rate_check: RateCheck,
-    pub(crate) has_will: bool,
     /// Whether the connection is in the shard's list of those to serve.
     pub(crate) is_woken: bool,
 }
@@ -190,7 +189,6 @@ impl Connection {
             partial: 0,
             rate: None,
             rate_check: RateCheck::default(),
-            has_will: false,
             is_woken: false,
         }
     }

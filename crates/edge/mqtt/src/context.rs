@@ -39,6 +39,7 @@ use crate::metrics::Metrics;
 use crate::others::is_recent;
 use crate::session::charge::Pool;
 use crate::session::orphan::Orphan;
+use crate::session::rate::Beginning;
 use crate::subscriptions::{RouteStep, Subscriptions};
 use broadcasts::Broadcasts;
 use exchanges::Exchanges;
@@ -151,6 +152,8 @@ pub(crate) struct Context {
     pub(crate) usage_counters: UsageCounters,
     /// Clients that are not read because of a quota, and until when.
     pub(crate) paused_by_quota: HashMap<ConnectionId, u64>,
+    /// The connections whose tenant had a limit of messages per second when they began.
+    pub(crate) beginnings: HashMap<ConnectionId, Beginning>,
     pub(crate) metrics: Metrics,
     pub(crate) times: Times,
     /// Whether a trace runs on this node.
@@ -217,6 +220,7 @@ impl Context {
             stores: StoreLoad::new(config.max_store_bytes, LOOKUPS_MAX / shards),
             usage_counters: UsageCounters::new(),
             paused_by_quota: HashMap::new(),
+            beginnings: HashMap::new(),
             metrics: Metrics::new(&*services.meters),
             times: Times::new(&*services.meters),
             is_tracing: false,

@@ -275,8 +275,7 @@ fn publish(
     (services.dist).match_topic(tenant.number, &topic, Box::new(found));
 }
 
-/// Charges the copies that are stored to the tenant's rates. The node of the connection has charged the message itself, and
-/// shards charge the copies for transient sessions.
+/// Charges a will and its stored copies to the tenant's rates. Shards charge the copies for transient sessions.
 fn charge(services: &Services, publication: &Publication, matched: &Matched) {
     let (tenant, message) = (publication.tenant.number, &publication.message);
     let Some(limits) = services.usage.limits(tenant) else {
@@ -285,12 +284,13 @@ fn charge(services: &Services, publication: &Publication, matched: &Matched) {
     let (account, retained) = (services.usage.account(tenant), u64::from(message.retain));
     let (bytes, copies) = (message.weight() as u64, matched.inboxes.len() as u64);
     for (quota, amount) in [
+        (Quota::TotalInboundMessagesPerSecond, 1),
         (Quota::TotalRetainedMessagesPerSeconds, retained),
         (Quota::TotalRetainedBytesPerSecond, retained * bytes),
         (Quota::TotalPersistentFanOutBytesPerSeconds, copies * bytes),
     ] {
         if let Some(limit) = limits.get(quota) {
-            account.spend(quota, amount, limit);
+            account.spend_in_wave(quota, amount, limit);
         }
     }
 }

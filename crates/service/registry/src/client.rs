@@ -30,7 +30,7 @@ const OWN_LANE: TenantNumber = TenantNumber(0);
 /// All tenants and what operators have declared. Clones share them.
 #[derive(Clone)]
 pub struct Registry {
-    tenants: Arc<Tenants>,
+    pub(crate) tenants: Arc<Tenants>,
     items: Arc<Items>,
     range: Client<Names>,
     /// `None` in simulations, which have no threads.

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use bifrust_kv::testing::Simulated;
 use bifrust_kv::{Node, Wire as _};
-use bifrust_model::TenantName;
+use bifrust_model::{Tenant, TenantName};
 use bifrust_plugin_api::DefaultSettings;
 use bifrust_storage::{Read, StorageError};
 use bytes::Bytes;
 
 use crate::schema::command::Command;
 use crate::schema::tenant;
-use crate::store::{Names, REGISTRY, Reply, damaged};
-use crate::{Config, OpenError, Registry};
+use crate::store::{Known, Names, REGISTRY, Reply, damaged};
+use crate::{Config, OpenError, Registry, TenantState};
 
 impl Simulated for Names {
     fn begin() -> Self {
@@ -32,6 +32,12 @@ impl Simulated for Names {
 pub fn open(node: &Node) -> Result<Registry, OpenError> {
     let settings = Arc::new(DefaultSettings::default());
     Registry::host(node, settings, &Config::default())
+}
+
+/// Gives a tenant this state in the node's copy, which no thread updates here.
+pub fn set_state(registry: &Registry, tenant: &Tenant, state: TenantState) {
+    let (name, number) = (tenant.name.clone(), tenant.number);
+    registry.tenants.set(Known { name, number }, state);
 }
 
 /// The coprocessor.

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use bifrust_registry::{Metered, Quota};
 
-use crate::rate::{Rate, WAIT_MAX};
-use crate::{Level, Levels};
+use crate::rate::{Rate, Time, WAIT_MAX, WAVE_WAIT_MAX};
+use crate::{Churn, Level, Levels};
 
 /// Maximum time that is metered at once. After a longer pause of this node, other nodes have taken over its clients
 /// and ranges, and meter them.
@@ -20,7 +20,7 @@ const RESERVE_BYTES: u64 = 1024;
 
 /// What one tenant uses. Each call takes a lock, so collect the figures of many messages first.
 #[derive(Debug)]
-pub struct Account(Mutex<State>);
+pub struct Account(Mutex<State>, Time);
 
 #[derive(Debug)]
 struct State {
@@ -41,8 +41,7 @@ struct State {
 struct Limited {
     reserved: Levels,
     rates: Vec<(Quota, Rate)>,
-    /// The part of wills in the rate of inbound messages.
-    wills: Option<Rate>,
+    churn: Option<Churn>,
     /// See [`Account::take_reserve`].
     reserve: Option<Rate>,
     /// Until when another node exceeds [`FAN_OUT`].
@@ -77,15 +76,18 @@ pub(crate) struct Collected {
 }
 
 impl Account {
-    pub(crate) fn new() -> Self {
-        Self(Mutex::new(State {
-            own: Levels::default(),
-            others: None,
-            metered: Metered::default(),
-            metered_until: Instant::now(),
-            is_changed: false,
-            limited: None,
-        }))
+    pub(crate) fn new(time: Time) -> Self {
+        Self(
+            Mutex::new(State {
+                own: Levels::default(),
+                others: None,
+                metered: Metered::default(),
+                metered_until: Instant::now(),
+                is_changed: false,
+                limited: None,
+            }),
+            time,
+        )
     }
 
     /// Changes what the tenant uses on this node.
@@ -139,13 +141,13 @@ impl Account {
 
     /// Charges one operation to a rate, unless that would exceed it.
     pub fn take(&self, quota: Quota, per_second: u64) -> bool {
-        let now = Instant::now();
+        let now = self.1.now();
         self.lock().rate(quota, per_second, now).take(now)
     }
 
     /// Charges `amount` to a rate. Returns how long the tenant has to wait until it is within the rate again.
     pub fn spend(&self, quota: Quota, amount: u64, per_second: u64) -> Duration {
-        let now = Instant::now();
+        let now = self.1.now();
         let mut state = self.lock();
         let wait = state.rate(quota, per_second, now).spend(amount, now);
         if quota != FAN_OUT {
@@ -156,20 +158,33 @@ impl Account {
         wait.max(until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now)))
     }
 
-    /// Counts `wills` against a rate of messages that only wills use. Returns how long they alone exceed it.
-    pub fn spend_wills(&self, wills: u64, per_second: u64) -> Duration {
-        let now = Instant::now();
+    /// Charges a will or a connection's first publish to a rate, but only until the tenant has to wait two seconds.
+    /// Returns the wait, which is at most that long, and whether the whole amount was charged.
+    pub fn spend_in_wave(&self, quota: Quota, amount: u64, per_second: u64) -> (Duration, bool) {
+        let now = self.1.now();
         let mut state = self.lock();
-        let rate = &mut state.limited.get_or_insert_default().wills;
-        rate.take_if(|rate| rate.per_second != per_second);
-        let rate = rate.get_or_insert_with(|| Rate::new(per_second, now));
-        rate.spend(wills, now)
+        let rate = state.rate(quota, per_second, now);
+        let is_charged = rate.spend_in_wave(amount, now);
+        (rate.wait(now).min(WAVE_WAIT_MAX), is_charged)
+    }
+
+    /// Calls `work` with the counts of the tenant's short-lived connections, and the time. The counts start again when
+    /// the limit of messages per second changes.
+    pub fn churn<T>(&self, per_second: u64, work: impl FnOnce(&mut Churn, Instant) -> T) -> T {
+        let now = self.1.now();
+        let mut state = self.lock();
+        let churn = &mut state.limited.get_or_insert_default().churn;
+        churn.take_if(|churn| churn.per_second() != per_second);
+        work(
+            churn.get_or_insert_with(|| Churn::new(per_second, now)),
+            now,
+        )
     }
 
     /// Takes a message of this size from the reserve for the last messages of connections, which holds 60 small ones.
     /// Returns false if it is used up.
     pub fn take_reserve(&self, bytes: u64) -> bool {
-        let now = Instant::now();
+        let now = self.1.now();
         let mut state = self.lock();
         let reserve = &mut state.limited.get_or_insert_default().reserve;
         let reserve = reserve.get_or_insert_with(|| Rate::new(RESERVE_BYTES, now));
@@ -212,7 +227,10 @@ impl Account {
     pub(crate) fn is_empty(&self) -> bool {
         let state = self.lock();
         let mut rates = state.limited.iter().flat_map(|limited| &limited.rates);
-        let is_paid = rates.all(|(_, rate)| rate.wait(Instant::now()).is_zero());
+        let now = self.1.now();
+        let churn = state.limited.as_ref().and_then(|it| it.churn.as_ref());
+        let is_paid = rates.all(|(_, rate)| rate.wait(now).is_zero())
+            && churn.is_none_or(|churn| churn.is_paid(now));
         is_paid && state.own.is_zero() && state.others.is_none() && state.metered.is_zero()
     }
 

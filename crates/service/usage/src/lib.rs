@@ -13,6 +13,7 @@
 //! This crate never answers a client, and never stores anything: the registry stores limits and metering records.
 
 mod account;
+mod churn;
 mod largest;
 mod last_hour;
 mod ledger;
@@ -24,6 +25,7 @@ mod tests;
 mod usage;
 
 pub use account::{Account, NoRoom, Reservation};
+pub use churn::Churn;
 pub use largest::{OTHER_TENANTS, Shown};
 pub use last_hour::{Activity, STEP, STEPS};
 pub use ledger::exchange::{Changes, ChangesWanted, Peers};

@@ -1,5 +1,7 @@
 //! Measures use against a limit per second.
 
+use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Use of this duration is allowed at once.
@@ -7,6 +9,25 @@ const BURST: Duration = Duration::from_secs(1);
 
 /// Maximum time that a client has to wait. Use beyond that is not charged.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Maximum wait that wills and first publishes cause. A whole fleet sends them at once after a network failure.
+pub(crate) const WAVE_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// The time that rates are measured by.
+#[derive(Clone, Default)]
+pub(crate) struct Time(pub(crate) Option<Arc<dyn Fn() -> Instant + Send + Sync>>);
+
+impl Time {
+    pub(crate) fn now(&self) -> Instant {
+        self.0.as_ref().map_or_else(Instant::now, |now| now())
+    }
+}
+
+impl fmt::Debug for Time {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Time")
+    }
+}
 
 /// A token bucket, kept as the time by which the use so far is paid for.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +62,15 @@ impl Rate {
         if fits {
             *self = after;
         }
+        fits
+    }
+
+    /// Charges as much of `n` units as fits into [`WAVE_WAIT_MAX`]. Returns whether all have fitted.
+    pub(crate) fn spend_in_wave(&mut self, n: u64, now: Instant) -> bool {
+        let latest = self.paid_at.max(now + BURST + WAVE_WAIT_MAX);
+        self.spend(n, now);
+        let fits = self.paid_at <= latest && self.wait(now) <= WAVE_WAIT_MAX;
+        self.paid_at = self.paid_at.min(latest);
         fits
     }
 

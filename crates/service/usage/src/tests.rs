@@ -11,6 +11,7 @@ use bifrust_storage::Store;
 use crate::largest::{CHOOSE_EVERY, NAMED_MAX};
 use crate::ledger::ROUNDS_KEPT;
 use crate::ledger::exchange::PAGE;
+use crate::rate::Time;
 use crate::*;
 
 const ONE: TenantNumber = TenantNumber(1);
@@ -54,7 +55,7 @@ fn ask(peers: &mut Peers, ledger: &Ledger) -> usize {
 
 #[test]
 fn a_reservation_holds_room_until_it_is_dropped() {
-    let account = Arc::new(Account::new());
+    let account = Arc::new(Account::new(Time::default()));
     account.change(connections(1));
     let reserve = |amount| account.reserve(Level::Connections, amount, 3);
     let held = reserve(2).unwrap();
@@ -66,7 +67,7 @@ fn a_reservation_holds_room_until_it_is_dropped() {
 
 #[test]
 fn time_is_metered_exactly_but_not_through_a_long_pause() {
-    let account = Account::new();
+    let account = Account::new(Time::default());
     account.change([(Level::Connections, 3), (Level::RetainedBytes, 10)].into());
     let start = Instant::now();
     account.collect(start);

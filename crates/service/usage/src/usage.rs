@@ -2,12 +2,14 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use ahash::RandomState;
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_plugin_api::{Counter, Meter, Meters};
 use bifrust_registry::{Limits, Quota, Registry};
 
+use crate::rate::Time;
 use crate::{Account, Level, Levels};
 
 /// The accounts of all active tenants. Clones share them.
@@ -16,6 +18,7 @@ pub struct Usage(Arc<Inner>);
 
 struct Inner {
     registry: Registry,
+    time: Time,
     accounts: Mutex<Accounts>,
     /// By quota.
     exceeded: Vec<Counter>,
@@ -36,12 +39,26 @@ pub struct Exceeded(Quota);
 impl Usage {
     /// No accounts yet. The registry has the limits.
     pub fn new(registry: Registry, meters: &dyn Meters) -> Self {
+        Self::with_time(registry, meters, Time::default())
+    }
+
+    /// Like [`Self::new`], but rates are measured by the time that `now` returns.
+    pub fn over(
+        registry: Registry,
+        meters: &dyn Meters,
+        now: impl Fn() -> Instant + Send + Sync + 'static,
+    ) -> Self {
+        Self::with_time(registry, meters, Time(Some(Arc::new(now))))
+    }
+
+    fn with_time(registry: Registry, meters: &dyn Meters, time: Time) -> Self {
         let counter = |quota: &Quota| {
             let help = "Requests that a quota refused, and pauses that it caused.";
             meters.counter(Meter::new("bifrust_quota_exceeded", help).label("quota", quota.name()))
         };
         Self(Arc::new(Inner {
             registry,
+            time,
             accounts: Mutex::default(),
             exceeded: Quota::ALL.iter().map(counter).collect(),
         }))
@@ -51,7 +68,7 @@ impl Usage {
     pub fn account(&self, tenant: TenantNumber) -> Arc<Account> {
         let Accounts { all, new } = &mut *self.lock();
         let account = all.entry(tenant).or_insert_with(|| {
-            let account = Arc::new(Account::new());
+            let account = Arc::new(Account::new(self.0.time.clone()));
             new.push((tenant, account.clone()));
             account
         });

@@ -343,6 +343,7 @@ impl Handshake<'_> {
             keep_alive: judge::keep_alive(connect, &settings),
             window: judge::window(connect, &settings),
             has_will: connect.will.as_deref().is_some_and(judge::is_will_kept),
+            will_delay: connect.will.as_deref().map_or(0, |will| will.delay),
             tenant,
             client,
             grant,

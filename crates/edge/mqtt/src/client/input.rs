@@ -212,8 +212,10 @@ impl Client<'_> {
         if total > max as usize {
             return Err(too_large(total, max, &self.connection.phase));
         }
-        if self.connection.rate_check == RateCheck::Before
-            && self.limiting().delays_first_publish(frame)
+        if matches!(
+            self.connection.rate_check,
+            RateCheck::Before | RateCheck::Waited
+        ) && self.limiting().delays_first_publish(frame)
         {
             return Ok(Framed::Stopped(Stop::Held));
         }

@@ -1,7 +1,7 @@
 //! After a connection has ended: first the session's remaining publishes are delivered, then the
 //! services are told that the connection has left the session.
 
-use bifrust_inbox::{Cause, Detach};
+use bifrust_inbox::Detach;
 use bifrust_model::{Event, EventKind};
 use bifrust_mqtt_codec::{Disconnect, DisconnectProperties, Packet, ReasonCode};
 
@@ -28,11 +28,8 @@ impl Client<'_> {
         services.events.emit(ending.event, event);
         services.report(Activity::Disconnected, Some(session.epoch), event);
         self.cx.record_end(&session.client, ending);
-        self.limiting().save_rate(session);
-        if self.connection.has_will && ending.cause != Cause::Normal {
-            self.limiting().charge_will();
-        }
         let expiry = ending.expiry_seconds.unwrap_or(session.expiry_seconds);
+        self.limiting().end_rates(session, ending.cause, expiry);
         if expiry == 0 {
             self.cx
                 .emit_client(&session.client, EventKind::MqttSessionStop, |event| event);

@@ -9,7 +9,7 @@ use bifrust_transport::Out;
 
 use super::Client;
 use crate::connection::Pause;
-use crate::connection::closing::LINGER_MS;
+use crate::connection::closing::{LAST_READ_MS, LINGER_MS};
 use crate::connection::ending::Ending;
 use crate::context::timer::{STEP_MS, Timer};
 use crate::metrics::Way;
@@ -216,6 +216,7 @@ impl Client<'_> {
         self.cx
             .wheel
             .arm(now_ms + LINGER_MS, self.id, Timer::Linger);
+        (self.cx.wheel).arm(now_ms + LAST_READ_MS, self.id, Timer::LastRead);
     }
 
     fn return_buffer(&mut self) {

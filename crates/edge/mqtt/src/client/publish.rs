@@ -133,7 +133,9 @@ impl Publishing<'_> {
         {
             return Ok(None);
         }
-        self.charge_publish(usize::from(check != RateCheck::Paid));
+        if !check.is_paid() {
+            self.charge_publish();
+        }
         let is_v5 = self.connection.is_v5();
         if let Some(rate) = &mut self.connection.rate
             && let Some(until_ms) = rate.published(now_ms)

@@ -36,24 +36,9 @@ impl Client<'_> {
     }
 
     pub(super) fn charge_to(&mut self, limited: &Limited, quota: Quota, amount: usize) {
-        let Some(wait_ms) = limited.spend(quota, amount) else {
-            return;
-        };
-        if self.connection.session().is_none() || self.connection.rate_check.is_closing() {
-            return;
+        if let Some(wait_ms) = limited.spend(quota, amount) {
+            self.limiting().pause_for_quota(quota, wait_ms);
         }
-        let until_ms = self.cx.now_ms + wait_ms;
-        if let Some(paused) = self.cx.paused_by_quota.get_mut(&self.id) {
-            *paused = until_ms.max(*paused);
-            return;
-        }
-        self.cx.paused_by_quota.insert(self.id, until_ms);
-        self.pause(Pause::Quota);
-        self.cx.wheel.arm(until_ms, self.id, Timer::Quota);
-        let exceeded = self.cx.edge.services.usage.exceeded(quota);
-        self.emit(EventKind::OutOfTenantResource, |event| {
-            event.detail(format!("{exceeded}; reading pauses for {wait_ms} ms"))
-        });
     }
 
     /// Reads from the client again, unless its pause has become longer.

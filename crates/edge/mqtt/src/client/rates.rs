@@ -3,21 +3,34 @@
 //! In between, a publish is charged after the fact, and pauses the packets behind it. That alone would let a client
 //! exceed every rate by reconnecting. So the first publish of a connection waits for the rates, the last ones may exceed
 //! them only a little, and a client's own limits continue on its next connection.
+//!
+//! A fleet that reconnects sends a will and a first publish for each device, which can be minutes of its rate. So these two
+//! cause only a short wait, and the rest is forgiven unless the connection is short-lived. [`bifrust_usage::Churn`] counts
+//! those connections.
 
-use bifrust_model::{EventKind, SessionKey, Settings};
+use std::time::{Duration, Instant};
+
+use bifrust_inbox::Cause;
+use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Frame, PacketType, Publish};
 use bifrust_registry::Quota;
+use bifrust_usage::Churn;
 
 use super::Client;
+use crate::connection::connecting::Accepted;
 use crate::connection::{Connection, Pause};
 use crate::context::Context;
+use crate::context::timer::Timer;
 use crate::id::ConnectionId;
 use crate::metrics::Drop;
 use crate::session::Session;
-use crate::session::rate::{Rate, RateCheck};
+use crate::session::rate::{Beginning, Rate, RateCheck};
 
 /// Milliseconds of a rate that the last publishes of connections may use in advance.
 const ADVANCE_MAX_MS: u64 = 10_000;
+
+/// A connection that ends sooner is short-lived. This equals the longest pause, so reconnecting gains a client nothing.
+const SHORT_LIVED_MS: u64 = 60_000;
 
 const MESSAGES: Quota = Quota::TotalInboundMessagesPerSecond;
 
@@ -55,10 +68,20 @@ impl Limiting<'_> {
     }
 
     /// Sets the limits of a connection whose session has just been opened.
-    pub(super) fn begin_rates(&mut self, key: &SessionKey, settings: &Settings) {
-        if let Some(mut rate) = Rate::of(settings) {
+    pub(super) fn begin_rates(&mut self, accepted: &Accepted, is_resumed: bool) {
+        let key = accepted.key();
+        let returned = self.churn(|churn, now| churn.note_return(&key.client, is_resumed, now));
+        if returned.is_some() {
+            let beginning = Beginning {
+                at_ms: self.cx.now_ms,
+                will_delay: accepted.has_will.then_some(accepted.will_delay),
+                owes_publish: false,
+            };
+            self.cx.beginnings.insert(self.id, beginning);
+        }
+        if let Some(mut rate) = Rate::of(&accepted.settings) {
             let now_ms = self.cx.now_ms;
-            self.cx.edge.used_rates().restore(key, &mut rate, now_ms);
+            self.cx.edge.used_rates().restore(&key, &mut rate, now_ms);
             // These bytes were read with the CONNECT. The first publish waits for them.
             rate.read(self.connection.tail.len(), now_ms);
             self.connection.rate = Some(Box::new(rate));
@@ -86,11 +109,50 @@ impl Limiting<'_> {
         self.connection.rate.is_some() || self.cx.usage_counters.is_limited(self.connection.counter)
     }
 
-    /// Keeps what the client has used of its limits for its next connection.
-    pub(super) fn save_rate(&mut self, session: &Session) {
+    /// Works on the counts of the tenant's short-lived connections, if the tenant has a limit of messages per second.
+    fn churn<T>(&self, work: impl FnOnce(&mut Churn, Instant) -> T) -> Option<T> {
+        let limited = self.cx.usage_counters.limited(self.connection.counter)?;
+        Some(limited.account.churn(limited.limits.get(MESSAGES)?, work))
+    }
+
+    /// Keeps what the client has used of its limits for its next connection, and counts a short-lived connection. Another
+    /// node may send the will, but this one gets the client's CONNECTs, and can refuse them.
+    pub(super) fn end_rates(&mut self, session: &Session, cause: Cause, expiry_seconds: u32) {
         if let Some(rate) = self.connection.rate.as_deref() {
             (self.cx.edge.used_rates()).save(&session.key(), rate.clone());
         }
+        let Some(beginning) = self.cx.beginnings.remove(&self.id) else {
+            return;
+        };
+        if self.cx.now_ms >= beginning.at_ms + SHORT_LIVED_MS {
+            return;
+        }
+        self.churn(|churn, now| {
+            churn.count_publishes(beginning.owes_publish.into(), now);
+            if let Some(delay) = beginning.will_delay.filter(|_| cause != Cause::Normal) {
+                let delay = Duration::from_secs(delay.min(expiry_seconds).into());
+                churn.count_will(&session.key().client, delay, now);
+            }
+        });
+    }
+
+    /// Stops reading from the client because its tenant exceeds this quota.
+    pub(super) fn pause_for_quota(&mut self, quota: Quota, wait_ms: u64) {
+        if self.connection.session().is_none() || self.connection.rate_check.is_closing() {
+            return;
+        }
+        let until_ms = self.cx.now_ms + wait_ms;
+        if let Some(paused) = self.cx.paused_by_quota.get_mut(&self.id) {
+            *paused = until_ms.max(*paused);
+            return;
+        }
+        self.cx.paused_by_quota.insert(self.id, until_ms);
+        self.client().pause(Pause::Quota);
+        self.cx.wheel.arm(until_ms, self.id, Timer::Quota);
+        let exceeded = self.cx.edge.services.usage.exceeded(quota);
+        self.client().emit(EventKind::OutOfTenantResource, |event| {
+            event.detail(format!("{exceeded}; reading pauses for {wait_ms} ms"))
+        });
     }
 
     /// Whether this packet is the connection's first PUBLISH, and has to wait. Other packets do not wait, so that a client
@@ -100,7 +162,20 @@ impl Limiting<'_> {
         if frame.first >> 4 != PacketType::Publish as u8 {
             return false;
         }
-        self.connection.rate_check = RateCheck::Paid;
+        if self.connection.rate_check == RateCheck::Before {
+            self.connection.rate_check = RateCheck::Waited;
+            self.wait_for_earlier_use(frame.first & 1 != 0);
+        }
+        if self.connection.pauses.is_empty() {
+            self.connection.rate_check = RateCheck::Paid;
+            self.pay_first_publish();
+        }
+        !self.connection.pauses.is_empty()
+    }
+
+    /// Pauses until the client, its tenant's short-lived connections and its tenant's other rates are within their limits.
+    /// Charges nothing, because the publish is dropped if the client gives up.
+    fn wait_for_earlier_use(&mut self, is_retained: bool) {
         let rate = self.connection.rate.as_ref();
         let until_ms = rate.map_or(0, |rate| rate.publishes_wait_ms());
         if until_ms > self.cx.now_ms {
@@ -108,19 +183,42 @@ impl Limiting<'_> {
             self.client().emit(EventKind::ExceedPubRate, |event| event);
         }
         if let Some(limited) = self.client().limited() {
-            // The message is charged now, so that new connections go on one after the other, and not all at once.
-            for quota in quotas_of(frame.first & 1 != 0) {
-                self.client()
-                    .charge_to(&limited, quota, usize::from(quota == MESSAGES));
+            for quota in quotas_of(is_retained).filter(|quota| *quota != MESSAGES) {
+                self.client().charge_to(&limited, quota, 0);
             }
         }
-        !self.connection.pauses.is_empty()
+        if let Some(wait) = self.churn(|churn, now| churn.count_publishes(0, now)) {
+            self.wait_for_messages(wait);
+        }
+    }
+
+    /// Charges the first publish before it is routed, so that new connections go on one after the other.
+    fn pay_first_publish(&mut self) {
+        if let Some(limited) = self.client().limited()
+            && let Some(limit) = limited.limits.get(MESSAGES)
+        {
+            let (wait, is_charged) = limited.account.spend_in_wave(MESSAGES, 1, limit);
+            if let Some(beginning) = self.cx.beginnings.get_mut(&self.id) {
+                beginning.owes_publish = !is_charged;
+            }
+            self.wait_for_messages(wait);
+        }
+    }
+
+    fn wait_for_messages(&mut self, wait: Duration) {
+        if let Ok(wait_ms @ 1..) = u64::try_from(wait.as_millis()) {
+            self.pause_for_quota(MESSAGES, wait_ms);
+        }
     }
 
     /// Lets the broker read the last packets of a connection that it is about to close. One of them may be a DISCONNECT.
     pub(crate) fn end_rate_pauses(&mut self) {
-        if self.connection.session().is_some() && self.has_rates() {
-            self.connection.rate_check = RateCheck::Closing { is_first: true };
+        let check = self.connection.rate_check;
+        if self.connection.session().is_some() && self.has_rates() && !check.is_closing() {
+            self.connection.rate_check = RateCheck::Closing {
+                is_first: true,
+                is_paid: check.is_paid(),
+            };
         }
         self.client().resume(Pause::Quota);
         self.client().resume(Pause::Rate);
@@ -132,14 +230,19 @@ impl Limiting<'_> {
     pub(super) fn admit_first_or_last(&mut self, publish: &Publish) -> bool {
         let check = self.connection.rate_check;
         self.connection.rate_check = match check {
-            RateCheck::Closing { is_first } if self.may_exceed_rates(publish, is_first) => {
-                RateCheck::Closing { is_first: false }
+            RateCheck::Closing { is_first, .. } if self.may_exceed_rates(publish, is_first) => {
+                RateCheck::Closing {
+                    is_first: false,
+                    is_paid: false,
+                }
             }
             RateCheck::Closing { .. } | RateCheck::Dropping => {
                 self.cx.metrics.dropped(Drop::Refused);
                 RateCheck::Dropping
             }
-            RateCheck::Afterwards | RateCheck::Before | RateCheck::Paid => RateCheck::Afterwards,
+            RateCheck::Afterwards | RateCheck::Before | RateCheck::Waited | RateCheck::Paid => {
+                RateCheck::Afterwards
+            }
         };
         self.connection.rate_check != RateCheck::Dropping
     }
@@ -165,7 +268,9 @@ impl Limiting<'_> {
             return true;
         };
         let is_far_exceeded = |quota: &Quota| limited.spend(*quota, 0) > Some(ADVANCE_MAX_MS);
-        let Some(quota) = quotas_of(publish.retain).find(is_far_exceeded) else {
+        let is_paid = self.connection.rate_check.is_paid();
+        let mut unpaid = quotas_of(publish.retain).filter(|quota| !is_paid || *quota != MESSAGES);
+        let Some(quota) = unpaid.find(is_far_exceeded) else {
             return true;
         };
         // Other clients may have caused the excess, while this one has published a single message.
@@ -178,16 +283,5 @@ impl Limiting<'_> {
             event.detail(format!("{exceeded}; {DROPPED}"))
         });
         false
-    }
-
-    /// Charges the will of a connection that has ended without a normal DISCONNECT. Another node may send the will, but
-    /// this one gets the client's CONNECTs, and can refuse them.
-    pub(super) fn charge_will(&mut self) {
-        if let Some(limited) = self.client().limited()
-            && let Some(limit) = limited.limits.get(MESSAGES)
-        {
-            limited.spend(MESSAGES, 1);
-            limited.account.spend_wills(1, limit);
-        }
     }
 }

@@ -17,12 +17,14 @@ impl Client<'_> {
             Timer::Expiry => self.handshake().check_expiry()?,
             Timer::Publish => self.check_answers()?,
             Timer::Linger if is_closing => self.leave_socket(),
-            // Its last packets still count, also if the broker has made them wait.
+            // Its last packets still count, also if the broker has made them wait. `Timer::LastRead` ends this.
             Timer::Linger if !self.connection.pauses.is_empty() || self.connection.is_woken => {
                 let due_ms = self.cx.now_ms + LINGER_MS;
                 self.cx.wheel.arm(due_ms, self.id, Timer::Linger);
             }
             Timer::Linger => return Err(Ending::lost("the client no longer reads")),
+            Timer::LastRead if is_closing => {}
+            Timer::LastRead => return Err(Ending::lost("the client no longer reads")),
             Timer::Stall => self.check_stall(),
             Timer::Press => self.press(),
             Timer::Rate => {

@@ -11,6 +11,9 @@ use crate::session::Session;
 /// peer that accepts no more.
 pub(crate) const LINGER_MS: u64 = 2000;
 
+/// Milliseconds for which a paused connection is still read after a write to it has failed. Its will waits that long.
+pub(crate) const LAST_READ_MS: u64 = 10_000;
+
 /// The remaining work for a connection that has ended.
 #[derive(Default)]
 pub(crate) struct Closing {

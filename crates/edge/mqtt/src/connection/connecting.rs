@@ -93,6 +93,8 @@ pub(crate) struct Accepted {
     pub(crate) keep_alive: u16,
     pub(crate) window: u16,
     pub(crate) has_will: bool,
+    /// The Will Delay Interval in seconds.
+    pub(crate) will_delay: u32,
 }
 
 impl Accepted {

@@ -26,6 +26,8 @@ pub(crate) enum Timer {
     Hold,
     /// The time for the peer to read the last bytes is over.
     Linger,
+    /// Ends a connection that accepts no more bytes, even if packets of it still wait.
+    LastRead,
     /// The time for delivering the publishes of an ended session is over.
     Leave,
     /// Repeats requests that a service refused.

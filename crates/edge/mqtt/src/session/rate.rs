@@ -21,15 +21,31 @@ pub(crate) enum RateCheck {
     Afterwards,
     /// It is the first one, and waits until the rates allow it. Otherwise each new connection would have a free one.
     Before,
-    /// It is the first one, and has been charged and has waited.
+    /// It is the first one, and has waited for everything but the tenant's rate of messages.
+    Waited,
+    /// It is the first one, and has been charged to the tenant's rate of messages.
     Paid,
     /// The broker is about to close the connection, so the PUBLISH cannot wait. It is routed unless a rate is far exceeded.
-    Closing { is_first: bool },
+    Closing { is_first: bool, is_paid: bool },
     /// The same after a PUBLISH was dropped. The later ones must not overtake it, so they are dropped too.
     Dropping,
 }
 
+/// What is needed to charge a connection that turns out to be short-lived.
+pub(crate) struct Beginning {
+    pub(crate) at_ms: u64,
+    /// The Will Delay Interval in seconds, if the connection has a will.
+    pub(crate) will_delay: Option<u32>,
+    /// Whether the tenant's rate had no room for the first publish.
+    pub(crate) owes_publish: bool,
+}
+
 impl RateCheck {
+    /// Whether the PUBLISH has been charged to the tenant's rate of messages.
+    pub(crate) fn is_paid(self) -> bool {
+        matches!(self, Self::Paid | Self::Closing { is_paid: true, .. })
+    }
+
     pub(crate) fn is_closing(self) -> bool {
         matches!(self, Self::Closing { .. } | Self::Dropping)
     }

@@ -76,6 +76,7 @@ impl Shard {
                 }
                 return;
             }
+            Timer::LastRead => self.reader().read_last(id),
             Timer::KeepAlive if self.fanout().with(id, |client| client.seems_silent()) => {
                 self.reader().read_now(id);
             }

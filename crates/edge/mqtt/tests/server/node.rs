@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bifrust_dist::{Dist, PublishError};
 use bifrust_inbox::sim::Service;
@@ -155,13 +155,15 @@ impl Node {
         let sessions =
             Service::open(&node, dist.clone(), registry.clone(), events.clone()).unwrap();
         let (provider, cluster) = (Arc::<Provider>::default(), Arc::<Cluster>::default());
+        let (started, time) = (Instant::now(), clock.clone());
+        let now = move || started + Duration::from_millis(time.boot_ms());
         let services = Services {
             auth: provider.clone(),
             acls: None,
             bans: None,
             balancer: setup.balancer,
             quotas: Arc::new(Unlimited),
-            usage: Usage::new(registry.clone(), &NoMeters),
+            usage: Usage::over(registry.clone(), &NoMeters, now),
             diagnosis: Diagnosis::new(registry.clone(), clock.clone()),
             registry,
             dict: Dict::new(),

@@ -1,10 +1,12 @@
-//! The rate limits of a client hold across its connections, and lose no message of a client that leaves.
+//! The rate limits of a client hold across its connections, and lose no message of a client that leaves. A
+//! fleet is served again soon after a network failure.
 
 use bifrust_model::{EventKind, Settings};
-use bifrust_mqtt_codec::{Connect, Packet, Qos, Version};
+use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
+use bifrust_registry::{Quota, TenantState};
 
-use crate::client::{goodbye, numbered, publish, willing};
-use crate::node::{Client, Node};
+use crate::client::{goodbye, numbered, publish, staying, willing};
+use crate::node::{Client, Node, auth};
 
 fn publishes_per_second(msg_pub_per_sec: u32) -> Settings {
     Settings {
@@ -70,4 +72,140 @@ fn a_closed_connection_is_read_to_its_end_at_its_rate() {
     node.pass(10_000);
     watcher.expect_numbered("t", 3..=8);
     watcher.expect_nothing();
+}
+
+#[test]
+fn the_will_of_a_broken_connection_does_not_wait_for_its_whole_backlog() {
+    let (node, mut watcher) = watched(publishes_per_second(1));
+    let (client, _) = node.connect(willing(Version::V5, "c", "t"));
+    client.send_ahead(&numbered("other", Qos::AtLeastOnce, 1..=100));
+    client.reset();
+    node.pass(11_000);
+    watcher.expect("t", "gone");
+}
+
+/// Each message of the whole fleet takes 100 seconds of the tenant's rate.
+const FLEET: usize = 200;
+
+/// A node whose tenant may publish two messages per second, and a subscriber to `t`.
+fn with_quota() -> (Node, Client) {
+    let (node, watcher) = watched(Settings::default());
+    let registry = &node.services.registry;
+    let tenant = registry.known(&auth::tenant()).unwrap();
+    let mut state = TenantState::default();
+    state
+        .quotas
+        .set(Quota::TotalInboundMessagesPerSecond, Some(2));
+    bifrust_registry::sim::set_state(registry, &tenant, state);
+    node.pass(1_000);
+    (node, watcher)
+}
+
+fn device(number: usize) -> Connect {
+    let mut connect = willing(Version::V5, &number.to_string(), "will");
+    connect.keep_alive = 0;
+    connect
+}
+
+fn try_connect(node: &Node, connect: Connect) -> Option<Client> {
+    let (client, connack) = node.connect(connect);
+    (connack.reason != ReasonCode::QUOTA_EXCEEDED).then_some(client)
+}
+
+/// Connects a device, which publishes a reading and sends PINGREQ.
+fn report(node: &Node, number: usize) -> Option<Client> {
+    let mut client = try_connect(node, device(number))?;
+    let reading = Packet::Publish(publish("t", Qos::AtLeastOnce, 1, "reading"));
+    client.send_all(&[reading, Packet::Pingreq]);
+    Some(client)
+}
+
+#[test]
+fn a_fleet_is_served_soon_after_all_its_connections_broke() {
+    let (node, mut watcher) = with_quota();
+    let fleet: Vec<_> = (0..FLEET).map(|n| node.connect(device(n)).0).collect();
+    node.pass(60_000);
+    fleet.into_iter().for_each(Client::reset);
+    assert_eq!(node.count(EventKind::WillDisted), FLEET as u64);
+
+    let mut fleet: Vec<_> = (0..FLEET).filter_map(|n| report(&node, n)).collect();
+    assert_eq!(fleet.len(), FLEET, "no device is refused");
+    node.pass(2_500);
+    assert_eq!(count_arrived(&mut watcher), FLEET);
+    assert!(fleet.iter_mut().all(|client| count_arrived(client) == 2));
+
+    // The steady load, at half of the quota, is soon not paused any more.
+    node.pass(1_000);
+    for client in &mut fleet[..10] {
+        client.publish("t", Qos::AtLeastOnce, 2, "reading");
+        client.send(&Packet::Pingreq);
+        assert_eq!(count_arrived(client), 2);
+        node.pass(1_000);
+    }
+}
+
+#[test]
+fn a_fleet_whose_devices_give_up_waiting_recovers_from_a_second_failure() {
+    let (node, _watcher) = with_quota();
+    let fleet: Vec<_> = (0..FLEET).filter_map(|n| report(&node, n)).collect();
+    node.pass(5_000);
+    fleet.into_iter().for_each(Client::reset);
+
+    // A device that is refused, or has no answer after 15 seconds, connects again.
+    let (mut waiting, mut served): (Vec<_>, _) = ((0..FLEET).collect(), Vec::new());
+    for _ in 0..16 {
+        let tries: Vec<_> = waiting.drain(..).map(|n| (n, report(&node, n))).collect();
+        node.pass(15_000);
+        for (number, mut client) in tries {
+            if client.as_mut().map(count_arrived) == Some(2) {
+                served.push(client);
+            } else {
+                waiting.push(number);
+            }
+        }
+        if waiting.is_empty() {
+            break;
+        }
+    }
+    assert_eq!(served.len(), FLEET);
+}
+
+#[test]
+fn a_delayed_will_counts_only_if_it_is_sent() {
+    let delayed = |number: usize| {
+        let mut connect = staying(Version::V5, &number.to_string());
+        connect.will = device(number).will;
+        connect.will.as_mut().unwrap().delay = 1;
+        connect
+    };
+    let (node, _watcher) = with_quota();
+    for _ in 0..100 {
+        try_connect(&node, delayed(0)).expect("accepted").reset();
+    }
+    assert_eq!(node.count(EventKind::WillDisted), 0);
+
+    let accepted = (1..=FLEET).filter(|number| {
+        node.pass(50);
+        try_connect(&node, delayed(*number))
+            .map(Client::reset)
+            .is_some()
+    });
+    // Ten seconds pass, thirty are allowed in advance, and two seconds of wills are not due yet.
+    let accepted = accepted.count();
+    assert!((60..=125).contains(&accepted), "{accepted} wills");
+}
+
+#[test]
+fn first_publishes_of_short_lived_connections_do_not_pass_the_quota() {
+    let (node, mut watcher) = with_quota();
+    let packets = [
+        Packet::Connect(Box::new(Connect::new(Version::V5, "c"))),
+        Packet::Publish(publish("t", Qos::AtMostOnce, 0, "reading")),
+    ];
+    for _ in 0..300 {
+        node.open(Version::V5, 1 << 20).send_all(&packets);
+    }
+    // Ten seconds in advance, the reserve of 60 messages, and a second of the rate of short-lived connections.
+    let delivered = count_arrived(&mut watcher);
+    assert!(delivered <= 90, "{delivered} messages");
 }

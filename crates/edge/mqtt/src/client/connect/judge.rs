@@ -1,7 +1,6 @@
 //! Checks of a CONNECT, and the session parameters that result from it.
 
 use std::num::NonZeroU16;
-use std::time::Duration;
 
 use bifrust_inbox::InboxError;
 use bifrust_model::{ClientId, ClientInfo, EventKind, Settings, Tenant, Topic};
@@ -10,16 +9,13 @@ use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
 use bifrust_plugin_api::{AuthError, Redirect, Refusal, Resource};
 use bifrust_registry::{Quota, RegistryError};
+use bifrust_usage::Churn;
 
 use super::refuse::Refused;
 use crate::convert::model_qos;
 use crate::habits::Habits;
 use crate::publication::{DURABLE_MAX, is_bridge_state, is_reserved};
 use crate::services::Services;
-
-/// How much of a tenant's rate of messages its wills may use in advance. It is long, because a network failure ends many
-/// connections at once.
-const WILLS_AHEAD_MAX: Duration = Duration::from_secs(30);
 
 /// Checks that need only the packet itself.
 pub(super) fn packet(connect: &Connect) -> Result<(), Refused> {
@@ -181,7 +177,8 @@ fn throttled(reason: ReasonCode, detail: &'static str) -> Refused {
     Refused::new(reason, EventKind::ResourceThrottled, detail)
 }
 
-/// A will can be neither delayed nor dropped, so a tenant whose wills far exceed its rate gets no new ones.
+/// A will can be neither delayed nor dropped, so a tenant gets no new wills while those of its short-lived connections
+/// far exceed its rate.
 pub(super) fn wills(
     connect: &Connect,
     services: &Services,
@@ -190,10 +187,13 @@ pub(super) fn wills(
     let (usage, quota) = (&services.usage, Quota::TotalInboundMessagesPerSecond);
     if connect.will.as_deref().is_some_and(is_will_kept)
         && let Some(limit) = usage.limits(tenant.number).and_then(|it| it.get(quota))
-        && usage.account(tenant.number).spend_wills(0, limit) > WILLS_AHEAD_MAX
+        && usage
+            .account(tenant.number)
+            .churn(limit, Churn::refuses_wills)
     {
         let mut refused = out_of(services, quota);
-        refused.detail += " with wills alone; connect later, or without a will";
+        refused.detail +=
+            " with the wills of short-lived connections; connect later, or without a will";
         return Err(refused);
     }
     Ok(())

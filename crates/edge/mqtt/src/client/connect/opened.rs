@@ -84,10 +84,9 @@ impl Handshake<'_> {
         self.connection.packet_max = packet_max;
         self.connection.keep_alive = accepted.keep_alive;
         self.connection.heard_ms = now_ms;
-        self.connection.has_will = accepted.has_will;
         self.client()
             .limiting()
-            .begin_rates(&accepted.key(), &accepted.settings);
+            .begin_rates(&accepted, opened.session_present);
         let counter = self.connection.counter;
         self.cx.usage_counters.get(counter).traffic.connects += 1;
         self.client().note_acl();

@@ -1,6 +1,7 @@
 //! Holds a new connection's publishes back until the wills of the client's earlier connections are sent (guarantee C10).
 //!
-//! Only publishes to the topic of such a will are held. They wait in the pipeline, so the connection is still read.
+//! Only publishes to the topic of such a will are held. They wait in the pipeline, so the connection is still read, unless a
+//! SUBSCRIBE or UNSUBSCRIBE follows. That waits for them and pauses reading, which keep alive does not count as silence.
 
 use bifrust_inbox::EarlierWill;
 use bifrust_model::EventKind;

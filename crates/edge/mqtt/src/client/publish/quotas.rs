@@ -13,14 +13,14 @@ use crate::session::inbound::Stage;
 
 impl Publishing<'_> {
     #[inline]
-    pub(super) fn charge_publish(&mut self, messages: usize) {
+    pub(super) fn charge_publish(&mut self) {
         if self
             .cx
             .usage_counters
             .limits_messages(self.connection.counter)
         {
             self.client()
-                .charge(Quota::TotalInboundMessagesPerSecond, messages);
+                .charge(Quota::TotalInboundMessagesPerSecond, 1);
         }
     }
 
