@@ -74,13 +74,14 @@ impl NodeRequest for Recovered {
     type Answer = ();
 }
 
-/// Makes this node take part in recoveries. `restart` must not block, and must leave time to answer the request.
+/// Makes this node take part in recoveries. `restart` gets the lost nodes. It must not block, and must leave time to
+/// answer the request.
 pub fn serve_recovery(
     nodes: &Nodes,
     ranges: bifrust_kv::Node,
     registry: Registry,
     cluster: Cluster,
-    restart: impl Fn() + Send + Sync + 'static,
+    restart: impl Fn(Vec<NodeId>) + Send + Sync + 'static,
 ) {
     let own = nodes.own();
     let recorder = registry.clone();
@@ -109,12 +110,13 @@ pub fn serve_recovery(
     nodes.serve(move |Recovered { lost }| {
         let (cluster, restart) = (cluster.clone(), restart.clone());
         async move {
-            for node in lost {
+            let lost = Vec::from_iter(lost.into_iter().map(NodeId));
+            for node in &lost {
                 // Otherwise they would count among the nodes of which this one must reach half. A node that has
                 // restarted since they were lost does not know them.
-                let _ = cluster.evict(NodeId(node)).await;
+                let _ = cluster.evict(*node).await;
             }
-            restart();
+            restart(lost);
         }
     });
 }

@@ -59,7 +59,7 @@ pub(crate) use leaders::watch_leaders;
 use messages::MEMBERS_WANTED;
 pub(crate) use newcomer::{FetchingMark, Newcomer};
 use reach::Reach;
-pub(crate) use recovery::serve_recovery;
+pub(crate) use recovery::{replace_copies_of, serve_recovery, take_lost_nodes};
 pub(crate) use stamps::clock;
 
 use crate::timing::Timing;

@@ -337,12 +337,14 @@ fn open(
         }
         let expect = config.cluster.as_ref().and_then(|cluster| cluster.expect);
         let (cluster, health) = (part.cluster(), &node.health);
+        let lost = sharing::take_lost_nodes(&config.data);
         sharing::serve_recovery(
             &nodes,
             &ranges,
             &services.registry,
             cluster,
             &node.when_ended,
+            &config.data,
         );
         broker.set_sharing_nodes(nodes.clone());
         let leaders = sharing::watch_leaders(
@@ -377,6 +379,8 @@ fn open(
                 health: node.health.clone(),
             };
             newcomer.start(&background.handle);
+        } else if !lost.is_empty() {
+            (background.handle).spawn(sharing::replace_copies_of(lost, ranges.clone()));
         }
     } else {
         // Marks the sessions of the previous run as disconnected now, before any client connects.

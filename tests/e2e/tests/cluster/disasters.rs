@@ -6,7 +6,7 @@ use std::{fs, thread};
 
 use bifrust_e2e::broker::{Output, START_WITHIN, run_cli};
 use bifrust_e2e::nodes::{
-    KEY, address_of, config, free_address, status, wait_for, wait_for_voters,
+    KEY, address_of, config, free_address, in_state, status, wait_for, wait_for_voters,
 };
 use bifrust_e2e::page::Page;
 use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version, tools};
@@ -325,6 +325,47 @@ fn a_survivor_is_backed_up_while_stopped_and_recovers_while_it_waits_in_its_star
         Publish::new("late", "back"),
     );
     assert_eq!(client.receive_texts(1), ["back"]);
+}
+
+#[test]
+fn ranges_that_kept_their_majority_replace_the_lost_nodes_after_a_recovery() {
+    let at: Vec<_> = (0..5).map(|_| free_address()).collect();
+    let start = |own: &_| begin(config(*own, &at, Some(5), KEY), None);
+    let mut nodes: Vec<_> = at.iter().map(start).collect();
+    nodes.iter_mut().for_each(Broker::wait_ready);
+    let ids: Vec<_> = nodes.iter().map(id).collect();
+    // For each range, how many of these nodes vote in it.
+    let votes = |node: &Broker, lost: [usize; 2]| -> Vec<usize> {
+        let count = |range: &serde_json::Value| {
+            let voters = range["voters"].as_array().expect("a list").iter();
+            (voters.filter(|voter| lost.iter().any(|one| **voter == ids[*one]))).count()
+        };
+        Api::of(node).list("/v1/ranges").iter().map(count).collect()
+    };
+    wait_for(&nodes[0], START_WITHIN, "even shares", |status| {
+        let mut members = status["nodes"].as_array().expect("a list").iter();
+        let is_even = members.all(|node| matches!(node["ranges"].as_u64(), Some(2 | 3)));
+        status["may_fail"] == 1 && is_even
+    });
+    let mut pairs = (0..5).flat_map(|second| (0..second).map(move |first| [first, second]));
+    let is_mixed = |votes: Vec<usize>| votes.contains(&2) && votes.contains(&1);
+    let lost = (pairs.find(|pair| is_mixed(votes(&nodes[0], *pair)))).expect("two such nodes");
+
+    // After a restart, the other nodes know the lost ones only as voters, so they cannot evict them.
+    nodes.iter_mut().for_each(Broker::kill);
+    for node in lost.into_iter().rev() {
+        nodes.remove(node);
+    }
+    nodes.iter_mut().for_each(Broker::begin_restart);
+    wait_for(&nodes[0], START_WITHIN, "advice", |status| {
+        let advice = status["waiting"].as_str().unwrap_or_default();
+        advice.contains("bifrust cluster recover") && in_state(status, "alive").len() == 3
+    });
+    succeeds(recover(&nodes[0], &["--yes"]));
+    wait_for_voters(&nodes[0]);
+    until(&nodes[0], "no lost node votes", || {
+        votes(&nodes[0], lost).iter().all(|votes| *votes == 0)
+    });
 }
 
 #[test]

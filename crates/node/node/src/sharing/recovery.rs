@@ -1,16 +1,25 @@
 //! Restarts this node after ranges were recovered: what it has in memory may follow from writes that are lost.
+//!
+//! All nodes restart at once, so the cluster forgets that the lost nodes were evicted. Each node keeps their ids in a
+//! file for its next start. Otherwise ranges that kept their majority would wait ten minutes for the lost nodes.
 
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_api::Nodes;
-use bifrust_cluster::Cluster;
+use bifrust_cluster::{Cluster, NodeId};
 use bifrust_registry::Registry;
 
 use crate::cluster::WhenEnded;
 
 /// Time for the answers to reach the operator before the node stops.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
+
+/// One id in hex on each line. Only a hint, so it is not synced.
+const LOST_FILE: &str = "lost-nodes";
 
 /// Lets this node take part in `bifrust cluster recover`.
 pub(crate) fn serve_recovery(
@@ -19,23 +28,49 @@ pub(crate) fn serve_recovery(
     registry: &Registry,
     cluster: &Cluster,
     when_ended: &Arc<WhenEnded>,
+    folder: &Path,
 ) {
-    let when_ended = when_ended.clone();
+    let (when_ended, file) = (when_ended.clone(), folder.join(LOST_FILE));
     bifrust_api::serve_recovery(
         nodes,
         ranges.clone(),
         registry.clone(),
         cluster.clone(),
-        move || {
-            tokio::spawn(restart(when_ended.clone()));
+        move |lost| {
+            tokio::spawn(restart(when_ended.clone(), file.clone(), lost));
         },
     );
 }
 
-async fn restart(when_ended: Arc<WhenEnded>) {
+async fn restart(when_ended: Arc<WhenEnded>, file: PathBuf, lost: Vec<NodeId>) {
     tracing::warn!(
         "this node has to restart, because `bifrust cluster recover` has recovered ranges"
     );
+    let lines: Vec<_> = lost.iter().map(NodeId::to_string).collect();
+    let saved = tokio::task::spawn_blocking(move || fs::write(file, lines.join("\n"))).await;
+    if let Ok(Err(error)) = saved {
+        tracing::warn!(%error, "could not save the ids of the lost nodes, so their copies may be replaced only after ten minutes");
+    }
     tokio::time::sleep(ANSWERED_WITHIN).await;
     when_ended.ask_for_restart();
+}
+
+/// The nodes that a recovery has given up just before this start. Later starts do not find them again.
+pub(crate) fn take_lost_nodes(folder: &Path) -> BTreeSet<NodeId> {
+    let file = folder.join(LOST_FILE);
+    let Ok(text) = fs::read_to_string(&file) else {
+        return BTreeSet::new();
+    };
+    if let Err(error) = fs::remove_file(&file) {
+        tracing::warn!(%error, "could not remove {}", file.display());
+    }
+    let ids = text.lines().map(|line| u128::from_str_radix(line, 16));
+    ids.filter_map(Result::ok).map(NodeId).collect()
+}
+
+/// Asks the leaders to replace the copies of `lost` at once, for as long as they would otherwise wait for these nodes.
+pub(crate) async fn replace_copies_of(lost: BTreeSet<NodeId>, ranges: bifrust_kv::Node) {
+    ranges.set_replaces(lost);
+    tokio::time::sleep(super::rules().replace_after).await;
+    ranges.set_replaces(BTreeSet::new());
 }
