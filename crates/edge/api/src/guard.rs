@@ -217,7 +217,10 @@ impl Guard {
         let path = parts.extensions.get::<MatchedPath>().cloned();
         let path = path.as_ref().map_or("", MatchedPath::as_str);
         let (method, payer) = (parts.method.clone(), self.payer(own, &parts, path));
-        if let Some(refusal) = payer.as_ref().and_then(|it| it.refusal(&method)) {
+        if let Some(refusal) = payer
+            .as_ref()
+            .and_then(|it| it.early_refusal(&method, path))
+        {
             return outbound::counted(refusal, None, payer);
         }
         let holder = (parts.extensions.get()).map_or(Holder::Administrators, Holder::of);
@@ -229,9 +232,7 @@ impl Guard {
         parts.extensions.insert(sizes);
         parts.extensions.insert(charge.clone());
         let response = next.run(Request::from_parts(parts, body)).await;
-        // Reads that ran at the same time have all passed the first check.
-        let refusal =
-            (payer.as_ref().filter(|_| method.is_safe())).and_then(|it| it.refusal(&method));
+        let refusal = (payer.as_ref()).and_then(|it| it.late_refusal(&method, path, &response));
         outbound::counted(refusal.unwrap_or(response), Some(charge), payer)
     }
 

@@ -1,6 +1,7 @@
 //! A tenant's certificate authority, and the proof that the tenant has its key.
 
 pub(crate) mod changes;
+pub(crate) mod overlap;
 
 use bifrust_model::TenantName;
 use bifrust_plugin_api::PeerCertificate;
@@ -23,6 +24,8 @@ pub(crate) struct DeviceAuthority {
     /// The key usage that its own certificate lacks.
     pub(crate) flaw: Option<String>,
     pub(crate) rules: Rules,
+    /// The rules for publishing and for subscribing, as they were entered.
+    filters: [Option<Vec<String>>; 2],
     /// Equal for equal rules.
     pub(crate) rules_hash: blake3::Hash,
 }
@@ -53,6 +56,7 @@ impl DeviceAuthority {
             is_strict,
             flaw,
             rules: Rules::new(publish, subscribe)?,
+            filters: [fields.publish.clone(), fields.subscribe.clone()],
             rules_hash: blake3::hash(format!("{publish:?}{subscribe:?}").as_bytes()),
         })
     }

@@ -18,10 +18,10 @@ pub(crate) fn read(file: Option<&Path>) -> anyhow::Result<Vec<u8>> {
         None => {
             let mut bytes = Vec::new();
             io::stdin()
-                .take(BYTES_MAX as u64 + 3)
+                .take(BYTES_MAX as u64 * 2 + 8)
                 .read_to_end(&mut bytes)
                 .context("cannot read stdin")?;
-            without_line_end(bytes)
+            without_line_end(without_mark(bytes))
         }
     };
     ensure!(!password.is_empty(), "the password is empty");
@@ -35,7 +35,12 @@ pub(crate) fn read(file: Option<&Path>) -> anyhow::Result<Vec<u8>> {
 /// The password in `file`, without its last line break.
 pub(crate) fn from_file(file: &Path) -> anyhow::Result<Vec<u8>> {
     let bytes = std::fs::read(file).with_context(|| file.display().to_string())?;
-    Ok(without_line_end(bytes))
+    Ok(without_line_end(without_mark(bytes)))
+}
+
+/// Text that begins with a byte-order mark becomes UTF-8 without one. Other bytes stay, because a password may be binary.
+fn without_mark(bytes: Vec<u8>) -> Vec<u8> {
+    bifrust_providers::decode_text(bytes.clone()).map_or(bytes, String::into_bytes)
 }
 
 fn without_line_end(mut bytes: Vec<u8>) -> Vec<u8> {
@@ -73,6 +78,13 @@ fn typed(prompt: &str) -> anyhow::Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_byte_order_mark_is_no_part_of_a_password() {
+        assert_eq!(without_mark(b"\xef\xbb\xbfa".to_vec()), b"a");
+        assert_eq!(without_mark(b"\xff\xfea\0".to_vec()), b"a");
+        assert_eq!(without_mark(b"\xffa".to_vec()), b"\xffa");
+    }
 
     #[test]
     fn only_the_last_line_end_is_taken_off() {

@@ -82,7 +82,10 @@ fn value(
     if text.is_empty() && !key.restricts {
         return Ok(None);
     }
-    let content = std::fs::read_to_string(text);
+    let content = std::fs::read(text).map_err(|error| error.to_string());
+    let content = content.and_then(|bytes| {
+        bifrust_text::text_file::decode_text(bytes).map_err(|error| error.to_string())
+    });
     let value = content
         .map_err(|error| format!("{text} cannot be read: {error}"))
         // Editors end a file with a line break, which is not part of the secret.

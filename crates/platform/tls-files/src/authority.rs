@@ -12,7 +12,7 @@ use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 use crate::certificates::{Purpose, distinguished_name, of_text};
-use crate::issued::{Issuer, Serial};
+use crate::issued::{Issued, Issuer, Serial};
 use crate::path::{Anchors, Flaw, explain, issuer_flaw};
 
 /// Minimum length of a key identifier for which no second key can be found, in bytes.
@@ -23,6 +23,8 @@ const KEY_ID_BYTES_MIN: usize = 16;
 pub struct Authority {
     anchor: Anchors,
     issuers: Vec<Issuer>,
+    /// The name of its issuer, and the name with the key if its certificate identifies that.
+    parent: Option<(Issuer, Option<Issuer>)>,
     subject: String,
     serial: Option<Serial>,
     expires_at: u64,
@@ -63,6 +65,7 @@ impl Authority {
                 certificates: vec![der.clone()],
             },
             serial: Serial::below_root(der),
+            parent: Issued::read(der).map(|it| (it.issuer, it.issuer_key)),
             issuers: key_ids
                 .map(|id| Issuer::of(certificate.subject(), id))
                 .collect(),
@@ -120,6 +123,16 @@ impl Authority {
     /// Whether both have the same name, key and constraints, as after a renewal.
     pub fn is_same_as(&self, other: &Self) -> bool {
         self.anchor.store.roots == other.anchor.store.roots
+    }
+
+    /// Whether the certificate of `other` names this authority as its issuer. No signature is checked, so the answer may
+    /// restrict a device but must not admit one.
+    pub fn is_parent_of(&self, other: &Self) -> bool {
+        let is_named = |(name, key): (Issuer, Option<Issuer>)| match key.zip(self.issuers.get(1)) {
+            Some((named, own)) => named == *own,
+            None => self.issuers.contains(&name),
+        };
+        other.parent.is_some_and(is_named) && !self.is_same_as(other)
     }
 
     /// The key usage that its own certificate lacks to sign certificates, and lists if it `signs_lists`.

@@ -111,6 +111,15 @@ impl List {
         self.edition.follows(hold) && (!self.is_delta || is_removed)
     }
 
+    /// Like `delta list number 4`.
+    fn title(&self) -> String {
+        let kind = if self.is_delta { "delta list" } else { "list" };
+        match &self.edition.number {
+            Some(number) => format!("{kind} number {number}"),
+            None => format!("{kind} without a number"),
+        }
+    }
+
     fn error(&self, why: &str) -> String {
         let (line, issuer) = (self.line, &self.issuer_name);
         format!("line {line}: the list of {issuer} cannot be used: {why}")
@@ -205,20 +214,61 @@ impl Lists {
         Ok(())
     }
 
-    /// An issuer whose list in `stored` is missing here or newer than the list here, if these lists also lack some of the
-    /// stored revocations. An old file is the usual cause.
-    pub fn outdated_issuer<'a>(&self, stored: &'a Self) -> Option<&'a str> {
-        let lost = Revoked::of(stored, &[]).without(&Revoked::of(self, &[]));
-        let is_outdated = |old: &&List| {
-            let is_comparable =
-                |it: &&List| it.edition.series == old.edition.series && it.is_delta == old.is_delta;
-            let mut comparable = self.all.iter().filter(is_comparable).peekable();
-            let is_older = comparable.peek().is_some()
-                && comparable.all(|it| old.edition.follows(&it.edition));
-            (is_older || self.all.iter().all(|it| it.issuer != old.issuer))
-                && old.entries.iter().any(|it| lost.contains(&it.0))
+    /// Fails if these lists would undo what a list in `stored` says, because they are older or leave out its issuer.
+    /// `signers` are the registered authorities.
+    pub fn check_current(&self, stored: &Self, signers: &[Authority]) -> Result<(), String> {
+        let (before, after) = (Revoked::of(stored, &[]), Revoked::of(self, &[]));
+        let (lost, gained) = (before.without(&after), after.without(&before));
+        for old in &stored.all {
+            let loses = old.entries.iter().any(|it| lost.contains(&it.0));
+            if loses && self.all.iter().all(|it| it.issuer != old.issuer) {
+                return Err(self.lacks(old, signers));
+            }
+            let Some(older) = self.older_than(old) else {
+                continue;
+            };
+            let renews_hold = (older.entries.iter())
+                .any(|it| it.1 == ReasonCode::CertificateHold && gained.contains(&it.0));
+            if loses || renews_hold {
+                return Err(format!(
+                    "the {} of {} is older than the stored {}; give the issuer's newest complete list, together with \
+                     its newest delta list if there is one",
+                    older.title(),
+                    old.issuer_name,
+                    old.title()
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// The list that would replace `old` although it is older. Complete lists and delta lists share one sequence of
+    /// numbers (RFC 5280, 5.2.3), but a newer delta list does not make up for an older complete list.
+    fn older_than(&self, old: &List) -> Option<&List> {
+        let series = (self.all.iter()).filter(|it| it.edition.series == old.edition.series);
+        let of_its_kind = series.clone().filter(|it| it.is_delta == old.is_delta);
+        let newest = [
+            series.max_by_key(|it| &it.edition),
+            of_its_kind.max_by_key(|it| &it.edition),
+        ];
+        (newest.into_iter().flatten()).find(|it| old.edition.follows(&it.edition))
+    }
+
+    /// The error for lists that leave out the issuer of `old`.
+    fn lacks(&self, old: &List, signers: &[Authority]) -> String {
+        let is_registered =
+            |list: &List| signers.iter().any(|it| it.issuers().contains(&list.issuer));
+        let remedy = if self.all.iter().any(is_registered) {
+            "; put the newest lists of all issuers into one file"
+        } else {
+            ", which the tenant has not registered; check that this is the right file. The list of an intermediate \
+             authority belongs in one file with the other lists"
         };
-        let found = stored.all.iter().find(is_outdated);
-        found.map(|it| it.issuer_name.as_str())
+        format!(
+            "it lacks the list of {} (stored: {}), and has only lists of {}{remedy}",
+            old.issuer_name,
+            old.title(),
+            self.issuers().join(" and ")
+        )
     }
 }

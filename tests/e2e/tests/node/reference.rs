@@ -338,7 +338,9 @@ fn when_exceeded(quota: Quota) -> &'static str {
         }
         TotalRetainMatchBytesPerSecond => "further retained messages are sent later",
         TotalUsers | TotalKeys => "the API answers 409",
-        TotalApiBytesPerSecond => "the API answers 429, except to POST and DELETE",
+        TotalApiBytesPerSecond => {
+            "the API answers 429, except to POST, DELETE, changes of bans, authorities and users, and reads of up to 1 KiB"
+        }
         TotalWebhookBytesPerSecond => {
             "events wait. If it is not set, webhooks have the limit of `TotalTransientFanOutBytesPerSeconds`, and count apart from subscribers"
         }

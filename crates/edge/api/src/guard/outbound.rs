@@ -14,11 +14,21 @@ use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 
 use crate::broker::Broker;
-use crate::budget::Charge;
+use crate::budget::{Charge, RETAINED_MESSAGE_PATH};
 use crate::problem::Problem;
 
 /// The size of the pieces of a response. The connection copies each piece, and asks for the next when it has room.
 const PIECE_BYTES: usize = 64 << 10;
+
+/// Maximum size of a response that is never refused. The limit on requests per second bounds this traffic.
+const SMALL_BYTES_MAX: u64 = 1024;
+
+/// The routes by which a tenant locks a client out.
+const LOCKING_OUT: [&str; 3] = [
+    "/v1/tenants/{tenant}/bans/",
+    "/v1/tenants/{tenant}/authorities/",
+    "/v1/tenants/{tenant}/users/",
+];
 
 /// A retained message that the API returns counts like one that a new subscription gets.
 const OF_RETAINED: [Quota; 2] = [
@@ -56,12 +66,38 @@ impl Payer {
         }
     }
 
-    /// The response to a request while the tenant is above one of the rates. POST and DELETE have small responses and are
-    /// never refused, so that the tenant can still publish, and delete a key that uses up its rate.
-    pub(super) fn refusal(&self, method: &Method) -> Option<Response> {
-        if method == Method::POST || method == Method::DELETE {
-            return None;
+    /// Refuses a request before it runs. The requests that stop a leak always run, and so does POST, so that the tenant
+    /// can still publish. Most reads are judged by the [size of their response](Self::late_refusal).
+    pub(super) fn early_refusal(&self, method: &Method, path: &str) -> Option<Response> {
+        let is_exempt = if method.is_safe() {
+            path != RETAINED_MESSAGE_PATH
+        } else {
+            method == Method::POST
+                || method == Method::DELETE
+                || LOCKING_OUT.iter().any(|it| path.starts_with(it))
+        };
+        if is_exempt { None } else { self.refusal() }
+    }
+
+    /// Replaces the response to a read, unless it is small: commands read small things before they make a change.
+    pub(super) fn late_refusal(
+        &self,
+        method: &Method,
+        path: &str,
+        response: &Response,
+    ) -> Option<Response> {
+        let size = response.body().size_hint().exact();
+        let is_small =
+            path != RETAINED_MESSAGE_PATH && size.is_some_and(|it| it <= SMALL_BYTES_MAX);
+        if is_small || !method.is_safe() {
+            None
+        } else {
+            self.refusal()
         }
+    }
+
+    /// The response to a request while the tenant is above one of the rates.
+    fn refusal(&self) -> Option<Response> {
         let waits =
             (self.rates.iter()).map(|&(quota, limit)| (self.account.spend(quota, 0, limit), quota));
         let (wait, quota) = waits.max().filter(|(wait, _)| !wait.is_zero())?;

@@ -22,7 +22,8 @@ pub struct TenantObject {
     pub unnamed_direction: Option<super::UnnamedDirection>,
     /// Why at least one node cannot use it, or why clients refuse the certificate of a host.
     pub problem: Option<String>,
-    /// A flaw that an authority accepts because `strict_certificates` is not set.
+    /// A flaw that an authority accepts because `strict_certificates` is not set, or wider rights that it gives to
+    /// the devices of another authority. The answer to a change also says if that has dropped revocations or all topic rules.
     pub warning: Option<String>,
     /// The number of sessions that have ended. Only in the answer to a request with `end_sessions`.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -62,6 +62,10 @@ pub struct UnnamedDirection {
 }
 
 impl UnnamedDirection {
+    /// The warning for a change of a tenant or a plan that turns the setting off.
+    pub const NO_LONGER_DENIED: &str = "this change turns DenyUnnamedDirection off, so clients with rules for only one \
+        direction may use every topic in the other; set DenyUnnamedDirection=true to prevent that";
+
     /// The warning for people; `None` if the direction is denied.
     pub fn warning(self) -> Option<String> {
         let verb = self.direction.name();

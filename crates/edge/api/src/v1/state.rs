@@ -3,7 +3,7 @@
 mod comparison;
 mod difference;
 pub(crate) mod document;
-mod rights;
+pub(super) mod rights;
 
 use axum::extract::{FromRequest as _, Request, State};
 use axum::http::header;

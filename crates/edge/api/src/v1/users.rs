@@ -3,7 +3,7 @@
 pub(super) mod files;
 mod showing;
 
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use base64::Engine as _;
 use bifrust_providers::{ScramVerifier, hash_password, is_password};
 use bifrust_registry::{Change, ChangeError, ITEM_BYTES_MAX, Item, Registry, Target};
@@ -287,7 +287,8 @@ async fn put_user(
 /// Remove a user from the registry
 ///
 /// Its clients are disconnected within a second. If it has `hides_file_user`, the user in the users file applies again,
-/// with the password and the rules that it has there.
+/// with the password and the rules that it has there. The header `Bifrust-File-User-Applies` of the answer says whether
+/// that has happened: `true`, `false`, or `unknown` if the users files could not be read.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant}/users/{user}", tag = "users", security(("key" = ["admin"])),
     params(Named), responses((status = 204, description = "The user was removed")))]
 async fn delete_user(
@@ -295,7 +296,7 @@ async fn delete_user(
     caller: Caller,
     OfTenant(tenant): OfTenant,
     Path(named): Path<Named>,
-) -> Result<StatusCode, Problem> {
+) -> Result<(StatusCode, HeaderMap), Problem> {
     let target = Target::user(&tenant, &named.user.0);
     let removed = declared::remove(&broker.services.registry, &caller, target.clone()).await;
     if removed
@@ -307,5 +308,17 @@ async fn delete_user(
             "the {target} is not in the registry, but in the users file; remove it there with `bifrust user remove --file`"
         )));
     }
-    removed.map(|()| StatusCode::NO_CONTENT)
+    removed?;
+    // The user is removed, so the request must not fail.
+    let applies = match in_files(&broker, &target).await {
+        Ok(Some(_)) => "true",
+        Ok(None) => "false",
+        Err(_) => "unknown",
+    };
+    let mut headers = HeaderMap::new();
+    headers.insert(
+        "bifrust-file-user-applies",
+        HeaderValue::from_static(applies),
+    );
+    Ok((StatusCode::NO_CONTENT, headers))
 }

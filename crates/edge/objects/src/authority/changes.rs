@@ -40,6 +40,12 @@ pub fn revocation_count(authority: &Object) -> usize {
     revoked(&stored_fields(authority)).count()
 }
 
+/// The number of revocations that an authority loses by a change.
+pub fn lost_revocation_count(before: &Object, after: &Object) -> usize {
+    let [before, after] = [before, after].map(|it| revoked(&stored_fields(it)));
+    before.without(&after).count()
+}
+
 /// The authorities of a tenant before a request.
 pub struct StoredAuthorities {
     tenant: TenantName,
@@ -121,14 +127,8 @@ impl StoredAuthorities {
             fields.remove(KEPT);
             return self.checked(fields);
         }
-        if fields.contains_key(LISTS)
-            && has_same_signer(&fields, old)
-            && let Some(issuer) = new_lists.outdated_issuer(&old_lists)
-        {
-            return Err(format!(
-                "{LISTS}: it lacks the list of {issuer}, or has an older one; give the newest lists of all issuers \
-                 together. To accept revoked certificates again, remove {KEPT} in the same request"
-            ));
+        if fields.contains_key(LISTS) && has_same_signer(&fields, old) {
+            (new_lists.check_current(&old_lists, signers)).map_err(in_field(LISTS))?;
         }
         self.keeping(fields, &revoked(old))
     }

@@ -108,6 +108,9 @@ pub struct Device {
     pub entry: Arc<Entry>,
     authority: Arc<DeviceAuthority>,
     objects: Arc<Objects>,
+    /// The names of all authorities that have verified its chain.
+    signers: Box<[Box<str>]>,
+    binds_client_id: bool,
     serials: Box<[Serial]>,
     expires: SystemTime,
     /// Whether a strict authority would refuse it.
@@ -156,7 +159,7 @@ impl Objects {
 
     fn device(
         self: Arc<Self>,
-        (entry, authority, flaw): Signer<'_>,
+        ((entry, authority, flaw), signers): Signers<'_>,
         chain: &Offered,
         issued: &Issued,
     ) -> Result<Device, Unidentified> {
@@ -191,9 +194,8 @@ impl Objects {
             entry.note_flaw(&why);
         }
         let user = user.map_err(|why| refuse(entry, &why))?;
-        if authority.binds_client_id
-            && let Err(error) = ClientId::new(&user)
-        {
+        let binds_client_id = authority.binds_client_id || owned.binds_client_id(&signers);
+        if binds_client_id && let Err(error) = ClientId::new(&user) {
             let why = format!("the user in the certificate cannot be a client id: {error}");
             return Err(refuse(entry, &why));
         }
@@ -202,6 +204,8 @@ impl Objects {
             entry: entry.clone(),
             authority: authority.clone(),
             objects: self,
+            signers,
+            binds_client_id,
             serials,
             expires: time(issued.expires_at),
             has_flaw: flaw.is_some(),
@@ -226,8 +230,11 @@ fn not_signed(chain: &Offered) -> Unidentified {
 
 type Signer<'a> = (&'a Arc<Entry>, &'a Arc<DeviceAuthority>, Option<Flaw>);
 
+/// The authority that decides, and the names of all that have verified the chain.
+type Signers<'a> = (Signer<'a>, Box<[Box<str>]>);
+
 /// The first candidate that has signed the chain, unless one of another tenant has too.
-fn signer<'a>(candidates: &'a [Arc<Entry>], chain: &Offered) -> Result<Signer<'a>, Unidentified> {
+fn signer<'a>(candidates: &'a [Arc<Entry>], chain: &Offered) -> Result<Signers<'a>, Unidentified> {
     let (mut signers, mut refusal) = (Vec::new(), None);
     for (entry, authority) in candidates
         .iter()
@@ -256,7 +263,10 @@ fn signer<'a>(candidates: &'a [Arc<Entry>], chain: &Offered) -> Result<Signer<'a
             "several tenants have registered the certificate's authority; connect by the tenant's host name",
         ));
     }
-    Ok(first)
+    Ok((
+        first,
+        signers.iter().map(|it| Box::from(&*it.0.name)).collect(),
+    ))
 }
 
 /// The client's certificate, then one issuer after the other. With several certificates of one name, the search for a path
@@ -328,7 +338,7 @@ impl Device {
 
     /// The only client id that it may use.
     pub(crate) fn client_id(&self) -> Option<ClientId> {
-        let bound = self.authority.binds_client_id.then_some(&*self.user);
+        let bound = self.binds_client_id.then_some(&*self.user);
         ClientId::new(bound?).ok()
     }
 
@@ -352,7 +362,7 @@ impl Device {
             it.signer.is_same_as(&self.authority.signer)
                 && it.identity == self.authority.identity
                 && !(it.is_strict && self.has_flaw)
-                && (!it.binds_client_id || client.client.as_str() == &*self.user)
+                && (client.client.as_str() == &*self.user || !owned.binds_client_id(&self.signers))
                 && !is_revoked(owned, &self.serials)
         }) else {
             return false;

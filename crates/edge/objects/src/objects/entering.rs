@@ -89,6 +89,24 @@ pub(crate) fn parse<T: DeserializeOwned>(fields: &Fields) -> Result<T, String> {
     })
 }
 
+/// A request that lacks what every new object needs was probably meant for an existing object with a similar name.
+fn check_creation(target: &Target, fields: &Fields) -> Result<(), String> {
+    let (field, remedy) = match target.kind {
+        Kind::Authority => ("certificate", "give its certificate and a proof"),
+        Kind::Method => ("kind", "give jwt or http"),
+        Kind::Sink => ("kind", "give webhook or topic"),
+        _ => return Ok(()),
+    };
+    if fields.contains_key(field) {
+        return Ok(());
+    }
+    Err(format!(
+        "the tenant has no {} named {}; check the name. To create one, the field {field} is missing; {remedy}",
+        target.kind.name(),
+        target.name
+    ))
+}
+
 /// Runs before nulls are dropped, so that the removal of a misspelt field is an error.
 fn check_types(kind: Kind, all: &Fields) -> Result<(), String> {
     match kind {
@@ -127,6 +145,9 @@ impl Objects {
             Fields::new()
         };
         fields.extend(given.clone());
+        if before.is_none() {
+            check_creation(target, &fields)?;
+        }
         check_types(target.kind, &fields)?;
         fields.retain(|_, value| !value.is_null());
         let max = target.kind.bytes_max();

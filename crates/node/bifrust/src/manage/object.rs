@@ -123,11 +123,13 @@ impl<F: Flags> Arguments<F> {
             Command::Set { name, flags, unset } => {
                 let mut fields: Map<_, _> = serde_json::from_value(serde_json::to_value(flags)?)?;
                 fields.retain(|_, value| !value.is_null());
-                fields.extend(
-                    unset
-                        .iter()
-                        .map(|field| (field.replace('-', "_"), Value::Null)),
-                );
+                for field in unset.iter().map(|it| it.replace('-', "_")) {
+                    let given = fields.insert(field.clone(), Value::Null);
+                    anyhow::ensure!(
+                        given.is_none_or(|it| it.is_null()),
+                        "the field {field} is both given and removed with --unset; leave out one of the two"
+                    );
+                }
                 let query = [("end_sessions", flags.ends_sessions().then_some("true"))];
                 let object: Answer<TenantObject> =
                     client.send(ureq::http::Method::PUT, &path(name), &query, &fields)?;
@@ -207,8 +209,8 @@ fn warn(object: &TenantObject) {
     }
     if let Some(count @ 1..) = object.facts["kept"].as_u64() {
         eprintln!(
-            "note: {name}: revoked certificates that its lists no longer name: {count}; --unset kept_revocations \
-             accepts them again"
+            "note: {name}: certificates that stay revoked although its present lists do not name them: {count}; this \
+             is normal after a delta list or a partial list, and needs no action"
         );
     }
     if let Some(unnamed) = object.unnamed_direction {

@@ -8,7 +8,7 @@ use serde_json::Value;
 use ureq::http::Method;
 
 use super::output::Column;
-use super::tenant::{assignment, in_words, plain, table};
+use super::tenant::{assignment, in_words, plain, table, watching_denial};
 use super::{Answer, Common, Unread, columns, segment};
 
 #[derive(Args, Debug)]
@@ -114,7 +114,8 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
                 quotas: table(quota)?,
                 adjustable: table(adjustable)?,
             };
-            let answer: Unread = client.send(Method::PUT, &path(name), &[], &fields)?;
+            let change = || client.send(Method::PUT, &path(name), &[], &fields);
+            let answer: Unread = watching_denial(&client, &path(name), change)?;
             output.done(&answer, &format!("stored the plan {name}"))
         }
         Command::Delete { name } => output.done(

@@ -166,10 +166,41 @@ pub(super) fn in_words(bounds: Bounds) -> String {
 pub(super) fn table<K: Ord + TryFrom<String, Error = String>, V: Clone>(
     pairs: &[(String, V)],
 ) -> anyhow::Result<Table<K, V>> {
+    for (at, (name, _)) in pairs.iter().enumerate() {
+        if pairs[..at].iter().any(|it| it.0 == *name) {
+            eprintln!("warning: {name} is given more than once, and only one value counts");
+        }
+    }
     (pairs
         .iter()
         .map(|(name, value)| Ok((checked(name)?, value.clone()))))
     .collect()
+}
+
+/// Makes a change, and warns if it turns `DenyUnnamedDirection` off in the plan or the list of settings at `path`.
+pub(super) fn watching_denial<T>(
+    client: &Client,
+    path: &str,
+    change: impl FnOnce() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    const NAME: &str = "DenyUnnamedDirection";
+    let denies = || {
+        let shown: Value = client.get(path, &[]).ok()?;
+        let mut items = shown["items"].as_array().into_iter().flatten();
+        Some(
+            shown["settings"][NAME] == true
+                || items.any(|it| it["name"] == NAME && it["value"] == true),
+        )
+    };
+    let denied = denies() == Some(true);
+    let answer = change()?;
+    if denied && denies() == Some(false) {
+        eprintln!(
+            "warning: {}",
+            bifrust_api::types::UnnamedDirection::NO_LONGER_DENIED
+        );
+    }
+    Ok(answer)
 }
 
 /// Reads `NAME=VALUE`. An empty value becomes null, which removes the setting or limit.
@@ -214,7 +245,9 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             done(client.post("tenants", &new)?, "created", tenant)
         }
         Command::Set { tenant, values } => {
-            let answer = client.send(Method::PATCH, &tenant.path(""), &[], &values.changes()?)?;
+            let (changes, settings) = (values.changes()?, tenant.path("/settings"));
+            let change = || client.send(Method::PATCH, &tenant.path(""), &[], &changes);
+            let answer = watching_denial(&client, &settings, change)?;
             done(answer, "changed", tenant)
         }
         Command::Suspend(tenant) => done(

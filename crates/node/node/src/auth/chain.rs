@@ -204,6 +204,7 @@ impl ListenerChain {
             Err(Unidentified::Revoked(identity)) if !is_configured(&identity.tenant) => {
                 Err(Denial {
                     identity: Some(identity.clone()),
+                    certificate: Some("the certificate is revoked".to_owned()),
                     ..denial(
                         Refusal::NotAuthorized,
                         "the certificate is revoked".to_owned(),

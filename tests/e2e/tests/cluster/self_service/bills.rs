@@ -51,8 +51,10 @@ fn responses_of_the_api_are_limited_and_metered() {
                 .all(|it| it.problem(429).contains(quota))
         );
         assert_ne!(answers[1].header("retry-after"), Some("1"));
-        answers.push(admin.api.get(&admin.path("users")));
+        answers.push(admin.api.get(&admin.path("settings")));
         assert_eq!(answers[4].status, if name == "c" { 429 } else { 200 });
+        answers.push(admin.api.get(&admin.path("users")));
+        assert_eq!(answers[5].status, 200);
         answers.push(admin.api.get(&admin.path("users?unknown=1")));
         admin.delete(path);
         (admin, answers.iter().map(|it| it.body.len()).sum::<usize>())

@@ -24,6 +24,27 @@ fn put_delete_and_apply_keep_revocations() {
         acme.put("authorities/devices", list);
     }
     assert_eq!(codes(), [Some(NOT_AUTHORIZED); 2]);
+    let both = "authority set root --tenant acme --publish a --unset publish";
+    fails(api, both, "", "both given and removed");
+    let typo = "authority set rot --tenant acme --publish a";
+    fails(api, typo, "", "no authority named rot");
+    acme.put(
+        "authorities/root",
+        json!({"bind_client_id": true, "publish": ["a"]}),
+    );
+    let warning = acme.put("authorities/devices", json!({}))["warning"].to_string();
+    assert!(
+        warning.contains("devices of the authority root"),
+        "{warning}"
+    );
+    let alone = issue(&factory, "pump", 3);
+    for device in [issue(&factory, "pump", 4).followed_by(&factory), alone] {
+        let refused = service.connect(0, HOST, Some(&device), &Connect::v5("other"));
+        assert_eq!(refused.err(), Some(0x85));
+    }
+    let opened = json!({"bind_client_id": null, "publish": null});
+    let warning = acme.put("authorities/root", opened)["warning"].to_string();
+    assert!(warning.contains("no topic rules any more"), "{warning}");
     acme.delete("authorities/devices");
     assert_eq!(codes(), [Some(NOT_AUTHORIZED); 2]);
     let authorities = json!({"renamed": proved(api, "acme", &root)});

@@ -20,6 +20,7 @@ use crate::extract::Json;
 use crate::holder::{Account, Holder};
 use crate::problem::Problem;
 use crate::types::{Reencrypted, TenantObject};
+use crate::v1::state::rights::lifted_limits;
 
 /// One object is checked at a time, so that tenants cannot take more than one core from the connections.
 pub(super) static CHECKING: Turns = Turns::new("check an object");
@@ -74,6 +75,9 @@ pub(super) async fn put(
             after: Some(Item::Object(object)),
         };
         changes.extend(revoking::complete(registry, change, drops_revocations(&fields)).await?);
+        let own = changes.last().filter(|it| it.target == target);
+        let warnings =
+            own.map_or_else(Vec::new, |it| lifted_limits(it, drops_revocations(&fields)));
         let stored = changes.last().map_or(before, |it| it.after.clone());
         key_files::check(broker, &changes).await?;
         caller.confirm(registry, Time::now())?;
@@ -85,7 +89,9 @@ pub(super) async fn put(
                 {
                     entry.confirm().await;
                 }
-                return Ok((status, answer(broker, target, stored, ends_sessions).await?));
+                let Json(mut shown) = answer(broker, target, stored, ends_sessions).await?;
+                shown.warning = showing::joined(warnings.into_iter().chain(shown.warning.take()));
+                return Ok((status, Json(shown)));
             }
             Err(ChangeError::Conflict(_)) => {}
             Err(error) => return Err(error.into()),

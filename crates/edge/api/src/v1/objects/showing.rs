@@ -101,6 +101,11 @@ pub(super) async fn with_reports(broker: &Broker, target: Target, object: &Objec
     shown(broker, target, object, &reports)
 }
 
+/// Several warnings as one text.
+pub(super) fn joined(warnings: impl Iterator<Item = String>) -> Option<String> {
+    warnings.reduce(|all, next| format!("{all}. Also, {next}"))
+}
+
 fn shown(
     broker: &Broker,
     Target { tenant, kind, name }: Target,
@@ -127,7 +132,11 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
         direction,
         denied: registry.denies_unnamed_direction(tenant),
     });
-    let entry = tenant.and_then(|it| broker.objects.of(&it).find(kind, &name).cloned());
+    let owned = tenant.map(|it| broker.objects.of(&it));
+    let entry = owned.as_ref().and_then(|it| it.find(kind, &name).cloned());
+    let takeover =
+        (owned.filter(|_| kind == Kind::Authority)).and_then(|it| it.takeover_warning(&name));
+    let flaw = own.iter().find_map(|it| it.warning.clone());
     let mut facts = entry.as_ref().map_or_else(|| json!({}), |it| it.facts());
     if let Some((_, newest)) = own.iter().filter_map(|it| it.confirmation.clone()).max() {
         facts["confirmation"] = newest.into();
@@ -139,7 +148,7 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
         facts,
         // Nodes of 0.2.0 do not report an expired certificate.
         problem: entry.and_then(|it| it.lapse()).or(problem),
-        warning: own.iter().find_map(|it| it.warning.clone()),
+        warning: joined(takeover.into_iter().chain(flaw)),
         ended_sessions: None,
         succeeded: own.iter().map(|it| it.succeeded).sum(),
         failed: own.iter().map(|it| it.failed).sum(),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bifrust_model::TenantName;
-use bifrust_objects::stored_fields;
+use bifrust_objects::{lost_revocation_count, stored_fields, takeover_warnings};
 use bifrust_registry::{
     Change, DEFAULT_PLAN, Item, Kind, Registry, Switch, Target, TenantState, User,
 };
@@ -60,6 +60,12 @@ impl Namesakes {
         let after = |target: Target| {
             (changed.get(&target)).map_or_else(|| registry.get(&target), |item| (*item).clone())
         };
+        let originals = changes.iter().filter(|it| it.target.kind == Kind::Plan);
+        let originals: BTreeMap<_, _> = originals.map(|it| (&it.target, &it.before)).collect();
+        let before = |target: Target| {
+            (originals.get(&target)).map_or_else(|| registry.get(&target), |item| (*item).clone())
+        };
+        let mut takeovers = takeovers(changes, registry);
         let mut denials = HashMap::new();
         let last = last_deletions(registry, changes);
         let of_change = |change: &Change| {
@@ -89,10 +95,100 @@ impl Namesakes {
                 .into_iter()
                 .chain(unnamed)
                 .chain(dropped)
+                .chain(lifted_limits(change, true))
+                .chain(lifted_denial(change, before, after))
+                .chain(takeovers.remove(&change.target))
                 .collect()
         };
         changes.iter().map(of_change).collect()
     }
+}
+
+/// The warnings for a change that removes the last topic rules of a user or an object, or that ends revocations. Those are
+/// only counted if the request `may_drop` them.
+pub(crate) fn lifted_limits(change: &Change, may_drop: bool) -> Vec<String> {
+    let (Some(before), Some(after)) = (&change.before, &change.after) else {
+        return Vec::new();
+    };
+    let opened = (has_rules(before) && !has_rules(after)).then(|| {
+        "it has no topic rules any more, so its clients may publish and subscribe to every topic of the tenant, even \
+         with the setting DenyUnnamedDirection; an empty list allows no topic"
+            .to_owned()
+    });
+    let objects = before.object().zip(after.object());
+    let objects = objects.filter(|_| may_drop && change.target.kind == Kind::Authority);
+    let count = objects.map_or(0, |(before, after)| lost_revocation_count(before, after));
+    let dropped = (count > 0).then(|| format!("revocations that end with this change: {count}"));
+    opened.into_iter().chain(dropped).collect()
+}
+
+fn has_rules(item: &Item) -> bool {
+    match item {
+        Item::User(user) => {
+            user.acl.is_some() || user.publish.is_some() || user.subscribe.is_some()
+        }
+        Item::Object(object) if matches!(object.kind, Kind::Authority | Kind::Method) => {
+            let fields = stored_fields(object);
+            let lists = ["publish", "subscribe", "publish_claim", "subscribe_claim"];
+            // An HTTP method has no lists: its server decides.
+            lists.iter().any(|it| fields.contains_key(*it))
+                || fields.get("kind").is_some_and(|it| it == "http")
+        }
+        _ => false,
+    }
+}
+
+/// The warning for a change of a tenant or a plan that turns `DenyUnnamedDirection` off.
+fn lifted_denial(
+    change: &Change,
+    before: impl Fn(Target) -> Option<Item>,
+    after: impl Fn(Target) -> Option<Item>,
+) -> Option<String> {
+    let is_lifted = match (&change.before, &change.after) {
+        (Some(Item::Tenant(old)), Some(Item::Tenant(new))) => {
+            state_denies(old, before) && !state_denies(new, after)
+        }
+        (old, new) if change.target.kind == Kind::Plan => {
+            let denies = |plan: Option<&Item>| {
+                (plans::stored(plan).settings_of(&TenantState::default()))
+                    .is_on(Switch::DenyUnnamedDirection)
+            };
+            denies(old.as_ref()) && !denies(new.as_ref())
+        }
+        _ => false,
+    };
+    is_lifted.then(|| UnnamedDirection::NO_LONGER_DENIED.to_owned())
+}
+
+/// The warnings for authorities that take over devices of others once the changes are made.
+fn takeovers(changes: &[Change], registry: &Registry) -> BTreeMap<Target, String> {
+    let mut by_tenant = BTreeMap::new();
+    for Change { target, after, .. } in changes
+        .iter()
+        .filter(|it| it.target.kind == Kind::Authority)
+    {
+        let all = by_tenant.entry(target.tenant.as_ref()).or_insert_with(|| {
+            let stored = registry.list(
+                &Target::new(target.tenant.as_ref(), Kind::Authority, ""),
+                usize::MAX,
+            );
+            let stored = stored
+                .into_iter()
+                .filter_map(|(name, it)| Some((name, it.object()?.clone())));
+            stored.collect::<BTreeMap<_, _>>()
+        });
+        match after.as_ref().and_then(Item::object) {
+            Some(object) => all.insert(target.name.clone(), object.clone()),
+            None => all.remove(&target.name),
+        };
+    }
+    let mut warnings = BTreeMap::new();
+    for (tenant, all) in by_tenant {
+        for (name, text) in takeover_warnings(&all) {
+            warnings.insert(Target::new(tenant, Kind::Authority, &name), text);
+        }
+    }
+    warnings
 }
 
 fn keep_rules(user: &mut User, hidden: &FileUser, prunes: bool) -> Result<(), String> {
@@ -130,10 +226,14 @@ fn denies(tenant: &TenantName, after: impl Fn(Target) -> Option<Item>) -> bool {
         Some(Item::Tenant(state)) => state,
         _ => TenantState::default(),
     };
+    state_denies(&state, after)
+}
+
+fn state_denies(state: &TenantState, after: impl Fn(Target) -> Option<Item>) -> bool {
     let named = state
         .plan
         .as_deref()
         .and_then(|name| after(Target::plan(name)));
     let plan = plans::stored(named.or_else(|| after(Target::plan(DEFAULT_PLAN))).as_ref());
-    plan.settings_of(&state).is_on(Switch::DenyUnnamedDirection)
+    plan.settings_of(state).is_on(Switch::DenyUnnamedDirection)
 }

@@ -45,8 +45,8 @@ impl Handshake<'_> {
                 certificate,
             })) => {
                 let told = match certificate {
-                    Some(_) => NO_CREDENTIALS.to_owned(),
-                    None => refusal.to_string(),
+                    Some(_) if identity.is_none() => NO_CREDENTIALS.to_owned(),
+                    _ => refusal.to_string(),
                 };
                 let refused = Refused {
                     detail: why,

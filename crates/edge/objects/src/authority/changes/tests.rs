@@ -117,8 +117,8 @@ fn a_new_list_drops_no_revocation_unless_the_request_says_so() {
 
 #[test]
 fn a_superseded_certificate_is_revoked_but_not_withdrawn() {
-    let mut bed = Bed::new(5, "delta");
-    bed.put("ca", list("base")).unwrap();
+    let mut bed = Bed::new(5, "base");
+    bed.put("ca", list("delta")).unwrap();
     assert_eq!(bed.revoked(), ["one", "two"]);
     let withdrawn = bed.devices(|revoked, it| revoked.is_withdrawn(&it.serial));
     assert_eq!(withdrawn, ["one"]);
@@ -141,7 +141,14 @@ fn only_a_later_list_of_its_series_lifts_a_hold() {
 #[test]
 fn a_new_list_is_checked_and_a_stored_one_is_not() {
     for (name, words) in [
-        ("old", "has an older one"),
+        (
+            "old",
+            "list number 4 of CN=Devices is older than the stored list number 5",
+        ),
+        (
+            "root",
+            "has only lists of CN=Root, which the tenant has not registered",
+        ),
         ("next", "no registered authority of that name has signed it"),
         ("critical", "critical extension 1.3.6.1.4.1.32473.1"),
     ] {
@@ -149,6 +156,29 @@ fn a_new_list_is_checked_and_a_stored_one_is_not() {
         assert!(error.contains(words), "{error}");
         Bed::new(5, name).put("ca", json!({"publish": []})).unwrap();
     }
+}
+
+#[test]
+fn complete_lists_and_delta_lists_share_their_numbers() {
+    for (stored, given) in [("release", "hold"), ("delta", "old"), ("empty", "hold")] {
+        let error = Bed::new(5, stored).put("ca", list(given)).unwrap_err();
+        assert!(error.contains("is older than the stored"), "{error}");
+    }
+}
+
+#[test]
+fn an_intermediate_authority_with_wider_rules_gets_a_warning() {
+    let mut bed = Bed::new(5, "base");
+    let root = json!({"certificate": file("root"), "publish": ["a/%u"]});
+    bed.put("root", root).unwrap();
+    let warned = |bed: &Bed| {
+        let all = bed.stored.iter();
+        let all = all.map(|(name, it)| (name.clone(), it.object().unwrap().clone()));
+        Vec::from_iter(crate::takeover_warnings(&all.collect()).into_keys())
+    };
+    assert_eq!(warned(&bed), ["ca"]);
+    bed.put("ca", json!({"publish": ["a/%u"]})).unwrap();
+    assert!(warned(&bed).is_empty());
 }
 
 #[test]

@@ -1,0 +1,90 @@
+//! What applies to a device below several authorities of its tenant. The nearest authority decides its user and its
+//! rules, and each of them can bind its client id.
+
+use std::collections::BTreeMap;
+
+use bifrust_registry::{Kind, Object};
+
+use super::DeviceAuthority;
+use crate::objects::entering::parse;
+use crate::{Owned, stored_fields};
+
+type Named<'a> = (&'a str, &'a DeviceAuthority);
+
+impl Owned {
+    fn authorities(&self) -> Vec<Named<'_>> {
+        let all = self.all(Kind::Authority).iter();
+        all.filter_map(|it| Some((&*it.name, &**it.authority()?)))
+            .collect()
+    }
+
+    /// Whether a device that these authorities have verified must use its user as its client id.
+    pub(crate) fn binds_client_id(&self, signers: &[Box<str>]) -> bool {
+        let all = self.authorities();
+        all.iter().any(|it| it.1.binds_client_id)
+            && (with_ancestors(&all, |name| signers.iter().any(|it| &**it == name)).iter())
+                .any(|it| it.1.binds_client_id)
+    }
+
+    /// The warning for an authority that gives the devices of another authority more rights or other users.
+    pub fn takeover_warning(&self, name: &str) -> Option<String> {
+        takeover(&self.authorities(), name)
+    }
+}
+
+/// The [warnings](Owned::takeover_warning) for all authorities of a tenant, by name.
+pub fn takeover_warnings(authorities: &BTreeMap<String, Object>) -> BTreeMap<String, String> {
+    let open = |object: &Object| DeviceAuthority::open(&parse(&stored_fields(object)).ok()?).ok();
+    let opened = authorities
+        .iter()
+        .filter_map(|(name, it)| Some((name.as_str(), open(it)?)));
+    let opened: Vec<_> = opened.collect();
+    let all: Vec<Named<'_>> = opened.iter().map(|(name, it)| (*name, it)).collect();
+    let warnings = all
+        .iter()
+        .filter_map(|it| Some((it.0.to_owned(), takeover(&all, it.0)?)));
+    warnings.collect()
+}
+
+/// The chosen authorities, their other registrations, and the authorities above them. Those count even if they have not
+/// verified the chain, because a device can leave a registered intermediate authority out of its chain.
+fn with_ancestors<'a>(all: &[Named<'a>], is_chosen: impl Fn(&str) -> bool) -> Vec<Named<'a>> {
+    let (mut found, mut rest): (Vec<Named<'a>>, Vec<Named<'a>>) =
+        all.iter().copied().partition(|it| is_chosen(it.0));
+    let mut at = 0;
+    while let Some(&(_, below)) = found.get(at) {
+        found.extend(rest.extract_if(.., |it| {
+            it.1.signer.is_parent_of(&below.signer) || it.1.signer.is_same_as(&below.signer)
+        }));
+        at += 1;
+    }
+    found
+}
+
+fn takeover(all: &[Named<'_>], name: &str) -> Option<String> {
+    let line = with_ancestors(all, |it| it == name);
+    let (&(_, own), others) = line.split_first()?;
+    // Of several registrations of one certificate, the first by name decides.
+    if others
+        .iter()
+        .any(|it| it.0 < name && it.1.signer.is_same_as(&own.signer))
+    {
+        return None;
+    }
+    others.iter().find_map(|(other_name, other)| {
+        let is_wider = own.filters.iter().zip(&other.filters).any(|pair| match pair {
+            (Some(own), Some(other)) => own.iter().any(|it| !other.contains(it)),
+            (None, Some(_)) => true,
+            (_, None) => false,
+        });
+        let what = match (is_wider, own.identity == other.identity) {
+            (true, _) => "topic rules that may allow more",
+            (false, false) => "another identity",
+            (false, true) => return None,
+        };
+        Some(format!(
+            "it takes over devices of the authority {other_name}, and gives them {what}; unless you intend that, give \
+             it the publish, subscribe and identity of {other_name}"
+        ))
+    })
+}
