@@ -59,7 +59,8 @@ fn put_delete_and_apply_keep_revocations() {
     );
     assert_eq!(codes(), [None; 2]);
     let list = json!({"revocation_list": root.revoke(&[1, 2])});
-    acme.put("authorities/renamed", list);
+    // Pruning has deleted the first key.
+    service.tenant("acme").put("authorities/renamed", list);
     let document = json!({"tenants": {"acme": {"authorities": {}}}}).to_string();
     let changes = run(api, "diff -o json --prune -f -", &document);
     assert!(changes.contains("its revocations end: 2"), "{changes}");
