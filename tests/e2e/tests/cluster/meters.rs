@@ -168,6 +168,18 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "bifrust_subscribers_stalled_total",
         "crates/edge/mqtt/tests/server/limits.rs",
     ),
+    (
+        "bifrust_tenant_api_bytes_sent_total",
+        "tests/e2e/tests/cluster/self_service/bills.rs",
+    ),
+    (
+        "bifrust_tenant_auth_bytes_sent_total",
+        "tests/e2e/tests/cluster/self_service/bills.rs",
+    ),
+    (
+        "bifrust_tenant_webhook_bytes_sent_total",
+        "tests/e2e/tests/cluster/self_service/bills.rs",
+    ),
 ];
 
 /// Adds whether each metric of a node has a value above 0. Of the series by tenant, only those of [`ACME`] count.

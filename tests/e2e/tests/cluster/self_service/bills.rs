@@ -113,12 +113,26 @@ fn requests_to_the_urls_of_a_tenant_are_limited_and_metered() {
         "",
     );
     until("the second event is sent", || sent() == 2);
-    for (name, bodies) in ["webhook_bytes_out", "auth_bytes_out"].iter().zip(&*bodies) {
+    let meters = [
+        (
+            "webhook_bytes_out",
+            "bifrust_tenant_webhook_bytes_sent_total",
+        ),
+        ("auth_bytes_out", "bifrust_tenant_auth_bytes_sent_total"),
+    ];
+    for ((name, metric), bodies) in meters.iter().zip(&*bodies) {
         // Each server got two requests, and their headers count too.
         let bytes = bodies.load(Ordering::SeqCst);
         until(name, || {
             (bytes..bytes + 400).contains(&metered(&service, &acme, name))
         });
+        let counted = service
+            .broker
+            .metric(&format!("{metric}{{tenant=\"acme\"}}"));
+        assert!(
+            (bytes..bytes + 400).contains(&(counted as usize)),
+            "{metric}"
+        );
     }
 }
 
