@@ -21,6 +21,7 @@ use crate::drain::Drain;
 use crate::exports::{Activity, Exports};
 use crate::others::OtherNodes;
 use crate::publication::is_kept;
+use crate::session::Session;
 
 /// What the rules of the broker's own users say beyond [`Auth::access`]. No method may block.
 pub trait Acls: Send + Sync {
@@ -103,9 +104,19 @@ impl Services {
         self.access_with(denies_unnamed, client, grant, action)
     }
 
-    /// Like [`Self::access`], for a caller that knows the tenant's setting `DenyUnnamedDirection`.
+    /// Like [`Self::access`], but without a lookup of the tenant: the session has its setting `DenyUnnamedDirection`.
     #[inline]
-    pub(crate) fn access_with(
+    pub(crate) fn session_access(&self, session: &Session, action: Action<'_>) -> Answer<Access> {
+        self.access_with(
+            session.denies_unnamed,
+            &session.client,
+            session.grant(),
+            action,
+        )
+    }
+
+    #[inline]
+    fn access_with(
         &self,
         denies_unnamed: bool,
         client: &Arc<ClientInfo>,

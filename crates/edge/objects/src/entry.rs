@@ -1,5 +1,7 @@
 //! One object on one node, and how it fares there.
 
+mod confirmation;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;

@@ -13,7 +13,7 @@ use bifrust_plugin_api::AuthMethod;
 use bifrust_rpc::Encryption;
 
 use crate::memory::Memory;
-use crate::{Chains, Export, FirstUser, value_kind};
+use crate::{Chains, Export, FirstUser, Options, value_kind};
 
 /// The checked configuration of a node.
 #[derive(Clone, Debug)]
@@ -65,6 +65,14 @@ pub struct Config {
     /// `BIFRUST_TEST_NO_FSYNC=1`: nothing is synced, so a power failure loses acknowledged
     /// messages.
     pub is_unsynced_for_tests: bool,
+}
+
+impl Config {
+    /// The values of the keys that have no public field. Replacing [`Self::chains`] resets them, so take them before
+    /// that, and pass them to `Builder::options`.
+    pub fn options(&self) -> Options {
+        self.chains.options.clone()
+    }
 }
 
 /// The transport of a listener.

@@ -111,13 +111,28 @@ A client cannot raise a rate by reconnecting. This holds for the quotas, and for
 
 | Moment | Rule |
 |---|---|
-| a client connects | Its first PUBLISH waits until the rates allow it; CONNACK and an earlier SUBSCRIBE do not wait for the quotas. What the client id has used of the three settings on this node still counts. A node remembers that for at least its last 3,500 limited clients |
-| a paused client closes its connection | The broker goes on reading the connection at the allowed rate, and loses nothing |
+| a client connects | Its first PUBLISH waits until the rates allow it. For `TotalInboundMessagesPerSecond` it waits at most 2 s, unless [short-lived connections](#fleets-and-short-lived-connections) exceed that quota. CONNACK and an earlier SUBSCRIBE do not wait for the quotas. What the client id has used of the three settings on this node still counts. A node remembers that for at least its last 3,500 limited clients |
+| a paused client closes its connection | The broker goes on reading the connection at the allowed rate. If a write to the client fails, the broker closes the connection 10 s later at the latest, and sends the will |
 | the broker closes a paused connection, as in a takeover | The publishes that have arrived are handled at once, up to 10 s of the rate in advance. The rest are not acknowledged, and are dropped, counted as `refused` and reported. A node that stops or is drained drops none for a rate |
 | the same, while the tenant is more than 10 s above a quota | The first of these publishes is still handled if the tenant's reserve allows it. The reserve holds 60 messages of up to 1 KiB, and grows by one each second |
-| a connection with a will ends without a normal DISCONNECT | The will counts as a message, and is never delayed or dropped. While wills alone are more than 30 s above `TotalInboundMessagesPerSecond`, a CONNECT with a will gets 0x97 |
+| a will is sent | The will counts as a message, and is never delayed or dropped. A will that its client cancels by returning does not count |
 
 A pause lasts at most a minute, so each connection can still publish once a minute. Set `TotalConnections` and `TotalConnectPerSecond` together with the rates.
+
+### Fleets and short-lived connections
+
+After a network failure, each device of a fleet causes a will and a first PUBLISH. These two messages use at most 2 s of `TotalInboundMessagesPerSecond` in advance,
+however large the fleet is. Later publishes count in full, so devices that send a backlog when they connect are paused as usual.
+
+A connection that ends within 60 s is short-lived. Each node limits the short-lived connections of a tenant as follows:
+
+| What is counted | Limit | Above the limit |
+|---|---|---|
+| their first publishes that the quota had no room for | `TotalInboundMessagesPerSecond` | The first PUBLISH of a new connection waits, for up to a minute |
+| their wills, once the Will Delay Interval has passed | `TotalInboundMessagesPerSecond`, and 30 s of it in advance | A CONNECT with a will gets 0x97 |
+
+A tenant that reconnects all the time can therefore reach up to three times the quota. A delayed will also counts here if its client returns on another node, or if
+the delayed wills of short-lived connections already amount to 30 s of the quota or to 16,384.
 
 ## How far a total can be exceeded
 

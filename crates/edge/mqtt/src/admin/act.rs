@@ -50,7 +50,7 @@ impl Admin<'_> {
             let (topic, retain) = (topic.as_str(), false);
             let action = Action::Publish { topic, qos, retain };
             let services = &shard.cx.edge.services;
-            (session.grant().is_some()).then(|| session.access(services, action))
+            (session.grant().is_some()).then(|| services.session_access(session, action))
         };
         Ok(self.visit_client(connection, ask).await?.flatten())
     }

@@ -8,13 +8,12 @@
 //! cause only a short wait, and the rest is forgiven unless the connection is short-lived. [`bifrust_usage::Churn`] counts
 //! those connections.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bifrust_inbox::Cause;
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Frame, PacketType, Publish};
 use bifrust_registry::Quota;
-use bifrust_usage::Churn;
 
 use super::Client;
 use crate::connection::connecting::Accepted;
@@ -70,7 +69,12 @@ impl Limiting<'_> {
     /// Sets the limits of a connection whose session has just been opened.
     pub(super) fn begin_rates(&mut self, accepted: &Accepted, is_resumed: bool) {
         let key = accepted.key();
-        let returned = self.churn(|churn, now| churn.note_return(&key.client, is_resumed, now));
+        let returned = self
+            .cx
+            .usage_counters
+            .churn(self.connection.counter, |churn, now| {
+                churn.note_return(&key.client, is_resumed, now)
+            });
         if returned.is_some() {
             let beginning = Beginning {
                 at_ms: self.cx.now_ms,
@@ -109,12 +113,6 @@ impl Limiting<'_> {
         self.connection.rate.is_some() || self.cx.usage_counters.is_limited(self.connection.counter)
     }
 
-    /// Works on the counts of the tenant's short-lived connections, if the tenant has a limit of messages per second.
-    fn churn<T>(&self, work: impl FnOnce(&mut Churn, Instant) -> T) -> Option<T> {
-        let limited = self.cx.usage_counters.limited(self.connection.counter)?;
-        Some(limited.account.churn(limited.limits.get(MESSAGES)?, work))
-    }
-
     /// Keeps what the client has used of its limits for its next connection, and counts a short-lived connection. Another
     /// node may send the will, but this one gets the client's CONNECTs, and can refuse them.
     pub(super) fn end_rates(&mut self, session: &Session, cause: Cause, expiry_seconds: u32) {
@@ -127,13 +125,15 @@ impl Limiting<'_> {
         if self.cx.now_ms >= beginning.at_ms + SHORT_LIVED_MS {
             return;
         }
-        self.churn(|churn, now| {
-            churn.count_publishes(beginning.owes_publish.into(), now);
-            if let Some(delay) = beginning.will_delay.filter(|_| cause != Cause::Normal) {
-                let delay = Duration::from_secs(delay.min(expiry_seconds).into());
-                churn.count_will(&session.key().client, delay, now);
-            }
-        });
+        self.cx
+            .usage_counters
+            .churn(self.connection.counter, |churn, now| {
+                churn.count_publishes(beginning.owes_publish.into(), now);
+                if let Some(delay) = beginning.will_delay.filter(|_| cause != Cause::Normal) {
+                    let delay = Duration::from_secs(delay.min(expiry_seconds).into());
+                    churn.count_will(&session.key().client, delay, now);
+                }
+            });
     }
 
     /// Stops reading from the client because its tenant exceeds this quota.
@@ -187,7 +187,13 @@ impl Limiting<'_> {
                 self.client().charge_to(&limited, quota, 0);
             }
         }
-        if let Some(wait) = self.churn(|churn, now| churn.count_publishes(0, now)) {
+        if let Some(wait) = self
+            .cx
+            .usage_counters
+            .churn(self.connection.counter, |churn, now| {
+                churn.count_publishes(0, now)
+            })
+        {
             self.wait_for_messages(wait);
         }
     }

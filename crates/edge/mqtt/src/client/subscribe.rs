@@ -90,7 +90,7 @@ impl Subscribing<'_> {
             let Some(action) = operation.action(item) else {
                 continue;
             };
-            match session.access(&edge.services, action) {
+            match edge.services.session_access(session, action) {
                 Answer::Now(Ok(true)) => {}
                 Answer::Now(access) => known.push((at, access)),
                 Answer::Later(answer) => later.push((at, answer)),

@@ -4,11 +4,12 @@
 //! the traffic to the tenant's account. Connections and subscriptions go there at once, because quotas check them.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use ahash::RandomState;
 use bifrust_model::{TenantNumber, TopicFilter};
 use bifrust_registry::{Limits, Metered, Quota};
-use bifrust_usage::{Account, Level, Levels, Usage};
+use bifrust_usage::{Account, Churn, Level, Levels, Usage};
 use hashbrown::HashMap;
 
 use crate::connection::Connection;
@@ -195,6 +196,17 @@ impl UsageCounters {
             limits: counter.limits.clone()?,
             account: counter.account.as_ref()?.1.clone(),
         })
+    }
+
+    /// Works on the counts of a tenant's short-lived connections, if the tenant has a limit of messages per second.
+    pub(crate) fn churn<T>(
+        &self,
+        id: CounterId,
+        work: impl FnOnce(&mut Churn, Instant) -> T,
+    ) -> Option<T> {
+        let limited = self.limited(id)?;
+        let limit = limited.limits.get(Quota::TotalInboundMessagesPerSecond)?;
+        Some(limited.account.churn(limit, work))
     }
 
     /// Counts subscriptions that a transient session has added or removed.

@@ -1,11 +1,11 @@
 //! What a session keeps of its authentication.
 
-use bifrust_plugin_api::{Access, Action, Answer, Review};
+use bifrust_plugin_api::Review;
+use bifrust_registry::Registry;
 
 use super::Session;
 use super::exchange::Exchange;
 use crate::chain::Grant;
-use crate::services::Services;
 
 /// What a session keeps of its authentication. Clients with a password from the users file need none of it.
 pub(crate) struct Authenticated {
@@ -37,16 +37,9 @@ impl Session {
         self.authenticated.as_ref()?.grant.as_ref()
     }
 
-    /// Whether the client may perform the action: by its grant, or else by the permissions of its user.
-    pub(crate) fn access(&self, services: &Services, action: Action<'_>) -> Answer<Access> {
-        services.access_with(self.denies_unnamed, &self.client, self.grant(), action)
-    }
-
     /// Takes over the tenant's setting `DenyUnnamedDirection`. Returns whether it was turned on.
-    pub(crate) fn follow_denial(&mut self, services: &Services) -> bool {
-        let denies = services
-            .registry
-            .denies_unnamed_direction(&self.tenant.name);
+    pub(crate) fn follow_denial(&mut self, registry: &Registry) -> bool {
+        let denies = registry.denies_unnamed_direction(&self.tenant.name);
         !std::mem::replace(&mut self.denies_unnamed, denies) && denies
     }
 

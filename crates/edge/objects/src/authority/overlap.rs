@@ -11,28 +11,26 @@ use crate::{Owned, stored_fields};
 
 type Named<'a> = (&'a str, &'a DeviceAuthority);
 
-impl Owned {
-    fn authorities(&self) -> Vec<Named<'_>> {
-        let all = self.all(Kind::Authority).iter();
-        all.filter_map(|it| Some((&*it.name, &**it.authority()?)))
-            .collect()
-    }
-
-    /// Whether a device that these authorities have verified must use its user as its client id.
-    pub(crate) fn binds_client_id(&self, signers: &[Box<str>]) -> bool {
-        let all = self.authorities();
-        all.iter().any(|it| it.1.binds_client_id)
-            && (with_ancestors(&all, |name| signers.iter().any(|it| &**it == name)).iter())
-                .any(|it| it.1.binds_client_id)
-    }
-
-    /// The warning for an authority that gives the devices of another authority more rights or other users.
-    pub fn takeover_warning(&self, name: &str) -> Option<String> {
-        takeover(&self.authorities(), name)
-    }
+fn authorities(owned: &Owned) -> Vec<Named<'_>> {
+    let all = owned.all(Kind::Authority).iter();
+    all.filter_map(|it| Some((&*it.name, &**it.authority()?)))
+        .collect()
 }
 
-/// The [warnings](Owned::takeover_warning) for all authorities of a tenant, by name.
+/// Whether a device that these authorities have verified must use its user as its client id.
+pub(crate) fn binds_client_id(owned: &Owned, signers: &[Box<str>]) -> bool {
+    let all = authorities(owned);
+    all.iter().any(|it| it.1.binds_client_id)
+        && (with_ancestors(&all, |name| signers.iter().any(|it| &**it == name)).iter())
+            .any(|it| it.1.binds_client_id)
+}
+
+/// The warning for an authority that gives the devices of another authority more rights or other users.
+pub fn takeover_warning(owned: &Owned, name: &str) -> Option<String> {
+    takeover(&authorities(owned), name)
+}
+
+/// The [warnings](takeover_warning) for all authorities of a tenant, by name.
 pub fn takeover_warnings(authorities: &BTreeMap<String, Object>) -> BTreeMap<String, String> {
     let open = |object: &Object| DeviceAuthority::open(&parse(&stored_fields(object)).ok()?).ok();
     let opened = authorities

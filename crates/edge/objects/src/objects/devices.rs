@@ -12,7 +12,7 @@ use bifrust_registry::Kind;
 use bifrust_tls_files::{Flaw, Issued, Issuer, Serial, Untrusted, subject_and_issuer};
 use bifrust_transport::read_certificate;
 
-use crate::authority::DeviceAuthority;
+use crate::authority::{DeviceAuthority, overlap};
 use crate::fields::IdentitySource;
 use crate::{CERTIFICATE, Entry, Objects, Owned, time};
 
@@ -194,7 +194,8 @@ impl Objects {
             entry.note_flaw(&why);
         }
         let user = user.map_err(|why| refuse(entry, &why))?;
-        let binds_client_id = authority.binds_client_id || owned.binds_client_id(&signers);
+        let binds_client_id =
+            authority.binds_client_id || overlap::binds_client_id(&owned, &signers);
         if binds_client_id && let Err(error) = ClientId::new(&user) {
             let why = format!("the user in the certificate cannot be a client id: {error}");
             return Err(refuse(entry, &why));
@@ -362,7 +363,8 @@ impl Device {
             it.signer.is_same_as(&self.authority.signer)
                 && it.identity == self.authority.identity
                 && !(it.is_strict && self.has_flaw)
-                && (client.client.as_str() == &*self.user || !owned.binds_client_id(&self.signers))
+                && (client.client.as_str() == &*self.user
+                    || !overlap::binds_client_id(owned, &self.signers))
                 && !is_revoked(owned, &self.serials)
         }) else {
             return false;

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 
 use bifrust_mqtt::Habits;
 
+use crate::Listener;
 use crate::assemble::Assembly;
 use crate::assemble::chains::ListenerPlace;
 use crate::keys::{self, listener};
-use crate::{Config, Listener};
 
-/// The values of all config keys that have no public field in [`Config`], such as `cluster.zone`, `limits.low_latency`,
-/// `api.legacy_routes` and `[self_service]`. [`Config::options`] returns those of a loaded config.
+/// The values of all config keys that have no public field in [`Config`](crate::Config), such as `cluster.zone`, `limits.low_latency`,
+/// `api.legacy_routes` and `[self_service]`. [`Config::options`](crate::Config::options) returns those of a loaded config.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// False for the defaults that a new value of `Config::chains` has put in the place of the loaded options.
@@ -29,14 +29,6 @@ pub struct Options {
     pub(crate) is_low_latency: bool,
     /// `[self_service]`, if it is turned on.
     pub(crate) self_service: Option<bifrust_objects::Config>,
-}
-
-impl Config {
-    /// The values of the keys that have no public field. Replacing [`Self::chains`] resets them, so take them before
-    /// that, and pass them to `Builder::options`.
-    pub fn options(&self) -> Options {
-        self.chains.options.clone()
-    }
 }
 
 impl Assembly<'_> {

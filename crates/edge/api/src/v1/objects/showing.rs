@@ -134,8 +134,8 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
     });
     let owned = tenant.map(|it| broker.objects.of(&it));
     let entry = owned.as_ref().and_then(|it| it.find(kind, &name).cloned());
-    let takeover =
-        (owned.filter(|_| kind == Kind::Authority)).and_then(|it| it.takeover_warning(&name));
+    let takeover = (owned.filter(|_| kind == Kind::Authority))
+        .and_then(|it| bifrust_objects::takeover_warning(&it, &name));
     let flaw = own.iter().find_map(|it| it.warning.clone());
     let mut facts = entry.as_ref().map_or_else(|| json!({}), |it| it.facts());
     if let Some((_, newest)) = own.iter().filter_map(|it| it.confirmation.clone()).max() {

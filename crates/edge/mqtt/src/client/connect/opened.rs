@@ -75,7 +75,7 @@ impl Handshake<'_> {
         session.wants_explanations = wants_explanations;
         session.is_v3_bridge = is_v3_bridge;
         session.records_origin = records_origin;
-        session.follow_denial(&self.cx.edge.services);
+        session.follow_denial(&self.cx.edge.services.registry);
         session.may_set_expiry = may_set_expiry;
         if let Some(known) = KnownTopics::new(aliases_taken, alias_seed) {
             session.topic_aliases.get_or_insert_default().to_client = Some(known);

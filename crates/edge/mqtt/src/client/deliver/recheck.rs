@@ -40,7 +40,7 @@ impl Delivering<'_> {
         }
         let filter = topic.as_str();
         let services = &self.cx.edge.services;
-        match session.access(services, Action::Subscribe { filter, qos }) {
+        match services.session_access(session, Action::Subscribe { filter, qos }) {
             Answer::Now(access) => self.is_granted(access),
             Answer::Later(later) => {
                 let recheck = session.recheck()?;

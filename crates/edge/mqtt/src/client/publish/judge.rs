@@ -115,7 +115,7 @@ impl Publishing<'_> {
             qos,
             retain,
         };
-        match session.access(services, action) {
+        match services.session_access(session, action) {
             Answer::Now(access) => {
                 if matches!(access, Ok(true))
                     && (session.grant()).is_none_or(|grant| grant.permissions.are_fixed())

@@ -34,7 +34,7 @@ impl Subscribing<'_> {
             None if before == version => Review::Same,
             None => auth.review(&session.client, before),
         };
-        let is_stricter = session.follow_denial(&self.cx.edge.services);
+        let is_stricter = session.follow_denial(&self.cx.edge.services.registry);
         let review = match review {
             Review::Same if is_stricter => Review::NewRules,
             review => review,
@@ -113,7 +113,7 @@ impl Subscribing<'_> {
                 filter: filter.plain(),
                 qos: options.qos,
             };
-            match session.access(&edge.services, action) {
+            match edge.services.session_access(session, action) {
                 Answer::Now(Ok(true)) => kept.push(filter),
                 Answer::Now(Ok(false)) => refused.push(filter),
                 Answer::Now(Err(error)) => {
