@@ -6,7 +6,7 @@ use bytes::Bytes;
 const VERSION: u8 = 1;
 
 /// Written rarely. Other rows of the session can show that the current numbers are higher.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Cursor {
     /// All entries have this or a higher number. Scans start here, and so skip the deleted rows of
     /// settled entries.
@@ -21,9 +21,9 @@ pub(crate) struct Cursor {
     /// The number of the latest rollback after which the session was reconciled; 0 if there was none.
     #[prost(uint64, tag = "4")]
     pub(crate) rollback: u64,
-    /// The first of the [`Self::SKIPPED`] entry numbers that this reconciliation left out; 0 if it left none out.
-    #[prost(uint64, tag = "5")]
-    pub(crate) skipped_from: u64,
+    /// For each reconciliation since the oldest entry, the first of the [`Self::SKIPPED`] entry numbers that it left out.
+    #[prost(uint64, repeated, tag = "5")]
+    pub(crate) skipped_from: Vec<u64>,
 }
 
 impl Cursor {
@@ -38,7 +38,7 @@ impl Cursor {
             next_seq: 1,
             next_generation: 1,
             rollback: 0,
-            skipped_from: 0,
+            skipped_from: Vec::new(),
         }
     }
 
@@ -59,7 +59,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_survives_its_row(first_seq: u64, next_seq: u64, next_generation: u64, rollback: u64, skipped_from: u64) {
+        fn it_survives_its_row(first_seq: u64, next_seq: u64, next_generation: u64, rollback: u64, skipped_from: Vec<u64>) {
             let cursor = Cursor { first_seq, next_seq, next_generation, rollback, skipped_from };
             prop_assert_eq!(Cursor::decode(cursor.encode()).unwrap(), cursor);
         }

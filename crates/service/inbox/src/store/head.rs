@@ -163,7 +163,7 @@ impl Head {
             first_seq: self.queue.first_seq(),
             next_seq: self.queue.next_seq(),
             next_generation: self.next_generation,
-            ..self.cursor
+            ..self.cursor.clone()
         };
         self.put_cursor(rows, cursor);
     }
@@ -173,13 +173,14 @@ impl Head {
         self.cursor.rollback
     }
 
-    /// Records that the session was reconciled after a rollback. With `skips`, leaves out the next entry numbers.
-    pub(crate) fn note_rollback(&mut self, rows: &mut Rows<'_>, rollback: u64, skips: bool) {
-        let mut skipped_from = self.cursor.skipped_from;
-        if skips {
-            skipped_from = self.queue.next_seq();
-            self.queue.skip_to(skipped_from + Cursor::SKIPPED);
-        }
+    /// Records that the session was reconciled after a rollback. Leaves out the next entry numbers: the client may hold
+    /// the packet identifiers of lost QoS 2 messages, and would take new messages with these identifiers for repetitions.
+    /// The subscriptions do not tell whether it does, because a QoS 2 subscription may be lost too.
+    pub(crate) fn note_rollback(&mut self, rows: &mut Rows<'_>, rollback: u64) {
+        let mut skipped_from = self.cursor.skipped_from.clone();
+        skipped_from.push(self.queue.next_seq());
+        self.queue.skip_to(self.queue.next_seq() + Cursor::SKIPPED);
+        skipped_from.retain(|from| *from > self.queue.first_seq());
         let cursor = Cursor {
             first_seq: self.queue.first_seq(),
             next_seq: self.queue.next_seq(),
@@ -192,12 +193,12 @@ impl Head {
 
     fn put_cursor(&mut self, rows: &mut Rows<'_>, cursor: Cursor) {
         if cursor != self.cursor {
-            self.cursor = cursor;
             rows.put(
                 META,
                 self.prefix.cursor(self.meta.incarnation),
                 cursor.encode(),
             );
+            self.cursor = cursor;
         }
     }
 

@@ -110,8 +110,8 @@ fn queue_span(read: &dyn Read, prefix: &Prefix, incarnation: u64) -> Result<u64,
         return Ok(0);
     };
     let last = outermost(Direction::Backward)?.unwrap_or(first);
-    let has_gap = (first..last).contains(&cursor.skipped_from);
-    let skipped = if has_gap { Cursor::SKIPPED } else { 0 };
+    let gaps = (cursor.skipped_from.iter()).filter(|from| (first..last).contains(*from));
+    let skipped = gaps.count() as u64 * Cursor::SKIPPED;
     Ok(last.saturating_sub(first + skipped) + 1)
 }
 

@@ -2,15 +2,21 @@
 //! number, limit and settle entries without reading rows.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 
 use bifrust_model::Qos;
 
-/// Uses four bytes for each number from the first queued entry to the last number assigned.
+/// At least this many unused numbers in a row get no slots. A reconciliation leaves out thousands in each session.
+const GAP_MIN: u64 = 1_024;
+
+/// Uses four bytes for each number from the first queued entry to the last number assigned, except in gaps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Queue {
     /// Number of the first slot. If there are slots, the first one has an entry.
     base: u64,
     slots: VecDeque<Slot>,
+    /// Numbers above `base` that have no slots, in ascending order.
+    gaps: Vec<Range<u64>>,
     live: u32,
     bytes: u64,
     qos0: u32,
@@ -55,6 +61,7 @@ impl Queue {
         Self {
             base: next_seq,
             slots: VecDeque::new(),
+            gaps: Vec::new(),
             live: 0,
             bytes: 0,
             qos0: 0,
@@ -78,6 +85,9 @@ impl Queue {
             self.base = self.base.max(next_seq);
             return;
         }
+        if next_seq >= self.next_seq() + GAP_MIN {
+            self.gaps.push(self.next_seq()..next_seq);
+        }
         while self.next_seq() < next_seq {
             self.slots.push_back(GONE);
         }
@@ -97,7 +107,7 @@ impl Queue {
     /// Removes an entry, if it exists.
     pub(crate) fn remove(&mut self, seq: u64) -> Option<Held> {
         let held = self.get(seq)?;
-        let at = usize::try_from(seq - self.base).ok()?;
+        let at = self.position(seq)?;
         self.slots[at] = GONE;
         self.live -= 1;
         self.bytes -= held.weight;
@@ -106,6 +116,9 @@ impl Queue {
         while self.slots.front() == Some(&GONE) {
             self.slots.pop_front();
             self.base += 1;
+            while self.gaps.first().is_some_and(|gap| gap.start == self.base) {
+                self.base = self.gaps.remove(0).end;
+            }
         }
         if self.slots.is_empty() {
             self.base = next_seq;
@@ -116,8 +129,19 @@ impl Queue {
     }
 
     pub(crate) fn get(&self, seq: u64) -> Option<Held> {
-        let at = usize::try_from(seq.checked_sub(self.base)?).ok()?;
-        self.slots.get(at)?.entry()
+        self.slots.get(self.position(seq)?)?.entry()
+    }
+
+    /// Where the slot of a number is, or would be.
+    fn position(&self, seq: u64) -> Option<usize> {
+        let mut at = seq.checked_sub(self.base)?;
+        for gap in self.gaps.iter().take_while(|gap| gap.start <= seq) {
+            if seq < gap.end {
+                return None;
+            }
+            at -= gap.end - gap.start;
+        }
+        usize::try_from(at).ok()
     }
 
     /// Number of the first queued entry, or the next number if the queue is empty.
@@ -126,7 +150,8 @@ impl Queue {
     }
 
     pub(crate) fn next_seq(&self) -> u64 {
-        self.base + self.slots.len() as u64
+        let in_gaps: u64 = self.gaps.iter().map(|gap| gap.end - gap.start).sum();
+        self.base + self.slots.len() as u64 + in_gaps
     }
 
     pub(crate) fn len(&self) -> u32 {
@@ -197,6 +222,26 @@ mod tests {
             2 => (0u64..40).prop_map(Step::Remove),
             1 => Just(Step::DropOldest),
         ]
+    }
+
+    #[test]
+    fn skipped_numbers_take_no_memory() {
+        let mut queue = Queue::starting_at(1);
+        let mut numbers = vec![queue.push(Qos::AtMostOnce, 1)];
+        for skips in [1, 2] {
+            (0..skips).for_each(|_| queue.skip_to(queue.next_seq() + 20_000));
+            numbers.push(queue.push(Qos::AtMostOnce, numbers.len() + 1));
+        }
+        queue.skip_to(queue.next_seq() + 20_000);
+        assert_eq!(numbers, [1, 20_002, 60_003]);
+        assert!(queue.slots() < 16);
+        assert!([2, 20_001, 20_003, 60_002, 60_004].map(|seq| queue.get(seq)) == [None; 5]);
+        for (weight, seq) in (1..).zip(numbers) {
+            assert_eq!((queue.first_seq(), queue.oldest_qos0()), (seq, Some(seq)));
+            assert_eq!(queue.remove(seq).map(|held| held.weight), Some(weight));
+            assert_eq!(queue.next_seq(), 80_004);
+        }
+        assert_eq!(queue.first_seq(), 80_004);
     }
 
     proptest! {

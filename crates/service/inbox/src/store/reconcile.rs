@@ -2,14 +2,12 @@
 //! ranges of routes may have lost writes that the session remembers.
 
 use bifrust_kv::Rows;
-use bifrust_model::Qos;
-use bifrust_storage::Direction;
 
 use super::Reply;
 use super::command::Reconcile;
-use super::head::{Head, readable};
+use super::head::Head;
 use super::heads::Heads;
-use crate::schema::{META, SUB, SubscriptionRow};
+use crate::schema::META;
 
 pub(super) fn apply(heads: &mut Heads, rows: &mut Rows<'_>, command: &Reconcile) -> Reply {
     let Some(head) = heads.get(rows, &command.session) else {
@@ -17,10 +15,7 @@ pub(super) fn apply(heads: &mut Heads, rows: &mut Rows<'_>, command: &Reconcile)
     };
     if head.rollback() < command.rollback {
         doubt_inbound(head, rows);
-        // The client may hold packet identifiers of lost QoS 2 messages, and would take new messages with these
-        // identifiers for repetitions.
-        let skips = receives_qos2(head, rows);
-        head.note_rollback(rows, command.rollback, skips);
+        head.note_rollback(rows, command.rollback);
     }
     // With the new stamp, the session's subscriptions win over whatever the ranges of routes remember.
     head.deadline.changed_at = head.deadline.changed_at.max(command.stamp.0);
@@ -38,10 +33,4 @@ fn doubt_inbound(head: &mut Head, rows: &mut Rows<'_>) {
         let key = head.prefix.inbound(head.meta.incarnation, *packet_id);
         rows.put(META, key, inbound.encode());
     }
-}
-
-fn receives_qos2(head: &Head, rows: &Rows<'_>) -> bool {
-    let range = head.prefix.all_subscriptions(head.meta.incarnation);
-    rows.range(SUB, range.start(), range.end(), Direction::Forward)
-        .any(|(_, value)| readable(SubscriptionRow::decode(value)).options.qos == Qos::ExactlyOnce)
 }

@@ -80,42 +80,35 @@ fn an_identifier_whose_release_may_be_lost_is_only_kept_for_a_true_repetition() 
 }
 
 #[test]
-fn a_qos_2_subscriber_skips_the_packet_identifiers_of_lost_messages_once() {
-    for (level, next_seq) in [(1, 2), (2, 20_002)] {
-        let mut bed = Bed::new(Store::default());
-        let Attached {
-            epoch, incarnation, ..
-        } = connected(&mut bed, 1_000);
-        bed.apply(Command::Subscribe(Subscribe {
-            session: session(),
-            epoch,
-            stamp: at(1_100),
-            subscriptions: vec![subscription("t", level)],
-            max_filters: 1,
-        }));
-        bed.apply(Command::Detach(Box::new(detach_at(2_000, epoch))));
-        bed.apply(Command::Insert(insert(
-            incarnation,
-            "old",
-            Qos::AtLeastOnce,
-        )));
-        reconcile(&mut bed, 8_000);
-        reconcile(&mut bed, 8_500);
-        bed.apply(Command::Insert(insert(
-            incarnation,
-            "new",
-            Qos::AtLeastOnce,
-        )));
-        let queue = fetch(&bed, incarnation, 0);
-        assert_eq!(Vec::from_iter(queue.iter().map(|it| it.seq)), [1, next_seq]);
-        let all = Query::Sessions {
-            prefix: bytes::Bytes::new(),
-            from: bytes::Bytes::new(),
-            limit: 1,
-        };
-        let Answer::Sessions(page) = bed.query(all) else {
-            panic!("the answer has no sessions");
-        };
-        assert_eq!(page.sessions[0].queued, 2);
-    }
+fn a_session_without_a_qos_2_subscription_skips_packet_identifiers_once_per_rollback() {
+    let mut bed = Bed::new(Store::default());
+    let Attached {
+        epoch, incarnation, ..
+    } = connected(&mut bed, 1_000);
+    bed.apply(Command::Detach(Box::new(detach_at(2_000, epoch))));
+    let queue = |bed: &mut Bed<Store>, text| {
+        bed.apply(Command::Insert(insert(incarnation, text, Qos::AtLeastOnce)));
+    };
+    queue(&mut bed, "old");
+    reconcile(&mut bed, 8_000);
+    reconcile(&mut bed, 8_500);
+    queue(&mut bed, "new");
+    let again = Command::Reconcile(Reconcile {
+        session: session(),
+        rollback: 10,
+        stamp: at(9_000),
+    });
+    apply(&mut bed, &again);
+    queue(&mut bed, "newest");
+    let numbers = Vec::from_iter(fetch(&bed, incarnation, 0).iter().map(|it| it.seq));
+    assert_eq!(numbers, [1, 20_002, 40_003]);
+    let all = Query::Sessions {
+        prefix: bytes::Bytes::new(),
+        from: bytes::Bytes::new(),
+        limit: 1,
+    };
+    let Answer::Sessions(page) = bed.query(all) else {
+        panic!("the answer has no sessions");
+    };
+    assert_eq!(page.sessions[0].queued, 3);
 }
