@@ -12,22 +12,20 @@ use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 /// search longer. `planted --from 0` prints new ones.
 fn known_seed(fault: Fault) -> u64 {
     match fault {
-        Fault::RefusedAttachesRepeated | Fault::SubackUnannounced => 7,
         Fault::PicksForgotten => 9,
-        Fault::GapsUnbounded => 11,
-        Fault::InsertsUnconfirmed => 23,
-        Fault::KeysForgotten => 27,
+        Fault::RefusedAttachesRepeated | Fault::SubackUnannounced => 11,
+        Fault::InsertsUnconfirmed | Fault::KeysForgotten => 27,
         Fault::InsertsUndivided => 31,
         Fault::NoticesIgnored => 38,
-        Fault::LeasesForgotten => 39,
+        Fault::GapsUnbounded | Fault::LeasesForgotten => 39,
         Fault::RostersUnstored => 41,
         Fault::LeasesNeverEnd => 56,
         Fault::OwnersUnfenced => 119,
         Fault::RetainedOfOneRange => 135,
         Fault::PartsTogether => 154,
-        Fault::RetainedOvertaken => 367,
-        Fault::ChainsUnbroken => 436,
-        Fault::LateAttachesAccepted => 764,
+        Fault::RetainedOvertaken => 371,
+        Fault::ChainsUnbroken => 500,
+        Fault::LateAttachesAccepted => 1_164,
         _ => 0, // The first fitting seed.
     }
 }
