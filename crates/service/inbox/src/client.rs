@@ -367,7 +367,7 @@ impl Inbox {
 /// The error for a reply that refuses a command.
 fn refusal(reply: &Reply) -> InboxError {
     match reply {
-        Reply::Fenced => InboxError::Fenced,
+        Reply::Fenced | Reply::Late => InboxError::Fenced,
         Reply::OtherUser => InboxError::OtherUser,
         Reply::Refused => InboxError::Refused,
         _ => {

@@ -12,6 +12,9 @@ use crate::server::{AsOf, RouteEnd, Task};
 use crate::store::{self, Command, ConfirmRoutes, Reply};
 use crate::{InboxError, SessionRef, StoredSession, Subscribed};
 
+/// How often a change is sent again with a new stamp. Each attempt at a reconciliation can overtake it once.
+const REPEATS_MAX: u8 = 8;
+
 impl Inbox {
     /// Adds or replaces subscriptions, up to `max_filters` per session. Every publish after `done`
     /// runs matches the new subscriptions.
@@ -95,6 +98,7 @@ impl Inbox {
             session: key,
             epoch: session.epoch,
             is_connected: true,
+            repeats: 0,
         })
     }
 
@@ -148,6 +152,9 @@ impl Inbox {
                     was_unrouted,
                 };
                 inbox.add_routes(change, subscriptions, stored, done);
+            }
+            Ok(Reply::Late) if change.repeats < REPEATS_MAX => {
+                inbox.store(change.repeated(), subscriptions, max_filters, done);
             }
             Ok(reply) => done(Err(refusal(&reply))),
             Err(error) => done(Err(inbox.failed(&change, error))),
@@ -243,6 +250,9 @@ impl Inbox {
                 };
                 inbox.remove_routes(change, filters, stored, done);
             }
+            Ok(Reply::Late) if change.repeats < REPEATS_MAX => {
+                inbox.end_subscriptions(change.repeated(), filters, done);
+            }
             Ok(reply) => done(Err(refusal(&reply))),
             Err(error) => done(Err(inbox.failed(&change, error))),
         };
@@ -328,15 +338,23 @@ struct Change {
     end: RouteEnd,
     /// Whether the connection with this epoch makes the change. Otherwise it must have ended.
     is_connected: bool,
+    /// How often it was answered with [`Reply::Late`].
+    repeats: u8,
 }
 
 impl Change {
+    fn repeated(mut self) -> Self {
+        self.repeats += 1;
+        self
+    }
+
     fn stored(session: &StoredSession) -> Self {
         Self {
             session: session.key.clone(),
             epoch: session.epoch,
             end: RouteEnd::of(&session.key, session.incarnation),
             is_connected: false,
+            repeats: 0,
         }
     }
 }

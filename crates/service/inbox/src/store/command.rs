@@ -336,6 +336,8 @@ pub(crate) struct CheckRoom {
 pub(crate) enum Reply {
     Done,
     Fenced,
+    /// A reconciliation may have overtaken this change of subscriptions, which therefore needs a new stamp.
+    Late,
     Attached(Attached),
     /// The same, if earlier connections of the client had left wills.
     TakenOver {

@@ -24,7 +24,7 @@ pub(super) fn add(
         return Reply::Fenced;
     };
     if command.stamp.0 < head.deadline.changed_at {
-        return Reply::Fenced; // The command is late: a newer change was applied.
+        return late(head);
     }
     let mut count = head.count_subscriptions(rows);
     let (_, change) = changed.insert((command.session.tenant, Change::default()));
@@ -67,6 +67,16 @@ pub(super) fn add(
     }
 }
 
+/// The reply to a change that is older than the last one. Without a rollback, only a newer connection causes that.
+/// Nodes of version 0.2.0 cannot read [`Reply::Late`], but their clusters have no reconciliation.
+fn late(head: &Head) -> Reply {
+    if head.rollback() > 0 {
+        Reply::Late
+    } else {
+        Reply::Fenced
+    }
+}
+
 /// Ends subscriptions. The caller removes their routes next.
 pub(super) fn remove(
     head: Option<&mut Head>,
@@ -78,7 +88,7 @@ pub(super) fn remove(
         return Reply::Fenced;
     };
     if command.stamp.0 < head.deadline.changed_at {
-        return Reply::Fenced;
+        return late(head);
     }
     let mut count = head.count_subscriptions(rows);
     let (_, change) = changed.insert((command.session.tenant, Change::default()));

@@ -112,3 +112,23 @@ fn a_session_without_a_qos_2_subscription_skips_packet_identifiers_once_per_roll
     };
     assert_eq!(page.sessions[0].queued, 3);
 }
+
+#[test]
+fn a_subscribe_that_a_reconciliation_overtakes_is_repeated_instead_of_fenced() {
+    let mut bed = Bed::new(Store::default());
+    let epoch = connected(&mut bed, 1_000).epoch;
+    let subscribe = |ms| {
+        Command::Subscribe(Subscribe {
+            session: session(),
+            epoch,
+            stamp: at(ms),
+            subscriptions: vec![subscription("t", 1)],
+            max_filters: 1,
+        })
+    };
+    reconcile(&mut bed, 8_000);
+    let late = apply(&mut bed, &subscribe(7_000));
+    assert_eq!(Reply::decode(late.encode()).unwrap(), Reply::Late);
+    let repeated = apply(&mut bed, &subscribe(8_100));
+    assert!(matches!(repeated, Reply::Subscribed { .. }), "{repeated:?}");
+}

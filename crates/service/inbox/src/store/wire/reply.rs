@@ -45,6 +45,7 @@ by_kind! {
         11 => Swept { more }
         12 => TakenOver { attached, wills }
         13 => Full(sessions)
+        14 => Late
     }
     Subscribed, "result of a subscription" {
         1 => New
