@@ -86,3 +86,9 @@ fn a_seed_in_which_qos_0_messages_take_two_ways_finds_nothing() {
 fn a_seed_in_which_messages_of_a_group_end_with_the_node_of_a_stalled_member_finds_nothing() {
     passed(649);
 }
+
+/// A reconciliation overtakes the SUBSCRIBE of a connected client.
+#[test]
+fn a_seed_in_which_a_reconciliation_meets_a_subscribe_finds_nothing() {
+    passed(26_154);
+}
