@@ -24,7 +24,7 @@ pub struct Config {
     pub access: Access,
     /// Whether `/cluster`, `/backup` and `/restore` answer.
     pub has_legacy_routes: bool,
-    /// The node's memory limit in bytes, from which that of requests and responses follows.
+    /// The node's memory limit in bytes. The API derives its limit for requests and responses from this value.
     pub memory_limit: usize,
     /// Makes the port speak HTTPS only.
     pub tls: Option<Tls>,

@@ -152,7 +152,7 @@ impl Logins {
         Ok((format!("{LINK_PREFIX}{sealed}"), expires_at))
     }
 
-    /// The login of a link. `None` if the secret is not that of a link.
+    /// The login of a link. `None` if the secret belongs to no login link.
     pub(crate) async fn of_link(
         &self,
         secret: &str,

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! GET:  all nodes list their ranges --> lost nodes --> all nodes examine their leaderless replicas
-//! POST: the same for the named nodes --> the registry records a rollback
+//! POST: all nodes examine their replicas without the named nodes --> the registry records a rollback
 //!       --> the best replica of each range becomes its only voter --> all nodes evict the lost ones, and restart
 //! ```
 //!

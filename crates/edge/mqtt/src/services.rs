@@ -132,7 +132,8 @@ impl Services {
         }
     }
 
-    /// Whether the rules of the grant, or else those of the user, name only the other direction than that of the action.
+    /// Whether the action is a publish and the client has only subscribe rules, or the reverse. The grant's rules count if
+    /// there is a grant, and otherwise the user's rules.
     pub fn is_unnamed(
         &self,
         client: &ClientInfo,

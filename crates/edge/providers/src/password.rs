@@ -169,7 +169,7 @@ impl PasswordAuth {
         self.with_account(client, |account| account.may_receive(client, topic))
     }
 
-    /// Whether the client's user has rules only for the other direction than that of the action.
+    /// Whether the action is a publish and the client's user has only subscribe rules, or the reverse.
     pub fn is_unnamed(&self, client: &ClientInfo, action: Action<'_>) -> bool {
         self.with_account(client, |account| account.is_unnamed(action))
     }

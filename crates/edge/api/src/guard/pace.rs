@@ -1,7 +1,7 @@
 //! Gives each tenant at most half of the time of the port's thread, so that its costly operations do not line up in front
 //! of probes and other tenants.
 //!
-//! The time is that of the clock, not of the processor: on a busy machine, others wait for as long as a step really takes.
+//! Steps are measured in wall-clock time, not CPU time: on a busy machine, others wait for as long as a step really takes.
 
 use std::collections::HashMap;
 use std::future::poll_fn;

@@ -18,7 +18,7 @@ const ASK_EVERY_MS: u64 = 1_000;
 /// Milliseconds without an answer after which a comparison ends without that replica.
 const PATIENCE_MS: u64 = 15_000;
 
-/// The same for a node that has a stuck replica of another range. Its other replicas are often stuck too.
+/// Replaces [`PATIENCE_MS`] for a node that has a stuck replica of another range. Its other replicas are often stuck too.
 const SHORT_PATIENCE_MS: u64 = 2 * ASK_EVERY_MS + 500;
 
 /// Milliseconds after which a check entry that was not applied counts as lost.

@@ -28,7 +28,8 @@ const LAST_PROBES: usize = 40;
 /// outage of a few seconds costs one or two probes, and congestion costs far fewer segments.
 const BECOMES_LOSSY: (usize, i64) = (4, 25);
 
-/// The same for staying lossy. These limits are lower, so that chance does not change the result all the time.
+/// The limits above which a lossy link stays lossy. They are lower than [`BECOMES_LOSSY`], so that chance does not change
+/// the result all the time.
 const STAYS_LOSSY: (usize, i64) = (2, 100);
 
 /// The link to one node.
