@@ -3,6 +3,7 @@
 mod attach;
 mod deliver;
 mod end;
+mod fanout;
 mod inbound;
 mod listing;
 mod queue;

@@ -1,27 +1,21 @@
 //! Delivers messages to persistent sessions: into their queues, or directly to their connections.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bifrust_dist::{Deliverer, Matched, MemberId, Pick, Publication, PublishError};
-use bifrust_kv::{ExecuteError, Then};
+use bifrust_kv::Then;
 use bifrust_model::{
     ClientId, Event, EventKind, Message, Qos, Settings, SubscriptionOptions, TopicFilter,
 };
 use bifrust_planted::{planted, ranges::Fault};
 use smallvec::SmallVec;
 
+use super::fanout::Fanout;
 use super::{Inbox, acknowledged, bounds};
 use crate::Delivery;
-use crate::schema::{EntryHeader, Prefix, message_len};
+use crate::schema::{EntryHeader, message_len};
 use crate::server::Pushes;
-use crate::store::{Bounds, Command, Insert, Keyed, Reply, Target};
-
-/// Sessions per command while tenants share the cluster, so that a large fan-out fits into its tenant's window in parts.
-const TARGETS_CONTENDED: usize = 32;
-
-/// Each part has a copy of the message and a place in the range's queue. These limit how finely a fan-out is divided.
-const PARTS_MAX: usize = 256;
-const PARTS_BYTES_MAX: usize = 4 << 20;
+use crate::store::{Bounds, Command, Insert, Keyed, Target};
 
 impl Deliverer for Inbox {
     /// Stores the message with one or more commands, each for a bounded number of sessions and with
@@ -126,7 +120,7 @@ impl Inbox {
         &self,
         publication: &Publication,
         message: Arc<Message>,
-        mut targets: Vec<Target>,
+        targets: Vec<Target>,
         (ack, mut bounds): (bifrust_kv::Ack, Bounds),
         done: Then<Result<(), PublishError>>,
     ) {
@@ -140,55 +134,28 @@ impl Inbox {
         if is_unrefusable(publication, &targets) {
             bounds = self.bounds_of_unrefusable(tenant, bounds, len);
         }
-        let targets_max = self.targets_max(targets.len(), len);
-        let parts = parts(&targets, targets_max);
         let done = if planted(Fault::InsertsUnconfirmed) {
             done(Ok(()));
             Box::new(|_| ())
         } else {
             done
         };
-        let execute = |message, targets: Vec<Target>, answer: Replied| {
-            let first = Prefix::of(tenant, &targets[0].client);
-            let command = Command::Insert(Insert {
+        let fanout = Fanout {
+            publication,
+            message_len: len,
+            is_stored_once: false,
+            ack,
+        };
+        let command = |targets| {
+            Command::Insert(Insert {
                 tenant,
-                message,
+                message: message.clone(),
                 key,
                 bounds,
                 targets,
-            });
-            let chain = publication.chain.as_ref();
-            (self.inner.client).execute_in(chain, tenant, first.as_bytes(), command, ack, answer);
+            })
         };
-        if parts == 1 {
-            let hub = self.inner.hub.clone();
-            let answer = Box::new(move |result| {
-                hub.note_full(tenant, &result);
-                done(published(result));
-            });
-            return execute(message, targets, answer);
-        }
-        for answer in Parts::share(parts, done) {
-            let rest = targets.split_off(part_end(&targets, targets_max));
-            let part = std::mem::replace(&mut targets, rest);
-            let hub = self.inner.hub.clone();
-            let answer = Box::new(move |result| {
-                hub.note_full(tenant, &result);
-                answer(result);
-            });
-            execute(message.clone(), part, answer);
-        }
-    }
-
-    /// The sessions per command for a message of `len` bytes to this many.
-    fn targets_max(&self, targets: usize, len: usize) -> usize {
-        let config = &self.inner.config;
-        let most = (config.insert_bytes_max / len).clamp(1, config.targets_max.get());
-        if !self.inner.weights.is_contended() {
-            return most;
-        }
-        let parts = (PARTS_BYTES_MAX / len).clamp(1, PARTS_MAX);
-        most.min(TARGETS_CONTENDED.max(targets.div_ceil(parts)))
+        self.submit(&fanout, targets, command, done);
     }
 
     /// The number of matching sessions that get the message. Sessions beyond the tenant's bounds
@@ -353,27 +320,6 @@ fn is_unrefusable(publication: &Publication, targets: &[Target]) -> bool {
         || targets.iter().all(|it| it.header.qos == Qos::AtMostOnce)
 }
 
-/// The number of targets for the next command: up to `targets_max`, plus further copies for the
-/// session of the last one.
-fn part_end(targets: &[Target], targets_max: usize) -> usize {
-    let mut end = targets.len().min(targets_max);
-    while let (Some(last), Some(next)) = (targets.get(end - 1), targets.get(end))
-        && last.client == next.client
-    {
-        end += 1;
-    }
-    end
-}
-
-fn parts(mut targets: &[Target], targets_max: usize) -> usize {
-    let mut parts = 0;
-    while !targets.is_empty() {
-        targets = &targets[part_end(targets, targets_max)..];
-        parts += 1;
-    }
-    parts
-}
-
 fn unqueued(header: EntryHeader, message: Arc<Message>) -> Delivery {
     Delivery {
         seq: 0,
@@ -384,72 +330,5 @@ fn unqueued(header: EntryHeader, message: Arc<Message>) -> Delivery {
         message,
         possibly_sent: false,
         has_own_limits: false,
-    }
-}
-
-/// Combines the results of several commands.
-struct Parts {
-    left: usize,
-    applied: usize,
-    refused: usize,
-    unknown: usize,
-    done: Option<Then<Result<(), PublishError>>>,
-}
-
-type Replied = Then<Result<Reply, ExecuteError>>;
-
-impl Parts {
-    /// Creates one callback per command.
-    fn share(parts: usize, done: Then<Result<(), PublishError>>) -> Vec<Replied> {
-        let all = Arc::new(Mutex::new(Self {
-            left: parts,
-            applied: 0,
-            refused: 0,
-            unknown: 0,
-            done: Some(done),
-        }));
-        let part = |_| -> Replied {
-            let all = all.clone();
-            Box::new(move |result| Self::take(&all, published(result)))
-        };
-        (0..parts).map(part).collect()
-    }
-
-    fn take(all: &Mutex<Self>, result: Result<(), PublishError>) {
-        let finished = {
-            let mut parts = all.lock().unwrap_or_else(PoisonError::into_inner);
-            parts.left -= 1;
-            match result {
-                Ok(()) => parts.applied += 1,
-                Err(PublishError::Refused) => parts.refused += 1,
-                Err(PublishError::Unknown) => parts.unknown += 1,
-            }
-            let is_last = parts.left == 0;
-            let done = is_last.then(|| parts.done.take()).flatten();
-            done.map(|done| (done, parts.answer()))
-        };
-        if let Some((done, answer)) = finished {
-            done(answer);
-        }
-    }
-
-    /// `Refused` promises that no session got the message, so it is only returned if all commands
-    /// were refused.
-    fn answer(&self) -> Result<(), PublishError> {
-        match (self.applied, self.refused, self.unknown) {
-            (_, 0, 0) => Ok(()),
-            (0, _, 0) => Err(PublishError::Refused),
-            _ => Err(PublishError::Unknown),
-        }
-    }
-}
-
-fn published(result: Result<Reply, ExecuteError>) -> Result<(), PublishError> {
-    match result {
-        Ok(_) => Ok(()),
-        // Without an answer, the publisher sends the message again.
-        Err(error) if error.is_unreachable() => Err(PublishError::Unknown),
-        Err(error) if error.is_known_not_applied() => Err(PublishError::Refused),
-        Err(_) => Err(PublishError::Unknown),
     }
 }

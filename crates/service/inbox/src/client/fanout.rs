@@ -1,0 +1,173 @@
+//! Divides the sessions that get a message among insert commands, and combines the results of these commands.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bifrust_dist::{Publication, PublishError};
+use bifrust_kv::{Ack, ExecuteError, Then};
+
+use super::Inbox;
+use crate::schema::Prefix;
+use crate::store::{Command, Reply, Target};
+
+/// Sessions per command while tenants share the cluster, so that a large fan-out fits into its tenant's window in parts.
+const TARGETS_CONTENDED: usize = 32;
+
+/// Each part has a copy of the message and a place in the range's queue. These limit how finely a fan-out is divided.
+const PARTS_MAX: usize = 256;
+const PARTS_BYTES_MAX: usize = 4 << 20;
+
+/// Sessions per command if the command stores its payload once for all of them.
+const TARGETS_STORED_ONCE: usize = 4096;
+
+/// One message on its way into the queues of persistent sessions.
+pub(super) struct Fanout<'a> {
+    pub(super) publication: &'a Publication,
+    /// Length of the encoded message in bytes.
+    pub(super) message_len: usize,
+    /// Whether each command stores the payload once, and only a small row for each of its sessions.
+    pub(super) is_stored_once: bool,
+    pub(super) ack: Ack,
+}
+
+impl Inbox {
+    /// Executes the `command` for each part of the `targets`, which must not be empty. Targets of one session that
+    /// follow each other stay in one part.
+    pub(super) fn submit(
+        &self,
+        fanout: &Fanout<'_>,
+        mut targets: Vec<Target>,
+        command: impl Fn(Vec<Target>) -> Command,
+        done: Then<Result<(), PublishError>>,
+    ) {
+        let tenant = fanout.publication.tenant.number;
+        let targets_max = self.targets_max(fanout, targets.len());
+        let parts = parts(&targets, targets_max);
+        let execute = |targets: Vec<Target>, answer: Replied| {
+            let first = Prefix::of(tenant, &targets[0].client);
+            let (chain, command) = (fanout.publication.chain.as_ref(), command(targets));
+            let client = &self.inner.client;
+            client.execute_in(chain, tenant, first.as_bytes(), command, fanout.ack, answer);
+        };
+        if parts == 1 {
+            let hub = self.inner.hub.clone();
+            let answer = Box::new(move |result| {
+                hub.note_full(tenant, &result);
+                done(published(result));
+            });
+            return execute(targets, answer);
+        }
+        for answer in Parts::share(parts, done) {
+            let rest = targets.split_off(part_end(&targets, targets_max));
+            let part = std::mem::replace(&mut targets, rest);
+            let hub = self.inner.hub.clone();
+            let answer = Box::new(move |result| {
+                hub.note_full(tenant, &result);
+                answer(result);
+            });
+            execute(part, answer);
+        }
+    }
+
+    /// The sessions per command for a fan-out to this many.
+    fn targets_max(&self, fanout: &Fanout<'_>, targets: usize) -> usize {
+        let (config, len) = (&self.inner.config, fanout.message_len);
+        let most = if fanout.is_stored_once {
+            TARGETS_STORED_ONCE
+        } else {
+            (config.insert_bytes_max / len).clamp(1, config.targets_max.get())
+        };
+        if !self.inner.weights.is_contended() {
+            return most;
+        }
+        let parts = (PARTS_BYTES_MAX / len).clamp(1, PARTS_MAX);
+        most.min(TARGETS_CONTENDED.max(targets.div_ceil(parts)))
+    }
+}
+
+/// The number of targets for the next command: up to `targets_max`, plus further copies for the
+/// session of the last one.
+fn part_end(targets: &[Target], targets_max: usize) -> usize {
+    let mut end = targets.len().min(targets_max);
+    while let (Some(last), Some(next)) = (targets.get(end - 1), targets.get(end))
+        && last.client == next.client
+    {
+        end += 1;
+    }
+    end
+}
+
+fn parts(mut targets: &[Target], targets_max: usize) -> usize {
+    let mut parts = 0;
+    while !targets.is_empty() {
+        targets = &targets[part_end(targets, targets_max)..];
+        parts += 1;
+    }
+    parts
+}
+
+/// Combines the results of several commands.
+struct Parts {
+    left: usize,
+    applied: usize,
+    refused: usize,
+    unknown: usize,
+    done: Option<Then<Result<(), PublishError>>>,
+}
+
+type Replied = Then<Result<Reply, ExecuteError>>;
+
+impl Parts {
+    /// Creates one callback per command.
+    fn share(parts: usize, done: Then<Result<(), PublishError>>) -> Vec<Replied> {
+        let all = Arc::new(Mutex::new(Self {
+            left: parts,
+            applied: 0,
+            refused: 0,
+            unknown: 0,
+            done: Some(done),
+        }));
+        let part = |_| -> Replied {
+            let all = all.clone();
+            Box::new(move |result| Self::take(&all, published(result)))
+        };
+        (0..parts).map(part).collect()
+    }
+
+    fn take(all: &Mutex<Self>, result: Result<(), PublishError>) {
+        let finished = {
+            let mut parts = all.lock().unwrap_or_else(PoisonError::into_inner);
+            parts.left -= 1;
+            match result {
+                Ok(()) => parts.applied += 1,
+                Err(PublishError::Refused) => parts.refused += 1,
+                Err(PublishError::Unknown) => parts.unknown += 1,
+            }
+            let is_last = parts.left == 0;
+            let done = is_last.then(|| parts.done.take()).flatten();
+            done.map(|done| (done, parts.answer()))
+        };
+        if let Some((done, answer)) = finished {
+            done(answer);
+        }
+    }
+
+    /// `Refused` promises that no session got the message, so it is only returned if all commands
+    /// were refused.
+    fn answer(&self) -> Result<(), PublishError> {
+        match (self.applied, self.refused, self.unknown) {
+            (_, 0, 0) => Ok(()),
+            (0, _, 0) => Err(PublishError::Refused),
+            _ => Err(PublishError::Unknown),
+        }
+    }
+}
+
+fn published(result: Result<Reply, ExecuteError>) -> Result<(), PublishError> {
+    match result {
+        Ok(_) => Ok(()),
+        // Without an answer, the publisher sends the message again.
+        Err(error) if error.is_unreachable() => Err(PublishError::Unknown),
+        Err(error) if error.is_known_not_applied() => Err(PublishError::Refused),
+        Err(_) => Err(PublishError::Unknown),
+    }
+}
