@@ -9,10 +9,10 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use bytes::Bytes;
@@ -30,6 +30,7 @@ use crate::{
 };
 
 mod checksums;
+mod garbage;
 mod journal;
 mod mark;
 mod memtables;
@@ -51,6 +52,7 @@ use journal::JournalSync;
 use mark::MarkFile;
 pub(crate) use mark::{drop_outdated_mark, note_start};
 use memtables::Memtables;
+use reclaim::{Fingerprint, Policy, Schedule};
 pub(crate) use salvage::salvage;
 #[cfg(feature = "testing")]
 pub(crate) use tail::whole_batches;
@@ -107,11 +109,9 @@ struct Disk {
     /// The journal has a batch with at least the sequence number before this one; 0 if it has none.
     next_seqno: AtomicU64,
     sync: SyncMode,
-    leftovers: reclaim::Leftovers,
+    reclaiming: Schedule,
     journal_bytes_max: u64,
     memtables: Memtables,
-    /// When stuck journals were last freed.
-    journals_freed: Mutex<Option<Instant>>,
     /// Whether the number of tombstones has become high since the last query.
     has_tombstones: AtomicBool,
 }
@@ -133,6 +133,16 @@ struct Table {
     sealing: Mutex<()>,
     /// Whether the memtable has to be flushed so that old journals can be removed.
     keeps_journals: AtomicBool,
+    /// Size from which a compaction begins another table.
+    table_bytes: u64,
+    /// The state in which the keyspace last had too little garbage for a policy.
+    found_tidy: Mutex<Option<(Fingerprint, Policy)>>,
+}
+
+impl Table {
+    fn found_tidy(&self) -> MutexGuard<'_, Option<(Fingerprint, Policy)>> {
+        (self.found_tidy.lock()).unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Tables {
@@ -189,6 +199,8 @@ impl Disk {
                 tombstones,
                 sealing: Mutex::default(),
                 keeps_journals: AtomicBool::new(false),
+                table_bytes: table_bytes(keyspace, config),
+                found_tidy: Mutex::default(),
             }
         });
         let tables: Vec<_> = tables.collect();
@@ -204,10 +216,9 @@ impl Disk {
             journal,
             next_seqno: AtomicU64::new(next_seqno),
             sync: config.sync,
-            leftovers: reclaim::Leftovers::default(),
+            reclaiming: Schedule::new(Instant::now()),
             journal_bytes_max: config.journal_bytes_max,
             memtables: Memtables::within(config),
-            journals_freed: Mutex::default(),
             has_tombstones: AtomicBool::new(false),
         })
     }
@@ -217,18 +228,13 @@ impl Disk {
         let written = self.db.persist(PersistMode::Buffer);
         written.map_err(|error| self.tables.suspicion.note(error))
     }
+}
 
-    fn journals_freed_at(&self, now: Instant) {
-        *self.freed() = Some(now);
-    }
-
-    fn were_journals_freed_after(&self, now: Instant, gap: Duration) -> bool {
-        self.freed().is_some_and(|before| now < before + gap)
-    }
-
-    fn freed(&self) -> std::sync::MutexGuard<'_, Option<Instant>> {
-        let freed = self.journals_freed.lock();
-        freed.unwrap_or_else(PoisonError::into_inner)
+fn table_bytes(keyspace: Keyspace, config: &FjallConfig) -> u64 {
+    if config.messages.contains(&keyspace) {
+        MESSAGE_TABLE_BYTES
+    } else {
+        TABLE_BYTES
     }
 }
 
@@ -261,16 +267,11 @@ fn try_open_database(
         .worker_threads(config.background_threads.max(1))
         .open()?;
     let options = |ks: &Keyspace| {
-        let table_bytes = if config.messages.contains(ks) {
-            MESSAGE_TABLE_BYTES
-        } else {
-            TABLE_BYTES
-        };
         let mut options = KeyspaceCreateOptions::default()
             .manual_journal_persist(true)
             .max_memtable_size(sealing::UNLIMITED)
             .compaction_strategy(Arc::new(
-                Leveled::default().with_table_target_size(table_bytes),
+                Leveled::default().with_table_target_size(table_bytes(*ks, config)),
             ))
             .data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4));
         if config.messages.contains(ks) || !config.scanned.contains(ks) {
@@ -422,6 +423,7 @@ impl Engine for Disk {
             self.next_seqno.fetch_max(seqno + 1, Ordering::Release);
         }
         self.trickle.note_write(bytes);
+        self.reclaiming.note_write(bytes);
         self.memtables.note_write(bytes, is_bulk, self)
     }
 
@@ -457,8 +459,7 @@ impl Engine for Disk {
     fn reclaim(&self, room: u64) -> Result<(), StorageError> {
         self.journal.close_removed();
         self.trickle.free_at_once();
-        self.trickle
-            .while_compacting(|| reclaim::reclaim(self, room))
+        reclaim::reclaim(self, room, Policy::NearlyFull)
             .inspect_err(|_| self.tables.suspicion.raise())
     }
 
@@ -467,14 +468,20 @@ impl Engine for Disk {
             && self.has_tombstones.swap(false, Ordering::Relaxed)
     }
 
-    fn needs_clearing(&self, now: Instant) -> bool {
-        tombstones::is_due(self, now)
+    fn needs_tidying(&self, now: Instant) -> bool {
+        self.reclaiming.is_due(self, now) || tombstones::is_due(self, now)
     }
 
-    fn clear_tombstones(&self, room: u64, now: Instant) -> Result<(), StorageError> {
-        self.trickle
-            .while_compacting(|| tombstones::clear(self, room, now))
-            .inspect_err(|_| self.tables.suspicion.raise())
+    fn tidy(&self, room: u64, now: Instant) -> Result<(), StorageError> {
+        let tidy = || {
+            if tombstones::is_due(self, now) {
+                (self.trickle).while_compacting(|| tombstones::clear(self, room, now))?;
+                reclaim::drop_old_tables(self)?;
+            }
+            // The other half is for new rows and the engine's own compactions.
+            self.reclaiming.run(self, room / 2, now)
+        };
+        tidy().inspect_err(|_| self.tables.suspicion.raise())
     }
 
     fn disk_bytes(&self) -> u64 {

@@ -86,7 +86,7 @@ pub trait Engine: Read {
     /// Reports whether background work has failed. Such an error is permanent.
     fn check(&self) -> Result<(), StorageError>;
 
-    /// Does one step to free the disk space of removed rows, with at most `room` bytes of temporary
+    /// Frees the space of removed rows on a nearly full disk, with at most `room` bytes of temporary
     /// files. It may take long but blocks neither writes nor syncs. More calls may free more.
     fn reclaim(&self, _room: u64) -> Result<(), StorageError> {
         Ok(())
@@ -97,14 +97,15 @@ pub trait Engine: Read {
         false
     }
 
-    /// Whether [`clear_tombstones`](Self::clear_tombstones) has work to do.
-    fn needs_clearing(&self, _now: Instant) -> bool {
+    /// Whether [`tidy`](Self::tidy) has work to do. Call this every few seconds.
+    fn needs_tidying(&self, _now: Instant) -> bool {
         false
     }
 
-    /// Removes tombstones that slow down scans, with at most `room` bytes of temporary files. It
-    /// may take seconds but blocks neither writes nor syncs.
-    fn clear_tombstones(&self, _room: u64, _now: Instant) -> Result<(), StorageError> {
+    /// Removes tombstones that slow down scans, and frees the disk space of removed rows as far as
+    /// the load allows, with at most `room` bytes of temporary files. It may take seconds but
+    /// blocks neither writes nor syncs.
+    fn tidy(&self, _room: u64, _now: Instant) -> Result<(), StorageError> {
         Ok(())
     }
 

@@ -20,6 +20,9 @@ use super::{
     tail,
 };
 
+/// The length with which the engine creates a journal. The first flush after 64,000,000 bytes replaces it.
+pub(super) const NEW_JOURNAL_BYTES: u64 = 64 * 1024 * 1024;
+
 pub(super) struct JournalSync {
     journals: Numbered,
     active: Mutex<Option<Active>>,

@@ -11,7 +11,9 @@ use std::{
 use fjall::AbstractTree as _;
 
 use super::{
-    Disk, Table, Tables, engine_error, journal::active_journal, tombstones::WAITING_TABLES_MAX,
+    Disk, Table, Tables, engine_error,
+    journal::{NEW_JOURNAL_BYTES, active_journal},
+    tombstones::WAITING_TABLES_MAX,
 };
 use crate::{FjallConfig, StorageError};
 
@@ -19,9 +21,6 @@ use crate::{FjallConfig, StorageError};
 /// limit for one, was written.
 const CHECKS_OF_ALL: u64 = 64;
 const CHECKS_OF_ONE: u64 = 16;
-
-/// The length with which the engine creates a journal.
-const NEW_JOURNAL_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Time between two checks of a flush that writes wait for.
 const FLUSH_POLL: Duration = Duration::from_millis(2);

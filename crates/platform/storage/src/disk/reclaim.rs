@@ -1,30 +1,24 @@
-//! Frees disk space when the disk is nearly full.
+//! Gives the disk space of deleted and replaced rows back.
 //!
-//! Removing rows frees nothing for a long time. A journal is removed when all keyspaces have
-//! flushed its rows, and a keyspace with few writes never flushes by itself. Removed rows leave the
-//! tables only when a compaction merges them with their tombstones. So a store that refuses new
-//! data would stay full.
+//! By itself, the engine frees space only while new rows arrive. It removes a journal when all
+//! keyspaces have flushed its rows, and a keyspace with few writes never flushes. Deleted rows leave
+//! the tables when a compaction merges them with their tombstones, which are too small to cause one.
+//! And replaced tables stay until the next flush.
 //!
-//! One pass flushes memtables that keep journals or contain many tombstones, and a later pass
-//! compacts the tables that these tombstones have emptied. Both need temporary space, and a flush
-//! that runs out of space is fatal. So each step runs only if its whole output certainly fits.
+//! A pass does these steps for all keyspaces, as far as the [`Policy`] finds them worthwhile. They
+//! need temporary space, and a flush that runs out of space is fatal. So each step runs only if its
+//! whole output certainly fits.
 
-use std::{
-    io,
-    os::unix::fs::MetadataExt as _,
-    sync::{Arc, Mutex, PoisonError},
-};
+mod policy;
+mod schedule;
 
-use fjall::AbstractTree as _;
+use std::sync::Arc;
 
-use super::{Disk, Table, engine_error, journal::active_journal};
-use crate::StorageError;
+use fjall::{AbstractTree as _, SeqNo};
 
-/// Size of the current journal above which a flush makes the engine start a new one.
-const JOURNAL_ROTATION_BYTES: u64 = 64_000_000;
-
-/// Approximate bytes that a flush or compaction must free to be worthwhile.
-const FREED_BYTES_MIN: u64 = 1024 * 1024;
+pub(super) use self::{policy::Policy, schedule::Schedule};
+use super::{Disk, Table, engine_error, garbage::Garbage, journal::NEW_JOURNAL_BYTES};
+use crate::{KEY_BYTES_MAX, StorageError};
 
 /// Upper estimate of the bytes that a row needs in a table beside its key and value.
 const ROW_BYTES: u64 = 64;
@@ -32,199 +26,228 @@ const ROW_BYTES: u64 = 64;
 /// Upper estimate of the bytes that a table needs beside its rows.
 const TABLE_BYTES: u64 = 64 * 1024;
 
-/// A compaction is worthwhile if at least 1/4 of the entries are tombstones.
-const TOMBSTONE_SHARE: u64 = 4;
-
-/// Tombstones that remained after the last compaction of each keyspace, by position. Snapshots may
-/// need them, and without this count the keyspace would be compacted again and again.
-#[derive(Default)]
-pub(super) struct Leftovers(Mutex<Vec<u64>>);
+/// Upper estimate of the bytes for [`Table::write_marker`]: the journal has its key, and so have the
+/// data, both levels of the index and the bounds of a table.
+const MARKER_BYTES: u64 = 6 * KEY_BYTES_MAX as u64;
 
 /// Closed snapshots after which the engine checks which old versions are still readable.
 const SNAPSHOTS_PER_CHECK: usize = 10_000;
 
-/// Content of a memtable.
-#[derive(Default)]
-struct Contents {
-    /// Bytes that its table will have, without versions that the flush drops.
-    kept: u64,
-    tombstones: u64,
+/// The highest sequence number of a keyspace, and the bytes of its tables. While both stay as they
+/// are, the keyspace gets no more garbage.
+pub(super) type Fingerprint = (Option<SeqNo>, u64);
+
+/// Whether a pass may find something to do. Reads no files.
+fn has_work(disk: &Disk, policy: Policy) -> bool {
+    let has_old_tables = |table: &Table| table.rows.tree.version_free_list_len() > 0;
+    let may_shrink = |table| has_old_tables(table) || may_have_garbage(table, policy);
+    // If the size of the journals is unknown, the pass reports the error.
+    disk.tables.all.iter().any(may_shrink) || are_journals_due(disk, policy).unwrap_or(true)
 }
 
 /// Runs one pass, with at most `room` bytes of temporary files.
-pub(super) fn reclaim(disk: &Disk, room: u64) -> Result<(), StorageError> {
+pub(super) fn reclaim(disk: &Disk, room: u64, policy: Policy) -> Result<(), StorageError> {
+    // Reads that start later see all tombstones that exist now.
+    let (visible, is_read) = (disk.db.visible_seqno(), has_reads(disk));
+    check_snapshots(disk);
     drop_old_tables(disk)?;
-    let highest_seqnos = find_dead_versions(disk);
-    let flushed = flush(disk, room, &highest_seqnos)?;
-    // Not during flushes. A compaction that drops the newest rows of a keyspace makes it look
-    // unflushed, so journals that can be removed should be removed first.
-    let is_flushing = disk
-        .tables
-        .all
-        .iter()
-        .any(|table| table.rows.sealed_memtable_count() > 0);
-    if flushed || is_flushing {
-        return Ok(());
+    let mut pass = Pass {
+        disk,
+        policy,
+        room,
+        is_read,
+        horizon: if is_read { watermark(disk) } else { visible },
+    };
+    pass.free_journals()?;
+    for table in &disk.tables.all {
+        if may_have_garbage(table, policy) {
+            pass.compact(table)?;
+        }
     }
-    compact(disk, room, highest_seqnos.is_some())?;
     drop_old_tables(disk)
 }
 
-/// Removes tables that only older reads could need. The engine does so only when it rotates a
-/// memtable.
+/// Removes tables that only older reads could need. The engine does so only when it seals a
+/// memtable or completes a flush or compaction.
 pub(super) fn drop_old_tables(disk: &Disk) -> Result<(), StorageError> {
-    // All reads that start from here on see at least this sequence number, and there are no earlier
-    // reads.
+    // All reads that start from here on see at least this sequence number.
     let visible = disk.db.visible_seqno();
-    if has_reads(disk) {
-        return Ok(());
-    }
+    let oldest_read = if has_reads(disk) {
+        watermark(disk)
+    } else {
+        visible
+    };
     for table in &disk.tables.all {
         let mut versions = table.rows.tree.get_version_history_lock();
         versions
-            .maintenance(table.rows.path(), visible)
-            .map_err(|error| engine_error(error.into()))?;
+            .maintenance(table.rows.path(), oldest_read)
+            .map_err(tree_error)?;
     }
     Ok(())
 }
 
-/// Highest sequence number of each memtable, by position. Versions that were replaced up to there
-/// are dropped by a flush.
-type HighestSeqnos = Vec<Option<fjall::SeqNo>>;
-
-/// Makes the engine detect which old versions no read can see any more. Returns `None` if a read
-/// may still need some. The engine checks this only when it rotates a memtable or after many closed
-/// snapshots, and a memtable full of removed rows can only shrink after the check.
-fn find_dead_versions(disk: &Disk) -> Option<HighestSeqnos> {
-    let highest = |table: &Table| table.rows.tree.get_highest_memtable_seqno();
-    let highest_seqnos = disk.tables.all.iter().map(highest);
-    let highest_seqnos = highest_seqnos.collect();
-    // Reads that start later see all of these rows.
-    let is_read = has_reads(disk);
-    for _ in 0..SNAPSHOTS_PER_CHECK {
-        drop(disk.db.snapshot());
-    }
-    (!is_read).then_some(highest_seqnos)
+/// The state of one pass.
+struct Pass<'a> {
+    disk: &'a Disk,
+    policy: Policy,
+    /// Bytes that are left for temporary files. Replaced files may exist until the pass ends.
+    room: u64,
+    /// Whether a read was open at the start, which may need old versions.
+    is_read: bool,
+    /// Compactions drop the old versions below this sequence number.
+    horizon: SeqNo,
 }
 
-/// Flushes memtables that fit into `room`, the smallest first. Returns whether there were any.
-fn flush(
-    disk: &Disk,
-    room: u64,
-    highest_seqnos: &Option<HighestSeqnos>,
-) -> Result<bool, StorageError> {
-    let is_journal_due = journals_can_shrink(disk)
-        .map_err(|error| StorageError::Engine(format!("journals cannot be listed: {error}")))?;
-    let mut memtables: Vec<_> = disk
-        .tables
-        .all
-        .iter()
-        .enumerate()
-        .map(|(at, table)| (table.rows.tree.active_memtable().size(), at, table))
-        .filter(|(size, _, table)| *size > 0 && table.rows.sealed_memtable_count() == 0)
-        .collect();
-    memtables.sort_by_key(|(size, ..)| *size);
-    let mut left = room;
-    let mut flushed = false;
-    for (size, at, table) in memtables {
-        let highest_seqnos = highest_seqnos
-            .as_ref()
-            .and_then(|all| all.get(at).copied()?);
-        let contents = contents(&table.rows, highest_seqnos);
-        let freed = contents
-            .tombstones
-            .saturating_mul(mean_row_bytes(&table.rows))
-            .saturating_add(size);
-        if !is_journal_due && freed < FREED_BYTES_MIN {
-            continue;
+impl Pass<'_> {
+    /// Flushes the memtables, which makes the engine replace a full journal and remove older ones.
+    fn free_journals(&mut self) -> Result<(), StorageError> {
+        if !are_journals_due(self.disk, self.policy)? {
+            return Ok(());
         }
-        let needed = contents.kept.saturating_add(TABLE_BYTES);
-        if needed > left {
-            continue;
+        let mut tables: Vec<_> = self.disk.tables.all.iter().collect();
+        tables.sort_by_cached_key(|table| table.rows.tree.active_memtable().size());
+        let mut are_flushed = true;
+        for table in &tables {
+            are_flushed &= self.flush(table)?;
         }
-        left -= needed;
-        flushed |= table.seal()?;
+        // A keyspace looks unflushed if the engine has compacted its newest rows away. Without new
+        // writes, it would keep its journals and all later ones for ever.
+        for table in tables {
+            if are_flushed && can_journals_shrink(self.disk)? {
+                self.mark_flushed(table)?;
+            }
+        }
+        Ok(())
     }
-    Ok(flushed)
+
+    /// Compacts a keyspace if that frees enough.
+    fn compact(&mut self, table: &Table) -> Result<(), StorageError> {
+        let (rows, examined) = (&table.rows, fingerprint(table));
+        let garbage = Garbage::estimate(rows, self.horizon).map_err(tree_error)?;
+        if !self.policy.compacts(garbage) {
+            if !self.policy.without_load().compacts(garbage.released()) {
+                *table.found_tidy() = Some((examined, self.policy.without_load()));
+            }
+            return Ok(());
+        }
+        // The tombstones have to be in tables.
+        if !self.flush(table)? {
+            return Ok(());
+        }
+        let (before, newest) = (rows.disk_space(), rows.tree.get_highest_persisted_seqno());
+        let bound = self.room.saturating_sub(TABLE_BYTES);
+        if before > bound && (self.is_read || !live_fits(rows, bound)?) {
+            return Ok(());
+        }
+        let compact = || (rows.tree).major_compact(table.table_bytes, watermark(self.disk));
+        (self.disk.trickle.while_compacting(compact)).map_err(tree_error)?;
+        let after = rows.disk_space();
+        self.room = self.room.saturating_sub(after);
+        if self.policy == Policy::NearlyFull {
+            tracing::info!(
+                keyspace = table.keyspace.0,
+                before_bytes = before,
+                after_bytes = after,
+                "compacted a keyspace because the disk is nearly full"
+            );
+        } else {
+            tracing::debug!(
+                keyspace = table.keyspace.0,
+                before_bytes = before,
+                after_bytes = after,
+                "compacted a keyspace to free the space of deleted rows"
+            );
+        }
+        if rows.tree.get_highest_persisted_seqno() < newest {
+            self.mark_flushed(table)?;
+        }
+        Ok(())
+    }
+
+    /// Flushes a memtable if its table fits. Returns whether its rows are in tables now.
+    fn flush(&mut self, table: &Table) -> Result<bool, StorageError> {
+        let rows = &table.rows;
+        if rows.sealed_memtable_count() == 0 && rows.tree.active_memtable().is_empty() {
+            return Ok(true);
+        }
+        let needed = flushed_bytes(rows, watermark(self.disk)) + TABLE_BYTES;
+        Ok(self.take_room(needed) && self.disk.trickle.while_compacting(|| table.flush())?)
+    }
+
+    /// Gives the tables of a keyspace an entry that is newer than all its rows in the journals.
+    fn mark_flushed(&mut self, table: &Table) -> Result<(), StorageError> {
+        if self.take_room(MARKER_BYTES) {
+            table.write_marker()?;
+            self.flush(table)?;
+        }
+        Ok(())
+    }
+
+    fn take_room(&mut self, bytes: u64) -> bool {
+        let fits = bytes <= self.room;
+        if fits {
+            self.room -= bytes;
+        }
+        fits
+    }
+}
+
+fn fingerprint(table: &Table) -> Fingerprint {
+    (table.rows.tree.get_highest_seqno(), table.rows.disk_space())
+}
+
+fn may_have_garbage(table: &Table, policy: Policy) -> bool {
+    policy.examines(table.rows.disk_space())
+        && *table.found_tidy() != Some((fingerprint(table), policy.without_load()))
+}
+
+fn are_journals_due(disk: &Disk, policy: Policy) -> Result<bool, StorageError> {
+    let is_wanted = policy.frees_journals(disk.db.journal_count(), disk.journal_bytes_max);
+    Ok(is_wanted && can_journals_shrink(disk)?)
 }
 
 /// Whether an old journal waits for flushes, or a flush would make the engine start a new one.
-fn journals_can_shrink(disk: &Disk) -> io::Result<bool> {
-    if disk.db.journal_count() > 1 {
-        return Ok(true);
-    }
-    let Some((_, path)) = active_journal(&disk.path)? else {
-        return Ok(false);
-    };
-    // Counts allocated blocks, because a journal has its full length from the start.
-    Ok(path.metadata()?.blocks().saturating_mul(512) > JOURNAL_ROTATION_BYTES)
+fn can_journals_shrink(disk: &Disk) -> Result<bool, StorageError> {
+    let bytes = disk.db.journal_disk_space().map_err(engine_error)?;
+    Ok(disk.db.journal_count() > 1 || bytes > NEW_JOURNAL_BYTES)
 }
 
-fn contents(table: &fjall::Keyspace, highest_seqnos: Option<fjall::SeqNo>) -> Contents {
-    let mut contents = Contents::default();
-    let mut last: Option<(fjall::UserKey, fjall::SeqNo)> = None;
-    for entry in table.tree.active_memtable().iter() {
+/// Makes the engine update its [`watermark`]. Otherwise it does so only when it seals a memtable.
+fn check_snapshots(disk: &Disk) {
+    for _ in 0..SNAPSHOTS_PER_CHECK {
+        drop(disk.db.snapshot());
+    }
+}
+
+/// The sequence number below which the engine knows that no read needs old versions.
+fn watermark(disk: &Disk) -> SeqNo {
+    disk.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc()
+}
+
+/// Whether an open read may need old versions.
+fn has_reads(disk: &Disk) -> bool {
+    // Each snapshot and each open range holds a clone, and the engine holds one.
+    Arc::strong_count(&disk.tables) > 1
+}
+
+/// Bytes that the table of the memtable will have, without the old versions that the flush drops.
+fn flushed_bytes(rows: &fjall::Keyspace, watermark: SeqNo) -> u64 {
+    let (mut bytes, mut last) = (0, None);
+    for entry in rows.tree.active_memtable().iter() {
         // Versions of a key follow each other, the newest first.
-        let newer = last.take().filter(|(key, _)| *key == entry.key.user_key);
-        contents.tombstones += u64::from(newer.is_none() && entry.is_tombstone());
-        // The engine only drops versions strictly below the highest sequence number.
-        let is_dropped =
-            newer.is_some_and(|(_, seqno)| highest_seqnos.is_some_and(|top| seqno < top));
-        if !is_dropped {
-            let bytes = entry.key.user_key.len() + entry.value.len();
-            contents.kept += bytes as u64 + ROW_BYTES;
+        let is_old = last.as_ref() == Some(&entry.key.user_key);
+        if !is_old || entry.key.seqno >= watermark {
+            bytes += (entry.key.user_key.len() + entry.value.len()) as u64 + ROW_BYTES;
         }
-        last = Some((entry.key.user_key, entry.key.seqno));
+        last = Some(entry.key.user_key);
     }
-    contents
-}
-
-fn mean_row_bytes(table: &fjall::Keyspace) -> u64 {
-    table.disk_space() / (table.approximate_len() as u64).max(1)
-}
-
-/// Compacts keyspaces with many tombstones whose remaining rows fit into `room`.
-fn compact(disk: &Disk, room: u64, are_versions_known: bool) -> Result<(), StorageError> {
-    let mut leftovers = disk
-        .leftovers
-        .0
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
-    leftovers.resize(disk.tables.all.len(), 0);
-    let mut left = room;
-    for (Table { keyspace, rows, .. }, leftover) in disk.tables.all.iter().zip(leftovers.iter_mut())
-    {
-        let table = rows;
-        let before = table.disk_space();
-        let tombstones = table.tree.tombstone_count();
-        if before < FREED_BYTES_MIN
-            || tombstones <= *leftover
-            || tombstones.saturating_mul(TOMBSTONE_SHARE) < table.approximate_len() as u64
-        {
-            continue;
-        }
-        let bound = left.saturating_sub(TABLE_BYTES);
-        let fits = before <= bound || (are_versions_known && live_fits(table, bound)?);
-        if !fits {
-            continue;
-        }
-        table.major_compact().map_err(engine_error)?;
-        *leftover = table.tree.tombstone_count();
-        left = left.saturating_sub(table.disk_space()); // the replaced tables may still exist
-        tracing::info!(
-            keyspace = keyspace.0,
-            before_bytes = before,
-            after_bytes = table.disk_space(),
-            "compacted a keyspace because the disk is nearly full"
-        );
-    }
-    Ok(())
+    bytes
 }
 
 /// Whether the remaining rows need at most `bound` bytes. Stops reading above that.
-fn live_fits(table: &fjall::Keyspace, bound: u64) -> Result<bool, StorageError> {
+fn live_fits(rows: &fjall::Keyspace, bound: u64) -> Result<bool, StorageError> {
     let mut bytes = 0_u64;
-    for guard in table.iter() {
+    for guard in rows.iter() {
         let (key, value) = guard.into_inner().map_err(engine_error)?;
         bytes += key.len() as u64 + value.len() as u64 + ROW_BYTES;
         if bytes > bound {
@@ -234,48 +257,9 @@ fn live_fits(table: &fjall::Keyspace, bound: u64) -> Result<bool, StorageError> 
     Ok(true)
 }
 
-/// Whether an open read may need old versions.
-fn has_reads(disk: &Disk) -> bool {
-    // Each snapshot and each open range holds a clone, and the engine holds one.
-    Arc::strong_count(&disk.tables) > 1
+fn tree_error(error: lsm_tree::Error) -> StorageError {
+    engine_error(error.into())
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{Engine as _, FjallConfig, Keyspace, WriteBatch};
-
-    #[test]
-    fn compactions_of_one_pass_share_the_space() {
-        const ALL: [Keyspace; 2] = [Keyspace("test.a"), Keyspace("test.b")];
-        const ROWS: u64 = 64;
-        let folder = tempfile::tempdir().unwrap();
-        let disk = Disk::open(folder.path(), &ALL, &FjallConfig::default()).unwrap();
-        let table = |keyspace| disk.tables.rows(keyspace).unwrap();
-        let value = |n: u64| -> Vec<u8> {
-            let mut seed = n;
-            let bytes = std::iter::repeat_with(|| {
-                seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                (seed >> 56) as u8
-            });
-            bytes.take(64 << 10).collect()
-        };
-        for keyspace in ALL {
-            let (mut puts, mut deletes) = (WriteBatch::new(), WriteBatch::new());
-            for n in 0..ROWS {
-                puts.put(keyspace, n.to_be_bytes().to_vec(), value(n));
-                if n < ROWS / 2 {
-                    deletes.delete(keyspace, n.to_be_bytes().to_vec());
-                }
-            }
-            for batch in [puts, deletes] {
-                disk.write(batch).unwrap();
-                table(keyspace).rotate_memtable_and_wait().unwrap();
-            }
-        }
-        // The remaining rows of each keyspace need 2 MiB.
-        compact(&disk, 3 << 20, true).unwrap();
-        let left = ALL.map(|keyspace| table(keyspace).tree.tombstone_count());
-        assert_eq!(left, [0, ROWS / 2]);
-    }
-}
+mod tests;

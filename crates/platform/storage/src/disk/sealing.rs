@@ -7,12 +7,14 @@
 
 use std::path::Path;
 use std::sync::PoisonError;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use fjall::SeqNo;
 use lsm_tree::{AbstractTree as _, Guard as _, SequenceNumberCounter};
 
 use super::{Table, engine_error};
-use crate::StorageError;
+use crate::{KEY_BYTES_MAX, StorageError};
 
 /// The value of the engine's limits for a memtable and for the journals.
 pub(super) const UNLIMITED: u64 = u64::MAX;
@@ -22,6 +24,12 @@ pub(super) const UNLIMITED: u64 = u64::MAX;
 const OPTIONS_FOLDER: &str = "keyspaces/0";
 const OPTIONS_PREFIX: &[u8] = b"c";
 const MEMTABLE_OPTION: &[u8] = b"max_memtable_size";
+
+/// Longest time to wait for a flush. If it takes longer, a later call continues.
+const FLUSH_WAIT: Duration = Duration::from_secs(2);
+
+/// Time between two checks of a flush.
+pub(super) const FLUSH_POLL: Duration = Duration::from_millis(5);
 
 impl Table {
     /// Seals the memtable unless it is empty, which makes the engine flush it. Returns false, and does nothing, while
@@ -33,6 +41,25 @@ impl Table {
         }
         self.rows.rotate_memtable().map_err(engine_error)?;
         Ok(true)
+    }
+
+    /// Flushes the memtable. Returns whether the flush was completed in time.
+    pub(super) fn flush(&self) -> Result<bool, StorageError> {
+        let (begun, mut is_sealed) = (Instant::now(), self.seal()?);
+        while !is_sealed || self.rows.sealed_memtable_count() > 0 {
+            if begun.elapsed() > FLUSH_WAIT {
+                return Ok(false);
+            }
+            thread::sleep(FLUSH_POLL);
+            is_sealed = is_sealed || self.seal()?;
+        }
+        Ok(true)
+    }
+
+    /// Removes a row that cannot exist. The engine does not seal an empty memtable, and then neither
+    /// detects old versions nor marks the keyspace as flushed.
+    pub(super) fn write_marker(&self) -> Result<(), StorageError> {
+        (self.rows.remove(vec![0xFF; KEY_BYTES_MAX + 1])).map_err(engine_error)
     }
 }
 

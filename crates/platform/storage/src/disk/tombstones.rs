@@ -1,4 +1,4 @@
-//! Removes tombstones and replaced versions of rows.
+//! Keeps scans fast by removing tombstones and replaced versions of rows early.
 //!
 //! Removing a row writes a tombstone, and replacing one leaves the old version. Scans have to skip
 //! both. The engine drops them when it flushes a full memtable and compacts its tables. In a
@@ -12,14 +12,13 @@ use std::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
-    thread,
     time::{Duration, Instant},
 };
 
 use fjall::AbstractTree as _;
 
-use super::{Disk, Table, engine_error, reclaim};
-use crate::{KEY_BYTES_MAX, StorageError};
+use super::{Disk, Table, engine_error};
+use crate::StorageError;
 
 /// Tombstones above which a memtable is flushed after [`ROTATION_GAP`].
 const ROTATE_LATER: u64 = 1_024;
@@ -46,21 +45,6 @@ const COMPACTION_PAUSE: u32 = 20;
 /// Tables that wait for the engine's own compaction. With more of them, the engine would slow down
 /// writes.
 pub(super) const WAITING_TABLES_MAX: usize = 8;
-
-/// Longest time to wait for a flush. If it takes longer, a later call continues.
-const FLUSH_WAIT: Duration = Duration::from_secs(2);
-
-/// Time between two checks of a flush.
-const FLUSH_POLL: Duration = Duration::from_millis(5);
-
-/// Approximate size of a journal when the engine starts a new one.
-const JOURNAL_BYTES: u64 = 64_000_000;
-
-/// Journals above the configured number which show that some are stuck.
-const SPARE_JOURNALS: u64 = 4;
-
-/// Time between two attempts to free stuck journals.
-const JOURNAL_GAP: Duration = Duration::from_secs(10);
 
 /// Counts tombstones and replaced versions in one keyspace.
 #[derive(Default)]
@@ -159,7 +143,7 @@ pub(super) fn is_due(disk: &Disk, now: Instant) -> bool {
     disk.tables.counted().any(|(table, tombstones)| {
         tombstones.update(&table.rows);
         tombstones.is_flush_due(&table.rows, now) || tombstones.is_compaction_due(&table.rows, now)
-    }) || are_journals_stuck(disk, now)
+    })
 }
 
 /// Does the work that is due at `now`, with at most `room` bytes of temporary files.
@@ -171,7 +155,8 @@ pub(super) fn clear(disk: &Disk, room: u64, now: Instant) -> Result<(), StorageE
             tombstones.schedule().flushed_at = Some(now);
             let flushed = tombstones.in_memtable.swap(0, Ordering::Relaxed);
             tombstones.in_tables.fetch_add(flushed, Ordering::Relaxed);
-            if !flush(table)? {
+            table.write_marker()?;
+            if !table.flush()? {
                 continue;
             }
             tombstones.update(rows);
@@ -182,11 +167,7 @@ pub(super) fn clear(disk: &Disk, room: u64, now: Instant) -> Result<(), StorageE
             compact(table, tombstones, now)?;
         }
     }
-    if are_journals_stuck(disk, now) {
-        disk.journals_freed_at(now);
-        free_journals(disk)?;
-    }
-    reclaim::drop_old_tables(disk)
+    Ok(())
 }
 
 fn compact(table: &Table, tombstones: &Tombstones, now: Instant) -> Result<(), StorageError> {
@@ -203,46 +184,6 @@ fn compact(table: &Table, tombstones: &Tombstones, now: Instant) -> Result<(), S
         ?took,
         "compacted a keyspace, because it had many records of deleted rows"
     );
-    Ok(())
-}
-
-/// Flushes the memtable. Returns whether the flush was completed in time.
-fn flush(table: &Table) -> Result<bool, StorageError> {
-    write_tombstone(&table.rows)?;
-    let (begun, mut is_sealed) = (Instant::now(), table.seal()?);
-    while !is_sealed || table.rows.sealed_memtable_count() > 0 {
-        if begun.elapsed() > FLUSH_WAIT {
-            return Ok(false);
-        }
-        thread::sleep(FLUSH_POLL);
-        is_sealed = is_sealed || table.seal()?;
-    }
-    Ok(true)
-}
-
-/// Removes a row that cannot exist. The engine ignores an empty memtable on rotation, and then
-/// neither detects old versions nor marks the keyspace as flushed.
-fn write_tombstone(rows: &fjall::Keyspace) -> Result<(), StorageError> {
-    rows.remove(vec![0xFF; KEY_BYTES_MAX + 1])
-        .map_err(engine_error)
-}
-
-/// Whether there are more journals than the engine keeps when it can remove them.
-fn are_journals_stuck(disk: &Disk, now: Instant) -> bool {
-    let usual = disk.journal_bytes_max / JOURNAL_BYTES + SPARE_JOURNALS;
-    disk.db.journal_count() as u64 > usual && !disk.were_journals_freed_after(now, JOURNAL_GAP)
-}
-
-/// Removes journals whose rows are all in tables. A compaction that drops the newest rows of a
-/// keyspace makes it look unflushed. If the keyspace gets no more writes, its journals and all
-/// later ones would stay for ever.
-fn free_journals(disk: &Disk) -> Result<(), StorageError> {
-    for table in &disk.tables.all {
-        let rows = &table.rows;
-        if rows.tree.active_memtable().is_empty() && rows.sealed_memtable_count() == 0 {
-            flush(table)?;
-        }
-    }
     Ok(())
 }
 

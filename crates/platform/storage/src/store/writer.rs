@@ -185,11 +185,9 @@ impl Writer {
         self.inner.has_tombstones.store(false, Ordering::Relaxed);
         if !admits {
             self.reclaim(now, space.free / RECLAIM_SHARE);
-        } else if !self.is_maintaining() && self.inner.engine.needs_clearing(now) {
+        } else if !self.is_maintaining() && self.inner.engine.needs_tidying(now) {
             let room = space.free - floor;
-            self.start_maintenance("storage-tidy", move |engine| {
-                engine.clear_tombstones(room, now)
-            });
+            self.start_maintenance("storage-tidy", move |engine| engine.tidy(room, now));
         }
     }
 

@@ -1,7 +1,9 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::path::Path;
+use std::thread;
 
+use super::super::sealing::FLUSH_POLL;
 use super::*;
 use crate::{Direction, Engine as _, FjallConfig, Keyspace, Read, SyncMode, WriteBatch};
 
@@ -43,9 +45,9 @@ fn rows(read: &dyn Read, ks: Keyspace) -> Vec<(Vec<u8>, Vec<u8>)> {
 
 /// Completes all work that is due at `now`, including what is postponed because a flush is slow.
 fn clear_once(disk: &Disk, now: Instant) {
-    assert!(disk.needs_clearing(now));
-    while disk.needs_clearing(now) {
-        disk.clear_tombstones(ROOM, now).unwrap();
+    assert!(disk.needs_tidying(now));
+    while disk.needs_tidying(now) {
+        disk.tidy(ROOM, now).unwrap();
         await_flush(disk);
     }
 }
@@ -121,7 +123,7 @@ fn new_rows_need_no_cleanup() {
     }
     disk.write(batch).unwrap();
     assert_eq!(disk.removed(SCANNED), 0);
-    assert!(!disk.needs_clearing(Instant::now()));
+    assert!(!disk.needs_tidying(Instant::now()));
 }
 
 #[test]
@@ -129,7 +131,7 @@ fn few_tombstones_need_no_cleanup() {
     let folder = tempfile::tempdir().unwrap();
     let disk = open(folder.path());
     churn(&disk, SCANNED, 0..ROTATE_LATER - 1);
-    assert!(!disk.needs_clearing(Instant::now()));
+    assert!(!disk.needs_tidying(Instant::now()));
     assert!(!disk.has_new_tombstones());
 }
 
@@ -157,7 +159,7 @@ fn compactions_are_spaced_out() {
     // The memtable is flushed, but the compaction of its table has to wait.
     clear_once(&disk, now);
     assert!(disk.removed(SCANNED) >= 10_000);
-    assert!(!disk.needs_clearing(now));
+    assert!(!disk.needs_tidying(now));
     clear_once(&disk, now + Duration::from_secs(3_600));
     assert_eq!(disk.removed(SCANNED), 0);
 }
@@ -167,7 +169,7 @@ fn nothing_is_compacted_without_free_space() {
     let folder = tempfile::tempdir().unwrap();
     let disk = open(folder.path());
     churn(&disk, SCANNED, 0..10_000);
-    disk.clear_tombstones(0, Instant::now()).unwrap();
+    disk.tidy(0, Instant::now()).unwrap();
     assert!(disk.removed(SCANNED) >= 10_000);
 }
 
@@ -199,7 +201,7 @@ fn rows_are_correct_while_tombstones_are_removed() {
             disk.write(batch).unwrap();
         }
         if round % 2 == 0 {
-            disk.clear_tombstones(ROOM, now).unwrap();
+            disk.tidy(ROOM, now).unwrap();
         }
         assert_eq!(
             rows(&disk, SCANNED),
@@ -214,19 +216,4 @@ fn rows_are_correct_while_tombstones_are_removed() {
     drop(disk);
     let disk = open(folder.path());
     assert_eq!(rows(&disk, SCANNED), model.into_iter().collect::<Vec<_>>());
-}
-
-#[test]
-fn compacted_keyspace_can_be_marked_as_flushed() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = open(folder.path());
-    churn(&disk, SCANNED, 0..10_000);
-    let table = disk.tables.rows(SCANNED).unwrap();
-    let newest = table.tree.get_highest_memtable_seqno();
-    clear_once(&disk, Instant::now());
-    assert!(table.tree.get_highest_persisted_seqno() < newest);
-    free_journals(&disk).unwrap();
-    await_flush(&disk);
-    assert!(table.tree.get_highest_persisted_seqno() > newest);
-    assert!(rows(&disk, SCANNED).is_empty());
 }

@@ -1,0 +1,141 @@
+//! Decides which steps of a pass are worth their cost.
+
+use super::super::{garbage::Garbage, journal::NEW_JOURNAL_BYTES};
+
+const MIB: u64 = 1024 * 1024;
+
+/// On a nearly full disk, a compaction has to free this many bytes, and 1/4 of the keyspace.
+const FULL_FREED_MIN: u64 = MIB / 2;
+const FULL_FREED_SHARE: u64 = 4;
+
+/// On a healthy disk, a compaction has to free this many bytes.
+const FREED_MIN: u64 = 2 * MIB;
+
+/// It also has to free more than is written in this many seconds. Less would be used again at once,
+/// and under such a load the engine compacts by itself.
+const REFILL_SECONDS: u64 = 30;
+
+/// It may copy this many bytes whatever it frees. Beyond them, it has to free as much as it copies.
+const CHEAP_COPY_BYTES: u64 = 32 * MIB;
+
+/// Low estimates of the bytes per second that a compaction reads and writes.
+const READ_SPEED: u64 = 256 * MIB;
+const WRITE_SPEED: u64 = 64 * MIB;
+
+/// Longest estimated time for a compaction. The engine's own compactions wait meanwhile, and so does
+/// a stop of the node.
+const COMPACTION_SECONDS_MAX: u64 = 30;
+
+/// Bytes that may be written during a compaction. The engine slows writes down when 20 flushed
+/// memtables of a keyspace wait for its compaction.
+const WRITTEN_MEANWHILE_MAX: u64 = 64 * MIB;
+
+/// Bytes per second up to which journals are removed early. It then takes a minute to fill one.
+const QUIET_LOAD: u64 = MIB;
+
+/// Journals above the configured number which show that some are stuck.
+const SPARE_JOURNALS: u64 = 4;
+
+/// The situation in which a pass runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::disk) enum Policy {
+    /// The store refuses new data, so space matters more than speed.
+    NearlyFull,
+    /// The pass must not slow writes down.
+    Healthy {
+        /// Bytes that were recently written per second.
+        load: u64,
+        /// Whether the pause after the previous pass is still going on.
+        is_paused: bool,
+    },
+}
+
+impl Policy {
+    /// The policy after all writes have ended.
+    pub(super) fn without_load(self) -> Self {
+        match self {
+            Self::NearlyFull => self,
+            Self::Healthy { .. } => Self::Healthy {
+                load: 0,
+                is_paused: false,
+            },
+        }
+    }
+
+    /// Whether to flush memtables to remove journals, of which `bytes_max` are configured.
+    pub(super) fn frees_journals(self, journals: usize, bytes_max: u64) -> bool {
+        match self {
+            Self::NearlyFull => true,
+            Self::Healthy { load, .. } => {
+                load <= QUIET_LOAD
+                    || journals as u64 > bytes_max / NEW_JOURNAL_BYTES + SPARE_JOURNALS
+            }
+        }
+    }
+
+    /// Whether tables of `total` bytes would be compacted if they had nothing but garbage.
+    pub(super) fn examines(self, total: u64) -> bool {
+        self.compacts(Garbage {
+            free: total,
+            held: 0,
+            total,
+        })
+    }
+
+    /// Whether to compact a keyspace.
+    pub(super) fn compacts(self, garbage: Garbage) -> bool {
+        let (free, kept) = (garbage.free, garbage.kept());
+        let Self::Healthy { load, is_paused } = self else {
+            return free >= FULL_FREED_MIN.max(garbage.total / FULL_FREED_SHARE);
+        };
+        let seconds = garbage.total.div_ceil(READ_SPEED) + kept / WRITE_SPEED;
+        !is_paused
+            && free >= FREED_MIN.max(load.saturating_mul(REFILL_SECONDS))
+            && kept <= free.max(CHEAP_COPY_BYTES)
+            && seconds <= COMPACTION_SECONDS_MAX
+            && load.saturating_mul(seconds) <= WRITTEN_MEANWHILE_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn healthy(load_mib: u64) -> Policy {
+        Policy::Healthy {
+            load: load_mib * MIB,
+            is_paused: false,
+        }
+    }
+
+    #[test]
+    fn a_compaction_must_free_enough_and_be_short_for_the_load() {
+        // Load in MiB per second, MiB to free, MiB to keep.
+        for (load, free, kept, expected) in [
+            (0, 400, 0, true),
+            (0, 1, 0, false),
+            (0, 8, 16, true),
+            (0, 100, 200, false),
+            (0, 1_000, 900, true),
+            (0, 4_000, 4_000, false),
+            (10, 400, 0, true),
+            (10, 200, 0, false),
+            (10, 4_000, 0, false),
+        ] {
+            let garbage = Garbage {
+                free: free * MIB,
+                held: 0,
+                total: (free + kept) * MIB,
+            };
+            let compacts = healthy(load).compacts(garbage);
+            assert_eq!(compacts, expected, "{load}, {free}, {kept}");
+        }
+    }
+
+    #[test]
+    fn under_load_only_stuck_journals_are_removed() {
+        assert!(healthy(1).frees_journals(2, 128 * MIB));
+        assert!(!healthy(2).frees_journals(6, 128 * MIB));
+        assert!(healthy(2).frees_journals(7, 128 * MIB));
+    }
+}
