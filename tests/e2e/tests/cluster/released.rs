@@ -4,6 +4,7 @@
 
 mod a8edb4e;
 mod contents;
+mod load;
 mod v0_2_0;
 
 use std::fs;

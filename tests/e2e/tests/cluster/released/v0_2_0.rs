@@ -1,6 +1,6 @@
 //! The data folders and backups of release 0.2.0 open whole. Its nodes were killed while they served clients.
 //!
-//! With that program in `BIFRUST_FIRST_BIN`, the test of the cluster's folders is an upgrade, node by node.
+//! With that program in `BIFRUST_FIRST_BIN`, the test of the cluster's folders is an upgrade under load, node by node.
 
 use std::path::Path;
 
@@ -12,6 +12,7 @@ use bifrust_e2e::{Api, Broker, Connect};
 use tempfile::TempDir;
 
 use super::contents::{self, check_queues, resume, start_cluster};
+use super::load::Load;
 use crate::released::unpacked;
 
 /// The CONNACK code for a banned client.
@@ -62,6 +63,12 @@ fn check_all(nodes: &[Broker], registry: &Path) {
     check_acme(&nodes[0]);
 }
 
+fn assert_replicas_equal(node: &Broker) {
+    wait_for_voters(node);
+    let checked = check_replicas(node);
+    assert_eq!(checked.code, 0, "{checked:?}");
+}
+
 #[test]
 fn the_folder_of_a_single_node_opens_whole() {
     let release = release();
@@ -78,21 +85,26 @@ fn the_folder_of_a_single_node_opens_whole() {
 fn the_folders_of_a_cluster_open_whole_and_reach_version_5() {
     let release = release();
     let mut nodes = start_cluster(release.path(), || builder(&release));
+    let load = Load::start(&nodes);
     for number in (0..nodes.len()).filter(|_| std::env::var_os("BIFRUST_FIRST_BIN").is_some()) {
-        wait_for_voters(&nodes[number]);
+        load.wait_for_progress();
+        assert_replicas_equal(&nodes[number]);
         check_queues(&nodes[number]);
         assert!(nodes.iter().all(|node| status(node)["version"] == 4));
+        load.set_address(number, None);
         nodes[number].terminate();
         restart_all(&mut nodes[number..=number]);
+        load.set_address(number, Some(nodes[number].tcp()));
         wait_formed(&nodes.each_ref());
     }
     wait_for_all(&nodes.each_ref(), START_WITHIN, "version 5", |it| {
         it["version"] == 5
     });
-    wait_for_voters(&nodes[0]);
+    load.wait_for_progress();
+    assert_replicas_equal(&nodes[0]);
+    load.check_arrivals(&nodes);
     check_all(&nodes, &release.path().join("cluster-registry.toml"));
-    let checked = check_replicas(&nodes[0]);
-    assert_eq!(checked.code, 0, "{checked:?}");
+    assert_replicas_equal(&nodes[0]);
 }
 
 #[test]
