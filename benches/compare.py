@@ -105,10 +105,12 @@ MaxInflight = 65535
 
 
 class Broker:
-    """A running broker: its process, its MQTT port and, for BifRust, the address of its API."""
+    """A running broker: its process, its MQTT port and, for BifRust, the address of its API and its TLS port."""
 
-    def __init__(self, name: str, process: subprocess.Popen[bytes], port: int, api: str | None = None) -> None:
-        self.name, self.process, self.port, self.api = name, process, port, api
+    def __init__(
+        self, name: str, process: subprocess.Popen[bytes], port: int, api: str | None = None, tls_port: int = 0
+    ) -> None:
+        self.name, self.process, self.port, self.api, self.tls_port = name, process, port, api, tls_port
 
     def stop(self) -> None:
         self.process.send_signal(signal.SIGTERM)
@@ -156,7 +158,12 @@ def start_bifrust(program: pathlib.Path, folder: pathlib.Path, name: str, is_dev
 
 
 def launch_bifrust(
-    program: pathlib.Path, folder: pathlib.Path, name: str, is_dev: bool = True, more: str = ""
+    program: pathlib.Path,
+    folder: pathlib.Path,
+    name: str,
+    is_dev: bool = True,
+    more: str = "",
+    environment: dict[str, str] | None = None,
 ) -> subprocess.Popen[bytes]:
     config, ready = folder / f"{name}.toml", folder / f"{name}.ready"
     config.write_text(BIFRUST + more)
@@ -166,6 +173,7 @@ def launch_bifrust(
         + (["--dev"] if is_dev else [])
         + ["--tcp", "127.0.0.1:0", "--ws", "127.0.0.1:0", "--api", "127.0.0.1:0"]
         + ["--ready-file", str(ready)],
+        env={**os.environ, **(environment or {})},
         stdout=log,
         stderr=log,
     )
@@ -179,7 +187,8 @@ def wait_until_ready(process: subprocess.Popen[bytes], folder: pathlib.Path, nam
             sys.exit((folder / f"{name}.log").read_text())
         time.sleep(0.05)
     addresses = json.loads(ready.read_text())
-    return Broker(name, process, int(addresses["tcp"].rsplit(":", 1)[1]), addresses["api"])
+    port, tls_port = (int((addresses.get(kind) or ":0").rsplit(":", 1)[1]) for kind in ("tcp", "tls"))
+    return Broker(name, process, port, addresses["api"], tls_port)
 
 
 def shortened(arguments: list[str]) -> list[str]:

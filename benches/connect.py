@@ -23,8 +23,8 @@ from collections.abc import Callable, Iterator
 
 import command_line
 import compare
+import goals
 import peers
-import scale
 
 SERVERS = command_line.ROOT / "crates/node/connect/tests/servers"
 JARS = command_line.ROOT / "target/tools/kafka"
@@ -143,7 +143,7 @@ def main() -> None:
     parser.add_argument("--messages", default=1_000_000, type=int)
     parser.add_argument("--only", nargs="+", default=[*GOALS, "mosquitto"], choices=[*GOALS, "mosquitto"])
     options = command_line.parse(parser, messages=3000)
-    kinds, results = [kind for kind in GOALS if kind in options.only], scale.Results(options)
+    kinds, results = [kind for kind in GOALS if kind in options.only], goals.Results(options)
     with tempfile.TemporaryDirectory(dir=options.folder) as temporary, contextlib.ExitStack() as stack:
         folder = pathlib.Path(temporary)
         folder.chmod(0o711)  # PostgreSQL gives up the rights of root.

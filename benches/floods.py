@@ -1,7 +1,9 @@
-"""The loads with which tenant A floods a broker in neighbour.py. Each sends as much as the broker takes."""
+"""The loads with which tenant A floods a broker in neighbour.py and queues.py. Each sends all that the broker takes."""
 
+import contextlib
 import dataclasses
 import itertools
+import multiprocessing
 import os
 import selectors
 import socket
@@ -11,15 +13,16 @@ import time
 from collections.abc import Callable, Iterator
 from ctypes import c_uint64
 from functools import partial
+from multiprocessing.process import BaseProcess
 from multiprocessing.synchronize import Event
+
+from clients import PASSWORD, PINGREQ, packet, text
 
 CONNECTIONS = 200
 PAYLOAD = b"x" * 64
-PASSWORD = "the same for both tenants"
 # Publishes that a connection writes at once, and the retained messages that each scan finds.
 BATCH, RETAINED = 200, 1_000
 RULES = 10_000
-PINGREQ = b"\xc0\0"
 
 # Takes the bytes that a connection has received.
 Receiver = Callable[[bytes], object]
@@ -33,23 +36,11 @@ class Flood:
 
     # Of all nodes. Connections use them in turn.
     ports: Iterator[int]
-    # Sessions of a fan-out.
+    # Sessions of a fan-out. A tenth as many subscribe to many filters.
     sessions: int
     begun: Event
     # Messages, filters or connects that the broker has answered.
     answered: c_uint64
-
-
-def text(value: str) -> bytes:
-    return struct.pack(">H", len(value)) + value.encode()
-
-
-def packet(first: int, body: bytes) -> bytes:
-    header, left = bytearray([first]), len(body)
-    while left > 127:
-        header.append(left & 127 | 128)
-        left >>= 7
-    return bytes([*header, left]) + body
 
 
 def publish(topic: str, qos: int = 0, number: int = 0, retain: bool = False, payload: bytes = PAYLOAD) -> bytes:
@@ -110,6 +101,24 @@ def repeater(flood: Flood, link: socket.socket, requests: Iterator[bytes], answe
     return link, start
 
 
+def streamer(flood: Flood, name: str, topics: Iterator[str], window: int, retain: bool = False) -> Client:
+    """Keeps `window` publishes of QoS 1 outstanding, so that its count rises evenly."""
+    link, rest = connect(flood, name), 0
+    requests = (publish(topic, 1, number % 65535 + 1, retain) for number, topic in enumerate(topics))
+
+    def take(data: bytes) -> None:
+        nonlocal rest
+        count, rest = divmod(rest + len(data), 4)
+        flood.answered.value += count
+        link.sendall(b"".join(itertools.islice(requests, count)))
+
+    def start() -> Receiver:
+        link.sendall(b"".join(itertools.islice(requests, window)))
+        return take
+
+    return link, start
+
+
 def acknowledger(link: socket.socket, topic: str, payload: bytes) -> Receiver:
     """Returns the function that acknowledges publishes of QoS 1. They have the same size, so none is parsed."""
     size, rest = len(publish(topic, 1, payload=payload)), b""
@@ -146,12 +155,33 @@ def pairs(
         yield publisher(flood, topic, qos, batch, payload)
 
 
-def fan_out(flood: Flood) -> Iterator[Client]:
-    for index in range(flood.sessions):
-        subscriber = connect(flood, f"sub/{index}", is_persistent=True)
-        ask(subscriber, subscribe(["all"], 1))
-        yield subscriber, partial(acknowledger, subscriber, "all", PAYLOAD)
-    yield publisher(flood, "all", 1, batch=20)
+def session(flood: Flood, name: str, topic: str, share: str = "") -> Client:
+    """A persistent subscriber that acknowledges each message."""
+    link = connect(flood, name, is_persistent=True)
+    ask(link, subscribe([share + topic], 1))
+    return link, partial(acknowledger, link, topic, PAYLOAD)
+
+
+def fan_out(flood: Flood, window: int = 0) -> Iterator[Client]:
+    """Without a window, the publisher sends 20 messages and waits for all their answers."""
+    yield from (session(flood, f"sub/{index}", "all") for index in range(flood.sessions))
+    yield streamer(flood, "pub", itertools.repeat("all"), window) if window else publisher(flood, "all", 1, batch=20)
+
+
+def steady_pairs(flood: Flood) -> Iterator[Client]:
+    for index in range(100):
+        yield session(flood, f"sub/{index}", f"pair/{index}")
+        yield streamer(flood, f"pub/{index}", itertools.repeat(f"pair/{index}"), 10)
+
+
+def steady_group(flood: Flood) -> Iterator[Client]:
+    yield from (session(flood, f"member/{index}", "jobs", "$share/workers/") for index in range(4))
+    yield from (streamer(flood, f"pub/{index}", itertools.repeat("jobs"), 50) for index in range(20))
+
+
+def steady_retained(flood: Flood) -> Iterator[Client]:
+    for index in range(20):
+        yield streamer(flood, f"pub/{index}", map(f"new/{index}/{{}}".format, itertools.count()), 50, retain=True)
 
 
 def scans(flood: Flood) -> Iterator[Client]:
@@ -169,10 +199,10 @@ def numbered(template: bytes) -> Iterator[bytes]:
     return (template.replace(b"########", b"%08d" % number) for number in itertools.count())
 
 
-def retained(flood: Flood) -> Iterator[Client]:
+def retained(flood: Flood, payload: bytes = PAYLOAD) -> Iterator[Client]:
     """Each message has a new topic."""
     for index in range(CONNECTIONS // 2):
-        batch = b"".join(publish(f"new/{index}/########/{at}", 1, at + 1, True) for at in range(BATCH))
+        batch = b"".join(publish(f"new/{index}/########/{at}", 1, at + 1, True, payload) for at in range(BATCH))
         yield repeater(flood, connect(flood, f"retain/{index}"), numbered(batch), 4 * BATCH, BATCH)
 
 
@@ -183,6 +213,17 @@ def subscribes(flood: Flood) -> Iterator[Client]:
         both = subscribe(filters, 1) + packet(0xA2, b"\0\2" + b"".join(map(text, filters)))
         link = connect(flood, f"filters/{index}", is_persistent=True)
         yield repeater(flood, link, numbered(both), 4 + len(filters) + 4, len(filters))
+
+
+def many_filters(flood: Flood) -> Iterator[Client]:
+    """Each persistent session subscribes to 5,000 filters, 1,000 in a packet, and then repeats these packets."""
+
+    def requests(index: int) -> Iterator[bytes]:
+        for part in itertools.cycle(range(5)):
+            yield subscribe([f"filter/{index}/{part}/{at}/+" for at in range(1000)], 1)
+
+    for index in range(flood.sessions // 10):
+        yield repeater(flood, connect(flood, f"filters/{index}", is_persistent=True), requests(index), 1005, 1000)
 
 
 def deep_filters(flood: Flood) -> Iterator[Client]:
@@ -217,26 +258,31 @@ def serve(clients: Callable[[Flood], Iterator[Client]], flood: Flood) -> None:
             take(data)
 
 
-def connects(flood: Flood, is_persistent: bool = False) -> None:
-    """Each client leaves as soon as it has its CONNACK, and a new one comes."""
+def connects(flood: Flood, is_persistent: bool = False, subscribes: bool = False) -> None:
+    """Each client leaves as soon as it has its CONNACK, or its SUBACK if it subscribes, and a new one comes."""
     selector, names = selectors.DefaultSelector(), itertools.count()
 
     def arrive() -> None:
-        link = dial(flood)
+        link, name = dial(flood), f"guest/{next(names)}"
         # Closed with a reset, so that no port stays in use.
         link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-        link.sendall(hello(f"guest/{next(names)}", is_persistent))
-        selector.register(link, selectors.EVENT_READ, link)
+        link.sendall(hello(name, is_persistent))
+        selector.register(link, selectors.EVENT_READ, (link, subscribe([name], 1) if subscribes else b""))
 
     for _ in range(CONNECTIONS):
         arrive()
     flood.begun.set()
     while True:
         for key, _ in selector.select():
-            selector.unregister(key.data)
-            with key.data as link:
-                if receive(link, 4)[3] != 0:
-                    sys.exit("the broker refused a client of A")
+            link, request = key.data
+            first, length = receive(link, 2)
+            if receive(link, length)[-1] != (1 if first == 0x90 else 0):
+                sys.exit("the broker refused a client of A")
+            if first == 0x20 and request:
+                link.sendall(request)
+                continue
+            selector.unregister(link)
+            link.close()
             flood.answered.value += 1
             arrive()
 
@@ -254,6 +300,24 @@ def wrong_passwords(flood: Flood) -> None:
         time.sleep(0.01)
 
 
+@contextlib.contextmanager
+def running(load: Callable[[Flood], None], ports: list[int], sessions: int) -> Iterator[tuple[Flood, BaseProcess]]:
+    """Runs a load in a process of its own, which ends early if the broker closes one of its connections."""
+    context = multiprocessing.get_context("fork")
+    flood = Flood(itertools.cycle(ports), sessions, context.Event(), context.RawValue(c_uint64))
+    process = context.Process(target=load, args=(flood,))
+    process.start()
+    try:
+        deadline = time.monotonic() + 120
+        while not flood.begun.wait(0.1):
+            if not process.is_alive() or time.monotonic() > deadline:
+                sys.exit("A could not connect its clients")
+        yield flood, process
+    finally:
+        process.kill()
+        process.join()
+
+
 LOADS: dict[str, Callable[[Flood], None]] = {
     "qos0": partial(serve, partial(pairs, qos=0)),
     "qos1": partial(serve, partial(pairs, qos=1)),
@@ -268,6 +332,17 @@ LOADS: dict[str, Callable[[Flood], None]] = {
     "deep-filters": partial(serve, deep_filters),
     "rules": partial(serve, many_topics),
     "passwords": wrong_passwords,
+    "many-filters": partial(serve, many_filters),
+    "fan-out-64": partial(serve, partial(fan_out, window=64)),
+    "retained-1k": partial(serve, partial(retained, payload=os.urandom(1024))),
+    "connect-subscribe": partial(connects, is_persistent=True, subscribes=True),
+}
+# The loads whose rate queues.py compares with and without a second tenant.
+STEADY: dict[str, Callable[[Flood], Iterator[Client]]] = {
+    "pairs": steady_pairs,
+    "group": steady_group,
+    "fan-out": partial(fan_out, window=16),
+    "retained": steady_retained,
 }
 # These run on a broker with users. For the others it admits every client.
 WITH_USERS = ("rules", "passwords")

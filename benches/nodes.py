@@ -27,8 +27,8 @@ from collections.abc import Iterator
 
 import command_line
 import compare
+import goals
 import peers
-import scale
 
 
 @dataclasses.dataclass(frozen=True)
@@ -48,7 +48,6 @@ class Load:
 TIMED = "--seconds 3 --warm-up 0.5"
 LOADS = {
     "persistent": Load(f"persist --clients 100 --size 256 --qos 1 {TIMED}", "deliver", "inbox", True),
-    "persistent-light": Load(f"persist --clients 100 --rate 200 --qos 1 {TIMED}", "deliver", "inbox", True),
     "transient-light": Load(f"p2p --clients 1000 --rate 3000 --qos 1 {TIMED}", "deliver", "dist", True),
     "qos0": Load(f"p2p --clients 100 --qos 0 {TIMED}", "deliver", "dist", True),
     "qos1": Load(f"p2p --clients 100 --qos 1 {TIMED}", "deliver", "dist", True),
@@ -81,6 +80,7 @@ def started(
     is_dev: bool = True,
     more: str = "",
     is_cluster: bool = False,
+    environment: dict[str, str] | None = None,
 ) -> Iterator[list[compare.Broker]]:
     """Nodes that are ready. Several form a cluster; a single one does so only with `is_cluster`."""
     ports = [compare.free_port() for _ in range(count)]
@@ -89,7 +89,7 @@ def started(
         for number, port in enumerate(ports):
             cluster = CLUSTER.format(port=port, first=ports[0], nodes=count) if is_cluster or count > 1 else ""
             name = f"node-{number}"
-            processes[name] = compare.launch_bifrust(program, folder, name, is_dev, more + cluster)
+            processes[name] = compare.launch_bifrust(program, folder, name, is_dev, more + cluster, environment)
         yield [compare.wait_until_ready(process, folder, name) for name, process in processes.items()]
     finally:
         for process in processes.values():
@@ -236,7 +236,7 @@ def main() -> None:
     columns = [CLUSTER_COLUMN, *([BEFORE] if options.against else []), *beside]
     figures = measure_all(names, columns, options)
     print_table(names, columns, figures)
-    results = scale.Results(options)
+    results = goals.Results(options)
     if persistent := median(figures.get(("persistent", CLUSTER_COLUMN), [])):
         results.add("CPU time of a message for a persistent session", 1e6 / persistent, "us", PERSISTENT_US)
     results.print()

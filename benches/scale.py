@@ -28,6 +28,7 @@ from collections.abc import Callable, Iterator
 
 import command_line
 import compare
+import goals
 from compare import Phase
 
 MIB = 1 << 20
@@ -48,6 +49,19 @@ SessionInboxBytes = 17179869184
 """
 
 
+def certificate_and_key(folder: pathlib.Path) -> tuple[str, str]:
+    """The files of a self-signed certificate, which the first call creates."""
+    certificate, key = str(folder / "cert.pem"), str(folder / "key.pem")
+    if not os.path.exists(key):
+        subprocess.run(
+            ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
+            + ["-keyout", key, "-out", certificate, "-subj", "/CN=localhost"],
+            check=True,
+            capture_output=True,
+        )
+    return certificate, key
+
+
 class Broker:
     """A broker in a folder of its own; it can be killed and started again."""
 
@@ -58,14 +72,7 @@ class Broker:
         self.seconds = self.start()
 
     def start(self) -> float:
-        certificate, key = str(self.folder / "cert.pem"), str(self.folder / "key.pem")
-        if not os.path.exists(key):
-            subprocess.run(
-                ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
-                + ["-keyout", key, "-out", certificate, "-subj", "/CN=localhost"],
-                check=True,
-                capture_output=True,
-            )
+        certificate, key = certificate_and_key(self.folder)
         ready = self.folder / "ready.json"
         ready.unlink(missing_ok=True)
         began = time.monotonic()
@@ -134,32 +141,12 @@ def broker(options: argparse.Namespace, config: str = CONFIG) -> Iterator[Broker
             one.stop()
 
 
-class Results:
-    def __init__(self, options: argparse.Namespace) -> None:
-        self.rows: list[str] = []
-        self.is_short, self.failed = options.short, False
-
-    def add(self, name: str, value: float, unit: str, bar: float) -> None:
-        passed = value <= bar
-        self.failed |= not passed and not self.is_short
-        self.rows.append(f"| {name} | {value:,.2f} {unit} | {bar:,g} {unit} | {'pass' if passed else 'FAIL'} |")
-        print(self.rows[-1], file=sys.stderr, flush=True)
-
-    def add_lost(self, name: str, messages: int) -> None:
-        """Lost messages also fail a short run."""
-        self.add(name, messages, "messages", 0)
-        self.failed |= messages > 0
-
-    def print(self) -> None:
-        print("| what | measured | at most | |\n|---|---|---|---|\n" + "\n".join(self.rows))
-
-
 def settle_seconds(options: argparse.Namespace) -> int:
     """The wait between a load and the reading of the memory."""
     return 0 if options.short else 10
 
 
-def filters(options: argparse.Namespace, results: Results, kind: str) -> None:
+def filters(options: argparse.Namespace, results: goals.Results, kind: str) -> None:
     total = int(1_000_000 * options.scale)
     with broker(options) as one:
         before = one.resident()
@@ -192,7 +179,7 @@ def filters(options: argparse.Namespace, results: Results, kind: str) -> None:
         results.add(f"known topic, {kind}: last to first number of filters", warm[-1] / warm[0], "x", 3)
 
 
-def retained(options: argparse.Namespace, results: Results) -> None:
+def retained(options: argparse.Namespace, results: goals.Results) -> None:
     total = int(1_000_000 * options.scale)
     with broker(options) as one:
         one.bench("retain", "--messages", total, "--size", 256, "--qos", 1)
@@ -203,7 +190,7 @@ def retained(options: argparse.Namespace, results: Results) -> None:
         results.add("memory after that", one.resident() / MIB, "MiB", 400)
 
 
-def scan(options: argparse.Namespace, results: Results) -> None:
+def scan(options: argparse.Namespace, results: goals.Results) -> None:
     """Publishes to new topics. In half of the runs each topic matches a filter, and the broker caches the match.
     In the other runs no topic matches, and the broker caches the gap between two routes."""
     total = int(10_000_000 * options.scale)
@@ -224,7 +211,7 @@ def scan(options: argparse.Namespace, results: Results) -> None:
             results.add(f"{total:,} new topics that {outcome}: growth of memory", growth, "MiB", 256)
 
 
-def overload(options: argparse.Namespace, results: Results) -> None:
+def overload(options: argparse.Namespace, results: goals.Results) -> None:
     """Three tenants at once send five times the memory limit: 2.5 times to offline sessions, once as retained messages,
     and 1.5 times to subscribers that never read. Everything that was acknowledged for storage is then read back."""
     limit, size = max(128, int(1024 * options.scale)), 16 * 1024
@@ -259,7 +246,7 @@ def overload(options: argparse.Namespace, results: Results) -> None:
         results.add("afterwards: their median latency", median[1], "ms", round(max(3 * median[0], 5), 2))
 
 
-def idle(options: argparse.Namespace, results: Results) -> None:
+def idle(options: argparse.Namespace, results: goals.Results) -> None:
     for kind, count, bar in (("tcp", 15_000, 2.0), ("ws", 15_000, 6.0), ("tls", 2_000, 40.0)):
         count = int(count * options.scale)
         with broker(options) as one:
@@ -360,7 +347,7 @@ def main() -> None:
     only = options.only.split(",") if options.only else lines
     if unknown := set(only) - set(lines):
         parser.error(f"--only: unknown: {', '.join(sorted(unknown))}; choose from {', '.join(lines)}")
-    results = Results(options)
+    results = goals.Results(options)
     for name, line in lines.items():
         if name in only:
             line()

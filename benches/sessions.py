@@ -22,7 +22,7 @@ import time
 
 import command_line
 import compare
-import scale
+import goals
 
 FEW = 1_000
 DIFFERENCE_MOST = 10
@@ -140,7 +140,7 @@ def main() -> None:
     for sessions, rate in medians.items():
         print(f"{sessions:,} sessions: median of {rate:,.0f} messages per CPU-second")
     few, many = medians[FEW], medians[options.sessions]
-    results = scale.Results(options)
+    results = goals.Results(options)
     name = f"messages per CPU-second: difference between {FEW:,} and {options.sessions:,} sessions"
     results.add(name, abs(few - many) / few * 100, "%", DIFFERENCE_MOST)
     results.print()

@@ -65,7 +65,7 @@ def scale_lines() -> list[str]:
         "| POSITIVE with one subscription, TCP: each | NUMBER KiB",
         "while they only ping | NUMBER %",
         "memory at its most | POSITIVE MiB",
-        "acknowledged messages that were lost | 0.00 messages",
+        "acknowledged messages that were lost | 0 messages",
         "afterwards: their median latency | POSITIVE ms",
     ]
 
@@ -88,6 +88,19 @@ def compare_runs(program: str) -> list[Run]:
     return runs
 
 
+def queues_runs() -> list[Run]:
+    one = [
+        "broadcast, one node: most bytes that a node wrote | NUMBER MB",
+        "burst, one node: stored twice | 0 messages",
+        *(f"tenants-{name}, one node: beside an active tenant | POSITIVE x" for name in floods.STEADY),
+        *(f"{name}, one node: acknowledged and lost | 0 messages" for name in ("stuck", "stuck-fast")),
+        "join, one node: share of the new member | NUMBER %",
+        "space, one node: largest folder after that wait | POSITIVE MiB",
+    ]
+    three = ["latency 15 s after, median | POSITIVE ms", "until DISCONNECT 0x89 | NUMBER s"]
+    return [Run(one, ["--nodes", "1"]), Run(three, ["--only", "overload,no-leader"])]
+
+
 def runs_of(script: str, program: str) -> list[Run]:
     """The runs of a script; none if it is unknown."""
     match script:
@@ -98,24 +111,30 @@ def runs_of(script: str, program: str) -> list[Run]:
             return [
                 Run([f"{name}: POSITIVE messages per CPU-second, POSITIVE MiB" for name in names], needs="mosquitto")
             ]
+        case "fleet.py":
+            lines = ["CPU time of a message | POSITIVE us", "the last device has it | NUMBER s"]
+            lines += ["CPU time of a device | POSITIVE us", "acknowledged and lost | 0 messages"]
+            return [Run(lines, needs="openssl")]
         case "instructions.py":
             lines = ["| persistent QoS 1 | POSITIVE | POSITIVE | POSITIVE |"]
             return [Run(lines, ["--against", program, "--only", "persistent QoS 1"], needs="valgrind")]
-        case "logins.py":
-            return [Run(["first storm | POSITIVE ms", "| POSITIVE logins, later storms | NUMBER CPU-s"])]
         case "neighbour.py":
             figures = "NUMBER | NUMBER% | POSITIVE ms | POSITIVE ms | POSITIVE ms | 0"
             return [
                 Run([f"| 1 | {name} | {figures} |" for name in floods.LOADS], ["--nodes", "1"], cores=2),
-                Run([f"| 3 | fan-out | {figures} |"], ["--nodes", "3", "--only", "fan-out"], cores=2),
+                Run(
+                    ["| POSITIVE ms (POSITIVE to POSITIVE) | at most POSITIVE ms"],
+                    ["--nodes", "3", "--only", "fan-out", "--against", program],
+                    cores=2,
+                ),
             ]
         case "new_topics.py":
             lines = [f"{kind} topics: median of POSITIVE messages" for kind in ("new", "known")]
             return [Run(lines), Run(lines, ["--persistent"])]
         case "nodes.py":
             return [Run([*(f"| {name} | POSITIVE |" for name in nodes.LOADS), "persistent session | POSITIVE us"])]
-        case "quotas.py":
-            return [Run([f"QoS {qos}: POSITIVE messages per CPU-second with quotas, POSITIVE without" for qos in "01"])]
+        case "queues.py":
+            return queues_runs()
         case "scale.py":
             return [Run(scale_lines(), needs="openssl")]
         case "sessions.py":

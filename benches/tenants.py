@@ -17,14 +17,14 @@ import tempfile
 
 import command_line
 import compare
+import goals
 import nodes
-import scale
 
 RATIO_MOST = 1.5
 LOADS = {"2,000 messages per second": ["--rate", "2000"], "full load": []}
 
 
-def cost_us(options: argparse.Namespace, tenants: int, results: scale.Results) -> dict[str, float]:
+def cost_us(options: argparse.Namespace, tenants: int, results: goals.Results) -> dict[str, float]:
     """The CPU time of a message under each load, on new nodes."""
     costs = {}
     with (
@@ -50,7 +50,7 @@ def main() -> None:
     parser.add_argument("--tenants", default=2000, type=int)
     parser.add_argument("--repeats", default=3, type=int)
     options = command_line.parse(parser, repeats=1, tenants=20)
-    results = scale.Results(options)
+    results = goals.Results(options)
     runs = [[cost_us(options, count, results) for count in (1, options.tenants)] for _ in range(options.repeats)]
     for name in LOADS:
         one, many = (statistics.median(costs[name] for costs in kind) for kind in zip(*runs, strict=True))

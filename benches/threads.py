@@ -19,8 +19,8 @@ import tempfile
 
 import command_line
 import compare
+import goals
 import nodes
-import scale
 
 SHARE_MOST = 15
 THREADS = {
@@ -84,7 +84,7 @@ def main() -> None:
     parser.add_argument("--split-bytes", default="8000", help="size above which a range is split")
     options = command_line.parse(parser, ranges=1)
     os.environ |= THREADS
-    results = scale.Results(options)
+    results = goals.Results(options)
     with tempfile.TemporaryDirectory() as folder:
         if options.ranges > 1:
             split(options, pathlib.Path(folder))
