@@ -18,6 +18,10 @@ const FAN_OUT: Quota = Quota::TotalTransientFanOutBytesPerSeconds;
 /// Bytes by which the reserve for last messages grows each second. A smaller message counts as this many.
 const RESERVE_BYTES: u64 = 1024;
 
+/// A tenant without messages has traffic if it has this many connects and items of other work in a round. A few
+/// clients that connect and then stay idle must not slow other tenants down.
+const REQUESTS_MIN: u64 = 16;
+
 /// What one tenant uses. Each call takes a lock, so collect the figures of many messages first.
 #[derive(Debug)]
 pub struct Account(Mutex<State>, Time);
@@ -33,6 +37,10 @@ struct State {
     metered_until: Instant,
     /// Whether other nodes need news.
     is_changed: bool,
+    /// What [`Account::note_work`] has counted since the last round.
+    work: u64,
+    /// Whether another node has reported traffic since the last round.
+    is_active_elsewhere: bool,
     limited: Option<Box<Limited>>,
 }
 
@@ -71,8 +79,9 @@ pub(crate) struct Collected {
     pub(crate) metered: Metered,
     pub(crate) is_changed: bool,
     pub(crate) is_used_elsewhere: bool,
-    /// Whether the tenant has a client on any node, or has had traffic on this one.
+    /// Whether the tenant has had traffic on this node. Pings are no traffic.
     pub(crate) is_active: bool,
+    pub(crate) is_active_elsewhere: bool,
 }
 
 impl Account {
@@ -84,6 +93,8 @@ impl Account {
                 metered: Metered::default(),
                 metered_until: Instant::now(),
                 is_changed: false,
+                work: 0,
+                is_active_elsewhere: false,
                 limited: None,
             }),
             time,
@@ -98,6 +109,16 @@ impl Account {
     /// Adds traffic.
     pub fn meter(&self, traffic: &Metered) {
         self.lock().metered.add(traffic);
+    }
+
+    /// Counts work as traffic that is not metered: changed topic filters, and rows that still wait for the stores.
+    pub fn note_work(&self, items: usize) {
+        self.lock().work += items as u64;
+    }
+
+    /// Notes that the tenant has traffic on another node.
+    pub(crate) fn note_active_elsewhere(&self) {
+        self.lock().is_active_elsewhere = true;
     }
 
     /// What the tenant uses in the whole cluster.
@@ -214,8 +235,11 @@ impl Account {
     pub(crate) fn collect(&self, now: Instant) -> Collected {
         let mut state = self.lock();
         state.meter_time(now);
+        let requests = std::mem::take(&mut state.work) + state.metered.connects;
+        let has_messages = state.metered.messages_in > 0 || state.metered.messages_out > 0;
         Collected {
-            is_active: state.total(Level::Connections) > 0 || state.metered.bytes() > 0,
+            is_active: has_messages || requests >= REQUESTS_MIN,
+            is_active_elsewhere: std::mem::take(&mut state.is_active_elsewhere),
             own: state.own,
             metered: std::mem::take(&mut state.metered),
             is_changed: std::mem::take(&mut state.is_changed),

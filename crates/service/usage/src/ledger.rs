@@ -20,8 +20,8 @@ pub const ROUND: Duration = Duration::from_secs(1);
 /// An empty account is closed after this many rounds without a change. Until then, other nodes learn that it is empty.
 pub(crate) const ROUNDS_KEPT: u64 = 60;
 
-/// The cluster counts as contended for this many rounds after several tenants were active.
-const CONTENDED_ROUNDS: u64 = 10;
+/// A tenant competes with others for this many rounds after it had traffic.
+const ACTIVE_ROUNDS: u64 = 10;
 
 /// Maximum number of tenants without traffic in one result of [`Ledger::take_unreported`].
 const QUIET_MAX: usize = 5_000;
@@ -40,8 +40,9 @@ pub(crate) struct Book {
     last_hour: LastHour,
     /// The last tenant without traffic whose use was reported.
     quiet_after: TenantNumber,
-    /// The first round in which the cluster no longer counts as contended.
-    contended_until: u64,
+    /// Up to two tenants that had traffic on this node in the last round. Other nodes need no more to know whether
+    /// tenants compete.
+    pub(crate) active: Vec<TenantNumber>,
 }
 
 pub(crate) struct Entry {
@@ -55,6 +56,8 @@ pub(crate) struct Entry {
     /// The use that metrics have shown under the tenant's name.
     pub(crate) shown: Option<Box<Metered>>,
     unreported: Metered,
+    /// The first round in which the tenant no longer competes with others.
+    active_until: u64,
 }
 
 impl Ledger {
@@ -71,12 +74,12 @@ impl Ledger {
             entries: BTreeMap::new(),
             largest: Largest::default(),
             quiet_after: TenantNumber(0),
-            contended_until: 0,
+            active: Vec::new(),
         })))
     }
 
     /// Runs a round: collects all accounts, and closes those that are no longer used. It also tells the queues of the
-    /// node whether tenants compete. A tenant that is only connected counts: its first message must not meet a backlog.
+    /// node whether tenants compete. A tenant whose clients are only connected does not count.
     pub fn collect(&self, now: Instant) {
         let book = &mut *self.lock();
         book.round += 1;
@@ -89,15 +92,23 @@ impl Ledger {
                 recent_bytes: 0,
                 shown: None,
                 unreported: Metered::default(),
+                active_until: 0,
             };
             book.entries.insert(tenant, entry);
         }
         largest.choose(&mut book.entries, round, now);
         book.last_hour.begin_round(now);
-        let mut active = 0;
+        book.active.clear();
+        let mut competing = 0;
         book.entries.retain(|tenant, entry| {
             let collected = entry.account.collect(now);
-            active += usize::from(collected.is_active);
+            if collected.is_active || collected.is_active_elsewhere {
+                entry.active_until = round + ACTIVE_ROUNDS;
+            }
+            if collected.is_active && book.active.len() < 2 {
+                book.active.push(*tenant);
+            }
+            competing += usize::from(round < entry.active_until);
             if collected.is_changed {
                 entry.changed = round;
             }
@@ -109,15 +120,13 @@ impl Ledger {
             book.last_hour.add(*tenant, connections, &collected.metered);
             largest.add(*tenant, entry, collected.own, &collected.metered);
             let is_idle = round - entry.changed > ROUNDS_KEPT
+                && round >= entry.active_until
                 && collected.own.is_zero()
                 && !collected.is_used_elsewhere
                 && (entry.unreported.is_zero() || entry.name.is_none());
             !(is_idle && usage.close(*tenant, &entry.account))
         });
-        if active > 1 {
-            book.contended_until = round + CONTENDED_ROUNDS;
-        }
-        usage.set_contended(round < book.contended_until);
+        usage.set_contended(competing > 1);
     }
 
     /// Takes the use that metering has not got yet. Tenants with traffic are always included. The others take turns if

@@ -194,19 +194,36 @@ fn a_range_counts_only_while_this_node_leads_it() {
 }
 
 #[test]
-fn the_cluster_is_contended_while_two_tenants_have_clients_and_for_some_rounds_more() {
+fn the_cluster_is_contended_while_two_tenants_have_traffic_on_any_nodes() {
     let registry = registry(2);
     let usage = Usage::new(registry.clone(), &NoMeters);
-    let (ledger, other) = (Ledger::new(usage.clone()), usage.account(TenantNumber(2)));
-    let is_contended_after = |count| {
-        rounds(&ledger, count);
+    let ledger = Ledger::new(usage.clone());
+    let mut peers = Peers::new(usage.clone(), &ledger);
+    let (far_usage, far_ledger) = node(2);
+    let other = far_usage.account(TenantNumber(2));
+    let traffic = |messages_in, connects| Metered {
+        messages_in,
+        connects,
+        bytes_in: 2,
+        ..Metered::default()
+    };
+    let mut is_contended_after = |count| {
+        for _ in 0..count {
+            usage.account(ONE).meter(&traffic(1, 0));
+            rounds(&far_ledger, 1);
+            ask(&mut peers, &far_ledger);
+            rounds(&ledger, 1);
+        }
         registry.weights().is_contended()
     };
-    usage.account(ONE).change(connections(1_000));
-    assert!(!is_contended_after(1));
     other.change(connections(1));
+    other.meter(&traffic(0, 1));
+    other.note_work(1);
+    assert!(!is_contended_after(1), "a client connects and pings");
+    other.meter(&traffic(1, 0));
     assert!(is_contended_after(1));
-    other.change(connections(-1));
     assert!(is_contended_after(9));
     assert!(!is_contended_after(1));
+    other.note_work(100);
+    assert!(is_contended_after(1));
 }

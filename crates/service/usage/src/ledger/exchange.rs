@@ -9,7 +9,7 @@ use bifrust_model::{NodeId, TenantNumber};
 use serde::{Deserialize, Serialize};
 
 use crate::ledger::ROUNDS_KEPT;
-use crate::{Counts, Ledger, Levels, Usage};
+use crate::{Counts, Ledger, Level, Levels, Usage};
 
 /// Maximum number of tenants in an answer.
 pub(crate) const PAGE: usize = 5_000;
@@ -39,6 +39,9 @@ pub struct Changes {
     tenants: Vec<(u64, Vec<i64>, u64)>,
     /// The first tenant of the next page.
     next: Option<u64>,
+    /// Up to two tenants that have traffic on the node. Nodes of version 0.2.0 neither send nor read this.
+    #[serde(default)]
+    active: Option<Vec<u64>>,
 }
 
 impl Changes {
@@ -81,6 +84,7 @@ impl Ledger {
             is_complete: since.is_none(),
             tenants: tenants.collect(),
             next: changed.next().map(|(tenant, _)| tenant.0),
+            active: Some(book.active.iter().map(|tenant| tenant.0).collect()),
         }
     }
 }
@@ -143,6 +147,14 @@ impl Peers {
             }
         }
         self.subtract(gone, now);
+        // A node that does not report traffic may have some for each tenant with clients there.
+        let active = changes.active.unwrap_or_else(|| {
+            let connected = counts.iter().filter(|(_, it)| it[Level::Connections] > 0);
+            connected.map(|(tenant, _)| tenant.0).take(2).collect()
+        });
+        for tenant in active {
+            (self.usage.account(TenantNumber(tenant))).note_active_elsewhere();
+        }
         let peer = Peer {
             ledger: changes.ledger,
             round: changes.round,
