@@ -89,14 +89,11 @@ impl Publisher {
                 session,
                 body: body.freeze(),
             };
+            let deadline = self.instant(now + Duration::from_millis(rng.u64(500..12_000)));
+            let (tenant, keys) = (TenantNumber(session % TENANTS), Span::of(key(session)));
             self.sender.submit(Command {
                 token,
-                tenant: TenantNumber(session % TENANTS),
-                keys: Span::of(key(session)),
-                bytes: insert.encode(),
-                deadline: self.instant(now + Duration::from_millis(rng.u64(500..12_000))),
-                rows: 1,
-                chain: None,
+                ..Command::new(tenant, keys, insert.encode(), deadline)
             });
             self.open += 1;
             self.messages.push(Message {

@@ -20,6 +20,7 @@ mod leave;
 pub(crate) mod memory;
 mod observe;
 mod output;
+pub(crate) mod patience;
 pub(crate) mod publish;
 mod quotas;
 mod rates;
@@ -105,8 +106,13 @@ impl Client<'_> {
     /// Stops reading, until this reason is removed.
     pub(crate) fn pause(&mut self, pause: Pause) {
         self.connection.pause(pause, self.cx.now_ms);
-        if pause == Pause::Unknown {
-            self.watch_answers();
+        match pause {
+            Pause::Unknown => self.watch_answers(),
+            Pause::Publish | Pause::Store | Pause::Rate | Pause::Quota => {
+                patience::watch_unread(self)
+            }
+            // These pauses are short, or `check_answers` notices that they last.
+            Pause::Connect | Pause::Filters | Pause::Window | Pause::Output | Pause::Quantum => {}
         }
     }
 

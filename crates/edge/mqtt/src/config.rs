@@ -188,7 +188,7 @@ pub struct Config {
     /// Maximum time from the TCP connection to CONNACK, 1 to 300 s. Lower values close slow links,
     /// higher ones keep half-open connections longer.
     pub connect_timeout: Duration,
-    /// Maximum time that an acknowledgement may wait for durable storage. Then the connection is
+    /// Maximum time that an acknowledgement may wait for stores that make no progress. Then the connection is
     /// closed, so that the client sends the message again.
     pub publish_timeout: Duration,
     /// Maximum time for an authentication or permission answer; then it counts as an error.

@@ -89,9 +89,20 @@ impl Pauses {
     }
 
     /// Whether there is a reason that the client did not cause.
-    fn has_ours(self) -> bool {
+    pub(crate) fn has_ours(self) -> bool {
         self.0 & !(Pause::Output as u16) != 0
     }
+}
+
+/// Whether the broker has caught up with the input of a client that it has paused.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Unread {
+    /// No timer checks this.
+    #[default]
+    Unwatched,
+    /// The socket has not been read to its end since the timer was started.
+    Behind,
+    CaughtUp,
 }
 
 /// The state of a connection, apart from its session.
@@ -110,6 +121,7 @@ pub(crate) struct Connection {
     /// Length of the incomplete packet in `tail`; 0 while unknown.
     pub(crate) tail_packet: u32,
     pub(crate) pauses: Pauses,
+    pub(crate) unread: Unread,
     /// Whether `tail` may hold whole packets.
     pub(crate) is_held: bool,
     pub(crate) is_dirty: bool,
@@ -169,6 +181,7 @@ impl Connection {
             tail: BytesMut::new(),
             tail_packet: 0,
             pauses: Pauses::default(),
+            unread: Unread::Unwatched,
             is_held: false,
             is_dirty: false,
             waits_to_write: false,

@@ -7,6 +7,7 @@ mod holds;
 mod input;
 pub(crate) mod outbox;
 pub(crate) mod pace;
+mod progress;
 mod replies;
 mod routes;
 pub(crate) mod scheduler;
@@ -148,6 +149,7 @@ pub(crate) struct Context {
     pub(crate) waiting_for_stores: Vec<ConnectionId>,
     /// What is on its way to durable stores.
     pub(crate) stores: StoreLoad,
+    pub(crate) progress: progress::StoreProgress,
 
     pub(crate) usage_counters: UsageCounters,
     /// Clients that are not read because of a quota, and until when.
@@ -217,7 +219,12 @@ impl Context {
             orphans: Vec::new(),
             refused_orphans: HashMap::new(),
             waiting_for_stores: Vec::new(),
-            stores: StoreLoad::new(config.max_store_bytes, LOOKUPS_MAX / shards),
+            stores: StoreLoad::new(
+                config.max_store_bytes,
+                LOOKUPS_MAX / shards,
+                edge.services.registry.weights().clone(),
+            ),
+            progress: progress::StoreProgress::default(),
             usage_counters: UsageCounters::new(),
             paused_by_quota: HashMap::new(),
             beginnings: HashMap::new(),

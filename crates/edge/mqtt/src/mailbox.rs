@@ -1,6 +1,7 @@
 //! Mailboxes for messages between shards, and from services to shards. Senders add single messages
 //! or batches; a shard takes everything at once.
 
+pub(crate) mod backlogs;
 mod load;
 mod mail;
 mod services;

@@ -1,7 +1,8 @@
 //! Keeps the queues behind the turns short.
 //!
 //! Turns are fair only if little waits behind them: what has had its turn is handled in order, whatever its tenant. So
-//! while tenants share the cluster, each has only a small window of work under way. The rest waits in its lane.
+//! each tenant has only a window of work under way, and the rest waits in its lane. Each stage chooses the size of its
+//! window, which is small while tenants [compete](Weights::is_contended).
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -15,7 +16,7 @@ use crate::{Key as _, Weights};
 /// Minimum number of tenants at which those without work are forgotten.
 const PRUNE_MIN: usize = 1_024;
 
-/// The work that each tenant has under way in one stage. It counts nothing while one tenant is alone.
+/// The work that each tenant has under way in one stage.
 #[derive(Debug)]
 pub struct Admission {
     weights: Weights,
@@ -45,18 +46,14 @@ impl Admission {
     /// Whether the tenant may begin more work. `window` is the limit for the weight 1; the last item may exceed it.
     #[inline]
     pub fn admits(&self, tenant: TenantNumber, window: usize) -> bool {
-        !self.weights.is_contended()
-            || self.under_way.get(&tenant).is_none_or(|work| {
-                work.load(Relaxed) < window * usize::from(tenant.weight(&self.weights).get())
-            })
+        self.under_way.get(&tenant).is_none_or(|work| {
+            work.load(Relaxed) < window * usize::from(tenant.weight(&self.weights).get())
+        })
     }
 
     /// Counts work as under way.
     #[inline]
     pub fn begin(&mut self, tenant: TenantNumber, work: usize) -> Admitted {
-        if !self.weights.is_contended() {
-            return Admitted(None);
-        }
         if self.under_way.len() >= self.prune_at {
             self.under_way.retain(|_, work| work.load(Relaxed) > 0);
             self.prune_at = PRUNE_MIN.max(2 * self.under_way.len());
@@ -85,15 +82,9 @@ mod tests {
 
     const FLOOD: TenantNumber = TenantNumber(1);
 
-    fn contended() -> Admission {
-        let weights = Weights::default();
-        weights.set_contended(true);
-        Admission::new(weights)
-    }
-
     #[test]
     fn a_tenant_waits_for_its_own_work_only() {
-        let mut admission = contended();
+        let mut admission = Admission::new(Weights::default());
         let work = admission.begin(FLOOD, 10);
         assert!(!admission.admits(FLOOD, 10) && admission.admits(FLOOD, 11));
         assert!(admission.admits(TenantNumber(2), 10));
@@ -102,19 +93,17 @@ mod tests {
     }
 
     #[test]
-    fn the_window_grows_with_the_weight_and_ends_with_the_contention() {
-        let mut admission = contended();
+    fn the_window_grows_with_the_weight() {
+        let mut admission = Admission::new(Weights::default());
         let _work = admission.begin(FLOOD, 25);
         let name = TenantName::new("flood").unwrap();
         admission.weights.set(FLOOD, &name, Weight::new(3).unwrap());
         assert!(admission.admits(FLOOD, 9) && !admission.admits(FLOOD, 8));
-        admission.weights.set_contended(false);
-        assert!(admission.admits(FLOOD, 1));
     }
 
     #[test]
     fn only_tenants_with_work_are_remembered() {
-        let mut admission = contended();
+        let mut admission = Admission::new(Weights::default());
         let _work = admission.begin(FLOOD, 10);
         (2..10_000).for_each(|tenant| drop(admission.begin(TenantNumber(tenant), 1)));
         assert!(admission.under_way.len() <= PRUNE_MIN);

@@ -78,12 +78,12 @@ impl Weights {
         (self.0.is_used).store(!table.by_number.is_empty(), Ordering::Relaxed);
     }
 
-    /// Sets whether several tenants use the cluster. Stages then [admit](crate::Admission) less at a time.
+    /// Sets whether several tenants have traffic in the cluster. Stages then [admit](crate::Admission) less at a time.
     pub fn set_contended(&self, is_contended: bool) {
         self.0.is_contended.store(is_contended, Ordering::Relaxed);
     }
 
-    /// Whether several tenants use the cluster.
+    /// Whether several tenants have traffic in the cluster.
     #[inline]
     pub fn is_contended(&self) -> bool {
         self.0.is_contended.load(Ordering::Relaxed)
@@ -92,11 +92,16 @@ impl Weights {
     /// Notes how long a sync of the disk has taken. Only one thread may call it.
     pub fn note_sync(&self, duration: Duration) {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        let mean_us = self.sync_time_us();
-        (self.0.sync_time_us).store(mean_us - mean_us / 8 + us / 8, Ordering::Relaxed);
+        let known_us = self.sync_time_us();
+        // Windows grow with this time, and large windows make syncs longer. So short syncs count more than long ones.
+        let next_us = match us.checked_sub(known_us) {
+            Some(more_us) => known_us + more_us / 32,
+            None => known_us - (known_us - us) / 4,
+        };
+        self.0.sync_time_us.store(next_us, Ordering::Relaxed);
     }
 
-    /// The mean duration of recent syncs in microseconds.
+    /// The typical duration of the shorter recent syncs, in microseconds.
     pub fn sync_time_us(&self) -> u64 {
         self.0.sync_time_us.load(Ordering::Relaxed)
     }

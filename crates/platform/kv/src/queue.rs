@@ -71,7 +71,7 @@ impl<C: Coprocessor> Queue<C> {
     ) -> Vec<Admitted> {
         self.sort_arrivals();
         let window = admission::window(admission.weights());
-        let (mut admitted, mut bytes) = (Vec::new(), 0);
+        let (mut admitted, mut bytes) = (Vec::with_capacity(self.lanes.len().min(commands_max)), 0);
         while self.batch.len() < commands_max.max(1)
             && bytes < bytes_max.max(1)
             && let Some(next) = self.lanes.peek_if(|it| admission.admits(*it, window))

@@ -10,7 +10,7 @@
 //! The commands of a tenant to one range are applied in the order in which they were submitted, each
 //! at most once, also while leaders change, answers are lost and ranges are split. Up to
 //! [`WINDOW_COMMANDS`] are under way to a range at the same time. [`stream`](crate::stream) says how.
-//! A command with keys in several ranges is divided. While tenants share the cluster, each has only a small part of
+//! A command with keys in several ranges is divided. Each tenant has a limited number of rows under way in
 //! that window (`queue/admission.rs`).
 //!
 //! This is a deterministic core. Its driver sends frames over links that keep their order, and calls
@@ -27,7 +27,7 @@ use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
 use crate::stream::{Mark, Span, StreamId};
-use crate::{Bounds, ExecuteError, RangeId};
+use crate::{Bounds, CommandSet, ExecuteError, RangeId};
 
 mod chain;
 mod division;
@@ -46,6 +46,12 @@ use window::Window;
 
 /// Commands of one sender that may be under way to a range.
 pub const WINDOW_COMMANDS: usize = 1_024;
+
+/// How long a command or a question may take. A leader that died is replaced within a few seconds.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+
+/// How much longer a [patient](Command::patient) command may take while its range answers.
+const EXTENSION_MAX: Duration = Duration::from_secs(50);
 
 /// Minimum time between two searches for commands whose deadline has passed.
 const EXPIRY_PAUSE: Duration = Duration::from_millis(100);
@@ -71,8 +77,12 @@ pub struct Command {
     pub rows: usize,
     /// When its caller gives up. It is never sent afterwards.
     pub deadline: Instant,
+    /// While the range answers other commands, the deadline moves on, at most to this time.
+    pub last_deadline: Instant,
     /// Set if later commands must fail when this one is given up.
     pub chain: Option<CommandChain>,
+    /// Set if the command is accepted or refused together with others.
+    pub set: Option<CommandSet>,
 }
 
 impl Command {
@@ -85,8 +95,16 @@ impl Command {
             bytes,
             rows: 1,
             deadline,
+            last_deadline: deadline,
             chain: None,
+            set: None,
         }
+    }
+
+    /// Lets the command wait beyond its deadline while its range answers other commands.
+    pub(crate) fn patient(mut self) -> Self {
+        self.last_deadline = self.deadline + EXTENSION_MAX;
+        self
     }
 
     fn is_chain_broken(&self) -> bool {
@@ -117,6 +135,9 @@ pub struct Frame {
     round: u64,
     /// Number of the last command that was known to be applied by then.
     applied: u64,
+    sent_at: Instant,
+    /// Whether the range had little else to do for this sender, so that the answer shows the time of a commit round.
+    is_probe: bool,
 }
 
 /// A node's answer to a frame.
@@ -246,7 +267,8 @@ impl<R> Sender<R> {
             let failed = Effect::Answer(command.token, Err(ExecuteError::NotLeader));
             return self.effects.push(failed);
         }
-        if !self.room.take(command.tenant, command.size()) {
+        let set = command.set.as_ref();
+        if !CommandSet::take_room(set, &mut self.room, command.tenant, command.size()) {
             let refused = Effect::Answer(command.token, Err(ExecuteError::Busy));
             return self.effects.push(refused);
         }
@@ -459,7 +481,9 @@ impl<R> Sender<R> {
         }
         let mut next = None;
         let mut expired = self.finder.expire(Expiry::new(now, &mut next));
-        for window in self.windows.values_mut().filter(|one| !one.is_empty()) {
+        for (range, window) in self.windows.iter_mut().filter(|(_, one)| !one.is_empty()) {
+            // The window may have stopped at a command whose deadline had passed.
+            self.due.insert(*range);
             expired.extend(window.expire(Expiry::new(now, &mut next)));
         }
         self.next_expiry = next.map(|next| next.max(now + EXPIRY_PAUSE));

@@ -13,9 +13,9 @@ use crate::fitness::{Admission, Observed};
 #[cfg(feature = "testing")]
 use crate::testing::host::Host;
 use crate::{
-    Ack, CallHandler, Clock, CommandChain, Config, Coprocessor, Counts, Driver, ExecuteError,
-    FirstCommand, Intent, OpenError, OtherNodes, Placement, QueryError, RangeId, RangeSummary,
-    RecoveryReport, RuleBook, Then, Wire, alone, replicated,
+    Ack, CallHandler, Clock, CommandChain, CommandSet, Config, Coprocessor, Counts, Driver,
+    ExecuteError, FirstCommand, Intent, OpenError, OtherNodes, Placement, Progress, QueryError,
+    RangeId, RangeSummary, RecoveryReport, RuleBook, Then, Wire, alone, replicated,
 };
 
 /// The ranges of a node, until [`Node::stop`] is called or the last clone is dropped. Cheap to clone.
@@ -37,6 +37,16 @@ pub struct Client<C: Coprocessor>(Path<C>);
 enum Path<C: Coprocessor> {
     Alone(alone::client::Client<C>),
     Replicated(replicated::Client<C>),
+}
+
+/// How a command relates to other commands. The default is a command on its own.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Related<'a> {
+    /// The commands that must not overtake this one if it fails. A node without a cluster gives up no command, so its
+    /// chains never break.
+    pub chain: Option<&'a CommandChain>,
+    /// The commands that are accepted or refused together with this one.
+    pub set: Option<&'a CommandSet>,
 }
 
 /// The answer to a query, and the first key behind the range that gave it; `None`: the range has all further keys.
@@ -137,7 +147,7 @@ impl Node {
             Ranges::Alone(node) => node.config().weights.clone(),
             Ranges::Replicated(node) => node.config().weights.clone(),
             #[cfg(feature = "testing")]
-            Ranges::Simulated(_) => Weights::default(),
+            Ranges::Simulated(host) => host.weights(),
         }
     }
 
@@ -299,15 +309,21 @@ where
         ack: Ack,
         done: Then<Result<C::Reply, ExecuteError>>,
     ) {
-        self.execute_in(None, lane, key, command, ack, done);
+        match &self.0 {
+            Path::Alone(client) => client.execute(lane, key, command, ack, done),
+            Path::Replicated(client) => {
+                let encoded = client.encode(lane, key, &command);
+                client.execute(encoded, command, done);
+            }
+        }
     }
 
-    /// Like [`Client::execute`], for a command that may belong to a chain. A node without a cluster gives up no
-    /// command, so its chains never break.
+    /// Like [`Client::execute`], for a command that may be applied late. A cluster gives up other commands after 10 s.
+    /// This one waits up to a minute, as long as its range answers.
     #[inline]
-    pub fn execute_in(
+    pub fn execute_patiently(
         &self,
-        chain: Option<&CommandChain>,
+        related: Related<'_>,
         lane: TenantNumber,
         key: &[u8],
         command: C::Command,
@@ -315,8 +331,20 @@ where
         done: Then<Result<C::Reply, ExecuteError>>,
     ) {
         match &self.0 {
-            Path::Alone(client) => client.execute(lane, key, command, ack, done),
-            Path::Replicated(client) => client.execute(lane, key, command, chain, done),
+            Path::Alone(client) => client.execute_in(related.set, lane, key, command, ack, done),
+            Path::Replicated(client) => {
+                let mut encoded = client.encode(lane, key, &command).patient();
+                (encoded.chain, encoded.set) = (related.chain.cloned(), related.set.cloned());
+                client.execute(encoded, command, done);
+            }
+        }
+    }
+
+    /// How this node's commands for the service have ended so far.
+    pub fn progress(&self) -> Progress {
+        match &self.0 {
+            Path::Alone(client) => client.progress(),
+            Path::Replicated(client) => client.progress(),
         }
     }
 

@@ -79,6 +79,11 @@ struct Deliverers {
 }
 
 impl Dist {
+    /// How this node's changes of routes have ended so far.
+    pub fn progress(&self) -> bifrust_kv::Progress {
+        self.0.range.progress()
+    }
+
     /// Opens the routes with default bounds, and starts to remove live routes left by earlier
     /// incarnations of this node.
     pub fn open(node: &Node, this: NodeRef, meters: &dyn Meters) -> Result<Self, OpenError> {

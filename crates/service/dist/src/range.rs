@@ -1,6 +1,6 @@
 //! Access to the range that stores the routes.
 
-use bifrust_kv::{Ack, Client, ExecuteError, InRange, QueryError, Then};
+use bifrust_kv::{Ack, Client, ExecuteError, InRange, Progress, QueryError, Then};
 use bifrust_model::TenantNumber;
 use bytes::Bytes;
 
@@ -36,6 +36,11 @@ pub(crate) trait RouteRange: Send + Sync {
         self.ask(key, query, Box::new(answered));
     }
 
+    /// How this node's changes of routes have ended so far.
+    fn progress(&self) -> Progress {
+        Progress::default()
+    }
+
     /// Whether other nodes share the routes.
     fn is_replicated(&self) -> bool {
         false
@@ -67,6 +72,10 @@ impl RouteRange for Client<Routes> {
 
     fn ask(&self, key: &[u8], query: Query, done: Then<Result<Answer, QueryError>>) {
         self.query(key, query, done);
+    }
+
+    fn progress(&self) -> Progress {
+        Self::progress(self)
     }
 
     fn is_replicated(&self) -> bool {

@@ -108,18 +108,11 @@ impl<C> RouteCalls<C> {
         }
     }
 
-    /// Maximum number of calls in flight per tenant: half of the total, which leaves room for other
-    /// tenants. While tenants compete it is much less: in a cluster, each change is followed by messages to all nodes, which
-    /// have no turns.
+    /// Maximum number of calls in flight per tenant: its window, because in a cluster each change is followed by
+    /// messages to all nodes, which have no turns. At least half of the total stays free for other tenants.
     fn window_max(&self, tenant: TenantNumber) -> usize {
-        let half = self.out_max / 2;
-        if !self.weights.is_contended() {
-            return half;
-        }
-        half.min(
-            bifrust_kv::admission_window(&self.weights)
-                * usize::from(tenant.weight(&self.weights).get()),
-        )
+        let weight = usize::from(tenant.weight(&self.weights).get());
+        (self.out_max / 2).min(bifrust_kv::admission_window(&self.weights) * weight)
     }
 
     fn lane(&mut self, tenant: TenantNumber) -> &mut Lane<C> {

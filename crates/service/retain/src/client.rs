@@ -51,6 +51,11 @@ impl From<Arc<Inner>> for Retain {
 }
 
 impl Retain {
+    /// How this node's changes of retained messages have ended so far.
+    pub fn progress(&self) -> bifrust_kv::Progress {
+        self.0.range.progress()
+    }
+
     /// Opens the retained messages, and starts a thread that removes expired ones. The thread ends
     /// soon after the last clone is dropped.
     pub fn open(

@@ -102,8 +102,8 @@ at their quota.
 No quota skips a subscriber of a message that was acknowledged, except [of one that clears a retained message](#how-far-a-total-can-be-exceeded). Where BifroMQ skips subscribers or refuses an UNSUBSCRIBE, the client pauses: the broker
 does not read from it until the tenant is within its rate again, for at most a minute at a time. So a rate of 0 slows clients down without stopping them
 entirely. Use is charged afterwards, so the message that causes a pause can be far above the rate.
-A client that only acknowledges messages is not paused. One that also publishes can be: the broker then answers no PINGREQ and reads no acknowledgement,
-so the client may reconnect, and its own queue may reach its limit.
+A client that only acknowledges messages is not paused. One that also publishes can be: the broker then reads none of its acknowledgements,
+so its own queue may reach its limit. During a long pause the broker sends PINGRESP unasked, so that the client keeps its connection.
 
 ## Rates and reconnects
 

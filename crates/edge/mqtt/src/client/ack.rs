@@ -7,7 +7,7 @@ use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
 use bytes::BufMut;
 
-use super::{Client, explain};
+use super::{Client, explain, patience};
 use crate::connection::Pause;
 use crate::connection::ending::{Ending, protocol_error};
 use crate::context::timer::Timer;
@@ -215,6 +215,7 @@ impl Client<'_> {
         let needs_timer = is_waiting && !self.connection.is_publish_timed;
         if is_full {
             self.connection.pause(Pause::Window, now_ms);
+            patience::watch_unread(self);
         } else if self.connection.unpause(Pause::Window, now_ms) {
             self.wake();
         }
@@ -223,27 +224,15 @@ impl Client<'_> {
         }
     }
 
-    /// Answers a PINGREQ after all packets before it.
+    /// Answers a PINGREQ at once. Behind acknowledgements that wait for the stores, the answer could come so late that
+    /// the client hangs up.
     pub(super) fn handle_pingreq(&mut self) {
-        let now_ms = self.cx.now_ms;
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        if planted(Fault::PingUnanswered) {
-            return;
+        if !planted(Fault::PingUnanswered) {
+            self.send_packet(&Packet::Pingresp);
         }
-        if session.acks.is_empty() {
-            return self.send_packet(&Packet::Pingresp);
-        }
-        let token = session.acks.wait(0, AckKind::Pingresp, now_ms);
-        session.acks.ready(token, ReasonCode::SUCCESS);
-        self.limit_reading();
     }
 
     fn send_answer(&mut self, answer: Answer) {
-        if answer.kind == AckKind::Pingresp {
-            return self.send_packet(&Packet::Pingresp);
-        }
         let Some(packet_id) = PacketId::new(answer.packet_id) else {
             return;
         };
@@ -273,7 +262,6 @@ impl Client<'_> {
                 reasons,
                 properties,
             }),
-            AckKind::Pingresp => return,
         };
         self.send_packet(&packet);
     }
@@ -295,7 +283,8 @@ impl Client<'_> {
         self.cx.wheel.arm(due_ms, self.id, Timer::Publish);
     }
 
-    /// Ends the connection if its oldest acknowledgement has waited longer than `publish_timeout`.
+    /// Ends the connection if its oldest acknowledgement has waited longer than `publish_timeout`, unless the stores
+    /// are only busy.
     pub(super) fn check_answers(&mut self) -> Result<(), Ending> {
         let (now_ms, timeout) = (self.cx.now_ms, self.cx.publish_timeout_ms());
         self.connection.is_publish_timed = false;
@@ -305,11 +294,20 @@ impl Client<'_> {
             .and_then(|session| session.waits_since_ms());
         match oldest {
             Some(since) if since + timeout + self.cx.standstill.since(since) <= now_ms => {
-                return Err(Ending::of(
-                    EventKind::ServerBusy,
-                    ReasonCode::SERVER_BUSY,
-                    "an acknowledgement took too long",
-                ));
+                let is_open = !self.connection.pauses.has(Pause::Unknown);
+                let session = self.connection.session().filter(|_| is_open);
+                if !session.is_some_and(|it| patience::waits_for_busy_stores(it, self.cx)) {
+                    return Err(Ending::of(
+                        EventKind::ServerBusy,
+                        ReasonCode::SERVER_BUSY,
+                        "an acknowledgement took too long",
+                    ));
+                }
+                self.connection.is_publish_timed = true;
+                (self.cx.wheel).arm(now_ms + patience::RECHECK_MS, self.id, Timer::Publish);
+                if self.connection.pauses.has(Pause::Filters) {
+                    patience::watch_unread(self);
+                }
             }
             Some(_) => self.watch_answers(),
             None => {}
@@ -331,7 +329,7 @@ fn is_answered(answer: &Answer, is_v5: bool) -> bool {
         // 5.0, 4.9: the quota is given back by PUBCOMP, or by a PUBREC with an error.
         AckKind::Pubrec => !is_v5 || answer.reason.is_error(),
         AckKind::Pubcomp => is_v5 && !answer.reason.is_error(),
-        AckKind::Suback(_) | AckKind::Unsuback(_) | AckKind::Pingresp => false,
+        AckKind::Suback(_) | AckKind::Unsuback(_) => false,
     }
 }
 
@@ -347,7 +345,7 @@ pub(super) fn short(
         AckKind::Puback => 0x40,
         AckKind::Pubrec => 0x50,
         AckKind::Pubcomp => 0x70,
-        AckKind::Suback(_) | AckKind::Unsuback(_) | AckKind::Pingresp => return None,
+        AckKind::Suback(_) | AckKind::Unsuback(_) => return None,
     };
     let off = u16::from(planted(Fault::PubackIdentifier));
     let [high, low] = answer.packet_id.wrapping_add(off).to_be_bytes();

@@ -12,7 +12,7 @@ pub(super) fn properties(kind: &AckKind, reason: ReasonCode) -> Option<Box<AckPr
             filter(*reasons.iter().find(|reason| reason.is_error())?)
         }
         AckKind::Puback | AckKind::Pubrec => publish(reason)?,
-        AckKind::Pubcomp | AckKind::Pingresp => return None,
+        AckKind::Pubcomp => return None,
     };
     Some(Box::new(AckProperties {
         reason_string: Some(text.into()),

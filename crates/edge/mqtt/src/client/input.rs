@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::Client;
 use super::output::ANSWERS_MAX;
 use crate::connection::ending::{Ending, malformed, protocol_error};
-use crate::connection::{Connection, Pause, Phase};
+use crate::connection::{Connection, Pause, Phase, Unread};
 use crate::context::scheduler::PACKET_WORK;
 use crate::context::timer::Timer;
 use crate::metrics::Way;
@@ -126,7 +126,12 @@ impl Client<'_> {
                 return Err(Ending::silent(refusal.event, refusal.detail));
             }
             Some(Err(error)) => return Err(Ending::lost(error.to_string())),
-            None => return Ok(None),
+            None => {
+                if self.connection.unread == Unread::Behind {
+                    self.connection.unread = Unread::CaughtUp;
+                }
+                return Ok(None);
+            }
         };
         if transport.unwritten() > 0 {
             self.mark_dirty();

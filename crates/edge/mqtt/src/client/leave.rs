@@ -68,6 +68,7 @@ impl Client<'_> {
                 session,
                 cause,
                 expiry_seconds,
+                since_ms: self.cx.now_ms,
             });
         }
         if !self.leave_if_done() {
@@ -130,6 +131,7 @@ impl Client<'_> {
             mut session,
             cause,
             expiry_seconds,
+            ..
         } = leaving;
         let key = session.key();
         if !session.has_rows {

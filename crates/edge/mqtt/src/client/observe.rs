@@ -133,7 +133,7 @@ impl Client<'_> {
             AckKind::Puback => "PUBACK",
             AckKind::Pubrec => "PUBREC",
             AckKind::Pubcomp => "PUBCOMP",
-            AckKind::Suback(_) | AckKind::Unsuback(_) | AckKind::Pingresp => return,
+            AckKind::Suback(_) | AckKind::Unsuback(_) => return,
         };
         let exchange = (self.id, Origin::Client, answer.packet_id);
         self.trace_ack(Step::Answered, name, exchange, answer.reason);

@@ -1,7 +1,7 @@
 //! PUBLISH from a client: checks the packet and keeps the order of delivery.
 //!
 //! Most publishes are routed at once. A publish that has to wait for something (a permission, an earlier will, a
-//! durable QoS 2 identifier, its retained copy, the lookup of its receivers) enters the session's
+//! durable QoS 2 identifier, its retained copy, the lookup of its receivers, room in the stores) enters the session's
 //! pipeline, and all later ones wait behind it, which keeps the order (MQTT-4.6.0-6). A retained
 //! publish is stored before it is routed: a client that subscribes in between finds it in the
 //! store, gets it live, or both (guarantee C3 in docs/reference/guarantees.md). Only QoS 0 publishes on a
@@ -39,7 +39,7 @@ use crate::session::rate::RateCheck;
 use judge::{Verdict, check_features};
 use pipeline::waits_for_copy;
 use refuse::Refusal;
-use route::Route;
+use route::{Route, may_route};
 
 /// Maximum number of publishes in the pipeline; reading stops at this number.
 const PIPELINE_MAX: usize = 256;
@@ -263,12 +263,13 @@ impl Publishing<'_> {
             }
             let message = &publication.message;
             is_stored = message.retain;
-            if let Some(matched) = self.lookup(&message.topic, message.qos) {
+            if let Some(matched) = self.lookup(&message.topic, message.qos)
+                && may_route(self.cx, self.id, publication.tenant.number, &matched)
+            {
                 return self.admit(publication, matched, None, token, packet_id);
             }
         }
-        let session = self.connection.session()?;
-        let number = session.inbound.push(Waiting {
+        self.enqueue(Waiting {
             stage: if is_asked {
                 Stage::Access
             } else {
@@ -279,6 +280,7 @@ impl Publishing<'_> {
             packet_id,
             is_repeated: publish.dup,
             matched: None,
+            matching_ms: self.cx.now_ms,
             is_stored,
             picks: None,
             is_rematched: false,
@@ -286,6 +288,16 @@ impl Publishing<'_> {
             is_withheld: false,
             bytes_before: 0,
         });
+        None
+    }
+
+    /// Puts a publish into the pipeline, and requests what it needs unless it waits for its permission.
+    fn enqueue(&mut self, waiting: Waiting) {
+        let Some(session) = self.connection.session() else {
+            return;
+        };
+        let is_asked = waiting.stage == Stage::Access;
+        let number = session.inbound.push(waiting);
         let is_full = session.inbound.len() >= PIPELINE_MAX;
         self.cx.count_input(self.id, self.connection);
         if is_asked || is_full {
@@ -294,7 +306,6 @@ impl Publishing<'_> {
         if !is_asked {
             self.prepare(number);
         }
-        None
     }
 }
 

@@ -11,7 +11,7 @@ mod remove;
 mod review;
 
 use bifrust_inbox::InboxError;
-use bifrust_model::EventKind;
+use bifrust_model::{EventKind, TenantNumber};
 use bifrust_mqtt_codec::{PacketId, ReasonCode};
 use bifrust_plugin_api::{Access, Answer};
 
@@ -21,11 +21,17 @@ use crate::connection::{Connection, Pause};
 use crate::context::Context;
 use crate::context::scheduler::FILTER_WORK;
 use crate::id::ConnectionId;
-use crate::mailbox::Completion;
+use crate::mailbox::backlogs::Work;
+use crate::mailbox::{Completion, Then};
 use crate::session::acks::AckKind;
 use crate::session::request::{Asker, FilterRequest, Item, Operation};
 use crate::subscriptions::RouteStep;
 use add::granted;
+
+/// Rows that a request counts in its tenant's backlog besides its filters. In a cluster, each one is followed by
+/// messages to all nodes, in which tenants take no turns.
+const REQUEST_ROWS: usize = 16;
+const REQUEST_ROWS_IN_CLUSTER: usize = 128;
 
 /// Changes and reviews the subscriptions of one client.
 pub(crate) struct Subscribing<'a> {
@@ -63,6 +69,7 @@ impl Subscribing<'_> {
         };
         let token = session.acks.wait(packet_id.get(), answer, now_ms);
         let count = items.len();
+        (self.cx.edge.services.usage.account(session.tenant.number)).note_work(count);
         if count > max {
             self.client().emit(operation.too_large(), |event| {
                 event.detail(format!(
@@ -103,7 +110,7 @@ impl Subscribing<'_> {
                 operation,
                 items,
                 waiting: later.len(),
-                is_behind_publishes: false,
+                is_delayed: false,
                 first_open: 0,
                 reserved: Vec::new(),
             }));
@@ -166,13 +173,17 @@ impl Subscribing<'_> {
 
     /// All permission answers have arrived. Called again if the request has waited for the client's earlier publishes,
     /// which must match the subscriptions as they were. These need no further packet of the client to be routed.
+    /// The request of a persistent session then waits for room in its tenant's backlog.
     pub(crate) fn permitted_filters(&mut self) -> Result<(), Ending> {
         if let Some(session) = self.connection.session()
             && let Some(request) = &mut session.filter_request
         {
-            request.is_behind_publishes =
-                !session.inbound.is_clear() && matches!(request.asker, Asker::Client { .. });
-            if request.is_behind_publishes {
+            let (tenant, backlogs) = (session.tenant.number, &mut self.cx.stores.backlogs);
+            request.is_delayed = matches!(request.asker, Asker::Client { .. })
+                && (!session.inbound.is_clear()
+                    || session.persistent.is_some()
+                        && !backlogs.admits(tenant, Work::Filters, self.id));
+            if request.is_delayed {
                 self.client().watch_answers();
                 return Ok(());
             }
@@ -199,6 +210,26 @@ impl Subscribing<'_> {
             (Operation::Subscribe, true) => self.subscribe_persistent(),
             (Operation::Unsubscribe, true) => self.unsubscribe_persistent(),
         }
+    }
+
+    /// A callback for the change of a persistent session's filters, which counts in the tenant's backlog until then.
+    fn stored_reply<T: Send + 'static>(
+        &mut self,
+        tenant: TenantNumber,
+        filters: usize,
+        wrap: impl FnOnce(T) -> Completion + Send + 'static,
+    ) -> Then<T> {
+        let services = &self.cx.edge.services;
+        let request_rows = if services.others.is_some() {
+            REQUEST_ROWS_IN_CLUSTER
+        } else {
+            REQUEST_ROWS
+        };
+        // The inbox stores one window of filters at a time, each as a subscription and as a route.
+        let step = filters.min(bifrust_kv::admission_window(services.registry.weights()));
+        let rows = request_rows + 2 * step;
+        let ticket = (self.cx.stores).begin_admitted(tenant, 0, Work::Filters, rows);
+        self.cx.reply_with(self.id, ticket, wrap)
     }
 
     /// Changes the routes of a transient session's filters. The answer may have to wait for them.

@@ -1,6 +1,6 @@
 //! Passes each timer of a connection to its handler.
 
-use super::Client;
+use super::{Client, patience};
 use crate::connection::closing::LINGER_MS;
 use crate::connection::ending::Ending;
 use crate::connection::{Pause, Phase};
@@ -16,6 +16,7 @@ impl Client<'_> {
             Timer::Exchange => self.handshake().check_exchange()?,
             Timer::Expiry => self.handshake().check_expiry()?,
             Timer::Publish => self.check_answers()?,
+            Timer::Unread => patience::check_unread(self),
             Timer::Linger if is_closing => self.leave_socket(),
             // Its last packets still count, also if the broker has made them wait. `Timer::LastRead` ends this.
             Timer::Linger if !self.connection.pauses.is_empty() || self.connection.is_woken => {

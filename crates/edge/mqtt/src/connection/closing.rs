@@ -43,6 +43,8 @@ pub(crate) struct Leaving {
     pub(crate) cause: Cause,
     /// The session expiry that DISCONNECT set, in seconds.
     pub(crate) expiry_seconds: Option<u32>,
+    /// When the connection ended.
+    pub(crate) since_ms: u64,
 }
 
 impl Leaving {

@@ -48,7 +48,8 @@ impl Context {
         self.charge_route_search(&steps);
     }
 
-    fn reply_with<T: Send + 'static>(
+    /// Like [`reply`](Self::reply), and ends the ticket with the answer.
+    pub(crate) fn reply_with<T: Send + 'static>(
         &self,
         to: ConnectionId,
         ticket: Ticket,

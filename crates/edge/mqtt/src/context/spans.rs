@@ -135,7 +135,7 @@ impl Spans {
                 let error = reasons.iter().find(|reason| reason.is_error());
                 error.or_else(|| reasons.first())
             }
-            AckKind::Pubcomp | AckKind::Pingresp => return,
+            AckKind::Pubcomp => return,
         };
         if let Some(open) = self.take(id, answer.packet_id) {
             self.end(open, reason.copied());

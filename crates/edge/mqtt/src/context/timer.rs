@@ -22,6 +22,8 @@ pub(crate) enum Timer {
     Expiry,
     /// An acknowledgement may have waited too long.
     Publish,
+    /// A PINGREQ may have stayed unread for too long.
+    Unread,
     /// A publish may have waited too long for the will of an earlier connection.
     Hold,
     /// The time for the peer to read the last bytes is over.

@@ -39,11 +39,11 @@ impl Fanout<'_> {
         (self.cx).reply(publisher, |()| Completion::Step(0, PublishStep::Turn))(());
     }
 
-    /// Continues with a SUBSCRIBE or UNSUBSCRIBE that has waited for the publishes before it.
+    /// Continues with a SUBSCRIBE or UNSUBSCRIBE that has waited for the publishes before it, or for its turn.
     fn resume_filter_request(&mut self, id: ConnectionId) {
         let session = self.connections.session(id);
         let request = session.and_then(|session| session.filter_request.as_ref());
-        if request.is_some_and(|request| request.is_behind_publishes) {
+        if request.is_some_and(|request| request.is_delayed) {
             self.serve(id, |client| client.subscribing().permitted_filters());
         }
     }

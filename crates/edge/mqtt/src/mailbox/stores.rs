@@ -1,7 +1,9 @@
 //! Counts what is on its way from a shard to durable stores, in total and by tenant.
 
+use bifrust_fair_queue::Weights;
 use bifrust_model::TenantNumber;
 
+use super::backlogs::{Backlogs, Work};
 use super::shares::Shares;
 
 /// Bytes that a command counts in addition to its message. The stores also limit the number of commands, and refuse
@@ -13,6 +15,9 @@ const OVERHEAD: usize = 4 << 10;
 pub(crate) struct Ticket {
     tenant: u64,
     bytes: u32,
+    /// What it counts in the backlog of its kind of work.
+    rows: u16,
+    work: Option<Work>,
     is_lookup: bool,
 }
 
@@ -21,13 +26,15 @@ pub(crate) struct StoreLoad {
     bytes: Shares,
     /// Lookups of receivers, which have a queue of their own.
     lookups: Shares,
+    pub(crate) backlogs: Backlogs,
 }
 
 impl StoreLoad {
-    pub(crate) fn new(bytes_max: usize, lookups_max: usize) -> Self {
+    pub(crate) fn new(bytes_max: usize, lookups_max: usize, weights: Weights) -> Self {
         Self {
             bytes: Shares::of(bytes_max),
             lookups: Shares::of(lookups_max),
+            backlogs: Backlogs::new(weights),
         }
     }
 
@@ -37,7 +44,24 @@ impl StoreLoad {
         Ticket {
             tenant: tenant.0,
             bytes,
-            is_lookup: false,
+            ..Ticket::default()
+        }
+    }
+
+    /// Like [`Self::begin`], for work that its backlog has admitted.
+    pub(crate) fn begin_admitted(
+        &mut self,
+        tenant: TenantNumber,
+        bytes: usize,
+        work: Work,
+        rows: usize,
+    ) -> Ticket {
+        let rows = u16::try_from(rows.max(1)).unwrap_or(u16::MAX);
+        self.backlogs.add(tenant, work, rows.into());
+        Ticket {
+            rows,
+            work: Some(work),
+            ..self.begin(tenant, bytes)
         }
     }
 
@@ -45,13 +69,16 @@ impl StoreLoad {
         self.lookups.add(tenant, 1);
         Ticket {
             tenant: tenant.0,
-            bytes: 0,
             is_lookup: true,
+            ..Ticket::default()
         }
     }
 
     pub(crate) fn end(&mut self, ticket: Ticket) {
         let tenant = TenantNumber(ticket.tenant);
+        if let Some(work) = ticket.work {
+            self.backlogs.subtract(tenant, work, ticket.rows.into());
+        }
         if ticket.is_lookup {
             self.lookups.subtract(tenant, 1);
         } else if ticket.bytes > 0 {

@@ -13,9 +13,6 @@ pub(crate) enum AckKind {
     Pubcomp,
     Suback(Vec<ReasonCode>),
     Unsuback(Vec<ReasonCode>),
-    /// Not an acknowledgement, but kept in order, so that it shows that all packets before it are
-    /// processed.
-    Pingresp,
 }
 
 /// An answer that can be sent.
@@ -87,7 +84,7 @@ impl Acks {
         }
     }
 
-    /// Whether a PINGRESP, SUBACK or UNSUBACK waits.
+    /// Whether a SUBACK or UNSUBACK waits.
     pub(crate) fn has_request(&self) -> bool {
         let mut entries = (0..self.entries.len()).filter_map(|at| self.entries.get(at));
         entries.any(|entry| {
@@ -95,6 +92,13 @@ impl Acks {
                 entry.answer.kind,
                 AckKind::Puback | AckKind::Pubrec | AckKind::Pubcomp
             )
+        })
+    }
+
+    /// Whether the oldest answer belongs to a publish.
+    pub(crate) fn waits_for_publish(&self) -> bool {
+        self.entries.front().is_some_and(|entry| {
+            !matches!(entry.answer.kind, AckKind::Suback(_) | AckKind::Unsuback(_))
         })
     }
 
@@ -128,8 +132,8 @@ impl Acks {
         let entry = self.entries.pop_front()?;
         match entry.answer.kind {
             AckKind::Puback | AckKind::Pubrec | AckKind::Pubcomp => self.entries.trim(),
-            // Connections that only send pings keep no memory for further answers.
-            AckKind::Suback(_) | AckKind::Unsuback(_) | AckKind::Pingresp => self.entries.release(),
+            // Connections that only subscribe keep no memory for further answers.
+            AckKind::Suback(_) | AckKind::Unsuback(_) => self.entries.release(),
         }
         Some(entry.answer)
     }

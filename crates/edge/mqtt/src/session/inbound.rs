@@ -41,6 +41,8 @@ pub(crate) struct Waiting {
     /// Whether the client set DUP.
     pub(crate) is_repeated: bool,
     pub(crate) matched: Option<Arc<Matched>>,
+    /// When the latest lookup of its receivers began.
+    pub(crate) matching_ms: u64,
     /// For a publish with a routing key: the chosen members of its groups.
     pub(crate) picks: Option<Box<KeyedPicks>>,
     /// Whether its retained copy is stored, or on its way to the store for QoS 0.

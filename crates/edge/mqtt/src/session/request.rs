@@ -20,8 +20,8 @@ pub(crate) struct FilterRequest {
     pub(crate) items: Vec<Item>,
     /// Number of outstanding answers: first about permissions, then about routes.
     pub(crate) waiting: usize,
-    /// Whether the request waits until the client's earlier publishes are routed.
-    pub(crate) is_behind_publishes: bool,
+    /// Whether the request waits until the client's earlier publishes are routed, or for room in its tenant's backlog.
+    pub(crate) is_delayed: bool,
     /// The first item that may still wait for its route. Routes are mostly answered in order, so searches begin here.
     pub(crate) first_open: usize,
     /// Room for the new filters of a persistent session, until they are stored.

@@ -11,6 +11,7 @@ use crate::context::timer::STEP_MS;
 use crate::drain::Moving;
 use crate::fanout::Fanout;
 use crate::id::ConnectionId;
+use crate::mailbox::{Completion, PublishStep};
 use crate::services::Services;
 
 /// Maximum number of clients and filters that are checked against new rules per tick, so that other work is not delayed.
@@ -294,6 +295,9 @@ impl Sweeper<'_> {
     /// Lets publishers continue when the stores and the other shards have caught up. Between ticks, it looks at them only
     /// if the stores have more room.
     pub(super) fn resume_publishers(&mut self, is_tick: bool) {
+        while let Some(id) = self.fanout.cx.stores.backlogs.next_turn() {
+            (self.fanout).complete(id, Completion::Step(0, PublishStep::Turn));
+        }
         let cx = &mut *self.fanout.cx;
         if cx.waiting_for_stores.is_empty() || !(cx.stores.take_relief() || is_tick) {
             return;

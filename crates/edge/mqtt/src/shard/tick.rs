@@ -1,6 +1,7 @@
 //! What a shard does four times a second: its timers, its sweeps and its figures.
 
 use super::Shard;
+use crate::client::patience::extend_leaving;
 use crate::context::timer::{STEP_MS, Timer};
 use crate::id::ConnectionId;
 
@@ -16,6 +17,7 @@ impl Shard {
         if cx.edge.services.registry.weights().is_contended() {
             cx.scheduler.note_others(cx.now_ms);
         }
+        cx.progress.look(&cx.edge.services, cx.now_ms);
         if !cx.standstill.holds(due_ms, cx.now_ms) {
             cx.wheel.advance(cx.now_ms, &mut self.due_timers);
         }
@@ -34,6 +36,10 @@ impl Shard {
         cx.unauthenticated.tidy();
         self.transit.advance(cx.now_ms);
         cx.usage_counters.publish();
+        // A burst competes with other tenants until it is stored, although its clients send nothing more.
+        for (tenant, rows) in cx.stores.backlogs.long() {
+            cx.edge.services.usage.account(tenant).note_work(rows);
+        }
         if cx.shard == 0 {
             cx.edge.refusals.advance(cx.now_ms);
             cx.edge.services.diagnosis.advance_log();
@@ -66,7 +72,13 @@ impl Shard {
         match timer {
             Timer::Route => return self.cx.retry_route(id.slot as usize),
             _ if self.connections.get(id).is_none() => return,
-            Timer::Leave => return self.fanout().leave_at_last(id),
+            Timer::Leave => {
+                let mut fanout = self.fanout();
+                if !fanout.with(id, extend_leaving) {
+                    fanout.leave_at_last(id);
+                }
+                return;
+            }
             Timer::Hold => {
                 let mut fanout = self.fanout();
                 if let Err(ending) = fanout.with(id, |client| client.publishing().check_holds()) {

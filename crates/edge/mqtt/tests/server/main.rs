@@ -15,6 +15,7 @@ mod leaving;
 mod limits;
 mod neighbours;
 mod node;
+mod overload;
 mod packet_order;
 mod permission;
 mod persistent;

@@ -102,7 +102,7 @@ keys! {
     LIMITS_CONNECT_TIMEOUT_SECONDS = "limits.connect_timeout_seconds", Number(1..=300),
         "seconds from connection to complete CONNECT";
     LIMITS_PUBLISH_TIMEOUT_SECONDS = "limits.publish_timeout_seconds", Number(1..=300),
-        "seconds until an unanswered publish closes its connection";
+        "seconds without progress of the stores until an unanswered publish closes its connection";
     LIMITS_TCP_KEEP_ALIVE_SECONDS = "limits.tcp_keep_alive_seconds", Number(0..=TCP_SECONDS_MAX),
         "seconds of silence before TCP probes a client; 0 turns probes off";
     LIMITS_TCP_KEEP_ALIVE_INTERVAL_SECONDS = "limits.tcp_keep_alive_interval_seconds", Number(1..=TCP_SECONDS_MAX),

@@ -12,8 +12,11 @@ use crate::wire::PARCELS_MAX;
 /// Bytes that a tenant of weight 1 may send per turn.
 const QUANTUM: u32 = 32 << 10;
 
-/// Bytes that a tenant of weight 1 may have sent and not acknowledged while tenants share the cluster.
-const WINDOW: usize = 64 << 10;
+/// Bytes that a tenant of weight 1 may have sent and not acknowledged while several tenants have traffic.
+const NARROW_WINDOW: usize = 64 << 10;
+
+/// The limit at other times. The first message of a tenant that was idle waits behind at most this many bytes.
+const WIDE_WINDOW: usize = 4 << 20;
 
 #[derive(Debug)]
 pub(super) struct Queue<W> {
@@ -81,9 +84,14 @@ impl<W> Queue<W> {
             bodies: Vec::new(),
             open: Vec::new(),
         };
+        let window = if self.admission.weights().is_contended() {
+            NARROW_WINDOW
+        } else {
+            WIDE_WINDOW
+        };
         let mut bytes = 0;
         while bytes < terms.batch_bytes && load.open.len() < PARCELS_MAX {
-            let admits = |tenant: &_| self.admission.admits(*tenant, WINDOW);
+            let admits = |tenant: &_| self.admission.admits(*tenant, window);
             let Some(mut queued) = self.parcels.pop_if(admits) else {
                 break;
             };

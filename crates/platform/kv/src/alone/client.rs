@@ -12,7 +12,9 @@ use crate::counts::Counters;
 use crate::queue::proposal::{Done, Proposal};
 use crate::queue::submissions::{Offered, Submissions};
 use crate::shell::reader::{Job, Queries, QueryJob};
-use crate::{Ack, Coprocessor, ExecuteError, QueryError, Then, Wire, lane_of, wake};
+use crate::{
+    Ack, CommandSet, Coprocessor, ExecuteError, Progress, QueryError, Then, Wire, lane_of, wake,
+};
 
 /// Proposes commands to the ranges of one service and queries them; cheap to clone.
 pub(crate) struct Client<C: Coprocessor> {
@@ -63,7 +65,21 @@ impl<C: Coprocessor> Client<C> {
         ack: Ack,
         done: Then<Result<C::Reply, ExecuteError>>,
     ) {
-        if !self.inner.store.admits_writes() && !C::frees_space(&command) {
+        self.execute_in(None, lane, key, command, ack, done);
+    }
+
+    /// Like [`Self::execute`], for a command that may belong to a set.
+    pub(crate) fn execute_in(
+        &self,
+        set: Option<&CommandSet>,
+        lane: TenantNumber,
+        key: &[u8],
+        command: C::Command,
+        ack: Ack,
+        done: Then<Result<C::Reply, ExecuteError>>,
+    ) {
+        let is_full = !self.inner.store.admits_writes() && !C::frees_space(&command);
+        if is_full && set.is_none_or(CommandSet::refuse) {
             self.inner.counters.refused();
             return done(Err(ExecuteError::Full));
         }
@@ -78,7 +94,7 @@ impl<C: Coprocessor> Client<C> {
             mark: None,
             done: Done::new(done),
         };
-        match target.submissions.offer(proposal) {
+        match target.submissions.offer(set, proposal) {
             Ok(Offered::Queued) => {}
             Ok(Offered::Wake) => wake(target.worker.clone()),
             Err((proposal, error)) => {
@@ -103,6 +119,15 @@ impl<C: Coprocessor> Client<C> {
             job: QueryJob::<C> { query, done },
         };
         self.inner.queries.submit(lane_of(key), Box::new(job));
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        let ranges = self.inner.ranges.iter();
+        let stored = ranges.map(|range| range.submissions.progress.read().stored);
+        Progress {
+            stored: stored.sum(),
+            given_up: 0,
+        }
     }
 
     fn target(&self, key: &[u8]) -> &Target<C> {

@@ -42,8 +42,10 @@ impl<C: Coprocessor> Hosted for RangeTask<C> {
         let (commands_max, bytes_max) =
             (self.config.batch_commands_max, self.config.batch_bytes_max);
         let mut admitted = Vec::new();
-        if pace == Pace::Gather && self.config.weights.is_contended() {
+        if pace == Pace::Gather {
+            self.submissions.set_awaits_window(true);
             admitted = (self.queue).build_admitted(commands_max, bytes_max, &mut self.admission);
+            (self.submissions).set_awaits_window(!self.queue.lanes.is_empty());
         } else {
             self.queue.build(commands_max, bytes_max);
         }
@@ -98,6 +100,10 @@ impl<C: Coprocessor> RangeTask<C> {
             self.counters.batch(waiting - proposals.len());
             let applied = applied.map_err(|error| format!("cannot apply commands: {error}"))?;
             let written = if applied.durable.is_empty() {
+                // While a sync is outstanding, such a batch must not hide that the disk has stalled.
+                if self.outbox.is_synced() {
+                    self.submissions.progress.note_stored();
+                }
                 let written = self.store.write_unsynced(applied.batch);
                 written.map(|()| applied.effects)
             } else {
@@ -128,6 +134,7 @@ impl<C: Coprocessor> RangeTask<C> {
     ) -> Result<(), bifrust_storage::StorageError> {
         let unsynced = Unsynced {
             outbox: self.outbox.clone(),
+            submissions: self.submissions.clone(),
             bell: self.bell.clone(),
             admitted,
             has_synced: false,
@@ -143,26 +150,27 @@ impl<C: Coprocessor> RangeTask<C> {
 }
 
 /// A batch that waits for its sync.
-struct Unsynced<E> {
-    outbox: Arc<Outbox<E>>,
+struct Unsynced<C: Coprocessor> {
+    outbox: Arc<Outbox<C::Effect>>,
+    submissions: Arc<Submissions<C>>,
     bell: Bell,
     admitted: Vec<Admitted>,
     has_synced: bool,
 }
 
-impl<E> Unsynced<E> {
+impl<C: Coprocessor> Unsynced<C> {
     fn synced(mut self) {
         self.has_synced = true;
         let synced = self.outbox.synced();
-        // Further commands of these tenants may wait for their windows.
-        let has_admitted = !std::mem::take(&mut self.admitted).is_empty();
-        if synced == Synced::Wake || has_admitted {
+        self.submissions.progress.note_stored();
+        self.admitted.clear();
+        if synced == Synced::Wake || self.submissions.awaits_window() {
             self.bell.ring();
         }
     }
 }
 
-impl<E> Drop for Unsynced<E> {
+impl<C: Coprocessor> Drop for Unsynced<C> {
     /// If the store failed before the sync, wakes the range, whose next write then reports the error.
     fn drop(&mut self) {
         if !self.has_synced {

@@ -76,6 +76,11 @@ impl<E> Outbox<E> {
         }
     }
 
+    /// Whether no batch waits for its sync.
+    pub(crate) fn is_synced(&self) -> bool {
+        self.lock().unsynced.is_empty()
+    }
+
     /// Whether a sync is still running. If so, [`Synced::Wake`] reports the end of the last one.
     pub(crate) fn gather(&self) -> bool {
         let mut state = self.lock();

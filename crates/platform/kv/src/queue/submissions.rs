@@ -2,19 +2,25 @@
 //! commands wait.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bifrust_fair_queue::{Room, Usage};
 use bifrust_model::TenantNumber;
 
+use crate::progress::ProgressCounters;
 use crate::queue::proposal::Proposal;
-use crate::{Ack, Coprocessor, ExecuteError};
+use crate::{Ack, CommandSet, Coprocessor, ExecuteError};
 
 /// The queue between the callers and the worker of a range.
 pub(crate) struct Submissions<C: Coprocessor> {
     state: Mutex<State<C>>,
     gather_commands: usize,
     gather_bytes: usize,
+    /// Whether commands may wait for their tenant's window. Only then must the end of each sync wake the worker.
+    awaits_window: AtomicBool,
+    /// Only a range on a node without a cluster counts here.
+    pub(crate) progress: ProgressCounters,
 }
 
 struct State<C: Coprocessor> {
@@ -67,15 +73,31 @@ impl<C: Coprocessor> Submissions<C> {
             }),
             gather_commands: gather.items,
             gather_bytes: gather.bytes,
+            awaits_window: AtomicBool::new(false),
+            progress: ProgressCounters::default(),
         }
     }
 
-    /// Queues a command, or returns it with the reason for the refusal.
+    /// Queues a command, which may belong to a set, or returns it with the reason for the refusal.
     pub(crate) fn offer(
         &self,
+        set: Option<&CommandSet>,
         proposal: Proposal<C>,
     ) -> Result<Offered, (Proposal<C>, ExecuteError)> {
-        self.queue(&mut self.lock(), proposal)
+        self.queue(&mut self.lock(), set, proposal)
+    }
+
+    /// The worker sets this before it looks at the windows. So it either sees the room that a sync has freed, or the
+    /// sync sees the flag.
+    pub(crate) fn set_awaits_window(&self, awaits: bool) {
+        self.awaits_window.store(awaits, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
+    }
+
+    /// Whether the worker has to be woken. Call it after freeing room in a window.
+    pub(crate) fn awaits_window(&self) -> bool {
+        fence(Ordering::SeqCst);
+        self.awaits_window.load(Ordering::Relaxed)
     }
 
     /// Queues commands that arrive together, so that the worker takes them together. Returns those that are
@@ -87,7 +109,7 @@ impl<C: Coprocessor> Submissions<C> {
         let mut state = self.lock();
         let (mut offered, mut refused) = (Offered::Queued, Vec::new());
         for proposal in proposals {
-            match self.queue(&mut state, proposal) {
+            match self.queue(&mut state, None, proposal) {
                 Ok(Offered::Queued) => {}
                 Ok(Offered::Wake) => offered = Offered::Wake,
                 Err(one) => refused.push(one),
@@ -100,12 +122,13 @@ impl<C: Coprocessor> Submissions<C> {
     fn queue(
         &self,
         state: &mut State<C>,
+        set: Option<&CommandSet>,
         proposal: Proposal<C>,
     ) -> Result<Offered, (Proposal<C>, ExecuteError)> {
         if state.is_closed {
             return Err((proposal, ExecuteError::Stopping));
         }
-        if !state.room.take(proposal.lane, proposal.size()) {
+        if !CommandSet::take_room(set, &mut state.room, proposal.lane, proposal.size()) {
             return Err((proposal, ExecuteError::Busy));
         }
         let wakes = match state.wake_on {

@@ -7,16 +7,14 @@ use bifrust_model::TenantNumber;
 use bytes::Bytes;
 
 use crate::counts::Counters;
+use crate::progress::ProgressCounters;
 use crate::queue::admission::rows_of;
-use crate::sender::{Command, CommandChain};
+use crate::sender::{Command, PATIENCE};
 use crate::service::InRange;
 use crate::stream::Span;
-use crate::{Bounds, CallHandler, Coprocessor, ExecuteError, QueryError, Then, Wire};
+use crate::{Bounds, CallHandler, Coprocessor, ExecuteError, Progress, QueryError, Then, Wire};
 
-/// How long a command or a question may take. A leader that died is replaced within a few seconds.
-const PATIENCE: Duration = Duration::from_secs(10);
-
-/// The same for a query. It changes nothing, so it may also be answered after this node has stood still.
+/// How long a query may take. It changes nothing, so it may also be answered after this node has stood still.
 const QUERY_PATIENCE: Duration = Duration::from_secs(20);
 
 /// Takes the requests of a service to the leaders of its ranges: over links between nodes, or in a simulation.
@@ -61,6 +59,7 @@ enum LostReply<R, K> {
 pub(crate) struct Client<C: Coprocessor> {
     leaders: Arc<dyn Leaders<C>>,
     counters: Arc<Counters>,
+    progress: Arc<ProgressCounters>,
 }
 
 impl<C: Coprocessor> Clone for Client<C> {
@@ -68,6 +67,7 @@ impl<C: Coprocessor> Clone for Client<C> {
         Self {
             leaders: self.leaders.clone(),
             counters: self.counters.clone(),
+            progress: self.progress.clone(),
         }
     }
 }
@@ -80,27 +80,44 @@ where
         Self {
             leaders: Arc::new(leaders),
             counters,
+            progress: Arc::default(),
         }
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        self.progress.read()
+    }
+
+    pub(crate) fn encode(&self, lane: TenantNumber, key: &[u8], command: &C::Command) -> Command {
+        let keys = C::span(command).unwrap_or_else(|| Span::of(Bytes::copy_from_slice(key)));
+        let mut encoded = Command::new(lane, keys, command.encode(), self.leaders.now() + PATIENCE);
+        encoded.rows = rows_of::<C>(command, encoded.bytes.len());
+        encoded
     }
 
     pub(crate) fn execute(
         &self,
-        lane: TenantNumber,
-        key: &[u8],
+        encoded: Command,
         command: C::Command,
-        chain: Option<&CommandChain>,
         done: Then<Result<C::Reply, ExecuteError>>,
     ) {
-        let keys = C::span(&command).unwrap_or_else(|| Span::of(Bytes::copy_from_slice(key)));
-        let mut encoded = Command::new(lane, keys, command.encode(), self.leaders.now() + PATIENCE);
-        encoded.rows = rows_of::<C>(&command, encoded.bytes.len());
         let if_lost = match C::constant_reply(&command) {
             Some(reply) => LostReply::Constant(reply),
-            None => LostReply::Repeat(Box::new((self.leaders.clone(), command, encoded.clone()))),
+            None => {
+                let mut again = encoded.clone();
+                (again.chain, again.set) = (None, None);
+                LostReply::Repeat(Box::new((self.leaders.clone(), command, again)))
+            }
         };
-        encoded.chain = chain.cloned();
-        let counters = self.counters.clone();
-        let replied = move |result| {
+        let (counters, progress) = (self.counters.clone(), self.progress.clone());
+        let replied = move |result: Result<C::Reply, ExecuteError>| {
+            match result {
+                Ok(_) | Err(ExecuteError::AppliedBefore) => progress.note_stored(),
+                Err(error) if error.is_unreachable() || error == ExecuteError::Unknown => {
+                    progress.note_given_up();
+                }
+                Err(_) => {}
+            }
             if !matches!(result, Err(ExecuteError::AppliedBefore)) {
                 if matches!(result, Err(error) if error.is_known_not_applied()) {
                     counters.refused();

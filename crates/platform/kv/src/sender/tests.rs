@@ -87,16 +87,20 @@ impl Node {
         }
     }
 
+    fn command(&self, tenant: u64, key: &'static str, token: u64, seconds: u64) -> Command {
+        let (keys, bytes) = (Span::of(key.into()), token.to_string().into());
+        let deadline = self.now + Duration::from_secs(seconds);
+        Command {
+            token,
+            ..Command::new(TenantNumber(tenant), keys, bytes, deadline)
+        }
+    }
+
     /// Submits a command for `key` with a deadline in `seconds`.
     fn submit(&mut self, token: u64, tenant: u64, key: &'static str, seconds: u64) {
         self.sender.submit(Command {
-            token,
-            tenant: TenantNumber(tenant),
-            keys: Span::of(key.into()),
-            bytes: token.to_string().into(),
-            deadline: self.now + Duration::from_secs(seconds),
-            rows: 1,
             chain: self.chain.clone(),
+            ..self.command(tenant, key, token, seconds)
         });
     }
 
@@ -104,13 +108,10 @@ impl Node {
     fn submit_many(&mut self, token: u64, keys: &[&str]) {
         let (keys, bytes) = command(&token.to_string(), keys);
         self.sender.submit(Command {
-            token,
-            tenant: TenantNumber(1),
             keys,
             bytes,
-            deadline: self.now + Duration::from_secs(60),
-            rows: 1,
             chain: self.chain.clone(),
+            ..self.command(1, "", token, 60)
         });
     }
 
@@ -496,4 +497,59 @@ fn while_tenants_compete_a_flood_has_few_commands_under_way() {
     assert_eq!(next_frame(&mut node).unwrap().commands.len(), 1);
     (node.sender).handle_answer(NODE, &first, Range::new("").take(&first));
     assert_eq!(next_frame(&mut node).unwrap().commands.len(), 64);
+}
+
+/// Submits patient commands that each fill the window, so that the range gets one at a time.
+fn submit_backlog(node: &mut Node, commands: u64) {
+    for token in 0..commands {
+        let mut command = node.command(1, "a", token, 10).patient();
+        command.rows = 1 << 20;
+        node.sender.submit(command);
+    }
+    node.turn(RANGE, "");
+}
+
+#[test]
+fn patient_commands_wait_while_their_range_answers_and_fail_when_it_is_silent() {
+    let (mut node, mut range) = (Node::new(), Range::new(""));
+    submit_backlog(&mut node, 40);
+    // Each answer takes a second.
+    (0..30).for_each(|_| node.answer(|frame| range.take(frame)));
+    assert!(node.answers.iter().all(|(_, outcome)| outcome.is_ok()));
+    assert_eq!(node.answers.len(), 30);
+    node.pass(10);
+    assert_eq!(node.answers.len(), 40);
+}
+
+#[test]
+fn the_commands_of_a_set_are_all_accepted_or_all_refused() {
+    let mut node = Node::new();
+    node.sender = Sender::new(1, 10, 1 << 20);
+    for tokens in [0..8, 8..16] {
+        let set = Some(CommandSet::default());
+        for token in tokens {
+            let mut command = node.command(1, "a", token, 60);
+            command.set.clone_from(&set);
+            node.sender.submit(command);
+        }
+    }
+    node.turn(RANGE, "");
+    let refused = (8..16).map(|token| (token, Err(ExecuteError::Busy)));
+    assert_eq!(node.answers, Vec::from_iter(refused));
+}
+
+#[test]
+fn the_narrow_window_follows_a_slow_network() {
+    let weights = Weights::default();
+    weights.set_contended(true);
+    let (mut node, mut range) = (Node::new(), Range::new(""));
+    node.sender = Sender::new(1, 10_000, 1 << 22).weighted(weights);
+    node.submit(0, 1, "a", 60);
+    node.turn(RANGE, "");
+    let probe = node.frames.pop_front().unwrap();
+    node.now += Duration::from_micros(4_500);
+    node.sender.handle_answer(NODE, &probe, range.take(&probe));
+    (1..1_000).for_each(|token| node.submit(token, 1, "a", 60));
+    node.turn(RANGE, "");
+    assert_eq!(node.frames[0].commands.len(), 564);
 }

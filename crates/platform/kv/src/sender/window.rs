@@ -9,7 +9,7 @@ use bifrust_model::NodeId;
 use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
-use super::{Command, Expiry, Found, Frame};
+use super::{Command, Expiry, Found, Frame, PATIENCE};
 use crate::queue::{QUANTUM_BYTES, admission};
 use crate::search::{Next, Refused, Search};
 use crate::stream::{Mark, StreamId};
@@ -25,6 +25,9 @@ const FRAMES: usize = 4;
 /// How long the first frame waits for its answer. Each one without an answer doubles it.
 const PATIENCE_MIN: Duration = Duration::from_secs(2);
 pub(crate) const PATIENCE_MAX: Duration = Duration::from_secs(8);
+
+/// A frame with at most this many rows that travels alone measures the time of a commit round.
+const PROBE_ROWS_MAX: usize = 8;
 
 pub(super) struct Window {
     range: RangeId,
@@ -53,6 +56,13 @@ pub(super) struct Window {
     pub(super) patience: Duration,
     /// The first refusal in the answer that is being handled.
     refusal: Option<(Mark, ExecuteError)>,
+    /// When the latest frame was sent of which the range has applied a command. The time of the answer would revive old
+    /// commands after this node has stood still.
+    answered_frame_at: Option<Instant>,
+    /// When the probe was sent that has just been answered.
+    probe_at: Option<Instant>,
+    /// The time of the shortest recent commit rounds.
+    commit_round: Option<Duration>,
 }
 
 struct Slot {
@@ -86,6 +96,9 @@ impl Window {
             paused_until: None,
             patience: PATIENCE_MIN,
             refusal: None,
+            answered_frame_at: None,
+            probe_at: None,
+            commit_round: None,
         }
     }
 
@@ -99,6 +112,9 @@ impl Window {
 
     /// The next frame and the node that gets it, if there is something to send and no pause.
     pub(super) fn send(&mut self, now: Instant, nodes: &[NodeId]) -> Option<(NodeId, Frame)> {
+        if let Some(sent_at) = self.probe_at.take() {
+            self.note_round(now.saturating_duration_since(sent_at));
+        }
         self.fill();
         if !self.slots.is_empty() {
             self.search.handle_waiting(now);
@@ -151,6 +167,8 @@ impl Window {
             let Command { keys, bytes, .. } = &slot.command;
             commands.push((mark, keys.clone(), bytes.clone()));
         }
+        let rows = self.slots.iter().map(|slot| slot.command.rows);
+        let is_probe = self.slots.len() <= PROBE_ROWS_MAX && rows.sum::<usize>() <= PROBE_ROWS_MAX;
         self.frames += 1;
         Some((
             node,
@@ -159,13 +177,23 @@ impl Window {
                 commands,
                 round: self.round,
                 applied: self.applied,
+                sent_at: now,
+                is_probe,
             },
         ))
     }
 
+    /// Follows a shorter commit round at once, and longer ones slowly: most of those have waited for the work of other
+    /// nodes, which a larger window would only add to.
+    fn note_round(&mut self, round: Duration) {
+        let known = self.commit_round.unwrap_or(round);
+        self.commit_round = Some(round.min(known + known / 64));
+    }
+
     /// Gives places to waiting commands.
     fn fill(&mut self) {
-        let window = admission::window(self.admission.weights());
+        let round = self.commit_round.unwrap_or_default();
+        let window = admission::window_for_round(self.admission.weights(), round);
         while self.slots.len() < self.slots_max
             && let Some(next) = (self.waiting).peek_if(|it| self.admission.admits(*it, window))
         {
@@ -204,6 +232,7 @@ impl Window {
         let why = match outcome {
             Ok(_) | Err(ExecuteError::AppliedBefore) => {
                 self.applied = self.applied.max(mark.number);
+                self.answered_frame_at = self.answered_frame_at.max(Some(frame.sent_at));
                 return Some((self.remove(place.ok()?)?, outcome));
             }
             Err(why) => why,
@@ -246,6 +275,7 @@ impl Window {
         let Some((mark, why)) = refusal else {
             self.search = Search::new(None);
             self.patience = PATIENCE_MIN;
+            self.probe_at = frame.is_probe.then_some(frame.sent_at);
             return None;
         };
         self.round += 1;
@@ -345,6 +375,13 @@ impl Window {
 
     /// Removes the commands that are given up.
     pub(super) fn expire(&mut self, mut expiry: Expiry<'_>) -> Vec<(Command, ExecuteError)> {
+        if let Some(sent_at) = self.answered_frame_at {
+            let placed = self.slots.iter_mut().map(|slot| &mut slot.command);
+            for command in placed.chain(self.waiting.iter_mut()) {
+                let extended = command.last_deadline.min(sent_at + PATIENCE);
+                command.deadline = command.deadline.max(extended);
+            }
+        }
         let mut expired = Vec::new();
         for slot in std::mem::take(&mut self.slots) {
             if !expiry.is_over(&slot.command, slot.number <= self.applied) {

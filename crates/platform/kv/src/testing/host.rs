@@ -10,6 +10,7 @@ use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use bifrust_fair_queue::Weights;
 use bifrust_model::{NodeId, NodeRef};
 use bifrust_storage::{Read, Store};
 use bytes::Bytes;
@@ -32,6 +33,7 @@ struct Inner {
     node: NodeId,
     clock: Clock,
     store: Store,
+    weights: Weights,
     now: Box<dyn Fn() -> Instant + Send + Sync>,
     requests: Mutex<Vec<Request>>,
     /// Opens the replicas of each service.
@@ -147,6 +149,7 @@ impl Host {
             node,
             clock,
             store,
+            weights: Weights::default(),
             now: Box::new(now),
             requests: Mutex::default(),
             openings: Mutex::default(),
@@ -156,6 +159,10 @@ impl Host {
             handlers: Mutex::default(),
             divides: Mutex::default(),
         }))
+    }
+
+    pub(crate) fn weights(&self) -> Weights {
+        self.0.weights.clone()
     }
 
     /// The same as services take it.

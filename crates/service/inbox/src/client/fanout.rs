@@ -3,17 +3,17 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bifrust_dist::{Publication, PublishError};
-use bifrust_kv::{Ack, ExecuteError, Then};
+use bifrust_kv::{Ack, CommandSet, ExecuteError, Progress, ROW_BYTES, Related, Then};
 
 use super::Inbox;
 use crate::schema::Prefix;
 use crate::store::{Command, Reply, Target};
 
-/// Sessions per command while tenants share the cluster, so that a large fan-out fits into its tenant's window in parts.
-const TARGETS_CONTENDED: usize = 32;
+/// A part fills at most this share of its tenant's window, so that the range applies one part while another is synced.
+const PARTS_PER_WINDOW: usize = 2;
 
 /// Each part has a copy of the message and a place in the range's queue. These limit how finely a fan-out is divided.
-const PARTS_MAX: usize = 256;
+const PARTS_MAX: usize = 1_024;
 const PARTS_BYTES_MAX: usize = 4 << 20;
 
 /// Sessions per command if the command stores its payload once for all of them.
@@ -30,25 +30,34 @@ pub(super) struct Fanout<'a> {
 }
 
 impl Inbox {
+    /// How this node's commands for persistent sessions have ended so far.
+    pub fn progress(&self) -> Progress {
+        self.inner.client.progress()
+    }
+
     /// Executes the `command` for each part of the `targets`, which must not be empty. Targets of one session that
-    /// follow each other stay in one part.
+    /// follow each other stay in one part. The queue of the range accepts all parts or none.
     pub(super) fn submit(
         &self,
         fanout: &Fanout<'_>,
-        mut targets: Vec<Target>,
+        targets: Vec<Target>,
         command: impl Fn(Vec<Target>) -> Command,
         done: Then<Result<(), PublishError>>,
     ) {
         let tenant = fanout.publication.tenant.number;
         let targets_max = self.targets_max(fanout, targets.len());
-        let parts = parts(&targets, targets_max);
+        let is_divided = part_end(&targets, targets_max) < targets.len();
+        let set = is_divided.then(CommandSet::default);
+        let related = Related {
+            chain: fanout.publication.chain.as_ref(),
+            set: set.as_ref(),
+        };
         let execute = |targets: Vec<Target>, answer: Replied| {
             let first = Prefix::of(tenant, &targets[0].client);
-            let (chain, command) = (fanout.publication.chain.as_ref(), command(targets));
-            let client = &self.inner.client;
-            client.execute_in(chain, tenant, first.as_bytes(), command, fanout.ack, answer);
+            let (client, key, command) = (&self.inner.client, first.as_bytes(), command(targets));
+            client.execute_patiently(related, tenant, key, command, fanout.ack, answer);
         };
-        if parts == 1 {
+        if !is_divided {
             let hub = self.inner.hub.clone();
             let answer = Box::new(move |result| {
                 hub.note_full(tenant, &result);
@@ -56,9 +65,11 @@ impl Inbox {
             });
             return execute(targets, answer);
         }
-        for answer in Parts::share(parts, done) {
-            let rest = targets.split_off(part_end(&targets, targets_max));
-            let part = std::mem::replace(&mut targets, rest);
+        let answers = Parts::share(parts(&targets, targets_max), done);
+        let mut rest = targets.into_iter();
+        for answer in answers {
+            let len = part_end(rest.as_slice(), targets_max);
+            let part = rest.by_ref().take(len).collect();
             let hub = self.inner.hub.clone();
             let answer = Box::new(move |result| {
                 hub.note_full(tenant, &result);
@@ -76,11 +87,14 @@ impl Inbox {
         } else {
             (config.insert_bytes_max / len).clamp(1, config.targets_max.get())
         };
-        if !self.inner.weights.is_contended() {
-            return most;
-        }
+        let target_rows = if fanout.is_stored_once {
+            1
+        } else {
+            1 + len / ROW_BYTES
+        };
+        let part_rows = bifrust_kv::admission_window(&self.inner.weights) / PARTS_PER_WINDOW;
         let parts = (PARTS_BYTES_MAX / len).clamp(1, PARTS_MAX);
-        most.min(TARGETS_CONTENDED.max(targets.div_ceil(parts)))
+        most.min((part_rows / target_rows).max(targets.div_ceil(parts)))
     }
 }
 

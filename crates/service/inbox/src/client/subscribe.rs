@@ -1,13 +1,17 @@
 //! Changes of subscriptions: first the rows, then the routes, then the answer.
+//!
+//! A request with many filters runs in steps of one window, because other tenants wait while a range applies a command.
 
 use std::sync::Arc;
+use std::vec::IntoIter;
 
 use bifrust_dist::RouteError;
-use bifrust_kv::{ExecuteError, Then};
+use bifrust_kv::{Ack, ExecuteError, Related, Then};
 use bifrust_model::{Hlc, SessionKey, Subscription, TopicFilter};
 
 use super::{FILTER_BYTES_MAX, Inbox, refusal};
 use crate::gather::{Start, gather};
+use crate::schema::Prefix;
 use crate::server::{AsOf, RouteEnd, Task};
 use crate::store::{self, Command, ConfirmRoutes, Reply};
 use crate::{InboxError, SessionRef, StoredSession, Subscribed};
@@ -57,8 +61,83 @@ impl Inbox {
             return done(Err(InboxError::Refused));
         }
         self.change(change, done, move |inbox, change, done| {
-            inbox.store(change, subscriptions, max_filters, done);
+            inbox.store_in_steps(
+                change,
+                subscriptions.into_iter(),
+                Vec::new(),
+                max_filters,
+                done,
+            );
         });
+    }
+
+    /// Adds the next window of subscriptions, and then the `rest`. `results` are those of the earlier steps.
+    fn store_in_steps(
+        self,
+        change: Change,
+        mut rest: IntoIter<Subscription>,
+        mut results: Vec<Subscribed>,
+        max_filters: u32,
+        done: Then<Result<Vec<Subscribed>, InboxError>>,
+    ) {
+        let step = self.next_step(&mut rest);
+        let (inbox, next, left) = (self.clone(), change.clone(), step.len() + rest.len());
+        let stored = move |result: Result<Vec<Subscribed>, InboxError>| {
+            match result {
+                Ok(more) => results.extend(more),
+                // The subscriptions of the earlier steps exist, so the request cannot be refused as a whole.
+                Err(InboxError::Refused) if !results.is_empty() => {
+                    results.extend(std::iter::repeat_n(Subscribed::Failed, left));
+                    return done(Ok(results));
+                }
+                Err(error) => return done(Err(error)),
+            }
+            if rest.as_slice().is_empty() {
+                return done(Ok(results));
+            }
+            inbox.store_in_steps(next, rest, results, max_filters, done);
+        };
+        self.store(change, step, max_filters, Box::new(stored));
+    }
+
+    /// Removes the next window of subscriptions, and then the `rest`. `existed` has the results of the earlier steps.
+    fn end_in_steps(
+        self,
+        change: Change,
+        mut rest: IntoIter<TopicFilter>,
+        mut existed: Vec<bool>,
+        done: Then<Result<Vec<bool>, InboxError>>,
+    ) {
+        let step = self.next_step(&mut rest);
+        let (inbox, next) = (self.clone(), change.clone());
+        let ended = move |result: Result<Vec<bool>, InboxError>| {
+            match result {
+                Ok(more) => existed.extend(more),
+                Err(error) => return done(Err(error)),
+            }
+            if rest.as_slice().is_empty() {
+                return done(Ok(existed));
+            }
+            inbox.end_in_steps(next, rest, existed, done);
+        };
+        self.end_subscriptions(change, step, Box::new(ended));
+    }
+
+    fn next_step<T>(&self, rest: &mut IntoIter<T>) -> Vec<T> {
+        let window = bifrust_kv::admission_window(&self.inner.weights);
+        rest.take(window).collect()
+    }
+
+    /// Executes a change of subscriptions. It may wait long, because its epoch and stamp keep it from undoing a later one.
+    fn execute_change(
+        &self,
+        session: &SessionKey,
+        command: Command,
+        done: Then<Result<Reply, ExecuteError>>,
+    ) {
+        let (client, prefix) = (&self.inner.client, Prefix::new(session));
+        let (lane, key) = (session.tenant, prefix.as_bytes());
+        client.execute_patiently(Related::default(), lane, key, command, Ack::Durable, done);
     }
 
     /// Removes subscriptions, and returns which of them existed. No publish after `done` runs
@@ -73,7 +152,7 @@ impl Inbox {
             return done(Err(InboxError::Fenced));
         };
         self.change(change, done, move |inbox, change, done| {
-            inbox.end_subscriptions(change, filters, done);
+            inbox.end_in_steps(change, filters.into_iter(), Vec::new(), done);
         });
     }
 
@@ -85,7 +164,7 @@ impl Inbox {
         done: Then<Result<Vec<bool>, InboxError>>,
     ) {
         self.change(Change::stored(session), done, move |inbox, change, done| {
-            inbox.end_subscriptions(change, filters, done);
+            inbox.end_in_steps(change, filters.into_iter(), Vec::new(), done);
         });
     }
 
@@ -159,7 +238,7 @@ impl Inbox {
             Ok(reply) => done(Err(refusal(&reply))),
             Err(error) => done(Err(inbox.failed(&change, error))),
         };
-        self.execute(&lane, command, Box::new(replied));
+        self.execute_change(&lane, command, Box::new(replied));
     }
 
     fn add_routes(
@@ -256,7 +335,7 @@ impl Inbox {
             Ok(reply) => done(Err(refusal(&reply))),
             Err(error) => done(Err(inbox.failed(&change, error))),
         };
-        self.execute(&lane, command, Box::new(replied));
+        self.execute_change(&lane, command, Box::new(replied));
     }
 
     fn remove_routes(

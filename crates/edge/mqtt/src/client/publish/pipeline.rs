@@ -1,6 +1,6 @@
 //! The pipeline of publishes that wait, in order of arrival: for a permission, an earlier will, a durable QoS 2
-//! identifier, a durable retained copy, or the lookup of their receivers. It continues after the
-//! connection has ended.
+//! identifier, a durable retained copy, the lookup of their receivers, or room in their tenant's backlog. It
+//! continues after the connection has ended.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use bifrust_plugin_api::Access;
 use bifrust_retain::{Retain, RetainError};
 
 use super::refuse::Refusal;
-use super::route::Route;
+use super::route::{Route, may_route};
 use super::{PIPELINE_MAX, Publishing, is_unkeepable};
 use crate::client::Next;
 use crate::connection::Pause;
@@ -345,6 +345,7 @@ impl Publishing<'_> {
             return;
         };
         waiting.stage = Stage::Match;
+        waiting.matching_ms = self.cx.now_ms;
         let topic = waiting.publication.message.topic.clone();
         self.cx.look_up(self.id, tenant, &topic, move |result| {
             Completion::Step(number, PublishStep::Matched(result))
@@ -447,6 +448,11 @@ impl Publishing<'_> {
             let Some(session) = self.connection.publisher() else {
                 break;
             };
+            let tenant = session.tenant.number;
+            let matched = (session.inbound.head()).and_then(|(_, head)| head.matched.as_deref());
+            if matched.is_some_and(|matched| !may_route(self.cx, self.id, tenant, matched)) {
+                break;
+            }
             let Some(Waiting {
                 publication,
                 token,

@@ -54,6 +54,7 @@ impl Publishing<'_> {
             return false;
         }
         waiting.stage = Stage::Match;
+        waiting.matching_ms = self.cx.now_ms;
         self.cx
             .look_up(self.id, tenant, &message.topic, move |result| {
                 Completion::Step(number, PublishStep::Previewed(result))

@@ -3,15 +3,19 @@
 use std::sync::Arc;
 
 use bifrust_dist::{Deliverer as _, Matched, Picks, Publication, PublishError, Steps, Taken};
-use bifrust_model::{EventKind, Qos, Topic};
+use bifrust_kv::ROW_BYTES;
+use bifrust_model::{EventKind, Qos, TenantNumber, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_planted::planted;
 use bifrust_planted::ranges::Fault as ClusterFault;
 
 use super::Publishing;
 use crate::connection::Pause;
+use crate::context::Context;
 use crate::context::outbox::Backlog;
 use crate::context::scheduler::DELIVERY_WORK;
+use crate::id::ConnectionId;
+use crate::mailbox::backlogs::Work;
 use crate::mailbox::{Completion, Then};
 use crate::metrics::Drop;
 use crate::others::Elsewhere;
@@ -22,9 +26,6 @@ use crate::subscriptions::LocalMatch;
 
 /// Bytes that each further receiver of a message counts while it is on its way to the stores.
 const COPY_BYTES: usize = 128;
-
-/// The same while tenants share the cluster. The stores then take less at a time, and a backlog has to end in time.
-const COPY_BYTES_CONTENDED: usize = 2 << 10;
 
 /// A publish that may go to its receivers.
 pub(crate) struct Route {
@@ -325,16 +326,17 @@ impl Publishing<'_> {
         let Route {
             publication, token, ..
         } = route;
-        let is_contended = self.cx.scheduler.is_contended(self.cx.now_ms);
-        let per_copy = if is_contended {
-            COPY_BYTES_CONTENDED
-        } else {
-            COPY_BYTES
-        };
         let copies = route.matched.inboxes.len() + route.picks.len();
         self.cx.work += DELIVERY_WORK * copies as u64;
         let tenant = publication.tenant.number;
-        let bytes = publication.message.weight() + per_copy * copies.saturating_sub(1);
+        let weight = publication.message.weight();
+        let bytes = weight + COPY_BYTES * copies.saturating_sub(1);
+        let ticket = if route.is_persistent {
+            let rows = copies * (1 + weight / ROW_BYTES);
+            (self.cx.stores).begin_admitted(tenant, bytes, Work::Publish, rows)
+        } else {
+            self.cx.stores.begin(tenant, bytes)
+        };
         let done: Then<Result<(), PublishError>> = match *token {
             Some(token) => {
                 // The retained copy is stored, so the message cannot be refused any more (guarantee C3).
@@ -349,11 +351,11 @@ impl Publishing<'_> {
                 let delivered = move |result: Result<_, _>| {
                     Completion::Delivered(token, result.map_err(unless_stored))
                 };
-                self.cx.store_reply(self.id, tenant, bytes, delivered)
+                self.cx.reply_with(self.id, ticket, delivered)
             }
             None => self
                 .cx
-                .store_reply(self.id, tenant, bytes, Completion::DeliveredQos0),
+                .reply_with(self.id, ticket, Completion::DeliveredQos0),
         };
         if route.is_persistent {
             let done = if elsewhere.is_empty() {
@@ -387,4 +389,17 @@ impl Publishing<'_> {
             self.hold_publisher();
         }
     }
+}
+
+/// Whether a publish may go to these receivers now. If not, it waits in the pipeline, and its connection gets a turn
+/// when the tenant's backlog has room. The members of groups are not chosen yet, so any group may lead to a store.
+#[inline]
+pub(super) fn may_route(
+    cx: &mut Context,
+    id: ConnectionId,
+    tenant: TenantNumber,
+    matched: &Matched,
+) -> bool {
+    matched.inboxes.is_empty() && matched.groups.is_empty()
+        || cx.stores.backlogs.admits(tenant, Work::Publish, id)
 }

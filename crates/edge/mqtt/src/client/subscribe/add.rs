@@ -136,7 +136,7 @@ impl Subscribing<'_> {
             return Ok(());
         };
         let max = session.tenant.settings.load().max_topic_filters_per_inbox;
-        let reference = session.reference();
+        let (reference, tenant) = (session.reference(), session.tenant.number);
         let Some(request) = &session.filter_request else {
             return Ok(());
         };
@@ -154,7 +154,7 @@ impl Subscribing<'_> {
             self.mark_persistent_online();
         }
         (subscriptions.iter()).for_each(|new| self.permit_queued(new.filter.clone()));
-        let done = self.cx.reply(self.id, Completion::Subscribed);
+        let done = self.stored_reply(tenant, subscriptions.len(), Completion::Subscribed);
         inbox.subscribe(&reference, subscriptions, max, done);
         self.client().watch_answers();
         Ok(())

@@ -88,7 +88,7 @@ impl Subscribing<'_> {
         let Some(session) = self.connection.session() else {
             return Ok(());
         };
-        let reference = session.reference();
+        let (reference, tenant) = (session.reference(), session.tenant.number);
         let Some(request) = &session.filter_request else {
             return Ok(());
         };
@@ -102,7 +102,7 @@ impl Subscribing<'_> {
         if filters.is_empty() {
             return self.finish_filters();
         }
-        let done = self.cx.reply(self.id, Completion::Unsubscribed);
+        let done = self.stored_reply(tenant, filters.len(), Completion::Unsubscribed);
         inbox.unsubscribe(&reference, filters, done);
         self.client().watch_answers();
         Ok(())
