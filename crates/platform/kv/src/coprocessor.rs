@@ -36,6 +36,10 @@ pub trait Coprocessor: Send + 'static {
     /// The keyspaces that hold the service's rows. No other service writes there.
     const KEYSPACES: &'static [Keyspace];
 
+    /// How many of the last [`Coprocessor::KEYSPACES`] a released program does not know. They must stay empty while such
+    /// a program may have a replica. Snapshots, digests and backups then do not show that they exist.
+    const ADDED_KEYSPACES: usize = 0;
+
     /// The keyspaces whose rows a new leader passes to [`Coprocessor::count`].
     const COUNTED: &'static [Keyspace] = &[];
 
@@ -63,6 +67,13 @@ pub trait Coprocessor: Send + 'static {
     /// without a cluster does not call it.
     fn handle_position(&mut self, position: u64, keys: &Bounds) {
         let _ = (position, keys);
+    }
+
+    /// The range is about to be split at `at`. Changes rows so that none refers to a row on the other side, a limited
+    /// number in each call. Returns false if some are left: the leader then proposes the split again.
+    fn prepare_split(&mut self, rows: &mut Rows<'_>, at: &Bytes) -> bool {
+        let _ = (rows, at);
+        true
     }
 
     /// The range is being split: from `at` on, the rows belong to a new range. Writes what both ranges need. The

@@ -244,6 +244,14 @@ impl<R> Sender<R> {
         }
     }
 
+    /// Combines the replies to the parts of a divided command like this. Otherwise the caller gets the last one. Call it
+    /// after [`Self::dividing`].
+    #[must_use]
+    pub fn merging(mut self, merge: fn(R, R) -> R) -> Self {
+        self.division.merge = merge;
+        self
+    }
+
     /// Lets tenants take turns by these weights. Otherwise all have the same.
     #[must_use]
     pub fn weighted(self, weights: Weights) -> Self {

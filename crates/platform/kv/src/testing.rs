@@ -68,6 +68,16 @@ impl<C: Coprocessor> Bed<C> {
         (replies, effects)
     }
 
+    /// Runs one step of [`Coprocessor::prepare_split`]. Returns whether the range could be split now.
+    pub fn prepare_split(&mut self, at: &Bytes) -> bool {
+        let mut rows = Rows::new(&*self.engine, C::KEYSPACES);
+        let is_prepared = self.coprocessor.prepare_split(&mut rows, at);
+        let mut batch = WriteBatch::new();
+        rows.finish(&mut batch).expect("memory can be read");
+        self.engine.write(batch).expect("keys are within limits");
+        is_prepared
+    }
+
     /// Applies a command twice, and asserts that the second time changes no row.
     pub fn apply_twice(&mut self, command: C::Command) -> (Outcome<C>, Outcome<C>) {
         let bytes = command.encode();

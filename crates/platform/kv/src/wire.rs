@@ -15,6 +15,12 @@ pub trait Wire: Sized + Send + 'static {
 
     /// Decodes a value. A newer version and damaged bytes are errors.
     fn decode(bytes: Bytes) -> Result<Self, RecordError>;
+
+    /// For a reply: combines the replies to two parts of a [divided](crate::Coprocessor::divide) command.
+    #[must_use]
+    fn merge(self, other: Self) -> Self {
+        other
+    }
 }
 
 /// A reply without content.

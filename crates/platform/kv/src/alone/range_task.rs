@@ -70,7 +70,7 @@ impl<C: Coprocessor> Hosted for RangeTask<C> {
         self.submissions.close();
     }
 
-    fn finish(&mut self) {
+    fn store_deferred(&mut self) {
         // After an error, the next start applies the log.
         let _ = self.writer.catch_up();
     }

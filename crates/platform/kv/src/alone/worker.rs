@@ -4,8 +4,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::Wake;
 use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 
 use crate::shell::join;
+
+/// Deferred rows are stored after this time at the latest. Deleted rows keep their disk space until then.
+const DEFERRED_MAX: Duration = Duration::from_secs(10);
 
 /// What a worker needs of a range.
 pub(crate) trait Hosted: Send {
@@ -15,8 +19,8 @@ pub(crate) trait Hosted: Send {
     /// Refuses new commands from now on.
     fn close(&mut self);
 
-    /// Stores the deferred rows, after the last turn.
-    fn finish(&mut self);
+    /// Stores the deferred rows.
+    fn store_deferred(&mut self);
 
     /// Stops the range after an error: refuses new and waiting commands, and reports the error.
     fn fail(&mut self, what: &str);
@@ -138,17 +142,26 @@ impl Mailbox {
         }
     }
 
-    /// Collects new ranges, and those whose bell was rung. Sleeps if there are none. Returns true if the thread
-    /// must end.
-    fn look(&self, tasks: &mut Vec<Box<dyn Hosted>>, due: &mut Vec<usize>) -> bool {
+    /// Collects new ranges, and those whose bell was rung. Sleeps if there are none, but not beyond `until`. Returns
+    /// true if the thread must end.
+    fn look(
+        &self,
+        tasks: &mut Vec<Box<dyn Hosted>>,
+        due: &mut Vec<usize>,
+        until: Option<Instant>,
+    ) -> bool {
         let mut state = self.lock();
         while due.is_empty() && state.rung.is_empty() && state.new.is_empty() && !state.is_stopping
         {
+            let left = until.map_or(Duration::MAX, |at| {
+                at.saturating_duration_since(Instant::now())
+            });
+            if left.is_zero() {
+                break;
+            }
             state.is_asleep = true;
-            state = self
-                .wake
-                .wait(state)
-                .unwrap_or_else(PoisonError::into_inner);
+            let woken = self.wake.wait_timeout(state, left);
+            state = woken.unwrap_or_else(PoisonError::into_inner).0;
             state.is_asleep = false;
         }
         tasks.append(&mut state.new);
@@ -165,7 +178,15 @@ fn run(mailbox: &Mailbox) {
     let mut tasks = Vec::new();
     let mut due = Vec::new();
     let mut again = Vec::new();
-    while !mailbox.look(&mut tasks, &mut due) {
+    let mut stores_at = None;
+    while !mailbox.look(&mut tasks, &mut due, stores_at) {
+        let now = Instant::now();
+        if stores_at.take_if(|at| *at <= now).is_some() {
+            tasks.iter_mut().for_each(|task| task.store_deferred());
+        }
+        if !due.is_empty() {
+            stores_at.get_or_insert(now + DEFERRED_MAX);
+        }
         for number in due.drain(..) {
             if turn(&mut *tasks[number], Pace::Gather) == AfterTurn::More {
                 again.push(number);
@@ -176,7 +197,7 @@ fn run(mailbox: &Mailbox) {
     for task in &mut tasks {
         task.close();
         while turn(&mut **task, Pace::Drain) == AfterTurn::More {}
-        task.finish();
+        task.store_deferred();
     }
 }
 

@@ -10,7 +10,6 @@ use bytes::Bytes;
 
 use super::format::{Header, Next, ReadError, Reader, Totals};
 use super::restore::RestoreError;
-use crate::lane_of;
 use crate::replica::RowRecord;
 
 /// A backup file that was read and checked once.
@@ -30,8 +29,8 @@ struct Mark {
     place: Place,
 }
 
-/// Range, keyspace, tenant.
-type Place = (u32, u32, u64);
+/// Range, keyspace, key.
+type Place = (u32, u32, Vec<u8>);
 
 impl Contents {
     /// Reads and checks the whole backup. `told` receives the totals after each piece.
@@ -53,7 +52,7 @@ impl Contents {
                     at,
                     checksum,
                     seen,
-                    place: (piece.range, first.keyspace, lane_of(&first.key).0),
+                    place: (piece.range, first.keyspace, first.key.to_vec()),
                 });
             }
             told(reader.seen());
@@ -87,13 +86,18 @@ impl Contents {
 
     /// The rows of `keyspace` in one of its ranges whose keys begin with `prefix`, in order.
     pub fn rows(&self, range: u32, keyspace: Keyspace, prefix: &[u8]) -> Rows {
+        self.rows_from(range, keyspace, prefix, prefix)
+    }
+
+    /// Like [`Self::rows`], from the key `first` on.
+    pub fn rows_from(&self, range: u32, keyspace: Keyspace, prefix: &[u8], first: &[u8]) -> Rows {
         let names = self.header.ranges.get(range as usize);
         let mut names = names.into_iter().flat_map(|range| &range.keyspaces);
         let keyspace = names.position(|name| name == keyspace.0);
         let keyspace = keyspace.map_or(u32::MAX, |index| index as u32); // No row has this one.
-        let wanted = (range, keyspace, lane_of(prefix).0);
+        let wanted = (range, keyspace, first.to_vec());
         // The first of these rows can be in the last piece that begins before them.
-        let behind = self.marks.partition_point(|mark| mark.place < wanted);
+        let behind = self.marks.partition_point(|mark| mark.place <= wanted);
         let mark = self.marks.get(behind.saturating_sub(1));
         Rows {
             from: At {
@@ -104,6 +108,7 @@ impl Contents {
             range,
             keyspace,
             prefix: Bytes::copy_from_slice(prefix),
+            first: Bytes::copy_from_slice(first),
             piece: Arc::default(),
             next: 0,
         }
@@ -120,6 +125,7 @@ pub struct Rows {
     range: u32,
     keyspace: u32,
     prefix: Bytes,
+    first: Bytes,
     piece: Arc<Vec<RowRecord>>,
     /// Index in `piece` of the next row.
     next: usize,
@@ -141,7 +147,7 @@ impl Iterator for Rows {
             }
             match reader.read(&mut self.from) {
                 Ok(Next::Piece(piece)) if piece.range <= self.range => {
-                    let wanted = (self.keyspace, &self.prefix);
+                    let wanted = (self.keyspace, &self.first);
                     let is_before = |row: &RowRecord| (row.keyspace, &row.key) < wanted;
                     self.next = if piece.range < self.range {
                         piece.rows.len()

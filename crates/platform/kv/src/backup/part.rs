@@ -21,6 +21,7 @@ pub(crate) const PAGE_BYTES: usize = 1024 * 1024;
 pub(crate) struct Service {
     pub(crate) name: &'static str,
     keyspaces: &'static [Keyspace],
+    added_keyspaces: usize,
     is_of_connection: fn(Keyspace, &[u8]) -> bool,
 }
 
@@ -29,6 +30,7 @@ impl Service {
         Self {
             name: C::NAME,
             keyspaces: C::KEYSPACES,
+            added_keyspaces: C::ADDED_KEYSPACES,
             is_of_connection: C::is_of_connection,
         }
     }
@@ -139,19 +141,36 @@ impl LocalPart {
         }
         Ok(Page { rows, next: None })
     }
-}
 
-impl Part for LocalPart {
-    fn header(&self) -> RangeHeader {
-        let keyspaces = self.service.keyspaces.iter();
+    /// Like [`Part::header`], if the keyspaces that are `changed` have rows beside the stored ones. The header leaves
+    /// out added keyspaces while they are empty, so that older programs can restore the backup.
+    pub(super) fn header_of(&self, changed: impl Fn(Keyspace) -> bool) -> RangeHeader {
+        let all = self.service.keyspaces;
+        let (known, added) = all.split_at(all.len() - self.service.added_keyspaces);
+        let (start, end) = self.bounds.walk();
+        let is_used = |ks: &Keyspace| {
+            let mut stored = self.rows.range(*ks, start, end, Direction::Forward);
+            changed(*ks) || stored.next().is_some()
+        };
+        let keyspaces = if added.iter().any(is_used) {
+            all
+        } else {
+            known
+        };
         RangeHeader {
             service: self.service.name.to_owned(),
             id: self.id,
             start: self.bounds.start.clone(),
             end: self.bounds.end.clone(),
             applied: self.applied,
-            keyspaces: keyspaces.map(|ks| ks.0.to_owned()).collect(),
+            keyspaces: keyspaces.iter().map(|ks| ks.0.to_owned()).collect(),
         }
+    }
+}
+
+impl Part for LocalPart {
+    fn header(&self) -> RangeHeader {
+        self.header_of(|_| false)
     }
 
     fn page(&self, from: Place, bytes: usize) -> Result<Page, StorageError> {

@@ -121,6 +121,7 @@ fn replay<C: Coprocessor>(
         // The rows that split off stay in this part of the backup. Their later commands are in another log.
         if let Some(split) = entry.split
             && let Ok((before, _)) = range.split(&split)
+            && coprocessor.prepare_split(&mut rows, &split.key)
         {
             coprocessor.split(&mut rows, &split.key);
             (coprocessor, range) = (make(), before);
@@ -149,7 +150,10 @@ struct Replayed {
 
 impl Part for Replayed {
     fn header(&self) -> RangeHeader {
-        self.stored.header()
+        let changes = self.changes.take();
+        let header = (self.stored).header_of(|ks| changes.as_ref().is_none_or(|it| it.has(ks)));
+        self.changes.set(changes);
+        header
     }
 
     fn page(&self, from: Place, bytes: usize) -> Result<Page, StorageError> {

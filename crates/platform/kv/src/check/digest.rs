@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::Check;
 use crate::descriptor::Descriptor;
 use crate::rows::streams;
-use crate::{Bounds, RangeId};
+use crate::{Bounds, Coprocessor, RangeId};
 
 /// Rows and bytes that one step reads. The last row may exceed the bytes.
 const STEP_ROWS: u64 = 512;
@@ -48,13 +48,14 @@ pub struct Hashing {
     /// The keyspaces that are left, and the last key that was read of the first.
     keyspaces: &'static [Keyspace],
     after: Option<Bytes>,
+    /// See [`Coprocessor::ADDED_KEYSPACES`].
+    added_keyspaces: usize,
     digest: Digest,
 }
 
 impl Hashing {
-    pub(crate) fn new(
+    pub(crate) fn new<C: Coprocessor>(
         descriptor: &Descriptor,
-        keyspaces: &'static [Keyspace],
         (index, check): (u64, Check),
         rows: Box<dyn Read>,
     ) -> Self {
@@ -64,7 +65,8 @@ impl Hashing {
             check,
             rows,
             bounds: descriptor.bounds.clone(),
-            keyspaces,
+            keyspaces: C::KEYSPACES,
+            added_keyspaces: C::ADDED_KEYSPACES,
             after: None,
             digest: Digest::default(),
         }
@@ -89,7 +91,9 @@ impl Hashing {
                     return Ok(None);
                 }
             }
-            digest.mix(keyspace.0.as_bytes());
+            if rest.len() >= self.added_keyspaces {
+                digest.mix(keyspace.0.as_bytes());
+            }
             self.keyspaces = rest;
         }
         for row in streams::rows(&*self.rows, self.range) {

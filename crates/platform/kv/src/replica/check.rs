@@ -21,12 +21,7 @@ impl<C: Coprocessor> Replica<C> {
                 "entries behind a check are applied"
             );
             let rows = disk.snapshot();
-            out.hashing = Some(Hashing::new(
-                &self.descriptor,
-                C::KEYSPACES,
-                (index, check),
-                rows,
-            ));
+            out.hashing = Some(Hashing::new::<C>(&self.descriptor, (index, check), rows));
         }
     }
 }

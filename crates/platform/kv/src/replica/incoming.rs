@@ -8,7 +8,7 @@ use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::install::{self, Cleared, Step};
-use super::outgoing::{RowRecord, RowsRecord};
+use super::outgoing::{RowRecord, RowsRecord, SnapshotNumbers};
 use super::{Output, Replica, Stopped};
 use crate::descriptor::{Descriptor, RangeId};
 use crate::group::{AppendAccepted, Body, Fetch, Heartbeat, Message, Piece, Position, mix};
@@ -44,7 +44,7 @@ struct Checked {
 
 impl Checked {
     /// Checks a piece; `None` if it is damaged or does not belong to this replica.
-    fn check(piece: Piece, range: RangeId, replica: u64, keyspaces: usize) -> Option<Self> {
+    fn check(piece: Piece, range: RangeId, replica: u64, numbers: SnapshotNumbers) -> Option<Self> {
         let descriptor = Descriptor::decode(piece.descriptor.clone()).ok()?;
         let is_whole = xxh3_64(&piece.rows) == piece.checksum;
         if !is_whole || descriptor.id != range || descriptor.replica(replica).is_none() {
@@ -52,9 +52,9 @@ impl Checked {
         }
         let RowsRecord { rows } = RowsRecord::decode(piece.rows).ok()?;
         let is_possible = |row: &RowRecord| {
-            let is_of_stream = row.keyspace as usize == keyspaces;
+            let is_of_stream = row.keyspace == numbers.of_streams;
             is_of_stream && streams::is_key(range, &row.key)
-                || (row.keyspace as usize) < keyspaces
+                || numbers.keyspace(row.keyspace).is_some()
                     && (1..=KEY_BYTES_MAX).contains(&row.key.len())
                     && descriptor.bounds.contains(&row.key)
         };
@@ -118,8 +118,8 @@ impl<C: Coprocessor> Replica<C> {
                 .applied
                 .is_none_or(|applied| applied == piece.applied)
         {
-            let (range, keyspaces) = (self.descriptor.id, C::KEYSPACES.len());
-            let checked = Checked::check(piece, range, self.id, keyspaces);
+            let (range, numbers) = (self.descriptor.id, SnapshotNumbers::of::<C>());
+            let checked = Checked::check(piece, range, self.id, numbers);
             let is_ours = |piece: &Checked| self.descriptor.bounds.covers(&piece.bounds);
             if checked.as_ref().is_none_or(is_ours) || planted(Fault::OverlapsAccepted) {
                 incoming.piece = checked;

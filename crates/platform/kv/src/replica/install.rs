@@ -10,7 +10,7 @@ use bifrust_storage::{Direction, Keyspace, Read, StorageError, WriteBatch};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::open::open_group;
-use super::outgoing::RowRecord;
+use super::outgoing::{RowRecord, SnapshotNumbers};
 use super::perform::Unsynced;
 use super::{AfterTurn, Driven, Output, Replica, Stopped};
 use crate::config::Replication;
@@ -200,10 +200,10 @@ impl<C: Coprocessor> Replica<C> {
         for (place, row) in rows {
             let row: RowRecord = record::decode(row, VERSION)?;
             // What is in no keyspace of the service is of streams.
-            let ks = C::KEYSPACES.get(row.keyspace as usize).unwrap_or(&KV_META);
+            let ks = SnapshotNumbers::of::<C>().keyspace(row.keyspace);
             // Copies: each slice would keep both key and value in memory.
             let (key, value) = (row.key.to_vec(), row.value.to_vec());
-            out.batch.put(*ks, key, value);
+            out.batch.put(ks.unwrap_or(KV_META), key, value);
             out.batch.delete(KV_STAGING, place);
         }
         if cleared == Cleared::All {

@@ -60,14 +60,42 @@ pub(super) struct RowsRecord {
 /// A row in a snapshot or a backup.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct RowRecord {
-    /// Index of the keyspace in the service's list. In a snapshot, the number after the last one
-    /// stands for what the range remembers of streams.
+    /// Index of the keyspace in the service's list. Snapshots use [`SnapshotNumbers`].
     #[prost(uint32, tag = "1")]
     pub(crate) keyspace: u32,
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) key: Bytes,
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) value: Bytes,
+}
+
+/// How snapshots number the keyspaces of a service. One number stands for what the range remembers of streams. That number
+/// follows the keyspaces that all releases know, so that added keyspaces do not change it.
+#[derive(Clone, Copy)]
+pub(super) struct SnapshotNumbers {
+    keyspaces: &'static [Keyspace],
+    pub(super) of_streams: u32,
+}
+
+impl SnapshotNumbers {
+    pub(super) fn of<C: Coprocessor>() -> Self {
+        Self {
+            keyspaces: C::KEYSPACES,
+            of_streams: (C::KEYSPACES.len() - C::ADDED_KEYSPACES) as u32,
+        }
+    }
+
+    /// The number of the keyspace with this index in the service's list.
+    fn number(self, index: usize) -> u32 {
+        index as u32 + u32::from(index as u32 >= self.of_streams)
+    }
+
+    /// The keyspace of the service with this number.
+    pub(super) fn keyspace(self, number: u32) -> Option<Keyspace> {
+        let index = number - u32::from(number > self.of_streams);
+        let keyspace = self.keyspaces.get(index as usize).copied();
+        keyspace.filter(|_| number != self.of_streams)
+    }
 }
 
 impl<C: Coprocessor> Replica<C> {
@@ -141,7 +169,7 @@ impl<C: Coprocessor> Replica<C> {
                 continue;
             };
             let bytes_max = self.config.replication.piece_bytes_max;
-            if let Some(piece) = source.piece(fetch, C::KEYSPACES, bytes_max)? {
+            if let Some(piece) = source.piece(fetch, SnapshotNumbers::of::<C>(), bytes_max)? {
                 sent.push((*to, piece));
             }
         }
@@ -158,9 +186,10 @@ impl Source {
     fn piece(
         &mut self,
         fetch: Fetch,
-        keyspaces: &[Keyspace],
+        numbers: SnapshotNumbers,
         bytes_max: usize,
     ) -> Result<Option<Piece>, StorageError> {
+        let keyspaces = numbers.keyspaces;
         if fetch.number == self.number + 1 {
             self.number = fetch.number;
             self.from = self.next.clone();
@@ -174,7 +203,7 @@ impl Source {
             for row in streams::rows(&*self.rows, self.descriptor.id) {
                 let (key, value) = row?;
                 bytes += key.len() + value.len() + ROW_OVERHEAD;
-                let keyspace = keyspaces.len() as u32;
+                let keyspace = numbers.of_streams;
                 rows.push(RowRecord {
                     keyspace,
                     key,
@@ -204,7 +233,7 @@ impl Source {
                     break; // It begins the next piece.
                 }
                 last = Some(key.clone());
-                let keyspace = cursor.keyspace as u32;
+                let keyspace = numbers.number(cursor.keyspace);
                 rows.push(RowRecord {
                     keyspace,
                     key,
@@ -231,5 +260,23 @@ impl Source {
             rows,
             is_last,
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_added_keyspace_changes_no_number_that_an_older_program_uses() {
+        const KEYSPACES: [Keyspace; 2] = [Keyspace("old"), Keyspace("added")];
+        let numbers = SnapshotNumbers {
+            keyspaces: &KEYSPACES,
+            of_streams: 1,
+        };
+        assert_eq!([0, 1].map(|index| numbers.number(index)), [0, 2]);
+        let [old, added] = KEYSPACES.map(Some);
+        let found = [0, 1, 2, 3].map(|number| numbers.keyspace(number));
+        assert_eq!(found, [old, None, added, None]);
     }
 }

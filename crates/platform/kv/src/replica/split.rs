@@ -53,6 +53,13 @@ impl<C: Coprocessor> Replica<C> {
         if meta::is_here(read, child)? {
             return Err(Stopped::Taken(child.0));
         }
+        if !self.coprocessor.prepare_split(rows, &split.key) {
+            if self.is_leading() && !self.group.is_handing_over() {
+                // If this entry is lost with the lead, the next leader decides about a split anew.
+                self.group.propose(log::split_body(split));
+            }
+            return Ok(false);
+        }
         if behind.replica(self.id).is_none() {
             // The range no longer includes this replica, so its part of the new range is deleted
             // too.

@@ -26,6 +26,7 @@ pub(crate) fn divide_commands_of<C: Coprocessor>() -> Divide {
 
 pub(super) struct Division<R> {
     divide: Divide,
+    pub(super) merge: fn(R, R) -> R,
     /// Divided commands by token.
     divided: BTreeMap<u64, Divided<R>>,
 }
@@ -40,6 +41,7 @@ impl<R> Division<R> {
     pub(super) fn new(divide: Divide) -> Self {
         Self {
             divide,
+            merge: |_, last| last,
             divided: BTreeMap::new(),
         }
     }
@@ -85,7 +87,7 @@ impl<R> Division<R> {
         };
         divided.left -= 1;
         divided.outcome = Some(match divided.outcome.take() {
-            Some(before) => both(before, outcome),
+            Some(before) => both(before, outcome, self.merge),
             None => outcome,
         });
         if divided.left > 0 {
@@ -99,10 +101,11 @@ impl<R> Division<R> {
 fn both<R>(
     one: Result<R, ExecuteError>,
     other: Result<R, ExecuteError>,
+    merge: fn(R, R) -> R,
 ) -> Result<R, ExecuteError> {
     let was_applied = |why: ExecuteError| why == ExecuteError::AppliedBefore;
     match (one, other) {
-        (Ok(_), Ok(reply)) => Ok(reply),
+        (Ok(one), Ok(other)) => Ok(merge(one, other)),
         (Ok(_), Err(why)) | (Err(why), Ok(_)) if was_applied(why) => Err(why),
         (Err(one), Err(other)) if was_applied(one) && was_applied(other) => Err(one),
         (Err(one), Err(other)) if one.is_known_not_applied() && other.is_known_not_applied() => {

@@ -71,6 +71,13 @@ impl Coprocessor for Toy {
         key[..key.len().min(8)].to_vec()
     }
 
+    /// Each step deletes one row whose key begins with `=`.
+    fn prepare_split(&mut self, rows: &mut Rows<'_>, _: &Bytes) -> bool {
+        let (start, end) = (Bound::Included(&b"="[..]), Bound::Excluded(&b">"[..]));
+        let first = rows.range(TOY, start, end, Direction::Forward).next();
+        first.map(|(key, _)| rows.delete(TOY, key)).is_none()
+    }
+
     fn lead(&mut self, read: &dyn Read, effects: &mut Vec<String>) -> Result<(), StorageError> {
         effects.push(format!("lead over {}", Self::query(read, Vec::new())?));
         Ok(())

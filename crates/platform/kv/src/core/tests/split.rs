@@ -54,6 +54,19 @@ fn after_a_split_both_ranges_continue_on_the_same_rows() {
 }
 
 #[test]
+fn a_split_is_proposed_again_until_the_service_has_prepared_it() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.leader();
+    for text in ["+=1", "+=2", "+=3", "+a", "+z"] {
+        cluster.execute(leader, text);
+        cluster.settle();
+    }
+    let child = cluster.split(leader, "x");
+    assert_eq!(cluster.leader_of(child), leader);
+    assert_eq!([0, 1, 2].map(|node| cluster.rows(node)), [2; 3]);
+}
+
+#[test]
 fn commands_wait_for_the_first_leader_of_a_new_range() {
     for leader in 0..3 {
         let mut cluster = Cluster::new(3);

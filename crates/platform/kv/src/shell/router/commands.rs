@@ -89,6 +89,7 @@ impl<R: Wire> Commands<R> {
                     BYTES_MAX,
                 )
                 .dividing(divide)
+                .merging(R::merge)
                 .weighted(weights),
                 callers: Slab::new(),
                 nodes: Vec::new(),
