@@ -223,7 +223,7 @@ impl Services {
         let Some(limit) = self.usage.limits(tenant).and_then(|it| it.get(space)) else {
             return Ok(());
         };
-        let picks = matched.pick_members(&message.publisher, message.stamp.0, usize::MAX);
+        let picks = matched.pick_members(message, message.stamp.0, usize::MAX);
         let account = self.usage.account(tenant);
         if is_kept(matched, &picks) && !account.has_room(Level::QueuedBytes, 1, limit) {
             return Err(self.usage.exceeded(space));

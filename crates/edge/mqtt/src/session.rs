@@ -2,6 +2,7 @@
 
 pub(crate) mod acks;
 pub(crate) mod aliases;
+pub(crate) mod balance;
 pub(crate) mod charge;
 pub(crate) mod exchange;
 mod fifo;
@@ -29,6 +30,7 @@ use bifrust_planted::{charges::Fault, planted};
 use crate::subscriptions::{LocalMatch, Target};
 use acks::Acks;
 use aliases::Aliases;
+use balance::Backlog;
 use filters::Filters;
 use grant::{Authenticated, JudgedBy};
 use inbound::Inbound;
@@ -218,14 +220,21 @@ impl Session {
     }
 
     /// Reports the session's load to publishers, if it is a member of a shared subscription.
-    pub(crate) fn note_load(&self) {
-        if let Some(shares) = &self.shares {
-            let persistent = self
-                .persistent
-                .as_ref()
-                .map_or(0, |persistent| persistent.waiting());
-            let in_flight = self.window.in_flight() as usize;
-            shares.set_waiting(self.queue.len() + persistent + in_flight);
+    pub(crate) fn note_load(&mut self) {
+        if self.shares.is_none() {
+            return;
+        }
+        let backlog = self.backlog();
+        if let Some(shares) = &mut self.shares {
+            shares.report(backlog, &self.tenant);
+        }
+    }
+
+    /// The messages that the client has not finished.
+    pub(crate) fn backlog(&self) -> Backlog {
+        Backlog {
+            unsent: self.queue.len() + self.persistent.as_ref().map_or(0, |it| it.unsent()),
+            in_flight: self.window.in_flight() as usize,
         }
     }
 

@@ -92,7 +92,7 @@ impl Topics {
         let Some(limits) = usage.limits(tenant) else {
             return Ok(());
         };
-        let picks = matched.pick_members(&message.publisher, message.stamp.0, usize::MAX);
+        let picks = matched.pick_members(message, message.stamp.0, usize::MAX);
         let members = picks.iter().filter_map(|pick| matched.picked(*pick));
         let stored = members.filter(|(_, member)| matches!(member.id, MemberId::Inbox { .. }));
         let stored_members = stored.count();

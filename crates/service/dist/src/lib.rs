@@ -69,8 +69,8 @@ pub use recent::Recent;
 pub use route_calls::RouteCalls;
 pub use route_index::Steps;
 pub use share::{
-    Group, KeyedPicks, LiveMember, Load, Member, MemberId, OnlineGuard, Pick, Picks, StoredPick,
-    Taken, hash_publisher,
+    FullGuard, Group, KeyedPicks, LiveMember, Load, Member, MemberId, OnlineGuard, Pick, Picks,
+    Readiness, StoredPick, Taken, hash_publisher,
 };
 
 /// Applies the commands of this service to its rows, for a backup of a node that is not running.

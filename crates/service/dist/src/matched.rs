@@ -3,7 +3,7 @@
 use std::mem::size_of;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bifrust_model::{ClientId, NodeRef, SubscriptionOptions};
+use bifrust_model::{ClientId, Message, NodeRef, SubscriptionOptions};
 use smallvec::SmallVec;
 
 use crate::share::pick::pick;
@@ -128,12 +128,12 @@ impl Matched {
     }
 
     /// Picks a member of each of the first `groups_max` groups.
-    pub fn pick_members(&self, publisher: &ClientId, seed: u64, groups_max: usize) -> Picks {
-        let publisher = hash_publisher(publisher);
+    pub fn pick_members(&self, message: &Message, seed: u64, groups_max: usize) -> Picks {
+        let publisher = hash_publisher(&message.publisher);
         let groups = self.groups.iter().take(groups_max).enumerate();
         groups
             .filter_map(|(at, group)| {
-                let member = group.pick(publisher, seed ^ at as u64, |_| true)?;
+                let member = group.pick((publisher, message.qos), seed ^ at as u64, |_| true)?;
                 pick(at, member)
             })
             .collect()

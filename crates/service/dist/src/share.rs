@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::Matched;
 
 pub(crate) use load::Loads;
-pub use load::{Load, OnlineGuard};
+pub use load::{FullGuard, Load, OnlineGuard, Readiness};
 pub use pick::hash_publisher;
 pub use stored::{KeyedPicks, StoredPick};
 
@@ -111,6 +111,8 @@ pub struct Group {
     /// The members, at least one, in the order of their routes' keys.
     pub members: Vec<Member>,
     is_ordered: bool,
+    /// Set if `members` has only a picked member: [`Self::has_reserve`] of the whole group.
+    had_reserve: bool,
 }
 
 impl Group {
@@ -121,7 +123,35 @@ impl Group {
             filter,
             members,
             is_ordered,
+            had_reserve: false,
         }
+    }
+
+    /// A match of this group alone and the pick of `member`, to deliver one message to this member.
+    pub fn only(&self, member: &Member) -> (Arc<Matched>, [Pick; 1]) {
+        let group = Self {
+            had_reserve: self.has_reserve(),
+            ..Self::new(self.filter.clone(), vec![member.clone()])
+        };
+        let pick = Pick {
+            group: 0,
+            member: 0,
+        };
+        (
+            Arc::new(Matched::default().with_groups(vec![group])),
+            [pick],
+        )
+    }
+
+    /// Whether the queue of a picked member may take a message beyond its limits. What a node knows about members is
+    /// always a little old, and must not make it drop a message for which the group has room or is making room.
+    pub fn has_reserve(&self) -> bool {
+        let has_room = |member: &Member| {
+            let readiness = member.load.readiness();
+            !member.load.is_full() || readiness.is_some_and(|it| it != Readiness::Stalled)
+        };
+        self.had_reserve
+            || !self.is_ordered && self.members.len() > 1 && self.members.iter().any(has_room)
     }
 
     pub(crate) fn bytes(&self) -> usize {

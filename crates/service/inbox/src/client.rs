@@ -32,8 +32,8 @@ use crate::gather::{Start, gather};
 use crate::metrics::Metrics;
 use crate::schema::Prefix;
 use crate::server::{
-    Hub, Online, Presence, Reporting, RouteEnd, RouteLimit, RouteLocks, RouteRepair, Routes, Task,
-    Tasks, Tenants, Timer, count_effects,
+    Hub, Leads, Online, Presence, Reporting, RouteEnd, RouteLimit, RouteLocks, RouteRepair, Routes,
+    Task, Tasks, Tenants, Timer, count_effects,
 };
 use crate::store::{Bounds, Command, QUEUE_BYTES_AT_QUOTA, Reply, SetLimits, Store};
 use crate::{Config, InboxError, OtherNodes, Owner, SessionLimits, WillSender};
@@ -124,6 +124,11 @@ impl Inbox {
             losses: OnceLock::new(),
             online: Online::new(),
             full: Default::default(),
+            full_members: Default::default(),
+            moves: Default::default(),
+            led: Leads::new(node.is_replicated()),
+            routes: Arc::downgrade(&routes),
+            passing_on: Default::default(),
             presence: Presence::new(node.is_replicated()),
             awaited: Mutex::default(),
             timer: Timer::new(clock.clone(), &config),
@@ -152,7 +157,7 @@ impl Inbox {
             if let Some(stored) = &stored {
                 count_effects(stored, range, &effects);
             }
-            handler.handle(effects);
+            handler.handle(range, effects);
         };
         let client = node.host(make, handle)?;
         // The leader of shared sessions repairs their routes after its start.

@@ -14,6 +14,8 @@ pub struct Config {
     pub targets_max: NonZeroUsize,
     /// Maximum size of an insert command, 1 MiB to 64 MiB. Only a single larger message exceeds it.
     pub insert_bytes_max: usize,
+    /// Size from which the payload of a message for many sessions is stored once, in bytes.
+    pub shared_payload_min: usize,
     /// Maximum number of wills, expiries and cleanups that run at once, 16 to 4,096. More of them
     /// finish the work after a restart sooner, but slow down clients meanwhile. Wills that publishes
     /// wait for may raise the number to twice as many.
@@ -30,6 +32,7 @@ impl Default for Config {
             heads_bytes_max: 64 << 20,
             targets_max: positive(512),
             insert_bytes_max: 8 << 20,
+            shared_payload_min: 4 << 10,
             tasks_max: positive(256),
             scan_every: Duration::from_secs(3600),
         }

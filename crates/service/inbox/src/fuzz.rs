@@ -6,8 +6,9 @@ use bifrust_model::fuzz::check_record;
 use bytes::Bytes;
 
 use crate::schema::{
-    Cursor, DeadlineKey, Entry, Inbound, Meta, Prefix, Seen, SeenWills, SessionDeadline,
-    SubscriptionRow, WillDeadline, WillRow, align_split, number_at_end, parse_deadline,
+    Cursor, DeadlineKey, Entry, EntryRow, Holders, Inbound, Meta, Prefix, Seen, SeenWills,
+    SessionDeadline, SubscriptionRow, WillDeadline, WillRow, align_split, decode_holder_keys,
+    encode_holder_keys, member_of, number_at_end, parse_deadline,
 };
 use crate::store::{Answer, Command, Pushed, Query, Reply, decode_pushes, encode_pushes};
 
@@ -23,12 +24,19 @@ pub fn check_records(bytes: &[u8]) {
     check_record(&bytes, decode_pushes, |pushes: &Vec<Pushed>| {
         encode_pushes(pushes)
     });
-    check_record(&bytes, Entry::decode, |entry| {
-        entry.header.value(&entry.message)
-    });
-    if let Ok(entry) = Entry::decode(bytes.clone()) {
-        assert_eq!(Entry::peek_qos(&bytes), Some(entry.header.qos));
+    check_record(
+        &bytes,
+        EntryRow::decode,
+        |EntryRow { entry, shared }| match shared {
+            Some(shared) => EntryRow::sharing(&entry.header, &entry.message, shared),
+            None => entry.header.value(&entry.message),
+        },
+    );
+    if let Ok(row) = EntryRow::decode(bytes.clone()) {
+        assert_eq!(Entry::peek_qos(&bytes), Some(row.entry.header.qos));
     }
+    check_record(&bytes, Holders::decode, Holders::encode);
+    check_record(&bytes, decode_holder_keys, |keys| encode_holder_keys(keys));
     check_record(&bytes, Cursor::decode, Cursor::encode);
     check_record(&bytes, Inbound::decode, Inbound::encode);
     check_record(&bytes, Meta::decode, Meta::encode);
@@ -41,7 +49,7 @@ pub fn check_records(bytes: &[u8]) {
 }
 
 fn check_keys(key: &[u8]) {
-    let _ = number_at_end(key); // no panic
+    let _ = (number_at_end(key), member_of(key)); // no panic
     assert!(align_split(key)[..] <= *key);
     let Some((session, what)) = parse_deadline(key) else {
         return;

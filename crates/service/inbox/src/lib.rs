@@ -40,7 +40,8 @@ pub use delivery::{Delivery, Fetched, Owner, PageLimit, Push, Queued, Source, pa
 pub use error::{InboxError, PicksError};
 pub use latest::last_attached;
 pub use loss::{Loss, LossObserver};
-pub use server::{OtherNodes, WillClaim};
+pub use server::{Move, Moved, OtherNodes, WillClaim};
+
 pub use session::{Cause, Detach, InboundId, Open, Opened, SessionRef, Settle, Subscribed};
 pub use stored::{
     EndedSessions, PendingWills, QueueSize, SessionLimits, SessionPage, Sessions, StoredSession,
@@ -59,5 +60,5 @@ pub fn keyspaces() -> &'static [bifrust_storage::Keyspace] {
 
 /// Those of [`keyspaces`] whose rows contain messages.
 pub fn message_keyspaces() -> &'static [bifrust_storage::Keyspace] {
-    &[schema::BODY]
+    &[schema::BODY, schema::PAYLOAD]
 }

@@ -40,6 +40,8 @@ pub(crate) struct Metrics {
     pub(crate) unqueued: Drops,
     /// Messages of shared subscriptions lost because the session of the picked member ended.
     pub(crate) unfinished: Drops,
+    /// Messages that have moved from the queue of a group's member to another member.
+    pub(crate) moved: Counter,
     /// Messages that were queued when their session ended.
     pub(crate) session_ended: Counter,
     /// Queued messages that expired before they were sent.
@@ -99,6 +101,10 @@ impl Metrics {
                 "bifrust_inbox_group_unfinished",
                 "Messages of shared subscriptions lost because the picked member's session ended.",
             ),
+            moved: meters.counter(Meter::new(
+                "bifrust_inbox_group_moved",
+                "Messages of shared subscriptions moved from a persistent member that was behind or absent to another.",
+            )),
             session_ended: dropped("session_ended"),
             expired: dropped("expired"),
             wills_sent: meters.counter(Meter::new("bifrust_inbox_wills_sent", "Wills sent.")),

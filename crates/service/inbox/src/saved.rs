@@ -8,7 +8,7 @@ use bifrust_storage::Keyspace;
 use bytes::Bytes;
 
 use crate::SessionLimits;
-use crate::schema::{self, Entry, Meta, Prefix, SubscriptionRow};
+use crate::schema::{self, Entry, EntryRow, Meta, Prefix, SubscriptionRow};
 
 /// The keyspace with a row for each session, among others.
 pub const SESSIONS: Keyspace = schema::META;
@@ -16,6 +16,8 @@ pub const SESSIONS: Keyspace = schema::META;
 pub const SUBSCRIPTIONS: Keyspace = schema::SUB;
 /// The keyspace of queued messages.
 pub const MESSAGES: Keyspace = schema::BODY;
+/// The keyspace of payloads that several queued messages share.
+pub const PAYLOADS: Keyspace = schema::PAYLOAD;
 
 /// The main row of a session.
 #[derive(Clone, Debug)]
@@ -109,7 +111,20 @@ impl SavedSubscription {
 pub struct SavedMessage(pub(crate) Entry);
 
 impl SavedMessage {
-    /// Decodes the value of a row of [`MESSAGES`].
+    /// Turns the value of a row of [`MESSAGES`] into one that contains its payload. `read` returns the value of the row
+    /// of [`PAYLOADS`] with a key.
+    pub fn with_payload<E: From<RecordError>>(
+        value: Bytes,
+        read: impl FnOnce(&Bytes) -> Result<Option<Bytes>, E>,
+    ) -> Result<Bytes, E> {
+        if EntryRow::peek_shared(&value).is_none() {
+            return Ok(value);
+        }
+        let entry = EntryRow::decode(value)?.complete(read)??;
+        Ok(entry.header.value(&entry.message))
+    }
+
+    /// Decodes a value that [contains its payload](Self::with_payload).
     pub fn decode(value: Bytes) -> Result<Self, RecordError> {
         Entry::decode(value).map(Self)
     }

@@ -13,7 +13,10 @@
 //! | `inbox_meta` | 5, incarnation, publisher, 0 | [`SeenWills`]: wills already accepted from this publisher |
 //! | `inbox_meta` | 6, epoch | [`WillRow`]: the will of a connection |
 //! | `inbox_sub` | incarnation, filter | [`SubscriptionRow`] |
-//! | `inbox_body` | incarnation, seq | [`Entry`]: a queued message |
+//! | `inbox_body` | incarnation, seq | [`EntryRow`]: a queued message |
+//! | `inbox_payload` | incarnation, seq | the [payload](encode_payload) that the entry with this key shares with others |
+//! | `inbox_payload` | incarnation, seq, 0 | the [keys](encode_holder_keys) of the entries that were written with this payload |
+//! | `inbox_holders` | incarnation, seq | [`Holders`]: how many entries still share this payload |
 //! | `inbox_deadline` | 1 | [`SessionDeadline`] |
 //! | `inbox_deadline` | 2, epoch | [`WillDeadline`] |
 //! | `inbox_deadline` | 3, incarnation | an ended session whose rows have to be deleted |
@@ -27,6 +30,7 @@ mod field;
 mod inbound;
 mod key;
 mod meta;
+mod payload;
 mod seen;
 mod seen_wills;
 mod subscription;
@@ -35,14 +39,18 @@ mod will;
 pub(crate) use body::{decode_message, message_len, put_message};
 pub(crate) use cursor::Cursor;
 pub(crate) use deadline::{SessionDeadline, WillDeadline};
-pub(crate) use entry::{Entry, EntryHeader};
+pub(crate) use entry::{Entry, EntryHeader, EntryRow, SharedPayload};
 pub(crate) use field::{Reader, put_bytes, put_varint};
 pub(crate) use inbound::Inbound;
 pub(crate) use key::{
-    BODY, DEADLINE, DeadlineKey, KeyRange, META, Prefix, SUB, align_split, client_of_meta,
-    number_at_end, parse_deadline,
+    BODY, DEADLINE, DeadlineKey, HOLDERS, KeyRange, META, PAYLOAD, Prefix, SUB, align_split,
+    client_of_meta, member_of, number_at_end, parse_deadline, tenant_prefix,
 };
 pub(crate) use meta::Meta;
+pub(crate) use payload::{
+    Holders, decode_holder_keys, decode_payload, encode_holder_keys, encode_payload,
+    holder_keys_row,
+};
 pub(crate) use seen::Seen;
 pub(crate) use seen_wills::SeenWills;
 pub(crate) use subscription::SubscriptionRow;

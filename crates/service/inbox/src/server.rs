@@ -2,9 +2,12 @@
 //! online sessions, acts on the effects of commands, and runs scheduled tasks.
 
 mod awaited;
+mod balance;
 mod counting;
 mod effects;
 mod full;
+mod full_members;
+mod leads;
 mod losses;
 mod moves;
 mod online;
@@ -20,8 +23,11 @@ mod timer;
 mod wills;
 
 pub(crate) use awaited::Awaited;
+pub(crate) use balance::Mover;
+pub use balance::{Move, Moved};
 pub(crate) use counting::count_effects;
 pub(crate) use effects::{Hub, Pushes, Reporting};
+pub(crate) use leads::Leads;
 pub(crate) use online::Online;
 pub use others::OtherNodes;
 pub(crate) use presence::Presence;

@@ -156,6 +156,7 @@ pub fn insert(to: Session, message: Published, stamp: Hlc) -> Bytes {
         was_retained: false,
         ids: SmallVec::new(),
         group: None,
+        has_reserve: false,
     };
     let insert = Insert {
         tenant: TENANT,
@@ -172,6 +173,7 @@ pub fn insert(to: Session, message: Published, stamp: Hlc) -> Bytes {
             incarnation: to.incarnation,
             header,
         }],
+        is_stored_once: Default::default(),
     };
     Command::Insert(insert).encode()
 }
@@ -216,6 +218,11 @@ pub fn queue(read: &dyn Read, of: Session) -> Result<Vec<(u64, Published)>, Stor
         (delivery.seq, published)
     });
     Ok(queued.collect())
+}
+
+/// Checks the shared payloads in the rows of one range: none is missing, and none is left over. Returns their number.
+pub fn check_payloads(read: &dyn Read) -> Result<usize, String> {
+    crate::store::check_payloads(read)
 }
 
 fn session(client: u8) -> SessionKey {

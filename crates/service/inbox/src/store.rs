@@ -5,6 +5,7 @@ mod attach;
 mod command;
 mod detach;
 mod end;
+mod entry_values;
 mod expire;
 mod head;
 mod heads;
@@ -12,6 +13,8 @@ mod inbound;
 mod insert;
 mod limits;
 mod listing;
+mod movable;
+mod payloads;
 mod query;
 mod queue;
 mod reconcile;
@@ -36,20 +39,24 @@ use bifrust_planted::{planted, ranges::Fault};
 use bifrust_session_dict::ConnectionRef;
 use bifrust_storage::{Keyspace, Read, StorageError};
 use bifrust_usage::RangeRows;
+use bytes::Bytes;
 
 use crate::Delivery;
-use crate::schema::{BODY, DEADLINE, META, SUB};
+use crate::schema::{BODY, DEADLINE, HOLDERS, META, PAYLOAD, SUB};
 
 pub(crate) use command::{
     AtEnd, Attach, Attached, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command,
-    ConfirmRoutes, Detach, End, EndRetained, Expire, Insert, InsertRetained, Keyed, Reconcile,
-    ReleaseInbound, ReleaseWill, Reply, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target,
-    Tidy, Unsubscribe, WillFate, WillSent,
+    ConfirmRoutes, Detach, End, EndRetained, Expire, Insert, InsertMoved, InsertRetained, Keyed,
+    Reconcile, ReleaseInbound, ReleaseWill, Reply, SetLimits, Settle, StorePicks, Subscribe, Sweep,
+    Target, Tidy, Unsubscribe, WillFate, WillSent,
 };
+pub(crate) use insert::sort_by_key;
 pub(crate) use limits::QUEUE_BYTES_AT_QUOTA;
+#[cfg(any(test, feature = "testing"))]
+pub(crate) use payloads::check as check_payloads;
 #[cfg(feature = "testing")]
 pub(crate) use query::answer;
-pub(crate) use query::{Answer, Due, Page, Query, RouteChange, has_rows};
+pub(crate) use query::{Answer, Due, MovablePage, Page, Query, RouteChange, has_rows};
 pub(crate) use wire::{Pushed, decode_pushes, encode_pushes};
 
 use heads::Heads;
@@ -63,13 +70,15 @@ pub(crate) struct Store {
     is_replicated: bool,
     /// The storage of the rows, if what tenants have stored is counted.
     counted: Option<bifrust_storage::Store>,
+    /// The keys of the range, once they are known. A node without a cluster has all keys.
+    keys: Option<bifrust_kv::Bounds>,
 }
 
 /// Effects of commands. The node that leads the range handles them once the commands are durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// This node leads the range from now on.
-    Led,
+    /// This node leads the range with these keys from now on.
+    Led(bifrust_kv::Bounds),
     /// The rows at the start of the leadership, which have to be counted.
     Uncounted(RangeRows),
     /// A command has changed what a tenant has stored.
@@ -96,9 +105,15 @@ pub(crate) enum Effect {
     Unqueued,
     /// A message for a member of a group was not queued, because the member's session has ended.
     MemberEnded {
-        tenant: TenantNumber,
+        member: SessionKey,
+        incarnation: u64,
         group: TopicFilter,
         message: Arc<Message>,
+    },
+    /// A session may be without a connection, and have messages that another member of their group could take.
+    MemberAbsent {
+        session: SessionKey,
+        incarnation: u64,
     },
     /// A session without a connection expires at `at_ms`.
     SessionDue {
@@ -193,6 +208,7 @@ impl Store {
             heads: Heads::within(heads_bytes_max),
             is_replicated: false,
             counted: None,
+            keys: None,
         }
     }
 
@@ -222,7 +238,9 @@ impl Coprocessor for Store {
 
     const NAME: &'static str = "inbox";
     const LINK: u16 = 19;
-    const KEYSPACES: &'static [Keyspace] = &[BODY, SUB, META, DEADLINE];
+    const KEYSPACES: &'static [Keyspace] = &[BODY, SUB, META, DEADLINE, PAYLOAD, HOLDERS];
+    const ADDED_KEYSPACES: usize = 2;
+    const COUNTED: &'static [Keyspace] = &[SUB];
 
     fn apply(&mut self, rows: &mut Rows<'_>, command: Command, effects: &mut Vec<Effect>) -> Reply {
         let heads = &mut self.heads;
@@ -253,7 +271,9 @@ impl Coprocessor for Store {
             Command::EndRetained(command) => subscribe::end_retained(heads, rows, &command),
             Command::Insert(command) => insert::apply(heads, rows, command, effects),
             Command::InsertRetained(command) => insert::retained(heads, rows, command, effects),
+            Command::InsertMoved(command) => insert::moved(heads, rows, command, effects),
             Command::Settle(command) => settle::apply(heads, rows, &command),
+            Command::SettleStored(command) => settle::stored(heads, rows, &command),
             Command::BeginInbound(command) => inbound::begin(heads, rows, &command),
             Command::BeginPublish(command) => inbound::begin_publish(heads, rows, &command),
             Command::Reconcile(command) => reconcile::apply(heads, rows, &command),
@@ -270,6 +290,7 @@ impl Coprocessor for Store {
             Command::Tidy(command) => tidy::apply(heads, rows, &command),
             Command::SetLimits(command) => limits::set(heads, rows, &command),
             Command::CheckRoom(command) => limits::check_room(heads, rows, command),
+            Command::CheckMember(command) => limits::check_member(heads, rows, command),
         };
         if let Some((tenant, change)) = subscribed.or_else(|| self.heads.changed.take())
             && change != Change::default()
@@ -288,10 +309,37 @@ impl Coprocessor for Store {
         crate::schema::align_split(key)
     }
 
+    fn handle_position(&mut self, _: u64, keys: &bifrust_kv::Bounds) {
+        // A split replaces the coprocessor, so its keys never change.
+        self.keys.get_or_insert_with(|| keys.clone());
+    }
+
+    fn prepare_split(&mut self, rows: &mut Rows<'_>, at: &Bytes) -> bool {
+        payloads::divide_at(rows, at)
+    }
+
     fn lead(&mut self, read: &dyn Read, effects: &mut Vec<Effect>) -> Result<(), StorageError> {
         let rows = (self.counted.as_ref()).map(|storage| RangeRows::new(storage, read));
         effects.extend(rows.map(Effect::Uncounted));
-        effects.extend(self.is_replicated.then_some(Effect::Led));
+        let keys = self.keys.clone().filter(|_| self.is_replicated);
+        effects.extend(keys.map(Effect::Led));
+        Ok(())
+    }
+
+    /// Finds the members of groups, whose messages may have to move.
+    fn count(
+        &self,
+        _: Keyspace,
+        rows: Vec<(Bytes, Bytes)>,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), StorageError> {
+        let members = rows
+            .iter()
+            .filter_map(|(key, _)| crate::schema::member_of(key));
+        effects.extend(members.map(|(session, incarnation)| Effect::MemberAbsent {
+            session,
+            incarnation,
+        }));
         Ok(())
     }
 
@@ -306,6 +354,11 @@ impl Coprocessor for Store {
     fn repetition(command: Command) -> Command {
         match command {
             Command::TakeOver(attach) => Command::TakeOverAgain(attach),
+            // Nothing tells how many of the messages were taken, so the member that has them keeps all.
+            Command::InsertMoved(moved) => Command::InsertMoved(InsertMoved {
+                messages: Vec::new(),
+                ..moved
+            }),
             other => other,
         }
     }
@@ -361,15 +414,23 @@ impl Coprocessor for Store {
     fn rows(command: &Command) -> usize {
         match command {
             Command::Insert(insert) => {
-                let copy = 1 + crate::schema::message_len(&insert.message) / bifrust_kv::ROW_BYTES;
-                insert.targets.len() * copy
+                let payload = crate::schema::message_len(&insert.message) / bifrust_kv::ROW_BYTES;
+                let copies = if insert.is_stored_once.0 {
+                    1
+                } else {
+                    insert.targets.len()
+                };
+                insert.targets.len() + copies * payload
             }
+            Command::InsertMoved(insert) => insert.messages.len(),
             Command::InsertRetained(insert) => insert.messages.len(),
             Command::Subscribe(it) | Command::SubscribeStored(it) => it.subscriptions.len(),
             Command::Unsubscribe(it) | Command::UnsubscribeStored(it) => it.filters.len(),
             Command::ConfirmRoutes(confirm) => confirm.gone.len(),
             // Removing a row costs less than writing one.
-            Command::Settle(settle) => (settle.received.len() + settle.done.len()).div_ceil(4),
+            Command::Settle(settle) | Command::SettleStored(settle) => {
+                (settle.received.len() + settle.done.len()).div_ceil(4)
+            }
             Command::Attach(_) | Command::TakeOver(_) | Command::Detach(_) => 3,
             _ => 1,
         }
@@ -387,6 +448,7 @@ impl Coprocessor for Store {
             | Command::EndRetained(_)
             | Command::Insert(_)
             | Command::InsertRetained(_)
+            | Command::InsertMoved(_)
             | Command::BeginInbound(_)
             | Command::BeginPublish(_)
             | Command::StorePicks(_) => false,
@@ -396,6 +458,8 @@ impl Coprocessor for Store {
             | Command::End(_)
             | Command::ConfirmRoutes(_)
             | Command::Settle(_)
+            | Command::SettleStored(_)
+            | Command::CheckMember(_)
             | Command::ReleaseInbound(_)
             | Command::Expire(_)
             | Command::WillSent(_)

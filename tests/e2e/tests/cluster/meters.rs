@@ -72,6 +72,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "tests/e2e/tests/mqtt/settings.rs",
     ),
     (
+        "bifrust_inbox_group_moved_total",
+        "tests/e2e/tests/mqtt/shared.rs",
+    ),
+    (
         "bifrust_inbox_qos0_unqueued_total",
         "tests/e2e/tests/cluster/meters.rs",
     ),

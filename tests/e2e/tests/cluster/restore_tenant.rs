@@ -103,8 +103,8 @@ fn fill(broker: Broker) -> Broker {
         }
         let mut writer = writer(&broker, tenant);
         for number in 0..QUEUED {
-            // More than 1 MiB for each session, so that its messages come in several pieces.
-            let text = format!("{tenant} {number} {}", "x".repeat(8_000));
+            // More than 1 MiB for each session, so that its messages come in several pieces. The three sessions share each payload.
+            let text = format!("{tenant} {number} {}", "x".repeat(11_000));
             let job = Publish::new(format!("jobs/{}", number % 3), text);
             store(&mut writer, &job.qos(1 + number as u8 % 2));
         }

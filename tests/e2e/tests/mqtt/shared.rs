@@ -339,11 +339,11 @@ fn a_full_member_is_passed_over() {
         }
         let mut other = broker.connect(&Connect::new(version, "other"));
         other.subscribe("$share/g/full", 1);
-        for number in 0..20 {
-            publish(&mut writer, number);
-            assert_eq!(other.receive().text(), number.to_string());
-        }
+        // The five unsent messages of the full member move too.
+        (0..5).for_each(|number| publish(&mut writer, number));
+        other.receive_texts(5 + 5);
         other.unsubscribe(&["$share/g/full"]);
+        (0..5).for_each(|number| publish(&mut writer, number));
         let dropped = "bifrust_messages_dropped_total{reason=\"full\"}";
         let before = broker.metric(dropped);
         publish(&mut writer, 99); // no member has room: the message is dropped, and no member is disconnected
@@ -351,6 +351,26 @@ fn a_full_member_is_passed_over() {
         let mut only = [full];
         assert_eq!(drain(&mut only, in_flight + 5)[0].len(), in_flight + 5);
     }
+}
+
+#[test]
+fn the_unsent_messages_of_a_stuck_persistent_member_move() {
+    let broker = Broker::start();
+    let join = |connect: Connect| {
+        let mut member = broker.connect(&connect);
+        member.subscribe("$share/g/jobs", 1);
+        member
+    };
+    let _stuck = join(Connect::persistent(Version::V5, "stuck").receive_maximum(1));
+    let mut writer = broker.connect(&Connect::v5("writer"));
+    for number in 0..10 {
+        writer.publish(&Publish::new("jobs", number.to_string()).qos(1));
+    }
+    let mut new = join(Connect::persistent(Version::V5, "new"));
+    let mut moved = new.receive_texts(9);
+    moved.sort();
+    assert_eq!(moved, ["1", "2", "3", "4", "5", "6", "7", "8", "9"]);
+    broker.wait_metric("bifrust_inbox_group_moved_total", 9.0);
 }
 
 #[test]

@@ -78,7 +78,7 @@ impl Admin<'_> {
         let state = (selection, Lowest::new(limit));
         let search = self.search(state, |(selection, found), shard, id| {
             let session = shard.connections.session(id).filter(|session| {
-                let stored = session.persistent.as_ref().map_or(0, |it| it.waiting());
+                let stored = session.persistent.as_ref().map_or(0, |it| it.unsent());
                 session.queue.len() + stored > 0 && selection.has(session)
             });
             let Some(key) = session.map(|session| session.key()) else {

@@ -1,5 +1,6 @@
 //! Sends messages to a client: directly into its buffer while there is room, otherwise through its session's queue.
 
+mod balance;
 mod member;
 mod persistent;
 mod queue;

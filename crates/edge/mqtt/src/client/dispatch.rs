@@ -116,6 +116,7 @@ impl Client<'_> {
             }
             Completion::Fetched(result) => self.delivering().fetched(result)?,
             Completion::Settled(result) => self.delivering().settled(result)?,
+            Completion::Moved(moved) => self.delivering().moved(moved),
             Completion::ScanReady(number) => self.delivering().scan_ready(number),
             Completion::RetainedPage(_, number, result) => {
                 self.delivering().retained_page(number, *result)

@@ -34,6 +34,7 @@ impl Client<'_> {
             }
             Timer::Quota => self.check_pause(),
             Timer::Room => self.subscribing().retry_room()?,
+            Timer::Balance => self.delivering().look_at_member(),
             Timer::Retry => {
                 self.connection.is_retrying = false;
                 if is_closing {

@@ -44,6 +44,8 @@ pub(crate) enum Timer {
     Quota,
     /// A SUBSCRIBE near a quota looks for room again.
     Room,
+    /// Looks whether a member of a group keeps up.
+    Balance,
     /// Repeats the removal of a route; `slot` is the index of the filter.
     Route,
 }

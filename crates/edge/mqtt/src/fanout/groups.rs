@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bifrust_dist::{
-    Group, LiveMember, MatchError, Matched, MemberId, Pick, Picks, Publication, PublishError,
+    LiveMember, MatchError, Matched, MemberId, Pick, Picks, Publication, PublishError,
     hash_publisher,
 };
 use bifrust_model::Qos;
@@ -147,7 +147,8 @@ impl Fanout<'_> {
     }
 
     fn pass_to(&mut self, matched: &Matched, mut shared: Shared) {
-        let publisher = hash_publisher(&shared.publication.message.publisher);
+        let message = &shared.publication.message;
+        let message = (hash_publisher(&message.publisher), message.qos);
         let is_stopping = self.cx.is_stopping;
         let (own, others) = (
             self.cx.edge.services.node,
@@ -161,7 +162,7 @@ impl Fanout<'_> {
         while shared.avoid.len() <= MEMBERS_TRIED_MAX {
             let seed = self.cx.next_seed();
             let member = group.and_then(|group| {
-                let picked = group.pick(publisher, seed, |member| match &member.id {
+                let picked = group.pick(message, seed, |member| match &member.id {
                     // The server is stopping, so all members that are connected to it are about to leave.
                     MemberId::Live(live) => {
                         let is_leaving = is_stopping && live.node == own;
@@ -169,9 +170,9 @@ impl Fanout<'_> {
                     }
                     MemberId::Inbox { .. } => true,
                 });
-                group.members.get(picked?)
+                Some((group, group.members.get(picked?)?))
             });
-            let Some(member) = member else {
+            let Some((group, member)) = member else {
                 break;
             };
             member.load.add();
@@ -205,8 +206,7 @@ impl Fanout<'_> {
                     return mailboxes.post(usize::from(live.shard), Handoff::mail(*live, shared));
                 }
                 MemberId::Inbox { .. } => {
-                    let only = Group::new(shared.filter.clone(), vec![member.clone()]);
-                    return self.pass_to_persistent(shared, only);
+                    return self.pass_to_persistent(shared, group.only(member));
                 }
             }
         }
@@ -222,12 +222,7 @@ impl Fanout<'_> {
         }
     }
 
-    fn pass_to_persistent(&mut self, shared: Shared, only: Group) {
-        let only = Arc::new(Matched::default().with_groups(vec![only]));
-        let picks = [Pick {
-            group: 0,
-            member: 0,
-        }];
+    fn pass_to_persistent(&mut self, shared: Shared, (only, picks): (Arc<Matched>, [Pick; 1])) {
         let edge = self.cx.edge.clone();
         // The publisher does not repeat this copy. With its key, a queue that has the message for another subscription
         // would refuse it as a repetition; with its chain, it would fail or hold up the publisher's later messages.

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bifrust_dist::{LiveMember, MatchError, Matched, Publication, PublishError, RouteError};
 use bifrust_inbox::{
-    Delivery, Fetched, InboundId, InboxError, Opened, PicksError, Queued, Subscribed,
+    Delivery, Fetched, InboundId, InboxError, Moved, Opened, PicksError, Queued, Subscribed,
 };
 use bifrust_model::{Hlc, Subscription, Tenant, TenantNumber, Topic, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
@@ -154,6 +154,7 @@ pub(crate) enum Completion {
     Unsubscribed(Result<Vec<bool>, InboxError>),
     Fetched(Result<Fetched, InboxError>),
     Settled(Result<(), InboxError>),
+    Moved(Moved),
     /// The retained copies that a scan waited for are stored.
     ScanReady(u64),
     RetainedPage(TenantNumber, u64, Box<Result<Page, RetainError>>),

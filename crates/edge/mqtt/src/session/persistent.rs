@@ -2,8 +2,9 @@
 //! sent, and the results to store in the queue.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
-use bifrust_inbox::{Delivery, SessionRef, Settle, Source};
+use bifrust_inbox::{Delivery, Move, Moved, SessionRef, Settle, Source};
 use bifrust_kv::CommandChain;
 use bifrust_model::Hlc;
 
@@ -42,6 +43,15 @@ pub(crate) enum Pace {
     Lags,
 }
 
+/// How far a move of entries to other members of their groups has come. The session neither sends nor loads entries
+/// meanwhile: after a crash, its first unsettled entries count as those that were sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Moving {
+    Copying,
+    /// The last of the moved entries has this number.
+    Settling(u64),
+}
+
 /// Loads deliveries from the queue and collects the results (settles) for it.
 pub(crate) struct Persistent {
     pub(crate) session: SessionRef,
@@ -55,6 +65,11 @@ pub(crate) struct Persistent {
     loan: Loan,
     /// Sequence number of the first entry that is not loaded.
     next: u64,
+    /// The queue has reached at least this sequence number.
+    end: u64,
+    moving: Option<Moving>,
+    /// Where the next move begins, if that is behind the first unsent entry.
+    move_from: u64,
     /// Sequence number of the first entry that was not written to the socket.
     sent_before: u64,
     /// The queue may have entries from `next` on.
@@ -76,7 +91,7 @@ impl Persistent {
     pub(crate) fn new(
         session: SessionRef,
         incarnation: u64,
-        next: u64,
+        Range { start: next, end }: Range<u64>,
         opened: Hlc,
         loan: Loan,
     ) -> Self {
@@ -88,6 +103,9 @@ impl Persistent {
             ready: VecDeque::new(),
             loan,
             next,
+            end,
+            moving: None,
+            move_from: 0,
             sent_before: next,
             is_behind: true,
             is_fetching: false,
@@ -119,10 +137,11 @@ impl Persistent {
             if delivery.seq < self.next {
                 continue;
             }
+            self.end = self.end.max(delivery.seq + 1);
             let is_next = delivery.seq == self.next && !self.is_fetching && !self.is_behind;
             if !is_next || !self.has_room(pace) {
                 self.is_behind = true;
-                return;
+                continue;
             }
             self.next = delivery.seq + 1;
             self.is_last_slight =
@@ -150,7 +169,8 @@ impl Persistent {
     /// The next fetch, if one is needed. Only one fetch runs at a time.
     pub(crate) fn start_fetch(&mut self, pace: Pace) -> Option<Fetch> {
         let is_low = self.ready.len() < READY_LOW && self.loan.bytes() < READY_BYTES_MAX / 2;
-        if !self.is_behind || self.is_fetching || !is_low || !self.has_room(pace) {
+        let is_busy = self.is_fetching || self.moving.is_some();
+        if !self.is_behind || is_busy || !is_low || !self.has_room(pace) {
             return None;
         }
         let bytes = if self.loan.is_over() {
@@ -178,6 +198,7 @@ impl Persistent {
             }
         }
         self.next = self.next.max(next);
+        self.end = self.end.max(self.next + u64::from(more));
     }
 
     /// Records that a fetch failed, so that it is repeated later.
@@ -205,14 +226,42 @@ impl Persistent {
         self.ready.front()
     }
 
-    /// Estimated number of entries that wait for the socket.
-    pub(crate) fn waiting(&self) -> usize {
-        let behind = if self.is_behind || self.is_fetching {
-            READY_MAX
-        } else {
-            0
-        };
-        self.ready.len() + behind
+    /// Number of entries that are known to wait for the socket. Those that are not loaded may include removed ones.
+    pub(crate) fn unsent(&self) -> usize {
+        self.ready.len() + self.end.saturating_sub(self.next) as usize
+    }
+
+    /// Whether entries are moving to other members, so that none may be sent.
+    pub(crate) fn is_moving(&self) -> bool {
+        self.moving.is_some()
+    }
+
+    /// Begins a move of up to this many unsent entries, unless a fetch could still bring them.
+    pub(crate) fn start_move(&mut self, messages: usize) -> Option<Move> {
+        if self.is_fetching || self.moving.is_some() {
+            return None;
+        }
+        self.moving = Some(Moving::Copying);
+        Some(Move {
+            from: self.first_unsent().max(self.move_from),
+            before: self.end,
+            messages,
+        })
+    }
+
+    /// Drops the entries that other members now have, and settles them.
+    pub(crate) fn take_moved(&mut self, Moved { seqs, next }: Moved) {
+        self.move_from = next.unwrap_or(0);
+        self.moving = seqs.last().copied().map(Moving::Settling);
+        let loan = &mut self.loan;
+        self.ready.retain(|delivery| {
+            let is_moved = seqs.binary_search(&delivery.seq).is_ok();
+            if is_moved {
+                loan.give_back(&delivery.message);
+            }
+            !is_moved
+        });
+        self.gathered.extend(seqs.into_iter().map(Settle::Done));
     }
 
     /// Takes the next entry, to write it to the socket or to drop it.
@@ -243,7 +292,8 @@ impl Persistent {
             && self.is_last_slight
             && self.session.tenant.settings.load().session_inbox_size >= SLIGHT_OF_MESSAGES
             && self.settling.is_empty()
-            && self.waiting() == 0
+            && self.ready.is_empty()
+            && !(self.is_behind || self.is_fetching || self.is_moving())
     }
 
     /// Takes all collected results for the next call. Only one call runs at a time.
@@ -262,6 +312,11 @@ impl Persistent {
 
     /// Takes the results of the current call, which are now durable.
     pub(crate) fn settled(&mut self) -> Vec<Settle> {
+        if let Some(Moving::Settling(last)) = self.moving
+            && self.settling.contains(&Settle::Done(last))
+        {
+            self.moving = None;
+        }
         std::mem::take(&mut self.settling)
     }
 
@@ -322,7 +377,7 @@ mod tests {
             client: ClientId::new("c").unwrap(),
             epoch: 1,
         };
-        Persistent::new(session, 1, next, Hlc::from_millis(100), room.lend())
+        Persistent::new(session, 1, next..next, Hlc::from_millis(100), room.lend())
     }
 
     #[test]
@@ -412,7 +467,8 @@ mod tests {
             persistent.take_fetched(vec![], 1, false);
         }
         slow.take_push((1..=100).map(delivery), Lags);
-        let held = slow.waiting() - READY_MAX;
+        let held = slow.ready.len();
+        assert_eq!(slow.unsent(), 100);
         assert!((1..10).contains(&held), "{held} of 100");
         assert_eq!(slow.start_fetch(Lags), None);
         quick.take_push([delivery(1)].into_iter(), KeepsUp);

@@ -11,6 +11,9 @@ use super::charge::Charge;
 use super::fifo::KEPT;
 use super::share::Shared;
 
+/// Number of places in which a member searches for messages that can move.
+const SEARCHED_MAX: usize = 1_024;
+
 /// A message from one of several sources.
 #[derive(Clone, Debug)]
 pub(crate) enum Body {
@@ -135,6 +138,39 @@ impl Queue {
     /// Removes the oldest QoS 0 message, if there is one.
     pub(crate) fn drop_oldest_qos0(&mut self) -> Option<Outgoing> {
         self.0.as_mut()?.drop_oldest_qos0()
+    }
+
+    /// Removes up to `most` messages of groups that `may_move` accepts, the oldest first.
+    pub(crate) fn take_shared(
+        &mut self,
+        most: usize,
+        mut may_move: impl FnMut(&Shared) -> bool,
+    ) -> Vec<Shared> {
+        let (Some(waiting), mut taken) = (&mut self.0, Vec::new()) else {
+            return Vec::new();
+        };
+        for place in waiting.places.iter_mut().take(SEARCHED_MAX) {
+            let is_taken = |(item, _): &mut (Outgoing, Charge)| {
+                taken.len() < most && matches!(&item.body, Body::Shared(it) if may_move(it))
+            };
+            if let Some((
+                Outgoing {
+                    body: Body::Shared(shared),
+                    ..
+                },
+                _,
+            )) = place.take_if(is_taken)
+            {
+                waiting.bytes -= shared.publication.message.weight() as u64;
+                taken.push(*shared);
+            }
+        }
+        if !taken.is_empty() {
+            waiting.places.retain(Option::is_some);
+            (waiting.gone, waiting.qos0_from) = (0, 0);
+            waiting.unchecked = waiting.unchecked.min(waiting.places.len());
+        }
+        taken
     }
 
     /// Marks all messages as queued under earlier rules.

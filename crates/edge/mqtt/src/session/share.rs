@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bifrust_dist::{LiveMember, OnlineGuard, Publication};
-use bifrust_model::{Qos, TopicFilter};
+use bifrust_model::{Qos, Tenant, TopicFilter};
 
+use super::balance::{Backlog, Balance};
 use super::charge::{Loan, lent};
 
 /// Maximum capacity, in messages, that is kept while none is in flight.
@@ -49,6 +50,7 @@ impl Shared {
 #[derive(Debug)]
 pub(crate) struct Shares {
     online: OnlineGuard,
+    pub(crate) balance: Balance,
     /// Messages of groups that were sent and not acknowledged, by sequence number. Those of a
     /// persistent session are in its queue.
     out: VecDeque<(u64, Qos, Shared)>,
@@ -60,6 +62,7 @@ impl Shares {
     pub(crate) fn new(online: OnlineGuard, loan: Loan) -> Self {
         Self {
             online,
+            balance: Balance::default(),
             out: VecDeque::new(),
             loan,
         }
@@ -84,8 +87,20 @@ impl Shares {
     }
 
     /// Reports the session's load to publishers.
-    pub(crate) fn set_waiting(&self, waiting: usize) {
-        self.online.set_waiting(waiting);
+    #[inline]
+    pub(crate) fn report(&mut self, backlog: Backlog, tenant: &Tenant) {
+        self.online.set_waiting(backlog.len());
+        let queue_size = || tenant.settings.load().session_inbox_size as usize;
+        if let Some(readiness) = self.balance.update(backlog, queue_size) {
+            self.online.set_readiness(readiness);
+        }
+    }
+
+    /// Handles the timer of [`Balance::look`].
+    pub(crate) fn look(&mut self, backlog: Backlog) {
+        if let Some(readiness) = self.balance.look(backlog) {
+            self.online.set_readiness(readiness);
+        }
     }
 
     /// Records that a message was sent and waits for its acknowledgement.
@@ -96,6 +111,7 @@ impl Shares {
 
     /// Removes a message that the client has acknowledged or refused.
     pub(crate) fn done(&mut self, seq: u64) {
+        self.balance.finish(1);
         if let Ok(at) = self.out.binary_search_by_key(&seq, |(seq, ..)| *seq)
             && let Some((.., shared)) = self.out.remove(at)
         {

@@ -8,6 +8,7 @@ mod connections;
 mod deliveries;
 mod events;
 mod fast_paths;
+mod groups;
 mod hostile;
 mod keep_alive;
 mod late_connects;

@@ -152,8 +152,14 @@ impl Node {
         let (registry, tenant) = open_registry(&mut ranges);
         let dist = Dist::open_with(&node, THIS, &setup.caches, &NoMeters).unwrap();
         let events = Events::new(Vec::new());
-        let sessions =
-            Service::open(&node, dist.clone(), registry.clone(), events.clone()).unwrap();
+        let sessions = Service::open(
+            &node,
+            dist.clone(),
+            registry.clone(),
+            events.clone(),
+            Default::default(),
+        )
+        .unwrap();
         let (provider, cluster) = (Arc::<Provider>::default(), Arc::<Cluster>::default());
         let (started, time) = (Instant::now(), clock.clone());
         let now = move || started + Duration::from_millis(time.boot_ms());

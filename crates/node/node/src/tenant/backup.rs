@@ -35,6 +35,7 @@ impl TenantBackup {
             bifrust_retain::MESSAGES,
             saved::SESSIONS,
             saved::MESSAGES,
+            saved::PAYLOADS,
             saved::SUBSCRIPTIONS,
         ];
         let bytes = self.excerpt.piece(piece, |keyspace, key, value| {

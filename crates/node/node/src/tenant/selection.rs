@@ -1,5 +1,6 @@
 //! Selects the rows of one tenant in a backup file.
 
+use std::collections::HashMap;
 use std::fs::File;
 
 use bifrust_inbox::saved::{self, SavedMessage, SavedSession};
@@ -17,6 +18,9 @@ const PIECE_BYTES: usize = 1024 * 1024;
 
 /// Maximum number of rows in one piece: the node answers within seconds.
 const PIECE_ROWS: usize = 2048;
+
+/// Bytes of shared payloads that are kept in memory.
+const PAYLOAD_BYTES_KEPT: usize = 128 << 20;
 
 /// Number of tenants that an error names.
 const NAMED_MAX: usize = 20;
@@ -141,6 +145,7 @@ impl Selection {
             let rows = |keyspace| self.contents.rows(range, keyspace, &prefix);
             let mut messages = Ahead::new(rows(saved::MESSAGES));
             let mut subscriptions = Ahead::new(rows(saved::SUBSCRIPTIONS));
+            let mut payloads = Payloads::new(&self.contents, range, self.tenant);
             for row in rows(saved::SESSIONS) {
                 let (key, value) = row.map_err(SelectError::from)?;
                 let Some(client) = SavedSession::client_of(&key) else {
@@ -154,7 +159,7 @@ impl Selection {
                 messages.skip_to(&prefix)?;
                 while let Some((_, value)) = messages.next_of(&prefix)? {
                     if !SavedMessage::is_qos0(&value) {
-                        pieces.add(Kind::Message, Bytes::new(), value)?;
+                        pieces.add(Kind::Message, Bytes::new(), payloads.complete(value)?)?;
                     } else if late.is_none() {
                         late = Some((value, messages.clone()));
                     }
@@ -164,10 +169,10 @@ impl Selection {
                     pieces.add(Kind::Subscription, key.slice(prefix.len()..), value)?;
                 }
                 if let Some((first, mut rest)) = late {
-                    pieces.add(Kind::Message, Bytes::new(), first)?;
+                    pieces.add(Kind::Message, Bytes::new(), payloads.complete(first)?)?;
                     while let Some((_, value)) = rest.next_of(&prefix)? {
                         if SavedMessage::is_qos0(&value) {
-                            pieces.add(Kind::Message, Bytes::new(), value)?;
+                            pieces.add(Kind::Message, Bytes::new(), payloads.complete(value)?)?;
                         }
                     }
                 }
@@ -227,6 +232,55 @@ impl Ahead {
             self.advance()?;
         }
         Ok(row)
+    }
+}
+
+/// The shared payloads of a tenant in one range of the backup. Each restored message gets its own copy.
+struct Payloads<'a> {
+    contents: &'a Contents,
+    range: u32,
+    tenant: TenantNumber,
+    /// Rows that were read lately. Sessions that follow each other mostly need the same ones.
+    kept: HashMap<Bytes, Bytes>,
+    bytes: usize,
+}
+
+impl<'a> Payloads<'a> {
+    fn new(contents: &'a Contents, range: u32, tenant: TenantNumber) -> Self {
+        Self {
+            contents,
+            range,
+            tenant,
+            kept: HashMap::new(),
+            bytes: 0,
+        }
+    }
+
+    /// The value of a message's row with its payload.
+    fn complete(&mut self, value: Bytes) -> Result<Bytes, SelectError> {
+        SavedMessage::with_payload(value, |key| {
+            if !self.kept.contains_key(key) {
+                self.read_from(key)?;
+            }
+            Ok(self.kept.get(key).cloned())
+        })
+    }
+
+    /// Reads a payload, and those behind it that the same piece of the backup is likely to have.
+    fn read_from(&mut self, first: &Bytes) -> Result<(), SelectError> {
+        if self.bytes >= PAYLOAD_BYTES_KEPT {
+            (self.kept, self.bytes) = (HashMap::new(), 0);
+        }
+        let (prefix, end) = (self.tenant.key(), self.bytes + PIECE_BYTES);
+        for row in (self.contents).rows_from(self.range, saved::PAYLOADS, &prefix, first) {
+            let (key, value) = row?;
+            self.bytes += key.len() + value.len();
+            self.kept.insert(key, value);
+            if self.bytes >= end {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 

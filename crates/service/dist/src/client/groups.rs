@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bifrust_model::{TenantNumber, TopicFilter};
+use bifrust_model::{Message, Qos, TenantNumber, TopicFilter};
 use bytes::Bytes;
 
 use super::{Dist, Inner, Unbound};
@@ -11,7 +11,7 @@ use crate::schema::route_key::{self, ReceiverKey};
 use crate::share::{Group, GroupRoutes, Member, Picks};
 use crate::store::{Answer, Query, RoomQuery};
 use crate::{
-    Deliverer, MatchError, Matched, MemberId, OnlineGuard, Pick, Publication, PublishError,
+    Deliverer, Load, MatchError, Matched, MemberId, OnlineGuard, Publication, PublishError,
     Receiver, RouteError, Then, hash_publisher,
 };
 
@@ -47,6 +47,41 @@ impl Dist {
         self.0.loads.mark_online(tenant, id, &self.0.online_members)
     }
 
+    /// What this node knows about a member.
+    pub fn load_of(&self, tenant: TenantNumber, id: &MemberId) -> Arc<Load> {
+        self.0.loads.of(tenant, id)
+    }
+
+    /// Finds a persistent member other than `from` that can take over a waiting message of the group at once, and would get
+    /// it with QoS 1. `None` also if the routes cannot be read.
+    pub fn find_ready_member(
+        &self,
+        (tenant, message): (TenantNumber, &Message),
+        filter: TopicFilter,
+        from: MemberId,
+        done: Then<Option<Member>>,
+    ) {
+        let (seed, qos) = (self.0.seed.fetch_add(1, Ordering::Relaxed), message.qos);
+        let may = move |member: &Member| {
+            matches!(member.id, MemberId::Inbox { .. })
+                && member.id != from
+                && qos.min(member.options.qos) == Qos::AtLeastOnce
+        };
+        let pick = move |matched: Result<Arc<Matched>, MatchError>| {
+            done(matched.ok().and_then(|matched| {
+                let group = matched.groups.iter().find(|it| it.filter == filter)?;
+                group.pick_ready(seed, may).cloned()
+            }));
+        };
+        let known = self
+            .may_match(qos)
+            .then(|| self.matched(tenant, message.topic.as_str()));
+        match known.flatten() {
+            Some(matched) => pick(Ok(matched)),
+            None => self.match_topic(tenant, &message.topic, Box::new(pick)),
+        }
+    }
+
     /// Delivers a message to a member of the group other than `from`, which ended before it
     /// received the message. The result is false if there is no other member.
     pub fn pass_on(
@@ -78,23 +113,19 @@ impl Dist {
         from: &MemberId,
         done: Then<Result<bool, PublishError>>,
     ) {
-        let publisher = hash_publisher(&publication.message.publisher);
+        let message = &publication.message;
+        let message = (hash_publisher(&message.publisher), message.qos);
         let seed = self.0.seed.fetch_add(1, Ordering::Relaxed);
         let group = matched.groups.iter().find(|group| group.filter == *filter);
-        let member = group.and_then(|group| {
-            let picked = group.pick(publisher, seed, |member| member.id != *from);
-            group.members.get(picked?)
+        let picked = group.and_then(|group| {
+            let picked = group.pick(message, seed, |member| member.id != *from);
+            Some((group, group.members.get(picked?)?))
         });
-        let Some(member) = member else {
+        let Some((group, member)) = picked else {
             return done(Ok(false));
         };
         member.load.add();
-        let only = Group::new(filter.clone(), vec![member.clone()]);
-        let only = Arc::new(Matched::default().with_groups(vec![only]));
-        let picks = [Pick {
-            group: 0,
-            member: 0,
-        }];
+        let (only, picks) = group.only(member);
         let done: Then<Result<(), PublishError>> = Box::new(|result| done(result.map(|()| true)));
         match member.id {
             MemberId::Live(_) => self.live().deliver(publication, &only, &picks, done),
@@ -121,7 +152,7 @@ impl Dist {
         self.0.groups_left_out.add(left_out as u64);
         self.0.dropped.add(left_out as u64);
         let seed = self.0.seed.fetch_add(1, Ordering::Relaxed);
-        matched.pick_members(&publication.message.publisher, seed, max)
+        matched.pick_members(&publication.message, seed, max)
     }
 }
 

@@ -1,7 +1,7 @@
-//! What a node knows about the members of groups: whether they are online, and how many messages
-//! wait for them.
+//! What a node knows about the members of groups: whether they are online, whether they keep up, and how many
+//! messages wait for them.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use ahash::RandomState;
@@ -14,6 +14,28 @@ use super::online_members::{Here, OnlineMembers};
 /// Number of known members below which unused entries are not cleaned up.
 const TIDY_MIN: usize = 1024;
 
+/// Whether a connected member keeps up with its messages. Its connection tells all nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Readiness {
+    /// A new message would be sent soon.
+    #[default]
+    Ready,
+    /// The member takes messages, but many wait for it.
+    Behind,
+    /// The member has messages and finishes none of them.
+    Stalled,
+}
+
+impl Readiness {
+    pub(super) fn of_number(number: u32) -> Self {
+        match number {
+            0 => Self::Ready,
+            1 => Self::Behind,
+            _ => Self::Stalled,
+        }
+    }
+}
+
 /// How busy a member is. Publishers count the messages that they send to it. Its session regularly
 /// sets the true number, which corrects errors.
 #[derive(Debug, Default)]
@@ -23,6 +45,10 @@ pub struct Load {
     connections: AtomicU32,
     /// Number of other nodes that serve the member.
     elsewhere: AtomicU32,
+    /// A [`Readiness`], which counts only while the member is online.
+    readiness: AtomicU8,
+    /// Number of [`FullGuard`]s.
+    full: AtomicU32,
     /// Whether it is a live member on another node. If it is not online, that node is out of reach.
     pub(super) is_remote: bool,
 }
@@ -52,6 +78,22 @@ impl Load {
         self.connections.load(Ordering::Acquire) > 0 || self.elsewhere.load(Ordering::Acquire) > 0
     }
 
+    /// Whether the member keeps up; `None` if it is not connected.
+    pub fn readiness(&self) -> Option<Readiness> {
+        let number = self.readiness.load(Ordering::Relaxed);
+        self.is_online()
+            .then(|| Readiness::of_number(number.into()))
+    }
+
+    pub(super) fn set_readiness(&self, readiness: Readiness) {
+        self.readiness.store(readiness as u8, Ordering::Relaxed);
+    }
+
+    /// Whether the queue of this persistent member is known to be full.
+    pub fn is_full(&self) -> bool {
+        self.full.load(Ordering::Relaxed) > 0
+    }
+
     /// Counts a message that is sent to the member.
     pub fn add(&self) {
         let order = Ordering::Relaxed;
@@ -62,19 +104,48 @@ impl Load {
     }
 }
 
-/// Marks a member as connected to another node until dropped.
+/// Keeps what another node has told about a member that is connected to it, until dropped.
 pub(super) struct Elsewhere(Arc<Load>);
 
 impl Elsewhere {
-    pub(super) fn new(load: Arc<Load>) -> Self {
-        load.elsewhere.fetch_add(1, Ordering::Release);
+    pub(super) fn new(load: Arc<Load>, readiness: Readiness) -> Self {
+        // A live member on another node counts as online without being told.
+        if !load.is_remote {
+            load.elsewhere.fetch_add(1, Ordering::Release);
+        }
+        load.set_readiness(readiness);
         Self(load)
     }
 }
 
 impl Drop for Elsewhere {
     fn drop(&mut self) {
-        self.0.elsewhere.fetch_sub(1, Ordering::Release);
+        if !self.0.is_remote {
+            self.0.elsewhere.fetch_sub(1, Ordering::Release);
+        }
+    }
+}
+
+/// Marks the queue of a persistent member as full until dropped.
+#[derive(Debug)]
+pub struct FullGuard(Arc<Load>);
+
+impl FullGuard {
+    /// Marks the member with this load.
+    pub fn new(load: Arc<Load>) -> Self {
+        load.full.fetch_add(1, Ordering::Relaxed);
+        Self(load)
+    }
+
+    /// Whether the member is connected.
+    pub fn is_online(&self) -> bool {
+        self.0.is_online()
+    }
+}
+
+impl Drop for FullGuard {
+    fn drop(&mut self) {
+        self.0.full.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -82,10 +153,18 @@ impl Drop for Elsewhere {
 #[derive(Debug)]
 pub struct OnlineGuard {
     load: Arc<Load>,
-    _here: Option<Here>,
+    here: Option<Here>,
 }
 
 impl OnlineGuard {
+    /// Tells the publishers on all nodes whether the member keeps up. Call this only for a change.
+    pub fn set_readiness(&self, readiness: Readiness) {
+        self.load.set_readiness(readiness);
+        if let Some(here) = &self.here {
+            here.tell(readiness);
+        }
+    }
+
     /// Sets the number of messages that wait for the member or are unacknowledged.
     pub fn set_waiting(&self, waiting: usize) {
         let waiting = u32::try_from(waiting).unwrap_or(u32::MAX);
@@ -169,9 +248,10 @@ impl Loads {
     ) -> OnlineGuard {
         let load = self.of(tenant, id);
         load.connections.fetch_add(1, Ordering::Release);
+        load.set_readiness(Readiness::Ready);
         OnlineGuard {
             load,
-            _here: all.mark_online(tenant, id),
+            here: all.mark_online(tenant, id),
         }
     }
 

@@ -1,6 +1,6 @@
-//! Persistent members of groups that are connected to other nodes. Each node tells the others which ones it serves,
-//! so that publishers everywhere prefer members that are online. These are hints: a message for a member that has
-//! just left waits in its queue.
+//! Members of groups that are connected to other nodes. Each node tells the others which ones it serves and whether
+//! they keep up, so that publishers everywhere prefer members that are online and ready. These are hints: a message for
+//! a persistent member that has just left waits in its queue.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -10,8 +10,8 @@ use bifrust_model::{ClientId, NodeRef, TenantNumber};
 use bytes::Bytes;
 use hashbrown::HashMap;
 
-use super::MemberId;
-use super::load::{Elsewhere, Loads};
+use super::load::{Elsewhere, Loads, Readiness};
+use super::{LiveMember, MemberId};
 use crate::OtherNodes;
 
 const VERSION: u8 = 1;
@@ -22,7 +22,7 @@ const MEMBERS_MAX: usize = 1000;
 type Key = (TenantNumber, MemberId);
 type Map<K, V> = HashMap<K, V, RandomState>;
 
-/// The persistent members that are connected, here and on other nodes.
+/// The members that are connected, here and on other nodes.
 #[derive(Default)]
 pub(crate) struct OnlineMembers {
     others: OnceLock<Arc<dyn OtherNodes>>,
@@ -31,12 +31,19 @@ pub(crate) struct OnlineMembers {
 
 #[derive(Default)]
 struct State {
-    /// Number of connections on this node that serve the member.
-    here: Map<Key, u32>,
+    here: Map<Key, Served>,
     elsewhere: Map<NodeRef, Map<Key, Elsewhere>>,
 }
 
-/// A connection of a persistent member to this node, until dropped.
+/// A member that other nodes have been told of.
+#[derive(Default)]
+struct Served {
+    /// Number of connections on this node that serve the member.
+    connections: u32,
+    readiness: Readiness,
+}
+
+/// A connection of a member to this node, until dropped.
 pub(super) struct Here {
     all: Arc<OnlineMembers>,
     key: Key,
@@ -48,17 +55,30 @@ impl std::fmt::Debug for Here {
     }
 }
 
+impl Here {
+    /// Tells the other nodes whether the member keeps up.
+    pub(super) fn tell(&self, readiness: Readiness) {
+        let mut state = self.all.lock();
+        let served = state.here.entry(self.key.clone()).or_insert(Served {
+            connections: 1,
+            readiness,
+        });
+        served.readiness = readiness;
+        self.all.tell_all(&self.key, Some(readiness));
+    }
+}
+
 impl Drop for Here {
     fn drop(&mut self) {
         let mut state = self.all.lock();
-        let Some(count) = state.here.get_mut(&self.key) else {
+        let Some(served) = state.here.get_mut(&self.key) else {
             return;
         };
-        *count -= 1;
-        if *count == 0 {
+        served.connections -= 1;
+        if served.connections == 0 {
             state.here.remove(&self.key);
             // Other nodes must get this after the message that the member is online, so the lock is still held.
-            self.all.tell_all(&self.key, false);
+            self.all.tell_all(&self.key, None);
         }
     }
 }
@@ -68,49 +88,48 @@ impl OnlineMembers {
         let _ = self.others.set(others);
     }
 
-    /// Tells the other nodes that this one serves the member. `None` if there are none, or for live members: a node
-    /// has routes of these only while they are connected.
+    /// Tells the other nodes that this one serves the member; `None` if there are no other nodes. They are told of a live
+    /// member only once it falls behind, because its route shows that it is connected.
     pub(super) fn mark_online(
         self: &Arc<Self>,
         tenant: TenantNumber,
         id: &MemberId,
     ) -> Option<Here> {
         self.others.get()?;
-        let MemberId::Inbox { .. } = id else {
-            return None;
-        };
         let key = (tenant, id.clone());
-        let mut state = self.lock();
-        let count = state.here.entry(key.clone()).or_default();
-        *count += 1;
-        if *count == 1 {
-            self.tell_all(&key, true);
+        if let MemberId::Inbox { .. } = id {
+            let mut state = self.lock();
+            let served = state.here.entry(key.clone()).or_default();
+            served.connections += 1;
+            served.readiness = Readiness::Ready;
+            self.tell_all(&key, Some(Readiness::Ready));
         }
-        drop(state);
         Some(Here {
             all: self.clone(),
             key,
         })
     }
 
-    fn tell_all(&self, key: &Key, is_online: bool) {
+    /// `readiness` is `None` for a member that has left.
+    fn tell_all(&self, key: &Key, readiness: Option<Readiness>) {
         if let Some(others) = self.others.get() {
-            others.tell_all(encode([key], is_online));
+            let member = (key, readiness.unwrap_or_default());
+            others.tell_all(encode([member], readiness.is_some()));
         }
     }
 
     /// Passes all members that this node serves to `tell`, for a node that has just started.
     pub(crate) fn tell_again(&self, mut tell: impl FnMut(Bytes)) {
         let state = self.lock();
-        let here: Vec<&Key> = state.here.keys().collect();
-        for some in here.chunks(MEMBERS_MAX) {
+        let here = state.here.iter().map(|(key, it)| (key, it.readiness));
+        for some in here.collect::<Vec<_>>().chunks(MEMBERS_MAX) {
             tell(encode(some.iter().copied(), true));
         }
     }
 
     /// Handles a message of another node.
     pub(crate) fn told(&self, from: NodeRef, members: Bytes, loads: &Loads) {
-        let (members, is_online) = match decode(members) {
+        let (members, is_online) = match decode(members, from) {
             Ok(members) => members,
             Err(error) => {
                 return tracing::error!(node = %from.id, %error, "could not decode another node's list of members of shared subscriptions");
@@ -118,12 +137,12 @@ impl OnlineMembers {
         };
         let mut state = self.lock();
         let known = state.elsewhere.entry(from).or_default();
-        for (tenant, id) in members {
+        for (key, readiness) in members {
             if is_online {
-                let load = loads.of(tenant, &id);
-                known.insert((tenant, id), Elsewhere::new(load));
+                let load = loads.of(key.0, &key.1);
+                known.insert(key, Elsewhere::new(load, readiness));
             } else {
-                known.remove(&(tenant, id));
+                known.remove(&key);
             }
         }
     }
@@ -145,6 +164,9 @@ struct Record {
     members: Vec<MemberRecord>,
     #[prost(bool, tag = "2")]
     is_online: bool,
+    /// Live members of the sending node. Releases before 0.3.0 skip this field.
+    #[prost(message, repeated, tag = "3")]
+    live: Vec<LiveRecord>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -155,44 +177,90 @@ struct MemberRecord {
     client: String,
     #[prost(fixed64, tag = "3")]
     incarnation: u64,
+    #[prost(uint32, tag = "4")]
+    readiness: u32,
 }
 
-fn encode<'a>(members: impl IntoIterator<Item = &'a Key>, is_online: bool) -> Bytes {
-    let members = members.into_iter().filter_map(|(tenant, id)| match id {
-        MemberId::Inbox {
-            client,
-            incarnation,
-        } => Some(MemberRecord {
-            tenant: tenant.0,
-            client: client.to_string(),
-            incarnation: *incarnation,
-        }),
-        MemberId::Live(_) => None,
-    });
-    let members = members.collect();
-    record::encode(VERSION, &Record { members, is_online })
+#[derive(Clone, PartialEq, prost::Message)]
+struct LiveRecord {
+    #[prost(uint64, tag = "1")]
+    tenant: u64,
+    #[prost(uint32, tag = "2")]
+    shard: u32,
+    #[prost(uint32, tag = "3")]
+    slot: u32,
+    #[prost(uint32, tag = "4")]
+    generation: u32,
+    #[prost(uint32, tag = "5")]
+    readiness: u32,
 }
 
-fn decode(bytes: Bytes) -> Result<(Vec<Key>, bool), RecordError> {
-    let Record { members, is_online } = record::decode(bytes, VERSION)?;
-    let member = |record: MemberRecord| {
-        let client = ClientId::new(&record.client).map_err(|_| RecordError::Invalid("client"))?;
-        let incarnation = record.incarnation;
-        let id = MemberId::Inbox {
-            client,
-            incarnation,
-        };
-        Ok((TenantNumber(record.tenant), id))
+fn encode<'a>(members: impl IntoIterator<Item = (&'a Key, Readiness)>, is_online: bool) -> Bytes {
+    let mut all = Record {
+        is_online,
+        ..Record::default()
     };
-    let members: Result<Vec<Key>, RecordError> = members.into_iter().map(member).collect();
-    Ok((members?, is_online))
+    for ((TenantNumber(tenant), id), readiness) in members {
+        let (tenant, readiness) = (*tenant, readiness as u32);
+        match id {
+            MemberId::Inbox {
+                client,
+                incarnation,
+            } => all.members.push(MemberRecord {
+                tenant,
+                client: client.to_string(),
+                incarnation: *incarnation,
+                readiness,
+            }),
+            MemberId::Live(live) => all.live.push(LiveRecord {
+                tenant,
+                shard: live.shard.into(),
+                slot: live.slot,
+                generation: live.generation,
+                readiness,
+            }),
+        }
+    }
+    record::encode(VERSION, &all)
+}
+
+/// Members, and whether they are online.
+type Told = (Vec<(Key, Readiness)>, bool);
+
+fn decode(bytes: Bytes, node: NodeRef) -> Result<Told, RecordError> {
+    let all: Record = record::decode(bytes, VERSION)?;
+    let mut members = Vec::new();
+    for record in all.members {
+        let id = MemberId::Inbox {
+            client: ClientId::new(&record.client).map_err(|_| RecordError::Invalid("client"))?,
+            incarnation: record.incarnation,
+        };
+        let readiness = Readiness::of_number(record.readiness);
+        members.push(((TenantNumber(record.tenant), id), readiness));
+    }
+    for record in all.live {
+        let id = MemberId::Live(LiveMember {
+            node,
+            shard: u16::try_from(record.shard).map_err(|_| RecordError::Invalid("shard"))?,
+            slot: record.slot,
+            generation: record.generation,
+        });
+        let readiness = Readiness::of_number(record.readiness);
+        members.push(((TenantNumber(record.tenant), id), readiness));
+    }
+    Ok((members, all.is_online))
 }
 
 /// Fuzz check of messages about members.
 #[cfg(feature = "testing")]
 pub(crate) fn check(bytes: &Bytes) {
-    bifrust_model::fuzz::check_record(bytes, decode, |(members, is_online)| {
-        encode(members, *is_online)
+    let node = NodeRef {
+        id: bifrust_model::NodeId(1),
+        incarnation: bifrust_model::Incarnation(1),
+    };
+    let decode = |bytes| decode(bytes, node);
+    bifrust_model::fuzz::check_record(bytes, decode, |(members, is_online): &Told| {
+        encode(members.iter().map(|(key, it)| (key, *it)), *is_online)
     });
 }
 
@@ -259,5 +327,35 @@ mod tests {
         (here.online_members)
             .tell_again(|members| there.online_members.told(from, members, &there.loads));
         assert!(load.is_online());
+    }
+
+    #[test]
+    fn other_nodes_learn_whether_a_member_of_either_kind_keeps_up() {
+        let node = |id| NodeRef {
+            id: NodeId(id),
+            incarnation: Incarnation(1),
+        };
+        let (here, there) = (Arc::new(Node::default()), Arc::new(Node::default()));
+        there.loads.share(node(2));
+        let (from, to) = (node(1), there.clone());
+        here.online_members.share(Arc::new(Line { from, to }));
+        let persistent = MemberId::Inbox {
+            client: ClientId::new("c").unwrap(),
+            incarnation: 7,
+        };
+        let live = MemberId::Live(LiveMember {
+            node: from,
+            shard: 1,
+            slot: 2,
+            generation: 3,
+        });
+        for id in [persistent, live] {
+            let online = here.loads.mark_online(TENANT, &id, &here.online_members);
+            for readiness in [Readiness::Stalled, Readiness::Behind, Readiness::Ready] {
+                online.set_readiness(readiness);
+                assert_eq!(there.loads.of(TENANT, &id).readiness(), Some(readiness));
+            }
+        }
+        assert!(there.online_members.lock().elsewhere[&from].is_empty());
     }
 }

@@ -1,10 +1,10 @@
 //! Picks the member of a group that gets a message.
 
-use bifrust_model::ClientId;
+use bifrust_model::{ClientId, Qos};
 use bifrust_planted::{planted, ranges::Fault};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Group, Member, MemberId, Pick};
+use super::{Group, Member, MemberId, Pick, Readiness};
 
 /// Random members checked before all members are checked in order.
 const PROBES: usize = 4;
@@ -14,27 +14,76 @@ pub fn hash_publisher(publisher: &ClientId) -> u64 {
     xxh3_64(publisher.as_str().as_bytes())
 }
 
-impl Group {
-    /// Picks the member for one message among those that `may` accepts. Prefers online members to
-    /// offline ones, and those to members whose node is out of reach.
-    /// Of two random candidates, the one with fewer waiting messages wins. An `$oshare`
-    /// group, which keeps the order of each publisher's messages, always picks the same member for a publisher, as long
-    /// as that member is online. Returns `None` if no member qualifies. The result depends only on the arguments and the
-    /// loads.
-    pub fn pick(&self, publisher: u64, seed: u64, may: impl Fn(&Member) -> bool) -> Option<usize> {
-        let is_there = |member: &Member| member.load.is_online() && may(member);
-        // A live session of this node that is not online has ended, and its route is about to be removed.
-        let can_wait = |member: &Member| matches!(member.id, MemberId::Inbox { .. }) && may(member);
-        let may_return = |member: &Member| member.load.is_remote && may(member);
-        if self.is_ordered && !planted(Fault::OrderedGroupsMixed) {
-            return self
-                .weightiest(publisher, is_there)
-                .or_else(|| self.weightiest(publisher, can_wait))
-                .or_else(|| self.weightiest(publisher, may_return));
+/// How well a member can take a message now, best first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// Connected, with room.
+    Connected(Readiness),
+    /// Not connected, with room in its queue.
+    Absent,
+    /// Connected, with a full queue.
+    Full(Readiness),
+    /// Not connected, and its queue is full or does not take the message.
+    AbsentWithoutRoom,
+    /// A live member whose node is out of reach.
+    Unreachable,
+}
+
+const BEST: Rank = Rank::Connected(Readiness::Ready);
+
+impl Member {
+    /// `None` for a live session of this node that has ended, and whose route is about to be removed.
+    fn rank(&self, qos: Qos) -> Option<Rank> {
+        let is_full = self.load.is_full();
+        // A message of QoS 0 bypasses the queue of a connected member, and is usually dropped for an absent one.
+        let is_queued = qos.min(self.options.qos) > Qos::AtMostOnce;
+        match (self.load.readiness(), &self.id) {
+            (Some(readiness), _) if is_full && is_queued => Some(Rank::Full(readiness)),
+            (Some(readiness), _) => Some(Rank::Connected(readiness)),
+            (None, MemberId::Inbox { .. }) if is_queued && !is_full => Some(Rank::Absent),
+            (None, MemberId::Inbox { .. }) => Some(Rank::AbsentWithoutRoom),
+            (None, MemberId::Live(_)) => self.load.is_remote.then_some(Rank::Unreachable),
         }
-        self.less_busy(seed, is_there)
-            .or_else(|| self.less_busy(seed, can_wait))
-            .or_else(|| self.less_busy(seed, may_return))
+    }
+}
+
+impl Group {
+    /// Picks the member for a message of this QoS among those that `may` accepts; `None` if no member qualifies. The result
+    /// depends only on the arguments and the loads.
+    ///
+    /// A `$share` group prefers members with room to full ones, connected members to absent ones, and members that keep up
+    /// to those that do not. Of two random equals, the one with fewer waiting messages wins. An `$oshare` group keeps
+    /// the order of each publisher's messages, so it picks one member for a publisher as long as that member is online.
+    pub fn pick(
+        &self,
+        (publisher, qos): (u64, Qos),
+        seed: u64,
+        may: impl Fn(&Member) -> bool,
+    ) -> Option<usize> {
+        if self.is_ordered && !planted(Fault::OrderedGroupsMixed) {
+            let can_wait = |member: &Member| matches!(member.id, MemberId::Inbox { .. });
+            return (self.weightiest(publisher, |it| it.load.is_online() && may(it)))
+                .or_else(|| self.weightiest(publisher, |it| can_wait(it) && may(it)))
+                .or_else(|| self.weightiest(publisher, |it| it.load.is_remote && may(it)));
+        }
+        let rank = |member: &Member| member.rank(qos).filter(|_| may(member));
+        self.less_busy(seed, |it| rank(it) == Some(BEST))
+            .or_else(|| {
+                let ranks = self.members.iter().enumerate();
+                let (best, at) = ranks.filter_map(|(at, it)| Some((rank(it)?, at))).min()?;
+                // Other threads may have changed the ranks since.
+                (self.less_busy(seed, |it| rank(it) == Some(best))).or(Some(at))
+            })
+    }
+
+    /// Picks a member that is connected, keeps up and has room, for messages that wait at another member. Always `None`
+    /// for an `$oshare` group, whose messages must stay in order.
+    pub fn pick_ready(&self, seed: u64, may: impl Fn(&Member) -> bool) -> Option<&Member> {
+        if self.is_ordered {
+            return None;
+        }
+        let is_ready = |it: &Member| it.rank(Qos::AtLeastOnce) == Some(BEST) && may(it);
+        self.members.get(self.less_busy(seed, is_ready)?)
     }
 
     /// Rendezvous hashing: when a member joins or leaves, publishers of the other members keep
@@ -47,32 +96,31 @@ impl Group {
             .map(|(at, _)| at)
     }
 
-    /// The less busy of two random members. How busy a member on another node is, is not known here: then chance alone
+    /// The less busy of two different random members. How busy a member on another node is, is not known here: then chance alone
     /// decides, or that node's members would get all messages or none.
     fn less_busy(&self, seed: u64, may: impl Fn(&Member) -> bool) -> Option<usize> {
-        let first = self.by_chance(seed, &may)?;
-        let second = self.by_chance(mix(seed), &may)?;
+        let first = self.by_chance(seed, |_, member| may(member))?;
         let waiting = |at: usize| self.members.get(at).and_then(|member| member.load.known());
-        Some(match (waiting(first), waiting(second)) {
-            (Some(of_first), Some(of_second)) if of_second < of_first => second,
-            _ => first,
-        })
+        let Some(of_first @ 1..) = waiting(first) else {
+            return Some(first);
+        };
+        let second = self.by_chance(!seed, |at, member| at != first && may(member));
+        let is_less_busy = |at: &usize| waiting(*at).is_some_and(|of_second| of_second < of_first);
+        second.filter(is_less_busy).or(Some(first))
     }
 
-    fn by_chance(&self, seed: u64, may: &impl Fn(&Member) -> bool) -> Option<usize> {
+    fn by_chance(&self, seed: u64, may: impl Fn(usize, &Member) -> bool) -> Option<usize> {
         let count = self.members.len();
-        let mut chance = seed;
+        let may = |at: &usize| self.members.get(*at).is_some_and(|member| may(*at, member));
+        let (mut chance, mut at) = (seed, 0);
         for _ in 0..PROBES {
             chance = mix(chance);
-            let at = ((u128::from(chance) * count as u128) >> 64) as usize;
-            if self.members.get(at).is_some_and(may) {
+            at = ((u128::from(chance) * count as u128) >> 64) as usize;
+            if may(&at) {
                 return Some(at);
             }
         }
-        let start = ((u128::from(chance) * count as u128) >> 64) as usize;
-        let (before, after) = self.members.split_at(start.min(count));
-        let found = after.iter().position(may).map(|at| at + before.len());
-        found.or_else(|| before.iter().position(may))
+        (at..count).chain(0..at).find(may)
     }
 }
 

@@ -202,7 +202,7 @@ impl KeyedPicks {
             None => (0, self.with_former(matched)),
             Some(before) => (before.groups.len(), merge(before, matched)),
         };
-        let publisher = hash_publisher(publisher);
+        let message = (hash_publisher(publisher), Qos::ExactlyOnce);
         let known = self.stored.len();
         let groups = merged.groups.iter().enumerate();
         for (at, group) in groups.take(groups_max).skip(first) {
@@ -216,8 +216,8 @@ impl KeyedPicks {
                 None => {
                     let seed = seed ^ at as u64;
                     let picked = (group
-                        .pick(publisher, seed, |it| it.id.node().is_none_or(&is_live)))
-                    .or_else(|| group.pick(publisher, seed, |_| true));
+                        .pick(message, seed, |it| it.id.node().is_none_or(&is_live)))
+                    .or_else(|| group.pick(message, seed, |_| true));
                     if let Some(member) = picked.and_then(|picked| group.members.get(picked)) {
                         member.load.add();
                         self.stored.push(StoredPick {

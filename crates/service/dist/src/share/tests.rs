@@ -56,7 +56,8 @@ impl Bed {
     }
 
     fn pick(&self, publisher: u64, seed: u64) -> Option<usize> {
-        self.group.pick(publisher, seed, |_| true)
+        self.group
+            .pick((publisher, Qos::AtLeastOnce), seed, |_| true)
     }
 }
 
@@ -67,7 +68,7 @@ fn no_member_is_picked_if_none_is_online() {
     let gone = Bed::new("$oshare/g/a", &[(false, false)]);
     assert_eq!(gone.pick(1, 1), None);
     let there = Bed::new("$share/g/a", &[(false, true)]);
-    assert_eq!(there.group.pick(1, 1, |_| false), None);
+    assert_eq!(there.group.pick((1, Qos::AtLeastOnce), 1, |_| false), None);
 }
 
 #[test]
@@ -82,8 +83,35 @@ fn less_busy_members_get_more() {
     }
     bed.online[3].as_ref().unwrap().set_waiting(0);
     let picks = (0..1000).filter(|seed| bed.pick(0, *seed) == Some(3));
-    // Two random choices out of five include a given member with a probability of 9/25.
-    assert!((300..420).contains(&picks.count()));
+    // Two different members out of five include a given one with a probability of 2/5.
+    assert!((350..450).contains(&picks.count()));
+}
+
+#[test]
+fn a_member_that_is_behind_or_full_gets_nothing_while_another_has_room() {
+    let mut bed = Bed::new("$share/g/a", &[(true, true), (true, true), (true, false)]);
+    for member in &mut bed.group.members {
+        member.options.qos = Qos::AtLeastOnce;
+    }
+    let set = |at: usize, readiness| bed.online[at].as_ref().unwrap().set_readiness(readiness);
+    let fill = |at: usize| FullGuard::new(bed.group.members[at].load.clone());
+    let always = |at| (0..100).all(|seed| bed.pick(0, seed) == Some(at));
+    set(0, Readiness::Behind);
+    assert!(always(1) && bed.group.pick_ready(0, |_| true).is_some());
+    set(1, Readiness::Stalled);
+    assert!(always(0) && bed.group.pick_ready(0, |_| true).is_none());
+    let _first = fill(0);
+    assert!(always(1));
+    let second = fill(1);
+    assert!(always(2));
+    let of_qos0 = bed.group.pick((0, Qos::AtMostOnce), 0, |_| true);
+    assert_eq!(of_qos0, Some(0), "an absent member would not get it");
+    let _third = fill(2);
+    assert!(always(0) && bed.group.has_reserve(), "it is making room");
+    set(0, Readiness::Stalled);
+    assert!(!bed.group.has_reserve());
+    drop(second);
+    assert!(always(1) && bed.group.has_reserve());
 }
 
 #[test]
@@ -262,7 +290,7 @@ proptest! {
         let bed = Bed::new(scope, &members);
         if let Some(first) = bed.pick(publisher, seed) {
             let avoided = bed.group.members[first].id.clone();
-            let second = bed.group.pick(publisher, seed, |member| member.id != avoided);
+            let second = bed.group.pick((publisher, Qos::AtLeastOnce), seed, |member| member.id != avoided);
             prop_assert_ne!(second, Some(first));
         }
     }

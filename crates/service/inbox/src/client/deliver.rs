@@ -2,20 +2,21 @@
 
 use std::sync::Arc;
 
-use bifrust_dist::{Deliverer, Matched, MemberId, Pick, Publication, PublishError};
+use bifrust_dist::{Deliverer, Group, Matched, MemberId, Pick, Publication, PublishError};
 use bifrust_kv::Then;
-use bifrust_model::{
-    ClientId, Event, EventKind, Message, Qos, Settings, SubscriptionOptions, TopicFilter,
-};
+use bifrust_model::{ClientId, Event, EventKind, Message, Qos, Settings, SubscriptionOptions};
 use bifrust_planted::{planted, ranges::Fault};
-use smallvec::SmallVec;
 
 use super::fanout::Fanout;
 use super::{Inbox, acknowledged, bounds};
 use crate::Delivery;
 use crate::schema::{EntryHeader, message_len};
 use crate::server::Pushes;
-use crate::store::{Bounds, Command, Insert, Keyed, Target};
+use crate::store::{AtEnd, Bounds, Command, Insert, Keyed, Target, sort_by_key};
+
+/// A payload is stored once if its copies would have this many times [`Config::shared_payload_min`](crate::Config::shared_payload_min)
+/// bytes, because a shared payload costs a few reads for each session.
+const SHARED_COPIES_MIN: usize = 8;
 
 impl Deliverer for Inbox {
     /// Stores the message with one or more commands, each for a bounded number of sessions and with
@@ -54,8 +55,7 @@ impl Deliverer for Inbox {
                 incarnation,
             } = &member.id
             {
-                let group = Some(group.filter.clone());
-                sorting.sort(client, *incarnation, &[member.options], group);
+                sorting.sort(client, *incarnation, &[member.options], Some(group));
             }
         }
         let Sorting {
@@ -107,7 +107,7 @@ impl Deliverer for Inbox {
                 .chain(members)
                 .find(|(client, incarnation, subscriptions)| {
                     full.contains(&((*client).clone(), *incarnation))
-                        && header(&publication.message, client, subscriptions)
+                        && EntryHeader::of(&publication.message, client, subscriptions)
                             .is_some_and(|it| it.qos > Qos::AtMostOnce)
                 });
             found.map(|(client, ..)| client.clone())
@@ -120,7 +120,7 @@ impl Inbox {
         &self,
         publication: &Publication,
         message: Arc<Message>,
-        targets: Vec<Target>,
+        mut targets: Vec<Target>,
         (ack, mut bounds): (bifrust_kv::Ack, Bounds),
         done: Then<Result<(), PublishError>>,
     ) {
@@ -140,10 +140,19 @@ impl Inbox {
         } else {
             done
         };
+        let (payload, payload_min) = (message.payload.len(), self.inner.config.shared_payload_min);
+        let is_stored_once = payload >= payload_min
+            && targets.len() > 1
+            && payload.saturating_mul(targets.len()) >= payload_min * SHARED_COPIES_MIN
+            && self.hub().has_version_5();
+        if is_stored_once {
+            // Each part then lies in few ranges, and a split has to copy few payloads.
+            sort_by_key(&mut targets);
+        }
         let fanout = Fanout {
             publication,
             message_len: len,
-            is_stored_once: false,
+            is_stored_once,
             ack,
         };
         let command = |targets| {
@@ -153,6 +162,7 @@ impl Inbox {
                 key,
                 bounds,
                 targets,
+                is_stored_once: AtEnd(is_stored_once),
             })
         };
         self.submit(&fanout, targets, command, done);
@@ -239,12 +249,18 @@ impl<'a> Sorting<'a> {
         client: &ClientId,
         incarnation: u64,
         subscriptions: &[SubscriptionOptions],
-        group: Option<TopicFilter>,
+        group: Option<&Group>,
     ) {
-        let Some(header) = header(&self.publication.message, client, subscriptions) else {
+        let Some(header) = EntryHeader::of(&self.publication.message, client, subscriptions) else {
             return;
         };
-        let header = EntryHeader { group, ..header };
+        let has_reserve = header.qos > Qos::AtMostOnce
+            && group.is_some_and(|group| group.has_reserve() && self.inbox.hub().has_version_5());
+        let header = EntryHeader {
+            group: group.map(|group| group.filter.clone()),
+            has_reserve,
+            ..header
+        };
         if header.qos == Qos::AtMostOnce {
             let hub = self.inbox.hub();
             let tenant = self.publication.tenant.number;
@@ -281,35 +297,6 @@ impl<'a> Sorting<'a> {
         self.message
             .get_or_insert_with(|| Arc::new(message.clone()))
     }
-}
-
-/// How a session gets a message that matches several of its subscriptions: one copy, with the
-/// highest QoS granted and all subscription identifiers (MQTT-3.3.4-2, -3). `None` if the session
-/// published the message itself and its subscriptions exclude own messages.
-fn header(
-    message: &Message,
-    client: &ClientId,
-    subscriptions: &[SubscriptionOptions],
-) -> Option<EntryHeader> {
-    let is_own = message.publisher == *client;
-    let mut granted = None;
-    let mut keeps_retain = false;
-    let mut ids = SmallVec::new();
-    for options in subscriptions {
-        if options.no_local && is_own {
-            continue; // MQTT-3.8.3-3
-        }
-        granted = granted.max(Some(options.qos));
-        keeps_retain |= options.retain_as_published;
-        ids.extend(options.id.map(u32::from));
-    }
-    Some(EntryHeader {
-        qos: message.qos.min(granted?),
-        retain: message.retain && keeps_retain,
-        was_retained: false,
-        ids,
-        group: None,
-    })
 }
 
 /// Whether the quota of queue space has let the message pass: it is a will, clears a retained message, or has QoS 0.

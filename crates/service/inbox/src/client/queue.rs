@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 
 use super::{Inbox, bounds, refusal};
 use crate::schema::{EntryHeader, Prefix};
+use crate::server::{Move, Moved, Mover, RouteEnd};
 use crate::store::{self, Answer, Command, Page, Query, Reply};
 use crate::{Delivery, Fetched, InboxError, PageLimit, Queued, SessionRef, Settle};
 
@@ -154,6 +155,30 @@ impl Inbox {
         self.execute(&key, command, Box::new(replied));
     }
 
+    /// Copies unsent QoS 1 messages of `$share` groups from the session's queue to members that are ready for them. The
+    /// caller [settles](Self::settle) the entries that were copied, and must neither send nor fetch entries until then.
+    pub fn move_entries(&self, session: &SessionRef, which: Move, done: Then<Moved>) {
+        let key = session.key();
+        let state = self.hub().online.session_state(&key, session.epoch);
+        let Some(state) = state.filter(|_| self.hub().has_version_5()) else {
+            return done(Moved::default());
+        };
+        // What an earlier connection may have sent is sent again on this one (MQTT-4.4.0-1).
+        let from = which.from.max(state.sent_before);
+        let mover = Mover {
+            hub: self.inner.hub.clone(),
+            client: self.inner.client.clone(),
+            from: RouteEnd::of(&key, state.incarnation),
+        };
+        mover.clone().read(
+            Move { from, ..which },
+            Box::new(move |page| match page {
+                Some(page) => mover.copy(page, done),
+                None => done(Moved::default()),
+            }),
+        );
+    }
+
     /// Adds retained messages for new subscriptions to the queue, in order, each with the options
     /// of its subscription.
     pub fn insert_retained(
@@ -181,6 +206,7 @@ impl Inbox {
                     .into_iter()
                     .collect::<SmallVec<_>>(),
                 group: None,
+                has_reserve: false,
             };
             places.push(place);
             entries.push((header, Arc::new(message)));

@@ -108,6 +108,7 @@ impl Inbox {
                 incarnation,
                 header: message.0.header,
             }],
+            is_stored_once: Default::default(),
         });
         let replied = move |result: Result<Reply, ExecuteError>| {
             done(result.map(|_| ()).map_err(InboxError::from));

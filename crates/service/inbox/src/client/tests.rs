@@ -169,6 +169,20 @@ impl Routes for FakeRoutes {
         self.tell(count);
         done(Ok(true));
     }
+
+    fn find_ready_member(
+        &self,
+        _: &RouteEnd,
+        _: &bifrust_model::Message,
+        _: TopicFilter,
+        done: Then<Option<bifrust_dist::Member>>,
+    ) {
+        done(None);
+    }
+
+    fn mark_full(&self, _: &RouteEnd) -> bifrust_dist::FullGuard {
+        bifrust_dist::FullGuard::new(Arc::default())
+    }
 }
 
 /// Sends events to the test.

@@ -1,10 +1,10 @@
 //! A queued message: a header for this session, followed by the body, which is the same for all
-//! receivers.
+//! receivers. A large payload can be in a [row of its own](super::payload), which the entries of many sessions share.
 
 use std::sync::Arc;
 
 use bifrust_model::record::RecordError;
-use bifrust_model::{Message, Qos, TopicFilter};
+use bifrust_model::{ClientId, FilterScope, Message, Qos, SubscriptionOptions, TopicFilter};
 use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
@@ -13,9 +13,12 @@ use super::{Reader, decode_message, message_len, put_bytes, put_message, put_var
 use crate::Source;
 
 const VERSION: u8 = 1;
+/// The version of an entry with a shared payload. Needs cluster version 5.
+const SHARING: u8 = 2;
 const RETAIN: u8 = 1 << 2;
 const GROUP: u8 = 1 << 3;
 const WAS_RETAINED: u8 = 1 << 4;
+const RESERVE: u8 = 1 << 5;
 
 /// How a session gets a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +33,9 @@ pub(crate) struct EntryHeader {
     pub(crate) ids: SmallVec<[u32; 1]>,
     /// The complete filter of the group, if the session was picked as its member.
     pub(crate) group: Option<TopicFilter>,
+    /// Whether the queue may use its [reserve](bifrust_dist::Group::has_reserve) for the message. Only commands have
+    /// this flag, and only from cluster version 5 on.
+    pub(crate) has_reserve: bool,
 }
 
 /// A queued message.
@@ -39,7 +45,61 @@ pub(crate) struct Entry {
     pub(crate) message: Arc<Message>,
 }
 
+/// A row of `inbox_body`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct EntryRow {
+    /// The message has an empty payload if `shared` is set.
+    pub(crate) entry: Entry,
+    pub(crate) shared: Option<SharedPayload>,
+}
+
+/// Where an entry's payload is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SharedPayload {
+    /// The key of its rows.
+    pub(crate) key: Bytes,
+    /// The length that the entry's row would have with the payload. Limits, quotas and metering count this length.
+    pub(crate) entry_len: u32,
+}
+
 impl EntryHeader {
+    /// How a session gets a message that matches several of its subscriptions: one copy, with the
+    /// highest QoS granted and all subscription identifiers (MQTT-3.3.4-2, -3). `None` if the session
+    /// published the message itself and its subscriptions exclude own messages.
+    pub(crate) fn of(
+        message: &Message,
+        client: &ClientId,
+        subscriptions: &[SubscriptionOptions],
+    ) -> Option<Self> {
+        let is_own = message.publisher == *client;
+        let mut granted = None;
+        let mut keeps_retain = false;
+        let mut ids = SmallVec::new();
+        for options in subscriptions {
+            if options.no_local && is_own {
+                continue; // MQTT-3.8.3-3
+            }
+            granted = granted.max(Some(options.qos));
+            keeps_retain |= options.retain_as_published;
+            ids.extend(options.id.map(u32::from));
+        }
+        Some(Self {
+            qos: message.qos.min(granted?),
+            retain: message.retain && keeps_retain,
+            was_retained: false,
+            ids,
+            group: None,
+            has_reserve: false,
+        })
+    }
+
+    /// Whether the message may move to another member of its group. A QoS 2 message must not reach two members, which a
+    /// crash during a move could cause, and an `$oshare` group keeps the order of messages.
+    pub(crate) fn is_movable(&self) -> bool {
+        let is_unordered = |group: &TopicFilter| matches!(group.scope(), FilterScope::Share(_));
+        self.qos == Qos::AtLeastOnce && self.group.as_ref().is_some_and(is_unordered)
+    }
+
     /// Why the session gets the message.
     pub(crate) fn source(&self) -> Source {
         match &self.group {
@@ -73,7 +133,8 @@ impl EntryHeader {
         let retain = if self.retain { RETAIN } else { 0 };
         let was_retained = if self.was_retained { WAS_RETAINED } else { 0 };
         let group = if self.group.is_some() { GROUP } else { 0 };
-        out.put_u8(self.qos.level() | retain | was_retained | group);
+        let reserve = if self.has_reserve { RESERVE } else { 0 };
+        out.put_u8(self.qos.level() | retain | was_retained | group | reserve);
         put_varint(out, self.ids.len() as u64);
         for id in &self.ids {
             put_varint(out, (*id).into());
@@ -102,6 +163,7 @@ impl EntryHeader {
             retain: flags & RETAIN != 0,
             was_retained: flags & WAS_RETAINED != 0,
             ids,
+            has_reserve: flags & RESERVE != 0,
             group: group
                 .transpose()
                 .map_err(|_| RecordError::Invalid("group"))?,
@@ -109,8 +171,72 @@ impl EntryHeader {
     }
 }
 
-impl Entry {
+impl EntryRow {
+    /// Encodes the row of an entry with a shared payload. `message` has an empty payload.
+    pub(crate) fn sharing(
+        header: &EntryHeader,
+        message: &Message,
+        shared: &SharedPayload,
+    ) -> Bytes {
+        let key = varint_len(shared.key.len() as u64) + shared.key.len();
+        let mut out = BytesMut::with_capacity(header.value_len(message) + key + size_of::<u32>());
+        out.put_u8(SHARING);
+        header.put(&mut out);
+        put_bytes(&mut out, &shared.key);
+        put_message(&mut out, message);
+        out.put_u32(shared.entry_len);
+        out.freeze()
+    }
+
     /// Decodes a row's value.
+    pub(crate) fn decode(value: Bytes) -> Result<Self, RecordError> {
+        let Some(entry_len) = Self::peek_shared(&value) else {
+            let entry = Entry::decode(value)?;
+            return Ok(Self {
+                entry,
+                shared: None,
+            });
+        };
+        let mut reader = Reader::new(value.slice(1..value.len() - size_of::<u32>()));
+        let header = EntryHeader::take(&mut reader)?;
+        let key = reader.bytes()?;
+        let message = decode_message(reader.rest())?;
+        Ok(Self {
+            entry: Entry { header, message },
+            shared: Some(SharedPayload { key, entry_len }),
+        })
+    }
+
+    /// [`SharedPayload::entry_len`], if the row's payload is shared.
+    pub(crate) fn peek_shared(value: &[u8]) -> Option<u32> {
+        let rest = value.strip_prefix(&[SHARING])?;
+        Some(u32::from_be_bytes(*rest.last_chunk()?))
+    }
+
+    /// The bytes that the entry counts for, whether its payload is shared or not.
+    pub(crate) fn peek_len(value: &[u8]) -> usize {
+        Self::peek_shared(value).map_or(value.len(), |len| len as usize)
+    }
+
+    /// The whole entry. `read` gets the key of a shared payload, and returns the value of its row.
+    pub(crate) fn complete<E>(
+        self,
+        read: impl FnOnce(&Bytes) -> Result<Option<Bytes>, E>,
+    ) -> Result<Result<Entry, RecordError>, E> {
+        let Self { mut entry, shared } = self;
+        let Some(shared) = shared else {
+            return Ok(Ok(entry));
+        };
+        let row = read(&shared.key)?.ok_or(RecordError::Invalid("key of a shared payload"));
+        Ok(row.and_then(super::decode_payload).map(|payload| {
+            Arc::make_mut(&mut entry.message).payload = payload;
+            entry
+        }))
+    }
+}
+
+impl Entry {
+    /// Decodes the value of a row that contains its payload.
     pub(crate) fn decode(value: Bytes) -> Result<Self, RecordError> {
         let (_, rest) = bifrust_model::record::open(value, VERSION)?;
         let mut reader = Reader::new(rest);
@@ -151,19 +277,29 @@ mod tests {
                 was_retained,
                 ids: ids.into(),
                 group,
+                has_reserve: false,
             };
             let value = header.value(&message);
             prop_assert_eq!(value.len(), header.value_len(&message));
             prop_assert_eq!(Entry::peek_qos(&value), Some(header.qos));
             prop_assert_eq!(Entry::peek_group(&value), header.group.is_some());
+            let shared = SharedPayload { key: "key".into(), entry_len: value.len() as u32 };
+            let bare = Message { payload: Bytes::new(), ..message.clone() };
+            let sharing = EntryRow::sharing(&header, &bare, &shared);
+            prop_assert_eq!(EntryRow::peek_len(&sharing), EntryRow::peek_len(&value));
+            prop_assert_eq!(Entry::peek_qos(&sharing), Some(header.qos));
+            let row = crate::schema::encode_payload(&message.payload);
+            let read = |key: &Bytes| Ok::<_, ()>((*key == shared.key).then_some(row));
+            let whole = EntryRow::decode(sharing).unwrap().complete(read).unwrap().unwrap();
             let entry = Entry { header, message: Arc::new(message) };
+            prop_assert_eq!(&whole, &entry);
             prop_assert_eq!(Entry::decode(value).unwrap(), entry);
         }
 
         #[test]
         fn any_bytes_are_answered(bytes: Vec<u8>) {
             let _ = Entry::peek_qos(&bytes); // no panic
-            let _ = Entry::decode(bytes.into()); // no panic
+            let _ = EntryRow::decode(bytes.into()); // no panic
         }
     }
 }

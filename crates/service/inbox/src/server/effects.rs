@@ -1,19 +1,21 @@
 //! Acts on the effects of commands once they are durable: pushes to connections, timers, events.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use ahash::RandomState;
-use bifrust_kv::Clock;
+use bifrust_kv::{Clock, RangeId};
 use bifrust_model::{NodeRef, SessionKey};
 use bifrust_plugin_api::Events;
 use bifrust_session_dict::ConnectionRef;
 use bifrust_usage::Usage;
 use hashbrown::HashMap;
 
+use super::balance::Moves;
 use super::full::FullSessions;
+use super::full_members::FullMembers;
 use super::others::{Away, OtherNodes};
-use super::{Awaited, Online, Presence, Task, Tenants, Timer};
+use super::{Awaited, Leads, Online, Presence, RouteEnd, Routes, Task, Tenants, Timer};
 use crate::metrics::Metrics;
 use crate::store::Effect;
 use crate::{Delivery, LossObserver, Owner, Push};
@@ -30,6 +32,13 @@ pub(crate) struct Reporting {
 pub(crate) struct Hub {
     pub(crate) online: Online,
     pub(crate) full: FullSessions,
+    pub(crate) full_members: FullMembers,
+    pub(crate) led: Leads,
+    pub(crate) moves: Moves,
+    /// Weak, because the routes refer to this service as their deliverer.
+    pub(crate) routes: Weak<dyn Routes>,
+    /// Number of messages for ended members that are on their way to other members.
+    pub(crate) passing_on: AtomicUsize,
     pub(crate) presence: Presence,
     pub(crate) awaited: Mutex<Awaited>,
     pub(crate) timer: Timer,
@@ -49,8 +58,13 @@ pub(crate) struct Hub {
 }
 
 impl Hub {
+    /// Whether all nodes know the commands and rows of cluster version 5.
+    pub(crate) fn has_version_5(&self) -> bool {
+        self.tenants.cluster_version() >= bifrust_registry::PROTOCOL_0_3
+    }
+
     /// Handles the effects of a batch of commands.
-    pub(crate) fn handle(&self, effects: Vec<Effect>) {
+    pub(crate) fn handle(self: &Arc<Self>, range: RangeId, effects: Vec<Effect>) {
         let mut pushes = Pushes::default();
         let mut away = Away::default();
         // The latest consecutive deliveries to one connection: its session, its epoch, and the next number.
@@ -66,8 +80,10 @@ impl Hub {
                 // The reply tells the node of the connection.
                 Effect::Attached { ownership, .. } if self.is_elsewhere(&ownership.owner) => {}
                 // `count_effects` has handled these.
-                Effect::Changed(..) | Effect::Uncounted(_) | Effect::Resigned => {}
-                Effect::Led => {
+                Effect::Changed(..) | Effect::Uncounted(_) => {}
+                Effect::Resigned => self.led.end(range),
+                Effect::Led(keys) => {
+                    self.led.begin(range, keys);
                     self.leads.store(true, Ordering::Relaxed);
                     if let Some(others) = self.others.get() {
                         others.lead();
@@ -103,10 +119,15 @@ impl Hub {
                 } => self.overflowed(&session, qos, lost, topic),
                 Effect::Unqueued => self.reporting.metrics.unqueued.add(1),
                 Effect::MemberEnded {
-                    tenant,
+                    member,
+                    incarnation,
                     group,
                     message,
-                } => self.member_ended(tenant, &message, &group),
+                } => self.member_ended(&RouteEnd::of(&member, incarnation), message, group),
+                Effect::MemberAbsent {
+                    session,
+                    incarnation,
+                } => self.member_absent(session, incarnation),
                 Effect::Ended {
                     session,
                     cause,

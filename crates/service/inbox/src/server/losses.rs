@@ -5,8 +5,7 @@ use std::fmt::Arguments;
 use std::sync::Arc;
 
 use bifrust_model::{
-    ClientInfo, Event, EventKind, Message, Protocol, Qos, SessionKey, Tenant, TenantNumber, Topic,
-    TopicFilter,
+    ClientInfo, Event, EventKind, Message, Protocol, Qos, SessionKey, Tenant, Topic, TopicFilter,
 };
 
 use super::Hub;
@@ -65,18 +64,6 @@ impl Hub {
         self.reporting.metrics.expired.add(messages);
         let why = format_args!("{messages} messages expired in the session's queue");
         self.lost(session, None, None, why);
-    }
-
-    /// Counts and reports a message of a group whose member's session ended before it was queued.
-    pub(super) fn member_ended(
-        &self,
-        tenant: TenantNumber,
-        message: &Message,
-        group: &TopicFilter,
-    ) {
-        if let Some(tenant) = self.tenants.tenant(tenant) {
-            self.unfinished(&tenant, message, group, "its member's session has ended");
-        }
     }
 
     /// Counts and reports a message of a group that no other member gets.

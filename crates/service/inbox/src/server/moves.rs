@@ -1,17 +1,59 @@
 //! Passes messages of shared subscriptions from an ended session to other members of the group.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bifrust_dist::Publication;
 use bifrust_kv::Then;
 use bifrust_model::{Expiry, Message, Qos, SessionKey, Tenant, TopicFilter};
 
 use super::tasks::{SWEEP_ROWS, Tasks};
-use super::{Outcome, RouteEnd};
+use super::{Hub, Outcome, RouteEnd};
 use crate::InboxError;
 use crate::gather::{Start, gather};
 use crate::schema::{Entry, Prefix};
 use crate::store::{Answer, Query};
+
+/// Most messages that are passed on at once because their member had ended before they were queued.
+const PASSING_ON_MAX: usize = 16_384;
+
+impl Hub {
+    /// Passes on a message whose member had ended when it was to be queued. Its publisher may repeat a message of
+    /// QoS 2, so that one is dropped: two members could get it.
+    pub(super) fn member_ended(
+        self: &Arc<Self>,
+        member: &RouteEnd,
+        message: Arc<Message>,
+        group: TopicFilter,
+    ) {
+        let Some(tenant) = self.tenants.tenant(member.tenant) else {
+            return;
+        };
+        let (hub, filter) = (self.clone(), group.clone());
+        let has_room = self.passing_on.fetch_add(1, Ordering::Relaxed) < PASSING_ON_MAX;
+        let may_pass = has_room && message.qos < Qos::ExactlyOnce;
+        let publication = publication(&tenant, &message);
+        let passed = move |passed: Result<bool, InboxError>| {
+            hub.passing_on.fetch_sub(1, Ordering::Relaxed);
+            if passed != Ok(true) {
+                hub.unfinished(&tenant, &message, &filter, "its member's session has ended");
+            }
+        };
+        match self.routes.upgrade().filter(|_| may_pass) {
+            Some(routes) => routes.pass_on(member, publication, group, Box::new(passed)),
+            None => passed(Ok(false)),
+        }
+    }
+}
+
+fn publication(tenant: &Arc<Tenant>, message: &Message) -> Arc<Publication> {
+    Arc::new(Publication {
+        tenant: tenant.clone(),
+        message: message.clone(),
+        key: None,
+        chain: None,
+    })
+}
 
 impl Tasks {
     /// Passes on the messages that the next cleanup step deletes, then runs this step. After a
@@ -78,12 +120,7 @@ impl Tasks {
                 hub.unfinished(&tenant, &message, &group, "its member's session has ended");
                 return done(Ok(()));
             }
-            let publication = Arc::new(Publication {
-                tenant: tenant.clone(),
-                message: Message::clone(&message),
-                key: None,
-                chain: None,
-            });
+            let publication = publication(&tenant, &message);
             let (hub, tenant, filter) = (hub.clone(), tenant.clone(), group.clone());
             let passed = Box::new(move |passed: Result<bool, InboxError>| {
                 if passed == Ok(false) {

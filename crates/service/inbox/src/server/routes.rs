@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
-use bifrust_dist::{Dist, MemberId, Publication, PublishError, Receiver, RouteError};
+use bifrust_dist::{
+    Dist, FullGuard, Member, MemberId, Publication, PublishError, Receiver, RouteError,
+};
 use bifrust_kv::Then;
 use bifrust_model::{
-    ClientId, Hlc, SessionKey, Subscription, SubscriptionOptions, Tenant, TenantNumber, TopicFilter,
+    ClientId, Hlc, Message, SessionKey, Subscription, SubscriptionOptions, Tenant, TenantNumber,
+    TopicFilter,
 };
 use bifrust_registry::Registry;
 
@@ -25,6 +28,13 @@ impl RouteEnd {
             tenant: session.tenant,
             client: session.client.clone(),
             incarnation,
+        }
+    }
+
+    fn member(&self) -> MemberId {
+        MemberId::Inbox {
+            client: self.client.clone(),
+            incarnation: self.incarnation,
         }
     }
 
@@ -73,6 +83,18 @@ pub(crate) trait Routes: Send + Sync {
         group: TopicFilter,
         done: Then<Result<bool, InboxError>>,
     );
+
+    /// Finds another persistent member of the group that can take over a waiting message at once.
+    fn find_ready_member(
+        &self,
+        end: &RouteEnd,
+        message: &Message,
+        group: TopicFilter,
+        done: Then<Option<Member>>,
+    );
+
+    /// Makes this node avoid a member until the result is dropped.
+    fn mark_full(&self, end: &RouteEnd) -> FullGuard;
 }
 
 /// Finds tenants by number, and knows which commands all nodes can read.
@@ -140,17 +162,27 @@ impl Routes for Dist {
         group: TopicFilter,
         done: Then<Result<bool, InboxError>>,
     ) {
-        let from = MemberId::Inbox {
-            client: end.client.clone(),
-            incarnation: end.incarnation,
-        };
         let done = Box::new(move |result: Result<bool, PublishError>| {
             done(result.map_err(|error| match error {
                 PublishError::Refused => InboxError::Refused,
                 PublishError::Unknown => InboxError::Unknown,
             }));
         });
-        Self::pass_on(self, publication, group, from, done);
+        Self::pass_on(self, publication, group, end.member(), done);
+    }
+
+    fn find_ready_member(
+        &self,
+        end: &RouteEnd,
+        message: &Message,
+        group: TopicFilter,
+        done: Then<Option<Member>>,
+    ) {
+        Self::find_ready_member(self, (end.tenant, message), group, end.member(), done);
+    }
+
+    fn mark_full(&self, end: &RouteEnd) -> FullGuard {
+        FullGuard::new(self.load_of(end.tenant, &end.member()))
     }
 }
 

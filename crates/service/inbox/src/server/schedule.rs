@@ -55,6 +55,16 @@ pub(crate) enum Task {
         session: SessionKey,
         incarnation: u64,
     },
+    /// Ask whether a full member of a group has room again.
+    CheckMember {
+        session: SessionKey,
+        incarnation: u64,
+    },
+    /// Move messages from an absent member of a group to other members.
+    Move {
+        session: SessionKey,
+        incarnation: u64,
+    },
 }
 
 impl Task {
@@ -66,6 +76,8 @@ impl Task {
                 | Self::ForgetWill { .. }
                 | Self::CallRoutes { .. }
                 | Self::CheckRoom { .. }
+                | Self::CheckMember { .. }
+                | Self::Move { .. }
         )
     }
 }

@@ -79,6 +79,14 @@ impl Tasks {
                 session,
                 incarnation,
             } => self.check_room(session, incarnation, self.reporting(task)),
+            Task::CheckMember {
+                session,
+                incarnation,
+            } => self.check_member(RouteEnd::of(&session, incarnation), self.reporting(task)),
+            Task::Move {
+                session,
+                incarnation,
+            } => self.move_from(RouteEnd::of(&session, incarnation), self.reporting(task)),
             Task::CallRoutes { tenant } => {
                 self.route_repair.routes.wake(tenant);
                 self.hub.timer.finish(task, Outcome::Done);

@@ -25,6 +25,7 @@ impl Service {
         dist: Dist,
         registry: Registry,
         events: Events,
+        config: Config,
     ) -> Result<Self, OpenError> {
         let clock = node.clock().clone();
         let reporting = Reporting {
@@ -33,9 +34,13 @@ impl Service {
             usage: None,
         };
         let (routes, tenants) = (Arc::new(dist), Arc::new(registry));
-        let (inbox, tasks) =
-            Inbox::assemble(node, routes, tenants, clock, reporting, Config::default())?;
+        let (inbox, tasks) = Inbox::assemble(node, routes, tenants, clock, reporting, config)?;
         Ok(Self { inbox, tasks })
+    }
+
+    /// Number of messages that this node has moved between persistent members of groups.
+    pub fn moved(&self) -> u64 {
+        self.tasks.hub.reporting.metrics.moved.value()
     }
 
     /// Begins the tasks that are due: wills, expiry, repairs of routes. To be called often.

@@ -53,6 +53,12 @@ pub(crate) enum Command {
     BeginPublish(BeginPublish),
     /// Needs cluster version 5.
     Reconcile(Reconcile),
+    /// Needs cluster version 5.
+    InsertMoved(InsertMoved),
+    /// Like `Settle`, for a session whose connection with this epoch has ended. Needs cluster version 5.
+    SettleStored(Settle),
+    /// Like `CheckRoom`, for a member that [`Reply::FullMembers`] has named. Refused while its queue is full.
+    CheckMember(CheckRoom),
 }
 
 /// Gives a session to a connection.
@@ -150,6 +156,8 @@ pub(crate) struct Insert {
     pub(crate) key: Option<Keyed>,
     pub(crate) bounds: Bounds,
     pub(crate) targets: Vec<Target>,
+    /// Whether the entries share one copy of the payload. False before cluster version 5.
+    pub(crate) is_stored_once: AtEnd<bool>,
 }
 
 impl Insert {
@@ -191,6 +199,15 @@ pub(crate) struct Target {
 pub(crate) struct InsertRetained {
     pub(crate) session: SessionKey,
     pub(crate) epoch: u64,
+    pub(crate) bounds: Bounds,
+    pub(crate) messages: Vec<(EntryHeader, Arc<Message>)>,
+}
+
+/// Queues messages that have waited at another member of their group, as many as fit.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct InsertMoved {
+    pub(crate) session: SessionKey,
+    pub(crate) incarnation: u64,
     pub(crate) bounds: Bounds,
     pub(crate) messages: Vec<(EntryHeader, Arc<Message>)>,
 }
@@ -356,7 +373,7 @@ pub(crate) enum Reply {
         existed: Vec<bool>,
         was_unrouted: bool,
     },
-    /// Number of retained messages that were queued. Their entries have numbers below `end`.
+    /// Number of retained or moved messages that were queued. Their entries have numbers below `end`.
     Taken {
         taken: usize,
         end: u64,
@@ -379,7 +396,36 @@ pub(crate) enum Reply {
     },
     /// Like `Done`, and these sessions, each with its incarnation, are full and refuse publishers. If the reply is
     /// lost, the next insert has it again.
-    Full(Vec<(ClientId, u64)>),
+    Full(Sessions),
+    /// Like `Full` with the sessions that are `refusing`. In addition, these `members` of groups are full. Only for targets
+    /// with a reserve.
+    FullMembers {
+        refusing: Sessions,
+        members: Sessions,
+    },
+}
+
+/// Clients, each with the incarnation of its session.
+pub(crate) type Sessions = Vec<(ClientId, u64)>;
+
+impl Reply {
+    /// The reply to an insert that has found these sessions full.
+    pub(crate) fn of_insert(refusing: Sessions, members: Sessions) -> Self {
+        match (refusing.is_empty(), members.is_empty()) {
+            (true, true) => Self::Done,
+            (false, true) => Self::Full(refusing),
+            (_, false) => Self::FullMembers { refusing, members },
+        }
+    }
+
+    /// The arguments of [`Self::of_insert`].
+    pub(crate) fn full_sessions(&self) -> [&[(ClientId, u64)]; 2] {
+        match self {
+            Self::Full(refusing) => [refusing, &[]],
+            Self::FullMembers { refusing, members } => [refusing, members],
+            _ => [&[], &[]],
+        }
+    }
 }
 
 /// The session that was given to a connection.

@@ -56,6 +56,14 @@ pub(super) fn apply(
     head.write_meta(rows);
     head.write_deadline(rows);
     head.write_cursor(rows);
+    head.may_have_group_entries &= head.queue.len() > 0;
+    head.is_absence_reported = false;
+    if head.may_have_group_entries {
+        effects.push(Effect::MemberAbsent {
+            session: command.session.clone(),
+            incarnation: head.meta.incarnation,
+        });
+    }
     if let Some(at_ms) = head.meta.expires_ms {
         effects.push(Effect::SessionDue {
             session: command.session.clone(),

@@ -8,9 +8,9 @@ use bifrust_model::SessionKey;
 use bifrust_model::record::RecordError;
 use bifrust_storage::Direction;
 
-use super::queue::Queue;
+use super::queue::{Held, Queue};
 use crate::schema::{
-    BODY, Cursor, DEADLINE, Entry, Inbound, META, Meta, Prefix, SUB, SessionDeadline,
+    BODY, Cursor, DEADLINE, Entry, EntryRow, Inbound, META, Meta, Prefix, SUB, SessionDeadline,
     SubscriptionRow, number_at_end,
 };
 
@@ -34,6 +34,10 @@ pub(crate) struct Head {
     /// New publishers since the last check for records that are no longer needed. Not stored in
     /// rows.
     pub(crate) new_publishers: u32,
+    /// Whether the queue may have messages of groups. Only effects depend on this.
+    pub(crate) may_have_group_entries: bool,
+    /// Whether [`Effect::MemberAbsent`](super::Effect::MemberAbsent) was reported for an entry that can move and is still queued.
+    pub(crate) is_absence_reported: bool,
     /// The cursor as it is stored.
     cursor: Cursor,
 }
@@ -52,6 +56,8 @@ impl Head {
             next_generation: cursor.next_generation,
             subscriptions: Some(0),
             new_publishers: 0,
+            may_have_group_entries: false,
+            is_absence_reported: false,
             cursor,
         }
     }
@@ -84,7 +90,13 @@ impl Head {
         for (key, value) in rows.range(BODY, range.start(), range.end(), Direction::Forward) {
             let seq = number_at_end(&key).unwrap_or_else(|| damaged("entry key"));
             let qos = Entry::peek_qos(&value).unwrap_or_else(|| damaged("entry"));
-            self.queue.restore(seq, qos, value.len());
+            let held = Held {
+                qos,
+                weight: EntryRow::peek_len(&value) as u64,
+                is_shared: EntryRow::peek_shared(&value).is_some(),
+            };
+            self.queue.restore(seq, held);
+            self.may_have_group_entries |= Entry::peek_group(&value);
         }
         let range = self.prefix.all_received(incarnation);
         for (key, _) in rows.range(META, range.start(), range.end(), Direction::Forward) {
@@ -219,6 +231,6 @@ pub(super) fn readable<T>(read: Result<T, RecordError>) -> T {
     read.unwrap_or_else(|error| panic!("a stored row of a persistent session is damaged: {error}"))
 }
 
-fn damaged<T>(what: &str) -> T {
+pub(super) fn damaged<T>(what: &str) -> T {
     panic!("a stored row of a persistent session is damaged: {what}")
 }

@@ -5,16 +5,17 @@ use std::sync::Arc;
 use bifrust_kv::Rows;
 use bifrust_model::{ClientId, Message, Qos, SessionKey, TenantNumber, Topic};
 use bifrust_planted::{planted, ranges::Fault};
-use bytes::Bytes;
 
-use super::command::{Bounds, Insert, InsertRetained, Keyed};
+use super::command::{Bounds, Insert, InsertMoved, InsertRetained, Keyed, Target};
+use super::entry_values::EntryValues;
 use super::head::{Head, readable};
 use super::heads::{Heads, Named};
+use super::queue::Held;
 use super::tidy::keep_waiting;
 use super::usage_counters::Queued;
 use super::{Effect, Overflow, Reply, limits};
 use crate::Delivery;
-use crate::schema::{BODY, Entry, EntryHeader, META, Seen, SeenWills};
+use crate::schema::{BODY, EntryHeader, EntryRow, META, Seen, SeenWills};
 
 /// Number of new QoS 2 publishers of a session after which records that are no longer needed are
 /// deleted.
@@ -24,16 +25,20 @@ const PUBLISHERS_BETWEEN_TIDIES: u32 = 256;
 pub(super) fn apply(
     heads: &mut Heads,
     rows: &mut Rows<'_>,
-    command: Insert,
+    mut command: Insert,
     effects: &mut Vec<Effect>,
 ) -> Reply {
-    let mut values = ReusedValue::new(&command.message, command.targets.len());
+    let mut values = EntryValues::new(&command.message, command.targets.len());
+    if command.is_stored_once.0 && command.targets.len() > 1 {
+        sort_by_key(&mut command.targets);
+        values.share_payload();
+    }
     effects.reserve(command.targets.len());
     // The session of the previous target, if it has just accepted the key. Further copies for this
     // session are then accepted too.
     let mut taking: Option<ClientId> = None;
-    let mut full = Vec::new();
-    for target in command.targets {
+    let (mut refusing, mut members) = (Vec::new(), Vec::new());
+    for mut target in command.targets {
         let named = Named {
             tenant: command.tenant,
             client: &target.client,
@@ -44,17 +49,26 @@ pub(super) fn apply(
         let Some(head) = found else {
             // Its own subscriptions ended with the session, but a group goes on.
             effects.extend(target.header.group.map(|group| Effect::MemberEnded {
-                tenant: command.tenant,
+                member: SessionKey {
+                    tenant: command.tenant,
+                    client: target.client,
+                },
+                incarnation: target.incarnation,
                 group,
                 message: command.message.clone(),
             }));
             continue;
         };
         let copy = (&*command.message, target.header.qos);
+        let mut bounds = limits::for_message(head, command.bounds, copy, command.key);
+        let has_reserve = std::mem::take(&mut target.header.has_reserve);
+        if has_reserve {
+            bounds = limits::with_reserve(bounds);
+        }
         let mut place = Place {
             tenant: command.tenant,
             client: &target.client,
-            bounds: limits::for_message(head, command.bounds, copy, command.key),
+            bounds,
             head,
         };
         let is_next_copy = taking.as_ref() == Some(&target.client);
@@ -65,18 +79,23 @@ pub(super) fn apply(
         let has_taken = place.insert(rows, header, key, &mut values, effects);
         let after = Queued::of(place.head);
         if limits::refuses(place.head, command.bounds) {
-            full.push((target.client.clone(), target.incarnation));
+            refusing.push((target.client.clone(), target.incarnation));
+        }
+        if has_reserve && limits::is_full(place.head, command.bounds) {
+            members.push((target.client.clone(), target.incarnation));
         }
         heads.change(command.tenant).queue(before, after);
         if !is_next_copy {
             taking = has_taken.then_some(target.client);
         }
     }
-    if full.is_empty() {
-        Reply::Done
-    } else {
-        Reply::Full(full)
-    }
+    values.finish(rows);
+    Reply::of_insert(refusing, members)
+}
+
+/// Sorts targets like the keys of their rows. The copies for one session keep their order.
+pub(crate) fn sort_by_key(targets: &mut [Target]) {
+    targets.sort_by(|one, other| one.client.as_str().cmp(other.client.as_str()));
 }
 
 /// Queues retained messages for one session, in order, until the queue is full.
@@ -90,52 +109,46 @@ pub(super) fn retained(
     let Some(head) = owned else {
         return Reply::Fenced;
     };
-    let mut place = Place {
+    let place = Place {
         tenant: command.session.tenant,
         client: &command.session.client,
         bounds: limits::of_session(head, command.bounds),
         head,
     };
-    let before = Queued::of(place.head);
-    let mut taken = 0;
-    for (header, message) in command.messages {
-        let mut values = ReusedValue::new(&message, 1);
-        if header.qos > Qos::AtMostOnce && !place.has_room(header.value_len(&message)) {
-            break;
-        }
-        place.insert(rows, header, None, &mut values, effects);
-        taken += 1;
-    }
-    let (after, end) = (Queued::of(place.head), place.head.queue.next_seq());
+    let (reply, before, after) = place.fill(rows, command.messages, effects);
     heads.change(command.session.tenant).queue(before, after);
-    Reply::Taken { taken, end }
+    reply
 }
 
-/// The row's value, encoded once for all sessions with the same header.
-struct ReusedValue<'a> {
-    message: &'a Arc<Message>,
-    /// Sharing a value costs an allocation, which a single session does not need.
-    is_reused: bool,
-    latest: Option<(EntryHeader, Bytes)>,
-}
-
-impl<'a> ReusedValue<'a> {
-    fn new(message: &'a Arc<Message>, sessions: usize) -> Self {
-        Self {
-            message,
-            is_reused: sessions > 1,
-            latest: None,
-        }
-    }
-
-    fn get(&mut self, header: &EntryHeader) -> Bytes {
-        if let Some((_, value)) = self.latest.as_ref().filter(|(latest, _)| latest == header) {
-            return value.clone();
-        }
-        let value = header.value(self.message);
-        self.latest = self.is_reused.then(|| (header.clone(), value.clone()));
-        value
-    }
+/// Queues messages of another member of their group, in order, until the queue is half full. The other half is left for
+/// new messages.
+pub(super) fn moved(
+    heads: &mut Heads,
+    rows: &mut Rows<'_>,
+    command: InsertMoved,
+    effects: &mut Vec<Effect>,
+) -> Reply {
+    let head = heads.get(rows, &command.session);
+    let is_connected = |head: &&mut Head| {
+        head.meta.incarnation == command.incarnation && head.meta.owner.is_some()
+    };
+    let Some(head) = head.filter(is_connected) else {
+        return Reply::Fenced;
+    };
+    let mut bounds = limits::of_session(head, command.bounds);
+    let first = command.messages.first();
+    let first = first.map_or(0, |(header, message)| header.value_len(message) as u64);
+    bounds.messages = bounds.messages.div_ceil(2);
+    bounds.bytes = bounds.bytes.min(first.max(bounds.bytes / 2));
+    let place = Place {
+        tenant: command.session.tenant,
+        client: &command.session.client,
+        bounds,
+        head,
+    };
+    let (reply, before, after) = place.fill(rows, command.messages, effects);
+    heads.change(command.session.tenant).queue(before, after);
+    reply
 }
 
 /// The record of what a session has accepted from a publisher.
@@ -169,13 +182,39 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
+    /// Queues messages until one finds no room. Also returns what the queue had before and after.
+    fn fill(
+        mut self,
+        rows: &mut Rows<'_>,
+        messages: Vec<(EntryHeader, Arc<Message>)>,
+        effects: &mut Vec<Effect>,
+    ) -> (Reply, Queued, Queued) {
+        let before = Queued::of(self.head);
+        let mut taken = 0;
+        for (header, message) in messages {
+            if header.qos > Qos::AtMostOnce && !self.has_room(header.value_len(&message)) {
+                break;
+            }
+            self.insert(
+                rows,
+                header,
+                None,
+                &mut EntryValues::new(&message, 1),
+                effects,
+            );
+            taken += 1;
+        }
+        let end = self.head.queue.next_seq();
+        (Reply::Taken { taken, end }, before, Queued::of(self.head))
+    }
+
     /// Queues or delivers the message. Returns whether the session has newly accepted the key.
     fn insert(
         &mut self,
         rows: &mut Rows<'_>,
         header: EntryHeader,
         key: Option<Keyed>,
-        values: &mut ReusedValue<'_>,
+        values: &mut EntryValues<'_>,
         effects: &mut Vec<Effect>,
     ) -> bool {
         let message = values.message;
@@ -192,7 +231,8 @@ impl Place<'_> {
         {
             return false;
         }
-        if !is_unqueued && !self.make_room(rows, header.qos, header.value_len(message), effects) {
+        let len = header.value_len(message);
+        if !is_unqueued && !self.make_room(rows, (header.qos, len), values, effects) {
             let topic = Some(message.topic.clone());
             self.overflow(header.qos, Overflow::Newest, topic, effects);
             return false;
@@ -208,10 +248,18 @@ impl Place<'_> {
             self.deliver(0, header, message, effects);
             return has_taken;
         }
-        let value = values.get(&header);
-        let seq = self.head.queue.push(header.qos, value.len());
+        let seq = self.head.queue.push(Held {
+            qos: header.qos,
+            weight: len as u64,
+            is_shared: values.is_sharing(),
+        });
         let row = self.head.prefix.entry(self.head.meta.incarnation, seq);
-        if self.head.meta.owner.is_some() {
+        let is_connected = self.head.meta.owner.is_some();
+        let value = values.get(&header, &row, is_connected);
+        if header.group.is_some() {
+            self.note_group_entry(&header, effects);
+        }
+        if is_connected {
             // The numbers of a queue are never used again, so the row is new.
             rows.put_brief(BODY, row, value);
             self.deliver(seq, header, message, effects);
@@ -219,6 +267,18 @@ impl Place<'_> {
             rows.put(BODY, row, value);
         }
         has_taken
+    }
+
+    /// Reports an absent member that gets a message which another member could take.
+    fn note_group_entry(&mut self, header: &EntryHeader, effects: &mut Vec<Effect>) {
+        self.head.may_have_group_entries = true;
+        if self.head.meta.owner.is_none() && !self.head.is_absence_reported && header.is_movable() {
+            self.head.is_absence_reported = true;
+            effects.push(Effect::MemberAbsent {
+                session: self.session(),
+                incarnation: self.head.meta.incarnation,
+            });
+        }
     }
 
     /// Reads what this session has accepted from the publisher.
@@ -282,8 +342,8 @@ impl Place<'_> {
     fn make_room(
         &mut self,
         rows: &mut Rows<'_>,
-        qos: Qos,
-        bytes: usize,
+        (qos, bytes): (Qos, usize),
+        values: &mut EntryValues<'_>,
         effects: &mut Vec<Effect>,
     ) -> bool {
         let may_drop = qos == Qos::AtMostOnce
@@ -299,8 +359,10 @@ impl Place<'_> {
             self.head.queue.remove(seq);
             let row = self.head.prefix.entry(self.head.meta.incarnation, seq);
             // The row is deleted in any case, so a damaged one must not stop the range.
-            let entry = rows.get(BODY, &row).and_then(|it| Entry::decode(it).ok());
-            let topic = entry.map(|entry| entry.message.topic.clone());
+            let value = rows.get(BODY, &row).unwrap_or_default();
+            let topic = EntryRow::decode(value.clone()).ok();
+            let topic = topic.map(|row| row.entry.message.topic.clone());
+            values.release(rows, &row, value);
             rows.delete(BODY, row);
             self.overflow(qos, Overflow::Oldest, topic, effects);
         }

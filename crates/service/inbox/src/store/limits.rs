@@ -14,6 +14,10 @@ use crate::schema::message_len;
 /// Bytes that a queue may hold and still get a will or a QoS 0 message while its tenant is at its quota.
 pub(crate) const QUEUE_BYTES_AT_QUOTA: u64 = 64 << 10;
 
+/// The least number of messages in the reserve of a group's member. Publishers can have this many under way to a short
+/// queue before they learn that it is full.
+const RESERVE_MIN: u32 = 1_000;
+
 pub(super) fn set(heads: &mut Heads, rows: &mut Rows<'_>, command: &SetLimits) -> Reply {
     let head = heads.get(rows, &command.session);
     let Some(head) = head.filter(|head| head.meta.incarnation == command.incarnation) else {
@@ -33,6 +37,24 @@ pub(super) fn check_room(heads: &mut Heads, rows: &Rows<'_>, command: CheckRoom)
     Reply::Done
 }
 
+pub(super) fn check_member(heads: &mut Heads, rows: &Rows<'_>, command: CheckRoom) -> Reply {
+    let head = heads.get(rows, &command.session);
+    let head = head.filter(|head| head.meta.incarnation == command.incarnation);
+    if head.is_some_and(|head| is_full(head, command.bounds)) {
+        return Reply::Refused;
+    }
+    Reply::Done
+}
+
+/// The bounds of a member's queue including its reserve.
+pub(super) fn with_reserve(own: Bounds) -> Bounds {
+    Bounds {
+        messages: own.messages.saturating_add(own.messages.max(RESERVE_MIN)),
+        bytes: own.bytes.saturating_mul(2),
+        ..own
+    }
+}
+
 /// The tenant's bounds, with the session's own in their place.
 #[inline]
 pub(super) fn of_session(head: &Head, tenants: Bounds) -> Bounds {
@@ -47,9 +69,14 @@ pub(super) fn of_session(head: &Head, tenants: Bounds) -> Bounds {
 /// Whether the session is full, and wants publishers to be refused.
 #[inline]
 pub(super) fn refuses(head: &Head, tenants: Bounds) -> bool {
-    let own = || of_session(head, tenants);
-    head.meta.limits.refuses_publishers
-        && (head.queue.len() >= own().messages || head.queue.bytes() >= own().bytes)
+    head.meta.limits.refuses_publishers && is_full(head, tenants)
+}
+
+/// Whether the queue has reached one of its limits.
+#[inline]
+pub(super) fn is_full(head: &Head, tenants: Bounds) -> bool {
+    let own = of_session(head, tenants);
+    head.queue.len() >= own.messages || head.queue.bytes() >= own.bytes
 }
 
 /// The bounds for a published message that the session gets with this QoS.

@@ -9,7 +9,8 @@ use bifrust_storage::{Direction, Read, StorageError};
 
 use super::query::{readable, unreadable};
 use crate::schema::{
-    BODY, Cursor, DEADLINE, DeadlineKey, Entry, META, Meta, Prefix, number_at_end, parse_deadline,
+    BODY, Cursor, DEADLINE, DeadlineKey, Entry, EntryRow, META, Meta, Prefix, number_at_end,
+    parse_deadline,
 };
 use crate::{QueueSize, SessionLimits, SessionPage, StoredSession};
 
@@ -127,7 +128,7 @@ pub(super) fn queue_size(
         let (_, entry) = row?;
         size.messages += 1;
         size.qos0_messages += u64::from(Entry::peek_qos(&entry) == Some(Qos::AtMostOnce));
-        size.bytes += entry.len() as u64;
+        size.bytes += EntryRow::peek_len(&entry) as u64;
     }
     Ok(size)
 }

@@ -8,10 +8,10 @@ use bifrust_model::{ClientId, Expiry, NodeRef, Qos, SessionKey, Subscription, To
 use bifrust_storage::{Direction, Read, StorageError};
 use bytes::Bytes;
 
-use super::listing;
+use super::{listing, movable};
 use crate::schema::{
-    BODY, DEADLINE, DeadlineKey, Entry, META, Prefix, SUB, SessionDeadline, SubscriptionRow,
-    WillDeadline, WillRow, number_at_end, parse_deadline,
+    BODY, DEADLINE, DeadlineKey, Entry, EntryRow, META, PAYLOAD, Prefix, SUB, SessionDeadline,
+    SubscriptionRow, WillDeadline, WillRow, number_at_end, parse_deadline,
 };
 use crate::{Delivery, PageLimit, QueueSize, SessionLimits, SessionPage, Will};
 
@@ -63,6 +63,14 @@ pub(crate) enum Query {
     },
     /// Reads the limits of a session. Needs cluster version 4.
     Limits(SessionKey),
+    /// Reads entries from `from` and below `before` that may move to another member of their group. Needs cluster version 5.
+    Movable {
+        session: SessionKey,
+        incarnation: u64,
+        from: u64,
+        before: u64,
+        limit: usize,
+    },
 }
 
 /// The part of a session's queue to read.
@@ -112,6 +120,18 @@ pub(crate) enum Answer {
     Sessions(SessionPage),
     QueueSize(QueueSize),
     Limits(SessionLimits),
+    Movable(MovablePage),
+}
+
+/// Entries that may move to another member of their group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MovablePage {
+    /// The epoch of the session's last connection, if the session exists and has no connection.
+    pub(crate) absent_epoch: Option<u64>,
+    /// The entries with their numbers.
+    pub(crate) entries: Vec<(u64, Entry)>,
+    /// Where to continue; `None` at the end of the queue.
+    pub(crate) next: Option<u64>,
 }
 
 /// The latest change of a session's subscriptions, confirmed or not.
@@ -137,6 +157,13 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             Ok(Answer::Exists(meta.is_some()))
         }
         Query::Limits(session) => listing::limits(read, &session).map(Answer::Limits),
+        Query::Movable {
+            session,
+            incarnation,
+            from,
+            before,
+            limit,
+        } => movable::page(read, &session, incarnation, from..before, limit).map(Answer::Movable),
         Query::HasRows(session) => has_rows(read, &session).map(Answer::Exists),
         Query::RouteChange(session) => {
             let row = read.get(DEADLINE, &Prefix::new(&session).due_session())?;
@@ -263,7 +290,7 @@ fn shared(
     for row in rows.take(limit) {
         let (_, value) = row?;
         if Entry::peek_group(&value) {
-            entries.push(readable(Entry::decode(value))?);
+            entries.push(complete(read, readable(EntryRow::decode(value))?)?);
         }
     }
     Ok(Answer::Shared(entries))
@@ -325,13 +352,15 @@ fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
                 next: seq,
             });
         }
-        let Entry { header, message } = readable(Entry::decode(value))?;
+        let row = readable(EntryRow::decode(value))?;
+        let Entry { header, message } = &row.entry;
         let possibly_sent = header.qos > Qos::AtMostOnce && seq < page.sent_before;
         // Only messages whose delivery has not started may expire (MQTT-3.3.2-5).
         if message.expiry(page.now_ms) == Expiry::Expired && !possibly_sent {
             expired.push(seq);
             continue;
         }
+        let Entry { header, message } = complete(read, row)?;
         bytes += message.weight();
         deliveries.push(Delivery {
             seq,
@@ -379,6 +408,11 @@ fn deadlines(read: &dyn Read, from: Option<Bytes>, limit: usize) -> Result<Answe
         next = None;
     }
     Ok(Answer::Deadlines { found, next })
+}
+
+/// The entry with its payload.
+pub(super) fn complete(read: &dyn Read, row: EntryRow) -> Result<Entry, StorageError> {
+    readable(row.complete(|key| read.get(PAYLOAD, key))?)
 }
 
 pub(super) fn readable<T>(read: Result<T, RecordError>) -> Result<T, StorageError> {

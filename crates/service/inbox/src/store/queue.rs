@@ -24,26 +24,29 @@ pub(crate) struct Queue {
     qos0_from: u64,
 }
 
-/// 0 for a settled entry. Otherwise the low bits are QoS + 1, and the high bits are the size in
-/// bytes.
+/// 0 for a settled entry. Otherwise the two lowest bits are QoS + 1, the next one tells whether the payload is
+/// shared, and the high bits are the size in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Slot(u32);
 
-const QOS_BITS: u32 = 2;
+const SHARED: u32 = 1 << 2;
+const FLAG_BITS: u32 = 3;
 const GONE: Slot = Slot(0);
 
 impl Slot {
-    fn new(qos: Qos, weight: usize) -> Self {
-        // Sizes always fit: the limit is 1 GiB, and MQTT packets have at most 256 MiB.
-        let weight = u32::try_from(weight).unwrap_or(u32::MAX) & (u32::MAX >> QOS_BITS);
-        Self(weight << QOS_BITS | (u32::from(qos.level()) + 1))
+    fn new(held: Held) -> Self {
+        // Sizes always fit: the limit is 512 MiB, and MQTT packets have at most 256 MiB.
+        let weight = u32::try_from(held.weight).unwrap_or(u32::MAX) & (u32::MAX >> FLAG_BITS);
+        let shared = if held.is_shared { SHARED } else { 0 };
+        Self(weight << FLAG_BITS | shared | (u32::from(held.qos.level()) + 1))
     }
 
     fn entry(self) -> Option<Held> {
         let level = (self.0 & 3).checked_sub(1)?;
         Some(Held {
             qos: Qos::from_level(level as u8)?,
-            weight: u64::from(self.0 >> QOS_BITS),
+            weight: u64::from(self.0 >> FLAG_BITS),
+            is_shared: self.0 & SHARED != 0,
         })
     }
 }
@@ -53,6 +56,8 @@ impl Slot {
 pub(crate) struct Held {
     pub(crate) qos: Qos,
     pub(crate) weight: u64,
+    /// Whether the entry has a [shared payload](super::payloads).
+    pub(crate) is_shared: bool,
 }
 
 impl Queue {
@@ -70,13 +75,13 @@ impl Queue {
     }
 
     /// Adds an entry found in the rows. Call this in ascending order.
-    pub(crate) fn restore(&mut self, seq: u64, qos: Qos, weight: usize) {
+    pub(crate) fn restore(&mut self, seq: u64, held: Held) {
         if self.slots.is_empty() {
             self.base = seq;
             self.qos0_from = seq;
         }
         self.skip_to(seq);
-        self.push(qos, weight);
+        self.push(held);
     }
 
     /// Marks all numbers below `next_seq` as used.
@@ -94,13 +99,13 @@ impl Queue {
     }
 
     /// Adds an entry and returns its number.
-    pub(crate) fn push(&mut self, qos: Qos, weight: usize) -> u64 {
+    pub(crate) fn push(&mut self, held: Held) -> u64 {
         let seq = self.next_seq();
-        let slot = Slot::new(qos, weight);
+        let slot = Slot::new(held);
         self.slots.push_back(slot);
         self.live += 1;
         self.bytes += slot.entry().map_or(0, |held| held.weight);
-        self.qos0 += u32::from(qos == Qos::AtMostOnce);
+        self.qos0 += u32::from(held.qos == Qos::AtMostOnce);
         seq
     }
 
@@ -216,6 +221,15 @@ mod tests {
         DropOldest,
     }
 
+    fn held(qos: Qos, weight: u64) -> Held {
+        let is_shared = weight.is_multiple_of(2);
+        Held {
+            qos,
+            weight,
+            is_shared,
+        }
+    }
+
     fn any_step() -> impl Strategy<Value = Step> {
         prop_oneof![
             3 => (0u8..3, any::<u16>()).prop_map(|(level, weight)| Step::Push(level, weight)),
@@ -227,10 +241,10 @@ mod tests {
     #[test]
     fn skipped_numbers_take_no_memory() {
         let mut queue = Queue::starting_at(1);
-        let mut numbers = vec![queue.push(Qos::AtMostOnce, 1)];
+        let mut numbers = vec![queue.push(held(Qos::AtMostOnce, 1))];
         for skips in [1, 2] {
             (0..skips).for_each(|_| queue.skip_to(queue.next_seq() + 20_000));
-            numbers.push(queue.push(Qos::AtMostOnce, numbers.len() + 1));
+            numbers.push(queue.push(held(Qos::AtMostOnce, numbers.len() as u64 + 1)));
         }
         queue.skip_to(queue.next_seq() + 20_000);
         assert_eq!(numbers, [1, 20_002, 60_003]);
@@ -256,8 +270,8 @@ mod tests {
                 match step {
                     Step::Push(level, weight) => {
                         let qos = Qos::from_level(level).unwrap();
-                        prop_assert_eq!(queue.push(qos, weight.into()), next);
-                        model.insert(next, Held { qos, weight: weight.into() });
+                        prop_assert_eq!(queue.push(held(qos, weight.into())), next);
+                        model.insert(next, held(qos, weight.into()));
                         next += 1;
                     }
                     Step::Remove(seq) => prop_assert_eq!(queue.remove(seq), model.remove(&seq)),
@@ -275,7 +289,7 @@ mod tests {
             }
             let mut restored = Queue::starting_at(start);
             for (seq, held) in &model {
-                restored.restore(*seq, held.qos, held.weight as usize);
+                restored.restore(*seq, *held);
             }
             restored.skip_to(next);
             prop_assert_eq!(restored.next_seq(), next);
@@ -293,7 +307,7 @@ mod tests {
     fn received_entries_fill_the_window_too() {
         let mut queue = Queue::starting_at(1);
         for _ in 0..5 {
-            queue.push(Qos::ExactlyOnce, 1);
+            queue.push(held(Qos::ExactlyOnce, 1));
         }
         queue.remove(1);
         queue.remove(3);

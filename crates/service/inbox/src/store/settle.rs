@@ -3,18 +3,37 @@
 use bifrust_kv::Rows;
 use bifrust_model::Qos;
 
-use super::Reply;
 use super::command::Settle;
 use super::head::Head;
 use super::heads::Heads;
 use super::usage_counters::Queued;
+use super::{Reply, payloads};
 use crate::schema::{BODY, MARK, META};
 
+/// Settles entries for the connection that owns the session.
 pub(super) fn apply(heads: &mut Heads, rows: &mut Rows<'_>, command: &Settle) -> Reply {
-    let owned = heads.owned(rows, &command.session, command.epoch);
-    let Some(head) = owned else {
+    let Some(head) = heads.owned(rows, &command.session, command.epoch) else {
         return Reply::Fenced;
     };
+    let (before, after) = settle(head, rows, command);
+    heads.change(command.session.tenant).queue(before, after);
+    Reply::Done
+}
+
+/// Settles entries that have moved away from an absent member of a group.
+pub(super) fn stored(heads: &mut Heads, rows: &mut Rows<'_>, command: &Settle) -> Reply {
+    let Some(head) = heads.left(rows, &command.session, command.epoch) else {
+        return Reply::Fenced;
+    };
+    // These may be the last entries that can move, and the next new one must be reported again.
+    head.is_absence_reported = false;
+    let (before, after) = settle(head, rows, command);
+    heads.change(command.session.tenant).queue(before, after);
+    Reply::Done
+}
+
+/// Returns what the queue had before and after.
+fn settle(head: &mut Head, rows: &mut Rows<'_>, command: &Settle) -> (Queued, Queued) {
     let before = Queued::of(head);
     for seq in &command.received {
         receive(head, rows, *seq);
@@ -23,9 +42,7 @@ pub(super) fn apply(heads: &mut Heads, rows: &mut Rows<'_>, command: &Settle) ->
         finish(head, rows, *seq);
     }
     head.note_progress(rows);
-    let after = Queued::of(head);
-    heads.change(command.session.tenant).queue(before, after);
-    Reply::Done
+    (before, Queued::of(head))
 }
 
 /// Handles a PUBREC: the client has the message, so only its number is kept until PUBCOMP.
@@ -35,17 +52,28 @@ fn receive(head: &mut Head, rows: &mut Rows<'_>, seq: u64) {
         return;
     }
     let incarnation = head.meta.incarnation;
-    head.queue.remove(seq);
+    remove(head, rows, seq);
     head.received.insert(seq);
-    rows.delete(BODY, head.prefix.entry(incarnation, seq));
     rows.put(META, head.prefix.received(incarnation, seq), MARK);
 }
 
 fn finish(head: &mut Head, rows: &mut Rows<'_>, seq: u64) {
-    let incarnation = head.meta.incarnation;
-    if head.queue.remove(seq).is_some() {
-        rows.delete(BODY, head.prefix.entry(incarnation, seq));
-    } else if head.received.remove(&seq) {
-        rows.delete(META, head.prefix.received(incarnation, seq));
+    if !remove(head, rows, seq) && head.received.remove(&seq) {
+        rows.delete(META, head.prefix.received(head.meta.incarnation, seq));
     }
+}
+
+/// Deletes an entry. Returns whether the queue had it.
+fn remove(head: &mut Head, rows: &mut Rows<'_>, seq: u64) -> bool {
+    let Some(held) = head.queue.remove(seq) else {
+        return false;
+    };
+    let row = head.prefix.entry(head.meta.incarnation, seq);
+    if held.is_shared
+        && let Some(entry) = rows.get(BODY, &row)
+    {
+        payloads::release(rows, entry);
+    }
+    rows.delete(BODY, row);
+    true
 }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::command::Sweep;
 use super::heads::Heads;
-use super::{Discarded, Effect, Reply};
-use crate::schema::{BODY, DEADLINE, Entry, KeyRange, META, Prefix, SUB};
+use super::{Discarded, Effect, Reply, payloads};
+use crate::schema::{BODY, DEADLINE, Entry, EntryRow, KeyRange, META, Prefix, SUB};
 
 pub(super) fn apply(
     heads: &mut Heads,
@@ -29,11 +29,15 @@ pub(super) fn apply(
         rows.delete(SUB, prefix.subscription(incarnation, filter));
     }
     let mut left = command.limit as usize;
-    let mut messages = Vec::new();
+    let (mut messages, mut sharing) = (Vec::new(), Vec::new());
     let entries = prefix.all_entries(incarnation);
     left -= delete_some(rows, BODY, &entries, left, |entry| {
+        sharing.extend(EntryRow::peek_shared(&entry).map(|_| entry.clone()));
         messages.extend(discarded(entry));
     });
+    for entry in sharing {
+        payloads::release(rows, entry);
+    }
     if !messages.is_empty() {
         let session = command.session.clone();
         effects.push(Effect::Discarded { session, messages });
@@ -92,7 +96,7 @@ fn discarded(entry: Bytes) -> Option<Discarded> {
         return None;
     }
     // The row is deleted in any case, so a damaged one must not stop the range.
-    let Entry { header, message } = Entry::decode(entry).ok()?;
+    let Entry { header, message } = EntryRow::decode(entry).ok()?.entry;
     Some(Discarded {
         qos: header.qos,
         // Copy the topic, because a slice would keep the whole entry in memory.

@@ -1,8 +1,10 @@
+mod members;
 mod model;
 mod ownership;
 mod queue;
 mod repetition;
 mod rollback;
+mod shared_payloads;
 mod subscriptions;
 mod takeovers;
 mod wills;
@@ -79,6 +81,7 @@ pub(super) fn header(qos: Qos) -> EntryHeader {
         was_retained: false,
         ids: SmallVec::new(),
         group: None,
+        has_reserve: false,
     }
 }
 
@@ -123,6 +126,7 @@ pub(super) fn insert(incarnation: u64, text: &str, qos: Qos) -> Insert {
             incarnation,
             header: header(qos),
         }],
+        is_stored_once: AtEnd::default(),
     }
 }
 

@@ -9,7 +9,9 @@ use bifrust_storage::{Direction, StorageError};
 use bifrust_usage::{Counts, Level, Levels, RangeRows};
 
 use super::head::{Head, readable};
-use crate::schema::{BODY, DEADLINE, DeadlineKey, Prefix, SUB, SubscriptionRow, parse_deadline};
+use crate::schema::{
+    BODY, DEADLINE, DeadlineKey, EntryRow, Prefix, SUB, SubscriptionRow, parse_deadline,
+};
 
 /// What a command has changed of its tenant's levels. Smaller than [`Levels`], because each message has one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -115,7 +117,7 @@ pub(crate) fn count(rows: &RangeRows) -> Result<Counts, StorageError> {
         if alive(&key).is_some() {
             let levels = counts.entry(tenant).or_default();
             levels[Level::QueuedMessages] += 1;
-            levels[Level::QueuedBytes] += value.len() as i64;
+            levels[Level::QueuedBytes] += EntryRow::peek_len(&value) as i64;
         }
         Ok(())
     })?;

@@ -22,7 +22,7 @@ impl Publisher<'_> {
             let found = answer(|done| self.services.dist.match_topic(tenant, &message.topic, done));
             matched = found.await.and_then(Result::ok).unwrap_or_default();
         }
-        let picks = matched.pick_members(&message.publisher, message.stamp.0, usize::MAX);
+        let picks = matched.pick_members(message, message.stamp.0, usize::MAX);
         let members = picks.iter().filter_map(|pick| matched.picked(*pick));
         let persistent = members.filter(|(_, member)| matches!(member.id, MemberId::Inbox { .. }));
         let persistent_members = persistent.count();

@@ -178,11 +178,11 @@ fn session(
         epoch: opened.epoch,
     };
     let persistent = opened.is_durable.then(|| {
-        let (incarnation, next) = (opened.incarnation, opened.next_seq);
+        let (incarnation, queued) = (opened.incarnation, opened.next_seq..opened.queue_end);
         Box::new(Persistent::new(
             reference,
             incarnation,
-            next,
+            queued,
             clock.stamp(),
             room.lend(),
         ))

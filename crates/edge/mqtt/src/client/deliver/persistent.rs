@@ -99,7 +99,7 @@ impl Delivering<'_> {
             let Some(persistent) = &mut session.persistent else {
                 return;
             };
-            let Some(front) = persistent.front() else {
+            let Some(front) = persistent.front().filter(|_| !persistent.is_moving()) else {
                 return;
             };
             let has_room = front.qos == Qos::AtMostOnce || session.window.has_room(front.seq);
@@ -186,6 +186,7 @@ impl Delivering<'_> {
         if !self.hold_acknowledgement() {
             self.call_inbox();
         }
+        self.balance();
     }
 
     /// Lets the acknowledgement of an otherwise idle session wait for those of others. In a cluster, it would cost a log
@@ -300,7 +301,14 @@ impl Delivering<'_> {
                 return Ok(());
             };
             match settle {
-                Settle::Done(seq) => session.window.done(seq),
+                Settle::Done(seq) => {
+                    let in_flight = session.window.in_flight();
+                    session.window.done(seq);
+                    if let Some(shares) = &mut session.shares {
+                        let finished = in_flight - session.window.in_flight();
+                        shares.balance.finish(finished as usize);
+                    }
+                }
                 Settle::Received(seq) => {
                     if session.window.received(seq) {
                         self.client()

@@ -88,6 +88,9 @@ impl Delivering<'_> {
                 return;
             }
             let mut item = session.queue.pop();
+            if let Some(shares) = &mut session.shares {
+                shares.balance.finish(usize::from(qos == Qos::AtMostOnce));
+            }
             self.cx.work += DELIVERY_WORK;
             if is_unchecked {
                 item = item.and_then(|item| self.recheck_queued(item));

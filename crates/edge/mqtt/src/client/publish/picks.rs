@@ -177,7 +177,7 @@ impl Publishing<'_> {
         let max = publication.tenant.settings.load().max_group_fanout as usize;
         self.leave_out_groups(&publication.message.topic, matched, max);
         let seed = self.cx.next_seed();
-        matched.pick_members(&publication.message.publisher, seed, max)
+        matched.pick_members(&publication.message, seed, max)
     }
 
     /// Counts and reports the matching groups beyond the first `max`, which do not get a message.

@@ -9,6 +9,7 @@ fn heads_are_given_up_within_their_bound_and_read_again() {
         heads,
         is_replicated: false,
         counted: None,
+        keys: None,
     });
     let name = |n: u64| SessionKey {
         tenant: TenantNumber(7),

@@ -8,7 +8,7 @@ use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
 use crate::schema::{Entry, Reader, SessionDeadline, WillDeadline, message_len};
 use crate::store::AtEnd;
-use crate::store::query::{Answer, Due, RouteChange};
+use crate::store::query::{Answer, Due, MovablePage, RouteChange};
 use crate::{QueueSize, SessionPage, StoredSession};
 
 const VERSION: u8 = 1;
@@ -73,6 +73,7 @@ by_kind! {
         9 => Sessions(page)
         10 => QueueSize(size)
         11 => Limits(limits)
+        12 => Movable(page)
     }
     Due, "kind of deadline" {
         1 => Session(deadline)
@@ -84,6 +85,7 @@ by_kind! {
 in_order! {
     RouteChange { incarnation, changed_at, epoch }
     Entry { header, message }
+    MovablePage { absent_epoch, entries, next }
     SessionDeadline { epoch, incarnation, owner, due_ms, is_unrouted, changed_at }
     QueueSize { messages, qos0_messages, bytes }
 }

@@ -10,9 +10,9 @@ use crate::SessionLimits;
 use crate::schema::{Reader, message_len};
 use crate::store::command::{
     Attach, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes,
-    Detach, End, EndRetained, Expire, Insert, InsertRetained, Keyed, Reconcile, ReleaseInbound,
-    ReleaseWill, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe,
-    WillFate, WillSent,
+    Detach, End, EndRetained, Expire, Insert, InsertMoved, InsertRetained, Keyed, Reconcile,
+    ReleaseInbound, ReleaseWill, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy,
+    Unsubscribe, WillFate, WillSent,
 };
 
 const VERSION: u8 = 1;
@@ -29,7 +29,9 @@ impl Wire for Command {
 
     fn size(&self) -> usize {
         match self {
-            Self::Insert(_) | Self::InsertRetained(_) | Self::Settle(_) => self.size_hint(),
+            Self::Insert(_) | Self::InsertRetained(_) | Self::InsertMoved(_) | Self::Settle(_) => {
+                self.size_hint()
+            }
             _ => self.encode().len(),
         }
     }
@@ -49,12 +51,10 @@ impl Command {
                     .sum();
                 message_len(&insert.message) + ids
             }
-            Self::InsertRetained(insert) => {
-                let messages = insert.messages.iter();
-                messages
-                    .map(|(_, message)| message_len(message) + TARGET_BYTES)
-                    .sum()
-            }
+            Self::InsertRetained(InsertRetained { messages, .. })
+            | Self::InsertMoved(InsertMoved { messages, .. }) => (messages.iter())
+                .map(|(_, message)| message_len(message) + TARGET_BYTES)
+                .sum(),
             Self::Settle(settle) => 3 * (settle.received.len() + settle.done.len()),
             _ => 0,
         };
@@ -92,6 +92,9 @@ by_kind! {
         26 => CheckRoom(check)
         27 => BeginPublish(begin)
         28 => Reconcile(reconcile)
+        29 => InsertMoved(insert)
+        30 => SettleStored(settle)
+        31 => CheckMember(check)
     }
 }
 
@@ -105,7 +108,8 @@ in_order! {
     Unsubscribe { session, epoch, stamp, filters }
     ConfirmRoutes { session, incarnation, changed_at, gone }
     EndRetained { session, queued }
-    Insert { tenant, message, key, bounds, targets }
+    Insert { tenant, message, key, bounds, targets, is_stored_once }
+    InsertMoved { session, incarnation, bounds, messages }
     InsertRetained { session, epoch, bounds, messages }
     Settle { session, epoch, received, done }
     BeginInbound { session, epoch, stamp, packet_id }

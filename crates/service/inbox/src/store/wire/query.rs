@@ -39,6 +39,7 @@ by_kind! {
         10 => QueueSize { session, incarnation }
         11 => HasRows(session)
         12 => Limits(session)
+        13 => Movable { session, incarnation, from, before, limit }
     }
 }
 
@@ -127,7 +128,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_answered(kind in 0u8..13, bytes: Vec<u8>) {
+        fn any_bytes_are_answered(kind in 0u8..14, bytes: Vec<u8>) {
             let bytes = [&[VERSION, kind][..], &bytes].concat();
             let _ = Query::decode(bytes.into()); // no panic
         }

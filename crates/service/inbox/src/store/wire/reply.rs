@@ -28,6 +28,12 @@ impl Wire for Reply {
     fn decode(bytes: Bytes) -> Result<Self, RecordError> {
         decode(VERSION, bytes)
     }
+
+    /// Only inserts are divided.
+    fn merge(self, other: Self) -> Self {
+        let (one, other) = (self.full_sessions(), other.full_sessions());
+        Self::of_insert([one[0], other[0]].concat(), [one[1], other[1]].concat())
+    }
 }
 
 by_kind! {
@@ -46,6 +52,7 @@ by_kind! {
         12 => TakenOver { attached, wills }
         13 => Full(sessions)
         14 => Late
+        15 => FullMembers { refusing, members }
     }
     Subscribed, "result of a subscription" {
         1 => New
@@ -164,7 +171,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_answered(kind in 0u8..14, bytes: Vec<u8>) {
+        fn any_bytes_are_answered(kind in 0u8..16, bytes: Vec<u8>) {
             let bytes = [&[VERSION, kind][..], &bytes].concat();
             let _ = Reply::decode(bytes.into()); // no panic
         }

@@ -33,6 +33,7 @@ pub(super) fn any_header() -> impl Strategy<Value = EntryHeader> {
             qos: Qos::from_level(level).unwrap(),
             retain,
             was_retained: !retain,
+            has_reserve: retain && group.is_some(),
             ids: ids.into(),
             group: group.map(|group| TopicFilter::new(group.into()).unwrap()),
         }

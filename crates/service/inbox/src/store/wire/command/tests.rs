@@ -90,6 +90,7 @@ fn any_insert() -> impl Strategy<Value = Command> {
                 }),
                 bounds,
                 targets,
+                is_stored_once: crate::store::AtEnd(tenant.is_multiple_of(2)),
             })
         })
 }

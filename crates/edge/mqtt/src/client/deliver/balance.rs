@@ -1,0 +1,113 @@
+//! Watches whether a member of a group keeps up, and passes the messages of one that does not to other members.
+
+use bifrust_dist::MemberId;
+use bifrust_inbox::Moved;
+use bifrust_model::{Qos, TopicFilter};
+
+use super::Delivering;
+use crate::context::timer::Timer;
+use crate::mailbox::{Completion, Handoff};
+use crate::session::balance::LOOK_MS;
+use crate::session::share::Shared;
+
+impl Delivering<'_> {
+    /// Sets the timer for the next look at a member, and offers its surplus to others. To be called after each flush.
+    #[inline]
+    pub(super) fn balance(&mut self) {
+        let Some(session) = self.connection.session().filter(|it| it.shares.is_some()) else {
+            return;
+        };
+        // First, so that a message that moves is not given to this member again.
+        session.note_load();
+        let (backlog, now_ms) = (session.backlog(), self.cx.now_ms);
+        let Some(shares) = &mut session.shares else {
+            return;
+        };
+        if shares.balance.needs_timer(backlog) {
+            // The wheel rounds up to its next step.
+            let due_ms = now_ms + LOOK_MS / 2;
+            self.cx.wheel.arm(due_ms, self.id, Timer::Balance);
+        }
+        let surplus = shares.balance.surplus(now_ms);
+        match &mut session.persistent {
+            _ if surplus == 0 => {}
+            Some(persistent) => {
+                if let Some(which) = persistent.start_move(surplus) {
+                    let done = self.cx.reply(self.id, Completion::Moved);
+                    (self.cx.edge.services.inbox).move_entries(&persistent.session, which, done);
+                }
+            }
+            None => self.move_queued(surplus),
+        }
+    }
+
+    /// Handles [`Timer::Balance`].
+    pub(crate) fn look_at_member(&mut self) {
+        if let Some(session) = self.connection.session() {
+            let backlog = session.backlog();
+            if let Some(shares) = &mut session.shares {
+                shares.look(backlog);
+            }
+            self.balance();
+        }
+    }
+
+    /// Takes the result of a persistent member's move.
+    pub(crate) fn moved(&mut self, moved: Moved) {
+        if let Some(session) = self.connection.session()
+            && let (Some(shares), Some(persistent)) = (&mut session.shares, &mut session.persistent)
+        {
+            shares.balance.moved(moved.seqs.len(), self.cx.now_ms);
+            persistent.take_moved(moved);
+            self.client().mark_dirty();
+        }
+    }
+
+    /// Passes on queued messages of a transient member whose groups have a ready member. A message that finds no room
+    /// there comes back.
+    fn move_queued(&mut self, most: usize) {
+        let (own, seed) = (self.cx.member(self.id), self.cx.next_seed());
+        let Some(session) = self.connection.session() else {
+            return;
+        };
+        let dist = &self.cx.edge.services.dist;
+        let has_ready_member = |shared: &Shared| {
+            let (tenant, message) = (
+                shared.publication.tenant.number,
+                &shared.publication.message,
+            );
+            let Some(matched) = dist.matched(tenant, message.topic.as_str()) else {
+                // The next attempt finds the match in memory.
+                dist.match_topic(tenant, &message.topic, Box::new(drop));
+                return false;
+            };
+            let group = matched.groups.iter().find(|it| it.filter == shared.filter);
+            group.is_some_and(|it| {
+                it.pick_ready(seed, |it| it.id != MemberId::Live(own))
+                    .is_some()
+            })
+        };
+        let mut groups: Vec<(TopicFilter, bool)> = Vec::new();
+        let may_move = |shared: &Shared| {
+            // A member ignores a message with a key that it has had, so such a message could not come back.
+            let publication = &shared.publication;
+            if publication.message.qos == Qos::ExactlyOnce || publication.key.is_some() {
+                return false;
+            }
+            let known = groups.iter().find(|(filter, _)| *filter == shared.filter);
+            known.map(|(_, has_ready)| *has_ready).unwrap_or_else(|| {
+                let has_ready = has_ready_member(shared);
+                groups.push((shared.filter.clone(), has_ready));
+                has_ready
+            })
+        };
+        let taken = session.queue.take_shared(most, may_move);
+        if let Some(shares) = &mut session.shares {
+            shares.balance.moved(taken.len(), self.cx.now_ms);
+        }
+        for mut shared in taken {
+            shared.avoid.clear();
+            (self.cx.edge.mailboxes).post(self.cx.shard.into(), Handoff::refused(own, shared));
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Members of a `$share` group that do not keep up.
+
+use std::num::NonZeroU16;
+use std::ops::RangeInclusive;
+
+use bifrust_model::Settings;
+use bifrust_mqtt_codec::{Connect, Packet, Qos, Version};
+
+use crate::client::{ack, goodbye, numbered, staying};
+use crate::node::{Client, Node};
+
+const GROUP: &str = "$share/g/t";
+
+struct Member {
+    client: Client,
+    /// The numbers of the messages that it got.
+    got: Vec<u16>,
+}
+
+impl Member {
+    fn join(node: &Node, (id, is_persistent): (&str, bool), window: u16, filter: &str) -> Self {
+        let mut connect = match is_persistent {
+            true => staying(Version::V5, id),
+            false => Connect::new(Version::V5, id.to_owned()),
+        };
+        connect.properties.receive_maximum = NonZeroU16::new(window);
+        let (mut client, _) = node.connect(connect);
+        client.subscribe(filter, Qos::AtLeastOnce);
+        let got = Vec::new();
+        Self { client, got }
+    }
+
+    /// Takes and acknowledges up to this many of the messages that have arrived.
+    fn work(&mut self, most: usize) {
+        for _ in 0..most {
+            let Ok(Some(Packet::Publish(publish))) = self.client.read_arrived() else {
+                return;
+            };
+            assert!(!publish.dup);
+            let number = str::from_utf8(&publish.payload).unwrap().parse();
+            self.got.push(number.unwrap());
+            let id = publish.packet_id.unwrap().get();
+            self.client.send(&Packet::Puback(ack(id)));
+        }
+    }
+
+    /// Works for this many tenths of a second.
+    fn work_for(&mut self, node: &Node, tenths: usize) {
+        for _ in 0..tenths {
+            node.pass(100);
+            self.work(usize::MAX);
+        }
+    }
+}
+
+fn with_queues_of(messages: u32) -> Node {
+    let node = Node::with_one_shard(Settings {
+        session_inbox_size: messages,
+        ..Settings::default()
+    });
+    let registry = &node.services.registry;
+    registry.set_cluster_version(bifrust_registry::PROTOCOL_0_3);
+    node
+}
+
+fn publish(publisher: &mut Client, numbers: RangeInclusive<u16>) {
+    publisher.send_all(&numbered("t", Qos::AtLeastOnce, numbers.clone()));
+    publisher.expect_pubacks(numbers);
+}
+
+/// Checks that each message has reached exactly one of the members.
+#[track_caller]
+fn assert_shared(members: &[&Member], messages: u16) {
+    let mut all = Vec::from_iter(members.iter().flat_map(|it| it.got.iter().copied()));
+    all.sort_unstable();
+    assert_eq!(all, Vec::from_iter(1..=messages));
+}
+
+#[test]
+fn a_stuck_member_keeps_only_the_messages_that_it_was_sent() {
+    for is_persistent in [true, false] {
+        let node = with_queues_of(200);
+        let mut stuck = Member::join(&node, ("stuck", is_persistent), 1, GROUP);
+        let mut idle = Member::join(&node, ("idle", is_persistent), 20, GROUP);
+        let mut publisher = node.client("p");
+        for first in (1..1_000).step_by(100) {
+            publish(&mut publisher, first..=first + 99);
+            idle.work(usize::MAX);
+        }
+        idle.work_for(&node, 20);
+        assert_eq!(idle.got.len(), 999);
+        stuck.work_for(&node, 1);
+        assert_shared(&[&stuck, &idle], 1_000);
+    }
+}
+
+#[test]
+fn a_burst_beyond_the_queues_of_working_members_is_not_lost() {
+    let node = with_queues_of(50);
+    let mut members = ["a", "b"].map(|id| Member::join(&node, (id, true), 1, GROUP));
+    let mut publisher = node.client("p");
+    for first in (1..400).step_by(100) {
+        publish(&mut publisher, first..=first + 99);
+    }
+    members.iter_mut().for_each(|it| it.work_for(&node, 1));
+    assert_shared(&members.each_ref(), 400);
+}
+
+#[test]
+fn a_new_member_takes_its_share_of_a_backlog() {
+    let node = with_queues_of(1_000);
+    let mut old = Member::join(&node, ("old", true), 5, GROUP);
+    let mut publisher = node.client("p");
+    for first in (1..1_000).step_by(100) {
+        publish(&mut publisher, first..=first + 99);
+    }
+    let mut new = Member::join(&node, ("new", true), 5, GROUP);
+    for _ in 0..130 {
+        node.pass(100);
+        old.work(5);
+        new.work(5);
+    }
+    assert_shared(&[&old, &new], 1_000);
+    assert!((400..=500).contains(&new.got.len()), "{}", new.got.len());
+}
+
+#[test]
+fn the_messages_of_an_absent_member_move_after_ten_seconds_unless_the_group_is_ordered() {
+    for (filter, moved) in [(GROUP, 300), ("$oshare/g/t", 0)] {
+        let node = with_queues_of(1_000);
+        let mut absent = Member::join(&node, ("absent", true), 5, filter);
+        absent.client.send(&goodbye());
+        let mut publisher = node.client("p");
+        for first in [1, 101, 201] {
+            publish(&mut publisher, first..=first + 99);
+        }
+        let mut new = Member::join(&node, ("new", true), 5, filter);
+        new.work_for(&node, 90);
+        assert!(new.got.is_empty());
+        new.work_for(&node, 30);
+        assert_eq!(new.got.len(), moved);
+        let (mut back, _) = node.connect(staying(Version::V5, "absent"));
+        back.expect_numbered("t", moved as u16 + 1..=300);
+        back.expect_nothing();
+    }
+}
