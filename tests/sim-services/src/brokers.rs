@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_kv::{Core, OpenError};
 use bifrust_mqtt_codec::Version;
-use bifrust_sim_kv::{Broken, Fault, Guest, Planned, Running, World};
+use bifrust_sim_kv::{Broken, Fault, Guest, Kind, Planned, Running, World};
 use bifrust_storage::{Read, Store};
 
 use crate::absences::LastMessage;
@@ -44,6 +44,9 @@ pub(crate) fn version(client: u8) -> Version {
 
 /// Time between two looks of a node at its leases, tasks and neighbours.
 const TICK: Duration = Duration::from_millis(50);
+
+/// Time between two checks of the shared payloads on all replicas.
+const CHECK_PAYLOADS_EVERY: Duration = Duration::from_secs(1);
 
 /// A step of the simulation.
 pub(crate) type Act =
@@ -193,6 +196,9 @@ impl Brokers {
         if program.clock.is_settled() {
             program.service.begin_tasks();
         }
+        let moved = program.service.moved();
+        let moved = moved - std::mem::replace(&mut program.moved, moved);
+        self.count(|summary| summary.moved += moved);
         self.run_channels(world, running)?;
         self.look_at_debts(world, running);
         self.look_for_rollback(running);
@@ -201,6 +207,22 @@ impl Brokers {
             brokers.tick(world, running)
         });
         Ok(())
+    }
+
+    /// Checks that no replica lacks a shared payload or has one left over. Then the next check is scheduled.
+    fn check_payloads(&mut self, world: &mut World) -> Result<(), Broken> {
+        self.after(
+            world,
+            CHECK_PAYLOADS_EVERY,
+            By::Client,
+            Self::check_payloads,
+        );
+        world.check_replicas(Kind::Inbox, |rows| {
+            let payloads = bifrust_inbox::sim::check_payloads(rows);
+            let payloads = payloads.map_err(|what| ("shared payloads have holders", what))?;
+            self.count(|summary| summary.payloads += payloads as u64);
+            Ok(())
+        })
     }
 }
 
@@ -249,6 +271,7 @@ impl Guest for Brokers {
             self.meet_tenants(world, 0);
             self.intrude(world);
             self.look_at_stored(world);
+            self.check_payloads(world)?;
             for client in 0..CLIENTS {
                 let first = Duration::from_millis(1_500 + 20 * u64::from(client));
                 self.after(world, first, By::Client, move |brokers, world| {

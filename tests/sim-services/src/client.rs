@@ -14,6 +14,7 @@ use crate::packet::{
 use crate::record::End;
 
 mod connect;
+mod slow;
 pub(crate) mod stored;
 mod take;
 
@@ -54,6 +55,8 @@ pub(crate) struct Client {
     /// The SUBSCRIBE or UNSUBSCRIBE without an answer.
     request: Option<Request>,
     absence: stored::Absence,
+    /// Set while the client has stopped acknowledging: the packets that it owes on this connection.
+    held: Option<Vec<ToBroker>>,
 }
 
 #[derive(Clone, Copy)]
@@ -105,6 +108,7 @@ impl Client {
             received: BTreeSet::new(),
             request: None,
             absence: stored::Absence::default(),
+            held: None,
         }
     }
 
@@ -189,6 +193,9 @@ impl Brokers {
             // The queue of a persistent session could hold the retained messages for any time.
             let wants_retained = is_transient(client);
             self.request(world, client, Filter::Topic(STATUS), Some(wants_retained));
+            return Ok(());
+        }
+        if self.slow_down(world, client)? {
             return Ok(());
         }
         self.act_at_random(world, client)

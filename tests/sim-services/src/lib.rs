@@ -37,6 +37,7 @@ use std::time::Duration;
 
 pub use bifrust_sim_kv::Plan;
 use bifrust_sim_kv::{Fault, Kind, Operator, Planned, World};
+pub use client::stored::has_stored_changes;
 pub use rollback::goes_back;
 pub use summary::{Histogram, Summary};
 

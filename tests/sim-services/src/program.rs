@@ -63,6 +63,8 @@ pub(crate) struct Program {
     pub(crate) has_turn: bool,
     /// Whether a call about a rollback is under way.
     pub(crate) is_reconciling: bool,
+    /// Number of moved messages that the summary has of this process.
+    pub(crate) moved: u64,
     pub(crate) drain: Drain,
     pub(crate) outbox: Outbox,
     pub(crate) requests: Requests,
@@ -131,6 +133,7 @@ impl Program {
             server: Server::start(config, services.clone(), mailboxes, late, seed, now),
             has_turn: false,
             is_reconciling: false,
+            moved: 0,
             running,
             node,
             host,
@@ -261,7 +264,18 @@ fn open_services(
     };
     let dist =
         Dist::open_with(&ranges, node, &config, &NoMeters).map_err(|error| damaged(&error))?;
-    let service = Service::open(&ranges, dist.clone(), registry.clone(), events.clone());
+    // The payloads of clients are short. On most nodes they are shared nevertheless, if two sessions get them.
+    let config = bifrust_inbox::Config {
+        shared_payload_min: if seed.is_multiple_of(4) { 4 << 10 } else { 1 },
+        ..bifrust_inbox::Config::default()
+    };
+    let service = Service::open(
+        &ranges,
+        dist.clone(),
+        registry.clone(),
+        events.clone(),
+        config,
+    );
     let service = service.map_err(|error| damaged(&error))?;
     let services = Services {
         auth: Arc::new(Provider::new(running, ends.outbox.clone(), seed)),

@@ -9,7 +9,8 @@
 //! | messages reach nodes that answer | messages for transient sessions on other nodes are dropped only while there are faults, and each drop is reported (C1, C7) |
 //! | order is kept | a subscriber gets the messages of a publisher to a topic in order; a transient one or a member of a group, if each was sent once; with QoS 0, those of one connection (C6) |
 //! | acknowledgements keep the order | PUBACK and PUBREC come in the order of the publishes (C6) |
-//! | one member gets it | of each group, one member gets an acknowledged message; another one only gets a QoS 1 message that its publisher has repeated, or that has moved from a transient member (C1, C5) |
+//! | one member gets it | of each group, one member gets an acknowledged message; another one only gets a QoS 1 message that its publisher has repeated, or that has moved with QoS 1 (C1, C5) |
+//! | shared payloads have holders | each queued message finds its payload in its own range, and no payload is stored without such a message (C1) |
 //! | drops of groups are reported | a group with transient members loses a message only with an event, or with a process (C7) |
 //! | ordered groups keep the member | the messages of a publisher go to the same member while none joins, leaves, connects or disconnects (C6) |
 //! | sessions stay | a client finds its session on every node (C4, C9) |

@@ -18,6 +18,10 @@ pub struct Summary {
     pub shared: u64,
     /// Those of them with QoS 0.
     pub unconfirmed: u64,
+    /// Messages that have moved between persistent members of a group.
+    pub moved: u64,
+    /// Shared payloads that were checked.
+    pub payloads: u64,
     /// Publishes that were refused.
     pub refusals: u64,
     /// Messages that an ordered group had to give to the same member as the one before.
@@ -90,6 +94,8 @@ impl Histogram {
         self.all.deliveries += seen.deliveries;
         self.all.retained += seen.retained;
         self.all.shared += seen.shared;
+        self.all.moved += seen.moved;
+        self.all.payloads += seen.payloads;
         self.all.steady += seen.steady;
         self.all.unconfirmed += seen.unconfirmed;
         self.all.refusals += seen.refusals;
@@ -117,6 +123,8 @@ impl Histogram {
             && self.all.refusals > 0
             && self.all.retained > 0
             && self.all.steady > 0
+            && self.all.moved > 0
+            && self.all.payloads > 0
             && self.all.tenants > 0
             && self.all.strangers > 0
             && self.with_leader_change > 0
@@ -142,6 +150,7 @@ impl fmt::Display for Histogram {
             f,
             "per seed: {} acknowledged messages, {} deliveries ({} retained, {} of groups, {} with QoS 0), {} refused publishes, {} connections, {} wills ({} deliveries in order), {} crashes\n\
              {} messages per seed that ordered groups had to give to the same member as the one before\n\
+             {} messages moved between members and {} shared payloads checked per seed\n\
              {} new tenants and {} refused connections of another user per seed\n\
              operators added {} and removed {} subscriptions of stored sessions, ended {}, and came too late {} times in all\n\
              {} of {} seeds had too few messages, {} a change of leaders, {} a split, {} a rollback",
@@ -156,6 +165,8 @@ impl fmt::Display for Histogram {
             each(self.all.ordered_wills),
             each(self.all.crashes),
             each(self.all.steady),
+            each(self.all.moved),
+            each(self.all.payloads),
             each(self.all.tenants),
             each(self.all.strangers),
             self.all.added_subscriptions,

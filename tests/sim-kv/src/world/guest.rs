@@ -10,6 +10,7 @@ use super::{Event, World};
 use crate::check::{Broken, Violation};
 use crate::plan::Plan;
 use crate::report::Report;
+use crate::service::Kind;
 
 /// Services write more rows than the clients of this crate.
 const COMPARES_ONE_IN: u64 = 64;
@@ -70,6 +71,27 @@ impl World {
         world.checks.compares_one_in = COMPARES_ONE_IN;
         let result = world.run_to_end();
         (result, world)
+    }
+
+    /// Calls `check` with the stored rows of each replica of a service, unless a snapshot is replacing them.
+    pub fn check_replicas(
+        &self,
+        service: Kind,
+        mut check: impl FnMut(&dyn Read) -> Result<(), Broken>,
+    ) -> Result<(), Broken> {
+        let ranges = self.checks.owners.ranges(service);
+        for node in &self.nodes {
+            let Some(core) = node.life.as_ref().map(|life| &life.core) else {
+                continue;
+            };
+            for (range, _) in &ranges {
+                let is_whole = core.status(*range).is_some_and(|it| !it.is_installing);
+                if let Some(bounds) = core.bounds(*range).filter(|_| is_whole) {
+                    check(&bifrust_kv::testing::within(node.disk.read(), &bounds))?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The plan of the simulation.

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::process::Command;
 
 use bifrust_sim::seeds::Seen as _;
-use bifrust_sim_services::{Histogram, Summary, goes_back, run};
+use bifrust_sim_services::{Histogram, Summary, goes_back, has_stored_changes, run};
 
 /// The tests here run all seeds below this one.
 pub(crate) const FIXED_SEEDS: u64 = 56;
@@ -63,16 +63,22 @@ fn the_other_fixed_seeds_find_nothing() {
     find_nothing(32..FIXED_SEEDS);
 }
 
+/// Not each such seed has all kinds of changes, and any change of the product can alter which ones do.
 #[test]
-fn a_seed_in_which_an_operator_changes_stored_sessions_finds_nothing() {
-    let seen = passed(83);
-    let changes = [
-        seen.added_subscriptions,
-        seen.removed_subscriptions,
-        seen.ended_sessions,
-        seen.late_changes,
-    ];
-    assert!(!changes.contains(&0), "{seen:?}");
+fn seeds_in_which_an_operator_changes_stored_sessions_find_nothing() {
+    let mut changes = [0; 4];
+    let mut seeds = (FIXED_SEEDS..)
+        .filter(|seed| has_stored_changes(*seed))
+        .take(12);
+    let has_all = seeds.any(|seed| {
+        let seen = passed(seed);
+        changes[0] += seen.added_subscriptions;
+        changes[1] += seen.removed_subscriptions;
+        changes[2] += seen.ended_sessions;
+        changes[3] += seen.late_changes;
+        !changes.contains(&0)
+    });
+    assert!(has_all, "{changes:?}");
 }
 
 /// A QoS 0 message passes through the range of a session that is connecting, and the next one goes directly.

@@ -192,6 +192,7 @@ impl Brokers {
         };
         world.report(format!("client {client} leaves {}: {end:?}", link.number));
         found.unanswered = VecDeque::new();
+        found.held.iter_mut().for_each(Vec::clear);
         if is_transient(client) {
             found.open.clear();
             found.received.clear();

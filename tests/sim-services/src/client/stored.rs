@@ -27,7 +27,7 @@ const AWAY_MS_MAX: u64 = 1_200;
 const ENDED: u8 = 3;
 
 /// Whether an operator changes stored sessions: in one of 16 seeds, which have no groups.
-pub(crate) fn has_stored_changes(seed: u64) -> bool {
+pub fn has_stored_changes(seed: u64) -> bool {
     matches!(seed % 32, 19 | 31)
 }
 

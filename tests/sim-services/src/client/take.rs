@@ -131,8 +131,8 @@ impl Brokers {
         }
         match qos {
             Qos::AtMostOnce => self.count(|summary| summary.unconfirmed += 1),
-            Qos::AtLeastOnce => self.send_to_broker(world, client, ToBroker::Puback(id)),
-            Qos::ExactlyOnce => self.send_to_broker(world, client, ToBroker::Pubrec(id)),
+            Qos::AtLeastOnce => self.acknowledge(world, client, ToBroker::Puback(id)),
+            Qos::ExactlyOnce => self.acknowledge(world, client, ToBroker::Pubrec(id)),
         }
         self.count(|summary| summary.deliveries += 1);
         Ok(())

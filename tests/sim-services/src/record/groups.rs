@@ -42,7 +42,8 @@ pub(super) struct Share {
     pub(super) got: BTreeSet<u8>,
     /// Whether no client has joined or left from its publish to its acknowledgement.
     is_certain: bool,
-    /// Clients that have got it, and from which it cannot move on: persistent ones, and those that got it with QoS 2.
+    /// Clients that have got it, and from which it cannot move on: those that got it with QoS 2, and persistent members of
+    /// ordered groups.
     keepers: BTreeSet<u8>,
     /// Whether the node of a transient member has not confirmed it. That member may have it, and another one may get it.
     is_in_doubt: bool,
@@ -108,7 +109,7 @@ impl Record {
     }
 
     pub(super) fn joining(&mut self, client: u8, group: Filter) {
-        if group.is_mixed() {
+        if group.is_mixed() || !group.is_ordered() {
             // Messages from before may still move.
             let all = self.messages.values_mut();
             for share in all.filter_map(|sent| sent.shares.get_mut(&group)) {
@@ -165,9 +166,12 @@ impl Record {
             return Err(("UNSUBACK takes effect", what));
         }
         let may_move = of_publish == Qos::AtLeastOnce && attempts > 1;
-        if group.is_mixed() {
+        let keeps = qos == Qos::ExactlyOnce || group.is_ordered() && !is_transient(client);
+        if !group.is_mixed() && !group.is_ordered() && share.keepers.is_empty() && !keeps {
+            // A move that is interrupted leaves the message with both members, and it may move back.
             share.got.insert(client);
-            let keeps = qos == Qos::ExactlyOnce || !is_transient(client);
+        } else if group.is_mixed() {
+            share.got.insert(client);
             let is_again = keeps && !share.keepers.insert(client) && !is_repeated;
             let is_single = is_exact || (attempts == 1 && !share.is_in_doubt);
             if (is_again || share.keepers.len() > 1) && is_single {
@@ -184,6 +188,8 @@ impl Record {
             return Err(("one member gets it", what));
         } else if group.is_ordered() {
             self.note_order(client, group, message, qos);
+        } else {
+            share.keepers.insert(client);
         }
         Ok(())
     }
