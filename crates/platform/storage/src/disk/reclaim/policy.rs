@@ -24,7 +24,7 @@ const WRITE_SPEED: u64 = 64 * MIB;
 
 /// Longest estimated time for a compaction. The engine's own compactions wait meanwhile, and so does
 /// a stop of the node.
-const COMPACTION_SECONDS_MAX: u64 = 30;
+const COMPACTION_SECONDS_MAX: u64 = 10;
 
 /// Bytes that may be written during a compaction. The engine slows writes down when 20 flushed
 /// memtables of a keyspace wait for its compaction.
@@ -116,8 +116,8 @@ mod tests {
             (0, 1, 0, false),
             (0, 8, 16, true),
             (0, 100, 200, false),
-            (0, 1_000, 900, true),
-            (0, 4_000, 4_000, false),
+            (0, 400, 350, true),
+            (0, 1_000, 900, false),
             (10, 400, 0, true),
             (10, 200, 0, false),
             (10, 4_000, 0, false),
