@@ -45,8 +45,11 @@ pub(crate) fn extend_leaving(client: &mut Client<'_>) -> bool {
     let Some(leaving) = closing.and_then(|closing| closing.leaving.as_mut()) else {
         return false;
     };
-    let is_extended = cx.now_ms < leaving.since_ms + LEAVING_MAX_MS
-        && waits_for_busy_stores(&mut leaving.session, cx);
+    // A cluster gives up each command within a minute, and until then a command can still be applied.
+    let is_storing = leaving.session.inbound.storing > 0 && cx.edge.services.others.is_some();
+    let is_extended = is_storing
+        || cx.now_ms < leaving.since_ms + LEAVING_MAX_MS
+            && waits_for_busy_stores(&mut leaving.session, cx);
     if is_extended {
         (cx.wheel).arm(cx.now_ms + RECHECK_MS, client.id, Timer::Leave);
     }

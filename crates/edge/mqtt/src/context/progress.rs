@@ -48,13 +48,11 @@ impl StoreProgress {
     /// Whether the stores for this work have made progress after `since_ms`, and have given up no command. A range
     /// without a leader shows by the second, even while other ranges make progress.
     pub(crate) fn is_moving(&self, work: Work, since_ms: u64) -> bool {
-        let (stored_ms, other) = match work {
-            Work::Publish => (
-                self.sessions.stored_ms.max(self.retained.stored_ms),
-                &self.retained,
-            ),
-            Work::Filters => (self.routes.stored_ms, &self.routes),
+        let other = match work {
+            Work::Publish => &self.retained,
+            Work::Filters => &self.routes,
         };
+        let stored_ms = self.sessions.stored_ms.max(other.stored_ms);
         let given_up_ms = self.sessions.given_up_ms.max(other.given_up_ms);
         stored_ms > since_ms && given_up_ms.is_none_or(|at_ms| at_ms <= since_ms)
     }

@@ -101,6 +101,8 @@ pub(crate) struct Inbound {
     ids: Option<Box<HashMap<u16, Seen, RandomState>>>,
     /// Number of publishes that count against the Receive Maximum.
     unanswered: u32,
+    /// Number of routed publishes whose receivers have not answered.
+    pub(crate) storing: u32,
     /// Whether some publishes may have to wait for the will of an earlier connection. The shard knows which.
     pub(crate) has_holds: bool,
     /// Whether a retained publish waits for a preview of its receivers.

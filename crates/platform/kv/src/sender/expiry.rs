@@ -6,7 +6,7 @@ use super::Command;
 
 /// One pass over the commands of a queue, in their order.
 pub(super) struct Expiry<'a> {
-    now: Instant,
+    pub(super) now: Instant,
     /// The earliest deadline of the commands that stay.
     next: &'a mut Option<Instant>,
 }

@@ -382,7 +382,7 @@ impl Window {
                 command.deadline = command.deadline.max(extended);
             }
         }
-        let mut expired = Vec::new();
+        let (mut expired, now) = (Vec::new(), expiry.now);
         for slot in std::mem::take(&mut self.slots) {
             if !expiry.is_over(&slot.command, slot.number <= self.applied) {
                 self.slots.push_back(slot);
@@ -402,7 +402,15 @@ impl Window {
             .waiting
             .extract(|one| expiry.is_over(one, false))
             .into_iter();
-        expired.extend(waited.map(|command| (command, ExecuteError::NotLeader)));
+        // A command that has waited behind its tenant's others must not make the range look as if it had no leader. The
+        // caller of a chain has to start a new one, which a refusal would not tell it.
+        let is_answering = self
+            .answered_frame_at
+            .is_some_and(|at| now < at + PATIENCE_MIN);
+        expired.extend(waited.map(|command| match command.chain {
+            None if is_answering => (command, ExecuteError::Busy),
+            _ => (command, ExecuteError::NotLeader),
+        }));
         expired
     }
 }

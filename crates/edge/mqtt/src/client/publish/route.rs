@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use bifrust_dist::{Deliverer as _, Matched, Picks, Publication, PublishError, Steps, Taken};
+use bifrust_dist::{
+    Deliverer as _, Group, Matched, Picks, Publication, PublishError, Steps, Taken,
+};
 use bifrust_kv::ROW_BYTES;
 use bifrust_model::{EventKind, Qos, TenantNumber, Topic};
 use bifrust_mqtt_codec::ReasonCode;
@@ -94,11 +96,11 @@ impl Publishing<'_> {
 
     /// Handles the result of storing a publish for its durable receivers.
     pub(crate) fn delivered(&mut self, token: u64, result: Result<(), PublishError>) {
-        let Some(answer) = self
-            .connection
-            .publisher()
-            .and_then(|session| session.acks.get(token))
-        else {
+        let Some(session) = self.connection.publisher() else {
+            return;
+        };
+        session.inbound.storing = session.inbound.storing.saturating_sub(1);
+        let Some(answer) = session.acks.get(token) else {
             return;
         };
         let packet_id = answer.packet_id;
@@ -339,6 +341,9 @@ impl Publishing<'_> {
         };
         let done: Then<Result<(), PublishError>> = match *token {
             Some(token) => {
+                if let Some(session) = self.connection.publisher() {
+                    session.inbound.storing += 1;
+                }
                 // The retained copy is stored, so the message cannot be refused any more (guarantee C3).
                 let is_stored = publication.message.retain;
                 let unless_stored = move |error| {
@@ -392,7 +397,8 @@ impl Publishing<'_> {
 }
 
 /// Whether a publish may go to these receivers now. If not, it waits in the pipeline, and its connection gets a turn
-/// when the tenant's backlog has room. The members of groups are not chosen yet, so any group may lead to a store.
+/// when the tenant's backlog has room. The members of groups are not chosen yet, so any group with a persistent
+/// member may lead to a store.
 #[inline]
 pub(super) fn may_route(
     cx: &mut Context,
@@ -400,6 +406,6 @@ pub(super) fn may_route(
     tenant: TenantNumber,
     matched: &Matched,
 ) -> bool {
-    matched.inboxes.is_empty() && matched.groups.is_empty()
+    matched.inboxes.is_empty() && !matched.groups.iter().any(Group::has_persistent_member)
         || cx.stores.backlogs.admits(tenant, Work::Publish, id)
 }
