@@ -111,6 +111,7 @@ pub struct Group {
     /// The members, at least one, in the order of their routes' keys.
     pub members: Vec<Member>,
     is_ordered: bool,
+    has_persistent_member: bool,
     /// Set if `members` has only a picked member: [`Self::has_reserve`] of the whole group.
     had_reserve: bool,
 }
@@ -121,10 +122,16 @@ impl Group {
         let is_ordered = matches!(filter.scope(), FilterScope::OrderedShare(_));
         Self {
             filter,
+            has_persistent_member: members.iter().any(|it| it.id.node().is_none()),
             members,
             is_ordered,
             had_reserve: false,
         }
+    }
+
+    /// Whether the group's routes have a persistent session.
+    pub fn has_persistent_member(&self) -> bool {
+        self.has_persistent_member
     }
 
     /// A match of this group alone and the pick of `member`, to deliver one message to this member.
@@ -146,10 +153,7 @@ impl Group {
     /// Whether the queue of a picked member may take a message beyond its limits. What a node knows about members is
     /// always a little old, and must not make it drop a message for which the group has room or is making room.
     pub fn has_reserve(&self) -> bool {
-        let has_room = |member: &Member| {
-            let readiness = member.load.readiness();
-            !member.load.is_full() || readiness.is_some_and(|it| it != Readiness::Stalled)
-        };
+        let has_room = |member: &Member| !member.load.is_full() || member.load.is_working();
         self.had_reserve
             || !self.is_ordered && self.members.len() > 1 && self.members.iter().any(has_room)
     }

@@ -125,7 +125,7 @@ impl Inbox {
             online: Online::new(),
             full: Default::default(),
             full_members: Default::default(),
-            moves: Default::default(),
+            absent_members: Default::default(),
             led: Leads::new(node.is_replicated()),
             routes: Arc::downgrade(&routes),
             passing_on: Default::default(),

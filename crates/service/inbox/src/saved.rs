@@ -112,16 +112,16 @@ pub struct SavedMessage(pub(crate) Entry);
 
 impl SavedMessage {
     /// Turns the value of a row of [`MESSAGES`] into one that contains its payload. `read` returns the value of the row
-    /// of [`PAYLOADS`] with a key.
+    /// of [`PAYLOADS`] with a key. `None`: the payload was lost with damaged data.
     pub fn with_payload<E: From<RecordError>>(
         value: Bytes,
         read: impl FnOnce(&Bytes) -> Result<Option<Bytes>, E>,
-    ) -> Result<Bytes, E> {
+    ) -> Result<Option<Bytes>, E> {
         if EntryRow::peek_shared(&value).is_none() {
-            return Ok(value);
+            return Ok(Some(value));
         }
-        let entry = EntryRow::decode(value)?.complete(read)??;
-        Ok(entry.header.value(&entry.message))
+        let entry = EntryRow::decode(value)?.complete(read)?;
+        Ok(entry.map(|entry| entry.header.value(&entry.message)))
     }
 
     /// Decodes a value that [contains its payload](Self::with_payload).

@@ -114,6 +114,7 @@ pub(crate) enum Effect {
     MemberAbsent {
         session: SessionKey,
         incarnation: u64,
+        has_just_left: bool,
     },
     /// A session without a connection expires at `at_ms`.
     SessionDue {
@@ -339,6 +340,7 @@ impl Coprocessor for Store {
         effects.extend(members.map(|(session, incarnation)| Effect::MemberAbsent {
             session,
             incarnation,
+            has_just_left: false,
         }));
         Ok(())
     }

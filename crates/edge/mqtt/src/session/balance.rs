@@ -22,7 +22,7 @@ const REPEATED_LOOKS: u32 = 240;
 
 /// The shortest and the longest pause after a move that found no member ready, in milliseconds.
 const PAUSE_MIN_MS: u64 = 10;
-const PAUSE_MAX_MS: u64 = 500;
+const PAUSE_MAX_MS: u64 = 1_500;
 
 /// The messages that a member has not finished.
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +62,14 @@ pub(crate) struct Balance {
 }
 
 impl Balance {
+    /// For a persistent member, whose earlier connection on another node may still tell that it is behind.
+    pub(crate) fn resumed() -> Self {
+        Self {
+            looks_since_change: Some(0),
+            ..Self::default()
+        }
+    }
+
     /// Counts messages that the client has acknowledged, or that have left the queue with QoS 0.
     pub(crate) fn finish(&mut self, messages: usize) {
         self.finished += messages;
@@ -143,7 +151,7 @@ impl Balance {
     pub(crate) fn moved(&mut self, messages: usize, now_ms: u64) {
         self.allowance = self.allowance.saturating_sub(messages);
         self.pause_ms = match messages {
-            0 => (2 * self.pause_ms).clamp(PAUSE_MIN_MS, PAUSE_MAX_MS),
+            0 => (self.pause_ms + self.pause_ms / 4).clamp(PAUSE_MIN_MS, PAUSE_MAX_MS),
             _ => 0,
         };
         self.next_move_ms = now_ms + self.pause_ms;

@@ -198,7 +198,11 @@ impl Persistent {
             }
         }
         self.next = self.next.max(next);
-        self.end = self.end.max(self.next + u64::from(more));
+        self.end = if self.is_behind {
+            self.end.max(self.next + 1)
+        } else {
+            self.next
+        };
     }
 
     /// Records that a fetch failed, so that it is repeated later.

@@ -14,6 +14,9 @@ use super::share::Shared;
 /// Number of places in which a member searches for messages that can move.
 const SEARCHED_MAX: usize = 1_024;
 
+/// A move ends when it has this many bytes, so that the member that gets them falls behind before it is full.
+const MOVED_BYTES_MAX: u64 = 256 << 10;
+
 /// A message from one of several sources.
 #[derive(Clone, Debug)]
 pub(crate) enum Body {
@@ -149,10 +152,12 @@ impl Queue {
         let (Some(waiting), mut taken) = (&mut self.0, Vec::new()) else {
             return Vec::new();
         };
+        let bytes_before = waiting.bytes;
         for place in waiting.places.iter_mut().take(SEARCHED_MAX) {
-            let is_taken = |(item, _): &mut (Outgoing, Charge)| {
-                taken.len() < most && matches!(&item.body, Body::Shared(it) if may_move(it))
-            };
+            if taken.len() >= most || bytes_before - waiting.bytes >= MOVED_BYTES_MAX {
+                break;
+            }
+            let is_taken = |(item, _): &mut (Outgoing, Charge)| matches!(&item.body, Body::Shared(it) if may_move(it));
             if let Some((
                 Outgoing {
                     body: Body::Shared(shared),

@@ -59,10 +59,10 @@ pub(crate) struct Shares {
 }
 
 impl Shares {
-    pub(crate) fn new(online: OnlineGuard, loan: Loan) -> Self {
+    pub(crate) fn new(online: OnlineGuard, balance: Balance, loan: Loan) -> Self {
         Self {
             online,
-            balance: Balance::default(),
+            balance,
             out: VecDeque::new(),
             loan,
         }

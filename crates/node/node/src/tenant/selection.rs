@@ -159,7 +159,7 @@ impl Selection {
                 messages.skip_to(&prefix)?;
                 while let Some((_, value)) = messages.next_of(&prefix)? {
                     if !SavedMessage::is_qos0(&value) {
-                        pieces.add(Kind::Message, Bytes::new(), payloads.complete(value)?)?;
+                        pieces.add_message(payloads.complete(value)?)?;
                     } else if late.is_none() {
                         late = Some((value, messages.clone()));
                     }
@@ -169,10 +169,10 @@ impl Selection {
                     pieces.add(Kind::Subscription, key.slice(prefix.len()..), value)?;
                 }
                 if let Some((first, mut rest)) = late {
-                    pieces.add(Kind::Message, Bytes::new(), payloads.complete(first)?)?;
+                    pieces.add_message(payloads.complete(first)?)?;
                     while let Some((_, value)) = rest.next_of(&prefix)? {
                         if SavedMessage::is_qos0(&value) {
-                            pieces.add(Kind::Message, Bytes::new(), payloads.complete(value)?)?;
+                            pieces.add_message(payloads.complete(value)?)?;
                         }
                     }
                 }
@@ -256,8 +256,8 @@ impl<'a> Payloads<'a> {
         }
     }
 
-    /// The value of a message's row with its payload.
-    fn complete(&mut self, value: Bytes) -> Result<Bytes, SelectError> {
+    /// The value of a message's row with its payload; `None` if that is lost.
+    fn complete(&mut self, value: Bytes) -> Result<Option<Bytes>, SelectError> {
         SavedMessage::with_payload(value, |key| {
             if !self.kept.contains_key(key) {
                 self.read_from(key)?;
@@ -306,6 +306,13 @@ impl<F> Pieces<F> {
             self.flush()?;
         }
         Ok(())
+    }
+
+    fn add_message<E>(&mut self, value: Option<Bytes>) -> Result<(), E>
+    where
+        F: FnMut(Bytes) -> Result<(), E>,
+    {
+        value.map_or(Ok(()), |value| self.add(Kind::Message, Bytes::new(), value))
     }
 
     fn flush<E>(&mut self) -> Result<(), E>

@@ -85,6 +85,11 @@ impl Load {
             .then(|| Readiness::of_number(number.into()))
     }
 
+    /// Whether the member is connected and not stalled.
+    pub(super) fn is_working(&self) -> bool {
+        self.readiness().is_some_and(|it| it != Readiness::Stalled)
+    }
+
     pub(super) fn set_readiness(&self, readiness: Readiness) {
         self.readiness.store(readiness as u8, Ordering::Relaxed);
     }
@@ -137,9 +142,9 @@ impl FullGuard {
         Self(load)
     }
 
-    /// Whether the member is connected.
-    pub fn is_online(&self) -> bool {
-        self.0.is_online()
+    /// Whether the member is connected and finishes messages.
+    pub fn is_making_room(&self) -> bool {
+        self.0.is_working()
     }
 }
 

@@ -218,17 +218,18 @@ impl EntryRow {
         Self::peek_shared(value).map_or(value.len(), |len| len as usize)
     }
 
-    /// The whole entry. `read` gets the key of a shared payload, and returns the value of its row.
+    /// The whole entry. `read` gets the key of a shared payload, and returns the value of its row. `None` if that row
+    /// is missing, which only the salvage of damaged data can cause.
     pub(crate) fn complete<E>(
         self,
         read: impl FnOnce(&Bytes) -> Result<Option<Bytes>, E>,
-    ) -> Result<Result<Entry, RecordError>, E> {
+    ) -> Result<Option<Entry>, E> {
         let Self { mut entry, shared } = self;
         let Some(shared) = shared else {
-            return Ok(Ok(entry));
+            return Ok(Some(entry));
         };
-        let row = read(&shared.key)?.ok_or(RecordError::Invalid("key of a shared payload"));
-        Ok(row.and_then(super::decode_payload).map(|payload| {
+        let payload = read(&shared.key)?.and_then(|row| super::decode_payload(row).ok());
+        Ok(payload.map(|payload| {
             Arc::make_mut(&mut entry.message).payload = payload;
             entry
         }))

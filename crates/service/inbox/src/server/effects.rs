@@ -1,6 +1,6 @@
 //! Acts on the effects of commands once they are durable: pushes to connections, timers, events.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use ahash::RandomState;
@@ -11,9 +11,10 @@ use bifrust_session_dict::ConnectionRef;
 use bifrust_usage::Usage;
 use hashbrown::HashMap;
 
-use super::balance::Moves;
+use super::absent_members::AbsentMembers;
 use super::full::FullSessions;
 use super::full_members::FullMembers;
+use super::moves::PassingOn;
 use super::others::{Away, OtherNodes};
 use super::{Awaited, Leads, Online, Presence, RouteEnd, Routes, Task, Tenants, Timer};
 use crate::metrics::Metrics;
@@ -34,11 +35,10 @@ pub(crate) struct Hub {
     pub(crate) full: FullSessions,
     pub(crate) full_members: FullMembers,
     pub(crate) led: Leads,
-    pub(crate) moves: Moves,
+    pub(crate) absent_members: AbsentMembers,
     /// Weak, because the routes refer to this service as their deliverer.
     pub(crate) routes: Weak<dyn Routes>,
-    /// Number of messages for ended members that are on their way to other members.
-    pub(crate) passing_on: AtomicUsize,
+    pub(crate) passing_on: Mutex<PassingOn>,
     pub(crate) presence: Presence,
     pub(crate) awaited: Mutex<Awaited>,
     pub(crate) timer: Timer,
@@ -127,7 +127,8 @@ impl Hub {
                 Effect::MemberAbsent {
                     session,
                     incarnation,
-                } => self.member_absent(session, incarnation),
+                    has_just_left,
+                } => self.member_absent(RouteEnd::of(&session, incarnation), has_just_left),
                 Effect::Ended {
                     session,
                     cause,

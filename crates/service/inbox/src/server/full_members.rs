@@ -12,11 +12,11 @@ use super::{Hub, Outcome, RouteEnd, Task, Tasks};
 use crate::client::bounds;
 use crate::store::{CheckRoom, Command, Reply};
 
-/// Milliseconds between two questions about a connected member.
+/// Milliseconds between two questions about a member that is making room.
 const CHECK_EVERY_MS: u64 = 250;
 
-/// Milliseconds between two questions about an absent member, whose queue rarely gets shorter. Each question is a command.
-const CHECK_ABSENT_EVERY_MS: u64 = 30_000;
+/// Milliseconds between two questions about an absent or stalled member, whose queue rarely gets shorter. Each question is a command.
+const CHECK_RARELY_MS: u64 = 30_000;
 
 /// Each member with the time of the last question about it. Each entry has one [`Task::CheckMember`], which removes it.
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl FullMembers {
     fn is_due(&self, member: &RouteEnd, now_ms: u64) -> bool {
         let mut all = self.lock();
         let due = all.get_mut(member).filter(|(guard, asked_ms)| {
-            guard.is_online() || now_ms >= asked_ms + CHECK_ABSENT_EVERY_MS
+            guard.is_making_room() || now_ms >= asked_ms + CHECK_RARELY_MS
         });
         due.map(|(_, asked_ms)| *asked_ms = now_ms).is_some()
     }

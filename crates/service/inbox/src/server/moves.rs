@@ -1,11 +1,12 @@
 //! Passes messages of shared subscriptions from an ended session to other members of the group.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard, PoisonError};
 
+use ahash::RandomState;
 use bifrust_dist::Publication;
 use bifrust_kv::Then;
-use bifrust_model::{Expiry, Message, Qos, SessionKey, Tenant, TopicFilter};
+use bifrust_model::{Expiry, Hlc, Message, Qos, SessionKey, Tenant, TopicFilter};
+use hashbrown::HashMap;
 
 use super::tasks::{SWEEP_ROWS, Tasks};
 use super::{Hub, Outcome, RouteEnd};
@@ -17,7 +18,38 @@ use crate::store::{Answer, Query};
 /// Most messages that are passed on at once because their member had ended before they were queued.
 const PASSING_ON_MAX: usize = 16_384;
 
+/// How often a message may come back to one ended member. The routes of ended members stay for a moment, and two of
+/// them would pass a message back and forth.
+const VISITS_MAX: u8 = 8;
+
+/// The messages that are passed on because their member had ended before they were queued.
+#[derive(Default)]
+pub(crate) struct PassingOn {
+    under_way: usize,
+    /// By member and stamp of the message. Emptied when it is full.
+    visits: HashMap<(RouteEnd, Hlc), u8, RandomState>,
+}
+
+impl PassingOn {
+    /// Counts a message as under way. Returns whether it may be passed on.
+    fn begin(&mut self, member: &RouteEnd, stamp: Hlc) -> bool {
+        if self.visits.len() >= PASSING_ON_MAX {
+            self.visits = HashMap::default();
+        }
+        let visits = self.visits.entry((member.clone(), stamp)).or_default();
+        *visits = visits.saturating_add(1);
+        self.under_way += 1;
+        *visits <= VISITS_MAX && self.under_way <= PASSING_ON_MAX
+    }
+}
+
 impl Hub {
+    fn passing_on(&self) -> MutexGuard<'_, PassingOn> {
+        self.passing_on
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Passes on a message whose member had ended when it was to be queued. Its publisher may repeat a message of
     /// QoS 2, so that one is dropped: two members could get it.
     pub(super) fn member_ended(
@@ -30,11 +62,11 @@ impl Hub {
             return;
         };
         let (hub, filter) = (self.clone(), group.clone());
-        let has_room = self.passing_on.fetch_add(1, Ordering::Relaxed) < PASSING_ON_MAX;
-        let may_pass = has_room && message.qos < Qos::ExactlyOnce;
+        let may_pass =
+            self.passing_on().begin(member, message.stamp) && message.qos < Qos::ExactlyOnce;
         let publication = publication(&tenant, &message);
         let passed = move |passed: Result<bool, InboxError>| {
-            hub.passing_on.fetch_sub(1, Ordering::Relaxed);
+            hub.passing_on().under_way -= 1;
             if passed != Ok(true) {
                 hub.unfinished(&tenant, &message, &filter, "its member's session has ended");
             }

@@ -62,6 +62,7 @@ pub(super) fn apply(
         effects.push(Effect::MemberAbsent {
             session: command.session.clone(),
             incarnation: head.meta.incarnation,
+            has_just_left: true,
         });
     }
     if let Some(at_ms) = head.meta.expires_ms {

@@ -231,6 +231,6 @@ pub(super) fn readable<T>(read: Result<T, RecordError>) -> T {
     read.unwrap_or_else(|error| panic!("a stored row of a persistent session is damaged: {error}"))
 }
 
-pub(super) fn damaged<T>(what: &str) -> T {
+fn damaged<T>(what: &str) -> T {
     panic!("a stored row of a persistent session is damaged: {what}")
 }

@@ -275,6 +275,7 @@ impl Place<'_> {
         if self.head.meta.owner.is_none() && !self.head.is_absence_reported && header.is_movable() {
             self.head.is_absence_reported = true;
             effects.push(Effect::MemberAbsent {
+                has_just_left: false,
                 session: self.session(),
                 incarnation: self.head.meta.incarnation,
             });

@@ -11,10 +11,11 @@ use super::query::{MovablePage, complete, readable, unreadable};
 use crate::schema::{BODY, Entry, EntryRow, META, Meta, Prefix, number_at_end};
 
 /// A page ends after it has read this many rows or bytes, also of entries that cannot move.
-const ROWS_MAX: usize = 1_024;
+const ROWS_MAX: usize = 256;
 const BYTES_MAX: usize = 512 << 10;
 
-/// Reads up to `limit` such entries with these numbers.
+/// Reads up to `limit` such entries with these numbers. A `limit` of 1 reads the first entry of each group, so that a group
+/// without a ready member does not hide the others.
 pub(super) fn page(
     read: &dyn Read,
     session: &SessionKey,
@@ -41,15 +42,21 @@ pub(super) fn page(
             number_at_end(&key).ok_or_else(|| unreadable(RecordError::Invalid("entry key")))?;
         let len = EntryRow::peek_len(&value);
         let is_over = count > 0 && bytes + len > BYTES_MAX;
-        if page.entries.len() >= limit || count >= ROWS_MAX || is_over {
+        let is_full = limit > 1 && page.entries.len() >= limit;
+        if is_full || count >= ROWS_MAX || is_over {
             page.next = Some(seq);
             break;
         }
         bytes += len;
         if Entry::peek_group(&value) {
             let row = readable(EntryRow::decode(value))?;
-            if row.entry.header.is_movable() {
-                page.entries.push((seq, complete(read, row)?));
+            let is_alike = |(_, other): &(u64, Entry)| {
+                (&other.header.group, other.message.qos)
+                    == (&row.entry.header.group, row.entry.message.qos)
+            };
+            if row.entry.header.is_movable() && (limit > 1 || !page.entries.iter().any(is_alike)) {
+                page.entries
+                    .extend(complete(read, row)?.map(|entry| (seq, entry)));
             }
         }
     }

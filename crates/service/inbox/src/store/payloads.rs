@@ -6,7 +6,7 @@ use bifrust_kv::Rows;
 use bifrust_storage::Direction;
 use bytes::Bytes;
 
-use super::head::{damaged, readable};
+use super::head::readable;
 use crate::schema::{
     BODY, EntryRow, HOLDERS, Holders, PAYLOAD, SharedPayload, decode_holder_keys,
     encode_holder_keys, encode_payload, holder_keys_row, tenant_prefix,
@@ -121,11 +121,13 @@ pub(super) fn divide_at(rows: &mut Rows<'_>, at: &Bytes) -> bool {
 
 /// Divides one payload. Returns the number of bytes copied and of entries read.
 fn divide(rows: &mut Rows<'_>, key: Bytes, holders: &Holders, at: &Bytes) -> (usize, usize) {
-    let get = |key: &[u8]| {
-        rows.get(PAYLOAD, key)
-            .unwrap_or_else(|| damaged("shared payload"))
+    let list = rows.get(PAYLOAD, &holder_keys_row(&key));
+    let (Some(payload), Some(list)) = (rows.get(PAYLOAD, &key), list) else {
+        // The salvage of damaged data has lost these rows. Entries without their payload are dropped when they are read.
+        let (count, last) = (holders.count, key.clone());
+        update(rows, key, &Holders { count, last });
+        return (0, 0);
     };
-    let (payload, list) = (get(&key), get(&holder_keys_row(&key)));
     let mut before = readable(decode_holder_keys(list));
     // Holders beyond the last one got their own copy in an earlier split.
     before.retain(|holder| *holder <= holders.last);

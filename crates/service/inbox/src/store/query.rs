@@ -104,7 +104,7 @@ pub(crate) enum Answer {
     RouteChange(Option<RouteChange>),
     Entries {
         deliveries: Vec<Delivery>,
-        /// Entries whose message expired before it was sent.
+        /// Entries whose message expired before it was sent, or whose payload was lost with damaged data.
         expired: Vec<u64>,
         next: u64,
     },
@@ -290,7 +290,7 @@ fn shared(
     for row in rows.take(limit) {
         let (_, value) = row?;
         if Entry::peek_group(&value) {
-            entries.push(complete(read, readable(EntryRow::decode(value))?)?);
+            entries.extend(complete(read, readable(EntryRow::decode(value))?)?);
         }
     }
     Ok(Answer::Shared(entries))
@@ -360,7 +360,10 @@ fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
             expired.push(seq);
             continue;
         }
-        let Entry { header, message } = complete(read, row)?;
+        let Some(Entry { header, message }) = complete(read, row)? else {
+            expired.push(seq);
+            continue;
+        };
         bytes += message.weight();
         deliveries.push(Delivery {
             seq,
@@ -410,9 +413,9 @@ fn deadlines(read: &dyn Read, from: Option<Bytes>, limit: usize) -> Result<Answe
     Ok(Answer::Deadlines { found, next })
 }
 
-/// The entry with its payload.
-pub(super) fn complete(read: &dyn Read, row: EntryRow) -> Result<Entry, StorageError> {
-    readable(row.complete(|key| read.get(PAYLOAD, key))?)
+/// The entry with its payload; `None` if that is lost.
+pub(super) fn complete(read: &dyn Read, row: EntryRow) -> Result<Option<Entry>, StorageError> {
+    row.complete(|key| read.get(PAYLOAD, key))
 }
 
 pub(super) fn readable<T>(read: Result<T, RecordError>) -> Result<T, StorageError> {

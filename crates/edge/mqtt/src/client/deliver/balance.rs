@@ -64,7 +64,7 @@ impl Delivering<'_> {
     }
 
     /// Passes on queued messages of a transient member whose groups have a ready member. A message that finds no room
-    /// there comes back.
+    /// at a transient member comes back.
     fn move_queued(&mut self, most: usize) {
         let (own, seed) = (self.cx.member(self.id), self.cx.next_seed());
         let Some(session) = self.connection.session() else {

@@ -4,6 +4,7 @@ use bifrust_dist::MemberId;
 use bifrust_model::{SubscriptionOptions, TenantNumber, TopicFilter};
 
 use super::Subscribing;
+use crate::session::balance::Balance;
 use crate::session::share::Shares;
 use crate::subscriptions::RouteStep;
 
@@ -78,8 +79,11 @@ impl Subscribing<'_> {
                 .dist
                 .mark_online(session.tenant.number, id);
             let loan = self.cx.queues.room(session.tenant.number).lend();
-
-            session.shares = Some(Box::new(Shares::new(online, loan)));
+            let balance = match (id, &self.cx.edge.services.others) {
+                (MemberId::Inbox { .. }, Some(_)) => Balance::resumed(),
+                _ => Balance::default(),
+            };
+            session.shares = Some(Box::new(Shares::new(online, balance, loan)));
         }
     }
 }

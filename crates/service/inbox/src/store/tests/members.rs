@@ -76,6 +76,6 @@ fn only_qos_1_messages_of_unordered_groups_are_offered_and_reported() {
         panic!("not a page");
     };
     let seqs = Vec::from_iter(page.entries.iter().map(|(seq, _)| *seq));
-    assert_eq!((seqs, page.next), (vec![4], Some(5)));
+    assert_eq!((seqs, page.next), (vec![4], None));
     assert_eq!(page.absent_epoch, Some(opened.epoch));
 }
