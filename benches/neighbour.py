@@ -83,8 +83,8 @@ def measure(options: argparse.Namespace, program: pathlib.Path, name: str, count
             assert process.pid is not None
             os.sched_setscheduler(process.pid, os.SCHED_IDLE, os.sched_param(0))
             begun, before = time.monotonic(), flood.answered.value
-            # Nodes need up to 2 s to notice that B is active.
-            beside = quiet_load(options, brokers, "beside", 2)
+            # Nodes need up to 3 s to notice that B is active, and then store what A has under way.
+            beside = quiet_load(options, brokers, "beside", 4)
             rate = (flood.answered.value - before) / (time.monotonic() - begun)
             return {**beside, "flood": rate, "is_cut": not process.is_alive(), "alone": without}
 

@@ -148,8 +148,8 @@ def active_tenant(trial: Trial, seconds: float) -> Iterator[None]:
 def tenants(clients: Callable[[floods.Flood], Iterator[floods.Client]], trial: Trial) -> None:
     """The busy tenant never stops. It is alone before and after the idle tenant, and the higher rate counts."""
     trial.start("[settings]\nSessionInboxSize = 10000000\nSessionInboxBytes = 17179869184\n", is_cloud=True)
-    # Nodes need up to 2 s to notice that a tenant has come or gone.
-    settle, seconds = 0 if trial.options.short else 2.5, trial.options.seconds
+    # Nodes need up to 3 s to notice that a tenant has traffic.
+    settle, seconds = 0 if trial.options.short else 3.5, trial.options.seconds
     ports = [broker.port for broker in trial.brokers]
     with floods.running(partial(floods.serve, clients), ports, trial.size(500, 20)) as (flood, process):
 

@@ -24,10 +24,10 @@ const NARROW_ROWS_MAX: usize = 1_024;
 const FAST_SYNC: Duration = Duration::from_micros(750);
 
 /// Commit rounds in a cluster up to this long do not widen the narrow window either: they consist mostly of CPU time.
-const FAST_ROUND: Duration = Duration::from_micros(2_500);
+const FAST_ROUND: Duration = Duration::from_millis(8);
 
 /// The narrow window grows by one row for each this many microseconds that a sync or a commit round takes longer.
-const ROW_US: u128 = 4;
+const ROW_US: u128 = 2;
 
 /// This many bytes that a command writes cost as much as a row.
 pub const ROW_BYTES: usize = 4 << 10;
@@ -70,6 +70,6 @@ mod tests {
             window(&weights)
         };
         let windows = [500, 2_000, 5_000_000, 500].map(after_syncs_of);
-        assert_eq!(windows, [64, 368, 1_024, 64]);
+        assert_eq!(windows, [64, 673, 1_024, 64]);
     }
 }

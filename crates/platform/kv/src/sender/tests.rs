@@ -547,7 +547,7 @@ fn the_narrow_window_follows_a_slow_network() {
     node.submit(0, 1, "a", 60);
     node.turn(RANGE, "");
     let probe = node.frames.pop_front().unwrap();
-    node.now += Duration::from_micros(4_500);
+    node.now += Duration::from_millis(9);
     node.sender.handle_answer(NODE, &probe, range.take(&probe));
     (1..1_000).for_each(|token| node.submit(token, 1, "a", 60));
     node.turn(RANGE, "");
