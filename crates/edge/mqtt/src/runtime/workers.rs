@@ -48,7 +48,6 @@ pub(crate) struct Workers {
 struct Moves {
     placement: Placement,
     /// By worker: the shards that it was given and has not taken yet.
-    #[expect(clippy::vec_box, reason = "shards are large, and move between lists")]
     given: Vec<Vec<Box<Shard>>>,
 }
 

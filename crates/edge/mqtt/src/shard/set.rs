@@ -8,7 +8,6 @@ use crate::context::timer::STEP_MS;
 
 /// Shards that take their turns together.
 pub(crate) struct ShardSet {
-    #[expect(clippy::vec_box, reason = "shards are large, and move between lists")]
     pub(crate) shards: Vec<Box<Shard>>,
     pub(crate) next_tick: Instant,
     /// Where the clocks of the shards begin.
