@@ -9,7 +9,8 @@ pub(crate) const LOOK_MS: u64 = 250;
 /// Number of looks in a second, the time over which a member is judged.
 const LOOKS: usize = 4;
 
-/// A member with this many unsent messages is behind, however fast it is.
+/// A member with this many unsent messages is behind, however fast it is. Messages in flight count too if they are more
+/// than the member finishes in a second, because a client without Receive Maximum has no unsent ones.
 const UNSENT_MAX: usize = 256;
 
 /// A member with fewer messages than this is never behind by their number, so that a short queue does not make it change
@@ -91,8 +92,11 @@ impl Balance {
         }
         // A member that is behind has to get down to half the limits, so that it does not change with each message.
         let len = |len: usize| len << u8::from(self.readiness != Readiness::Ready);
-        let has_many = len(backlog.len()) >= BACKLOG_MIN
-            && (len(backlog.unsent) >= UNSENT_MAX || len(backlog.len()) >= queue_size() / 2);
+        let all = len(backlog.len());
+        let has_many = all >= BACKLOG_MIN
+            && (len(backlog.unsent) >= UNSENT_MAX
+                || all >= UNSENT_MAX && all > self.per_second()
+                || all >= queue_size() / 2);
         let readiness = match self.is_stalled {
             true => Readiness::Stalled,
             false if self.is_late || has_many => Readiness::Behind,
@@ -103,6 +107,10 @@ impl Balance {
         }
         (self.readiness, self.looks_since_change) = (readiness, Some(0));
         Some(readiness)
+    }
+
+    fn per_second(&self) -> usize {
+        self.finished_before.iter().sum()
     }
 
     /// Returns whether the caller has to set the timer for the next look.
@@ -120,7 +128,7 @@ impl Balance {
         self.is_timed = false;
         self.finished_before.rotate_right(1);
         self.finished_before[0] = std::mem::take(&mut self.finished);
-        let per_second: usize = self.finished_before.iter().sum();
+        let per_second = self.per_second();
         self.busy_looks += usize::from(backlog.len() > 0);
         self.waiting_looks += usize::from(backlog.unsent > 0);
         self.is_stalled = self.busy_looks >= LOOKS && per_second == 0;
@@ -200,6 +208,16 @@ mod tests {
             balance.update(backlog(0, 1), || 1_000),
             Some(Readiness::Ready)
         );
+    }
+
+    #[test]
+    fn many_messages_in_flight_put_only_a_slow_member_behind() {
+        let judged = [5, 100].map(|finished| {
+            let mut balance = Balance::default();
+            second(&mut balance, backlog(0, 1), finished);
+            second(&mut balance, backlog(0, 300), finished)
+        });
+        assert_eq!(judged, [Readiness::Behind, Readiness::Ready]);
     }
 
     #[test]

@@ -240,7 +240,7 @@ struct Payloads<'a> {
     contents: &'a Contents,
     range: u32,
     tenant: TenantNumber,
-    /// Rows that were read lately. Sessions that follow each other mostly need the same ones.
+    /// Rows that were read lately. Sessions that follow each other mostly share their payloads.
     kept: HashMap<Bytes, Bytes>,
     bytes: usize,
 }
@@ -266,7 +266,7 @@ impl<'a> Payloads<'a> {
         })
     }
 
-    /// Reads a payload, and those behind it that the same piece of the backup is likely to have.
+    /// Reads a payload, and those behind it that its piece of the backup is likely to have.
     fn read_from(&mut self, first: &Bytes) -> Result<(), SelectError> {
         if self.bytes >= PAYLOAD_BYTES_KEPT {
             (self.kept, self.bytes) = (HashMap::new(), 0);

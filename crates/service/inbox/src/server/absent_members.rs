@@ -76,7 +76,7 @@ impl Hub {
 
     fn move_at(&self, at_ms: u64, member: &RouteEnd) {
         let (session, incarnation) = (member.session(), member.incarnation);
-        self.timer.add(
+        self.timer.add_urgent(
             at_ms,
             Task::Move {
                 session,

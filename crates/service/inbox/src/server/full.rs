@@ -97,7 +97,7 @@ impl Hub {
 
     fn check_room_later(&self, session: SessionKey, incarnation: u64) {
         let at_ms = self.clock.now_ms() + CHECK_EVERY_MS;
-        self.timer.add(
+        self.timer.add_urgent(
             at_ms,
             Task::CheckRoom {
                 session,

@@ -54,7 +54,7 @@ impl Hub {
     fn check_member_later(&self, member: &RouteEnd) {
         let (session, incarnation) = (member.session(), member.incarnation);
         let at_ms = self.clock.now_ms() + CHECK_EVERY_MS;
-        self.timer.add(
+        self.timer.add_urgent(
             at_ms,
             Task::CheckMember {
                 session,

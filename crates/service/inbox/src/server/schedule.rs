@@ -131,8 +131,9 @@ pub(crate) struct Schedule {
     running_max: usize,
     scan_every_ms: u64,
     ordinary: Waiting,
-    /// Wills that connections wait for. They start first, and as many again as `running_max` may run for them, so
-    /// that a flood of other wills does not hold a connection's publishes.
+    /// Tasks that connections wait for: earlier wills, moves of messages, and questions about full queues. They start
+    /// first, and as many again as `running_max` may run for them, so that a flood of wills or ended sessions does not
+    /// hold them up.
     urgent: Waiting,
     running: HashSet<Task, RandomState>,
     failures: HashMap<Task, u32, RandomState>,
