@@ -1,11 +1,13 @@
 //! The sessions and messages that the data of a8edb4e and of 0.2.0 have in common, and how their clusters are started.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
-use bifrust_e2e::broker::Builder;
+use bifrust_e2e::broker::{Builder, START_WITHIN};
 use bifrust_e2e::nodes::{config, free_address, wait_formed};
-use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version};
+use bifrust_e2e::{Api, Broker, Client, Connect, Packet, Publish, Received, Version};
 
 use crate::released::{MESSAGES, RETAINED, SESSIONS, TENANTS};
 
@@ -43,6 +45,26 @@ pub(super) fn resume(node: &Broker, tenant: &str, name: &str) -> Client {
     client
 }
 
+/// Receives until each topic has arrived at one of the clients. `topic_of` may check the message.
+pub(super) fn take_all(
+    clients: &mut [Client],
+    mut missing: BTreeSet<String>,
+    topic_of: fn(Publish) -> String,
+) {
+    let deadline = Instant::now() + START_WITHIN;
+    while !missing.is_empty() {
+        assert!(Instant::now() < deadline, "lost: {missing:?}");
+        for client in &mut *clients {
+            while let Received::Packet(Packet::Publish(received)) =
+                client.poll(Instant::now() + Duration::from_millis(5))
+            {
+                client.acknowledge(&received);
+                missing.remove(&topic_of(received));
+            }
+        }
+    }
+}
+
 /// Checks tenants, users, keys, quotas and settings against what the release printed. The tenant `busy` came later: it made
 /// the load under which the nodes were killed.
 fn check_registry(node: &Broker, printed: &Path) {
@@ -78,7 +100,8 @@ pub(super) fn check_messages(nodes: &[Broker], tenant: &str) {
         publisher.publish(&Publish::new(format!("jobs/{JOBS}"), "new").qos(1)),
         0
     );
-    let mut jobs = Vec::new();
+    let mut jobs: BTreeSet<_> = (0..=JOBS).map(|job| format!("jobs/{job}")).collect();
+    let mut members = Vec::new();
     for (session, node) in (0..SESSIONS).zip(nodes.iter().cycle()) {
         let last = Publish::new(format!("old/{session}/last"), "last").qos(1);
         assert_eq!(publisher.publish(&last), 0, "{tenant}, {session}");
@@ -86,21 +109,21 @@ pub(super) fn check_messages(nodes: &[Broker], tenant: &str) {
         let mut texts = Vec::new();
         while texts.last().is_none_or(|text| text != "last") {
             let message = client.receive();
-            match message.topic.strip_prefix("jobs/") {
-                Some(job) => jobs.push(job.parse::<usize>().expect("a number")),
-                None => texts.push(message.text()),
+            if message.topic.starts_with("jobs/") {
+                jobs.remove(&message.topic);
+            } else {
+                texts.push(message.text());
             }
         }
         let old = (0..MESSAGES).map(|number| format!("{tenant}/a {session} {number}"));
         let half = (session == 0).then(|| "half".to_owned());
         let expected: Vec<_> = old.chain(half).chain(["last".to_owned()]).collect();
         assert_eq!(texts, expected);
-        // The answer follows the acknowledgements, so no other member of the group gets these jobs again.
-        client.ping();
-        client.disconnect();
+        members.push(client);
     }
-    jobs.sort_unstable();
-    assert_eq!(jobs, Vec::from_iter(0..=JOBS), "{tenant}");
+    // The jobs of absent members move to the connected ones, so a job may come behind a member's last message.
+    take_all(&mut members, jobs, |message| message.topic);
+    members.into_iter().for_each(Client::disconnect);
 
     publisher.subscribe("state/#", 1);
     let retained = (0..RETAINED).map(|_| publisher.receive());

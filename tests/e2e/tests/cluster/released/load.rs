@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bifrust_e2e::broker::START_WITHIN;
 use bifrust_e2e::{Api, Broker, Client, Connect, Packet, Publish, Received, Version};
 
-use super::contents::resume;
+use super::contents::{resume, take_all};
 
 /// The checks of the released data leave this tenant out.
 const TENANT: &str = "busy";
@@ -173,10 +173,14 @@ impl Load {
             resume(node, TENANT, &format!("{name}-{number}"))
         };
         for number in 0..DEVICES {
-            take_all(&mut [session("device", number)], firmware.clone());
+            take_all(
+                &mut [session("device", number)],
+                firmware.clone(),
+                intact_topic,
+            );
         }
         let mut workers: Vec<_> = (0..WORKERS).map(|it| session("worker", it)).collect();
-        take_all(&mut workers, jobs);
+        take_all(&mut workers, jobs, intact_topic);
         let mut full = resume(&nodes[0], TENANT, "full");
         for topic in first_topics() {
             assert_eq!(intact_topic(full.receive()), topic);
@@ -193,20 +197,4 @@ impl Drop for Load {
 
 fn first_topics() -> impl Iterator<Item = String> {
     (0..LIMIT).map(|number| format!("{FIRMWARE}/first/{number}"))
-}
-
-/// Receives until each topic has arrived at one of the clients.
-fn take_all(clients: &mut [Client], mut missing: BTreeSet<String>) {
-    let deadline = Instant::now() + START_WITHIN;
-    while !missing.is_empty() {
-        assert!(Instant::now() < deadline, "lost: {missing:?}");
-        for client in &mut *clients {
-            while let Received::Packet(Packet::Publish(received)) =
-                client.poll(Instant::now() + PAUSE / 10)
-            {
-                client.acknowledge(&received);
-                missing.remove(&intact_topic(received));
-            }
-        }
-    }
 }
