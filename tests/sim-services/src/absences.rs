@@ -57,10 +57,10 @@ pub(crate) fn add_to(plan: &mut Plan, seed: u64) {
     }
     let mut rng = fastrand::Rng::with_seed(seed ^ 0x6f75_7461);
     for turn in (0..3).filter(|_| has_outages(seed)) {
-        let from = Duration::from_secs(4 + 15 * turn);
+        let from = Duration::from_secs(3 + 15 * turn);
         plan.faults.push(Planned {
             from,
-            until: from + Duration::from_millis(rng.u64(8_500..10_000)),
+            until: from + Duration::from_millis(rng.u64(9_800..11_000)),
             fault: Fault::Loss(1.0),
         });
     }

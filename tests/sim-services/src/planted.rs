@@ -12,7 +12,7 @@ use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 /// search longer. `planted --from 0` prints new ones.
 fn known_seed(fault: Fault) -> u64 {
     match fault {
-        Fault::PicksForgotten => 9,
+        Fault::PicksForgotten => 21,
         Fault::RefusedAttachesRepeated | Fault::SubackUnannounced => 11,
         Fault::InsertsUnconfirmed | Fault::KeysForgotten => 27,
         Fault::InsertsUndivided => 31,
@@ -22,7 +22,7 @@ fn known_seed(fault: Fault) -> u64 {
         Fault::LeasesNeverEnd => 56,
         Fault::OwnersUnfenced => 119,
         Fault::RetainedOfOneRange => 135,
-        Fault::PartsTogether => 154,
+        Fault::PartsTogether => 178,
         Fault::RetainedOvertaken => 371,
         Fault::ChainsUnbroken => 500,
         Fault::LateAttachesAccepted => 1_164,
