@@ -12,20 +12,20 @@ use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 /// search longer. `planted --from 0` prints new ones.
 fn known_seed(fault: Fault) -> u64 {
     match fault {
-        Fault::PicksForgotten => 21,
         Fault::RefusedAttachesRepeated | Fault::SubackUnannounced => 11,
+        Fault::PicksForgotten => 21,
         Fault::InsertsUnconfirmed | Fault::KeysForgotten => 27,
         Fault::InsertsUndivided => 31,
-        Fault::NoticesIgnored => 38,
+        Fault::ChainsUnbroken => 36,
         Fault::GapsUnbounded | Fault::LeasesForgotten => 39,
         Fault::RostersUnstored => 41,
         Fault::LeasesNeverEnd => 56,
+        Fault::NoticesIgnored => 80,
         Fault::OwnersUnfenced => 119,
-        Fault::RetainedOfOneRange => 135,
+        Fault::RetainedOfOneRange => 159,
         Fault::PartsTogether => 178,
-        Fault::RetainedOvertaken => 371,
-        Fault::ChainsUnbroken => 500,
-        Fault::LateAttachesAccepted => 1_164,
+        Fault::RetainedOvertaken => 455,
+        Fault::LateAttachesAccepted => 1_868,
         _ => 0, // The first fitting seed.
     }
 }
