@@ -34,6 +34,14 @@ impl Manager {
             .env("WATCHDOG_USEC", "1000000")
     }
 
+    /// Reads the reports during the start. The socket holds only a few, and a broker that finds it full waits.
+    fn start(&self, builder: Builder) -> Broker {
+        let mut broker = builder.begin();
+        self.wait_for("READY=1\n");
+        broker.wait_ready();
+        broker
+    }
+
     fn next(&self) -> String {
         let mut buffer = [0; 1024];
         let length = self.socket.recv(&mut buffer).expect("a message");
@@ -56,8 +64,7 @@ impl Manager {
 #[test]
 fn a_node_reports_its_start_reload_and_stop() {
     let manager = Manager::new();
-    let mut broker = manager.builder().start();
-    manager.wait_for("READY=1\n");
+    let mut broker = manager.start(manager.builder());
     let _client = broker.connect(&Connect::v5("counted"));
     manager.wait_for("STATUS=running; connections: 1\n");
     manager.wait_for(FED);
@@ -77,8 +84,7 @@ fn the_watchdog_is_not_fed_while_the_disk_hangs() {
     let folder = manager.folder.path();
     let disk = LossyDisk::new(folder.join("data"), folder.join("journal"));
     let disk = Arc::new(disk.expect("a C compiler"));
-    let broker = manager.builder().disk(disk.clone()).start();
-    manager.wait_for("READY=1\n");
+    let broker = manager.start(manager.builder().disk(disk.clone()));
     manager.wait_for(FED);
     disk.fail(Failure::Hold).expect("our own folder");
     // On a slow machine, an answer may only be late. Eight reports take twice the watchdog's limit.
