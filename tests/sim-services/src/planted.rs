@@ -12,13 +12,15 @@ use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 /// search longer. `planted --from 0` prints new ones.
 fn known_seed(fault: Fault) -> u64 {
     match fault {
+        Fault::ReleasedUnstored => 5,
         Fault::RefusedAttachesRepeated | Fault::SubackUnannounced => 11,
         Fault::PicksForgotten => 21,
-        Fault::InsertsUnconfirmed | Fault::KeysForgotten => 27,
-        Fault::InsertsUndivided => 31,
-        Fault::ChainsUnbroken => 36,
+        Fault::InsertsUnconfirmed => 27,
+        Fault::KeysForgotten => 35,
         Fault::GapsUnbounded | Fault::LeasesForgotten => 39,
         Fault::RostersUnstored => 41,
+        Fault::InsertsUndivided => 43,
+        Fault::ChainsUnbroken => 52,
         Fault::LeasesNeverEnd => 56,
         Fault::NoticesIgnored => 80,
         Fault::OwnersUnfenced => 119,

@@ -99,6 +99,10 @@ impl Brokers {
             let what = format!("client {client} got a session that ended with its connection");
             return Err(("sessions stay", what));
         }
+        if !session_present {
+            // A new session uses the packet identifiers of a lost one again (MQTT-3.2.2-5).
+            found.received.clear();
+        }
         found.has_session = !is_transient(client);
         found.absence.accepted_since = link.since;
         if is_settled(world, link.since)
