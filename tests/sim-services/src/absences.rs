@@ -35,6 +35,13 @@ pub(crate) fn has_outages(seed: u64) -> bool {
     seed % 16 == 4
 }
 
+/// Whether the network of a seed with [`has_outages`] fails right now.
+pub(crate) fn is_in_outage(world: &World, seed: u64) -> bool {
+    let is_now =
+        |it: &Planned| it.fault == Fault::Loss(1.0) && (it.from..it.until).contains(&world.now());
+    has_outages(seed) && world.plan().faults.iter().any(is_now)
+}
+
 /// Whether one message follows all others, and the leader of the sessions loses power when it has stored that message
 /// and wants to push it to another node: in one of 16 seeds.
 pub(crate) fn has_lost_push(seed: u64) -> bool {

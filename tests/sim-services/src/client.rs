@@ -6,7 +6,7 @@ use std::time::Duration;
 use bifrust_mqtt_codec::{Qos, Version};
 use bifrust_sim_kv::{Broken, Running, World};
 
-use crate::absences::has_standstills;
+use crate::absences::{has_standstills, is_in_outage};
 use crate::brokers::{Brokers, By, PERSISTENT, is_transient, version};
 use crate::packet::{
     FIRST_MIXED, Filter, GROUPS, PLACES, Publish, Published, STATUS, TOPICS, ToBroker,
@@ -189,6 +189,10 @@ impl Brokers {
         if waits && world.is_paused(link.running.node) {
             return Ok(());
         }
+        if !is_transient(client) && is_in_outage(world, self.seed) {
+            self.trickle(world, client);
+            return Ok(());
+        }
         if WATCHERS.contains(&client) && may_watch {
             // The queue of a persistent session could hold the retained messages for any time.
             let wants_retained = is_transient(client);
@@ -199,6 +203,15 @@ impl Brokers {
             return Ok(());
         }
         self.act_at_random(world, client)
+    }
+
+    /// Publishes to one topic a few times a second, so that the deadlines of these messages surround the end of an outage.
+    fn trickle(&mut self, world: &mut World, client: u8) {
+        let has_room = self.clients[usize::from(client)].open.len() < WITH_PROBES_MAX;
+        if has_room && world.random().u8(0..6) == 0 {
+            let publish = self.draft(client, client % TOPICS, Qos::AtLeastOnce);
+            self.publish(world, publish);
+        }
     }
 
     fn act_at_random(&mut self, world: &mut World, client: u8) -> Result<(), Broken> {
