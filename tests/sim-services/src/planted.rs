@@ -20,7 +20,6 @@ fn known_seed(fault: Fault) -> u64 {
         Fault::GapsUnbounded | Fault::LeasesForgotten => 39,
         Fault::RostersUnstored => 41,
         Fault::InsertsUndivided => 43,
-        Fault::ChainsUnbroken => 52,
         Fault::LeasesNeverEnd => 56,
         Fault::NoticesIgnored => 80,
         Fault::OwnersUnfenced => 119,
