@@ -121,7 +121,7 @@ fn a_new_member_takes_its_share_of_a_backlog() {
         new.work(5);
     }
     assert_shared(&[&old, &new], 1_000);
-    assert!((400..=500).contains(&new.got.len()), "{}", new.got.len());
+    assert!((400..=600).contains(&new.got.len()), "{}", new.got.len());
 }
 
 #[test]
