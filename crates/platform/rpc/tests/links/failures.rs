@@ -120,7 +120,8 @@ async fn call_to_a_hanging_peer_fails_at_its_deadline() {
     loop {
         let began = Instant::now();
         let late = call.call(to(KEEP, "x"), limit).await;
-        assert!(began.elapsed() >= limit);
+        // The clock of a link counts whole milliseconds.
+        assert!(began.elapsed() + Duration::from_millis(1) >= limit);
         if late != Err(CallError::NotSent) || limit > LONG {
             return assert_eq!(late, Err(CallError::Unknown));
         }
