@@ -49,7 +49,7 @@ pub(super) fn resume(node: &Broker, tenant: &str, name: &str) -> Client {
 pub(super) fn take_all(
     clients: &mut [Client],
     mut missing: BTreeSet<String>,
-    topic_of: fn(Publish) -> String,
+    mut topic_of: impl FnMut(Publish) -> String,
 ) {
     let deadline = Instant::now() + START_WITHIN;
     while !missing.is_empty() {
@@ -110,7 +110,7 @@ pub(super) fn check_messages(nodes: &[Broker], tenant: &str) {
         while texts.last().is_none_or(|text| text != "last") {
             let message = client.receive();
             if message.topic.starts_with("jobs/") {
-                jobs.remove(&message.topic);
+                assert!(jobs.remove(&message.topic), "doubled: {message:?}");
             } else {
                 texts.push(message.text());
             }
@@ -122,7 +122,10 @@ pub(super) fn check_messages(nodes: &[Broker], tenant: &str) {
         members.push(client);
     }
     // The jobs of absent members move to the connected ones, so a job may come behind a member's last message.
-    take_all(&mut members, jobs, |message| message.topic);
+    take_all(&mut members, jobs.clone(), |message| {
+        assert!(jobs.remove(&message.topic), "doubled: {message:?}");
+        message.topic
+    });
     members.into_iter().for_each(Client::disconnect);
 
     publisher.subscribe("state/#", 1);
