@@ -116,10 +116,10 @@ impl Findings {
     /// to answer, and no replica may have more of the log.
     pub(super) fn judge(&self) -> Result<(), RecoveryError> {
         let Some((own, Some(range))) = self.states.get(&self.own) else {
-            return Err(RecoveryError::NotHere);
+            return Err(self.majority_or(RecoveryError::NotHere));
         };
         if range.on(self.own).is_none() {
-            return Err(RecoveryError::Left);
+            return Err(self.majority_or(RecoveryError::Left));
         }
         if let Some(node) = self.lost.iter().find(|node| self.states.contains_key(node)) {
             return Err(RecoveryError::Up(*node));
@@ -154,6 +154,20 @@ impl Findings {
         match ranks.max() {
             Some((_, node)) if node != self.own => Err(RecoveryError::Behind(node)),
             _ => Ok(()),
+        }
+    }
+
+    /// A former replica never hears a leader, so its report can be the only one about a healthy range.
+    fn majority_or(&self, why: RecoveryError) -> RecoveryError {
+        let known = self.states.values().filter_map(|(_, range)| range.as_ref());
+        // The newest descriptor may be outdated too, so its voters have to have their replicas still.
+        let has_majority = |range: &Descriptor| {
+            let has_replica = |(one, _): &(RangeState, _)| range.replica(one.replica).is_some();
+            range.has_majority(|node| self.states.get(&node).is_some_and(has_replica))
+        };
+        match known.max_by_key(|one| one.configuration) {
+            Some(newest) if has_majority(newest) => RecoveryError::Majority,
+            _ => why,
         }
     }
 }
@@ -199,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_former_replica_cannot_be_recovered() {
-        let judge = |nodes: &[u128]| {
+        let judge = |nodes: &[u128], answering: &[u128]| {
             let nodes: Vec<_> = nodes.iter().copied().map(NodeId).collect();
             let range_state = RangeState {
                 replica: 1,
@@ -208,15 +222,24 @@ mod tests {
                 ..RangeState::default()
             };
             let range = Descriptor::whole(RangeId(1), &nodes);
+            // Node 9 has deleted its replica.
+            let state = |node: &u128| match node {
+                9 => (NodeId(9), (RangeState::default(), None)),
+                _ => (NodeId(*node), (range_state.clone(), Some(range.clone()))),
+            };
             let findings = Findings {
                 own: NodeId(1),
                 lost: [2, 3].map(NodeId).into(),
                 asked: [1, 2, 3].map(NodeId).into(),
-                states: [(NodeId(1), (range_state, Some(range)))].into(),
+                states: answering.iter().map(state).collect(),
             };
             findings.judge()
         };
-        assert_eq!(judge(&[1, 2, 3]), Ok(()));
-        assert_eq!(judge(&[2, 3]), Err(RecoveryError::Left));
+        assert_eq!(judge(&[1, 2, 3], &[1]), Ok(()));
+        assert_eq!(judge(&[2, 3], &[1]), Err(RecoveryError::Left));
+        assert_eq!(judge(&[2, 3, 4], &[1, 4]), Err(RecoveryError::Left));
+        assert_eq!(judge(&[2, 4, 9], &[1, 4, 9]), Err(RecoveryError::Left));
+        let healthy = judge(&[2, 4, 5], &[1, 4, 5]);
+        assert_eq!(healthy, Err(RecoveryError::Majority));
     }
 }
