@@ -82,22 +82,27 @@ fn a_killed_node_has_the_unacknowledged_messages_of_a_connected_client_alone_and
     }
 }
 
-#[test]
-fn what_a_kill_left_in_doubt_of_subscriptions_stays_as_it_is_found() {
-    let mut in_doubt = 0;
-    for loss in [Loss::Process, Loss::Unsynced] {
-        let plan = Plan {
-            in_doubt: InDoubt::Observed,
-            ..plan(loss)
-        };
-        let report = run(&plan);
-        check(&plan, &report);
-        in_doubt += report.in_doubt;
-    }
+fn observe_subscriptions_in_doubt(loss: Loss) {
+    let plan = Plan {
+        in_doubt: InDoubt::Observed,
+        ..plan(loss)
+    };
+    let report = run(&plan);
+    check(&plan, &report);
     assert!(
-        in_doubt > 0,
+        report.in_doubt > 0,
         "nothing was in doubt: the test proves nothing"
     );
+}
+
+#[test]
+fn what_a_kill_left_in_doubt_of_subscriptions_stays_as_it_is_found() {
+    observe_subscriptions_in_doubt(Loss::Process);
+}
+
+#[test]
+fn what_a_power_cut_left_in_doubt_of_subscriptions_stays_as_it_is_found() {
+    observe_subscriptions_in_doubt(Loss::Unsynced);
 }
 
 #[test]
