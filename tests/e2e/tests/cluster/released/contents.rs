@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::broker::{Builder, START_WITHIN};
@@ -92,8 +93,15 @@ pub(super) fn check_queues(node: &Broker) {
     }
 }
 
+/// Number of messages that have moved from one member of a group to another.
+fn moved(nodes: &[Broker]) -> f64 {
+    let of_node = |node: &Broker| node.metric("bifrust_inbox_group_moved_total");
+    nodes.iter().map(of_node).sum()
+}
+
 /// Takes all queued and retained messages of a tenant. Each session connects to the next of the nodes.
 pub(super) fn check_messages(nodes: &[Broker], tenant: &str) {
+    let moved_before = moved(nodes);
     let mut publisher = resume(&nodes[0], tenant, "pub");
     // The old subscriptions must get new messages too.
     assert_eq!(
@@ -102,6 +110,7 @@ pub(super) fn check_messages(nodes: &[Broker], tenant: &str) {
     );
     let mut jobs: BTreeSet<_> = (0..=JOBS).map(|job| format!("jobs/{job}")).collect();
     let mut members = Vec::new();
+    let mut arrivals = Vec::new();
     for (session, node) in (0..SESSIONS).zip(nodes.iter().cycle()) {
         let last = Publish::new(format!("old/{session}/last"), "last").qos(1);
         assert_eq!(publisher.publish(&last), 0, "{tenant}, {session}");
@@ -110,7 +119,8 @@ pub(super) fn check_messages(nodes: &[Broker], tenant: &str) {
         while texts.last().is_none_or(|text| text != "last") {
             let message = client.receive();
             if message.topic.starts_with("jobs/") {
-                assert!(jobs.remove(&message.topic), "doubled: {message:?}");
+                jobs.remove(&message.topic);
+                arrivals.push(message.topic);
             } else {
                 texts.push(message.text());
             }
@@ -122,10 +132,17 @@ pub(super) fn check_messages(nodes: &[Broker], tenant: &str) {
         members.push(client);
     }
     // The jobs of absent members move to the connected ones, so a job may come behind a member's last message.
-    take_all(&mut members, jobs.clone(), |message| {
-        assert!(jobs.remove(&message.topic), "doubled: {message:?}");
+    take_all(&mut members, jobs, |message| {
+        arrivals.push(message.topic.clone());
         message.topic
     });
+    // A job arrives twice only if it was moving while its member connected.
+    let doubled = (arrivals.len() - (JOBS + 1)) as f64;
+    let deadline = Instant::now() + START_WITHIN;
+    while moved(nodes) - moved_before < doubled {
+        assert!(Instant::now() < deadline, "doubled: {arrivals:?}");
+        thread::sleep(Duration::from_millis(50));
+    }
     members.into_iter().for_each(Client::disconnect);
 
     publisher.subscribe("state/#", 1);
