@@ -15,9 +15,8 @@ fn known_seed(fault: Fault) -> u64 {
         Fault::ReleasedUnstored => 5,
         Fault::RefusedAttachesRepeated | Fault::SubackUnannounced => 11,
         Fault::PicksForgotten => 21,
-        Fault::InsertsUnconfirmed => 27,
         Fault::KeysForgotten => 35,
-        Fault::GapsUnbounded | Fault::LeasesForgotten => 39,
+        Fault::GapsUnbounded | Fault::InsertsUnconfirmed | Fault::LeasesForgotten => 39,
         Fault::RostersUnstored => 41,
         Fault::InsertsUndivided => 43,
         Fault::LeasesNeverEnd => 56,
@@ -25,8 +24,8 @@ fn known_seed(fault: Fault) -> u64 {
         Fault::OwnersUnfenced => 119,
         Fault::RetainedOfOneRange => 159,
         Fault::PartsTogether => 178,
-        Fault::RetainedOvertaken => 455,
-        Fault::LateAttachesAccepted => 1_868,
+        Fault::RetainedOvertaken => 743,
+        Fault::LateAttachesAccepted => 2_236,
         _ => 0, // The first fitting seed.
     }
 }

@@ -147,7 +147,7 @@ impl LastTopic {
         dist: &bifrust_dist::Dist,
         qos: Qos,
     ) -> Option<&Arc<Matched>> {
-        (self.matched.as_ref()).filter(|matched| dist.may_match(qos) && !matched.is_stale())
+        (self.matched.as_ref()).filter(|matched| dist.may_use(matched, qos) && !matched.is_stale())
     }
 }
 

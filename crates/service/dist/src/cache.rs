@@ -100,7 +100,9 @@ pub(crate) struct Cache {
 
 impl Cache {
     pub(crate) fn new(config: &Config, meters: &dyn Meters) -> Self {
-        let hasher = RandomState::new();
+        // The hash also decides when the map frees a removed match, and with it what the node knows of a group's members.
+        let seeded = |seed| RandomState::with_seeds(seed, 0, 0, 0);
+        let hasher = config.hash_seed.map_or_else(RandomState::new, seeded);
         Self {
             map: papaya::HashMap::with_hasher(hasher.clone()),
             parts: (0..PARTS).map(|_| Mutex::default()).collect(),

@@ -22,7 +22,7 @@ pub struct Config {
     /// How long another node must be down before the routes to its live sessions are removed. Until then a new leader
     /// of routes waits three seconds for the node's lease to end.
     pub give_up_after: Duration,
-    /// Fixes the hash that decides which topics are cached, so that a simulation repeats itself. With `None` it is
+    /// Fixes the hashes of the cache of topics, so that a simulation repeats itself. With `None` they are
     /// random, and no client can choose topics that keep others out of the cache.
     pub hash_seed: Option<u64>,
 }

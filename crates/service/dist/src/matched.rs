@@ -60,6 +60,11 @@ impl Matched {
         Self { groups, ..self }
     }
 
+    /// Whether any persistent session is among the receivers, or a member of one of the groups.
+    pub(crate) fn has_sessions(&self) -> bool {
+        !self.inboxes.is_empty() || self.groups.iter().any(Group::has_persistent_member)
+    }
+
     /// Whether a persistent session is among the receivers, or a member of one of the groups.
     pub fn has_session(&self, client: &ClientId, incarnation: u64) -> bool {
         let id = MemberId::Inbox {

@@ -98,3 +98,9 @@ fn a_seed_in_which_messages_of_a_group_end_with_the_node_of_a_stalled_member_fin
 fn a_seed_in_which_a_reconciliation_meets_a_subscribe_finds_nothing() {
     passed(26_154);
 }
+
+/// A node whose lease has run out gets a QoS 0 message for a persistent session that has just unsubscribed.
+#[test]
+fn a_seed_in_which_qos_0_meets_an_outdated_route_finds_nothing() {
+    passed(700_024);
+}

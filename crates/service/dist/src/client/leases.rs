@@ -14,7 +14,7 @@ use crate::leases::{Answered, Keys, Question, Step, Told, decode_change};
 use crate::schema::command::Command;
 use crate::schema::route_key;
 use crate::store::roster_key;
-use crate::{RouteError, Then, share_done};
+use crate::{Matched, RouteError, Then, share_done};
 
 impl Dist {
     /// Whether [`Self::matched`] may be used for a message of this QoS. A node that shares its routes needs leases
@@ -22,6 +22,18 @@ impl Dist {
     #[inline]
     pub fn may_match(&self, qos: Qos) -> bool {
         self.0.holding.covers(qos)
+    }
+
+    /// Whether this match from memory may be used for a message of this QoS. After its lease has run out, a node may have
+    /// missed an UNSUBSCRIBE. The node of a transient session matches each message again, but a persistent session takes
+    /// whatever is routed to it, so its routes need the lease also at QoS 0.
+    #[inline]
+    pub fn may_use(&self, matched: &Matched, qos: Qos) -> bool {
+        self.may_match(if matched.has_sessions() {
+            Qos::AtLeastOnce
+        } else {
+            qos
+        })
     }
 
     /// Renews the leases of this node and repeats notices to others. Call this every 50 to 100 ms on nodes that share

@@ -22,7 +22,7 @@ const PAGE_BYTES: usize = 256 << 10;
 
 impl Dist {
     /// Returns the topic's match if this node can tell it without reading rows. Ask [`Self::may_match`]
-    /// first. If this returns `None`, call [`Self::match_topic`]. The match of a topic that was not used lately is stale
+    /// first, and [`Self::may_use`] afterwards. If this returns `None`, call [`Self::match_topic`]. The match of a topic that was not used lately is stale
     /// from the start: use it for this call, but do not keep it.
     pub fn matched(&self, tenant: TenantNumber, topic: &str) -> Option<Arc<Matched>> {
         self.matched_counting(tenant, topic, &Steps::default())
@@ -45,7 +45,8 @@ impl Dist {
     pub(super) fn in_memory(&self, publication: &Publication) -> Option<Arc<Matched>> {
         let (tenant, message) = (publication.tenant.number, &publication.message);
         let may_match = self.may_match(message.qos);
-        may_match.then(|| self.matched(tenant, message.topic.as_str()))?
+        let matched = may_match.then(|| self.matched(tenant, message.topic.as_str()))?;
+        matched.filter(|matched| self.may_use(matched, message.qos))
     }
 
     /// Passes the topic's match to `done`, from memory or from the stored routes. Concurrent calls for

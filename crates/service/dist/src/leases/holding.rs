@@ -56,8 +56,8 @@ impl Holding {
         }
     }
 
-    /// Whether the routes in memory may be used for a message that was received before this call. Only
-    /// acknowledged messages need valid leases.
+    /// Whether the routes in memory may be used for a message that was received before this call. QoS 0
+    /// goes on with leases that have run out, so that a failed leader does not stop it.
     #[inline]
     pub(crate) fn covers(&self, qos: Qos) -> bool {
         match self.until_ms.load(Ordering::Acquire) {

@@ -67,6 +67,7 @@ impl Publishing<'_> {
         }
         let steps = Steps::default();
         let matched = dist.matched_counting(session.tenant.number, topic.as_str(), &steps);
+        let matched = matched.filter(|matched| dist.may_use(matched, qos));
         self.cx.charge_route_search(&steps);
         if let Some(last_topic) = last_topic {
             last_topic.matched = matched.clone();
