@@ -325,9 +325,11 @@ impl Observer {
     fn times(&self) -> Vec<(TimeSource, i64)> {
         let (now_ms, boot_ms) = (self.clock.now_ms(), self.clock.boot_ms());
         let time = |peer: &Watched| {
-            let ahead_ms = peer
-                .reading(|report| report.node_ms)?
-                .ahead_of(now_ms, boot_ms);
+            let mut reading = peer.reading(|report| report.node_ms)?;
+            if self.source != TimeSource::Cluster {
+                reading = reading.for_first_step()?;
+            }
+            let ahead_ms = reading.ahead_of(now_ms, boot_ms);
             Some((peer.report()?.source, ahead_ms))
         };
         self.peers.values().filter_map(time).collect()

@@ -16,6 +16,9 @@ const SLEW_MS: i64 = 5;
 /// Beyond this many milliseconds, nodes cannot order their stamps.
 const DRIFT_MS: i64 = MAX_DRIFT_MS.cast_signed();
 
+/// Largest error of the time that a node takes at its start. The rest of [`MAX_DRIFT_MS`] is for the running nodes.
+const FIRST_ERROR_MS: u64 = MAX_DRIFT_MS * 3 / 4;
+
 /// A clock of another node, as a probe has found it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
@@ -26,6 +29,18 @@ pub(super) struct Reading {
 }
 
 impl Reading {
+    /// The reading for a node that starts, and so has no reason to trust its own time. Of a slow answer, only the middle
+    /// counts, in which every time is within [`FIRST_ERROR_MS`] of the truth. `None` if the answer was too slow for that.
+    pub(super) fn for_first_step(self) -> Option<Self> {
+        let took_ms = self.answered_ms.saturating_sub(self.asked_ms);
+        let cut_ms = took_ms.saturating_sub(FIRST_ERROR_MS);
+        (cut_ms <= FIRST_ERROR_MS).then(|| Self {
+            asked_ms: self.asked_ms + cut_ms,
+            answered_ms: self.answered_ms - cut_ms,
+            ..self
+        })
+    }
+
     /// By how many milliseconds it is certainly ahead of a clock that shows `own_ms` at `boot_ms`; negative if behind.
     pub(super) fn ahead_of(self, own_ms: u64, boot_ms: u64) -> i64 {
         let since = |at_ms| self.shown_ms.saturating_add(boot_ms.saturating_sub(at_ms));
@@ -137,6 +152,22 @@ mod tests {
         };
         let ahead = [5_000, 5_100, 5_400, 5_450].map(|own_ms| reading.ahead_of(own_ms, 500));
         assert_eq!(ahead, [100, 0, 0, -50]);
+    }
+
+    #[test]
+    fn a_node_that_starts_takes_the_middle_of_a_slow_answer_and_ignores_a_very_slow_one() {
+        let step = |took_ms| {
+            let reading = Reading {
+                shown_ms: 5_000,
+                asked_ms: 0,
+                answered_ms: took_ms,
+            };
+            Some(reading.for_first_step()?.ahead_of(0, took_ms))
+        };
+        assert_eq!(
+            [300, 2_400, 3_001].map(step),
+            [Some(5_000), Some(5_900), None]
+        );
     }
 
     #[test]
