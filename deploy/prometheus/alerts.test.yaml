@@ -33,6 +33,16 @@ tests:
       - eval_time: 55m
         expr: 'sum by (job, instance) (ALERTS{alertname="BifrustNodeNotReady", alertstate="firing"})'
         exp_samples: [{labels: '{job="mqtt", instance="a"}', value: 1}]
+  # All nodes notice the outage, which is one alert.
+  - interval: 1m
+    input_series:
+      - {series: 'bifrust_degraded{job="mqtt", instance="a"}', values: 0x20 1x39}
+      - {series: 'bifrust_degraded{job="mqtt", instance="b"}', values: 0x20 1x39}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'ALERTS{alertname="BifrustRetainedMessagesDown", alertstate="firing"}', exp_samples: []}
+      - eval_time: 55m
+        expr: 'sum by (job, instance) (ALERTS{alertname="BifrustRetainedMessagesDown", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt"}', value: 1}]
   # One restart is normal.
   - interval: 1m
     input_series:

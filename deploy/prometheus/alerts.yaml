@@ -25,6 +25,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} runs and serves no clients."
           description: Run `bifrust health` there to see whether it starts, drains or is cut off; `bifrust cluster resume` ends a drain.
+      - alert: BifrustRetainedMessagesDown
+        expr: max by (job) (bifrust_degraded) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} serves clients without retained messages."
+          description: Start the nodes that store retained messages. If they are lost for good, run `bifrust cluster recover`; if no copy is left, restore a backup.
       - alert: BifrustNodeRestarting
         expr: changes(process_start_time_seconds[30m]) > 2 and on (job, instance) bifrust_build_info
         labels: {severity: warning}

@@ -101,6 +101,7 @@ impl Brokers {
         });
         let peers: Vec<_> = peers.collect();
         let sample = Sample {
+            has_store: true,
             busy_for: world.sync_runs_for(running.node),
             is_full: false,
             peers: &peers,

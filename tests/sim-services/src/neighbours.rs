@@ -30,6 +30,8 @@ pub(crate) struct Neighbours {
     nodes: usize,
     /// Since when fewer than half of them are up.
     cut_off: Option<Duration>,
+    /// When that was last so.
+    last_cut_off: Duration,
     time: Arc<AtomicU64>,
     started: Duration,
     /// When this node or one that it hears has last heard of each node.
@@ -62,6 +64,7 @@ impl Neighbours {
             own,
             nodes,
             cut_off: None,
+            last_cut_off: Duration::ZERO,
             time,
             started: Duration::ZERO,
             members: BTreeMap::new(),
@@ -193,7 +196,9 @@ impl Neighbours {
         let silent = down.filter_map(|node| {
             let heard = self.heard.get(&node.id)?;
             let served = (heard.1 + DOWN_AFTER + STILL_SERVES).min(self.members.get(&node.id)?.1);
-            let silent = self.now().saturating_sub(served);
+            // As in the node's program, silence does not count while this node was cut off itself.
+            let since_cut_off = (self.now() - self.last_cut_off).max(Duration::from_millis(1));
+            let silent = self.now().saturating_sub(served).min(since_cut_off);
             Some((node, u64::try_from(silent.as_millis()).ok()?))
         });
         silent.collect()
@@ -216,6 +221,9 @@ impl Neighbours {
             .collect();
         let is_cut_off = 2 * (1 + self.members().len()) < self.nodes;
         self.cut_off = is_cut_off.then(|| self.cut_off.unwrap_or(now));
+        if is_cut_off {
+            self.last_cut_off = now;
+        }
         let back = up.iter().filter(|node| !self.up.contains(node));
         let back: Vec<_> = back.copied().collect();
         let is_over = self.looks_at.take_if(|at| *at <= now).is_some();

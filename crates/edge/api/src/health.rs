@@ -16,7 +16,7 @@ pub enum Readiness {
     CutOff,
     /// The node moves its clients to other nodes, because an operator wants to stop it.
     Draining,
-    /// No range of one of the services has had a leader for a while, so requests of clients fail.
+    /// No range of a service that clients need has had a leader for a while, so their requests fail.
     Leaderless,
     /// The node replaces a lost one, and is still fetching its copies of the data.
     Fetching,
@@ -46,6 +46,7 @@ struct State {
     is_draining: AtomicBool,
     is_leaderless: AtomicBool,
     is_fetching: AtomicBool,
+    is_degraded: AtomicBool,
 }
 
 impl Health {
@@ -72,6 +73,25 @@ impl Health {
     /// Sets whether a node that would be ready is [`Readiness::Fetching`] instead.
     pub fn set_fetching(&self, is_fetching: bool) {
         self.0.is_fetching.store(is_fetching, Ordering::Release);
+    }
+
+    /// Sets whether retained messages have no leader. The node stays ready without them.
+    pub fn set_degraded(&self, is_degraded: bool) {
+        self.0.is_degraded.store(is_degraded, Ordering::Release);
+    }
+
+    /// Whether the node serves clients without retained messages.
+    pub fn is_degraded(&self) -> bool {
+        self.readiness() == Readiness::Ready && self.0.is_degraded.load(Ordering::Acquire)
+    }
+
+    /// The first line of the answer of `/readyz`.
+    pub(crate) fn in_words(&self, readiness: Readiness) -> &'static str {
+        if readiness == Readiness::Ready && self.is_degraded() {
+            "degraded: retained messages have no leader"
+        } else {
+            readiness.in_words()
+        }
     }
 
     /// Sets the state, if it was `before`.

@@ -112,7 +112,7 @@ pub fn serve_recovery(
         async move {
             let lost = Vec::from_iter(lost.into_iter().map(NodeId));
             for node in &lost {
-                // Otherwise they would count among the nodes of which this one must reach half. A node that has
+                // Otherwise they would count for whether this node is cut off. A node that has
                 // restarted since they were lost does not know them.
                 let _ = cluster.evict(*node).await;
             }

@@ -244,10 +244,8 @@ async fn ready(State(config): State<ApiState>) -> impl IntoResponse {
         StatusCode::SERVICE_UNAVAILABLE
     };
     let unfit = symptom(&config).map(|symptom| format!("this node is unfit: {symptom}\n"));
-    (
-        status,
-        format!("{}\n{}", readiness.in_words(), unfit.unwrap_or_default()),
-    )
+    let state = config.health.in_words(readiness);
+    (status, format!("{state}\n{}", unfit.unwrap_or_default()))
 }
 
 fn symptom(config: &ApiState) -> Option<Symptom> {

@@ -139,6 +139,7 @@ fn in_words(cluster: &Cluster) -> String {
         };
         let data = match (node.shares_data, node.stores_data) {
             (false, _) => "  (has data of its own)",
+            (true, false) if node.ranges > 0 => "  (stores data without a role for it)",
             (true, false) => "  (only serves clients)",
             (true, _) => "",
         };

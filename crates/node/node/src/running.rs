@@ -270,6 +270,10 @@ impl RunningNode {
             "1 while there is room for new messages, 0 below the free-space floor.",
         );
         let ready = gauge("bifrust_ready", "1 while clients are served.");
+        let degraded = gauge(
+            "bifrust_degraded",
+            "1 while clients are served, but retained messages have no leader.",
+        );
         let counted = |name, help| meters.counter(Meter::new(name, help));
         let commands = counted("bifrust_kv_commands", "Commands applied.");
         let batches = counted(
@@ -310,6 +314,7 @@ impl RunningNode {
                 }
             }
             ready.set((health.readiness() == Readiness::Ready).into());
+            degraded.set(health.is_degraded().into());
         })
     }
 

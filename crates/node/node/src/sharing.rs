@@ -15,6 +15,7 @@ mod data;
 mod debts;
 mod drain;
 mod figures;
+mod known_stores;
 mod leaders;
 mod messages;
 mod newcomer;
@@ -55,7 +56,7 @@ pub(crate) use checks::Checks;
 pub(crate) use choice::keep_own_data;
 pub(crate) use data::{Data, SERVICES, wait_for_cluster, wait_for_ranges};
 pub(crate) use drain::{Drainer, Offer};
-pub(crate) use leaders::watch_leaders;
+pub(crate) use leaders::{Led, watch_leaders};
 use messages::MEMBERS_WANTED;
 pub(crate) use newcomer::{FetchingMark, Newcomer};
 use reach::Reach;
@@ -400,6 +401,9 @@ async fn follow(sharing: Weak<Sharing>) {
         if has_changed {
             sharing.handle_topology();
             sharing.note_left().await;
+        }
+        if sharing.reach.is_cut_off() {
+            sharing.absent.handle_cut_off(Instant::now());
         }
         if sharing.absent.has_ended(Instant::now()) {
             sharing.close_channels();

@@ -347,11 +347,14 @@ fn open(
             &config.data,
         );
         broker.set_sharing_nodes(nodes.clone());
+        let (tell_led, led) = tokio::sync::watch::channel(sharing::Led::default());
         let leaders = sharing::watch_leaders(
             this.id,
             cluster.clone(),
             ranges.clone(),
             health.clone(),
+            services.retain.clone(),
+            tell_led,
             timing.leaderless,
         );
         background.handle.spawn(leaders);
@@ -364,7 +367,7 @@ fn open(
         ));
         let accept = registry::accept_replicas_when_read(services.registry.clone(), ranges.clone());
         background.handle.spawn(accept);
-        sharing::wait_for_ranges(part.cluster(), expect, is_creator, &node.cluster_slot);
+        sharing::wait_for_ranges(part.cluster(), expect, is_creator, led, &node.cluster_slot);
         // Only now may sessions expire.
         ranges.settle_time();
         inbox.start();

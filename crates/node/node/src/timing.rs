@@ -8,7 +8,7 @@ use crate::sharing::number_of_test;
 /// The long waits of a node. All nodes of a cluster must have the same ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Timing {
-    /// How long a node reaches fewer than half of the nodes before it closes its clients. Shorter than `grace`.
+    /// How long a node reaches too few of the nodes that store data before it closes its clients. Shorter than `grace`.
     pub(crate) cut_off: Duration,
     /// How long a service may be without any leader. Elections take a few seconds at most.
     pub(crate) leaderless: Duration,

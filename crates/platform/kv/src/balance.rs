@@ -15,6 +15,7 @@ mod rates;
 mod redundancy;
 pub(crate) mod rulebook;
 mod rules;
+pub(crate) mod votes;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -93,6 +93,7 @@ mod wire;
 pub use balance::balancer::Balancer;
 pub use balance::load::{Hosted, Placement, Shares, Stores, hosting_row};
 pub use balance::rulebook::RuleBook;
+pub use balance::votes::{StoredServices, has_votes};
 pub use bifrust_rpc::{gather_wakes, wake};
 pub use check::{Compared, Comparison, Comparisons, Digest, Hashing, Round};
 pub use clock::{Clock, Clocks};

@@ -1,7 +1,7 @@
 //! The service's API for other crates: store, clear and scan retained messages.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use bifrust_kv::{Ack, Client, Node, Stamped, Subtotals, Tombstones};
 use bifrust_model::{Hlc, Message, Tenant, TenantNumber, TopicFilter};
@@ -42,6 +42,8 @@ pub(crate) struct Inner {
     sweeper: Sweeper,
     /// `None` if nothing is counted, so that no quota applies.
     gate: Option<quotas::Gate>,
+    /// See [`Retain::set_leaderless`].
+    is_leaderless: AtomicBool,
 }
 
 impl From<Arc<Inner>> for Retain {
@@ -144,6 +146,7 @@ impl Retain {
             latest: Hlc(latest.load(Ordering::Acquire)),
             sweeper: Sweeper::new(expiring),
             gate,
+            is_leaderless: AtomicBool::new(false),
         })))
     }
 
@@ -158,6 +161,12 @@ impl Retain {
         self.0.range.is_replicated()
     }
 
+    /// While no range has had a leader for long, [`Self::store`] fails at once. Otherwise each call would wait for its time
+    /// limit, and hold up its publisher's other messages, or the wills of other clients.
+    pub fn set_leaderless(&self, is_leaderless: bool) {
+        self.0.is_leaderless.store(is_leaderless, Ordering::Relaxed);
+    }
+
     /// Stores `message` as its topic's retained message, or clears the topic if the payload is
     /// empty. `done` runs when the change is durable. It gets the stamp of the topic's message if that
     /// is another one and not older; then this has no effect.
@@ -167,6 +176,9 @@ impl Retain {
         message: &Message,
         done: Then<Result<Option<Hlc>, RetainError>>,
     ) {
+        if self.0.is_leaderless.load(Ordering::Relaxed) {
+            return done(Err(RetainError::Stopping));
+        }
         if let Some(gate) = &self.0.gate
             && let Some(limits) = gate.limits(tenant)
         {

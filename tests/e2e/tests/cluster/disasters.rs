@@ -334,11 +334,12 @@ fn ranges_that_kept_their_majority_replace_the_lost_nodes_after_a_recovery() {
     let mut nodes: Vec<_> = at.iter().map(start).collect();
     nodes.iter_mut().for_each(Broker::wait_ready);
     let ids: Vec<_> = nodes.iter().map(id).collect();
-    // For each range, how many of these nodes vote in it.
-    let votes = |node: &Broker, lost: [usize; 2]| -> Vec<usize> {
+    // For each range, its service and how many of these nodes vote in it.
+    let votes = |node: &Broker, lost: [usize; 2]| -> Vec<(serde_json::Value, usize)> {
         let count = |range: &serde_json::Value| {
             let voters = range["voters"].as_array().expect("a list").iter();
-            (voters.filter(|voter| lost.iter().any(|one| **voter == ids[*one]))).count()
+            let voters = voters.filter(|voter| lost.iter().any(|one| **voter == ids[*one]));
+            (range["service"].clone(), voters.count())
         };
         Api::of(node).list("/v1/ranges").iter().map(count).collect()
     };
@@ -348,7 +349,11 @@ fn ranges_that_kept_their_majority_replace_the_lost_nodes_after_a_recovery() {
         status["may_fail"] == 1 && is_even
     });
     let mut pairs = (0..5).flat_map(|second| (0..second).map(move |first| [first, second]));
-    let is_mixed = |votes: Vec<usize>| votes.contains(&2) && votes.contains(&1);
+    // Without retained messages alone, the nodes would start.
+    let is_mixed = |votes: Vec<(serde_json::Value, usize)>| {
+        (votes.iter()).any(|(service, votes)| service != "retain" && *votes == 2)
+            && votes.iter().any(|(_, votes)| *votes == 1)
+    };
     let lost = (pairs.find(|pair| is_mixed(votes(&nodes[0], *pair)))).expect("two such nodes");
 
     // After a restart, the other nodes know the lost ones only as voters, so they cannot evict them.
@@ -364,7 +369,7 @@ fn ranges_that_kept_their_majority_replace_the_lost_nodes_after_a_recovery() {
     succeeds(recover(&nodes[0], &["--yes"]));
     wait_for_voters(&nodes[0]);
     until(&nodes[0], "no lost node votes", || {
-        votes(&nodes[0], lost).iter().all(|votes| *votes == 0)
+        votes(&nodes[0], lost).iter().all(|(_, votes)| *votes == 0)
     });
 }
 

@@ -42,6 +42,7 @@ mod restore_tenant;
 mod roles;
 mod rollbacks;
 mod self_service;
+mod sub_clusters;
 mod takeovers;
 mod threads;
 mod version;

@@ -157,6 +157,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "crates/platform/cluster/src/core/tests.rs",
     ),
     (
+        "bifrust_degraded",
+        "tests/e2e/tests/cluster/sub_clusters.rs",
+    ),
+    (
         "bifrust_dist_index_refusals_total",
         "crates/service/dist/src/indexes/tests.rs",
     ),

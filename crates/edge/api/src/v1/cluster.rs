@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use bifrust_cluster::{Departure, EvictError, Host, MemberState, NodeId, Status};
+use bifrust_cluster::{Departure, EvictError, Host, MemberState, NodeId, PROTOCOL_0_3, Status};
 use bifrust_kv::Hosted;
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
@@ -14,6 +14,7 @@ use crate::cluster::ClusterSlot;
 use crate::extract::{Json, Path, Query};
 use crate::handler::{Routes, routes};
 use crate::problem::{LEFT_CLUSTER, Problem};
+use crate::replicas::SERVICES;
 use crate::types::{Cluster, Node, RefusedLink};
 
 pub(super) fn routes() -> Routes {
@@ -67,12 +68,15 @@ fn cluster_of(
     let members = members.map(|member| node(&member.host, name(member.state)));
     let mut nodes: Vec<_> = members.chain([node(&status.own, "alive")]).collect();
     nodes.sort_by(|a, b| a.id.cmp(&b.id));
+    // The figures of `hosted` lack the ranges of a sub-cluster that is down as a whole.
+    let is_whole = status.version() < Some(PROTOCOL_0_3)
+        || SERVICES.iter().all(|name| hosted.services.contains(*name));
     Cluster {
         cluster: status.cluster.map(|cluster| cluster.to_string()),
         waiting: (status.waiting.as_ref().map(ToString::to_string)).or(waiting),
         node: status.own.node.id.to_string(),
-        may_fail: hosted.may_fail,
-        zone_may_fail: hosted.zone_may_fail,
+        may_fail: if is_whole { hosted.may_fail } else { 0 },
+        zone_may_fail: hosted.zone_may_fail.map(|may| may && is_whole),
         copies: hosted.voters_wanted.get(&status.own.node.id).copied(),
         fewest_copies: hosted.voters,
         version: status.version(),

@@ -32,7 +32,10 @@ pub fn placement_of(has_role: impl Fn(&str) -> bool) -> Placement {
         return Placement::All;
     }
     let services = STORES.iter().filter(|(role, _)| has_role(role));
-    let services: Vec<_> = services.map(|(_, service)| (*service).to_owned()).collect();
+    // Clients need the registry as much as the routes, so it must not fail with another sub-cluster.
+    let registry = has_role("routes").then_some("registry");
+    let services = services.map(|(_, service)| *service).chain(registry);
+    let services: Vec<_> = services.map(str::to_owned).collect();
     if services.is_empty() {
         Placement::None
     } else {

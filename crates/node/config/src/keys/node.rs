@@ -50,7 +50,7 @@ keys! {
     CLUSTER_EXPECT = "cluster.expect", Number(1..=bifrust_cluster::EXPECT_MAX as u64),
         "number of new nodes that form a cluster together; if left out, this node only joins existing clusters";
     CLUSTER_ROLES = "cluster.roles", Roles,
-        "what this node does: \"mqtt\" serves clients, \"store\" stores data; both if left out. Instead of \"store\", \"sessions\", \"retained\" and \"routes\" store only this data";
+        "what this node does: \"mqtt\" serves clients, \"store\" stores data; both if left out. Instead of \"store\", \"sessions\", \"retained\" and \"routes\" store only this data; \"routes\" includes tenants and users";
     CLUSTER_ZONE = "cluster.zone", Zone,
         "the data centre or rack with which this node may fail; the copies of the data are spread over the zones";
     CLUSTER_REPLICA_THREADS = "cluster.replica_threads", Number(1..=64),

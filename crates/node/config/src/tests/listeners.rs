@@ -292,6 +292,8 @@ fn a_node_that_only_stores_data_has_no_listeners() {
     assert_eq!(placement("[\"mqtt\"]"), Placement::None);
     let sessions = Placement::Only(vec!["inbox".to_owned()]);
     assert_eq!(placement("[\"mqtt\", \"sessions\"]"), sessions);
+    let routes = Placement::Only(vec!["dist".to_owned(), "registry".to_owned()]);
+    assert_eq!(placement("[\"routes\"]"), routes);
     let told = problems(&format!("{cluster}roles = [\"api\"]\n"));
     assert!(told[0].contains("\"api\" is not a role"), "{told:?}");
 }

@@ -34,6 +34,8 @@ struct State {
     unseen: HashMap<NodeRef, Instant>,
     /// Time of the last call of [`Absent::has_ended`].
     checked: Option<Instant>,
+    /// When this node was last cut off itself.
+    cut_off: Option<Instant>,
 }
 
 impl Absent {
@@ -108,8 +110,25 @@ impl Absent {
         away
     }
 
-    /// Whether the connections of a node count as lost.
+    /// This node is cut off itself, so the silence of others says nothing about their clients.
+    pub(super) fn handle_cut_off(&self, now: Instant) {
+        self.lock().cut_off = Some(now);
+    }
+
+    /// Whether a node has ended, or has been out of reach for the time of grace.
     pub(super) fn is_gone(&self, now: Instant, node: &NodeRef) -> bool {
+        self.is_gone_since(now, node, None)
+    }
+
+    /// Whether the wills of a node's connections are due. Unlike in [`Self::is_gone`], the time of grace begins again
+    /// when this node is no longer cut off: it may lead sessions whose clients the other nodes have served meanwhile.
+    pub(super) fn is_given_up(&self, now: Instant, node: &NodeRef) -> bool {
+        let cut_off = self.lock().cut_off;
+        self.is_gone_since(now, node, cut_off)
+    }
+
+    /// The time of grace begins no earlier than `earliest`.
+    fn is_gone_since(&self, now: Instant, node: &NodeRef, earliest: Option<Instant>) -> bool {
         let mut state = self.lock();
         if state.present.contains_key(node) {
             return false;
@@ -134,6 +153,7 @@ impl Absent {
                 None => return true,
             },
         };
+        let since = earliest.map_or(since, |earliest| since.max(earliest));
         now.saturating_duration_since(since) >= self.grace
     }
 
@@ -143,7 +163,8 @@ impl Absent {
         let checked = state.checked.replace(now).unwrap_or(self.started);
         let away = state.away.values().map(|(_, since)| since);
         // From the start on, sessions may belong to nodes that are never seen.
-        let mut begun = away.chain(state.unseen.values()).chain([&self.started]);
+        let begun = away.chain(state.unseen.values()).chain([&self.started]);
+        let mut begun = begun.chain(&state.cut_off);
         begun.any(|since| checked < *since + self.grace && *since + self.grace <= now)
     }
 
@@ -214,6 +235,23 @@ mod tests {
         assert!(!absent.is_gone(at(129), &restarted));
         assert!(present(130, &[first, restarted]).is_empty());
         assert!(absent.is_gone(at(130), &second) && !absent.is_gone(at(130), &restarted));
+    }
+
+    #[test]
+    fn a_node_that_is_cut_off_gives_up_only_nodes_that_were_started_again() {
+        let start = Instant::now();
+        let absent = Absent::new(start, GRACE);
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        let (silent, restarted) = (node(1, 1), node(2, 1));
+        absent.handle_present(at(0), &[(silent, address), (restarted, address)]);
+        absent.handle_present(at(100), &[]);
+        absent.handle_cut_off(at(130));
+        absent.handle_present(at(130), &[(node(2, 2), address)]);
+        assert!(absent.is_gone(at(130), &silent) && absent.is_given_up(at(130), &restarted));
+        absent.has_ended(at(130));
+        assert!(!absent.is_given_up(at(144), &silent) && !absent.has_ended(at(144)));
+        assert!(absent.is_given_up(at(145), &silent) && absent.has_ended(at(145)));
     }
 
     #[test]

@@ -9,8 +9,10 @@ use bifrust_kv::{Hosted, OpenError};
 use bifrust_model::NodeId;
 use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::{Id, Store};
+use tokio::sync::watch;
 
 use super::choice::chosen;
+use super::leaders::{Led, OPTIONAL};
 use crate::cluster::knows_others;
 use crate::start::service_keyspaces;
 
@@ -22,6 +24,9 @@ const VOTERS: usize = 3;
 
 /// Pause between two looks for what a start waits for.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// How long a start waits for nothing but retained messages. An election takes less.
+const OPTIONAL_WITHIN: Duration = Duration::from_secs(3);
 
 /// Time between two reports of what a start waits for.
 const SAY_EVERY: Duration = Duration::from_secs(10);
@@ -70,17 +75,18 @@ pub(crate) fn wait_for_cluster(cluster: &Cluster) {
     }
 }
 
-/// Waits until the shared ranges have leaders, and enough voters: until then, one disk may hold everything.
+/// Waits until the services have leaders, and enough voters: until then, one disk may hold everything.
 ///
 /// `expect` is the number of nodes that form a cluster, `is_creator` whether this node has just created the ranges.
 pub(crate) fn wait_for_ranges(
     cluster: &Cluster,
     expect: Option<u16>,
     is_creator: bool,
+    led: watch::Receiver<Led>,
     operators: &ClusterSlot,
 ) {
     let mut said = Instant::now();
-    let reason = || {
+    let why_wait = |may_lack_optional: bool| {
         let seen = cluster.landscape().load();
         let hosted = Hosted::of(&seen);
         let has_own_data = seen.hosts.values().any(|view| !view.host.shares_data());
@@ -91,12 +97,21 @@ pub(crate) fn wait_for_ranges(
                     .to_owned(),
             );
         }
-        let reason = reason_to_wait(hosted, expect, is_creator)?;
+        let services = SERVICES.into_iter().zip(*led.borrow());
+        let needed = services.filter(|(name, _)| !(may_lack_optional && *name == OPTIONAL));
+        let needed: Vec<_> = needed.map(|(_, is_led)| is_led).collect();
+        let reason = reason_to_wait(hosted, &needed, expect, is_creator)?;
         Some(chosen(cluster).map_or(reason, |node| {
             format!("node {node} is chosen to share its data; start it again")
         }))
     };
-    while let Some(reason) = reason() {
+    let mut usable_since: Option<Instant> = None;
+    while let Some(reason) = why_wait(false) {
+        let is_usable = !is_creator && why_wait(true).is_none();
+        usable_since = is_usable.then(|| usable_since.unwrap_or_else(Instant::now));
+        if usable_since.is_some_and(|since| since.elapsed() >= OPTIONAL_WITHIN) {
+            break;
+        }
         if said.elapsed() >= SAY_EVERY {
             said = Instant::now();
             tracing::warn!("this node serves no clients yet: {reason}");
@@ -107,7 +122,13 @@ pub(crate) fn wait_for_ranges(
     operators.set_waiting(None);
 }
 
-fn reason_to_wait(hosted: Hosted, expect: Option<u16>, is_creator: bool) -> Option<String> {
+/// `led` tells for each service that the node needs whether it has a leader.
+fn reason_to_wait(
+    hosted: Hosted,
+    led: &[bool],
+    expect: Option<u16>,
+    is_creator: bool,
+) -> Option<String> {
     let mut voters = expect.map_or(1, usize::from).min(VOTERS);
     // The creator waits for the nodes that form the cluster with it, whether it sees them already or not. A node that
     // joins later, or comes back, may meet fewer.
@@ -124,7 +145,8 @@ fn reason_to_wait(hosted: Hosted, expect: Option<u16>, is_creator: bool) -> Opti
                 .to_owned(),
         );
     }
-    if hosted.led < SERVICES.len() {
+    // `hosted.voters` covers only the ranges whose leaders have published their load, so these have to be enough too.
+    if led.contains(&false) || hosted.led < led.len() {
         return Some(
             "too few of the nodes that store the cluster's data can be reached; start the others and check \
              that TCP and UDP pass to their cluster port, or run `bifrust cluster recover` if they are lost for good"
@@ -155,7 +177,7 @@ mod tests {
             voters,
             ..Hosted::default()
         };
-        reason_to_wait(hosted, Some(3), is_creator).is_some()
+        reason_to_wait(hosted, &[true; 4], Some(3), is_creator).is_some()
     }
 
     #[test]
@@ -168,6 +190,23 @@ mod tests {
         assert!(waits(Some(1), 4, 1, 1, true));
         // The second node of a cluster whose third one has not joined yet.
         assert!(!waits(Some(1), 4, 2, 2, false));
+    }
+
+    #[test]
+    fn many_ranges_of_one_service_do_not_make_up_for_another() {
+        let shares = Shares {
+            replicas: 9,
+            ..Shares::default()
+        };
+        let hosted = Hosted {
+            by: [(NodeId(1), shares)].into(),
+            stores: 3,
+            led: 9,
+            voters: 3,
+            ..Hosted::default()
+        };
+        let waits = |led: &[bool]| reason_to_wait(hosted.clone(), led, None, false).is_some();
+        assert!(waits(&[true, true, false]) && !waits(&[true; 3]));
     }
 
     bifrust_planted::with_faults! {

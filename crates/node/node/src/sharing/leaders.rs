@@ -1,15 +1,16 @@
 //! Makes this node unready while no range of a service has a leader. It may reach enough nodes and still serve no client,
-//! for example after the nodes with most of the data were evicted.
+//! for example after the nodes with most of the data were evicted. Without retained messages, the node stays ready and is
+//! degraded. Otherwise all nodes would leave their load balancer at once, although they can serve most requests.
 //!
 //! A node may have no replica of a service, so each node publishes the services of which it knows a leader.
 
 use std::time::{Duration, Instant};
 
-use bifrust_api::{Health, Readiness};
+use bifrust_api::Health;
 use bifrust_cluster::{Cluster, HostState, NodeId, PROTOCOL_0_2, Snapshot};
 use bifrust_kv::RangeSummary;
-use tokio::sync::oneshot;
-use tokio::time::MissedTickBehavior;
+use bifrust_retain::Retain;
+use tokio::sync::{oneshot, watch};
 
 use super::SERVICES;
 use crate::cluster::published;
@@ -20,22 +21,28 @@ const ROW: &str = "leaders";
 /// Time between two checks.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
-/// For each of [`SERVICES`], whether one of its ranges has a leader.
-type Led = [bool; SERVICES.len()];
+/// Time between two checks while the start of this node waits for their result.
+const CHECK_AT_START_EVERY: Duration = Duration::from_millis(50);
 
-/// Keeps `health` up to date until the ranges stop.
+/// The service without which a node still serves clients.
+pub(super) const OPTIONAL: &str = "retain";
+
+/// For each of [`SERVICES`], whether one of its ranges has a leader.
+pub(crate) type Led = [bool; SERVICES.len()];
+
+/// Keeps `health` and `retain` up to date until the ranges stop. The start learns of leaders through `at_start`, and drops its receiver
+/// when it has waited for them.
 pub(crate) async fn watch_leaders(
     this: NodeId,
     cluster: Cluster,
     ranges: bifrust_kv::Node,
     health: Health,
+    retain: Retain,
+    at_start: watch::Sender<Led>,
     leaderless_max: Duration,
 ) {
-    let mut checks = tokio::time::interval(CHECK_EVERY);
-    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut outages, mut last_published, mut reported) = (Outages::default(), None, None);
+    let (mut outages, mut last_published, mut reported) = (Outages::new(), None, Vec::new());
     loop {
-        checks.tick().await;
         let (tell, told) = oneshot::channel();
         ranges.ranges(Box::new(move |all| drop(tell.send(all))));
         let Ok(replicas) = told.await else {
@@ -47,22 +54,35 @@ pub(crate) async fn watch_leaders(
         {
             last_published = Some(own);
         }
-        if health.readiness() == Readiness::Starting {
-            continue; // The start itself waits for leaders.
-        }
         let led = led_anywhere(own, this, &cluster.landscape().load());
         let leaderless = outages.leaderless(Instant::now(), led, leaderless_max);
-        health.set_leaderless(leaderless.is_some());
-        match (std::mem::replace(&mut reported, leaderless), leaderless) {
-            (None, Some(service)) => tracing::warn!(
-                "this node is not ready: no range of the service {service} has had a leader for {} s; start the \
-                 nodes that are down, or run `bifrust cluster recover` if they are lost for good",
-                leaderless_max.as_secs()
-            ),
-            (Some(_), None) => tracing::info!("all services have a leader again"),
-            _ => {}
+        health.set_leaderless(leaderless.iter().any(|service| *service != OPTIONAL));
+        health.set_degraded(leaderless.contains(&OPTIONAL));
+        retain.set_leaderless(leaderless.contains(&OPTIONAL));
+        // Sent last, so that a node that becomes ready has the state that belongs to these leaders.
+        if at_start.send(led).is_ok() {
+            tokio::time::sleep(CHECK_AT_START_EVERY).await;
+            continue;
         }
+        if leaderless != reported {
+            report(&leaderless);
+            reported = leaderless;
+        }
+        tokio::time::sleep(CHECK_EVERY).await;
     }
+}
+
+fn report(leaderless: &[&str]) {
+    let state = match leaderless {
+        [] => return tracing::info!("all services have a leader again"),
+        [OPTIONAL] => "serves clients without retained messages",
+        _ => "is not ready",
+    };
+    tracing::warn!(
+        "this node {state}: no range of the service {} has a leader; start the nodes that are down, or run \
+         `bifrust cluster recover` if they are lost for good and a copy is left",
+        leaderless.join(" or ")
+    );
 }
 
 fn led_here(replicas: &[RangeSummary]) -> Led {
@@ -88,17 +108,33 @@ fn led_anywhere(own: Led, this: NodeId, seen: &Snapshot) -> Led {
 }
 
 /// Since when each service has had no leader.
-#[derive(Default)]
-struct Outages([Option<Instant>; SERVICES.len()]);
+struct Outages {
+    since: [Option<Instant>; SERVICES.len()],
+    /// Whether the optional service has had no leader since this node started.
+    is_lacking_from_start: bool,
+}
 
 impl Outages {
-    /// A service that has been without a leader for `longest` or more.
-    fn leaderless(&mut self, now: Instant, led: Led, longest: Duration) -> Option<&'static str> {
-        for (since, is_led) in self.0.iter_mut().zip(led) {
-            *since = (!is_led).then(|| since.unwrap_or(now));
+    fn new() -> Self {
+        Self {
+            since: Default::default(),
+            is_lacking_from_start: true,
         }
-        let mut services = SERVICES.into_iter().zip(self.0);
-        services.find_map(|(name, since)| (now - since? >= longest).then_some(name))
+    }
+
+    /// The services that have been without a leader for `longest` or more. If the node has started without the optional
+    /// service, it is degraded at once.
+    fn leaderless(&mut self, now: Instant, led: Led, longest: Duration) -> Vec<&'static str> {
+        let mut leaderless = Vec::new();
+        for ((name, since), is_led) in SERVICES.into_iter().zip(&mut self.since).zip(led) {
+            *since = (!is_led).then(|| since.unwrap_or(now));
+            self.is_lacking_from_start &= !(name == OPTIONAL && is_led);
+            let is_known = name == OPTIONAL && self.is_lacking_from_start;
+            if since.is_some_and(|since| is_known || now - since >= longest) {
+                leaderless.push(name);
+            }
+        }
+        leaderless
     }
 }
 
@@ -111,7 +147,7 @@ mod tests {
 
     #[test]
     fn one_service_must_be_without_a_leader_for_ten_seconds_in_a_row() {
-        let (mut outages, start) = (Outages::default(), Instant::now());
+        let (mut outages, start) = (Outages::new(), Instant::now());
         let mut at = |seconds, led| {
             outages.leaderless(
                 start + Duration::from_secs(seconds),
@@ -120,10 +156,19 @@ mod tests {
             )
         };
         let (no_dist, no_inbox) = ([true, false, true, true], [true, true, true, false]);
-        assert_eq!((at(0, no_dist), at(9, no_dist)), (None, None));
-        assert_eq!((at(10, no_inbox), at(19, no_inbox)), (None, None));
-        assert_eq!(at(20, no_inbox), Some("inbox"));
-        assert_eq!((at(21, [true; 4]), at(22, no_inbox)), (None, None));
+        assert!(at(0, no_dist).is_empty() && at(9, no_dist).is_empty());
+        assert!(at(10, no_inbox).is_empty() && at(19, no_inbox).is_empty());
+        assert_eq!(at(20, no_inbox), ["inbox"]);
+        assert!(at(21, [true; 4]).is_empty() && at(22, no_inbox).is_empty());
+    }
+
+    #[test]
+    fn a_node_that_starts_without_retained_messages_is_degraded_at_once() {
+        let (mut outages, now) = (Outages::new(), Instant::now());
+        let mut at = |led| outages.leaderless(now, led, Timing::REAL.leaderless);
+        let no_retain = [true, true, false, true];
+        assert_eq!(at(no_retain), [OPTIONAL]);
+        assert!(at([true; 4]).is_empty() && at(no_retain).is_empty());
     }
 
     #[test]

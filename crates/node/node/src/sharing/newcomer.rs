@@ -117,13 +117,16 @@ impl Newcomer {
         replaced::announce(&self.cluster, &replaced).await;
     }
 
-    /// `None` while this node does not know all ranges, or which of them it should store, and while it is drained.
+    /// `None` while this node does not know which services it should store, or all their ranges, and while it is drained.
     async fn look(&self) -> Option<(Replicas, Lacking)> {
         let own = self.nodes.own();
         let replicas = Replicas::ask(&self.nodes).await;
         let stores = Stores::of(&self.cluster.landscape().load());
         let lacking = replicas.lacking(own, |node, service| stores.takes(node, service));
-        (stores.is_available(own) && replicas.cover(&SERVICES)).then_some((replicas, lacking))
+        // The node replaces no copy of other services, so it does not wait for their sub-clusters.
+        let own_services = SERVICES.into_iter().filter(|it| stores.takes(own, it));
+        let is_known = stores.is_available(own) && replicas.cover(&Vec::from_iter(own_services));
+        is_known.then_some((replicas, lacking))
     }
 }
 

@@ -86,7 +86,10 @@ impl bifrust_dist::OtherNodes for Sharing {
 
     fn is_up(&self, node: &NodeRef) -> bool {
         // Also one that is excluded: it removes the routes of its clients itself.
-        *node == self.node || self.cluster.landscape().topology().is_live(*node)
+        // A node that is cut off cannot tell, and must not remove the routes of the side that serves clients.
+        *node == self.node
+            || self.reach.is_cut_off()
+            || self.cluster.landscape().topology().is_live(*node)
     }
 
     fn announce_several(&self) -> bool {
@@ -153,11 +156,17 @@ impl bifrust_inbox::OtherNodes for Sharing {
         if node.id == self.node.id {
             return node == self.node; // An earlier start of this node has ended.
         }
-        !self.absent.is_gone(Instant::now(), &node)
+        !self.absent.is_given_up(Instant::now(), &node)
     }
 
     fn away(&self) -> Vec<(NodeRef, u64)> {
-        self.absent.without_clients(&self.down, Instant::now())
+        // The others may have served clients while this node was cut off. At least 1 ms, so that wills without a delay are due.
+        let longest_ms = self.reach.connected_ms().max(1);
+        let away = self.absent.without_clients(&self.down, Instant::now());
+        Vec::from_iter(
+            away.into_iter()
+                .map(|(node, ms)| (node, ms.min(longest_ms))),
+        )
     }
 
     fn settle_wills(&self) -> bool {

@@ -1,19 +1,22 @@
 //! Whether the other nodes still count on this one. After a while without it, they give up its connections: their wills
 //! are sent, and other nodes may serve their sessions. So a node that is cut off closes its clients first, and one that
 //! stood still does so when it goes on. So does one that they exclude because of its [links](bifrust_kv::fitness).
+//!
+//! A node is cut off if it lacks the [votes](bifrust_kv::has_votes) of the nodes that store the data.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bifrust_api::{Health, Readiness};
-use bifrust_cluster::{Cluster, MemberState, Status};
-use bifrust_kv::Clock;
+use bifrust_cluster::{Cluster, Host, MemberState, PROTOCOL_0_3, Status};
 use bifrust_kv::fitness::Observed;
+use bifrust_kv::{Clock, StoredServices, has_votes};
 use bifrust_registry::NodeLease;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
+use super::known_stores::KnownStores;
 use crate::timing::Timing;
 
 /// Time between two looks.
@@ -22,9 +25,15 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// How long clients are refused after a standstill, in milliseconds: connection shards look every 250 ms.
 const PAUSE_MS: u64 = 1_000;
 
+/// A shorter lack of votes, in milliseconds, is too short for this node to declare another one down.
+const DISCONNECTED_AFTER_MS: u64 = 2_000;
+
 /// Whether this node may serve clients. Connection shards close them if not.
 pub(crate) struct Reach {
     may_serve: AtomicBool,
+    is_cut_off: AtomicBool,
+    /// [`Judge::connected_ms`].
+    connected_ms: AtomicU64,
     /// [`Nodes::known`].
     known: AtomicUsize,
     health: Health,
@@ -42,6 +51,8 @@ impl Reach {
         let may_serve = AtomicBool::new(true);
         Arc::new(Self {
             may_serve,
+            is_cut_off: AtomicBool::new(false),
+            connected_ms: AtomicU64::new(u64::MAX),
             known: AtomicUsize::new(usize::MAX),
             health,
             timing,
@@ -53,6 +64,16 @@ impl Reach {
         self.known.load(Ordering::Relaxed)
     }
 
+    /// Whether this node has closed its clients for lack of votes. The nodes that it cannot reach may be serving theirs.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.is_cut_off.load(Ordering::Relaxed)
+    }
+
+    /// For how many milliseconds this node has had its votes. Before that, other nodes may only have seemed silent.
+    pub(super) fn connected_ms(&self) -> u64 {
+        self.connected_ms.load(Ordering::Relaxed)
+    }
+
     /// Looks again and again, until the membership ends.
     pub(super) async fn follow(
         self: Arc<Self>,
@@ -62,12 +83,16 @@ impl Reach {
     ) {
         let mut looks = tokio::time::interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut judge = Judge::new(self.timing);
+        let (mut judge, mut stores) = (Judge::new(self.timing), KnownStores::default());
         while let Ok((status, _)) = cluster.status().await {
-            let nodes = Nodes::of(&super::replaced::leave_out(&cluster, status).await);
+            stores.exchange(&cluster, &status).await;
+            let status = super::replaced::leave_out(&cluster, status).await;
+            let nodes = Nodes::of(&status, &stores);
             self.known.store(nodes.known, Ordering::Relaxed);
             let is_excluded = observed.borrow().closes_clients;
-            let may_serve = judge.may_serve(clock.boot_ms(), nodes) && !is_excluded;
+            let may_serve = judge.may_serve(clock.boot_ms(), nodes.has_votes) && !is_excluded;
+            self.is_cut_off.store(judge.is_cut_off, Ordering::Relaxed);
+            (self.connected_ms).store(judge.connected_ms(), Ordering::Relaxed);
             if self.may_serve.swap(may_serve, Ordering::Relaxed) != may_serve {
                 tell(may_serve, is_excluded, nodes);
             }
@@ -83,7 +108,8 @@ impl Reach {
     }
 }
 
-fn tell(may_serve: bool, is_excluded: bool, Nodes { reached, known }: Nodes) {
+fn tell(may_serve: bool, is_excluded: bool, nodes: Nodes) {
+    let (reached, storing) = (nodes.reached, nodes.storing);
     if may_serve {
         tracing::info!("this node serves clients again");
     } else if is_excluded {
@@ -91,7 +117,7 @@ fn tell(may_serve: bool, is_excluded: bool, Nodes { reached, known }: Nodes) {
     } else {
         tracing::warn!(
             "this node stood still, or was cut off from the others, so it closes its clients; it reaches {reached} of \
-             {known} nodes"
+             {storing} nodes that store data"
         );
     }
 }
@@ -99,23 +125,35 @@ fn tell(may_serve: bool, is_excluded: bool, Nodes { reached, known }: Nodes) {
 /// The nodes that share their data, including this one.
 #[derive(Clone, Copy, Debug)]
 struct Nodes {
-    reached: usize,
     /// Without those that have left, were evicted or were replaced.
     known: usize,
+    /// The known nodes that store data, and how many of these this node reaches.
+    storing: usize,
+    reached: usize,
+    has_votes: bool,
 }
 
 impl Nodes {
-    fn of(status: &Status) -> Self {
-        let members = status.members.iter();
-        let sharing = members.filter(|member| member.host.shares_data());
-        let states = sharing.map(|member| member.state);
-        let count =
-            |is_counted: fn(&MemberState) -> bool| 1 + states.clone().filter(is_counted).count();
+    fn of(status: &Status, stores: &KnownStores) -> Self {
+        // All nodes have to count alike, and older programs ignore what a node stores.
+        let counts_votes = status.version() >= Some(PROTOCOL_0_3);
+        let stored = |host: Host| {
+            let known = counts_votes.then(|| stores.of(host.node.id));
+            known.unwrap_or(StoredServices::ALL)
+        };
+        let members = status.members.iter().filter(|member| {
+            member.host.shares_data() && !matches!(member.state, MemberState::Departed(_))
+        });
+        // Suspects do not answer. A node that is cut off suspects all others within seconds, but declares
+        // them down much later, because its own network may be the cause.
+        let members = members.map(|one| (stored(one.host), one.state == MemberState::Alive));
+        let nodes: Vec<_> = members.chain([(stored(status.own), true)]).collect();
+        let storing = nodes.iter().filter(|(stored, _)| stored.number() != 0);
         Self {
-            // Suspects do not answer. A node that is cut off suspects all others within seconds, but declares
-            // them down much later, because its own network may be the cause.
-            reached: count(|one| matches!(one, MemberState::Alive)),
-            known: count(|one| !matches!(one, MemberState::Departed(_))),
+            known: nodes.len(),
+            storing: storing.clone().count(),
+            reached: storing.filter(|(_, is_reached)| *is_reached).count(),
+            has_votes: has_votes(&nodes),
         }
     }
 }
@@ -123,7 +161,10 @@ impl Nodes {
 struct Judge {
     timing: Timing,
     looked_at: Option<u64>,
-    cut_off_since: Option<u64>,
+    without_votes_since: Option<u64>,
+    is_cut_off: bool,
+    /// The last look at which this node had lacked its votes for [`DISCONNECTED_AFTER_MS`].
+    disconnected_at: Option<u64>,
     closed_until: u64,
 }
 
@@ -132,26 +173,32 @@ impl Judge {
         Self {
             timing,
             looked_at: None,
-            cut_off_since: None,
+            without_votes_since: None,
+            is_cut_off: false,
+            disconnected_at: None,
             closed_until: 0,
         }
     }
 
     /// `now` includes the time in which the system was suspended.
-    fn may_serve(&mut self, now: u64, Nodes { reached, known }: Nodes) -> bool {
+    fn may_serve(&mut self, now: u64, has_votes: bool) -> bool {
         let since = self.looked_at.replace(now).unwrap_or(now);
         if Duration::from_millis(now - since) >= self.timing.standstill {
             self.closed_until = now + PAUSE_MS;
         }
-        if 2 * reached >= known {
-            self.cut_off_since = None;
-        } else {
-            self.cut_off_since.get_or_insert(now);
-        }
-        let is_cut_off = self
-            .cut_off_since
+        self.without_votes_since = (!has_votes).then(|| self.without_votes_since.unwrap_or(now));
+        self.is_cut_off = (self.without_votes_since)
             .is_some_and(|since| Duration::from_millis(now - since) >= self.timing.cut_off);
-        !is_cut_off && now >= self.closed_until
+        if (self.without_votes_since).is_some_and(|since| now - since >= DISCONNECTED_AFTER_MS) {
+            self.disconnected_at = Some(now);
+        }
+        !self.is_cut_off && now >= self.closed_until
+    }
+
+    /// Milliseconds from the last lack of votes to the last look.
+    fn connected_ms(&self) -> u64 {
+        let times = self.looked_at.zip(self.disconnected_at);
+        times.map_or(u64::MAX, |(now, disconnected)| now - disconnected)
     }
 }
 
@@ -160,31 +207,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_reaches_fewer_than_half_closes_its_clients_until_it_reaches_them() {
+    fn a_node_without_votes_closes_its_clients_until_it_has_them_again() {
         let mut judge = Judge::new(Timing::REAL);
-        let mut at = |seconds: u64, reached, known| {
-            judge.may_serve(seconds * 1000, Nodes { reached, known })
+        let mut at = |seconds: u64, has_votes| judge.may_serve(seconds * 1000, has_votes);
+        assert!(at(0, true));
+        assert!(at(1, false) && at(8, false));
+        assert!(!at(9, false) && !at(15, false));
+        assert!(at(16, true) && at(17, false));
+        assert!(at(18, true) && at(27, true));
+    }
+
+    #[test]
+    fn a_node_counts_as_connected_from_the_end_of_a_lasting_lack_of_votes() {
+        let mut judge = Judge::new(Timing::REAL);
+        let mut at = |seconds: u64, has_votes| {
+            judge.may_serve(seconds * 1000, has_votes);
+            judge.connected_ms()
         };
-        assert!(at(0, 3, 3));
-        assert!(at(1, 1, 3) && at(8, 1, 3));
-        assert!(!at(9, 1, 3) && !at(15, 1, 3));
-        assert!(at(16, 2, 3) && at(17, 1, 3));
-        // Half of the nodes suffice: with two nodes, neither can tell which one failed.
-        assert!(at(18, 1, 2) && at(27, 1, 2));
+        assert_eq!([at(0, false), at(1, false), at(2, true)], [u64::MAX; 3]);
+        assert_eq!(
+            [at(3, false), at(5, false), at(8, true)],
+            [u64::MAX, 0, 3_000]
+        );
     }
 
     #[test]
     fn a_node_that_stood_still_closes_its_clients_once() {
         let mut judge = Judge::new(Timing::REAL);
-        let mut at = |ms| {
-            judge.may_serve(
-                ms,
-                Nodes {
-                    reached: 3,
-                    known: 3,
-                },
-            )
-        };
+        let mut at = |ms| judge.may_serve(ms, true);
         assert!(at(0) && at(11_999));
         assert!(!at(24_000) && !at(24_900));
         assert!(at(25_000) && at(25_500));

@@ -18,7 +18,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::MissedTickBehavior;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::balance::load::{Load, Placement};
+use crate::balance::load::{Load, Placement, Willingness};
 use crate::balance::rates::Rates;
 use crate::balance::{Health, NodeView, Nodes, RangeView, Rules, Step, next_step, next_transfer};
 use crate::core::RangeInfo;
@@ -386,18 +386,17 @@ impl History {
         }
     }
 
-    /// The nodes that should not store ranges of a service, unless too few others are there.
+    /// The nodes that should not store ranges of a service, because enough others are more willing.
     fn avoids(&self, rules: &Rules, service: &str) -> BTreeSet<NodeId> {
-        let should_store = |load: &Load| load.should_store(service);
-        let avoided = self.loads.iter().filter(|(_, load)| !should_store(load));
-        let avoided: BTreeSet<_> = avoided.map(|(node, _)| *node).collect();
+        let live = self.loads.values().map(|load| load.willingness(service));
         // A node that is down may come back.
-        let stores = self.loads.len() + self.missing_since.len() - avoided.len();
-        if stores >= usize::from(rules.voters.get()) {
-            avoided
-        } else {
-            BTreeSet::new()
-        }
+        let missing = self.missing_since.keys().map(|_| Willingness::HasRole);
+        let mut all: Vec<_> = live.chain(missing).collect();
+        all.sort_unstable();
+        let last = all.get(usize::from(rules.voters.get()) - 1);
+        let needed = last.copied().unwrap_or(Willingness::StoresNothing);
+        let avoided = (self.loads.iter()).filter(|(_, load)| load.willingness(service) > needed);
+        avoided.map(|(node, _)| *node).collect()
     }
 
     /// Ids of the replicas that a range cannot count on.

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bifrust_cluster::{HostState, HostView, RowKey, RowKind, RowName, Snapshot};
+use bifrust_cluster::{HostState, HostView, PROTOCOL_0_3, RowKey, RowKind, RowName, Snapshot};
 use bifrust_model::{NodeId, record};
 use bytes::Bytes;
 
 use super::redundancy::Voters;
+use super::votes::{StoredServices, has_votes};
 use crate::Role;
 use crate::core::RangeInfo;
 use crate::fitness::{Fitness, LinkFault, unreachable};
@@ -63,6 +64,17 @@ pub(super) struct Load {
     /// The nodes that the figures above count as working voters, each as its [`short_id`].
     #[prost(fixed32, repeated, tag = "15")]
     pub(super) counted: Vec<u32>,
+    /// The services in whose ranges the node votes, also without the role. Empty from 0.2.0 and earlier.
+    #[prost(string, repeated, tag = "16")]
+    pub(super) services: Vec<String>,
+}
+
+/// How willing a node is to store a service, the most willing first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Willingness {
+    HasRole,
+    StoresOthers,
+    StoresNothing,
 }
 
 /// The lowest 32 bits of a node's random id, which keep the row small.
@@ -92,7 +104,9 @@ impl Load {
         let working = voting
             .clone()
             .flat_map(|range| Voters::of(range, seen).working);
+        let services: BTreeSet<_> = voting.clone().map(|range| range.service).collect();
         Self {
+            services: services.into_iter().map(str::to_owned).collect(),
             counted: Vec::from_iter(working.map(short_id).collect::<BTreeSet<_>>()),
             replicas: number(ranges.len()),
             leads: number(led.clone().count()),
@@ -119,6 +133,16 @@ impl Load {
     pub(super) fn should_store(&self, service: &str) -> bool {
         let is_chosen = self.only.is_empty() || self.only.iter().any(|one| one == service);
         is_chosen && !self.has_no_store
+    }
+
+    pub(super) fn willingness(&self, service: &str) -> Willingness {
+        if self.should_store(service) {
+            Willingness::HasRole
+        } else if self.has_no_store {
+            Willingness::StoresNothing
+        } else {
+            Willingness::StoresOthers
+        }
     }
 
     /// The same load, of a node that takes the place of `nodes`.
@@ -171,7 +195,8 @@ pub fn hosting_row() -> Option<(RowKey, Bytes)> {
     load.row()
 }
 
-/// The ranges that a node should store. Others keep copies, too, if there are fewer such nodes than copies.
+/// The ranges that a node should store. If there are fewer such nodes than copies, others keep copies too: first those
+/// that store other services.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Placement {
     /// Those of all services.
@@ -199,6 +224,11 @@ impl Stores {
         self.0.get(&node).is_some_and(|load| !load.is_draining)
     }
 
+    /// What `node` stores, if it has published that.
+    pub fn services(&self, node: NodeId) -> Option<StoredServices> {
+        self.0.get(&node).map(StoredServices::of)
+    }
+
     pub(crate) fn has_replicas(&self, node: NodeId) -> bool {
         self.0.get(&node).is_some_and(|load| load.replicas > 0)
     }
@@ -222,6 +252,8 @@ pub struct Hosted {
     pub led: usize,
     /// Fewest voters of these ranges.
     pub voters: usize,
+    /// The services that have a voter on any node. Nodes of 0.2.0 and earlier do not publish theirs.
+    pub services: BTreeSet<String>,
     /// Number of nodes that can fail at present, whichever they are, without a range losing its majority.
     pub may_fail: usize,
     /// The fitness of the nodes that have published one.
@@ -282,7 +314,8 @@ impl Hosted {
         // A node that is declared down is no suspect any more, but the figures may be from before that.
         let suspects = suspects + counted_but_gone(&loads, seen.hosts.keys().copied());
         let fitness = (seen.hosts.keys()).filter_map(|id| Some((*id, Fitness::of(seen, *id)?)));
-        let sum = Self::sum(&loads);
+        let counts_votes = (seen.hosts.values()).all(|view| view.host.protocol >= PROTOCOL_0_3);
+        let sum = Self::sum(&loads, counts_votes);
         let spare = (sum.voters.saturating_sub(1) / 2).saturating_sub(suspects);
         Self {
             perhaps_by,
@@ -295,7 +328,8 @@ impl Hosted {
         }
     }
 
-    fn sum(loads: &[(NodeId, Load)]) -> Self {
+    /// Unless `counts_votes`, nodes decide whether they are cut off as if all of them stored everything.
+    fn sum(loads: &[(NodeId, Load)], counts_votes: bool) -> Self {
         let shares = |load: &Load| Shares {
             replicas: load.replicas,
             leads: load.leads,
@@ -313,11 +347,17 @@ impl Hosted {
         let may_fail = if has_leaders { spare as usize } else { 0 };
         let zones = (loads.iter()).filter_map(|(id, load)| Some((*id, load.zone.clone()?)));
         let zones: BTreeMap<_, _> = zones.collect();
-        // Nodes that reach fewer than half of all nodes close their clients, wherever the data is.
-        let leaves_half =
-            |zone| 2 * zones.values().filter(|other| *other != zone).count() >= loads.len();
+        // Nodes that are cut off close their clients, even if all ranges have a majority.
+        let leaves_votes = |zone: &String| {
+            let node = |(_, load): &(NodeId, Load)| {
+                let stored = counts_votes.then(|| StoredServices::of(load));
+                let remains = load.zone.as_ref().is_some_and(|other| other != zone);
+                (stored.unwrap_or(StoredServices::ALL), remains)
+            };
+            has_votes(&Vec::from_iter(loads.iter().map(node)))
+        };
         let zone_may_fail = may_fail > 0
-            && zones.values().all(leaves_half)
+            && zones.values().all(leaves_votes)
             && (loads.iter()).all(|(_, load)| load.zone_may_fail || load.replicas == 0);
         let wanted = loads.iter().map(|(id, load)| (*id, load.voters_wanted));
         Self {
@@ -327,6 +367,7 @@ impl Hosted {
             fitness: BTreeMap::new(),
             faulty_links: BTreeMap::new(),
             led: leaders.clone().map(|load| load.leads as usize).sum(),
+            services: (loads.iter().flat_map(|(_, load)| load.services.clone())).collect(),
             voters: fewest(|load| load.voters) as usize,
             may_fail,
             zone_may_fail: (!zones.is_empty()).then_some(zone_may_fail),
@@ -358,34 +399,37 @@ mod tests {
             ..Load::default()
         };
         let loads = [load(4, 1, 0), Load::default(), draining];
-        let hosted = Hosted::sum(&(1..).map(NodeId).zip(loads).collect::<Vec<_>>());
+        let hosted = Hosted::sum(&(1..).map(NodeId).zip(loads).collect::<Vec<_>>(), true);
         let listed = (hosted.by.iter()).map(|(node, shares)| (node.0, shares.is_draining));
         assert_eq!(listed.collect::<Vec<_>>(), [(1, false), (3, true)]);
         assert_eq!((hosted.may_fail, hosted.holder()), (1, Some(NodeId(1))));
     }
 
     #[test]
-    fn a_zone_with_most_of_the_nodes_may_not_fail() {
-        let may_fail = |zones: &str| {
+    fn a_zone_with_most_of_the_nodes_that_store_data_may_not_fail() {
+        // Capitals stand for nodes that only serve clients.
+        let may_fail = |zones: &str, counts_votes| {
             let in_zone = |zone: char| Load {
-                zone: Some(zone.into()),
+                zone: Some(zone.to_ascii_lowercase().into()),
+                has_no_store: zone.is_uppercase(),
                 zone_may_fail: true,
                 ..load(1, 1, 0)
             };
             let loads: Vec<_> = (1..).map(NodeId).zip(zones.chars().map(in_zone)).collect();
-            Hosted::sum(&loads).zone_may_fail
+            Hosted::sum(&loads, counts_votes).zone_may_fail
         };
         assert_eq!(
-            ["aabc", "aaabc", ""].map(may_fail),
-            [Some(true), Some(false), None]
+            ["aabc", "aaabc", "aAAbc", ""].map(|zones| may_fail(zones, true)),
+            [Some(true), Some(false), Some(true), None]
         );
+        assert_eq!(may_fail("aAAbc", false), Some(false));
     }
 
     #[test]
     fn as_many_nodes_may_fail_as_the_weakest_range_has_voters_to_spare() {
         let may_fail = |loads: &[Load]| {
             let loads: Vec<_> = (1..).map(NodeId).zip(loads.iter().cloned()).collect();
-            Hosted::sum(&loads).may_fail
+            Hosted::sum(&loads, true).may_fail
         };
         assert_eq!(may_fail(&[load(3, 1, 0), load(1, 1, 0)]), 1);
         assert_eq!(may_fail(&[load(3, 1, 0), load(1, 0, 0)]), 0);

@@ -58,7 +58,7 @@ pub(crate) struct Monitor {
     clock: Clock,
     inner: Arc<Inner>,
     observed: watch::Sender<Observed>,
-    /// Set once the start has found leaders of all services.
+    /// Set once the start has found leaders of the services that it needs.
     has_majority: Arc<AtomicBool>,
 }
 
@@ -193,6 +193,7 @@ impl Monitor {
         let sample = Sample {
             busy_for: self.store.busy_for(),
             is_full: !self.store.admits_writes(),
+            has_store: stores.has_replicas(self.node),
             peers: &peers,
             is_upgrading: hosts.clone().any(|view| view.host.protocol < PROTOCOL_0_2),
             has_majority: self.has_majority.load(Ordering::Relaxed),

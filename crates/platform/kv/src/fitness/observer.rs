@@ -49,6 +49,8 @@ pub struct Sample<'a> {
     pub busy_for: Duration,
     /// Whether the free disk space is below its limit.
     pub is_full: bool,
+    /// Whether this node has replicas.
+    pub has_store: bool,
     /// The other nodes.
     pub peers: &'a [Peer],
     /// Whether one of them runs release a8edb4e. That knows neither fitness nor the cluster's time.

@@ -275,6 +275,26 @@ fn ranges_move_to_the_nodes_that_should_store_their_service() {
 }
 
 #[test]
+fn a_service_without_enough_nodes_goes_to_other_stores_before_nodes_that_only_serve_clients() {
+    let avoided = |stores: &[u128], fronts: &[u128]| {
+        let load = |node| Load {
+            only: vec!["retain".to_owned()],
+            has_no_store: fronts.contains(node),
+            ..Load::default()
+        };
+        let nodes = stores.iter().chain(fronts);
+        let history = History {
+            loads: nodes.map(|node| (NodeId(*node), load(node))).collect(),
+            ..History::default()
+        };
+        let avoided = history.avoids(&Rules::default(), "inbox");
+        Vec::from_iter(avoided.into_iter().map(|node| node.0))
+    };
+    assert_eq!(avoided(&[1, 2, 3], &[4, 5]), [4, 5]);
+    assert!(avoided(&[1, 2], &[4, 5]).is_empty());
+}
+
+#[test]
 fn a_node_gets_no_replica_and_no_lead_until_it_has_published_its_roles() {
     let mut ranges = leading(4);
     ranges[0].replicas.truncate(1);

@@ -52,8 +52,15 @@ impl Observer {
         // A node that is cut off altogether suspects all others, and so knows of no fitter majority.
         let alive = sample.peers.iter().filter(|peer| peer.is_alive);
         let alive: BTreeSet<_> = alive.map(|peer| peer.node.id).chain([self.own]).collect();
-        let leaves_majority =
-            |outside: &BTreeSet<NodeId>| 2 * alive.difference(outside).count() > nodes.len();
+        // When many nodes without data fall silent at once, the membership needs seconds to suspect them all. They must
+        // not look like a majority that has lost its links to the nodes with data.
+        let stores = sample.peers.iter().filter(|peer| peer.has_store);
+        let own_store = sample.has_store.then_some(self.own);
+        let stores: BTreeSet<_> = stores.map(|peer| peer.node.id).chain(own_store).collect();
+        let leaves_majority = |outside: &BTreeSet<NodeId>| {
+            2 * alive.difference(outside).count() > nodes.len()
+                && 2 * stores.difference(outside).count() >= stores.len()
+        };
         let outside = Some(self.mesh.outsiders()).filter(leaves_majority);
         let lacks_majority =
             outside.is_none() && alive.iter().any(|it| self.mesh.is_broken(self.own, *it));

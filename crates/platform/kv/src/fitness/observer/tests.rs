@@ -24,6 +24,8 @@ struct Nodes {
     /// A node that has failed or stands still, and that the membership does not list as down yet.
     suspect: Option<usize>,
     is_upgrading: bool,
+    /// The nodes with lower numbers have replicas.
+    stores: usize,
 }
 
 impl Nodes {
@@ -37,6 +39,7 @@ impl Nodes {
             network: networks::Network::new(),
             suspect: None,
             is_upgrading: false,
+            stores: usize::MAX,
         }
     }
 
@@ -63,13 +66,14 @@ impl Nodes {
         let peers = others.map(|other| Peer {
             node: node(other),
             is_alive: self.suspect != Some(other),
-            has_store: true,
+            has_store: other < self.stores,
             fitness: Some(self.observers[other].observed.fitness),
         });
         let peers: Vec<_> = peers.collect();
         self.observers[at].handle_sample(&Sample {
             busy_for: Duration::ZERO,
             is_full: false,
+            has_store: at < self.stores,
             peers: &peers,
             is_upgrading: self.is_upgrading,
             has_majority: true,
@@ -159,6 +163,18 @@ fn no_node_steps_down_if_no_majority_with_working_links_would_be_left() {
         [0; 0]
     );
     assert_eq!(nodes.unfit(), [0, 1, 2]);
+}
+
+#[test]
+fn a_silent_majority_without_data_excludes_no_node_with_data() {
+    let survivors_close = |stores| {
+        let mut nodes = Nodes::running(9);
+        let links = (0..4).flat_map(|one| (4..9).flat_map(move |to| [(one, to), (to, one)]));
+        (nodes.stores, nodes.broken) = (stores, links.collect());
+        nodes.run(20);
+        !nodes.that(|it| it.closes_clients).is_empty()
+    };
+    assert!(!survivors_close(3) && survivors_close(9));
 }
 
 #[test]
