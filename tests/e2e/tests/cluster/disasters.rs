@@ -121,7 +121,7 @@ fn id(node: &Broker) -> String {
 }
 
 #[track_caller]
-fn until(node: &Broker, what: &str, is_so: impl Fn() -> bool) {
+pub(crate) fn until(node: &Broker, what: &str, is_so: impl Fn() -> bool) {
     let deadline = Instant::now() + START_WITHIN;
     while !is_so() {
         assert!(Instant::now() < deadline, "not so: {what}\n{}", node.log());

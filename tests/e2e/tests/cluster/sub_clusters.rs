@@ -2,13 +2,15 @@
 
 use std::net::SocketAddr;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bifrust_e2e::broker::{Builder, START_WITHIN};
 use bifrust_e2e::network::Network;
 use bifrust_e2e::nodes::{KEY, config, free_address, in_state, status, wait_for};
 use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version, Will};
 use serde_json::Value;
+
+use crate::disasters::until;
 
 /// Moving the ranges to their nodes takes several rounds of the balancer.
 const PLACED_WITHIN: Duration = Duration::from_secs(180);
@@ -36,15 +38,6 @@ fn wait_placed(node: &Broker, replicas: &[u64]) {
         found.sort_unstable();
         found == replicas && seen["may_fail"] == 1 && seen["version"].as_u64() >= Some(5)
     });
-}
-
-#[track_caller]
-fn until(node: &Broker, what: &str, is_so: impl Fn() -> bool) {
-    let deadline = Instant::now() + START_WITHIN;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "not so: {what}\n{}", node.log());
-        thread::sleep(Duration::from_millis(200));
-    }
 }
 
 fn connect(node: &Broker, connect: &Connect) -> Client {
