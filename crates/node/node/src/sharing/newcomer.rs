@@ -123,7 +123,7 @@ impl Newcomer {
         let replicas = Replicas::ask(&self.nodes).await;
         let stores = Stores::of(&self.cluster.landscape().load());
         let lacking = replicas.lacking(own, |node, service| stores.takes(node, service));
-        // The node replaces no copy of other services, so it does not wait for their sub-clusters.
+        // A newcomer replaces only copies of the services that it stores, so other sub-clusters may be down.
         let own_services = SERVICES.into_iter().filter(|it| stores.takes(own, it));
         let is_known = stores.is_available(own) && replicas.cover(&Vec::from_iter(own_services));
         is_known.then_some((replicas, lacking))
