@@ -12,6 +12,9 @@ import Provider from "oidc-provider";
 console.info = console.error;
 
 const server = createServer((request, response) => handle(request, response));
+// Generating a key blocks this process, on a busy machine for longer than the default timeout of idle connections. The
+// server would then close a connection just when the next request uses it.
+server.keepAliveTimeout = 0;
 await once(server.listen(0, "127.0.0.1"), "listening");
 const issuer = `http://127.0.0.1:${server.address().port}`;
 
