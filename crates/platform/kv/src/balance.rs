@@ -16,6 +16,7 @@ mod redundancy;
 pub(crate) mod rulebook;
 mod rules;
 pub(crate) mod votes;
+mod work;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,9 @@ use bifrust_model::NodeId;
 use bifrust_planted::{planted, ranges::Fault};
 
 pub use self::rules::Rules;
+pub use self::work::BusyCounts;
 use crate::group::mix;
+pub use crate::replica::traffic::Excess;
 use crate::{RangeId, Replica, Role};
 
 #[cfg(test)]
@@ -86,11 +89,28 @@ pub struct RangeView {
     pub bytes: u64,
     /// Commands per second, on average of the last ten seconds.
     pub commands: u32,
+    /// Its work, if its service has more nodes than copies. Otherwise each node stores every range anyway.
+    pub work: Option<RangeWork>,
     /// Nodes that should not store it, because they only serve clients or store other services: its replicas move to
     /// other nodes.
     pub avoids: BTreeSet<NodeId>,
     /// Whether one of its replicas may move to another node at present. Moves copy rows, so only a few run at a time.
     pub may_move: bool,
+}
+
+/// The work of a range, beside the work of other ranges.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RangeWork {
+    /// Units per second, on average of the last ten seconds.
+    pub per_second: u32,
+    /// Units per second above which the range is split.
+    pub max: u32,
+    /// Whether the measurement has only just begun. The range does not move to even out numbers before it is known
+    /// which numbers count.
+    pub is_new: bool,
+    /// If the range is busy, the busy ranges of each node. These numbers are evened out first: splits make busy ranges
+    /// similar, and their numbers do not swing as their work does.
+    pub busy: Option<BTreeMap<NodeId, BusyCounts>>,
 }
 
 /// A step for a range. It is refused if the range's versions have changed.
@@ -113,8 +133,8 @@ pub enum Step {
         /// Version of the bounds that the decision is based on.
         boundary: u64,
     },
-    /// Split the range in the middle of its commands.
-    SplitBusy,
+    /// Split the range in the middle of its work.
+    SplitBusy(Excess),
 }
 
 /// Nodes by id, including those that are down.
@@ -157,13 +177,21 @@ fn next_transfer(rules: &Rules, nodes: &Nodes, range: &RangeView) -> Option<Step
 /// The replicas that a range should have.
 type Target = Vec<(NodeId, Role)>;
 
+/// Numbers of ranges on a node, the most important first: busy ones of a range's service, all busy ones, and all. The
+/// first two are 0 for a quiet range.
+type Counts = [i64; 3];
+
 /// What the move of a voter improves. The order of the fields makes zones count before numbers of replicas.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Gain {
     /// How many fewer voters of the range share its zone.
     neighbours: i64,
     /// How many fewer replicas share its node.
-    replicas: i64,
+    replicas: Counts,
+}
+
+fn difference(one: Counts, other: Counts) -> Counts {
+    std::array::from_fn(|at| one[at] - other[at])
 }
 
 struct Decision<'a> {
@@ -252,11 +280,15 @@ impl Decision<'_> {
     /// two nodes more equal: a new node gets its share. It starts there as a learner.
     fn spread(&self) -> Option<Target> {
         let are_up = self.range.replicas.iter().all(|one| self.is_up(one.node));
-        if !self.range.may_move || !are_up {
+        if !self.range.may_move || !are_up || self.is_new() {
             return None;
         }
-        let moves = (self.free_nodes())
-            .filter_map(|to| Some((self.best_move(to, self.replicas(to) + 1)?.0, to)));
+        let moves = (self.free_nodes()).filter_map(|to| {
+            Some((
+                self.best_move(to, self.with_range(self.replicas(to)))?.0,
+                to,
+            ))
+        });
         let (_, to) = moves.max_by_key(|(gain, to)| (*gain, Reverse(self.load(*to))))?;
         Some(self.with_learner_on(to))
     }
@@ -286,12 +318,12 @@ impl Decision<'_> {
 
     /// The follower whose replica gains most by a move to the node `to`, which has `replicas` afterwards; `None` if no
     /// move gains anything.
-    fn best_move(&self, to: NodeId, replicas: u32) -> Option<(Gain, &Replica)> {
+    fn best_move(&self, to: NodeId, replicas: Counts) -> Option<(Gain, &Replica)> {
         let moves = self.followers().map(|from| {
             let gain = Gain {
                 neighbours: self.voters_in_zone(from.node, Some(from))
                     - self.voters_in_zone(to, Some(from)),
-                replicas: i64::from(self.replicas(from.node)) - i64::from(replicas),
+                replicas: difference(self.replicas(from.node), replicas),
             };
             (gain, from)
         });
@@ -331,7 +363,6 @@ impl Decision<'_> {
     /// Leading costs more than following. The voter whose node leads the fewest ranges takes over
     /// if that makes the two nodes more equal, or if this node is unfit or to be stopped.
     fn leader(&self) -> Option<Step> {
-        let leads = |node| self.nodes.get(&node).map(|view| view.leads);
         let own = self.nodes.get(&self.range.leader)?;
         let others = self.range.replicas.iter();
         let others = others.filter(|one| {
@@ -339,11 +370,12 @@ impl Decision<'_> {
         });
         // Commands wait until the next leader has the whole log.
         let others = others.filter(|one| self.keeps_up(one));
-        let next = others.min_by_key(|one| (leads(one.node), self.tie_break(one.node)))?;
+        let next = others.min_by_key(|one| (self.leads(one.node), self.tie_break(one.node)))?;
+        let evens_out = self.leads(self.range.leader) > self.with_range(self.leads(next.node));
         let is_better = own.is_draining
             || own.gives_way
             || self.avoids(self.range.leader)
-            || (own.leads > leads(next.node)? + 1 && self.is_quick_to_elect(next));
+            || (evens_out && !self.is_new() && self.is_quick_to_elect(next));
         is_better.then_some(Step::Transfer { to: next.id })
     }
 
@@ -371,8 +403,14 @@ impl Decision<'_> {
         for (_, view) in stores {
             (nodes, led) = (nodes + 1, led + view.leads);
         }
-        let is_busy = self.range.commands > self.rules.split_commands;
-        (is_busy && led < nodes * BUSY_RANGES_MAX).then_some(Step::SplitBusy)
+        let excess = match &self.range.work {
+            Some(work) if work.per_second > work.max => Excess::Work(work.max),
+            _ if self.range.commands > self.rules.split_commands => {
+                Excess::Commands(self.rules.split_commands)
+            }
+            _ => return None,
+        };
+        (led < nodes * BUSY_RANGES_MAX).then_some(Step::SplitBusy(excess))
     }
 
     /// Adds a learner in the zone with the fewest voters, on the node with the fewest replicas.
@@ -450,12 +488,39 @@ impl Decision<'_> {
         self.range.avoids.contains(&node)
     }
 
-    fn replicas(&self, node: NodeId) -> u32 {
-        self.nodes.get(&node).map_or(0, |view| view.replicas)
+    fn is_new(&self) -> bool {
+        self.range.work.as_ref().is_some_and(|work| work.is_new)
     }
 
-    /// Orders nodes by their number of replicas.
-    fn load(&self, node: NodeId) -> (u32, Reverse<u64>) {
+    fn busy(&self) -> Option<&BTreeMap<NodeId, BusyCounts>> {
+        self.range.work.as_ref()?.busy.as_ref()
+    }
+
+    fn busy_on(&self, node: NodeId) -> BusyCounts {
+        let counts = self.busy().and_then(|busy| busy.get(&node));
+        counts.copied().unwrap_or_default()
+    }
+
+    fn replicas(&self, node: NodeId) -> Counts {
+        let [of_service, busy] = self.busy_on(node).replicas;
+        let all = self.nodes.get(&node).map_or(0, |view| view.replicas);
+        [of_service, busy, all].map(i64::from)
+    }
+
+    fn leads(&self, node: NodeId) -> Counts {
+        let [of_service, busy] = self.busy_on(node).leads;
+        let all = self.nodes.get(&node).map_or(0, |view| view.leads);
+        [of_service, busy, all].map(i64::from)
+    }
+
+    /// The numbers of a node after it has got this range too.
+    fn with_range(&self, [of_service, busy, all]: Counts) -> Counts {
+        let more = i64::from(self.busy().is_some());
+        [of_service + more, busy + more, all + 1]
+    }
+
+    /// Orders nodes by their numbers of replicas.
+    fn load(&self, node: NodeId) -> (Counts, Reverse<u64>) {
         (self.replicas(node), Reverse(self.tie_break(node)))
     }
 

@@ -43,6 +43,13 @@ pub trait Coprocessor: Send + 'static {
     /// The keyspaces whose rows a new leader passes to [`Coprocessor::count`].
     const COUNTED: &'static [Keyspace] = &[];
 
+    /// A range is split while it has more of the service's work than one of this many equal ranges on each node would.
+    const BUSY_RANGES_PER_NODE: u32 = 1;
+
+    /// Whether calls to the leader count as work of the range. They must not if all nodes call all ranges regularly,
+    /// because a split would then double the calls.
+    const CALLS_ARE_WORK: bool = false;
+
     /// Applies a command. The result may depend on the rows and the command alone: no clock, no
     /// random source. Caches are allowed if they derive from rows only.
     ///
@@ -166,6 +173,18 @@ pub trait Coprocessor: Send + 'static {
     fn rows(command: &Self::Command) -> usize {
         let _ = command;
         1
+    }
+
+    /// The units of work in a command. The ranges on both sides of a split would share them.
+    fn work(command: &Self::Command) -> usize {
+        let _ = command;
+        1
+    }
+
+    /// The key of one of these units. `None`: the first key of the command.
+    fn key_of_work(command: &Self::Command, unit: usize) -> Option<Bytes> {
+        let _ = (command, unit);
+        None
     }
 
     /// Whether the command frees disk space. Such commands are accepted even below the free-space

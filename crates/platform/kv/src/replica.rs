@@ -11,6 +11,7 @@ use bifrust_model::NodeId;
 use bifrust_model::record::RecordError;
 use bifrust_storage::{Keyspace, Read, StorageError, WriteBatch};
 
+use self::traffic::Traffic;
 use crate::check::Check;
 use crate::core::Event;
 use crate::descriptor::{ChangeError, Descriptor, RangeId, Role, SplitError};
@@ -37,7 +38,7 @@ mod proposals;
 mod reads;
 mod sleep;
 mod split;
-mod traffic;
+pub(crate) mod traffic;
 
 pub use handle::Handle;
 pub(crate) use install::is_under_way as is_installing;
@@ -121,11 +122,11 @@ pub(crate) trait Driven: Send {
     /// The last key up to `key` at which the range may be split.
     fn align_split(&self, key: &[u8]) -> Vec<u8>;
 
-    /// Number of commands that arrived since this replica was opened.
-    fn commands(&self) -> u64;
+    /// Counts and samples what arrives at this replica.
+    fn traffic(&self) -> &Traffic;
 
-    /// The key at which a split divides the latest commands most equally, if there is one.
-    fn busy_middle(&self) -> Option<Vec<u8>>;
+    /// [`Coprocessor::BUSY_RANGES_PER_NODE`] of the service.
+    fn busy_ranges_per_node(&self) -> u32;
 
     /// Refuses all waiting and future requests.
     fn close(&mut self);
@@ -563,13 +564,12 @@ impl<C: Coprocessor> Driven for Replica<C> {
         C::align_split(key)
     }
 
-    fn commands(&self) -> u64 {
-        self.handle.traffic.commands()
+    fn traffic(&self) -> &Traffic {
+        &self.handle.traffic
     }
 
-    fn busy_middle(&self) -> Option<Vec<u8>> {
-        let traffic = &self.handle.traffic;
-        traffic.split_key(&self.descriptor.bounds, C::align_split)
+    fn busy_ranges_per_node(&self) -> u32 {
+        C::BUSY_RANGES_PER_NODE
     }
 
     fn close(&mut self) {

@@ -239,6 +239,9 @@ impl Coprocessor for Store {
 
     const NAME: &'static str = "inbox";
     const LINK: u16 = 19;
+    const BUSY_RANGES_PER_NODE: u32 = 2;
+    /// The calls are the claims and releases of connections.
+    const CALLS_ARE_WORK: bool = true;
     const KEYSPACES: &'static [Keyspace] = &[BODY, SUB, META, DEADLINE, PAYLOAD, HOLDERS];
     const ADDED_KEYSPACES: usize = 2;
     const COUNTED: &'static [Keyspace] = &[SUB];
@@ -411,6 +414,20 @@ impl Coprocessor for Store {
             })
         };
         Some([with(before), with(behind)])
+    }
+
+    fn work(command: &Command) -> usize {
+        match command {
+            Command::Insert(insert) => insert.targets.len(),
+            _ => 1,
+        }
+    }
+
+    fn key_of_work(command: &Command, unit: usize) -> Option<Bytes> {
+        let Command::Insert(insert) = command else {
+            return None;
+        };
+        Some(insert.key_of(insert.targets.get(unit)?))
     }
 
     fn rows(command: &Command) -> usize {

@@ -150,6 +150,7 @@ impl Coprocessor for Last {
 
     const NAME: &'static str = "retain";
     const LINK: u16 = 18;
+    const BUSY_RANGES_PER_NODE: u32 = 2;
     const KEYSPACES: &'static [Keyspace] = &[BODY, META];
     const COUNTED: &'static [Keyspace] = &[META];
 

@@ -7,23 +7,23 @@
 //!
 //! This runs once a second, and more often for ranges that are getting their first copies. A step that the range refuses is decided again.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod history;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bifrust_cluster::{Cluster, Departure, HostState, MemberState, PROTOCOL_0_2, Snapshot};
+use bifrust_cluster::{Cluster, Departure, MemberState};
 use bifrust_model::NodeId;
 use tokio::sync::{oneshot, watch};
 use tokio::time::MissedTickBehavior;
-use xxhash_rust::xxh3::xxh3_64;
 
-use crate::balance::load::{Load, Placement, Willingness};
-use crate::balance::rates::Rates;
-use crate::balance::{Health, NodeView, Nodes, RangeView, Rules, Step, next_step, next_transfer};
+use self::history::History;
+use crate::balance::load::{Load, Placement};
+use crate::balance::{Health, Nodes, Rules, Step};
 use crate::core::RangeInfo;
-use crate::fitness::{Fitness, Observed, gives_way, unreachable};
-use crate::group::mix;
+use crate::fitness::{Observed, gives_way};
 use crate::{Driver, RangeId, Role, RuleBook};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -33,13 +33,6 @@ const GROWTH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Time after its start in which a node always takes such short steps: it may get ranges, leads and peers at any moment.
 const START: Duration = Duration::from_secs(3);
-
-/// Pause after a transfer of leadership. Until then other nodes have published how many ranges they
-/// lead.
-const TRANSFER_PAUSE: Duration = Duration::from_secs(5);
-
-/// Maximum number of replicas that this node moves to other nodes at the same time: each move copies a range.
-const MOVES_MAX: usize = 2;
 
 /// Balances the ranges that this node leads.
 pub struct Balancer {
@@ -162,8 +155,10 @@ impl Balancer {
             };
             let seen = self.cluster.landscape().load();
             let placement = self.placement.borrow().clone();
+            let (now, rules) = (Instant::now(), book.newest());
             let own = Load {
                 is_starting,
+                work: self.history.measure(now, &rules, &ranges),
                 zone: self.zone.clone(),
                 voters_wanted: book.rules().voters.get().into(),
                 has_no_store: placement == Placement::None,
@@ -179,9 +174,7 @@ impl Balancer {
                 self.publish_load(&own).await;
             }
             self.history.evicted = evicted(&self.cluster).await;
-            let now = Instant::now();
             let nodes = self.history.update(now, (self.node, own), &seen, &ranges);
-            let rules = book.newest();
             let grows = |range: &RangeInfo| can_grow(&rules, &nodes, range);
             is_growing = now < began + START || ranges.iter().any(grows);
             if !is_regular {
@@ -211,6 +204,7 @@ impl Balancer {
                 self.publish_load(&Load {
                     leads: 0,
                     leaderless: 0,
+                    work: Vec::new(),
                     is_draining,
                     ..last
                 })
@@ -242,7 +236,7 @@ impl Balancer {
             },
             Step::Transfer { to } => core.transfer(range, *to),
             Step::Split { .. } => core.split_large(range, split_bytes),
-            Step::SplitBusy => core.split_busy(range),
+            Step::SplitBusy(excess) => core.split_busy(range, *excess),
         });
     }
 }
@@ -263,225 +257,7 @@ async fn evicted(cluster: &Cluster) -> BTreeSet<NodeId> {
         .collect()
 }
 
-/// What the balancer remembers between two rounds.
-#[derive(Debug, Default)]
-struct History {
-    /// Nodes with replicas of ranges here that the cluster does not see, and since when.
-    missing_since: BTreeMap<NodeId, Instant>,
-    evicted: BTreeSet<NodeId>,
-    /// Nodes that have stopped answering. In a range without traffic, their replicas never fall behind.
-    suspects: BTreeSet<NodeId>,
-    /// When leadership of a range may be transferred again.
-    next_transfer: Option<Instant>,
-    rates: Rates,
-    /// What the live nodes have published.
-    loads: BTreeMap<NodeId, Load>,
-    /// The zones of the last round. A node that is down or starts publishes none.
-    zones: BTreeMap<NodeId, u64>,
-    rounds: u64,
-}
-
-impl History {
-    /// All live nodes that share their data, and missing ones that hold replicas.
-    fn update(
-        &mut self,
-        now: Instant,
-        (own, load): (NodeId, Load),
-        seen: &Snapshot,
-        ranges: &[RangeInfo],
-    ) -> Nodes {
-        self.rates.update(now, ranges);
-        self.loads.clear();
-        let suspects = (seen.hosts.iter()).filter(|(_, host)| host.state == HostState::Suspect);
-        self.suspects = suspects.map(|(id, _)| *id).collect();
-        // A node that gives way must not hand its ranges to the other end of its broken link.
-        if seen.own.is_some_and(|own| gives_way(seen, own)) {
-            self.suspects.extend(unreachable(seen));
-        }
-        let mut nodes = Nodes::new();
-        let sharing = seen
-            .hosts
-            .iter()
-            .filter(|(_, view)| view.host.shares_data());
-        // A leader that knows no zones would move the replicas back.
-        let are_zones_known = (sharing.clone()).all(|(_, view)| view.host.protocol >= PROTOCOL_0_2);
-        for (id, host) in sharing {
-            let has = if *id == own {
-                load.clone()
-            } else {
-                Load::of(host).unwrap_or_else(Load::unknown)
-            };
-            let zone = match &has.zone {
-                Some(name) => Some(xxh3_64(name.as_bytes())),
-                None => self.zones.get(id).copied().filter(|_| has.is_starting),
-            };
-            let view = NodeView {
-                health: Health::Up,
-                replicas: has.replicas,
-                leads: has.leads,
-                is_draining: has.is_draining,
-                is_starting: has.is_starting,
-                gives_way: gives_way(seen, *id),
-                is_strained: Fitness::of(seen, *id).is_some_and(|fitness| !fitness.is_sound()),
-                zone: zone.filter(|_| are_zones_known),
-            };
-            nodes.insert(*id, view);
-            self.loads.insert(*id, has);
-        }
-        let named = ranges.iter().flat_map(|range| &range.replicas);
-        let missing = named
-            .map(|one| one.node)
-            .filter(|node| !nodes.contains_key(node));
-        let since = missing.map(|node| (node, *self.missing_since.get(&node).unwrap_or(&now)));
-        self.missing_since = since.collect();
-        for (node, since) in &self.missing_since {
-            let has_successor = self.loads.values().any(|load| load.is_replacing(*node));
-            let view = NodeView {
-                health: if has_successor || self.evicted.contains(node) {
-                    Health::Gone
-                } else {
-                    Health::Down(now.saturating_duration_since(*since))
-                },
-                replicas: 0,
-                leads: 0,
-                is_draining: false,
-                is_starting: false,
-                gives_way: false,
-                is_strained: false,
-                zone: self.zones.get(node).copied(),
-            };
-            nodes.insert(*node, view);
-        }
-        let zones = nodes
-            .iter()
-            .filter_map(|(id, view)| Some((*id, view.zone?)));
-        self.zones = zones.collect();
-        nodes
-    }
-
-    /// How many replicas may begin to move to other nodes in this round.
-    ///
-    /// The nodes decide by what the others published about a second ago. So they take turns, at random: if all moved
-    /// replicas to the emptiest node at once, it would have too many, and they would move back.
-    fn moves_left(
-        &mut self,
-        rules: &Rules,
-        nodes: &Nodes,
-        own: NodeId,
-        ranges: &[RangeInfo],
-    ) -> usize {
-        self.rounds += 1;
-        let up = nodes.values().filter(|view| view.health == Health::Up);
-        let low = own.0 as u64 ^ (own.0 >> 64) as u64;
-        let is_turn = mix(low ^ mix(self.rounds)).is_multiple_of((up.count() as u64).max(1));
-        let is_moving = |range: &&RangeInfo| {
-            let learners = range.replicas.iter().filter(|one| one.role != Role::Voter);
-            range.status.is_leading && learners.count() > usize::from(rules.learners)
-        };
-        let moving = ranges.iter().filter(is_moving).count();
-        if is_turn {
-            MOVES_MAX.saturating_sub(moving)
-        } else {
-            0
-        }
-    }
-
-    /// The nodes that should not store ranges of a service, because enough others are more willing.
-    fn avoids(&self, rules: &Rules, service: &str) -> BTreeSet<NodeId> {
-        let live = self.loads.values().map(|load| load.willingness(service));
-        // A node that is down may come back.
-        let missing = self.missing_since.keys().map(|_| Willingness::HasRole);
-        let mut all: Vec<_> = live.chain(missing).collect();
-        all.sort_unstable();
-        let last = all.get(usize::from(rules.voters.get()) - 1);
-        let needed = last.copied().unwrap_or(Willingness::StoresNothing);
-        let avoided = (self.loads.iter()).filter(|(_, load)| load.willingness(service) > needed);
-        avoided.map(|(node, _)| *node).collect()
-    }
-
-    /// Ids of the replicas that a range cannot count on.
-    fn behind(&self, range: &RangeInfo) -> Vec<u64> {
-        let replicas = range.replicas.iter();
-        let behind = replicas
-            .filter(|one| range.behind.contains(&one.id) || self.suspects.contains(&one.node));
-        behind.map(|one| one.id).collect()
-    }
-
-    /// At most one step for each range that this node leads. Each decision takes the steps before
-    /// it into account.
-    fn steps(
-        &mut self,
-        now: Instant,
-        rules: &Rules,
-        mut nodes: Nodes,
-        own: NodeId,
-        ranges: &[RangeInfo],
-    ) -> Vec<(RangeId, Step)> {
-        let mut steps = Vec::new();
-        let gives_way = nodes.get(&own).is_some_and(|view| view.gives_way);
-        let hands_over_all = gives_way || nodes.get(&own).is_some_and(|view| view.is_draining);
-        // A leader whose disk hangs since its election never begins to lead, but keeps the others from leading.
-        let leads = |RangeInfo { status, .. }: &&RangeInfo| {
-            status.is_leading || (gives_way && status.leader == Some(status.replica))
-        };
-        let mut moves_left = self.moves_left(rules, &nodes, own, ranges);
-        for range in ranges.iter().filter(leads) {
-            let avoids = self.avoids(rules, range.service);
-            let leaves = hands_over_all || avoids.contains(&own);
-            let view = RangeView {
-                avoids,
-                id: range.id,
-                leader: own,
-                boundary: range.status.boundary,
-                configuration: range.status.configuration,
-                replicas: range.replicas.clone(),
-                behind: self.behind(range),
-                // A range that was never measured may be large. It is measured before it is split.
-                bytes: range.bytes.unwrap_or(u64::MAX),
-                commands: self.rates.of(range.id),
-                may_move: moves_left > 0,
-            };
-            let urgent = gives_way.then(|| next_transfer(rules, &nodes, &view));
-            let Some(step) = urgent.flatten().or_else(|| next_step(rules, &nodes, &view)) else {
-                continue;
-            };
-            let mut add = |node: NodeId, replicas: u32, leads: u32| {
-                if let Some(view) = nodes.get_mut(&node) {
-                    view.replicas += replicas;
-                    view.leads += leads;
-                }
-            };
-            match &step {
-                Step::Change { replicas, .. } => {
-                    let is_new = |node| range.replicas.iter().all(|one| one.node != node);
-                    for (node, _) in replicas.iter().filter(|(node, _)| is_new(*node)) {
-                        add(*node, 1, 0);
-                        moves_left = moves_left.saturating_sub(1);
-                    }
-                }
-                Step::Transfer { to } => {
-                    if !leaves && self.next_transfer.is_some_and(|at| now < at) {
-                        continue;
-                    }
-                    let to = range.replicas.iter().find(|one| one.id == *to);
-                    to.into_iter().for_each(|one| add(one.node, 0, 1));
-                    if let Some(view) = nodes.get_mut(&own) {
-                        view.leads = view.leads.saturating_sub(1);
-                    }
-                }
-                Step::Split { .. } | Step::SplitBusy => {}
-            }
-            steps.push((range.id, step));
-        }
-        if steps
-            .iter()
-            .any(|(_, step)| matches!(step, Step::Transfer { .. }))
-        {
-            self.next_transfer = Some(now + TRANSFER_PAUSE);
-        }
-        steps
-    }
-}
-
+#[cfg(test)]
+mod model;
 #[cfg(test)]
 mod tests;

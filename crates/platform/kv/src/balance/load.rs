@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::redundancy::Voters;
 use super::votes::{StoredServices, has_votes};
+use super::work::{LedWork, short_id};
 use crate::Role;
 use crate::core::RangeInfo;
 use crate::fitness::{Fitness, LinkFault, unreachable};
@@ -67,6 +68,9 @@ pub(super) struct Load {
     /// The services in whose ranges the node votes, also without the role. Empty from 0.2.0 and earlier.
     #[prost(string, repeated, tag = "16")]
     pub(super) services: Vec<String>,
+    /// The work of the ranges that the node leads. Empty from 0.2.0 and earlier.
+    #[prost(message, repeated, tag = "17")]
+    pub(super) work: Vec<LedWork>,
 }
 
 /// How willing a node is to store a service, the most willing first.
@@ -75,11 +79,6 @@ pub(super) enum Willingness {
     HasRole,
     StoresOthers,
     StoresNothing,
-}
-
-/// The lowest 32 bits of a node's random id, which keep the row small.
-fn short_id(node: NodeId) -> u32 {
-    node.0 as u32
 }
 
 /// Number of nodes that are down or have left, and that a published load still counts as working voters.
@@ -266,6 +265,10 @@ pub struct Hosted {
     pub zone_may_fail: Option<bool>,
     /// Voters that each range should have, by the rules that each node has stored.
     pub voters_wanted: BTreeMap<NodeId, u32>,
+    /// By service and node, the units of work per second in the ranges that the node leads: reads, commands, and each
+    /// further session of a command. They are averages over about 10 s, and exact to a tenth or to 5 units. Nodes of
+    /// 0.2.0 and earlier do not publish theirs.
+    pub work: BTreeMap<String, BTreeMap<NodeId, u32>>,
 }
 
 /// The part of the ranges that a node has.
@@ -360,7 +363,14 @@ impl Hosted {
             && zones.values().all(leaves_votes)
             && (loads.iter()).all(|(_, load)| load.zone_may_fail || load.replicas == 0);
         let wanted = loads.iter().map(|(id, load)| (*id, load.voters_wanted));
+        let mut work = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for (id, load) in loads {
+            for led in &load.work {
+                (work.entry(led.service.clone()).or_default()).insert(*id, led.per_second);
+            }
+        }
         Self {
+            work,
             by: listed.map(|(id, load)| (*id, shares(load))).collect(),
             perhaps_by: None,
             stores: 0,

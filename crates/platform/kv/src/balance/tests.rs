@@ -51,6 +51,7 @@ fn range(roles: &[Role]) -> RangeView {
         behind: Vec::new(),
         bytes: 0,
         commands: 0,
+        work: None,
         avoids: BTreeSet::new(),
         may_move: true,
     }
@@ -387,7 +388,7 @@ impl Model {
         };
         let range = &mut self.ranges[at];
         match step {
-            Step::Split { .. } | Step::SplitBusy => panic!("nothing grows here"),
+            Step::Split { .. } | Step::SplitBusy(_) => panic!("nothing grows here"),
             Step::Transfer { to } => {
                 let next = range
                     .replicas
@@ -445,7 +446,8 @@ fn busy_ranges_are_split_until_there_are_many() {
         ..range(&[Voter; 3])
     };
     let step = |leads| next_step(&Rules::default(), &nodes(&[up(40, leads); 3]), &busy);
-    assert_eq!(step(BUSY_RANGES_MAX - 1), Some(Step::SplitBusy));
+    let split = Step::SplitBusy(Excess::Commands(5_000));
+    assert_eq!(step(BUSY_RANGES_MAX - 1), Some(split));
     assert_eq!(step(BUSY_RANGES_MAX), None);
     let calm = RangeView {
         commands: 10,
@@ -464,6 +466,7 @@ proptest! {
     ) {
         let rules = Rules { learners, ..Rules::default() };
         let begins = |id: u64| RangeView {
+            work: None,
             id: RangeId(id),
             leader: node(1),
             boundary: 1,

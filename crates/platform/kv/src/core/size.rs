@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::samples::Samples;
 use super::{Core, Event};
+use crate::replica::traffic::{Excess, WINDOW_SECONDS};
 use crate::{RangeId, SplitError, Status};
 
 /// Rows and bytes that are read per tick, so that commands do not wait long.
@@ -21,8 +22,13 @@ const BYTES_MAX: u64 = 1 << 20;
 /// A range is measured again when it may have grown by 1/8.
 const GROWTH: u64 = 8;
 
+/// Ticks in a window of traffic.
+const WINDOW_TICKS: u32 = WINDOW_SECONDS * 10;
+
 #[derive(Default)]
 pub(super) struct Sizes {
+    /// Ticks since the last window of traffic ended.
+    ticks: u32,
     known: BTreeMap<RangeId, Measured>,
     /// Ranges that are to be split if they have more bytes than this.
     wanted: BTreeMap<RangeId, u64>,
@@ -76,23 +82,23 @@ impl Core {
         }
     }
 
-    /// Splits a range that is led here, so that each part gets about half of its commands. It stays whole if there is no
-    /// such key.
-    pub fn split_busy(&mut self, range: RangeId) {
+    /// Splits a range that is led here, so that each part gets about half of its work. It stays whole if the
+    /// excess has not lasted for 20 s, or if no key divides the work.
+    pub fn split_busy(&mut self, range: RangeId, excess: Excess) {
         let Some(status) = self.status(range).filter(|one| one.is_leading) else {
             return;
         };
-        let key = self.with(range, |replica| replica.busy_middle());
+        let key = self.with(range, |replica| {
+            let bounds = &replica.descriptor().bounds;
+            (replica.traffic()).split_key(excess, bounds, |key| replica.align_split(key))
+        });
         match key
             .flatten()
             .map(|key| self.split(range, status.boundary, &key))
         {
-            Some(Ok(_)) => tracing::info!(range = range.0, "splitting a busy range"),
+            Some(Ok(_)) => tracing::info!(range = range.0, ?excess, "splitting a busy range"),
             Some(Err(why)) => tracing::debug!(range = range.0, %why, "a busy range is not split"),
-            None => tracing::debug!(
-                range = range.0,
-                "a busy range has no key at which it can be split"
-            ),
+            None => {}
         }
     }
 
@@ -105,6 +111,10 @@ impl Core {
     pub(super) fn tick_sizes(&mut self) {
         let sizes = &mut self.sizes;
         sizes.is_due = sizes.walk.is_some() || !sizes.wanted.is_empty();
+        sizes.ticks = (sizes.ticks + 1) % WINDOW_TICKS;
+        if sizes.ticks == 0 {
+            (self.replicas.values()).for_each(|replica| replica.traffic().end_window());
+        }
     }
 
     /// Reads some more rows.

@@ -22,6 +22,10 @@ pub struct RangeInfo {
     pub bytes: Option<u64>,
     /// Number of commands that the replica on this node got since it was opened.
     pub commands: u64,
+    /// Units of work that it got in that time: reads, commands, and each further session of a command.
+    pub work: u64,
+    /// [`Coprocessor::BUSY_RANGES_PER_NODE`](crate::Coprocessor::BUSY_RANGES_PER_NODE) of its service.
+    pub busy_ranges_per_node: u32,
 }
 
 impl Core {
@@ -34,7 +38,9 @@ impl Core {
                 id: *id,
                 service: self.service_of(*id).unwrap_or_default(),
                 bytes: self.bytes_of(*id, &status),
-                commands: replica.commands(),
+                commands: replica.traffic().commands(),
+                work: replica.traffic().work(),
+                busy_ranges_per_node: replica.busy_ranges_per_node(),
                 status,
                 bounds: descriptor.bounds.clone(),
                 replicas: descriptor.replicas.clone(),

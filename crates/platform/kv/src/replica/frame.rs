@@ -44,9 +44,7 @@ impl<C: Coprocessor> Handle<C> {
             return done(answer);
         }
         let left = commands.len();
-        if let Some((_, keys, _)) = commands.last() {
-            self.traffic.note(left, keys);
-        }
+        self.traffic.count_commands(left);
         let outcomes = Arc::new(Outcomes {
             handle: self.clone(),
             open: Mutex::new(Some(Open { answer, left, done })),
@@ -63,6 +61,8 @@ impl<C: Coprocessor> Handle<C> {
                     done(Err(ExecuteError::Full));
                 }
                 Ok(command) => {
+                    let key_of = |unit| C::key_of_work(&command, unit);
+                    self.traffic.count_work(C::work(&command), &keys, key_of);
                     proposals.push(self.next(mark, &keys, command, bytes, Box::new(done)));
                 }
             }

@@ -75,6 +75,12 @@ impl<C: Coprocessor> Handle<C> {
     pub(super) fn move_bounds(&self, range: &Descriptor) {
         let keys = (range.bounds.clone(), range.boundary);
         *self.keys.write().unwrap_or_else(PoisonError::into_inner) = keys;
+        self.traffic.restart();
+    }
+
+    /// Counts a read of this key as work of the range.
+    pub(crate) fn count_read(&self, key: &[u8]) {
+        self.traffic.count_read(key);
     }
 
     /// The version of the bounds, if they contain the key.

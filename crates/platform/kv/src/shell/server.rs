@@ -258,6 +258,7 @@ where
             };
             inner.readers.queries.submit(lane, Box::new(job));
         };
+        handle.count_read(&ask.key);
         handle.read(&ask.key, Box::new(may_read));
     }
 
@@ -309,6 +310,9 @@ impl<C: Coprocessor> Inner<C> {
                 Box::new(answered),
             );
         };
+        if C::CALLS_ARE_WORK {
+            handle.count_read(key);
+        }
         handle.read(key, Box::new(may_ask));
     }
 }

@@ -1,9 +1,11 @@
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bifrust_cluster::{Host, HostState, HostView, Row, RowKey, SHARING_PROTOCOL};
+use bifrust_cluster::{Host, HostState, HostView, Row, RowKey, SHARING_PROTOCOL, Snapshot};
 use bifrust_model::{Incarnation, NodeRef};
 use bytes::Bytes;
 
+use super::history::{MOVES_MAX, TRANSFER_PAUSE};
 use super::*;
 use crate::{Bounds, Replica, Role, Status};
 
@@ -102,6 +104,8 @@ fn leading(count: u64) -> Vec<RangeInfo> {
         id: RangeId(id),
         service: "inbox",
         commands: 0,
+        work: 0,
+        busy_ranges_per_node: 2,
         status,
         bounds: Bounds::default(),
         replicas: replicas.into(),
@@ -140,10 +144,8 @@ fn a_missing_node_is_replaced_at_once_if_it_was_evicted_or_has_a_successor() {
     let (rules, ranges) = (Rules::default(), leading(1));
     let adds_learner = |live: &[u128], evicted: &[u128], succeeded: &[u128]| {
         let ids = |ids: &[u128]| ids.iter().copied().map(NodeId).collect();
-        let mut history = History {
-            evicted: ids(evicted),
-            ..History::default()
-        };
+        let mut history = History::default();
+        history.evicted = ids(evicted);
         let load = own(&ranges, false).1.replacing(&ids(succeeded));
         let now = Instant::now();
         let nodes = history.update(now, (OWN, load), &seen(live), &ranges);
@@ -283,10 +285,8 @@ fn a_service_without_enough_nodes_goes_to_other_stores_before_nodes_that_only_se
             ..Load::default()
         };
         let nodes = stores.iter().chain(fronts);
-        let history = History {
-            loads: nodes.map(|node| (NodeId(*node), load(node))).collect(),
-            ..History::default()
-        };
+        let mut history = History::default();
+        history.loads = nodes.map(|node| (NodeId(*node), load(node))).collect();
         let avoided = history.avoids(&Rules::default(), "inbox");
         Vec::from_iter(avoided.into_iter().map(|node| node.0))
     };
