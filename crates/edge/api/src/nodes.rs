@@ -43,6 +43,9 @@ pub const NODE_MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of requests of other nodes that are handled at once. Further ones get [`NoAnswer::Busy`].
 const HANDLED_MAX: usize = 256;
 
+/// Gives the encoded request for a node.
+type RequestFor<'a> = dyn Fn(NodeId) -> Encoded + Send + Sync + 'a;
+
 /// A kind of request to nodes.
 pub trait NodeRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The name under which all nodes know the request, such as `clients.list`.
@@ -206,6 +209,19 @@ impl Nodes {
     /// that are down are missing at once.
     pub async fn ask_all<R: NodeRequest>(&self, request: &R) -> Answers<R::Answer> {
         let request = encode(request).map_err(refusal);
+        self.gather::<R>(&|_| request.clone()).await
+    }
+
+    /// Like [`Self::ask_all`], with a request of its own for each node.
+    pub async fn ask_each<R: NodeRequest>(
+        &self,
+        request: impl Fn(NodeId) -> R + Send + Sync,
+    ) -> Answers<R::Answer> {
+        self.gather::<R>(&|node| encode(&request(node)).map_err(refusal))
+            .await
+    }
+
+    async fn gather<R: NodeRequest>(&self, request: &RequestFor<'_>) -> Answers<R::Answer> {
         let (mut answered, mut missing) = (Vec::new(), Vec::new());
         for (node, result) in self.exchange_with_all(Kind::of::<R>(), request).await {
             match decode(result) {
@@ -252,17 +268,18 @@ impl Nodes {
     }
 
     /// The result of each node, ordered by node.
-    fn exchange_with_all(
-        &self,
+    fn exchange_with_all<'a>(
+        &'a self,
         kind: Kind,
-        request: Encoded,
-    ) -> BoxFuture<'_, Vec<(NodeId, Encoded)>> {
+        request: &'a RequestFor<'_>,
+    ) -> BoxFuture<'a, Vec<(NodeId, Encoded)>> {
         Box::pin(async move {
-            let own = async { self.ask_own(kind, request.clone()?).await };
+            let own = async { self.ask_own(kind, request(self.0.own)?).await };
             let others = self.others().await;
             let asked = others.iter().map(|member| async {
-                let answer = async { self.ask_other(kind, member, request.clone()?).await };
-                (member.host.node.id, answer.await)
+                let node = member.host.node.id;
+                let answer = async { self.ask_other(kind, member, request(node)?).await };
+                (node, answer.await)
             });
             let (own, mut results) = join(own, join_all(asked)).await;
             results.push((self.0.own, own));

@@ -111,6 +111,11 @@ pub fn is_low_latency(config: &Config) -> bool {
     config.chains.options.is_low_latency
 }
 
+/// The most metering records that all nodes together update per second, if that is limited.
+pub fn metering_rows_per_second(config: &Config) -> Option<u64> {
+    Some(config.chains.options.metering_rows_per_second).filter(|rows| *rows > 0)
+}
+
 /// The event sinks and the OTLP export.
 pub fn sinks(config: &Config) -> &bifrust_sinks::Config {
     &config.export.0

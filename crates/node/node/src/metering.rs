@@ -1,39 +1,42 @@
 //! Runs the periodic work on what tenants use: collects the accounts, exchanges totals with the other nodes, and
 //! writes the metering records.
 
-use std::collections::VecDeque;
+mod backlog;
+
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bifrust_api::{Nodes, UsageChanges};
 use bifrust_kv::Clock;
-use bifrust_model::{NodeId, NodeRef};
+use bifrust_model::NodeId;
 use bifrust_mqtt::Services;
 use bifrust_objects::{Accounts, Objects};
-use bifrust_registry::{MeteringError, Registry, Report};
+use bifrust_registry::{MeteringError, Registry};
 use bifrust_usage::{Changes, ChangesWanted, Ledger, Peers, ROUND};
 use tokio::sync::oneshot;
 use tokio::time::{Interval, MissedTickBehavior};
 
+use self::backlog::Backlog;
 use crate::StartError;
 use crate::sharing::Runtime;
 
 /// Time between two reports. With a round of the ledger and a tick of the shards, a crash loses about 5 s of use.
 const REPORT_EVERY: Duration = Duration::from_secs(4);
 
-/// Maximum number of tenants in one report. Other commands wait while it is applied.
-const REPORT_TENANTS_MAX: usize = 250;
-
 /// Records are kept for 62 days, so the whole previous month is always there.
 const KEPT_HOURS: u32 = 62 * 24;
 
-/// Maximum time for the last reports of a node that stops.
-const STOP_WITHIN: Duration = Duration::from_millis(500);
+/// Maximum time for each of the last reports of a node that stops, and for all of them.
+const CONFIRMED_WITHIN: Duration = Duration::from_millis(500);
+const STOP_WITHIN: Duration = Duration::from_secs(5);
+
+/// Tells a node that stops about each confirmed report: true after the last one.
+type Progress = mpsc::Sender<bool>;
 
 /// The thread `usage`.
 pub(crate) struct Metering {
     pub(crate) ledger: Ledger,
-    stop: oneshot::Sender<mpsc::Sender<()>>,
+    stop: oneshot::Sender<Progress>,
     _runtime: Runtime,
     /// Meters the requests to the URLs of tenants.
     _objects: Option<Arc<Accounts>>,
@@ -44,6 +47,7 @@ impl Metering {
         services: &Services,
         nodes: &Nodes,
         objects: &Objects,
+        rows_per_second: Option<u64>,
     ) -> Result<Self, StartError> {
         let runtime = Runtime::start("usage").map_err(StartError::service("usage"))?;
         let ledger = Ledger::new(services.usage.clone());
@@ -60,9 +64,11 @@ impl Metering {
             ledger: ledger.clone(),
             registry: services.registry.clone(),
             clock: services.clock.clone(),
-            node: services.node,
-            last_number: 0,
-            unconfirmed: VecDeque::new(),
+            nodes: nodes.clone(),
+            rows_per_second,
+            backlog: Backlog::new(services.node),
+            last_hour: 0,
+            progress: None,
         };
         let (stop, stopped) = oneshot::channel();
         runtime.handle.spawn(reporter.run(stopped));
@@ -78,7 +84,10 @@ impl Metering {
     /// Reports the remaining use. Call this after the shards have stopped, and before the ranges do.
     pub(crate) fn stop(self) {
         let (tell, told) = mpsc::channel();
-        if self.stop.send(tell).is_ok() && told.recv_timeout(STOP_WITHIN).is_err() {
+        let until = Instant::now() + STOP_WITHIN;
+        let mut progress = std::iter::from_fn(|| told.recv_timeout(CONFIRMED_WITHIN).ok())
+            .take_while(|_| Instant::now() < until);
+        if self.stop.send(tell).is_ok() && !progress.any(|is_done| is_done) {
             tracing::info!("the registry did not confirm the last seconds of metering in time");
         }
     }
@@ -103,9 +112,11 @@ async fn exchange(mut peers: Peers, nodes: Nodes) {
     let mut rounds = every(ROUND / 2);
     loop {
         rounds.tick().await;
-        let wanted = UsageChanges(peers.wanted());
-        for (node, first) in nodes.ask_all(&wanted).await.answered {
-            if let Some(changes) = all_pages(&nodes, node, &wanted.0, first).await {
+        let answers = nodes
+            .ask_each(|node| UsageChanges(peers.wanted(node)))
+            .await;
+        for (node, first) in answers.answered {
+            if let Some(changes) = all_pages(&nodes, node, &peers.wanted(node), first).await {
                 peers.apply(node, changes, Instant::now());
             }
         }
@@ -131,59 +142,75 @@ struct Reporter {
     ledger: Ledger,
     registry: Registry,
     clock: Clock,
-    node: NodeRef,
-    last_number: u64,
-    /// No more are made until these are confirmed. Meanwhile the ledger adds up the use.
-    unconfirmed: VecDeque<Report>,
+    nodes: Nodes,
+    /// The budget of the whole cluster.
+    rows_per_second: Option<u64>,
+    backlog: Backlog,
+    /// The hour of the last attempt to report.
+    last_hour: u32,
+    /// Set when the node stops.
+    progress: Option<Progress>,
 }
 
 impl Reporter {
-    async fn run(mut self, mut stopped: oneshot::Receiver<mpsc::Sender<()>>) {
+    async fn run(mut self, mut stopped: oneshot::Receiver<Progress>) {
         let mut reports = every(REPORT_EVERY);
         let stopped = loop {
             tokio::select! {
                 stopped = &mut stopped => break stopped,
                 _ = reports.tick() => {}
             }
-            if let Err(error) = self.report(false).await {
+            let rows = self.own_budget().await;
+            self.backlog.allow(rows);
+            if let Err(error) = self.report().await {
                 tracing::debug!(%error, "metering waits");
             }
         };
         self.ledger.collect(Instant::now());
-        if let (Ok(tell), Ok(())) = (stopped, self.report(true).await) {
-            let _ = tell.send(()); // The node may no longer wait.
+        self.progress = stopped.ok();
+        self.backlog.allow(None);
+        if let (Ok(()), Some(progress)) = (self.report().await, &self.progress) {
+            let _ = progress.send(true); // The node may no longer wait.
         }
     }
 
-    async fn report(&mut self, is_last: bool) -> Result<(), MeteringError> {
+    /// The rows that this node may send until its next report is due.
+    async fn own_budget(&self) -> Option<u64> {
+        let rows = self.rows_per_second? * REPORT_EVERY.as_secs();
+        Some(rows / self.nodes.ids().await.len() as u64)
+    }
+
+    async fn report(&mut self) -> Result<(), MeteringError> {
         // A wrong time would delete records that are not old yet.
         if !self.clock.is_settled() {
             return Ok(());
         }
-        self.send_unconfirmed().await?;
         let hour_of = |ms: u64| u32::try_from(ms / 3_600_000).unwrap_or(u32::MAX);
-        let hour = hour_of(self.clock.wall_ms());
+        let now = hour_of(self.clock.wall_ms());
         // The node's time does not follow a jump of the wall clock, so such a jump deletes nothing.
-        let keep_from = (hour.min(hour_of(self.clock.now_ms()))).saturating_sub(KEPT_HOURS);
-        for tenants in (self.ledger.take_unreported(is_last)).chunks(REPORT_TENANTS_MAX) {
-            self.last_number += 1;
-            self.unconfirmed.push_back(Report {
-                node: self.node,
-                number: self.last_number,
-                hour,
-                keep_from,
-                tenants: tenants.to_vec(),
-            });
+        let keep_from = (now.min(hour_of(self.clock.now_ms()))).saturating_sub(KEPT_HOURS);
+        let last_hour = std::mem::replace(&mut self.last_hour, now);
+        // Use that has waited behind the reports of an hour belongs to that hour too.
+        if last_hour < now && self.backlog.first_hour() == Some(last_hour) {
+            (self.backlog).add(&self.ledger.take_unreported(true), last_hour, keep_from);
         }
-        self.send_unconfirmed().await
+        self.send_backlog().await?;
+        if self.backlog.first_hour().is_none() {
+            let tenants = self.ledger.take_unreported(self.progress.is_some());
+            self.backlog.add(&tenants, now, keep_from);
+        }
+        self.send_backlog().await
     }
 
-    async fn send_unconfirmed(&mut self) -> Result<(), MeteringError> {
-        while let Some(report) = self.unconfirmed.front() {
+    async fn send_backlog(&mut self) -> Result<(), MeteringError> {
+        while let Some(report) = self.backlog.next() {
             let (tell, told) = oneshot::channel();
             (self.registry).report(report.clone(), Box::new(|result| drop(tell.send(result))));
             told.await.unwrap_or(Err(MeteringError::Damaged))?;
-            self.unconfirmed.pop_front();
+            self.backlog.handle_confirmed();
+            if let Some(progress) = &self.progress {
+                let _ = progress.send(false);
+            }
         }
         Ok(())
     }

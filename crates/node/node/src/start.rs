@@ -284,7 +284,8 @@ fn open(
         },
         drain: drain.clone(),
     };
-    let metering = Metering::start(&services, &nodes, &objects)?;
+    let metering_rows = internal::metering_rows_per_second(&config);
+    let metering = Metering::start(&services, &nodes, &objects, metering_rows)?;
     let ledger = node.metering.insert(metering).ledger.clone();
     let intake = Arc::new(tenant::Services {
         registry: services.registry.clone(),

@@ -43,7 +43,7 @@ fn rounds(ledger: &Ledger, count: u64) {
 
 /// One exchange. Returns the number of requests.
 fn ask(peers: &mut Peers, ledger: &Ledger) -> usize {
-    let (wanted, now, mut requests) = (peers.wanted(), Instant::now(), 1);
+    let (wanted, now, mut requests) = (peers.wanted(NodeId(2)), Instant::now(), 1);
     let mut changes = ledger.changes(&wanted, now);
     while let Some(rest) = changes.rest(&wanted) {
         assert!(changes.append(ledger.changes(&rest, now)));

@@ -27,6 +27,8 @@ pub struct Options {
     pub(crate) cluster_threads: (usize, usize),
     /// `limits.low_latency`.
     pub(crate) is_low_latency: bool,
+    /// `limits.metering_rows_per_second`; 0 is no limit.
+    pub(crate) metering_rows_per_second: u64,
     /// `[self_service]`, if it is turned on.
     pub(crate) self_service: Option<bifrust_objects::Config>,
 }
@@ -43,6 +45,7 @@ impl Assembly<'_> {
             self_service: self.self_service(),
             cluster_threads: self.cluster_threads(),
             is_low_latency: self.values.switch(keys::LIMITS_LOW_LATENCY),
+            metering_rows_per_second: self.values.number(keys::LIMITS_METERING_ROWS_PER_SECOND, 0),
             tenant_api: self.values.address_if_given(keys::API_TENANT_ADDRESS),
             refuses_legacy_routes: !self.has_legacy_routes(),
             zone: (self.values.text(keys::CLUSTER_ZONE))

@@ -99,6 +99,8 @@ keys! {
     LIMITS_MAX_CONNECTIONS = "limits.max_connections", Number(1..=10_000_000),
         "maximum number of connections of one listener";
     LIMITS_MAX_TENANTS = "limits.max_tenants", Number(1..=10_000_000), "maximum number of tenants";
+    LIMITS_METERING_ROWS_PER_SECOND = "limits.metering_rows_per_second", Number(0..=10_000_000),
+        "the most metering records that all nodes together update per second; beyond that, tenants take turns, and a crash loses more of their use; 0 is no limit";
     LIMITS_CONNECT_TIMEOUT_SECONDS = "limits.connect_timeout_seconds", Number(1..=300),
         "seconds from connection to complete CONNECT";
     LIMITS_PUBLISH_TIMEOUT_SECONDS = "limits.publish_timeout_seconds", Number(1..=300),

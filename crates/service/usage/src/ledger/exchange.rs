@@ -22,7 +22,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 pub struct ChangesWanted {
     /// The id of the ledger that asks.
     from: u64,
-    /// The ids of the ledgers that the asking node knows, and up to which round.
+    /// The id of the asked ledger if the asking node knows it, and up to which round. Version 0.2.0 lists all ledgers.
     known: Vec<(u64, u64)>,
     /// The first tenant of the page.
     first: u64,
@@ -114,12 +114,12 @@ impl Peers {
         }
     }
 
-    /// The request for all other nodes.
-    pub fn wanted(&self) -> ChangesWanted {
-        let known = self.peers.values().map(|peer| (peer.ledger, peer.round));
+    /// The request for a node.
+    pub fn wanted(&self, node: NodeId) -> ChangesWanted {
+        let known = self.peers.get(&node).map(|peer| (peer.ledger, peer.round));
         ChangesWanted {
             from: self.own,
-            known: known.collect(),
+            known: Vec::from_iter(known),
             first: 0,
         }
     }
