@@ -33,8 +33,8 @@ pub(crate) enum Message {
     MembersWanted,
     /// Messages for persistent sessions.
     Pushes(Bytes),
-    /// The node leads sessions from now on.
-    Leads,
+    /// The node leads these sessions from now on.
+    Leads(Bytes),
     /// The answer: sessions that connections of the node own.
     Owned(Bytes),
     /// A connection has to release its session.
@@ -339,11 +339,11 @@ impl Brokers {
         if changed.has_changed {
             program.handle_topology();
         }
-        let has_led = program.inbox().has_led();
+        let led = program.inbox().led_sessions();
         for back in changed.back {
-            if has_led {
+            if !led.is_empty() {
                 // Asks for the owners of sessions, which this node has released.
-                self.tell(world, running, back, Message::Leads);
+                self.tell(world, running, back, Message::Leads(led.encode()));
             }
             self.tell(world, running, back, Message::MembersWanted);
             self.catch_up(world, running, back);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bifrust_channel::debts::Debts;
 use bifrust_dist::{Deliverer, Dist};
 use bifrust_inbox::sim::Service;
-use bifrust_inbox::{Inbox, WillSender};
+use bifrust_inbox::{Inbox, LeaderChange, SessionRanges, WillSender};
 use bifrust_kv::fitness::{self, Observed};
 use bifrust_kv::testing::host::Host;
 use bifrust_kv::{Clock, Clocks, OpenError};
@@ -208,14 +208,12 @@ impl Program {
                     .tell_online_members(|members| ends.tell(from, Message::Members(members)));
             }
             Message::Pushes(bytes) => self.inbox().handle_pushes(bytes),
-            Message::Missed => self.inbox().change_leader(),
-            Message::Leads => {
-                self.dict.forget_waiting();
-                let claims = &self.ends.claims;
-                claims.send_owned(|owned| self.ends.tell(from, Message::Owned(owned)));
-                self.inbox().change_leader();
+            Message::Missed => self.inbox().read_queues_again(&SessionRanges::all()),
+            Message::Leads(sessions) => {
+                let send = |owned| self.ends.tell(from, Message::Owned(owned));
+                self.leader_change().handle_leader(sessions, send);
             }
-            Message::Owned(bytes) => self.dict.restore_owned(bytes),
+            Message::Owned(bytes) => self.leader_change().handle_owned(bytes),
             Message::Check(bytes) => {
                 let decoded = self.ends.claims.handle_check(bytes);
                 decoded.expect("another node has encoded it");
@@ -227,12 +225,18 @@ impl Program {
         }
     }
 
-    /// This node decides about sessions from now on.
-    fn lead_sessions(&self) {
-        self.dict.forget_owners();
-        (self.ends.claims).send_owned(|owned| self.dict.restore_owned(owned));
-        self.inbox().change_leader();
-        self.ends.tell_all(&Message::Leads);
+    fn leader_change(&self) -> LeaderChange<'_> {
+        LeaderChange {
+            inbox: self.inbox(),
+            dict: &self.dict,
+            claims: &self.ends.claims,
+        }
+    }
+
+    /// This node decides about these sessions from now on.
+    fn lead_sessions(&self, sessions: &SessionRanges) {
+        self.leader_change().lead(sessions);
+        self.ends.tell_all(&Message::Leads(sessions.encode()));
     }
 
     /// Nodes have come or gone.

@@ -11,6 +11,7 @@ mod absent;
 mod catch_up;
 mod checks;
 mod choice;
+mod clock_rounds;
 mod data;
 mod debts;
 mod drain;
@@ -107,6 +108,7 @@ pub(crate) struct Sharing {
     services: OnceLock<Services>,
     runtime: OnceLock<Handle>,
     claims: Claims,
+    clock_rounds: Mutex<clock_rounds::ClockRounds<Then<()>>>,
     /// The nodes that are down or excluded.
     absent: absent::Absent,
     /// Only those that are down.
@@ -192,6 +194,7 @@ impl Sharing {
             services: OnceLock::new(),
             runtime: OnceLock::new(),
             claims: Claims::default(),
+            clock_rounds: Mutex::new(clock_rounds::ClockRounds::new(Instant::now())),
         })
     }
 
@@ -246,12 +249,8 @@ impl Sharing {
         }));
         self.handle_topology();
         self.tell_all(MEMBERS_WANTED, &[]);
-        if self
-            .services
-            .get()
-            .is_some_and(|services| services.inbox.has_led())
-        {
-            self.lead_sessions();
+        if let Some(sessions) = self.led_sessions() {
+            self.lead_sessions(&sessions);
         }
         runtime.spawn(follow(Arc::downgrade(self)));
         runtime.spawn(debts::follow(Arc::downgrade(self)));

@@ -1,12 +1,13 @@
 //! The leader's side: grants leases, sends notices, and decides when a change may be answered.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bifrust_model::NodeRef;
 use bifrust_planted::{lease::Fault, planted};
 use bytes::Bytes;
 
-use crate::{BootTime, Grant, Notice, Recent, Renewal, Roster, RosterCommand, Span, Terms};
+use crate::{BootTime, Grant, Notice, Pace, Recent, Renewal, Roster, RosterCommand, Span, Terms};
 
 mod peer;
 #[cfg(test)]
@@ -28,6 +29,8 @@ pub enum LeaderEffect<S> {
     Grant(NodeRef, Grant<S>),
     /// Send changes.
     Notify(NodeRef, Notice<S>),
+    /// Notices wait for their round: call [`Leader::handle_wake`] after this time. A later tick sends them too.
+    WakeAfter(Duration),
     /// Answer all commands up to this log position.
     Answer(u64),
     /// Write this command to the log of the range.
@@ -62,6 +65,9 @@ pub struct Leader<S> {
     renewals: BTreeMap<NodeRef, (Renewal, BootTime)>,
     asked: Option<Asked>,
     questions: u64,
+    pace: Pace,
+    /// Until when notices wait, if the caller has been asked to wake this leader.
+    wake_at: BootTime,
 }
 
 /// A question that the quorum has not answered.
@@ -106,6 +112,8 @@ impl<S: Span> Leader<S> {
             renewals: BTreeMap::new(),
             asked: None,
             questions: 0,
+            pace: Pace::default(),
+            wake_at: BootTime::ZERO,
         }
     }
 
@@ -249,6 +257,12 @@ impl<S: Span> Leader<S> {
         }
     }
 
+    /// The time of a [`LeaderEffect::WakeAfter`] has passed.
+    pub fn handle_wake(&mut self, now: BootTime, effects: &mut Vec<LeaderEffect<S>>) {
+        self.wake_at = BootTime::ZERO;
+        self.advance(now, effects);
+    }
+
     /// Asks for all renewals that wait, unless a question is unanswered.
     fn ask(&mut self, now: BootTime, effects: &mut Vec<LeaderEffect<S>>) {
         if self.asked.is_some() || self.renewals.is_empty() {
@@ -269,10 +283,17 @@ impl<S: Span> Leader<S> {
 
     fn advance(&mut self, now: BootTime, effects: &mut Vec<LeaderEffect<S>>) {
         self.answer(now, effects);
-        for (node, peer) in &mut self.peers {
-            if let Some(notice) = peer.notice(now, &self.span, &self.recent, &self.terms) {
-                effects.push(LeaderEffect::Notify(*node, notice));
-            }
+        let is_due = |peer: &Peer| peer.needs_notice(now, &self.recent, &self.terms);
+        if now < self.wake_at || !self.peers.values().any(is_due) {
+            return;
+        }
+        if let Err(wait) = self.pace.start_round(now, self.peers.len()) {
+            self.wake_at = now + wait;
+            return effects.push(LeaderEffect::WakeAfter(wait));
+        }
+        for (node, peer) in self.peers.iter_mut().filter(|(_, peer)| is_due(peer)) {
+            let notice = peer.notice(now, &self.span, &self.recent);
+            effects.push(LeaderEffect::Notify(*node, notice));
         }
     }
 

@@ -44,6 +44,7 @@
 mod holder;
 mod leader;
 mod message;
+mod pace;
 mod recent;
 mod roster;
 mod terms;
@@ -54,6 +55,7 @@ mod simulation;
 pub use holder::{Hold, Holder, HolderEffect};
 pub use leader::{Leader, LeaderEffect, Question};
 pub use message::{Grant, Notice, Renewal, Span};
+pub use pace::Pace;
 pub use recent::{Changes, Recent};
 pub use roster::{Roster, RosterCommand};
 pub use terms::Terms;

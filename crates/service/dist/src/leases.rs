@@ -45,6 +45,10 @@ pub trait OtherNodes: Send + Sync {
     /// Whether a node runs and can be reached, as far as the cluster's members know.
     fn is_up(&self, node: &NodeRef) -> bool;
 
+    /// Calls [`Dist::send_notices`](crate::Dist::send_notices) after a pause. Without that call, the notices wait for the
+    /// next [`Dist::renew_leases`](crate::Dist::renew_leases).
+    fn wake_after(&self, _pause: std::time::Duration, _range: bifrust_kv::RangeId) {}
+
     /// Whether all nodes announce the routes of a command that adds several: cluster version 4.
     fn announce_several(&self) -> bool {
         false

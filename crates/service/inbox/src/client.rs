@@ -5,12 +5,14 @@ mod deliver;
 mod end;
 mod fanout;
 mod inbound;
+mod leader_change;
 mod listing;
 mod queue;
 mod reconcile;
 mod restore;
 mod subscribe;
 
+pub use leader_change::LeaderChange;
 pub use listing::SubscriptionPage;
 pub use reconcile::Reconciliation;
 pub use restore::Lookup;
@@ -36,7 +38,7 @@ use crate::server::{
     Task, Tasks, Tenants, Timer, count_effects,
 };
 use crate::store::{Bounds, Command, QUEUE_BYTES_AT_QUOTA, Reply, SetLimits, Store};
-use crate::{Config, InboxError, OtherNodes, Owner, SessionLimits, WillSender};
+use crate::{Config, InboxError, OtherNodes, Owner, SessionLimits, SessionRanges, WillSender};
 
 /// Longest client identifier of a persistent session, in bytes. The tenants' setting allows at most
 /// half of this.
@@ -219,10 +221,15 @@ impl Inbox {
         self.hub().handle_pushes(frame);
     }
 
-    /// Another node leads the sessions. What the old leader has sent last to connections on this node may be lost, so
-    /// they read their queues.
-    pub fn change_leader(&self) {
-        self.hub().change_leader();
+    /// Makes this node's connections of these sessions read their queues, because messages that a leader sent them may be
+    /// lost.
+    pub fn read_queues_again(&self, sessions: &SessionRanges) {
+        self.hub().change_leader(sessions);
+    }
+
+    /// The sessions that this node leads.
+    pub fn led_sessions(&self) -> SessionRanges {
+        self.hub().led.sessions()
     }
 
     /// Whether this node has led the sessions since its start.
@@ -264,7 +271,7 @@ impl Inbox {
         self.settle_routes();
         let hub = &self.inner.hub;
         if hub.others.get().is_none() {
-            hub.timer.add_now(Task::Scan { from: None });
+            hub.timer.add_now(Task::SCAN);
         }
         hub.timer.start();
     }

@@ -26,6 +26,7 @@ pub mod saved;
 mod schema;
 mod server;
 mod session;
+mod session_ranges;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod sim;
@@ -34,7 +35,7 @@ mod stored;
 mod will;
 
 pub use bifrust_kv::Then;
-pub use client::{Inbox, Lookup, OpenError, Reconciliation, SubscriptionPage};
+pub use client::{Inbox, LeaderChange, Lookup, OpenError, Reconciliation, SubscriptionPage};
 pub use config::Config;
 pub use delivery::{Delivery, Fetched, Owner, PageLimit, Push, Queued, Source, packet_id};
 pub use error::{InboxError, PicksError};
@@ -43,6 +44,7 @@ pub use loss::{Loss, LossObserver};
 pub use server::{Move, Moved, OtherNodes, WillClaim};
 
 pub use session::{Cause, Detach, InboundId, Open, Opened, SessionRef, Settle, Subscribed};
+pub use session_ranges::SessionRanges;
 pub use stored::{
     EndedSessions, PendingWills, QueueSize, SessionLimits, SessionPage, Sessions, StoredSession,
 };

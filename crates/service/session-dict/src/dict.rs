@@ -279,26 +279,27 @@ impl Dict {
         }
     }
 
-    /// Forgets all owners. This node decides from now on, and what it knows from earlier times may be wrong. Waiting
-    /// claims end as [`Claim::Undecided`], and have to be repeated.
-    pub fn forget_owners(&self) {
-        let forgotten = self
-            .0
-            .shards
-            .iter()
-            .map(|shard| std::mem::take(&mut lock(shard).owners));
-        let forgotten: Vec<Owners> = forgotten.collect();
-        let owners = forgotten.into_iter().flat_map(Owners::into_values);
-        leave_all_undecided(owners.filter_map(|owner| Some(*owner.next?)).collect());
-    }
-
-    /// Another node decides about some sessions from now on. All waiting claims end as [`Claim::Undecided`], and have to
-    /// be repeated: an owner may release its session to the other node, which does not know them.
-    pub fn forget_waiting(&self) {
+    /// Forgets the owners of the chosen sessions. Either this node decides about them from now on, and what it knows from
+    /// earlier times may be wrong, or it no longer does. Waiting claims end as [`Claim::Undecided`], and have to be repeated.
+    pub fn forget_owners(&self, is_chosen: impl Fn(&SessionKey) -> bool) {
         let mut waiting = Vec::new();
         for shard in &self.0.shards {
             let owners = &mut lock(shard).owners;
-            waiting.extend((owners.values_mut()).filter_map(|owner| Some(*owner.next.take()?)));
+            let forgotten = owners.extract_if(|key, _| is_chosen(key));
+            waiting.extend(forgotten.filter_map(|(_, owner)| Some(*owner.next?)));
+            owners.shrink_to(2 * owners.len());
+        }
+        leave_all_undecided(waiting);
+    }
+
+    /// Another node decides about the chosen sessions from now on. Their waiting claims end as [`Claim::Undecided`], and
+    /// have to be repeated: an owner may release its session to the other node, which does not know them.
+    pub fn forget_waiting(&self, is_chosen: impl Fn(&SessionKey) -> bool) {
+        let mut waiting = Vec::new();
+        for shard in &self.0.shards {
+            let owners = &mut lock(shard).owners;
+            let chosen = owners.iter_mut().filter(|(key, _)| is_chosen(key));
+            waiting.extend(chosen.filter_map(|(_, owner)| Some(*owner.next.take()?)));
         }
         leave_all_undecided(waiting);
     }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_channel::Parcel;
 use bifrust_channel::publishes::Packed;
+use bifrust_inbox::SessionRanges;
 use bifrust_kv::Then;
 use bifrust_model::{Hlc, NodeRef, SessionKey, TenantNumber};
 use bifrust_mqtt::{Figures, Handed, Mailboxes};
@@ -185,12 +186,22 @@ impl bifrust_inbox::OtherNodes for Ends {
         true
     }
 
-    fn lead(&self) {
+    fn resign(&self, sessions: SessionRanges) {
+        let running = self.running;
+        self.outbox.push(move |brokers, _| {
+            if let Some(program) = brokers.program(running) {
+                program.leader_change().resign(&sessions);
+            }
+            Ok(())
+        });
+    }
+
+    fn lead(&self, sessions: SessionRanges) {
         let running = self.running;
         self.outbox.push(move |brokers, world| {
             world.report(format!("node {} leads sessions", running.node));
             if let Some(program) = brokers.program(running) {
-                program.lead_sessions();
+                program.lead_sessions(&sessions);
             }
             Ok(())
         });

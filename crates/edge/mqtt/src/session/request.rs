@@ -1,6 +1,6 @@
 //! A SUBSCRIBE or UNSUBSCRIBE that is being processed.
 
-use bifrust_model::{EventKind, SubscriptionOptions, TopicFilter};
+use bifrust_model::{EventKind, RetainHandling, SubscriptionOptions, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::Action;
 use bifrust_usage::Reservation;
@@ -60,6 +60,18 @@ pub(crate) struct Item {
 }
 
 impl Item {
+    /// Whether the subscription was granted, and gets the retained messages of its filter.
+    pub(crate) fn wants_retained(&self) -> bool {
+        let wants = match self.options.retain_handling {
+            RetainHandling::Send => true,
+            RetainHandling::SendIfNew => self.is_new,
+            RetainHandling::DoNotSend => false,
+        };
+        wants
+            && self.reason.is_some_and(|reason| !reason.is_error())
+            && (self.filter.as_ref()).is_some_and(|filter| !filter.is_shared())
+    }
+
     pub(crate) fn refused(reason: ReasonCode) -> Self {
         Self {
             filter: None,

@@ -38,10 +38,9 @@ impl Sharing {
     /// Asks a node that is back which sessions its connections own, as a new leader does. This node has released them,
     /// and would not close these connections when their clients connect again (guarantee C4).
     pub(super) fn ask_for_owners(&self, back: NodeRef) {
-        let has_led = (self.services.get()).is_some_and(|services| services.inbox.has_led());
-        if let Some(address) = self.live_address(back).filter(|_| has_led) {
+        if let (Some(address), Some(sessions)) = (self.live_address(back), self.led_sessions()) {
             let done = Box::new(|()| ());
-            self.ask((back, address), LEADS, Bytes::new(), None, done);
+            self.ask((back, address), LEADS, sessions.encode(), None, done);
         }
     }
 

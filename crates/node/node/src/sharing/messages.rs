@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bifrust_channel::{Arrivals, Lane, Outcome, Parcel, Waiter};
+use bifrust_inbox::SessionRanges;
 use bifrust_model::{Hlc, NodeRef, TenantNumber};
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -16,7 +17,7 @@ pub(super) const KICK: u8 = 2;
 pub(super) const MEMBERS: u8 = 3;
 /// A node that has started asks for the others' members of groups.
 pub(super) const MEMBERS_WANTED: u8 = 4;
-/// A node leads the sessions from now on.
+/// A node leads these ranges of sessions from now on. Version 0.2.0 names none, and ignores them.
 pub(super) const LEADS: u8 = 5;
 /// The answer: sessions that connections of a node own.
 const OWNED: u8 = 6;
@@ -167,13 +168,15 @@ impl Arrivals for Sharing {
                 }
             }
             LEADS => {
-                services.dict.forget_waiting();
-                if let Some(address) = self.address(from) {
-                    self.claims.send_owned(|owned| {
+                let address = self.address(from);
+                let send = |owned: Bytes| {
+                    if let Some(address) = address {
                         self.control((from, address), OWNED, &owned, Box::new(|_| ()));
-                    });
+                    }
+                };
+                if let Some(change) = self.leader_change() {
+                    change.handle_leader(body, send);
                 }
-                services.inbox.change_leader();
             }
             STAMP => {
                 let stamp = <[u8; 8]>::try_from(&body[..]).map(u64::from_le_bytes);
@@ -182,8 +185,12 @@ impl Arrivals for Sharing {
                 }
             }
             DEBTS => self.handle_debts(from, &body),
-            OWNED => services.dict.restore_owned(body),
-            MISSED => services.inbox.change_leader(),
+            OWNED => {
+                if let Some(change) = self.leader_change() {
+                    change.handle_owned(body);
+                }
+            }
+            MISSED => services.inbox.read_queues_again(&SessionRanges::all()),
             kind => {
                 tracing::warn!(node = %from.id, kind, "ignored a message from another node: this version does not know its kind")
             }

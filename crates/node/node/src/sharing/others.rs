@@ -5,12 +5,14 @@ use std::time::{Duration, Instant};
 use bifrust_channel::publishes::Packed;
 use bifrust_channel::{Lane, Outcome, Parcel, Waiter};
 use bifrust_dist::{PublishError, share_done};
+use bifrust_inbox::{LeaderChange, SessionRanges};
+use bifrust_kv::RangeId;
 use bifrust_model::{Hlc, NodeRef, SessionKey, TenantNumber};
 use bifrust_mqtt::{Figures, Handed};
 use bifrust_session_dict::{ConnectionRef, Connections, Question, Surroundings};
 use bytes::Bytes;
 
-use super::messages::{CHECK, KICK, LEADS, MEMBERS, PUSHES, ROUTES, STAMP};
+use super::messages::{CHECK, KICK, LEADS, MEMBERS, PUSHES, ROUTES};
 use super::{Sharing, Then};
 
 impl bifrust_mqtt::OtherNodes for Sharing {
@@ -45,7 +47,7 @@ impl bifrust_mqtt::OtherNodes for Sharing {
     }
 
     fn advance_clocks(&self, stamp: Hlc, done: Then<()>) {
-        self.ask_all(STAMP, &stamp.0.to_le_bytes(), done);
+        self.join_clock_round(stamp, done);
     }
 
     fn sum_figures(&self, own: Figures) -> Option<Figures> {
@@ -92,6 +94,14 @@ impl bifrust_dist::OtherNodes for Sharing {
             || self.cluster.landscape().topology().is_live(*node)
     }
 
+    fn wake_after(&self, pause: Duration, range: RangeId) {
+        // Until the services are connected, the ticks send the notices.
+        if let Some(services) = self.services.get() {
+            let dist = services.dist.clone();
+            self.after(pause, Box::new(move || dist.send_notices(range)));
+        }
+    }
+
     fn announce_several(&self) -> bool {
         self.has_version_0_2()
     }
@@ -112,15 +122,28 @@ impl Sharing {
         }
     }
 
-    /// This node decides about sessions from now on.
-    pub(super) fn lead_sessions(&self) {
-        let Some(services) = self.services.get() else {
-            return; // `connect` does this.
-        };
-        services.dict.forget_owners();
-        (self.claims).send_owned(|owned| services.dict.restore_owned(owned));
-        services.inbox.change_leader();
-        self.tell_all(LEADS, &[]);
+    /// `None` until the services are connected.
+    pub(super) fn leader_change(&self) -> Option<LeaderChange<'_>> {
+        self.services.get().map(|services| LeaderChange {
+            inbox: &services.inbox,
+            dict: &services.dict,
+            claims: &self.claims,
+        })
+    }
+
+    /// The sessions that this node leads, if there are any.
+    pub(super) fn led_sessions(&self) -> Option<SessionRanges> {
+        let sessions = self.services.get()?.inbox.led_sessions();
+        (!sessions.is_empty()).then_some(sessions)
+    }
+
+    /// This node decides about these sessions from now on.
+    pub(super) fn lead_sessions(&self, sessions: &SessionRanges) {
+        // Otherwise `connect` does this.
+        if let Some(change) = self.leader_change() {
+            change.lead(sessions);
+            self.ask_all(LEADS, &sessions.encode(), Box::new(|()| ()));
+        }
     }
 }
 
@@ -148,8 +171,14 @@ impl bifrust_inbox::OtherNodes for Sharing {
         }
     }
 
-    fn lead(&self) {
-        self.lead_sessions();
+    fn lead(&self, sessions: SessionRanges) {
+        self.lead_sessions(&sessions);
+    }
+
+    fn resign(&self, sessions: SessionRanges) {
+        if let Some(change) = self.leader_change() {
+            change.resign(&sessions);
+        }
     }
 
     fn is_live(&self, node: NodeRef) -> bool {

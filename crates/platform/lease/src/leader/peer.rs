@@ -39,35 +39,36 @@ impl Peer {
         self.notified_at = None;
     }
 
-    /// The notice that is to be sent now, if the node has a lease and lacks changes.
+    /// Whether the node has a lease, lacks changes, and has no notice under way.
+    pub(super) fn needs_notice(&self, now: BootTime, recent: &Recent, terms: &Terms) -> bool {
+        let is_complete = self.acknowledged >= Some(recent.last());
+        let waits = self
+            .notified_at
+            .is_some_and(|at| now < at + terms.retry_after());
+        self.until > now && !is_complete && !waits
+    }
+
+    /// The notice that is sent now.
     pub(super) fn notice<S: Span>(
         &mut self,
         now: BootTime,
         span: &S,
         recent: &Recent,
-        terms: &Terms,
-    ) -> Option<Notice<S>> {
+    ) -> Notice<S> {
         let last = recent.last();
-        let is_complete = self.acknowledged >= Some(last);
-        let waits = self
-            .notified_at
-            .is_some_and(|at| now < at + terms.retry_after());
-        if self.until <= now || is_complete || waits {
-            return None;
-        }
         self.notified_at = Some(now);
         let span = span.clone();
         let Some(acknowledged) = self.acknowledged else {
             // This asks for the node's position.
-            return Some(Notice {
+            return Notice {
                 span,
                 after: Some(last),
                 through: last,
                 changes: Vec::new(),
-            });
+            };
         };
         let changes = recent.after(acknowledged);
-        Some(Notice {
+        Notice {
             span,
             after: changes.is_some().then_some(acknowledged),
             through: changes
@@ -75,7 +76,7 @@ impl Peer {
                 .and_then(|changes| changes.last())
                 .map_or(last, |changes| changes.position),
             changes: changes.unwrap_or_default(),
-        })
+        }
     }
 
     /// Returns whether to propose the node's removal: it was down for the time of grace, and has no

@@ -147,3 +147,33 @@ fn an_unknown_node_enters_the_roster_before_it_gets_a_lease() {
         .handle_roster(at(120), enter, &mut leading.effects);
     assert!(leading.renew(130, node(1)));
 }
+
+#[test]
+fn in_a_large_cluster_changes_under_load_share_their_notices() {
+    let nodes = Vec::from_iter((1..=13).map(node));
+    let mut leading = Leading::new(&nodes);
+    let (mut notices, mut wake_at, mut answered) = (0, None, 10);
+    for ms in 1..=1_100 {
+        if ms <= 1_000 {
+            leading.change(ms, 10 + ms);
+        }
+        if wake_at.take_if(|due| at(ms) >= *due).is_some() {
+            leading.leader.handle_wake(at(ms), &mut leading.effects);
+        }
+        while let Some(effect) = leading.effects.pop() {
+            match effect {
+                LeaderEffect::Notify(to, notice) => {
+                    notices += 1;
+                    leading.acknowledge(ms, to, notice.through);
+                }
+                LeaderEffect::WakeAfter(wait) => assert_eq!(wake_at.replace(at(ms) + wait), None),
+                LeaderEffect::Answer(position) => answered = position.max(answered),
+                other => panic!("{other:?}"),
+            }
+        }
+        let waiting = 10 + ms.min(1_000) - answered;
+        assert!(waiting <= 20, "{waiting} changes wait at {ms} ms");
+    }
+    assert_eq!(answered, 1_010, "no tick is needed");
+    assert!(notices <= 85 * nodes.len(), "{notices}");
+}

@@ -219,6 +219,7 @@ impl World {
                     self.count("notices");
                     self.send(at, to, || Act::Notice(range, me, notice.clone()));
                 }
+                LeaderEffect::WakeAfter(_) => {} // The next tick sends the notices.
                 LeaderEffect::Answer(position) => self.answer(at, range, position),
                 LeaderEffect::Propose(command) => {
                     self.propose(range, term, Command::Roster(command));

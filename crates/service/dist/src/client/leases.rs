@@ -70,6 +70,11 @@ impl Dist {
         });
     }
 
+    /// Sends the notices of a range for which [`OtherNodes::wake_after`](crate::OtherNodes::wake_after) was called.
+    pub fn send_notices(&self, range: RangeId) {
+        self.0.leading.handle_wake(range);
+    }
+
     /// Gives back the leases of a node that stops and has closed its clients, so that no SUBACK waits for their end.
     /// `done` runs when all ranges have answered.
     pub fn return_leases(&self, done: Then<()>) {

@@ -139,6 +139,11 @@ impl Leading {
         });
     }
 
+    /// The notices of a range have waited for their round.
+    pub(crate) fn handle_wake(&self, range: RangeId) {
+        self.handle(range, Leader::handle_wake);
+    }
+
     /// The encoded answer to [`Question::WhichRange`](super::Question::WhichRange).
     pub(crate) fn range(&self, range: RangeId) -> Bytes {
         let ranges = self.lock();
@@ -256,10 +261,12 @@ impl Leading {
         let mut effects = Vec::new();
         event(&mut led.leader, now(&self.clock), &mut effects);
         let (mut granted, mut notices, mut answered) = (None, Vec::new(), Vec::new());
+        let mut pause = None;
         for effect in effects {
             match effect {
                 LeaderEffect::Grant(_, grant) => granted = Some(Ok(grant)),
                 LeaderEffect::Notify(node, notice) => notices.push((node, notice)),
+                LeaderEffect::WakeAfter(wait) => pause = Some(wait),
                 LeaderEffect::Answer(position) => {
                     led.answered = led.answered.max(position);
                     let is_ready = |(at, _): &mut (u64, _)| *at <= position;
@@ -282,6 +289,9 @@ impl Leading {
         if let Some(others) = self.others.get() {
             for (node, notice) in notices {
                 others.send(node, Told::Notice(range, notice).encode());
+            }
+            if let Some(pause) = pause {
+                others.wake_after(pause, range);
             }
         }
         for (_, done) in answered {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use ahash::RandomState;
-use bifrust_kv::{Clock, RangeId};
+use bifrust_kv::{Bounds, Clock, RangeId};
 use bifrust_model::{NodeRef, SessionKey};
 use bifrust_plugin_api::Events;
 use bifrust_session_dict::ConnectionRef;
@@ -19,7 +19,7 @@ use super::others::{Away, OtherNodes};
 use super::{Awaited, Leads, Online, Presence, RouteEnd, Routes, Task, Tenants, Timer};
 use crate::metrics::Metrics;
 use crate::store::Effect;
-use crate::{Delivery, LossObserver, Owner, Push};
+use crate::{Delivery, LossObserver, Owner, Push, SessionRanges};
 
 /// Where events and metrics are reported.
 pub(crate) struct Reporting {
@@ -63,6 +63,22 @@ impl Hub {
         self.tenants.cluster_version() >= bifrust_registry::PROTOCOL_0_3
     }
 
+    fn lead(&self, range: RangeId, keys: Bounds) {
+        self.led.begin(range, keys.clone());
+        self.leads.store(true, Ordering::Relaxed);
+        let (from, until) = (keys.start.clone(), keys.end.clone());
+        if let Some(others) = self.others.get() {
+            others.lead(SessionRanges(vec![keys]));
+        }
+        self.timer.add_now(Task::Scan { from, until });
+    }
+
+    fn resign(&self, range: RangeId) {
+        if let (Some(keys), Some(others)) = (self.led.end(range), self.others.get()) {
+            others.resign(SessionRanges(vec![keys]));
+        }
+    }
+
     /// Handles the effects of a batch of commands.
     pub(crate) fn handle(self: &Arc<Self>, range: RangeId, effects: Vec<Effect>) {
         let mut pushes = Pushes::default();
@@ -81,15 +97,8 @@ impl Hub {
                 Effect::Attached { ownership, .. } if self.is_elsewhere(&ownership.owner) => {}
                 // `count_effects` has handled these.
                 Effect::Changed(..) | Effect::Uncounted(_) => {}
-                Effect::Resigned => self.led.end(range),
-                Effect::Led(keys) => {
-                    self.led.begin(range, keys);
-                    self.leads.store(true, Ordering::Relaxed);
-                    if let Some(others) = self.others.get() {
-                        others.lead();
-                    }
-                    self.timer.add_now(Task::Scan { from: None });
-                }
+                Effect::Resigned => self.resign(range),
+                Effect::Led(keys) => self.lead(range, keys),
                 Effect::Deliver {
                     session,
                     to,

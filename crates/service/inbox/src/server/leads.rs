@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bifrust_kv::{Bounds, RangeId};
+use bytes::Bytes;
+
+use crate::SessionRanges;
 
 /// The keys of the ranges that this node leads, as far as their effects have told.
 pub(crate) struct Leads {
@@ -23,8 +26,23 @@ impl Leads {
         self.lock().insert(range, keys);
     }
 
-    pub(super) fn end(&self, range: RangeId) {
-        self.lock().remove(&range);
+    /// Returns the keys that the range had.
+    pub(super) fn end(&self, range: RangeId) -> Option<Bounds> {
+        self.lock().remove(&range)
+    }
+
+    pub(crate) fn sessions(&self) -> SessionRanges {
+        SessionRanges(self.lock().values().cloned().collect())
+    }
+
+    /// The first key from `key` on whose range this node leads.
+    pub(super) fn first_from(&self, key: Bytes) -> Option<Bytes> {
+        if !self.is_replicated {
+            return Some(key);
+        }
+        let ranges = self.lock();
+        let later = (ranges.values()).filter(|keys| keys.end.as_ref().is_none_or(|end| key < *end));
+        later.map(|keys| (&keys.start).max(&key)).min().cloned()
     }
 
     /// Whether this node leads the range of a key.
@@ -34,5 +52,24 @@ impl Leads {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RangeId, Bounds>> {
         self.ranges.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scan_skips_the_ranges_of_other_leaders() {
+        let leads = Leads::new(true);
+        for (range, start, end) in [(1, "m", "p"), (2, "c", "f")] {
+            let (start, end) = (start.into(), Some(end.into()));
+            leads.begin(RangeId(range), Bounds { start, end });
+        }
+        let found = ["", "d", "f", "p"].map(|key| leads.first_from(key.into()));
+        assert_eq!(
+            found,
+            [Some("c"), Some("d"), Some("m"), None].map(|key| key.map(Bytes::from))
+        );
     }
 }

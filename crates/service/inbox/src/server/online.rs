@@ -10,6 +10,7 @@ use bifrust_model::{ClientId, NodeRef, SessionKey, TenantNumber};
 use bifrust_session_dict::ConnectionRef;
 use hashbrown::HashMap;
 
+use crate::SessionRanges;
 use crate::store::{Named, Ownership};
 
 /// Number of separately locked parts.
@@ -71,14 +72,18 @@ impl Online {
         }
     }
 
-    /// Records that another node leads the sessions. Returns the connections on this node that have to read their
+    /// Records that another node leads these sessions. Returns the connections on this node that have to read their
     /// queues, with their epochs.
-    pub(crate) fn change_leader(&self, this: &NodeRef) -> Vec<(ConnectionRef, u64)> {
+    pub(crate) fn change_leader(
+        &self,
+        this: &NodeRef,
+        sessions: &SessionRanges,
+    ) -> Vec<(ConnectionRef, u64)> {
         let change = self.changes.fetch_add(1, Ordering::Relaxed);
         let mut connections = Vec::new();
         for shard in &self.shards {
             let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
-            for entry in shard.values_mut() {
+            for (_, entry) in shard.iter_mut().filter(|(key, _)| sessions.contains(key)) {
                 let durable = entry.durable.as_mut();
                 if let Some(durable) = durable.filter(|durable| durable.owner.node == *this) {
                     durable.may_lack = Some(change);
@@ -292,9 +297,16 @@ mod tests {
         let lacks = || online.session_state(&attached.session, 3).unwrap().may_lack;
         assert_eq!(lacks(), None);
         let node = attached.owner.node;
-        assert_eq!(online.change_leader(&node), [(attached.owner, 3)]);
+        let start = vec![0xff].into();
+        let other_range = SessionRanges(vec![bifrust_kv::Bounds { start, end: None }]);
+        assert_eq!(
+            (online.change_leader(&node, &other_range), lacks()),
+            (vec![], None)
+        );
+        let all = SessionRanges::all();
+        assert_eq!(online.change_leader(&node, &all), [(attached.owner, 3)]);
         let first = lacks().unwrap();
-        online.change_leader(&node);
+        online.change_leader(&node, &all);
         online.has_caught_up(&attached.session, 3, first);
         let second = lacks().unwrap();
         online.has_caught_up(&attached.session, 3, second);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{Hub, Pushes, Task};
 use crate::store::{Pushed, decode_pushes, encode_pushes};
-use crate::{Delivery, Push};
+use crate::{Delivery, Push, SessionRanges};
 
 /// Reaches the nodes that share sessions with this one.
 pub trait OtherNodes: Send + Sync {
@@ -19,9 +19,11 @@ pub trait OtherNodes: Send + Sync {
     /// dropped then.
     fn push(&self, to: NodeRef, tenant: TenantNumber, frame: Bytes, unqueued: u32);
 
-    /// This node leads the sessions from now on. All nodes have to call
-    /// [`Inbox::change_leader`](crate::Inbox::change_leader).
-    fn lead(&self);
+    /// This node leads a range from now on. Leads to [`LeaderChange::lead`](crate::LeaderChange::lead).
+    fn lead(&self, sessions: SessionRanges);
+
+    /// This node no longer leads a range. Leads to [`LeaderChange::resign`](crate::LeaderChange::resign).
+    fn resign(&self, sessions: SessionRanges);
 
     /// Whether this incarnation of a node runs.
     fn is_live(&self, node: NodeRef) -> bool;
@@ -97,15 +99,15 @@ impl Hub {
 
     pub(crate) fn look_for_lost(&self) {
         if self.leads.load(Ordering::Relaxed) {
-            self.timer.add_now(Task::Scan { from: None });
+            self.timer.add_now(Task::SCAN);
         }
     }
 
-    pub(crate) fn change_leader(&self) {
+    pub(crate) fn change_leader(&self, sessions: &SessionRanges) {
         let Some(this) = self.node.get().filter(|_| !planted(Fault::PushesForgotten)) else {
             return;
         };
-        let connections = self.online.change_leader(this).into_iter();
+        let connections = self.online.change_leader(this, sessions).into_iter();
         // A push without messages makes the connection read its queue.
         let pushes = connections.map(|(to, epoch)| Push {
             to,

@@ -23,8 +23,8 @@ const LAST_RETRY_MS: u64 = 60_000;
 /// A scheduled task.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Task {
-    /// Read deadline rows from a key on, and schedule what they ask for.
-    Scan { from: Option<Bytes> },
+    /// Read the deadline rows between two keys, as far as this node leads their ranges, and schedule what they ask for.
+    Scan { from: Bytes, until: Option<Bytes> },
     /// End a connection whose node has ended.
     Lose { session: SessionKey, epoch: u64 },
     /// End a session that has expired.
@@ -68,6 +68,12 @@ pub(crate) enum Task {
 }
 
 impl Task {
+    /// The scan of all keys.
+    pub(crate) const SCAN: Self = Self::Scan {
+        from: Bytes::new(),
+        until: None,
+    };
+
     /// Whether a later scan finds the task again.
     fn is_found_again(&self) -> bool {
         !matches!(
@@ -231,7 +237,7 @@ impl Schedule {
     pub(crate) fn plan_scan(&mut self, now_ms: u64) {
         self.is_scan_due_soon = false;
         let at_ms = now_ms.saturating_add(self.scan_every_ms);
-        self.add(at_ms, Task::Scan { from: None }, now_ms);
+        self.add(at_ms, Task::SCAN, now_ms);
     }
 
     /// Whether the task would send a will that was already sent and is only waiting for its
@@ -250,7 +256,7 @@ impl Schedule {
     fn scan_soon(&mut self, now_ms: u64) {
         if !self.is_scan_due_soon {
             self.is_scan_due_soon = true;
-            self.add(now_ms + SCAN_SOON_MS, Task::Scan { from: None }, now_ms);
+            self.add(now_ms + SCAN_SOON_MS, Task::SCAN, now_ms);
         }
     }
 }

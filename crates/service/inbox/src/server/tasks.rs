@@ -41,7 +41,7 @@ impl Tasks {
     /// Starts a task.
     pub(crate) fn begin(&self, task: Task) {
         match task.clone() {
-            Task::Scan { from } => self.scan(from, self.reporting(task)),
+            Task::Scan { from, until } => self.scan(from, until, self.reporting(task)),
             Task::Lose { session, epoch } => self.lose(session, epoch, self.reporting(task)),
             Task::Expire { session, epoch } => self.expire(session, epoch, self.reporting(task)),
             Task::SendWill { session, epoch } => {
@@ -123,11 +123,15 @@ impl Tasks {
     }
 
     /// Reads a page of deadlines and schedules their tasks.
-    fn scan(&self, from: Option<Bytes>, done: Then<Outcome>) {
+    fn scan(&self, from: Bytes, until: Option<Bytes>, done: Then<Outcome>) {
         let tasks = self.clone();
-        let key = from.clone().unwrap_or_default();
+        let key = self.hub.led.first_from(from);
+        let Some(key) = key.filter(|key| until.as_ref().is_none_or(|until| key < until)) else {
+            self.hub.timer.plan_scan();
+            return done(Outcome::Done);
+        };
         let query = Query::Deadlines {
-            from,
+            from: Some(key.clone()).filter(|key| !key.is_empty()),
             limit: SCAN_PAGE,
         };
         let found = move |answer| {
@@ -138,7 +142,7 @@ impl Tasks {
                 tasks.note(session, due);
             }
             match next.or(end) {
-                Some(next) => tasks.hub.timer.add_now(Task::Scan { from: Some(next) }),
+                Some(from) => tasks.hub.timer.add_now(Task::Scan { from, until }),
                 None => tasks.hub.timer.plan_scan(),
             }
             done(Outcome::Done);

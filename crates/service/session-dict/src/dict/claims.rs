@@ -61,8 +61,8 @@ struct Inner {
     started: OnceLock<Instant>,
 }
 
-#[derive(Default)]
 struct Claimed {
+    key: SessionKey,
     /// The encoded question, for a node that begins to decide about sessions.
     question: Bytes,
     is_granted: bool,
@@ -164,11 +164,12 @@ impl Claims {
         true
     }
 
-    /// Passes the claims of all connections that own a session to `send`, several in each message, for
+    /// Passes the claims of the connections that own one of the chosen sessions to `send`, several in each message, for
     /// [`Dict::restore_owned`].
-    pub fn send_owned(&self, send: impl FnMut(Bytes)) {
+    pub fn send_owned(&self, is_chosen: impl Fn(&SessionKey) -> bool, send: impl FnMut(Bytes)) {
+        let is_owner = |claimed: &&Claimed| claimed.is_granted && is_chosen(&claimed.key);
         let (mut messages, mut message) = (Vec::new(), BytesMut::new());
-        for claimed in self.lock().values().filter(|claimed| claimed.is_granted) {
+        for claimed in self.lock().values().filter(is_owner) {
             let question = &claimed.question;
             message.put_u32_le(u32::try_from(question.len()).unwrap_or(u32::MAX));
             message.put_slice(question);
@@ -316,7 +317,12 @@ fn subject(question: Bytes) -> Result<(SessionKey, ConnectionRef), RecordError> 
 
 impl Home for Claims {
     fn claim(&self, key: SessionKey, user: Option<Arc<str>>, claimant: Claimant) {
-        self.lock().insert(claimant.connection, Claimed::default());
+        let claimed = Claimed {
+            key: key.clone(),
+            question: Bytes::new(),
+            is_granted: false,
+        };
+        self.lock().insert(claimant.connection, claimed);
         self.ask_for(key, user, claimant, Attempts::new(self.now()));
     }
 
@@ -376,8 +382,8 @@ impl Dict {
         }
     }
 
-    /// Records the claims from a message of [`Claims::send_owned`].
-    pub fn restore_owned(&self, mut message: Bytes) {
+    /// Records the claims from a message of [`Claims::send_owned`], if they are for chosen sessions.
+    pub fn restore_owned(&self, mut message: Bytes, is_chosen: impl Fn(&SessionKey) -> bool) {
         while message.len() >= 4 {
             let length = message.get_u32_le() as usize;
             let claim = (length <= message.len()).then(|| message.split_to(length));
@@ -395,6 +401,9 @@ impl Dict {
                     "could not decode another node's list of connected sessions"
                 );
             };
+            if !is_chosen(&key) {
+                continue;
+            }
             let mut claimant = Claimant::new(connection, stamp, Box::new(|_| ()));
             claimant.connect_time = connect_time;
             claimant.asks_for_rows = asks_for_rows;

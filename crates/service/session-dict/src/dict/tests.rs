@@ -405,11 +405,16 @@ fn waiting_claims_are_answered_when_another_node_decides() {
         let bed = Bed::new();
         (1..=3).for_each(|slot| bed.claim(slot, None));
         assert_eq!(bed.claims(), [(1, FIRST)]);
-        if is_forgotten {
-            bed.dict.forget_owners();
-        } else {
-            bed.dict.forget_waiting();
-        }
+        let forget = |name| {
+            if is_forgotten {
+                bed.dict.forget_owners(|session| *session == key(name));
+            } else {
+                bed.dict.forget_waiting(|session| *session == key(name));
+            }
+        };
+        forget("in another range");
+        assert!(bed.claims().is_empty() && !bed.dict.is_empty());
+        forget("c");
         assert_eq!(bed.claims(), [(2, Claim::Undecided), (3, Claim::Undecided)]);
         let owner = (!is_forgotten).then(|| connection(1));
         assert_eq!(bed.dict.owner(&key("c")), owner);

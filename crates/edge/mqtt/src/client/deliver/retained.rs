@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use bifrust_inbox::{InboxError, Queued};
 use bifrust_model::{
-    EventKind, Hlc, Message, Qos, RetainHandling, SubscriptionOptions, Tenant, TenantNumber,
-    TopicFilter,
+    EventKind, Hlc, Message, Qos, SubscriptionOptions, Tenant, TenantNumber, TopicFilter,
 };
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_registry::Quota;
@@ -34,26 +33,8 @@ const RETAINED_WORK: u64 = 2 * DELIVERY_WORK;
 const RETRY_MS: u64 = 250;
 
 impl Delivering<'_> {
-    /// Starts to send the retained messages of a granted filter, if its options ask for them. Every
-    /// publish with a stamp later than `begun` matches the filter.
-    pub(crate) fn start_scan(
-        &mut self,
-        filter: TopicFilter,
-        options: SubscriptionOptions,
-        is_new: bool,
-        begun: Hlc,
-    ) {
-        let wants = match options.retain_handling {
-            RetainHandling::Send => true,
-            RetainHandling::SendIfNew => is_new,
-            RetainHandling::DoNotSend => false,
-        };
-        if wants && !filter.is_shared() {
-            self.scan(filter, options, begun);
-        }
-    }
-
-    /// Starts to send all retained messages of a subscription.
+    /// Starts to send all retained messages of a subscription. Every publish with a stamp later than `begun` matches
+    /// the filter.
     pub(crate) fn scan(&mut self, filter: TopicFilter, options: SubscriptionOptions, begun: Hlc) {
         let edge = self.cx.edge.clone();
         let Some(session) = self.connection.session() else {

@@ -177,11 +177,10 @@ impl Subscribing<'_> {
     /// Starts to send retained messages, after the SUBACK.
     pub(super) fn scan_granted(&mut self, items: Vec<Item>, begun: Hlc) {
         for item in items {
-            let is_granted = item.reason.is_some_and(|reason| !reason.is_error());
-            if let (Some(filter), true) = (item.filter, is_granted) {
-                self.client()
-                    .delivering()
-                    .start_scan(filter, item.options, item.is_new, begun);
+            if item.wants_retained()
+                && let Some(filter) = item.filter
+            {
+                self.client().delivering().scan(filter, item.options, begun);
             }
         }
     }

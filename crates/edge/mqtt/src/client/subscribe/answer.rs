@@ -22,8 +22,12 @@ impl Subscribing<'_> {
         // Taken before SUBACK is sent: messages published after it get a later stamp.
         let begun = self.cx.edge.services.clock.stamp();
         let request = self.filter_request();
-        let subscribes = request.is_some_and(|request| request.operation == Operation::Subscribe);
-        match self.cx.edge.services.others.clone().filter(|_| subscribes) {
+        // The stamp only tells retained messages from live ones, so the other nodes need it only if some may follow.
+        let scans = request.is_some_and(|request| {
+            request.operation == Operation::Subscribe
+                && request.items.iter().any(Item::wants_retained)
+        });
+        match self.cx.edge.services.others.clone().filter(|_| scans) {
             Some(others) => {
                 let done = self
                     .cx

@@ -19,7 +19,9 @@ struct OnePaused;
 impl OtherNodes for OnePaused {
     fn push(&self, _: NodeRef, _: TenantNumber, _: Bytes, _: u32) {}
 
-    fn lead(&self) {}
+    fn lead(&self, _: crate::SessionRanges) {}
+
+    fn resign(&self, _: crate::SessionRanges) {}
 
     fn is_live(&self, _: NodeRef) -> bool {
         true
