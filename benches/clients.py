@@ -218,9 +218,9 @@ class Client:
         if first == 0x20 and body[1]:
             self.end(f"CONNACK {body[1]:#x}")
         elif first == 0x20:
-            self.is_present, self.is_ready = bool(body[0]), not self.filters
+            self.is_present, self.is_ready = bool(body[0]), True
             if self.filters:
-                self.send(packet(0x82, b"\xff\xff\0" + b"".join(text(it) + b"\1" for it in self.filters)))
+                self.subscribe(self.filters)
         elif first == 0x90 and (code := max(body[-len(self.filters) :])) > 1:
             self.end(f"SUBACK {code:#x}")
         elif first == 0x90:
@@ -230,6 +230,11 @@ class Client:
             self.pinged_at = 0.0
         else:
             self.end(f"DISCONNECT {body[0] if body else 0:#x}" if first == 0xE0 else f"unexpected packet {first:#x}")
+
+    def subscribe(self, filters: Sequence[str]) -> None:
+        """The client is ready again when SUBACK has arrived."""
+        self.filters, self.is_ready = filters, False
+        self.send(packet(0x82, b"\xff\xff\0" + b"".join(text(it) + b"\1" for it in filters)))
 
     def acknowledge(self) -> None:
         """Acknowledges all messages that have arrived."""
@@ -278,11 +283,11 @@ class Ledger:
         # Seconds from PUBLISH to PUBACK and to the arrival.
         self.answer_times, self.arrival_times = array("f"), array("f")
 
-    def publish(self, client: Client, topic: str, count: int = 1) -> None:
+    def publish(self, client: Client, topic: str, count: int = 1, retain: bool = False) -> None:
         if client.is_closed or count <= 0:
             return
         name, packets, now = text(topic), [], time.monotonic()
-        start = head(0x32, len(name) + 3 + NUMBER.size + self.size) + name
+        start = head(0x32 | retain, len(name) + 3 + NUMBER.size + self.size) + name
         for number in range(len(self.sent_at), len(self.sent_at) + count):
             client.last_id = client.last_id % 65534 + 1
             client.outstanding[client.last_id] = (self, number)

@@ -22,6 +22,7 @@ import tempfile
 import threading
 import time
 
+import capacity
 import command_line
 import compare
 import floods
@@ -104,6 +105,8 @@ def queues_runs() -> list[Run]:
 def runs_of(script: str, program: str) -> list[Run]:
     """The runs of a script; none if it is unknown."""
     match script:
+        case "capacity.py":
+            return [Run([f"| {name}: factor | NUMBER times |" for name in capacity.ROWS])]
         case "compare.py":
             return compare_runs(program)
         case "connect.py":
@@ -115,6 +118,8 @@ def runs_of(script: str, program: str) -> list[Run]:
             lines = ["CPU time of a message | POSITIVE us", "the last device has it | NUMBER s"]
             lines += ["CPU time of a device | POSITIVE us", "acknowledged and lost | 0 messages"]
             return [Run(lines, needs="openssl")]
+        case "growth.py":
+            return [Run(["the busiest node | POSITIVE %", "refused, not answered or lost | 0 messages"])]
         case "instructions.py":
             lines = ["| persistent QoS 1 | POSITIVE | POSITIVE | POSITIVE |"]
             return [Run(lines, ["--against", program, "--only", "persistent QoS 1"], needs="valgrind")]
