@@ -1,6 +1,7 @@
 //! The command line.
 
 mod cluster;
+mod group;
 mod user;
 
 use std::net::Ipv4Addr;
@@ -11,6 +12,7 @@ use bifrust_node::config::{Flags, Sources};
 use clap::{Args, Parser, Subcommand};
 
 pub(crate) use self::cluster::{ClusterArguments, ClusterCommand};
+pub(crate) use self::group::{Group, KINDS_OF_DATA, NODES_MAX};
 pub(crate) use self::user::{UserAdd, UserCommand, UserList, UserName};
 use crate::manage::{self, Remote};
 use crate::{bench, publish, subscribe};
@@ -340,15 +342,20 @@ pub(crate) enum DemoCommand {
     /// They run until Ctrl-C. Stop or kill one of them to see what its clients notice.
     #[command(after_help = "Examples:
   bifrust demo cluster
-  bifrust demo cluster --nodes 5 --data demo")]
+  bifrust demo cluster --nodes 5 --data demo
+  bifrust demo cluster --group store=3 --group mqtt=2
+  bifrust demo cluster --group routes=3 --group sessions,retained=3 --group mqtt=2")]
     Cluster(DemoCluster),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct DemoCluster {
-    /// Number of nodes
+    /// Number of nodes that serve clients and store all data
     #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(u8).range(1..=9))]
-    pub(crate) nodes: u8,
+    nodes: u8,
+    /// Start N nodes with these roles instead: mqtt, store, sessions, retained, routes; can be repeated
+    #[arg(long, value_name = "ROLES=N", conflicts_with = "nodes")]
+    group: Vec<Group>,
     /// Loopback address of the first node; the others have the next ones
     #[arg(long, value_name = "IP", default_value = "127.0.1.1", value_parser = loopback)]
     first: Ipv4Addr,
@@ -358,13 +365,22 @@ pub(crate) struct DemoCluster {
 }
 
 impl DemoCluster {
+    /// The groups of nodes, in the order of their addresses.
+    pub(crate) fn groups(&self) -> Vec<Group> {
+        if self.group.is_empty() {
+            vec![Group::standard(self.nodes)]
+        } else {
+            self.group.clone()
+        }
+    }
+
     /// The address of a node; numbers start at 1.
     pub(crate) fn address(&self, number: u8) -> Ipv4Addr {
         Ipv4Addr::from(u32::from(self.first) + u32::from(number) - 1)
     }
 }
 
-/// A loopback address with room for all nodes after it.
+/// A loopback address with room for nine nodes from it on.
 fn loopback(text: &str) -> Result<Ipv4Addr, String> {
     let address: Ipv4Addr = text.parse().map_err(|_| "no IPv4 address".to_owned())?;
     if address.is_loopback() && address.octets()[3] <= 246 {

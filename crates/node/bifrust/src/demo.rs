@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{Read as _, Write as _};
+use std::iter;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::os::unix::process::CommandExt as _;
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::arguments::DemoCluster;
+use crate::arguments::{DemoCluster, Group, KINDS_OF_DATA, NODES_MAX};
 use crate::signals;
 
 /// Time within which the nodes must be one broker.
@@ -30,13 +31,16 @@ const API_PORT: u16 = 8091;
 const CLUSTER_PORT: u16 = 8092;
 
 pub(crate) fn run(arguments: &DemoCluster) -> anyhow::Result<ExitCode> {
+    let groups = arguments.groups();
+    let plans = plan(arguments, &groups)?;
     let wishes = signals::of_server().context("could not register signal handlers")?;
     let folder = Folder::create(arguments.data.as_deref())?;
     let path = folder.path.display();
-    write_config(&folder.path, arguments).with_context(|| path.to_string())?;
+    write_config(&folder.path, &plans).with_context(|| path.to_string())?;
     let mut nodes = Nodes(Vec::new());
-    for number in 1..=arguments.nodes {
-        nodes.0.push(Node::start(&folder.path, arguments, number)?);
+    let founders = plans.iter().filter(|plan| plan.group.stores_data()).count();
+    for plan in plans {
+        nodes.0.push(Node::start(&folder.path, plan, founders)?);
     }
     let began = Instant::now();
     while !nodes.0.iter().all(Node::is_ready) {
@@ -60,25 +64,63 @@ pub(crate) fn run(arguments: &DemoCluster) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// What one node shall be.
+struct Plan {
+    number: u8,
+    ip: Ipv4Addr,
+    group: Group,
+}
+
+/// One plan for each node, if the groups can work as a broker.
+fn plan(arguments: &DemoCluster, groups: &[Group]) -> anyhow::Result<Vec<Plan>> {
+    for role in KINDS_OF_DATA.into_iter().chain(["mqtt"]) {
+        if !groups.iter().any(|group| group.has(role)) {
+            bail!("no node has the role {role}; add for example --group {role}=3");
+        }
+    }
+    let nodes = groups
+        .iter()
+        .flat_map(|group| iter::repeat_n(group, group.nodes.into()));
+    if nodes.clone().count() > NODES_MAX.into() {
+        bail!("the groups have more than {NODES_MAX} nodes together; start fewer");
+    }
+    let plans = nodes.zip(1..).map(|(group, number)| Plan {
+        number,
+        ip: arguments.address(number),
+        group: group.clone(),
+    });
+    let plans: Vec<_> = plans.collect();
+    // The address 127.255.255.255 is for broadcasts, and those after it are not on this machine.
+    if plans
+        .iter()
+        .any(|plan| plan.ip >= Ipv4Addr::new(127, 255, 255, 255))
+    {
+        bail!("too few loopback addresses follow --first; choose a lower address");
+    }
+    Ok(plans)
+}
+
 fn greeting(folder: &Folder, nodes: &[Node]) -> String {
     let mut text = format!(
         "{} nodes on this machine are one broker, open to all its users:\n",
         nodes.len()
     );
     for node in nodes {
-        let at = |port| SocketAddrV4::new(node.ip, port);
+        let Plan { number, ip, group } = &node.plan;
         // Writing to a string cannot fail.
-        let _ = writeln!(
-            text,
-            "  node {}: MQTT {}, WebSocket {}, HTTP {}, process {}",
-            node.number,
-            at(MQTT_PORT),
-            at(WS_PORT),
-            at(API_PORT),
-            node.child.id()
-        );
+        let _ = write!(text, "  node {number}: ");
+        if group.roles != Group::standard(1).roles {
+            let _ = write!(text, "roles {}, ", group.roles);
+        }
+        if group.has("mqtt") {
+            let _ = write!(text, "MQTT {ip}:{MQTT_PORT}, WebSocket {ip}:{WS_PORT}, ");
+        }
+        let _ = writeln!(text, "HTTP {ip}:{API_PORT}, process {}", node.child.id());
     }
-    let (first, last) = (nodes[0].ip, nodes[nodes.len() - 1].ip);
+    let for_clients = nodes.iter().filter(|node| node.plan.group.has("mqtt"));
+    let mut addresses = for_clients.map(|node| node.plan.ip);
+    let first = addresses.next().unwrap_or(nodes[0].plan.ip);
+    let last = addresses.next_back().unwrap_or(first);
     let _ = write!(
         text,
         "\nIn another terminal:\n  \
@@ -97,7 +139,7 @@ fn greeting(folder: &Folder, nodes: &[Node]) -> String {
 }
 
 /// All nodes share one config file, which also keeps that of the machine from being read.
-fn write_config(folder: &Path, arguments: &DemoCluster) -> std::io::Result<()> {
+fn write_config(folder: &Path, plans: &[Plan]) -> std::io::Result<()> {
     let key = folder.join("cluster.key");
     // The nodes of an earlier start have data that belongs to their cluster.
     if !key.exists() {
@@ -112,13 +154,12 @@ fn write_config(folder: &Path, arguments: &DemoCluster) -> std::io::Result<()> {
         file.write(true).create_new(true).mode(0o600);
         file.open(&key)?.write_all(secret.as_bytes())?;
     }
-    let seeds = (1..=arguments.nodes).map(|number| {
-        let address = SocketAddrV4::new(arguments.address(number), CLUSTER_PORT);
+    let seeds = plans.iter().map(|plan| {
+        let address = SocketAddrV4::new(plan.ip, CLUSTER_PORT);
         toml::Value::from(address.to_string())
     });
     let mut cluster = toml::Table::new();
     cluster.insert("seeds".to_owned(), seeds.collect::<Vec<_>>().into());
-    cluster.insert("expect".to_owned(), i64::from(arguments.nodes).into());
     cluster.insert("key_file".to_owned(), key.to_string_lossy().as_ref().into());
     let mut config = toml::Table::new();
     config.insert("cluster".to_owned(), cluster.into());
@@ -159,16 +200,16 @@ impl Drop for Folder {
 }
 
 struct Node {
-    number: u8,
-    ip: Ipv4Addr,
+    plan: Plan,
     child: Child,
     ready: PathBuf,
     log: PathBuf,
 }
 
 impl Node {
-    fn start(folder: &Path, arguments: &DemoCluster, number: u8) -> anyhow::Result<Self> {
-        let ip = arguments.address(number);
+    /// `founders` is the number of nodes that store data. They form the cluster, and the others join it.
+    fn start(folder: &Path, plan: Plan, founders: usize) -> anyhow::Result<Self> {
+        let Plan { number, ip, .. } = plan;
         let at = |port| SocketAddrV4::new(ip, port).to_string();
         let file = |ending: &str| folder.join(format!("node{number}{ending}"));
         let (ready, log) = (file(".ready"), file(".log"));
@@ -195,6 +236,10 @@ impl Node {
             .arg("--ready-file")
             .arg(&ready);
         command.env("BIFRUST__CLUSTER__BIND", at(CLUSTER_PORT));
+        command.env("BIFRUST__CLUSTER__ROLES", &plan.group.roles);
+        if plan.group.stores_data() {
+            command.env("BIFRUST__CLUSTER__EXPECT", founders.to_string());
+        }
         let output = File::create(&log).with_context(|| log.display().to_string())?;
         let _ = fs::remove_file(&ready); // There is one only if an earlier start was killed.
         let child = command
@@ -206,8 +251,7 @@ impl Node {
             .spawn()
             .context("could not start a node")?;
         Ok(Self {
-            number,
-            ip,
+            plan,
             child,
             ready,
             log,
@@ -240,7 +284,7 @@ impl Nodes {
             }
         }
         for node in &ended {
-            let number = node.number;
+            let number = node.plan.number;
             if !node.is_ready() {
                 return Err(anyhow!("{}", node.last_words())
                     .context(format!("node {number} could not start")));
