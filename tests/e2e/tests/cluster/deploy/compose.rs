@@ -75,7 +75,10 @@ fn up(project: &str, network: &Network) -> (Container, Vec<Service>) {
                 .environment
                 .insert(name.clone(), text(value).to_owned());
         }
-        container.mount_volume(text(&spec["volumes"][0]["target"]), user(), 0o700);
+        let options = format!(":uid={0},gid={0},mode=0700", user());
+        let in_memory = || text(&spec["tmpfs"][0]).strip_suffix(&options);
+        let folder = spec["volumes"][0]["target"].as_str().or_else(in_memory);
+        container.mount_volume(folder.expect("a data folder"), user(), 0o700);
         container.start();
         let spec = spec.clone();
         Service { spec, container }
@@ -87,7 +90,13 @@ fn up(project: &str, network: &Network) -> (Container, Vec<Service>) {
 
 #[test]
 fn no_file_has_a_default_secret() {
-    for (project, given, missing) in [("single", 1, 0), ("cluster", 1, 0), ("cluster", 0, 1)] {
+    for (project, given, missing) in [
+        ("single", 1, 0),
+        ("cluster", 1, 0),
+        ("cluster", 0, 1),
+        ("sub-clusters", 1, 0),
+        ("sub-clusters", 0, 1),
+    ] {
         let output = resolve(project, &[VARIABLES[given]]);
         assert!(
             output.code != 0 && output.stderr.contains(VARIABLES[missing].0),
@@ -157,4 +166,22 @@ fn three_nodes_are_one_broker_with_one_first_user() {
         stuck.code == 1 && stuck.stderr.contains("not ended within 2s"),
         "{stuck:?}"
     );
+}
+
+#[test]
+fn nodes_without_volumes_serve_the_data_of_other_nodes() {
+    let network = Network::new(6);
+    let (client, nodes) = up("sub-clusters", &network);
+    let (for_clients, stores): (Vec<_>, Vec<_>) = nodes
+        .iter()
+        .partition(|node| node.spec["volumes"].is_null());
+    assert_eq!((for_clients.len(), stores.len()), (2, 3));
+    let [first, second] = [0, 1].map(|at| for_clients[at].login());
+    client.output(&format!("pub {first} -t t -m stored -q 1 -r"));
+    assert_eq!(
+        client.output(&format!("sub {second} -t t -C 1 -W 60")),
+        "stored\n"
+    );
+    let at_store = format!("-h {} -u first -P s3cret", stores[0].container.address);
+    assert_ne!(client.run(&format!("pub {at_store} -t t -m no")).code, 0);
 }

@@ -1,0 +1,85 @@
+# Three nodes that store the data, and two that serve clients. docs/getting-started/containers.md explains how to start them.
+name: bifrust-sub-clusters
+
+x-node: &node
+  image: ${BIFRUST_IMAGE:-bifrust:0.3.0}
+  restart: unless-stopped
+  healthcheck:
+    test: [CMD, /usr/bin/bifrust, health]
+    interval: 10s
+    timeout: 8s
+    start_period: 60s
+  # Longer than limits.stop_seconds, so that the node can close its connections.
+  stop_grace_period: 15s
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  ulimits:
+    # One file descriptor per connection.
+    nofile: 524288
+
+x-environment: &environment
+  BIFRUST_FIRST_USER: ${BIFRUST_FIRST_USER:-first}
+  BIFRUST_FIRST_PASSWORD: ${BIFRUST_FIRST_PASSWORD:?set the password of the first MQTT user}
+  BIFRUST__CLUSTER__BIND: 0.0.0.0:8092
+  BIFRUST__CLUSTER__KEY: ${BIFRUST_CLUSTER_KEY:?set the secret of the cluster, for example from openssl rand -hex 32}
+  BIFRUST__CLUSTER__SEEDS: store1:8092,store2:8092,store3:8092
+
+# These three nodes form the cluster. All others only join it, and so have no `expect`.
+x-store-environment: &store-environment
+  <<: *environment
+  BIFRUST__CLUSTER__ROLES: store
+  BIFRUST__CLUSTER__EXPECT: "3"
+
+x-mqtt-environment: &mqtt-environment
+  <<: *environment
+  BIFRUST__CLUSTER__ROLES: mqtt
+
+# These nodes store nothing, so they need no volume.
+x-mqtt-node: &mqtt-node
+  <<: *node
+  tmpfs: ["/var/lib/bifrust:uid=10001,gid=10001,mode=0700"]
+
+# No service depends on another one: new nodes become healthy only together.
+# The API has no TLS here and /metrics needs no key, so only this machine reaches it.
+services:
+  store1:
+    <<: *node
+    hostname: store1
+    environment:
+      <<: *store-environment
+      BIFRUST__CLUSTER__ADVERTISE: store1:8092
+    volumes: ["data1:/var/lib/bifrust"]
+  store2:
+    <<: *node
+    hostname: store2
+    environment:
+      <<: *store-environment
+      BIFRUST__CLUSTER__ADVERTISE: store2:8092
+    volumes: ["data2:/var/lib/bifrust"]
+  store3:
+    <<: *node
+    hostname: store3
+    environment:
+      <<: *store-environment
+      BIFRUST__CLUSTER__ADVERTISE: store3:8092
+    volumes: ["data3:/var/lib/bifrust"]
+  mqtt1:
+    <<: *mqtt-node
+    hostname: mqtt1
+    environment:
+      <<: *mqtt-environment
+      BIFRUST__CLUSTER__ADVERTISE: mqtt1:8092
+    ports: ["1883:1883", "127.0.0.1:8091:8091"]
+  mqtt2:
+    <<: *mqtt-node
+    hostname: mqtt2
+    environment:
+      <<: *mqtt-environment
+      BIFRUST__CLUSTER__ADVERTISE: mqtt2:8092
+    ports: ["1884:1883", "127.0.0.1:8191:8091"]
+
+volumes:
+  data1:
+  data2:
+  data3:
