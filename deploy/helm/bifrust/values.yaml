@@ -1,7 +1,33 @@
 # docs/operating/kubernetes.md explains how to install, upgrade and scale.
 
-# 1, or 3 to 32. Two nodes survive no failure. Lower it by one at a time, and never below 3.
+# The number of the first nodes, which form the cluster: 1, or 3 and more. Two nodes survive no failure. Lower it by one
+# at a time, and never below 3. A new release starts with at most 32.
 replicas: 3
+
+# What the first nodes do: docs/operating/sub-clusters.md. They must store some data: store, sessions, retained or routes.
+roles: [mqtt, store]
+
+# Further nodes, by the name of their group. Groups with only the role mqtt have no volumes.
+groups: {}
+#  sessions:
+#    roles: [sessions]
+#    replicas: 3                  # the default
+#    persistence: {size: 100Gi}
+#    paused: false                # true: upgrades do not restart the pods of this group, which must store data
+#  edge:
+#    roles: [mqtt]
+#    resources: {requests: {cpu: 2, memory: 8Gi}, limits: {memory: 8Gi}}
+#    autoscaling:                 # in place of replicas; only for groups without data
+#      enabled: true
+#      minReplicas: 2             # the default
+#      maxReplicas: 20
+#      targetCPUUtilizationPercentage: 70    # the default
+#      metrics: []                # of a HorizontalPodAutoscaler, in place of the target for the CPU
+#      behavior: {}               # of a HorizontalPodAutoscaler. Empty: at most one pod goes in two minutes
+#
+# A group has the values below, unless it sets them too:
+# - its resources, affinity, topologySpreadConstraints, nodeSelector, tolerations and priorityClassName replace them;
+# - its persistence, drain, podAnnotations, podLabels and extraEnv are added to them.
 
 # Lets `helm upgrade` go on while a pod is not ready, or the previous upgrade has not finished. Set it only for the
 # upgrade that repairs that.
@@ -62,7 +88,7 @@ drain:
   timeoutSeconds: 120
 
 # The text of bifrust.toml: docs/reference/config.md. The chart overrides the data folder, the addresses of [listen] and [api],
-# api.hosts, limits.stop_seconds, and bind, advertise, seeds, expect and key_file of [cluster].
+# api.hosts, limits.stop_seconds, and bind, advertise, seeds, expect and key_file of [cluster]. Set roles above, not here.
 config: |
   [log]
   format = "json"
@@ -98,7 +124,7 @@ connect:
       cpu: 100m
       memory: 128Mi
 
-# Empty: the pods prefer different machines and zones.
+# Empty: the pods of a group prefer different machines and zones.
 affinity: {}
 topologySpreadConstraints: []
 nodeSelector: {}

@@ -7,4 +7,5 @@ metadata:
 data:
   bifrust.toml: {{ .Values.config | quote }}
   # Kept out of the pod template, so that scaling restarts no pod. Only the first start of a cluster uses it.
-  expect: {{ .Values.replicas | quote }}
+  # A node accepts at most 32.
+  expect: {{ min .Values.replicas 32 | quote }}

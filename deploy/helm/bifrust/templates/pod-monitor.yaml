@@ -26,4 +26,5 @@ spec:
       relabelings:
         # A pod keeps its name and changes its address.
         - {action: replace, sourceLabels: [__meta_kubernetes_pod_name], targetLabel: instance}
+        - {action: replace, sourceLabels: [__meta_kubernetes_pod_label_bifrust_group], targetLabel: node_group}
 {{- end }}

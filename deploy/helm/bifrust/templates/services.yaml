@@ -17,7 +17,7 @@ spec:
   {{- end }}
   externalTrafficPolicy: {{ . }}
   {{- end }}
-  selector: {{- include "bifrust.selector" . | nindent 4 }}
+  selector: {{- include "bifrust.selectorOfPodsWith" (dict "root" . "label" "mqtt") | nindent 4 }}
   ports:
     {{- range $listener, $port := include "bifrust.listeners" . | fromYaml }}
     - {name: mqtt-{{ $listener }}, port: {{ $port }}, targetPort: mqtt-{{ $listener }}, appProtocol: tcp}
@@ -36,6 +36,7 @@ spec:
     - {name: api, port: 8091, targetPort: api}
 ---
 # Nodes find each other under this name. They become ready only after that, so it lists pods that are not ready, too.
+# It leaves out pods without data, which may be many and come and go.
 apiVersion: v1
 kind: Service
 metadata:
@@ -45,7 +46,7 @@ metadata:
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {{- include "bifrust.selector" . | nindent 4 }}
+  selector: {{- include "bifrust.selectorOfPodsWith" (dict "root" . "label" "data") | nindent 4 }}
   ports:
     - {name: cluster-tcp, port: 8092, targetPort: cluster-tcp, protocol: TCP}
     - {name: cluster-udp, port: 8092, targetPort: cluster-udp, protocol: UDP}

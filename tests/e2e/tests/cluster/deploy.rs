@@ -4,6 +4,7 @@ mod chart;
 mod compose;
 mod container;
 mod first_user;
+mod groups;
 mod health;
 mod monitoring;
 mod pods;

@@ -36,10 +36,23 @@ impl Manifests {
         self.0.iter().filter(|it| it["kind"] == kind).collect()
     }
 
-    /// The template of the pods.
+    /// The StatefulSets and Deployments.
+    pub(crate) fn workloads(&self) -> Vec<&Value> {
+        [self.all("StatefulSet"), self.all("Deployment")].concat()
+    }
+
+    /// The template of the pods of the first nodes.
     pub(crate) fn pod(&self) -> &Value {
         &self.all("StatefulSet")[0]["spec"]["template"]
     }
+}
+
+/// Whether the selector of a service, budget, monitor or workload matches the pods of this template.
+pub(crate) fn selects(object: &Value, pod: &Value) -> bool {
+    let selector = &object["spec"]["selector"];
+    let labels = selector.get("matchLabels").unwrap_or(selector).as_object();
+    let mut labels = labels.expect("labels").iter();
+    labels.all(|(name, value)| pod["metadata"]["labels"][name] == *value)
 }
 
 impl Chart {
@@ -51,7 +64,7 @@ impl Chart {
     }
 
     /// Renders the release `mqtt` in the namespace `iot`, without asking any cluster.
-    fn template(&self, values: &Value) -> Output {
+    pub(crate) fn template(&self, values: &Value) -> Output {
         self.template_with(values, |_| {})
     }
 
@@ -162,15 +175,8 @@ fn the_manifests_are_valid_and_refer_to_each_other() {
             .iter()
             .filter(|it| it["spec"]["selector"].is_object())
         {
-            let (spec, selector) = (&object["spec"], &object["spec"]["selector"]);
-            for (name, value) in selector
-                .get("matchLabels")
-                .unwrap_or(selector)
-                .as_object()
-                .expect("labels")
-            {
-                assert_eq!(pod["metadata"]["labels"][name], *value, "{object}");
-            }
+            let spec = &object["spec"];
+            assert!(selects(object, pod), "{object}");
             assert!(
                 items(&spec["ports"])
                     .iter()
@@ -222,6 +228,9 @@ fn scaling_restarts_no_pod_and_a_new_config_restarts_all() {
     let default = pod(json!({}));
     assert_eq!(default, pod(json!({"replicas": 1})));
     assert_eq!(default, pod(json!({"replicas": 4})));
+    let groups =
+        json!({"edge": {"roles": ["mqtt"]}, "more": {"roles": ["store"], "podLabels": {"a": "b"}}});
+    assert_eq!(default, pod(json!({"groups": groups})));
     assert_ne!(
         default,
         pod(json!({"config": "[log]\nlevel = \"debug\"\n"}))
@@ -234,7 +243,7 @@ fn wrong_values_are_refused_with_their_name() {
     for (values, expected) in [
         (json!({"replicaCount": 3}), "replicaCount"),
         (json!({"replicas": 2}), "two nodes survive no failure"),
-        (json!({"replicas": 33}), "replicas"),
+        (json!({"replicas": 33}), "raise replicas in an upgrade"),
         (json!({"tls": {"secretName": "t"}}), "secretName"),
         (json!({"firstUser": {"name": "a b/c"}}), "firstUser"),
         (

@@ -1,8 +1,11 @@
 //! Starts the pods of the rendered chart as a kubelet would: with their variables, volumes, probes and pre-stop hook.
 
 mod restore;
+mod roles;
 
+use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
+use std::ops::Range;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::process::Command;
 use std::time::Duration;
@@ -15,7 +18,7 @@ use bifrust_e2e::network::Network;
 use bifrust_e2e::{Client, Connect, Publish, Version, tools};
 use serde_json::{Value, json};
 
-use crate::deploy::chart::{Chart, Manifests};
+use crate::deploy::chart::{Chart, Manifests, selects};
 use crate::deploy::container::{Container, user};
 use crate::deploy::{items, output_of, text};
 
@@ -26,6 +29,8 @@ struct Release<'a> {
     manifests: Manifests,
     network: &'a Network,
     pods: Vec<Container>,
+    /// The name of each pod, and the template that it was made from.
+    origins: Vec<(String, Value)>,
 }
 
 fn decoded(value: &Value) -> Vec<u8> {
@@ -33,6 +38,15 @@ fn decoded(value: &Value) -> Vec<u8> {
 }
 
 impl<'a> Release<'a> {
+    fn new(manifests: Manifests, network: &'a Network) -> Self {
+        Self {
+            manifests,
+            network,
+            pods: Vec::new(),
+            origins: Vec::new(),
+        }
+    }
+
     /// Starts all pods at once, on the hosts from 1 on, and waits until they are ready.
     fn install(manifests: Manifests, network: &'a Network) -> Self {
         network.enter(0);
@@ -41,29 +55,50 @@ impl<'a> Release<'a> {
             set["podManagementPolicy"], "Parallel",
             "no pod is ready alone"
         );
-        let replicas = set["replicas"].as_u64().expect("a number") as usize;
-        let mut release = Self {
-            manifests,
-            network,
-            pods: Vec::new(),
-        };
-        (0..replicas).for_each(|_| release.add_pod());
-        release.start(0..replicas);
+        let mut release = Self::new(manifests, network);
+        let all = release.add_pods();
+        release.start(all);
         release
     }
 
-    fn spec(&self) -> &Value {
-        &self.manifests.pod()["spec"]["containers"][0]
+    fn spec(&self, ordinal: usize) -> &Value {
+        &self.origins[ordinal].1["spec"]["containers"][0]
     }
 
-    fn add_pod(&mut self) {
-        let (ordinal, spec) = (self.pods.len(), &self.manifests.pod()["spec"]);
-        let mut pod = Container::new(self.network, ordinal + 1);
-        assert!(self.spec()["command"].is_null() && self.spec()["args"].is_null());
+    /// Creates the pods that the workloads lack, and returns their places in `pods`.
+    fn add_pods(&mut self) -> Range<usize> {
+        let first = self.pods.len();
+        for workload in self.manifests.workloads() {
+            for number in 0..workload["spec"]["replicas"].as_u64().expect("a number") {
+                let name = format!("{}-{number}", text(&workload["metadata"]["name"]));
+                if self.origins.iter().all(|(known, _)| *known != name) {
+                    let template = workload["spec"]["template"].clone();
+                    self.origins.push((name, template));
+                }
+            }
+        }
+        for ordinal in first..self.origins.len() {
+            let mut pod = Container::new(self.network, ordinal + 1);
+            pod.environment = self.environment(ordinal);
+            let volumes = items(&self.origins[ordinal].1["spec"]["volumes"]);
+            for mount in items(&self.spec(ordinal)["volumeMounts"]) {
+                let volume = volumes.iter().find(|it| it["name"] == mount["name"]);
+                self.mount(&pod, text(&mount["mountPath"]), volume);
+            }
+            self.pods.push(pod);
+        }
+        first..self.pods.len()
+    }
+
+    fn environment(&self, ordinal: usize) -> BTreeMap<String, String> {
+        let (name, template) = &self.origins[ordinal];
+        let (spec, container) = (&template["spec"], self.spec(ordinal));
+        let mut environment = BTreeMap::new();
+        assert!(container["command"].is_null() && container["args"].is_null());
         for id in ["runAsUser", "runAsGroup", "fsGroup"] {
             assert_eq!(spec["securityContext"][id], user());
         }
-        for variable in items(&self.spec()["env"]) {
+        for variable in items(&container["env"]) {
             let (from, of_map) = (
                 &variable["valueFrom"],
                 &variable["valueFrom"]["configMapKeyRef"],
@@ -72,9 +107,9 @@ impl<'a> Release<'a> {
                 let expand = |value: String, (name, known): (&String, &String)| {
                     value.replace(&format!("$({name})"), known)
                 };
-                pod.environment.iter().fold(value.to_owned(), expand)
+                environment.iter().fold(value.to_owned(), expand)
             } else if from["fieldRef"]["fieldPath"] == "metadata.name" {
-                format!("{NAME}-{ordinal}")
+                name.clone()
             } else if from["fieldRef"]["fieldPath"]
                 == "metadata.labels['topology.kubernetes.io/zone']"
             {
@@ -84,16 +119,9 @@ impl<'a> Release<'a> {
                 let map = self.manifests.get("ConfigMap", text(&of_map["name"]));
                 text(&map["data"][text(&of_map["key"])]).to_owned()
             };
-            pod.environment
-                .insert(text(&variable["name"]).to_owned(), value);
+            environment.insert(text(&variable["name"]).to_owned(), value);
         }
-        for mount in items(&self.spec()["volumeMounts"]) {
-            let volume = items(&spec["volumes"])
-                .iter()
-                .find(|it| it["name"] == mount["name"]);
-            self.mount(&pod, text(&mount["mountPath"]), volume);
-        }
-        self.pods.push(pod);
+        environment
     }
 
     /// Fills a folder from a volume of the pod; `None` stands for the claimed one.
@@ -102,7 +130,9 @@ impl<'a> Release<'a> {
             pod.mount_volume(folder, 0, 0o2775);
             return pod.mount_volume(&format!("{folder}/lost+found"), 0, 0o700);
         };
-        if let Some(name) = volume["secret"]["secretName"].as_str() {
+        if volume["emptyDir"].is_object() {
+            pod.mount_volume(folder, 0, 0o2777);
+        } else if let Some(name) = volume["secret"]["secretName"].as_str() {
             let mode = volume["secret"]["defaultMode"].as_u64().expect("a mode") as u32;
             for (key, value) in self.manifests.get("Secret", name)["data"]
                 .as_object()
@@ -133,47 +163,54 @@ impl<'a> Release<'a> {
         let headless = text(&self.manifests.get("StatefulSet", NAME)["spec"]["serviceName"]);
         let service = &self.manifests.get("Service", headless)["spec"];
         assert!(service["clusterIP"] == "None" && service["publishNotReadyAddresses"] == true);
-        for (ordinal, pod) in self.pods.iter().enumerate() {
-            let all = self.pods.iter().map(|it| (it.address, headless.to_owned()));
-            let hosts: Vec<_> = all
-                .chain([(pod.address, format!("{NAME}-{ordinal}"))])
-                .collect();
+        let seeds = self.behind(headless);
+        for (pod, (name, _)) in self.pods.iter().zip(&self.origins) {
+            let all = seeds
+                .iter()
+                .map(|at| (self.pods[*at].address, headless.to_owned()));
+            let hosts: Vec<_> = all.chain([(pod.address, name.clone())]).collect();
             pod.set_hosts(&hosts);
         }
         ordinals
             .clone()
             .for_each(|ordinal| self.pods[ordinal].start());
-        let spec = self.spec().clone();
         for ordinal in ordinals {
+            let spec = self.spec(ordinal).clone();
             self.pods[ordinal].wait_until("the pod is ready", |pod| {
                 passes(&spec, "readinessProbe", pod)
             });
         }
     }
 
-    /// Upgrades to more replicas, and waits until the new pods are ready.
-    fn grow(&mut self, chart: &Chart, replicas: usize) {
-        let more = chart.render(&json!({"replicas": replicas}));
+    /// The pods that a service selects.
+    fn behind(&self, service: &str) -> Vec<usize> {
+        let service = self.manifests.get("Service", service);
+        let is_selected = |ordinal: &usize| selects(service, &self.origins[*ordinal].1);
+        (0..self.pods.len()).filter(is_selected).collect()
+    }
+
+    /// Upgrades to these values, and waits until the added pods are ready. The other pods stay as they are.
+    fn upgrade(&mut self, chart: &Chart, values: &Value) {
+        let more = chart.render(values);
         let objects = &mut self.manifests.0;
         objects.retain(|it| it["kind"] == "Secret"); // An upgrade keeps them.
         objects.extend(more.0.into_iter().filter(|it| it["kind"] != "Secret"));
-        let new = self.pods.len()..replicas;
-        new.clone().for_each(|_| self.add_pod());
+        let new = self.add_pods();
         self.start(new);
     }
 
     fn pre_stop(&self, ordinal: usize) -> Command {
-        let hook = items(&self.spec()["lifecycle"]["preStop"]["exec"]["command"]);
+        let hook = items(&self.spec(ordinal)["lifecycle"]["preStop"]["exec"]["command"]);
         let hook: Vec<_> = hook.iter().map(text).collect();
         self.pods[ordinal].command(&hook)
     }
 
     /// Runs the pre-stop hook, and then stops the pod.
     fn delete(&mut self, ordinal: usize) {
-        let (spec, pod) = (self.spec(), &self.pods[ordinal]);
+        let (spec, pod) = (self.spec(ordinal), &self.pods[ordinal]);
         output_of(&mut self.pre_stop(ordinal), "");
         assert!(passes(spec, "livenessProbe", pod) && !passes(spec, "readinessProbe", pod));
-        let grace = self.manifests.pod()["spec"]["terminationGracePeriodSeconds"].as_u64();
+        let grace = self.origins[ordinal].1["spec"]["terminationGracePeriodSeconds"].as_u64();
         self.pods[ordinal].stop(Duration::from_secs(grace.expect("seconds")));
     }
 
@@ -185,7 +222,7 @@ impl<'a> Release<'a> {
     fn connect(&self, ordinal: usize, connect: Connect) -> Client {
         let address = (
             self.pods[ordinal].address,
-            port(self.spec(), &json!("mqtt-tcp")),
+            port(self.spec(ordinal), &json!("mqtt-tcp")),
         );
         Client::connect(
             address.into(),
@@ -257,7 +294,7 @@ fn three_pods_keep_sessions_through_updates_new_addresses_and_scaling() {
     }
     release.start(0..3);
 
-    release.grow(&chart, 4);
+    release.upgrade(&chart, &json!({"replicas": 4}));
     publish(&release, 3, "four");
     let received = release.connect(3, worker()).receive_texts(4);
     assert_eq!(received, ["without 2", "without 1", "without 0", "four"]);
@@ -273,7 +310,7 @@ fn one_pod_does_not_wait_for_a_drain_and_grows_to_three_without_a_restart() {
     let hook = run_command(&mut release.pre_stop(0), "");
     assert!(hook.stderr.contains("no other node"), "{hook:?}");
 
-    release.grow(&chart, 3);
+    release.upgrade(&chart, &json!({"replicas": 3}));
     let mut publisher = release.connect(2, Connect::v5("publisher"));
     assert_eq!(publisher.publish(&Publish::new("jobs", "three").qos(1)), 0);
     assert_eq!(client.receive_texts(1), ["three"]);
@@ -303,7 +340,7 @@ fn one_pod_serves_clients_and_operators_with_the_certificate_of_a_secret() {
     client.set_hosts(&[(pod.address, format!("{NAME} {api}"))]);
     client.write("ca", Authority::of_servers().pem().as_bytes());
     let login = format!("-u first -P {} -t t", release.password());
-    let [tls, wss] = ["mqtt-tls", "mqtt-wss"].map(|name| port(release.spec(), &json!(name)));
+    let [tls, wss] = ["mqtt-tls", "mqtt-wss"].map(|name| port(release.spec(0), &json!(name)));
     client.output(&format!(
         "pub -L mqtts://{NAME}:{tls} --cafile /ca {login} -m secure -q 1 -r"
     ));

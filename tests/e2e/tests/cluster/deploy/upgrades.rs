@@ -1,5 +1,5 @@
 //! The chart refuses upgrades that could stop two pods at once. A stand-in for the Kubernetes API answers Helm's
-//! `lookup` with the installed StatefulSet.
+//! `lookup` with the installed workloads.
 
 use std::fs;
 
@@ -8,10 +8,12 @@ use bifrust_e2e::web::{Reply, WebServer};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::deploy::chart::Chart;
+use crate::deploy::chart::{Chart, Manifests};
+use crate::deploy::{items, text};
 
 const REMOVED_AT: &str = "bifrust/pod-removed-at";
 
+/// `installed` is a list of StatefulSets and Deployments.
 fn kubernetes(installed: Value) -> WebServer {
     WebServer::start(move |request| {
         let resources = |version: &str, kinds: &[&str]| {
@@ -20,15 +22,26 @@ fn kubernetes(installed: Value) -> WebServer {
             json!({"kind": "APIResourceList", "groupVersion": version, "resources": resources})
         };
         let group = |name: &str| json!({"name": name, "versions": [{"groupVersion": format!("{name}/v1"), "version": "v1"}]});
+        let autoscaling = json!({"name": "autoscaling", "versions": [{"groupVersion": "autoscaling/v2", "version": "v2"}]});
+        let path_of = |it: &Value| {
+            let (kind, name) = (
+                text(&it["kind"]).to_lowercase(),
+                text(&it["metadata"]["name"]),
+            );
+            format!("/apis/apps/v1/namespaces/iot/{kind}s/{name}")
+        };
         let body = match request.path.split('?').next().unwrap_or_default() {
             "/version" => json!({"major": "1", "minor": "30", "gitVersion": "v1.30.0"}),
             "/api" => json!({"versions": ["v1"]}),
-            "/apis" => json!({"groups": [group("apps"), group("policy")]}),
+            "/apis" => json!({"groups": [group("apps"), group("policy"), autoscaling]}),
             "/api/v1" => resources("v1", &["Secret", "Service", "ConfigMap"]),
-            "/apis/apps/v1" => resources("apps/v1", &["StatefulSet"]),
+            "/apis/apps/v1" => resources("apps/v1", &["StatefulSet", "Deployment"]),
             "/apis/policy/v1" => resources("policy/v1", &["PodDisruptionBudget"]),
-            "/apis/apps/v1/namespaces/iot/statefulsets/mqtt-bifrust" => installed.clone(),
-            _ => return Reply::empty(404),
+            "/apis/autoscaling/v2" => resources("autoscaling/v2", &["HorizontalPodAutoscaler"]),
+            path => match items(&installed).iter().find(|it| path_of(it) == path) {
+                Some(workload) => workload.clone(),
+                None => return Reply::empty(404),
+            },
         }
         .to_string();
         let head = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close";
@@ -36,7 +49,7 @@ fn kubernetes(installed: Value) -> WebServer {
     })
 }
 
-/// Renders the chart for a cluster that has this StatefulSet.
+/// Renders the chart for a cluster that has these workloads.
 fn upgrade(chart: &Chart, installed: &Value, values: &Value) -> Output {
     let server = kubernetes(installed.clone());
     let config = json!({
@@ -50,6 +63,7 @@ fn upgrade(chart: &Chart, installed: &Value, values: &Value) -> Output {
     chart.template_with(values, |helm| {
         helm.args([
             "--dry-run=server",
+            "--is-upgrade",
             "--take-ownership",
             "--disable-openapi-validation",
         ]);
@@ -58,43 +72,49 @@ fn upgrade(chart: &Chart, installed: &Value, values: &Value) -> Output {
     })
 }
 
-/// The StatefulSet when all its pods are up to date and ready.
-fn settled(set: &Value) -> Value {
-    let (mut set, pods) = (set.clone(), &set["spec"]["replicas"]);
-    set["metadata"]["generation"] = json!(7);
-    set["status"] = json!({
-        "observedGeneration": 7, "replicas": pods, "readyReplicas": pods,
-        "currentRevision": "a", "updateRevision": "a",
-    });
-    set
+/// The workloads when all their pods are up to date and ready. The StatefulSet of the first nodes comes first.
+fn settled(release: &Manifests) -> Value {
+    let settle = |workload: &Value| {
+        let pods = workload["spec"]["replicas"].as_u64().unwrap_or(2);
+        let mut workload = workload.clone();
+        workload["spec"]["replicas"] = json!(pods);
+        workload["metadata"]["generation"] = json!(7);
+        workload["status"] = json!({
+            "observedGeneration": 7, "replicas": pods, "readyReplicas": pods,
+            "currentRevision": "a", "updateRevision": "a",
+        });
+        workload
+    };
+    release.workloads().into_iter().map(settle).collect()
+}
+
+#[track_caller]
+fn refuses(chart: &Chart, installed: &Value, values: &Value, because: &str) {
+    let output = upgrade(chart, installed, values);
+    assert!(
+        output.code != 0 && output.stderr.contains(because),
+        "{values}: {output:?}"
+    );
+}
+
+/// The workloads after an upgrade that must be allowed.
+fn after(chart: &Chart, installed: &Value, values: &Value) -> Value {
+    settled(&chart.rendered(&upgrade(chart, installed, values)))
 }
 
 #[test]
 fn an_upgrade_that_could_stop_two_pods_at_once_is_refused() {
     let chart = Chart::new();
-    let refuses = |installed: &Value, values: &Value, because: &str| {
-        let output = upgrade(&chart, installed, values);
-        assert!(
-            output.code != 0 && output.stderr.contains(because),
-            "{values}: {output:?}"
-        );
-    };
-    let after = |installed: &Value, values: &Value| {
-        settled(
-            chart
-                .rendered(&upgrade(&chart, installed, values))
-                .all("StatefulSet")[0],
-        )
-    };
     let values = |replicas: u8, tag: &str| json!({"replicas": replicas, "image": {"tag": tag}});
-    let five = settled(chart.render(&values(5, "1")).all("StatefulSet")[0]);
-    after(&five, &values(6, "2"));
+    let five = settled(&chart.render(&values(5, "1")));
+    after(&chart, &five, &values(40, "2"));
     refuses(
+        &chart,
         &five,
         &values(4, "2"),
         "removes a pod and restarts the others",
     );
-    refuses(&five, &values(3, "1"), "remove one at a time");
+    refuses(&chart, &five, &values(3, "1"), "remove one at a time");
 
     for (field, value, because) in [
         ("readyReplicas", json!(4), "only 4 of 5 pods are ready"),
@@ -103,18 +123,98 @@ fn an_upgrade_that_could_stop_two_pods_at_once_is_refused() {
         ("replicas", json!(6), "has not finished"),
     ] {
         let mut unsettled = five.clone();
-        unsettled["status"][field] = value;
-        refuses(&unsettled, &values(5, "2"), because);
-        refuses(&unsettled, &values(4, "1"), because);
+        unsettled[0]["status"][field] = value;
+        refuses(&chart, &unsettled, &values(5, "2"), because);
+        refuses(&chart, &unsettled, &values(4, "1"), because);
     }
 
     // An upgrade that stops no pod is allowed after a removal, and does not end the wait.
-    let mut four = after(&after(&five, &values(4, "1")), &values(4, "1"));
-    refuses(&four, &values(3, "1"), "has removed a pod");
-    refuses(&four, &values(4, "2"), "has removed a pod");
+    let mut four = after(
+        &chart,
+        &after(&chart, &five, &values(4, "1")),
+        &values(4, "1"),
+    );
+    refuses(&chart, &four, &values(3, "1"), "has removed a pod");
+    refuses(&chart, &four, &values(4, "2"), "has removed a pod");
     let mut repair = values(4, "2");
     repair["upgradeWhileUnready"] = json!(true);
-    after(&four, &repair);
-    four["metadata"]["annotations"][REMOVED_AT] = json!("1700000000");
-    after(&four, &values(3, "1"));
+    after(&chart, &four, &repair);
+    four[0]["metadata"]["annotations"][REMOVED_AT] = json!("1700000000");
+    after(&chart, &four, &values(3, "1"));
+}
+
+#[test]
+fn pods_of_an_earlier_chart_are_replaced_before_groups_are_added() {
+    let chart = Chart::new();
+    let mut old = settled(&chart.render(&json!({})));
+    old[0]["metadata"]["annotations"] = json!({"checksum/pod": "of chart 0.2"});
+    let grouped = json!({"groups": {"edge": {"roles": ["mqtt"]}}});
+    refuses(&chart, &old, &grouped, "upgrade without groups first");
+    let mut new = after(&chart, &old, &json!({}));
+    new[0]["status"]["updateRevision"] = json!("b");
+    refuses(&chart, &new, &grouped, "has not finished");
+}
+
+#[test]
+fn clients_keep_a_group_that_serves_them() {
+    let chart = Chart::new();
+    let standard = settled(&chart.render(&json!({})));
+    let edge = json!({"edge": {"roles": ["mqtt"]}});
+    let split = json!({"roles": ["store"], "groups": edge});
+    let no_pod = "takes the role mqtt from all pods";
+    refuses(&chart, &standard, &split, no_pod);
+    let mut both = after(&chart, &standard, &json!({"groups": edge}));
+    let running = after(&chart, &both, &split);
+    both[1]["status"]["readyReplicas"] = json!(0);
+    refuses(&chart, &both, &split, no_pod);
+
+    let scaled = json!({"roles": ["mqtt"], "autoscaling": {"enabled": true, "maxReplicas": 9}});
+    let with = |groups: Value| json!({"roles": ["store"], "groups": groups});
+    refuses(
+        &chart,
+        &running,
+        &with(json!({"edge": scaled})),
+        "to one pod",
+    );
+    let only_new = with(json!({"new": scaled}));
+    refuses(&chart, &running, &only_new, no_pod);
+    let two = with(json!({"edge": edge["edge"], "new": scaled}));
+    after(&chart, &after(&chart, &running, &two), &only_new);
+}
+
+#[test]
+fn groups_with_the_same_data_stop_their_pods_in_turn() {
+    let chart = Chart::new();
+    let values = |roles: &str, group: Value, tag: &str| json!({"roles": ["mqtt", roles, "retained"], "groups": {"sessions": group}, "image": {"tag": tag}});
+    let group = |replicas: u8, paused: bool| json!({"roles": ["sessions"], "replicas": replicas, "paused": paused});
+    let apart = settled(&chart.render(&values("routes", group(3, false), "1")));
+    after(&chart, &apart, &values("routes", group(3, false), "2"));
+
+    let shared = settled(&chart.render(&values("store", group(3, false), "1")));
+    let newer = values("store", group(3, false), "2");
+    refuses(&chart, &shared, &newer, "paused=true");
+    let narrower = values("routes", group(3, false), "2");
+    refuses(&chart, &shared, &narrower, "paused=true");
+    let mut paused = after(&chart, &shared, &values("store", group(3, true), "2"));
+    assert_eq!(
+        paused[1]["spec"]["updateStrategy"]["rollingUpdate"]["partition"],
+        3
+    );
+    paused[1]["status"]["updateRevision"] = json!("b");
+    after(&chart, &paused, &newer);
+    paused[0]["status"]["updateRevision"] = json!("b");
+    refuses(&chart, &paused, &newer, "has not finished");
+
+    // A group loses its data by being removed, or by another role.
+    for gone in [Value::Null, json!({"roles": ["mqtt"]})] {
+        refuses(
+            &chart,
+            &shared,
+            &values("store", gone, "1"),
+            "one at a time",
+        );
+    }
+    let fewer = after(&chart, &shared, &values("store", group(2, false), "1"));
+    let last = values("store", group(1, false), "1");
+    refuses(&chart, &fewer, &last, "has removed a pod");
 }

@@ -50,7 +50,7 @@ fn run_restore_pod(page: &Manifests, backup: File, release: &Release<'_>) {
     let ended = command.stdin(backup).output().expect("it starts");
     assert!(ended.status.success(), "{ended:?}");
 
-    let mut mounts = items(&release.spec()["volumeMounts"]).iter();
+    let mut mounts = items(&release.spec(0)["volumeMounts"]).iter();
     let mount = mounts.find(|it| it["name"] == *template).expect("a mount");
     let claimed = release.pods[0].path(text(&mount["mountPath"]));
     (fs::remove_dir_all(&claimed))
@@ -73,19 +73,15 @@ fn three_pods_start_from_a_backup_in_the_claim_of_the_first() {
     let password = old.password();
     drop(old);
 
-    let mut new = Release {
-        manifests: chart.render(&json!({})),
-        network: &network,
-        pods: Vec::new(),
-    };
-    (0..3).for_each(|_| new.add_pod());
+    let mut new = Release::new(chart.render(&json!({})), &network);
+    new.add_pods();
     run_restore_pod(&manifests_of_page(&chart), backup, &new);
     new.start((0..3).rev());
     new.pods[1].wait_until("the data has three copies", |pod| {
         pod.output("cluster status").contains("any node may fail")
     });
     new.pods[0].kill();
-    let address = (new.pods[2].address, port(new.spec(), &json!("mqtt-tcp")));
+    let address = (new.pods[2].address, port(new.spec(2), &json!("mqtt-tcp")));
     let mut client = Client::connect(address.into(), &worker().user("first").password(password));
     assert_eq!(client.receive_texts(1), ["old"]);
 }

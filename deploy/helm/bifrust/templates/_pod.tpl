@@ -1,51 +1,20 @@
-{{- $name := include "bifrust.name" . -}}
-{{- $namespace := .Release.Namespace -}}
-{{- $replicas := int .Values.replicas -}}
-{{- if eq $replicas 2 -}}
-{{- fail "replicas: two nodes survive no failure, because data needs more than half of its copies; use 1, or 3 and more" -}}
-{{- end -}}
-{{- $pod := include "bifrust.pod" . -}}
-{{- $installed := lookup "apps/v1" "StatefulSet" $namespace $name -}}
-{{- $upgrade := dict "installed" $installed "replicas" $replicas "pod" (sha256sum $pod) "values" .Values -}}
-{{- include "bifrust.checkUpgrade" $upgrade -}}
-apiVersion: apps/v1
-kind: StatefulSet
-metadata:
-  name: {{ $name }}
-  namespace: {{ $namespace }}
-  labels: {{- include "bifrust.labels" . | nindent 4 }}
-  annotations: {{- include "bifrust.upgradeNotes" $upgrade | trim | nindent 4 }}
-spec:
-  replicas: {{ $replicas }}
-  serviceName: {{ $name }}-nodes
-  # No node is ready without the others. Updates still replace one pod at a time.
-  podManagementPolicy: Parallel
-  selector:
-    matchLabels: {{- include "bifrust.selector" . | nindent 6 }}
-  template:
-{{- $pod }}
-  volumeClaimTemplates:
-    - metadata:
-        name: data
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests:
-            storage: {{ .Values.persistence.size }}
-
+{{/* The template of the pods of a `group`. `Values` are those of the group. */}}
 {{- define "bifrust.pod" -}}
 {{- $name := include "bifrust.name" . -}}
 {{- $namespace := .Release.Namespace -}}
 {{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6 -}}
+{{- $hasClients := has "mqtt" .group.roles -}}
 {{- $listeners := include "bifrust.listeners" . | fromYaml -}}
 {{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.api.tlsSecret) -}}
 {{- $stopSeconds := 10 }}
     metadata:
       labels:
         {{- include "bifrust.selector" . | nindent 8 }}
+        {{- with .group.id }}
+        bifrust/group: {{ quote . }}
+        {{- end }}
+        bifrust/mqtt: {{ quote $hasClients }}
+        bifrust/data: {{ not (empty .group.data) | quote }}
         {{- with .Values.podLabels }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -85,6 +54,13 @@ spec:
                 topologyKey: {{ $key }}
                 labelSelector:
                   matchLabels: {{- include "bifrust.selector" $ | nindent 20 }}
+                  # Only the pods of this group count. The first nodes have no such label.
+                  matchExpressions:
+                    {{- with $.group.id }}
+                    - {key: bifrust/group, operator: In, values: [{{ quote . }}]}
+                    {{- else }}
+                    - {key: bifrust/group, operator: DoesNotExist}
+                    {{- end }}
             {{- end }}
       {{- end }}
       containers:
@@ -123,8 +99,14 @@ spec:
             - name: BIFRUST__CLUSTER__ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             {{- end }}
+            {{- if or .group.id (ne (sortAlpha .group.roles | join ",") "mqtt,store") }}
+            - {name: BIFRUST__CLUSTER__ROLES, value: {{ sortAlpha .group.roles | join "," | quote }}}
+            {{- end }}
+            {{- if not .group.id }}
+            # The first nodes form the cluster. Groups only join it, so a new group can never form a second one.
             - name: BIFRUST__CLUSTER__EXPECT
               valueFrom: {configMapKeyRef: {name: {{ $name }}, key: expect}}
+            {{- end }}
             {{- with .Values.firstUser.name }}
             - {name: BIFRUST_FIRST_USER, value: {{ quote . }}}
             - {name: BIFRUST_FIRST_PASSWORD_FILE, value: /run/bifrust/first-user/password}
@@ -133,7 +115,7 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
           ports:
-            {{- range $listener, $port := $listeners }}
+            {{- range $listener, $port := ternary $listeners dict $hasClients }}
             - {name: mqtt-{{ $listener }}, containerPort: {{ $port }}}
             {{- end }}
             - {name: api, containerPort: 8091}
@@ -183,6 +165,9 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
+        {{- if not .group.data }}
+        - {name: data, emptyDir: {}}
+        {{- end }}
         - name: config
           configMap:
             name: {{ $name }}
