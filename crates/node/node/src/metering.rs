@@ -3,6 +3,7 @@
 
 mod backlog;
 
+use std::convert::Infallible;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -81,10 +82,11 @@ impl Metering {
         })
     }
 
-    /// Reports the remaining use. Call this after the shards have stopped, and before the ranges do.
-    pub(crate) fn stop(self) {
+    /// Reports the remaining use. Call this after the shards have stopped, and before the ranges do. `left` is
+    /// the time that the node's stop has for this.
+    pub(crate) fn stop(self, left: Duration) {
         let (tell, told) = mpsc::channel();
-        let until = Instant::now() + STOP_WITHIN;
+        let until = Instant::now() + left.clamp(CONFIRMED_WITHIN, STOP_WITHIN);
         let mut progress = std::iter::from_fn(|| told.recv_timeout(CONFIRMED_WITHIN).ok())
             .take_while(|_| Instant::now() < until);
         if self.stop.send(tell).is_ok() && !progress.any(|is_done| is_done) {
@@ -153,24 +155,29 @@ struct Reporter {
 }
 
 impl Reporter {
-    async fn run(mut self, mut stopped: oneshot::Receiver<Progress>) {
-        let mut reports = every(REPORT_EVERY);
-        let stopped = loop {
-            tokio::select! {
-                stopped = &mut stopped => break stopped,
-                _ = reports.tick() => {}
-            }
-            let rows = self.own_budget().await;
-            self.backlog.allow(rows);
-            if let Err(error) = self.report().await {
-                tracing::debug!(%error, "metering waits");
-            }
+    async fn run(mut self, stopped: oneshot::Receiver<Progress>) {
+        // A report that is interrupted stays in the backlog. The registry ignores it if it arrives twice.
+        let stopped = tokio::select! {
+            stopped = stopped => stopped,
+            never = self.report_regularly() => match never {},
         };
         self.ledger.collect(Instant::now());
         self.progress = stopped.ok();
         self.backlog.allow(None);
         if let (Ok(()), Some(progress)) = (self.report().await, &self.progress) {
             let _ = progress.send(true); // The node may no longer wait.
+        }
+    }
+
+    async fn report_regularly(&mut self) -> Infallible {
+        let mut reports = every(REPORT_EVERY);
+        loop {
+            reports.tick().await;
+            let rows = self.own_budget().await;
+            self.backlog.allow(rows);
+            if let Err(error) = self.report().await {
+                tracing::debug!(%error, "metering waits");
+            }
         }
     }
 
@@ -196,7 +203,9 @@ impl Reporter {
         }
         self.send_backlog().await?;
         if self.backlog.first_hour().is_none() {
-            let tenants = self.ledger.take_unreported(self.progress.is_some());
+            // With a budget, all tenants take turns already.
+            let takes_all = self.progress.is_some() || self.rows_per_second.is_some();
+            let tenants = self.ledger.take_unreported(takes_all);
             self.backlog.add(&tenants, now, keep_from);
         }
         self.send_backlog().await

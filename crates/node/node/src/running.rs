@@ -341,7 +341,7 @@ impl RunningNode {
             tracing::debug!(connections, took = ?started.elapsed(), "this node has closed all client connections, because it stops");
         }
         if let Some(metering) = self.metering.take() {
-            metering.stop();
+            metering.stop(within.saturating_sub(started.elapsed() + AFTER_CLIENTS));
         }
         self.stop_event_topics(within.saturating_sub(started.elapsed()));
         // No new work arrives from here on; the services finish theirs from the top layer down.

@@ -37,6 +37,9 @@ mod tests;
 /// Number of ranges per node from which busy ranges are no longer split.
 const BUSY_RANGES_MAX: u32 = 32;
 
+/// The lower limit for splits that spread work. It leaves room for ranges with more commands than a thread can apply.
+const SPREAD_RANGES_MAX: u32 = 24;
+
 /// Whether a node is alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
@@ -404,7 +407,9 @@ impl Decision<'_> {
             (nodes, led) = (nodes + 1, led + view.leads);
         }
         let excess = match &self.range.work {
-            Some(work) if work.per_second > work.max => Excess::Work(work.max),
+            Some(work) if work.per_second > work.max && led < nodes * SPREAD_RANGES_MAX => {
+                Excess::Work(work.max)
+            }
             _ if self.range.commands > self.rules.split_commands => {
                 Excess::Commands(self.rules.split_commands)
             }

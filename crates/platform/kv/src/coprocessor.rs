@@ -46,9 +46,9 @@ pub trait Coprocessor: Send + 'static {
     /// A range is split while it has more of the service's work than one of this many equal ranges on each node would.
     const BUSY_RANGES_PER_NODE: u32 = 1;
 
-    /// Whether calls to the leader count as work of the range. They must not if all nodes call all ranges regularly,
-    /// because a split would then double the calls.
-    const CALLS_ARE_WORK: bool = false;
+    /// Whether queries and calls to the leader count as work of the range. They must not if a split causes more of them,
+    /// as it does when all nodes keep a copy of all ranges in memory.
+    const READS_ARE_WORK: bool = false;
 
     /// Applies a command. The result may depend on the rows and the command alone: no clock, no
     /// random source. Caches are allowed if they derive from rows only.

@@ -240,8 +240,8 @@ impl Coprocessor for Store {
     const NAME: &'static str = "inbox";
     const LINK: u16 = 19;
     const BUSY_RANGES_PER_NODE: u32 = 2;
-    /// The calls are the claims and releases of connections.
-    const CALLS_ARE_WORK: bool = true;
+    /// They include the claims and releases of connections.
+    const READS_ARE_WORK: bool = true;
     const KEYSPACES: &'static [Keyspace] = &[BODY, SUB, META, DEADLINE, PAYLOAD, HOLDERS];
     const ADDED_KEYSPACES: usize = 2;
     const COUNTED: &'static [Keyspace] = &[SUB];

@@ -151,6 +151,7 @@ impl Coprocessor for Last {
     const NAME: &'static str = "retain";
     const LINK: u16 = 18;
     const BUSY_RANGES_PER_NODE: u32 = 2;
+    const READS_ARE_WORK: bool = true;
     const KEYSPACES: &'static [Keyspace] = &[BODY, META];
     const COUNTED: &'static [Keyspace] = &[META];
 

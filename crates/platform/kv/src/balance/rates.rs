@@ -12,9 +12,16 @@ const AVERAGED_OVER: Duration = Duration::from_secs(10);
 /// Time for which a new leader or a range that was split is only measured. Its node publishes the result meanwhile.
 const MEASURED_AFTER: Duration = Duration::from_millis(2_500);
 
-/// A range becomes busy above this part of the work at which it would be split. It stays busy down to half of that, so
-/// that a range near the threshold does not move back and forth.
-const BUSY_FROM_ONE_IN: f64 = 4.0;
+/// The limits for the work per second of a service's ranges.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct WorkLimits {
+    /// Above this, a range is split.
+    pub(super) split: u32,
+    /// Above this, a range becomes busy.
+    pub(super) busy: u32,
+    /// Below this, a range is no longer busy.
+    pub(super) quiet: u32,
+}
 
 /// The ranges that this node leads, with their counts.
 #[derive(Debug, Default)]
@@ -65,13 +72,13 @@ impl Meter {
 }
 
 impl Rates {
-    /// Notes the counts of all ranges with a replica here. `work_max` gives the work per second at which a range is split,
-    /// or `None` if the work of its service cannot spread to more nodes.
+    /// Notes the counts of all ranges with a replica here. `limits` gives `None` if the work of a range's service cannot
+    /// spread to more nodes.
     pub(super) fn update(
         &mut self,
         now: Instant,
         ranges: &[RangeInfo],
-        work_max: impl Fn(&RangeInfo) -> Option<u32>,
+        limits: impl Fn(&RangeInfo) -> Option<WorkLimits>,
     ) {
         let mut before = std::mem::take(&mut self.0);
         for range in ranges.iter().filter(|range| range.status.is_leading) {
@@ -91,8 +98,9 @@ impl Rates {
             });
             meter.add(now, counts);
             let [_, work] = meter.per_second();
-            let one_in = BUSY_FROM_ONE_IN * if meter.is_busy { 2.0 } else { 1.0 };
-            meter.is_busy = work_max(range).is_some_and(|max| work * one_in > f64::from(max));
+            meter.is_busy = limits(range).is_some_and(|limits| {
+                work > f64::from(limits.busy) || (meter.is_busy && work >= f64::from(limits.quiet))
+            });
             self.0.insert(range.id, meter);
         }
     }
@@ -138,7 +146,12 @@ mod tests {
                     work,
                     busy_ranges_per_node: 1,
                 };
-                rates.update(now, &[range], |_| Some(400));
+                let limits = WorkLimits {
+                    split: 400,
+                    busy: 100,
+                    quiet: 50,
+                };
+                rates.update(now, &[range], |_| Some(limits));
             }
             rates.of(RangeId(1))
         }

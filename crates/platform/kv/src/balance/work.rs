@@ -23,7 +23,7 @@ pub(super) struct LedWork {
     pub(super) per_second: u32,
     /// Number of busy ranges.
     #[prost(uint32, tag = "3")]
-    busy: u32,
+    pub(super) busy: u32,
     /// The node of each replica of these ranges, as its [`short_id`].
     #[prost(fixed32, repeated, tag = "4")]
     busy_replicas: Vec<u32>,

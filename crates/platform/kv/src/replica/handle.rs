@@ -78,9 +78,11 @@ impl<C: Coprocessor> Handle<C> {
         self.traffic.restart();
     }
 
-    /// Counts a read of this key as work of the range.
+    /// Counts a read of this key as work of the range, if the service wants that.
     pub(crate) fn count_read(&self, key: &[u8]) {
-        self.traffic.count_read(key);
+        if C::READS_ARE_WORK {
+            self.traffic.count_read(key);
+        }
     }
 
     /// The version of the bounds, if they contain the key.

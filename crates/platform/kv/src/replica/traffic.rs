@@ -28,6 +28,9 @@ const DIVIDED_ONE_IN: usize = 4;
 /// Each side of a split has at least one in this many units of work.
 const SIDE_ONE_IN: usize = 8;
 
+/// The work stays in place if the shares of two windows below any key differ by at most one in this many.
+const DRIFT_ONE_IN: usize = 4;
+
 /// The limit that a range exceeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Excess {
@@ -164,8 +167,12 @@ impl Traffic {
         let smaller_side = |key: &[u8]| older.smaller_side(key).min(newer.smaller_side(key));
         let key = possible.max_by_key(|key| smaller_side(key))?;
         let samples = newer.samples.len();
-        let saves_work =
-            matches!(excess, Excess::Work(_)) || newer.divided_by(&key) * DIVIDED_ONE_IN <= samples;
+        let saves_work = match excess {
+            Excess::Commands(_) => newer.divided_by(&key) * DIVIDED_ONE_IN <= samples,
+            // Clients with rising ids connect at one key and disconnect at an earlier one. A key between the two divides both
+            // windows, but soon all work is behind it again.
+            Excess::Work(_) => newer.drift_from(older) * DRIFT_ONE_IN <= samples,
+        };
         (saves_work && smaller_side(&key) * SIDE_ONE_IN >= samples).then_some(key)
     }
 
@@ -175,10 +182,26 @@ impl Traffic {
 }
 
 impl Window {
-    /// Number of samples on the side of `key` that has fewer. The samples have to be sorted.
+    /// Number of samples before `key`. The samples have to be sorted.
+    fn before(&self, key: &[u8]) -> usize {
+        self.samples.partition_point(|sample| *sample.key < *key)
+    }
+
+    /// Number of samples on the side of `key` that has fewer.
     fn smaller_side(&self, key: &[u8]) -> usize {
-        let before = self.samples.partition_point(|sample| *sample.key < *key);
+        let before = self.before(key);
         before.min(self.samples.len() - before)
+    }
+
+    /// The largest difference between the numbers of samples that the two windows have before a key.
+    fn drift_from(&self, other: &Self) -> usize {
+        let keys = self
+            .samples
+            .iter()
+            .chain(&other.samples)
+            .map(|one| &one.key);
+        let differences = keys.map(|key| self.before(key).abs_diff(other.before(key)));
+        differences.max().unwrap_or_default()
     }
 
     /// Number of samples whose command has keys on both sides of `key`.
@@ -242,7 +265,11 @@ mod tests {
             let units = if window == 0 { 100_000 } else { 1_000 };
             read(traffic, (0..units).map(|at| at % 100));
         });
-        assert_eq!([one_key, rising, burst], [None; 3]);
+        let two_fronts = split(WORK, |traffic, window| {
+            let front = window * 3_000..(window + 1) * 3_000;
+            read(traffic, front.flat_map(|at| [at, at + 100_000]));
+        });
+        assert_eq!([one_key, rising, two_fronts, burst], [None; 4]);
     }
 
     #[test]

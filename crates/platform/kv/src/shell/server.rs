@@ -310,9 +310,7 @@ impl<C: Coprocessor> Inner<C> {
                 Box::new(answered),
             );
         };
-        if C::CALLS_ARE_WORK {
-            handle.count_read(key);
-        }
+        handle.count_read(key);
         handle.read(key, Box::new(may_ask));
     }
 }

@@ -8,7 +8,7 @@ use bifrust_model::NodeId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::balance::load::{Load, Willingness};
-use crate::balance::rates::Rates;
+use crate::balance::rates::{Rates, WorkLimits};
 use crate::balance::work::{BusyRanges, LedWork};
 use crate::balance::{
     Health, NodeView, Nodes, RangeView, RangeWork, Rules, Step, next_step, next_transfer,
@@ -29,6 +29,10 @@ pub(super) const MOVES_MAX: usize = 2;
 /// they spread, because their commands no longer share syncs and messages.
 const SPLIT_WORK_MIN: u32 = 200;
 
+/// Time for which the highest work of a service decides about splits. A range is missing from the published work for
+/// a few seconds after its lead has moved, and the other ranges must not seem too large meanwhile.
+const PEAK_KEPT: Duration = Duration::from_secs(20);
+
 /// What the balancer remembers between two rounds.
 #[derive(Debug, Default)]
 pub(super) struct History {
@@ -44,6 +48,11 @@ pub(super) struct History {
     pub(super) loads: BTreeMap<NodeId, Load>,
     /// The last result of [`Self::measure`].
     work: Vec<LedWork>,
+    /// By service, the highest work per second of all nodes together, and when it was last reached.
+    peaks: BTreeMap<&'static str, (u32, Instant)>,
+    /// The limits of the services that this node leads, if they have more nodes than copies. Otherwise a split would give
+    /// no node less to store.
+    limits: BTreeMap<&'static str, WorkLimits>,
     /// Whether all nodes spread busy ranges. A leader that does not would move the replicas back.
     pub(super) spreads_work: bool,
     /// The zones of the last round. A node that is down or starts publishes none.
@@ -59,34 +68,52 @@ impl History {
         rules: &Rules,
         ranges: &[RangeInfo],
     ) -> Vec<LedWork> {
-        let limits = self.work_limits(rules, ranges);
-        (self.rates).update(now, ranges, |range| limits.get(range.service).copied());
+        let led = ranges.iter().filter(|range| range.status.is_leading);
+        let services = BTreeMap::from_iter(led.map(|range| (range.service, range)));
+        let limits = (services.into_iter())
+            .filter_map(|(service, range)| Some((service, self.work_limits(now, rules, range)?)));
+        self.limits = limits.collect();
+        (self.rates).update(now, ranges, |range| self.limits.get(range.service).copied());
         self.work = LedWork::of(ranges, &self.rates, &self.work);
         self.work.clone()
     }
 
-    /// By service, the work per second above which a range is split. Services with no more nodes than copies have no such
-    /// limit: a split would give no node less to store.
-    fn work_limits(&self, rules: &Rules, ranges: &[RangeInfo]) -> BTreeMap<&'static str, u32> {
-        let led = ranges.iter().filter(|range| range.status.is_leading);
-        let services = led.map(|range| (range.service, range.busy_ranges_per_node));
-        let limit = |(service, ranges_per_node): (&'static str, u32)| {
-            let avoids = self.avoids(rules, service);
-            let stores = self.loads.iter().filter(|(node, load)| {
-                !load.is_starting && !load.is_draining && !avoids.contains(node)
-            });
-            let stores = u32::try_from(stores.count()).ok()?;
-            if !self.spreads_work || stores <= rules.voters.get().into() {
-                return None;
-            }
-            let led = self.loads.values().flat_map(|load| &load.work);
-            let total = (led.filter(|led| led.service == service))
-                .fold(0, |sum: u32, led| sum.saturating_add(led.per_second));
-            let share = total.checked_div(stores * ranges_per_node)?;
-            Some((service, share.max(SPLIT_WORK_MIN)))
+    /// The limits for the service of a range.
+    fn work_limits(
+        &mut self,
+        now: Instant,
+        rules: &Rules,
+        range: &RangeInfo,
+    ) -> Option<WorkLimits> {
+        let avoids = self.avoids(rules, range.service);
+        let stores = (self.loads.iter()).filter(|(node, load)| {
+            !load.is_starting && !load.is_draining && !avoids.contains(node)
+        });
+        let stores = u32::try_from(stores.count()).ok()?;
+        if !self.spreads_work || stores <= rules.voters.get().into() {
+            return None;
+        }
+        let led = self.loads.values().flat_map(|load| &load.work);
+        let total = (led.filter(|led| led.service == range.service))
+            .fold(0, |sum: u32, led| sum.saturating_add(led.per_second));
+        let (peak, reached) = self.peaks.entry(range.service).or_insert((total, now));
+        if total >= *peak || now > *reached + PEAK_KEPT {
+            (*peak, *reached) = (total, now);
+        }
+        let parts = stores * range.busy_ranges_per_node;
+        let split = peak.checked_div(parts)?.max(SPLIT_WORK_MIN);
+        // Only a smaller share ends being busy, not a quiet time of the whole service. Otherwise the ranges of a fleet
+        // that reports every few minutes would move back and forth.
+        let quiet = if total < SPLIT_WORK_MIN {
+            0
+        } else {
+            total / parts / 8
         };
-        let services: BTreeMap<_, _> = services.collect();
-        services.into_iter().filter_map(limit).collect()
+        Some(WorkLimits {
+            split,
+            busy: split / 4,
+            quiet,
+        })
     }
 
     /// All live nodes that share their data, and missing ones that hold replicas.
@@ -232,7 +259,6 @@ impl History {
             status.is_leading || (gives_way && status.leader == Some(status.replica))
         };
         let mut moves_left = self.moves_left(rules, &nodes, own, ranges);
-        let limits = self.work_limits(rules, ranges);
         let published = self.loads.iter();
         let mut busy = BusyRanges::of(
             published.flat_map(|(node, load)| load.work.iter().map(|led| (*node, led))),
@@ -240,9 +266,9 @@ impl History {
         for range in ranges.iter().filter(leads) {
             let rate = self.rates.of(range.id);
             let on = |node: &NodeId| (*node, busy.on(*node, range.service));
-            let work = limits.get(range.service).map(|max| RangeWork {
+            let work = self.limits.get(range.service).map(|limits| RangeWork {
                 per_second: rate.work,
-                max: *max,
+                max: limits.split,
                 is_new: rate.is_new,
                 busy: rate.is_busy.then(|| nodes.keys().map(on).collect()),
             });

@@ -40,6 +40,7 @@ struct Model {
     begun: Instant,
     round: u64,
     seed: u64,
+    is_silent: bool,
 }
 
 fn replica_id(node: NodeId) -> u64 {
@@ -67,6 +68,7 @@ impl Model {
             begun: Instant::now(),
             round: 0,
             seed,
+            is_silent: false,
         }
     }
 
@@ -110,7 +112,11 @@ impl Model {
     fn run_round(&mut self) -> usize {
         self.round += 1;
         for at in 0..self.ranges.len() {
-            let percent = 90 + self.random(21);
+            let percent = if self.is_silent {
+                0
+            } else {
+                90 + self.random(21)
+            };
             self.ranges[at].work += self.ranges[at].per_second * percent / 100;
         }
         let (rules, now) = (
@@ -273,5 +279,22 @@ fn no_range_is_split_for_little_work_or_on_as_many_nodes_as_copies() {
         let mut model = Model::new(nodes, &[("inbox", work)], 0);
         model.come_to_rest();
         assert_eq!(model.ranges.len(), 1, "{nodes} nodes");
+    }
+}
+
+#[test]
+fn ranges_stay_busy_between_the_bursts_of_a_fleet() {
+    let mut model = Model::new(6, &[("inbox", 3_000), ("retain", 0), ("dist", 0)], 0);
+    model.come_to_rest();
+    let busy = |model: &Model| {
+        let loads = model.published[1].values();
+        Vec::from_iter(loads.flat_map(|load| &load.work).map(|led| led.busy))
+    };
+    let before = busy(&model);
+    assert!(before.iter().sum::<u32>() >= 12, "{before:?}");
+    for is_silent in [true, false] {
+        model.is_silent = is_silent;
+        let steps: usize = (0..120).map(|_| model.run_round()).sum();
+        assert_eq!((steps, busy(&model)), (0, before.clone()));
     }
 }
