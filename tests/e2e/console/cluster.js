@@ -56,6 +56,7 @@ key = "${SECRET}"
 seeds = ${JSON.stringify(all.map((it) => it.bind))}
 expect = ${all.length}
 zone = "${node.zone}"
+name = "broker-${all.indexOf(node)}"
 `;
   return all.length > 1 ? own + cluster : own;
 }

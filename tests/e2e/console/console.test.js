@@ -302,7 +302,8 @@ describe("the console", () => {
 
   it("drains and resumes a node", async () => {
     await tab.visit("nodes", "Any one node may fail");
-    const row = tab.getByRole("row", { name: /zone-c/ });
+    await tab.sees("Ranges and work");
+    const row = tab.getByRole("row", { name: /broker-2.*mqtt, store.*zone-c/ });
     await row.getByRole("button", { name: "Drain" }).click();
     await tab.click("Drain", "dialog");
     await row.getByText("drained").waitFor();
@@ -321,6 +322,7 @@ describe("the console", () => {
     await tab.keyboard.press("Enter");
     await tab.getByRole("link", { name: "meter-07777" }).click();
     await tab.sees("meters", "dl");
+    await tab.sees(/broker-\d/, "dl");
     closeDevices();
   });
 

@@ -2,6 +2,7 @@
 
 import { h } from "./dom.js";
 import { cut } from "./format.js";
+import { nodeLabel } from "./names.js";
 
 /** @import { Child, Column, Schemas, Tone, View } from "./types.js" */
 
@@ -111,7 +112,7 @@ export function figures(all) {
 
 /** @param {Schemas["MissingNode"][]} nodes */
 export function incomplete(nodes) {
-  return nodes.map((it) => note("warning", `This is incomplete: node ${it.node.slice(0, 8)} ${it.reason}.`));
+  return nodes.map((it) => note("warning", "This is incomplete: node ", nodeLabel(it.node), ` ${it.reason}.`));
 }
 
 /**

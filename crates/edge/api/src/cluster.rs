@@ -12,6 +12,7 @@ use bifrust_kv::StuckReplicas;
 use bifrust_registry::{MAINTENANCE_PROTOCOL, Registry};
 
 use crate::maintenance::{Gatekeeper, OR_FORCE};
+use crate::node_names::with_names;
 use crate::nodes::Nodes;
 use crate::problem::{LEFT_CLUSTER, Problem};
 use crate::types::StuckReplica;
@@ -180,14 +181,31 @@ impl ClusterSlot {
         match self.gatekeeper()? {
             Some(gatekeeper) => gatekeeper.let_stop(node, is_forced, stop).await?,
             None if may_vote && !is_forced && status.version() >= Some(MAINTENANCE_PROTOCOL) => {
-                return Err(Problem::conflict(format!(
+                return Err(Problem::conflict(with_names(&format!(
                     "this node is starting or has data of its own, so it cannot tell whether the cluster needs node \
                      {node}; ask another node, {OR_FORCE}"
-                )));
+                ))));
             }
             None => stop.await?,
         }
         Ok(StatusCode::NO_CONTENT)
+    }
+
+    /// This node and all members, in whatever state.
+    pub(crate) async fn member_ids(&self) -> Result<Vec<NodeId>, Problem> {
+        self.ids_of(|_| true).await
+    }
+
+    /// This node and the members that are not known to be down or gone.
+    pub(crate) async fn running_ids(&self) -> Result<Vec<NodeId>, Problem> {
+        (self.ids_of(|state| matches!(state, MemberState::Alive | MemberState::Suspect))).await
+    }
+
+    async fn ids_of(&self, is_wanted: fn(MemberState) -> bool) -> Result<Vec<NodeId>, Problem> {
+        let (status, _) = self.cluster()?.status().await.map_err(|_| LEFT_CLUSTER)?;
+        let members = status.members.iter().filter(|it| is_wanted(it.state));
+        let ids = members.map(|member| member.host.node.id);
+        Ok(ids.chain([status.own.node.id]).collect())
     }
 
     pub(crate) fn waiting(&self) -> MutexGuard<'_, Option<String>> {

@@ -20,8 +20,8 @@ macro_rules! files {
 
 const FILES: &[(&str, &str)] = files![
     "api.js" "chart.js" "connection.js" "controls.css" "controls.js" "dom.js" "fields.js" "findings.js" "format.js"
-    "icon.svg" "index.html" "kinds.js" "layout.css" "live.js" "login.js" "main.js" "packets.js" "pages/audit.js"
-    "pages/client.js" "pages/clients.js" "pages/groups.js" "pages/keys.js" "pages/mqtt.js" "pages/nodes.js"
+    "icon.svg" "index.html" "kinds.js" "layout.css" "live.js" "login.js" "main.js" "names.js" "packets.js"
+    "pages/audit.js" "pages/client.js" "pages/clients.js" "pages/groups.js" "pages/keys.js" "pages/mqtt.js" "pages/nodes.js"
     "pages/objects.js" "pages/overview.js" "pages/problems.js" "pages/settings.js" "pages/tenants.js"
     "pages/topics.js" "pages/trace.js" "pages/usage.js" "pages/users.js" "pages/why.js" "parts.css" "parts.js"
     "payload.js" "routes.js" "shell.js" "snippets.js"

@@ -19,6 +19,7 @@ use bifrust_registry::{
 };
 use tokio::sync::{Mutex, oneshot};
 
+use crate::node_names::with_names;
 use crate::nodes::Nodes;
 use crate::problem::{LEFT_CLUSTER, Problem};
 use crate::replicas::{Replicas, Shortfall};
@@ -221,8 +222,8 @@ fn refusal(node: NodeId, shortfall: &Shortfall) -> Problem {
             "repair, restart, resume or replace the other node first",
         )
     };
-    Problem::conflict(format!(
+    Problem::conflict(with_names(&format!(
         "a range of the service {} would lose its majority if node {node} stopped: {cause}; {remedy}, {OR_FORCE}",
         shortfall.service
-    ))
+    )))
 }

@@ -25,10 +25,10 @@ use bifrust_model::NodeId;
 use bifrust_registry::Registry;
 use serde::{Deserialize, Serialize};
 
-use self::report::recovery_of;
-use self::report::{Finding, node_id};
+use self::report::{Finding, recovery_of};
 use crate::extract::Json;
 use crate::handler::{ApiState, Routes, routes};
+use crate::node_names::{resolve, with_names};
 use crate::nodes::{NodeRequest, Nodes};
 use crate::problem::Problem;
 use crate::survey::AskRanges;
@@ -158,16 +158,28 @@ async fn recover_cluster(
     State(api): State<ApiState>,
     Json(LostNodes { lost }): Json<LostNodes>,
 ) -> Result<Json<Recovery>, Problem> {
-    let lost = lost.iter().filter_map(|node| node_id(&node.0)).collect();
+    let (nodes, mut ids) = (nodes_of(&api)?, Vec::new());
+    // After a restart, the membership no longer lists the lost nodes, but the ranges do.
+    let known = tokio::sync::OnceCell::new();
+    let find_known = || async {
+        let silent = report::silent_nodes(&nodes.ask_all(&AskRanges).await);
+        [silent, nodes.ids().await].concat()
+    };
+    for node in &lost {
+        let candidates = async { Ok(known.get_or_init(find_known).await.clone()) };
+        ids.push(resolve(node, candidates).await?);
+    }
     // In a task of its own: the nodes must restart even if the caller's connection breaks.
-    let recovered = tokio::spawn(recover(nodes_of(&api)?, lost)).await;
+    let recovered = tokio::spawn(recover(nodes, ids)).await;
     recovered.map_err(|_| Problem::unavailable("the node is stopping"))?
 }
 
 async fn recover(nodes: Nodes, lost: Vec<NodeId>) -> Result<Json<Recovery>, Problem> {
     let survey = nodes.ask_all(&AskRanges).await;
     if let Some((node, _)) = (survey.answered.iter()).find(|(node, _)| lost.contains(node)) {
-        let why = format!("node {node} answers, so it is not lost; nothing was changed");
+        let why = with_names(&format!(
+            "node {node} answers, so it is not lost; nothing was changed"
+        ));
         return Err(Problem::new(StatusCode::CONFLICT, why));
     }
     let ids: Vec<_> = lost.iter().map(|node| node.0).collect();

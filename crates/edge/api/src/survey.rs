@@ -31,8 +31,12 @@ impl NodeRequest for AskRanges {
     type Answer = Vec<Range>;
 }
 
+/// A key as [`Range`] shows it. These texts have the order of their keys.
+pub(crate) fn hex(key: &[u8]) -> String {
+    key.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 fn range_of(range: RangeSummary) -> Range {
-    let hex = |key: &[u8]| key.iter().map(|byte| format!("{byte:02x}")).collect();
     let nodes = |is_chosen: fn(Role) -> bool| {
         let chosen = range.replicas.iter().filter(|one| is_chosen(one.role));
         chosen.map(|one| one.node.to_string()).collect()

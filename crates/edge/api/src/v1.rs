@@ -42,6 +42,7 @@ mod retained_tree;
 mod selection;
 mod sessions;
 mod settings;
+mod split;
 pub(crate) mod state;
 mod subscriptions;
 mod tenants;
@@ -56,6 +57,7 @@ use bifrust_mqtt::{Diagnosis, Mailboxes};
 
 pub use self::checks::serve_checks;
 pub use self::other_node::serve_drains;
+pub use self::split::serve_splits;
 use crate::broker::{Broker, BrokerSlot};
 use crate::handler::Routes;
 use crate::nodes::Nodes;
@@ -92,6 +94,7 @@ pub(crate) fn routes() -> Routes {
         retained::routes(),
         retained_tree::routes(),
         sessions::routes(),
+        split::routes(),
         state::routes(),
         subscriptions::routes(),
         tenants::routes(),

@@ -25,5 +25,6 @@ pub(crate) fn start(log: &Log) -> anyhow::Result<()> {
         .with_target("bifrust::audit", LevelFilter::INFO)
         .with_target("fjall", engine)
         .with_target("lsm_tree", engine);
-    bifrust_log_lines::start(filter, matches!(log.format, LogFormat::Json))
+    let is_json = matches!(log.format, LogFormat::Json);
+    bifrust_log_lines::start_with_node_names(filter, is_json, bifrust_api::node_names::name_of)
 }

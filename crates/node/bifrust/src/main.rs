@@ -31,6 +31,7 @@ mod import;
 mod logging;
 mod manage;
 mod manual;
+mod node_names;
 mod password;
 mod publish;
 mod ready_file;

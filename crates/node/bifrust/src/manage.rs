@@ -41,6 +41,7 @@ pub(crate) use self::client::{Client, Refusal, segment};
 pub(crate) use self::output::{Output, columns};
 pub(crate) use self::remote::Remote;
 use crate::escape::printable;
+use crate::node_names::with_names;
 
 /// The flags that all management commands have. They may stand before or after the verb.
 #[derive(Args, Debug)]
@@ -90,9 +91,15 @@ fn whole_seconds(text: &str) -> Result<Duration, String> {
 }
 
 /// Prints a warning for each of an answer's `missing_nodes`. Returns whether there are any.
-fn warn_of_missing(nodes: &[MissingNode]) -> bool {
+fn warn_of_missing(client: &Client, nodes: &[MissingNode]) -> bool {
+    if !nodes.is_empty() {
+        client.learn_node_names();
+    }
     for missing in nodes {
-        let (node, reason) = (printable(&missing.node), printable(&missing.reason));
+        let (node, reason) = (
+            with_names(&printable(&missing.node)),
+            printable(&missing.reason),
+        );
         eprintln!("warning: the output is incomplete: node {node} {reason}");
     }
     !nodes.is_empty()

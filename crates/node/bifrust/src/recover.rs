@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use bifrust_api::types::{
-    Cluster, LostNodes, MissingNode, Node, NodeList, NodeName, RangeWithoutMajority, Recovery,
+    Cluster, LostNodes, MissingNode, Node, NodeList, RangeWithoutMajority, Recovery,
 };
 use clap::Args;
 
 use crate::escape;
 use crate::manage::Client;
+use crate::node_names::{self, short_label, with_names};
 
 /// How long the node may take to restart and serve clients.
 const READY_WITHIN: Duration = Duration::from_secs(120);
@@ -32,6 +33,9 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(node: &Client, arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let cluster: Cluster = node.get("cluster", &[])?;
+    node_names::learn_all(&cluster);
+    // After a restart, the lost nodes are no members any more.
+    node.learn_node_names();
     let plan: Recovery = node.get("cluster/recovery", &[])?;
     if plan.ranges.is_empty() {
         check_complete(&plan)?;
@@ -41,7 +45,7 @@ pub(crate) fn run(node: &Client, arguments: &Arguments) -> anyhow::Result<ExitCo
         )?;
         return Ok(ExitCode::SUCCESS);
     }
-    io::stdout().write_all(escape::lines(&in_words(&plan, &cluster)).as_bytes())?;
+    io::stdout().write_all(escape::lines(&with_names(&in_words(&plan, &cluster))).as_bytes())?;
     ensure!(
         recoverable(&plan) > 0,
         "no range can be recovered at present; nothing was changed"
@@ -52,11 +56,12 @@ pub(crate) fn run(node: &Client, arguments: &Arguments) -> anyhow::Result<ExitCo
     if !arguments.yes {
         confirm()?;
     }
-    let lost = plan.lost.into_iter().map(NodeName).collect();
+    let lost = plan.lost;
     let done: Recovery = node.post("cluster/recovery", &LostNodes { lost })?;
     let recovered = recoverable(&done);
     if recovered > 0 {
-        eprintln!("recovered {recovered} ranges; the remaining nodes restart");
+        let ranges = if recovered == 1 { "range" } else { "ranges" };
+        eprintln!("recovered {recovered} {ranges}; the remaining nodes restart");
     }
     check_complete(&done)?;
     ensure!(
@@ -167,7 +172,7 @@ fn problems(recovery: &Recovery) -> Vec<String> {
 fn check_complete(recovery: &Recovery) -> anyhow::Result<()> {
     match problems(recovery).as_slice() {
         [] => Ok(()),
-        problems => bail!("{}", problems.join("\n")),
+        problems => bail!("{}", with_names(&problems.join("\n"))),
     }
 }
 
@@ -218,10 +223,10 @@ fn range_in_words(range: &RangeWithoutMajority) -> String {
         None => "has had no leader since its node started".to_owned(),
     };
     format!(
-        "{}  {:19}  on node {:.8}, up to log entry {}, {leader}",
+        "{}  {:19}  on node {}, up to log entry {}, {leader}",
         range.id,
         contents(&range.service),
-        range.node,
+        short_label(&range.node),
         range.last_entry
     )
 }

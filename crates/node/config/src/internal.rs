@@ -11,6 +11,7 @@ use bifrust_mqtt::Habits;
 
 pub use crate::assemble::chains::{ChainNames, MethodConfig};
 pub use crate::assemble::cluster::placement_of;
+pub use crate::profile::profile;
 pub use crate::value_kind::auth_method;
 use crate::{Config, FirstUser, Options, Problems};
 

@@ -20,6 +20,7 @@ mod first_user;
 pub mod internal;
 mod keys;
 pub mod memory;
+mod profile;
 mod sources;
 mod types;
 mod value_kind;

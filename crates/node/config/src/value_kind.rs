@@ -44,6 +44,8 @@ pub(crate) enum ValueKind {
     Tenant,
     /// The name of a zone. It may be empty, as a label of Kubernetes is if the pod lacks it.
     Zone,
+    /// The name of a node. If it is empty, the default applies.
+    NodeName,
     /// A host name.
     Host,
     /// A host name whose first label may be `*`.
@@ -113,6 +115,9 @@ impl fmt::Display for ValueKind {
             Self::Tenant => f.write_str("a tenant name in quotes"),
             Self::Zone => f.write_str(
                 "a name in quotes, of up to 63 ASCII letters, digits, dots, dashes and underscores",
+            ),
+            Self::NodeName => f.write_str(
+                "a name in quotes, of up to 64 ASCII letters, digits, dots, dashes and underscores, that begins with a letter or digit",
             ),
             Self::Host => f.write_str("a host name in quotes"),
             Self::HostPattern => f.write_str("a host name in quotes, or \"*.DOMAIN\""),
@@ -232,6 +237,10 @@ impl ValueKind {
             },
             Self::Zone if is_zone(text) => taken(),
             Self::Zone => Err(format!("{text:?} is not a zone; expected {self}")),
+            Self::NodeName if text.is_empty() || bifrust_api::node_names::is_valid(text) => taken(),
+            Self::NodeName => Err(format!(
+                "{text:?} is not a name for a node; expected {self}"
+            )),
             Self::Host if is_host(text) => taken(),
             Self::HostPattern if is_host(text) || is_wildcard(text) => taken(),
             Self::Host | Self::HostPattern => {

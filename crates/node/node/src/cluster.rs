@@ -11,6 +11,7 @@ mod files;
 mod greeting;
 mod identity;
 mod known;
+mod names;
 mod numbers;
 pub(crate) mod published;
 mod surroundings;
@@ -24,6 +25,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bifrust_api::ClusterSlot;
+use bifrust_api::node_names::Profile;
 use bifrust_cluster::{Cluster, ClusterId, CoreConfig, Host, NodeRef, PROTOCOL_VERSION};
 use bifrust_fair_queue::Weights;
 use bifrust_plugin_api::Meters;
@@ -40,6 +42,7 @@ pub(crate) use self::files::Fingerprints;
 use self::greeting::Greeting;
 use self::known::Known;
 pub(crate) use self::known::knows_others;
+use self::names::Names;
 use self::numbers::Numbers;
 pub use self::surroundings::Ended;
 pub(crate) use self::surroundings::WhenEnded;
@@ -101,6 +104,8 @@ pub(crate) struct Part {
 /// What the rest of the node provides to [`Part::start`].
 pub(crate) struct Around<'a> {
     pub(crate) node: NodeRef,
+    /// Its name and roles.
+    pub(crate) profile: Profile,
     /// The data folder.
     pub(crate) folder: PathBuf,
     pub(crate) store: &'a Store,
@@ -127,6 +132,7 @@ struct Opened {
     /// Nothing if the node has data of its own.
     files: Option<Files>,
     known: Known,
+    names: Names,
     address: SocketAddr,
 }
 
@@ -234,6 +240,7 @@ impl Opened {
             let hosted = bifrust_kv::Hosted::of(&self.cluster.landscape().load());
             self.numbers.show(&status, &counters, &hosted);
             self.greeting.look(&status, &self.rpc);
+            self.names.exchange(&self.cluster, &status).await;
             if let Some(files) = &mut self.files {
                 files.look(&self.cluster, status.own.node.id).await;
             }
@@ -303,6 +310,11 @@ async fn open(
         ..CoreConfig::new(own, config.key, secret)
     };
     let known = Known::open(around.folder.clone());
+    let names = Names::open(
+        around.folder.clone(),
+        around.node.id,
+        around.profile.clone(),
+    );
     let addresses = known.addresses().iter().map(ToString::to_string);
     let seeds: Vec<String> = config.seeds.iter().cloned().chain(addresses).collect();
     let gate = Arc::default();
@@ -339,6 +351,7 @@ async fn open(
         greeting: Greeting::new(config.seeds),
         files,
         known,
+        names,
         address: advertised,
         cluster,
         rpc,

@@ -161,8 +161,11 @@ impl RunningNode {
     ) -> Result<(), crate::StartError> {
         let (parts, settings) = (self.parts.clone(), self.settings.clone());
         let chains = bifrust_config::internal::chains_fingerprint(config);
+        let profile = bifrust_config::internal::profile(config);
+        bifrust_api::node_names::remember(node.id, profile.clone());
         let around = Around {
             node,
+            profile,
             folder: config.data.clone(),
             store,
             meters: meters.clone(),

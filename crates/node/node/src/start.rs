@@ -320,6 +320,11 @@ fn open(
         sharing::Runtime::start("registry").map_err(StartError::service("registry"))?;
     if let Some((part, driver)) = node.part().zip(ranges.driver()) {
         bifrust_api::serve_checks(&nodes, &driver);
+        bifrust_api::serve_splits(&nodes, &driver);
+        let (cluster, registry) = (part.cluster().clone(), services.registry.clone());
+        let shares =
+            bifrust_api::publish_service_shares(this.id, cluster, ranges.clone(), registry);
+        background.handle.spawn(shares);
         let checks = sharing::Checks {
             this: this.id,
             driver,

@@ -1,6 +1,7 @@
 //! Log lines on stderr, as text or JSON. Each event stays within one line, whatever its fields contain.
 
 mod escaped;
+mod node_names;
 
 use std::io::{self, IsTerminal as _};
 
@@ -10,10 +11,21 @@ use tracing_subscriber::{Layer, Registry};
 pub use tracing_subscriber::filter::Targets;
 
 use self::escaped::{JsonLines, TextFields};
+pub use self::node_names::NameOfNode;
+use self::node_names::NamedLines;
 
 /// Starts logging the events that `filter` selects.
 pub fn start(filter: Targets, is_json: bool) -> anyhow::Result<()> {
-    let lines = lines(is_json, io::stderr, io::stderr().is_terminal());
+    start_with_node_names(filter, is_json, |_| None)
+}
+
+/// Like [`start`]. Each line that has the id of a node also gets the name that `name_of` returns for it.
+pub fn start_with_node_names(
+    filter: Targets,
+    is_json: bool,
+    name_of: NameOfNode,
+) -> anyhow::Result<()> {
+    let lines = lines(is_json, io::stderr, io::stderr().is_terminal(), name_of);
     let all = tracing_subscriber::registry().with(lines.with_filter(filter));
     (all.try_init()).map_err(|error| anyhow::anyhow!("logging cannot be started: {error}"))
 }
@@ -23,7 +35,13 @@ fn lines<W: io::Write + 'static>(
     is_json: bool,
     out: impl Fn() -> W + Send + Sync + 'static,
     has_colours: bool,
+    name_of: NameOfNode,
 ) -> Box<dyn Layer<Registry> + Send + Sync> {
+    let out = move || NamedLines {
+        out: out(),
+        name_of,
+        is_json,
+    };
     let lines = tracing_subscriber::fmt::layer().with_ansi(has_colours);
     if is_json {
         let lines = lines.json().flatten_event(true);
@@ -62,9 +80,19 @@ mod tests {
         fs::read_to_string(file.path()).unwrap()
     }
 
+    fn name_of(id: &str) -> Option<String> {
+        (id.starts_with('a').then(|| "pod-1".to_owned()))
+            .or_else(|| id.starts_with('b').then(|| format!("\"{STRANGE}")))
+    }
+
     fn ours(text: &str, is_json: bool, has_colours: bool) -> String {
         logged(text, |file| {
-            lines(is_json, move || file.try_clone().unwrap(), has_colours)
+            lines(
+                is_json,
+                move || file.try_clone().unwrap(),
+                has_colours,
+                name_of,
+            )
         })
     }
 
@@ -94,6 +122,25 @@ mod tests {
         let first: serde_json::Value = serde_json::from_str(log.lines().next().unwrap()).unwrap();
         assert_eq!(first["message"], STRANGE);
         assert_eq!(first["quoted"], STRANGE);
+    }
+
+    #[test]
+    fn a_line_with_the_id_of_a_node_ends_with_its_name() {
+        let [known, strange, unknown] = ["a", "b", "c"].map(|digit| digit.repeat(32));
+        let log = ours(&format!("node {known}"), false, false);
+        assert_eq!(log.matches(" node_name=\"pod-1\"\n").count(), 3, "{log}");
+        assert!(!ours(&format!("{unknown} {known}a"), false, false).contains("node_name"));
+        assert_three_plain_lines(&ours(&strange, false, false));
+        let both = format!("{known} {strange}");
+        let log = ours(&both, true, false);
+        let first: serde_json::Value = serde_json::from_str(log.lines().next().unwrap()).unwrap();
+        assert_eq!(first["quoted"], both);
+        assert!(
+            first["node_name"]
+                .as_str()
+                .unwrap()
+                .starts_with("pod-1,\"a")
+        );
     }
 
     #[test]

@@ -78,6 +78,15 @@ pub fn coprocessor() -> impl bifrust_kv::Coprocessor {
     store::Routes::default()
 }
 
+/// The key at which a range begins that has the routes of `tenant` from the filter `first` on.
+pub fn split_key(
+    tenant: bifrust_model::TenantNumber,
+    first: &bifrust_model::TopicFilter,
+) -> Vec<u8> {
+    use schema::route_key::{align_split, prefix};
+    align_split(&prefix(tenant, first))
+}
+
 /// The keyspaces that the storage engine has to open for this service.
 pub fn keyspaces() -> &'static [bifrust_storage::Keyspace] {
     <store::Routes as bifrust_kv::Coprocessor>::KEYSPACES

@@ -55,6 +55,12 @@ pub fn coprocessor() -> impl bifrust_kv::Coprocessor {
     store::Store::within(Config::default().heads_bytes_max)
 }
 
+/// The key at which a range begins that has the sessions of `tenant` from the client id `first` on. No client needs to
+/// have that id.
+pub fn split_key(tenant: bifrust_model::TenantNumber, first: &bifrust_model::ClientId) -> Vec<u8> {
+    schema::align_split(&[&tenant.key()[..], first.as_str().as_bytes()].concat())
+}
+
 /// The keyspaces that the storage engine has to open for this service.
 pub fn keyspaces() -> &'static [bifrust_storage::Keyspace] {
     <store::Store as bifrust_kv::Coprocessor>::KEYSPACES

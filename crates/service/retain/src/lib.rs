@@ -43,6 +43,11 @@ pub fn coprocessor() -> impl bifrust_kv::Coprocessor {
     store::Last::default()
 }
 
+/// The key at which a range begins that has the retained messages of `tenant` from the topic `first` on.
+pub fn split_key(tenant: bifrust_model::TenantNumber, first: &bifrust_model::Topic) -> Vec<u8> {
+    schema::key(tenant, first.as_str()).into()
+}
+
 /// The keyspaces that the storage engine has to open for this service.
 pub fn keyspaces() -> &'static [bifrust_storage::Keyspace] {
     <store::Last as bifrust_kv::Coprocessor>::KEYSPACES

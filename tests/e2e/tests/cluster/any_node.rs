@@ -102,9 +102,8 @@ fn a_node_is_drained_and_resumed_through_another_one() {
         "",
     );
     assert!(
-        drained
-            .stdout
-            .starts_with(&format!("node {id} can be stopped")),
+        drained.stdout.starts_with(&format!("node {id} "))
+            && drained.stdout.contains(" can be stopped"),
         "{drained:?}"
     );
     moves.expect_disconnect(0x8B);

@@ -52,6 +52,13 @@ fn a_node_without_a_cluster_shows_itself_and_a_range_per_service() {
         api.get("/bifromq/cluster").ok()["nodes"][0]["port"],
         broker.api().port()
     );
+    let name = nodes[0]["name"].as_str().expect("the name of the host");
+    assert!(table.contains(&format!("  {name}  ")), "{table}");
+    let split = api.cli(&["cluster", "split", "routes", "--tenant", "dev"], "");
+    assert!(
+        split.code == 1 && split.stderr.contains("only a cluster splits"),
+        "{split:?}"
+    );
 }
 
 #[test]

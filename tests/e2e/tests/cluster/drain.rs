@@ -178,7 +178,12 @@ fn one_of_three_nodes_is_in_maintenance_until_it_is_resumed_or_restarted() {
         [409, 204] => (2, 1),
         other => panic!("{other:?}"),
     };
-    let because = format!("node {} is in maintenance", id_of(&broker, first));
+    let (id, names) = (
+        id_of(&broker, first),
+        Api::of(&broker).get("/v1/nodes/names").ok(),
+    );
+    let name = names["names"][&id].as_str().expect("a name");
+    let because = format!("node {id} ({name}) is in maintenance");
     is_refused(&broker, second, "drain --timeout 1s", &because);
     is_refused(&broker, second, "leave", &because);
     let evict = format!("evict {}", id_of(&broker, second));

@@ -178,7 +178,9 @@ fn a_node_that_loses_large_packets_closes_its_clients_and_the_others_suspect_the
         });
     }
     let id = ids[sick].as_str().expect("an id");
-    let named = format!("on node {id} cannot follow the log");
+    let names = Api::of(broker.node(first)).get("/v1/nodes/names").ok();
+    let name = names["names"][id].as_str().expect("a name");
+    let named = format!("on node {id} ({name}) cannot follow the log");
     let api = broker.api_of(first).to_string();
     for (command, code) in [("status", 0), ("check", 1)] {
         let told = (broker.node(first)).run_cli(&["cluster", command, "--api", &api]);

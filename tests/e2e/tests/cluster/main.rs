@@ -29,6 +29,7 @@ mod membership;
 mod metering;
 mod meters;
 mod minority;
+mod names_and_splits;
 mod nonstop;
 mod one_broker;
 mod partitions;

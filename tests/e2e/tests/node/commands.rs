@@ -104,6 +104,7 @@ const CALLS: &[(&str, &str, i32)] = &[
     ("cluster leave", "", 1),
     ("cluster share", "", 1),
     ("cluster copies", "3", 1),
+    ("cluster split", "sessions --tenant dev", 1),
     ("cluster evict", "ab", 1),
 ];
 

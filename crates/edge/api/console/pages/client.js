@@ -6,6 +6,7 @@ import { h } from "../dom.js";
 import { findings } from "../findings.js";
 import { bytes, count, cut, duration, time } from "../format.js";
 import { live } from "../live.js";
+import { nodeLabel } from "../names.js";
 import { card, clientLink, columns, empty, facts, header, muted, name, presence, row, table } from "../parts.js";
 import { decode, inLine } from "../payload.js";
 
@@ -26,7 +27,7 @@ function session(client) {
     User: name(client.user),
     Address: client.address,
     Listener: client.listener,
-    Node: client.node && name(client.node.slice(0, 8)),
+    Node: client.node && nodeLabel(client.node),
     MQTT: client.protocol,
     "Keep alive": !!keepAlive && duration(keepAlive),
     "Connected at": time(client.connected_at),

@@ -4,6 +4,7 @@ import { call } from "../api.js";
 import { field, form, input, select } from "../controls.js";
 import { count, time } from "../format.js";
 import { live } from "../live.js";
+import { nodeLabel } from "../names.js";
 import { card, clientLink, empty, header, incomplete, link, name, pager, presence, table } from "../parts.js";
 
 /** @import { Column, Schemas, View } from "../types.js" */
@@ -34,7 +35,7 @@ const layout = (view) => [
   ["Session", (it) => (it.persistent ? "stored" : "in memory")],
   ["MQTT", (it) => it.protocol ?? "–"],
   ["Address", (it) => it.address ?? "–"],
-  ["Node", (it) => name(it.node?.slice(0, 8))],
+  ["Node", (it) => (it.node ? nodeLabel(it.node) : name(null))],
   ["Connected at", (it) => time(it.connected_at)],
   ["Queued", (it) => count(it.queued_messages), "number"],
 ];

@@ -4,6 +4,7 @@ import { call } from "../api.js";
 import { h } from "../dom.js";
 import { count, counted } from "../format.js";
 import { live } from "../live.js";
+import { nodeLabel } from "../names.js";
 import {
   badge,
   card,
@@ -40,7 +41,7 @@ function groupCard(view, { filter, members, queued_messages: backlog }) {
       ["Member", (it) => clientLink(view, it.client_id), "text"],
       ["State", presence],
       ["Session", (it) => (it.persistent ? "stored" : "in memory")],
-      ["Node", (it) => name(it.node?.slice(0, 8))],
+      ["Node", (it) => (it.node ? nodeLabel(it.node) : name(null))],
       ["Queued", (it) => count(it.queued_messages), "number"],
       ["In flight", (it) => count(it.in_flight_messages), "number"],
     ]),

@@ -4,13 +4,25 @@ import { call, unlessMissing } from "../api.js";
 import { ask, button, toast } from "../controls.js";
 import { bytes, count, counted, sentence, time } from "../format.js";
 import { live } from "../live.js";
-import { badge, card, figures, header, name, note, table, withCode } from "../parts.js";
+import { nodeLabel } from "../names.js";
+import { badge, card, figures, header, muted, note, table, withCode } from "../parts.js";
 
-/** @import { Schemas, View } from "../types.js" */
+/** @import { Column, Schemas, View } from "../types.js" */
 /** @typedef {{id: string, member?: Schemas["Node"], report?: Schemas["NodeReport"]}} Row */
 
 /** Clients that a drain moves per second, as on the command line. */
 const DRAIN_RATE = 500;
+
+const SERVICES = ["sessions", "retained", "routes", "registry"];
+
+/** @param {Row} node */
+const nameOf = ({ member, report }) => member?.name ?? report?.name ?? null;
+
+/** @param {Row} node */
+const label = (node) => nodeLabel(node.id, nameOf(node));
+
+/** Keeps the nodes of a sub-cluster together. @param {Row} node */
+const sortKey = (node) => `${node.member?.roles?.join("") ?? ""} ${nameOf(node) ?? ""}`;
 
 async function load() {
   const [nodes, cluster] = await Promise.all([
@@ -24,6 +36,7 @@ async function load() {
     member: cluster?.nodes.find((it) => it.id === id),
     report: nodes.items.find((it) => it.id === id),
   }));
+  rows.sort((a, b) => sortKey(a).localeCompare(sortKey(b), "en", { numeric: true }));
   return { cluster, rows };
 }
 
@@ -65,7 +78,7 @@ function verdict(cluster) {
     cluster.zone_may_fail === false && note("warning", "No zone may fail now."),
     cluster.replicas_differ && note("bad", withCode("Replicas of a range differ. Run `bifrust cluster check`.")),
     cluster.stuck_replicas.map((it) =>
-      note("warning", `Range ${it.range} on node ${it.node.slice(0, 8)} cannot follow the log: ${it.explanation}.`),
+      note("warning", `Range ${it.range} on node `, nodeLabel(it.node), ` cannot follow the log: ${it.explanation}.`),
     ),
     cluster.refused.map((it) => note("warning", `In the last 30 s, link with ${it.address} ${it.reason}.`)),
   ];
@@ -75,7 +88,8 @@ function verdict(cluster) {
  * @param {Row} node
  * @param {() => unknown} refresh
  */
-function action({ id, member, report }, refresh) {
+function action(node, refresh) {
+  const { id, member, report } = node;
   if (!member || !report?.state) return null;
   const done = (/** @type {string} */ text) => () => [toast("good", text), refresh()];
   if (member.draining) {
@@ -92,7 +106,40 @@ function action({ id, member, report }, refresh) {
       done("The drain has begun."),
     );
   return button("Drain", () =>
-    ask({ title: `Drain node ${id.slice(0, 8)}?`, text, label: "Drain", kind: "danger" }, drain),
+    ask({ title: `Drain node ${label(node).textContent}?`, text, label: "Drain", kind: "danger" }, drain),
+  );
+}
+
+/** @param {Schemas["ServiceShare"] | undefined} part */
+function share(part) {
+  if (!part) return "–";
+  const work = typeof part.work_share === "number" && `, ${Math.round(100 * part.work_share)} %`;
+  return [`${part.leads} of ${part.ranges}`, work];
+}
+
+/**
+ * Each node's part of each service.
+ * @param {Schemas["Cluster"]} cluster
+ * @param {Row[]} rows
+ */
+function services(cluster, rows) {
+  const storing = rows.filter((it) => Object.keys(it.member?.services ?? {}).length);
+  if (!storing.length) return null;
+  const totals = SERVICES.flatMap((service) => {
+    const total = cluster.services[service];
+    return total ? `${service} ${counted(total.ranges, "range")}, ${count(total.work_per_second)}/s` : [];
+  });
+  /** @type {Column<Row>[]} */
+  const shares = SERVICES.map((service) => [
+    service.charAt(0).toUpperCase() + service.slice(1),
+    (it) => share(it.member?.services[service]),
+    "number",
+  ]);
+  return card(
+    "Ranges and work",
+    muted("The ranges that each node leads, of those that it stores, and its share of the service's work."),
+    table(storing, [["Node", label], ...shares]),
+    muted(`In all: ${totals.join("; ")}.`),
   );
 }
 
@@ -102,9 +149,10 @@ export function render(view) {
   const page = live(view, 3, load, ({ cluster, rows }) => {
     const states = rows.flatMap((it) => it.report?.state ?? []);
     const nodes = table(rows, [
-      ["Node", (it) => [name(it.id.slice(0, 8)), " ", it.report?.is_this_node && badge("plain", "this node")]],
+      ["Node", (it) => [label(it), " ", it.report?.is_this_node && badge("plain", "this node")]],
       ["State", state],
       ["Fitness", fitness],
+      ["Roles", (it) => it.member?.roles?.join(", ") ?? "–"],
       ["Zone", (it) => it.member?.zone ?? "–"],
       ["Address", (it) => it.member?.address ?? "–"],
       ["Leads", (it) => (it.member ? `${it.member.leads} of ${it.member.ranges}` : "–"), "number"],
@@ -122,6 +170,7 @@ export function render(view) {
         ["Connections", count(states.reduce((sum, it) => sum + it.connections, 0))],
       ]),
       card(null, nodes),
+      cluster && services(cluster, rows),
     ];
   });
   return [header("Nodes", "The cluster as this node sees it."), page];

@@ -5,6 +5,7 @@ import { ask, button, field, form, input, select } from "../controls.js";
 import { toneOf } from "../findings.js";
 import { counted, duration } from "../format.js";
 import { live } from "../live.js";
+import { nodeLabel } from "../names.js";
 import { badge, card, clientLink, empty, header, incomplete, link, name, note, row, table } from "../parts.js";
 import { decode, inLine } from "../payload.js";
 
@@ -33,7 +34,7 @@ const layout = (view) => [
     "text",
   ],
   ["Detail", (it) => [it.reason, it.detail].filter(Boolean).join(": "), "text"],
-  ["Node", (it) => name(it.node.slice(0, 8))],
+  ["Node", (it) => nodeLabel(it.node)],
 ];
 
 /**

@@ -133,7 +133,7 @@ fn replicas(survey: &Survey) -> impl Iterator<Item = &Range> {
     survey.answered.iter().flat_map(|(_, ranges)| ranges)
 }
 
-pub(super) fn node_id(hex: &str) -> Option<NodeId> {
+fn node_id(hex: &str) -> Option<NodeId> {
     u128::from_str_radix(hex, 16).ok().map(NodeId)
 }
 

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use super::MissingNode;
@@ -40,12 +41,38 @@ pub struct Cluster {
     #[serde(default)]
     #[schema(required)]
     pub stuck_replicas: Vec<StuckReplica>,
+    /// The sums over `nodes` for `sessions`, `retained`, `routes` and `registry`. Lacks a service whose nodes are all down.
+    #[serde(default)]
+    #[schema(required)]
+    pub services: BTreeMap<String, ServiceTotal>,
     /// All known nodes by id.
     pub nodes: Vec<Node>,
     /// Links that this node or another one has refused in the last 30 s.
     #[serde(default)]
     #[schema(required)]
     pub refused: Vec<RefusedLink>,
+}
+
+/// The ranges and the work of a service. Nodes of version 0.2.0 and earlier do not report their part.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ServiceTotal {
+    /// Number of its ranges that have a leader.
+    pub ranges: u32,
+    /// Reads, commands, and each further session of a message; an average over about 10 s.
+    pub work_per_second: u64,
+}
+
+/// A node's part of a service.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ServiceShare {
+    /// Ranges of the service that the node stores.
+    pub ranges: u32,
+    /// Those of them that it leads.
+    pub leads: u32,
+    /// The work of the ranges that it leads, exact to a tenth or to 5 units.
+    pub work_per_second: u32,
+    /// That work as a part of the service's work, from 0 to 1; null while the service has no work.
+    pub work_share: Option<f64>,
 }
 
 /// A replica that cannot follow the log of its range.
@@ -71,6 +98,17 @@ pub struct RefusedLink {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Node {
     pub id: String,
+    /// Its `cluster.name`, or the name of its host. Several nodes may have one name. Null for a node of version 0.2.0 or
+    /// earlier.
+    pub name: Option<String>,
+    /// `mqtt` if it serves clients, and `store` or some of `sessions`, `retained` and `routes`, by its placement rule
+    /// or else its config. Null if `name` is.
+    pub roles: Option<Vec<String>>,
+    /// Its part of `sessions`, `retained`, `routes` and `registry`, as far as it stores them. Empty while it is down or
+    /// starts, and for a node of version 0.2.0 or earlier.
+    #[serde(default)]
+    #[schema(required)]
+    pub services: BTreeMap<String, ServiceShare>,
     /// The number of the node's start.
     pub incarnation: u64,
     #[schema(value_type = String)]
@@ -122,6 +160,8 @@ pub struct NodeList {
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct NodeReport {
     pub id: String,
+    /// Its `cluster.name`, or the name of its host; null for a node of version 0.2.0 or earlier.
+    pub name: Option<String>,
     /// Whether this node has answered the request.
     pub is_this_node: bool,
     /// Null if the node did not answer.
@@ -195,4 +235,16 @@ pub struct Copies {
     /// 3 or 5.
     #[schema(minimum = 3, maximum = 5)]
     pub copies: u16,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct NodeNames {
+    /// The name of each node by its id.
+    pub names: BTreeMap<String, String>,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct SplitReport {
+    /// Number of ranges that the request has added; 0 if the ranges were split there already.
+    pub new_ranges: usize,
 }

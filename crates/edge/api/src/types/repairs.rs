@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{MissingNode, StuckReplica};
-use crate::declared::fields::NodeName;
 
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct CheckReport {
@@ -33,8 +32,8 @@ pub struct RepairOrder {
     /// The id of a range whose replicas differ.
     #[schema(pattern = "^[0-9a-f]{16}$")]
     pub range: String,
-    /// The id of the node whose replica is kept.
-    #[schema(pattern = "^[0-9a-f]{32}$")]
+    /// The id or name of the node whose replica is kept.
+    #[schema(pattern = "^[0-9A-Za-z][0-9A-Za-z._-]{0,63}$")]
     pub keep: String,
 }
 
@@ -103,9 +102,9 @@ pub struct Repair {
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LostNodes {
-    /// Their ids, as `GET /v1/cluster/recovery` lists them.
-    #[schema(value_type = Vec<String>, example = json!(["4f1c0a5e9b7d4c2a8e6f1b3d5a7c9e0f"]))]
-    pub lost: Vec<NodeName>,
+    /// Their ids, as `GET /v1/cluster/recovery` lists them, or their names.
+    #[schema(example = json!(["4f1c0a5e9b7d4c2a8e6f1b3d5a7c9e0f"]))]
+    pub lost: Vec<String>,
 }
 
 /// What is left of the cluster's data without the lost nodes.

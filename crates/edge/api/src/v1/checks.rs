@@ -15,6 +15,7 @@ use crate::broker::Broker;
 use crate::cluster::ClusterSlot;
 use crate::extract::{Json, Running};
 use crate::handler::{Routes, routes};
+use crate::node_names::{resolve, with_names};
 use crate::nodes::NoAnswer;
 use crate::problem::Problem;
 use crate::replicas::{Replicas, SERVICES};
@@ -116,6 +117,7 @@ async fn begin_check(
 #[utoipa::path(post, path = "/v1/cluster/repair", tag = "cluster", security(("key" = ["admin"])),
     request_body = RepairOrder, responses((status = 204, description = "The repair has begun")))]
 async fn repair_range(
+    State(slot): State<ClusterSlot>,
     Running(broker): Running,
     Json(order): Json<RepairOrder>,
 ) -> Result<StatusCode, Problem> {
@@ -129,19 +131,21 @@ async fn repair_range(
             "no difference between the replicas of this range is known; run `bifrust cluster check` first",
         ));
     }
-    if !range.nodes.contains(&order.keep) {
-        let nodes = range.nodes.join(", ");
+    let keep = resolve(&order.keep, slot.member_ids()).await?.to_string();
+    if !range.nodes.contains(&keep) {
+        let nodes = with_names(&range.nodes.join(", "));
         return Err(Problem::conflict(format!(
             "the node to keep has no replica of this range; these have one: {nodes}"
         )));
     }
     let has_replica = |node: String| range.nodes.contains(&node);
     if let Some((node, why)) = missing.iter().find(|one| has_replica(one.0.to_string())) {
+        let node = with_names(&node.to_string());
         return Err(Problem::conflict(format!(
             "node {node} {why}; a repair needs all nodes that have a replica of the range"
         )));
     }
-    let RepairOrder { range, keep } = order;
+    let range = order.range;
     broker.nodes.ask_all(&BeginRepair { range, keep }).await;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -10,9 +10,11 @@ use utoipa::{IntoParams, ToSchema};
 use super::selection::{Named, Whose};
 use super::subscriptions::subscription_of;
 use crate::broker::Broker;
+use crate::caller::Caller;
 use crate::clients::{self, Found, Kick, Listed, Target, wall_ms, wall_ms_of};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::{Routes, routes};
+use crate::node_names::{has_name, with_names};
 use crate::page::{Longest, Paging};
 use crate::parse::client_id;
 use crate::problem::Problem;
@@ -89,23 +91,43 @@ fn time(ms: u64) -> String {
 struct Where {
     /// Only connected clients, or only stored sessions without a connection.
     connected: Option<bool>,
-    /// Only clients that are connected to the node whose id starts with these digits.
-    #[param(pattern = "^[0-9a-fA-F]{1,32}$")]
+    /// Only clients that are connected to the node with this name, or whose id starts with these digits. A key of one
+    /// tenant can use only the id.
+    #[param(pattern = "^[0-9A-Za-z][0-9A-Za-z._-]{0,63}$")]
     node: Option<String>,
 }
 
 impl Where {
-    async fn parse(self, broker: &Broker) -> Result<(Option<bool>, Option<NodeId>), Problem> {
+    async fn parse(
+        self,
+        broker: &Broker,
+        caller: &Caller,
+    ) -> Result<(Option<bool>, Option<NodeId>), Problem> {
         let Some(text) = self.node else {
             return Ok((self.connected, None));
         };
+        if text.is_empty() {
+            return Err(Problem::invalid(
+                "node needs a name, or the first digits of an id",
+            ));
+        }
         let (mut nodes, start) = (broker.nodes.ids().await, text.to_ascii_lowercase());
-        nodes.retain(|node| node.to_string().starts_with(&start));
+        let is_operator = caller.tenant.is_none();
+        nodes.retain(|node| {
+            node.to_string().starts_with(&start) || (is_operator && has_name(*node, &text))
+        });
         match nodes[..] {
-            [node] if !text.is_empty() => Ok((self.connected, Some(node))),
+            [node] => Ok((self.connected, Some(node))),
             [] => Err(Problem::not_found(format!(
-                "the id of no running node starts with {text:?}; `bifrust status` lists the nodes"
+                "no running node has the name {text:?} or an id that starts with it; `bifrust status` lists the nodes"
             ))),
+            _ if is_operator => {
+                let ids: Vec<_> = nodes.iter().map(ToString::to_string).collect();
+                let ids = with_names(&ids.join(", "));
+                Err(Problem::invalid(format!(
+                    "{text:?} may mean several nodes; use more digits of one id: {ids}"
+                )))
+            }
             _ => Err(Problem::invalid("node needs more digits of the node's id")),
         }
     }
@@ -130,6 +152,7 @@ fn page(
     responses((status = 200, description = "A page of clients", body = ClusterPage<Client>)))]
 async fn list_all_clients(
     Running(broker): Running,
+    caller: Caller,
     Query(whose): Query<Whose>,
     Query(place): Query<Where>,
     Query(paging): Query<Paging>,
@@ -140,7 +163,7 @@ async fn list_all_clients(
         Some(SessionKey { tenant, client })
     };
     let (limit, after) = (paging.limit()?, paging.position(parse)?);
-    let place = place.parse(&broker).await?;
+    let place = place.parse(&broker, &caller).await?;
     if place.0 != Some(true) {
         broker.read_registry().await?; // A stored session has only the number of its tenant.
     }
@@ -159,12 +182,13 @@ async fn list_all_clients(
 async fn list_clients(
     Running(broker): Running,
     OfTenant(tenant): OfTenant,
+    caller: Caller,
     Query(whose): Query<Whose>,
     Query(place): Query<Where>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<ClusterPage<Client>>, Problem> {
     let (limit, after) = (paging.limit()?, paging.position(|it| client_id(it).ok())?);
-    let place = place.parse(&broker).await?;
+    let place = place.parse(&broker, &caller).await?;
     let Some(tenant) = broker.find_tenant(&tenant).await?.map(|it| it.number) else {
         return Ok(Json(ClusterPage::empty()));
     };

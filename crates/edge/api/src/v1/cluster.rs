@@ -13,8 +13,10 @@ use utoipa::IntoParams;
 use crate::cluster::ClusterSlot;
 use crate::extract::{Json, Path, Query};
 use crate::handler::{Routes, routes};
+use crate::node_names::{profile_of, resolve};
 use crate::problem::{LEFT_CLUSTER, Problem};
 use crate::replicas::SERVICES;
+use crate::service_shares::ServiceShares;
 use crate::types::{Cluster, Node, RefusedLink};
 
 pub(super) fn routes() -> Routes {
@@ -33,6 +35,7 @@ fn cluster_of(
     differing: &[(NodeId, &'static str)],
     refused: Vec<RefusedLink>,
     hosted: &Hosted,
+    services: &ServiceShares,
 ) -> Cluster {
     let differs = |node| {
         let of_node = differing.iter().filter(move |(id, _)| *id == node);
@@ -48,6 +51,9 @@ fn cluster_of(
     };
     let node = |host: &Host, state: &str| Node {
         id: host.node.id.to_string(),
+        name: profile_of(host.node.id).map(|profile| profile.name),
+        roles: services.roles(host.node.id),
+        services: services.on(host.node.id),
         incarnation: host.node.incarnation.0,
         address: host.udp,
         state: state.to_owned(),
@@ -83,18 +89,10 @@ fn cluster_of(
         clients: None,
         replicas_differ: false,
         stuck_replicas: Vec::new(),
+        services: services.totals(),
         nodes,
         refused,
     }
-}
-
-pub(super) fn node_id(text: &str) -> Result<NodeId, Problem> {
-    let is_id = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let id = u128::from_str_radix(text, 16).ok().filter(|_| is_id);
-    id.map(NodeId).ok_or(Problem::fixed(
-        StatusCode::BAD_REQUEST,
-        "a node's id has 32 hex digits; GET /cluster lists them",
-    ))
 }
 
 fn name(state: MemberState) -> &'static str {
@@ -115,7 +113,9 @@ fn name(state: MemberState) -> &'static str {
 pub(crate) async fn get_cluster(State(slot): State<ClusterSlot>) -> Result<Json<Cluster>, Problem> {
     let cluster = slot.cluster()?;
     let (status, _) = cluster.status().await.map_err(|_| LEFT_CLUSTER)?;
-    let hosted = Hosted::of(&cluster.landscape().load());
+    let seen = cluster.landscape().load();
+    let hosted = Hosted::of(&seen);
+    let services = ServiceShares::of(&seen, &hosted);
     let waiting = slot.waiting().clone();
     let refused = slot.recently_refused();
     let refused = refused.iter().map(|link| RefusedLink {
@@ -123,7 +123,14 @@ pub(crate) async fn get_cluster(State(slot): State<ClusterSlot>) -> Result<Json<
         reason: link.reason.clone(),
     });
     let differing = slot.differing();
-    let shown = cluster_of(&status, waiting, &differing, refused.collect(), &hosted);
+    let shown = cluster_of(
+        &status,
+        waiting,
+        &differing,
+        refused.collect(),
+        &hosted,
+        &services,
+    );
     let clients = slot.clients();
     let replicas_differ = slot.replicas_differ();
     Ok(Json(Cluster {
@@ -203,9 +210,9 @@ pub(crate) async fn leave_cluster(
 /// Evict another node
 ///
 /// It stops if it still runs, and the others replace its copies of the data at once. Answers 409 if it runs and a range
-/// would lose its majority.
+/// would lose its majority, and 400 to a name that several nodes have, also if some of them are down.
 #[utoipa::path(delete, path = "/v1/cluster/nodes/{node}", tag = "cluster", security(("key" = ["admin"])),
-    params(("node" = String, Path, pattern = "^[0-9a-f]{32}$", description = "The id of the node."), Forced),
+    params(("node" = String, Path, pattern = "^[0-9A-Za-z][0-9A-Za-z._-]{0,63}$", description = "The id or name of the node."), Forced),
     responses((status = 204, description = "The node was evicted")))]
 pub(crate) async fn evict_node(
     State(slot): State<ClusterSlot>,
@@ -213,7 +220,7 @@ pub(crate) async fn evict_node(
     Query(forced): Query<Forced>,
 ) -> Result<StatusCode, Problem> {
     let cluster = slot.cluster()?;
-    let id = node_id(&node)?;
+    let id = resolve(&node, slot.member_ids()).await?;
     let refusal = |why: EvictError| match why {
         EvictError::Unknown => Problem::not_found(why.to_string()),
         EvictError::Own => Problem::conflict(why.to_string()),
@@ -275,7 +282,14 @@ mod tests {
             has_no_store: false,
         };
         hosted.by.insert(NodeId(1), shares);
-        let shown = cluster_of(&status, waiting, &differing, Vec::new(), &hosted);
+        let shown = cluster_of(
+            &status,
+            waiting,
+            &differing,
+            Vec::new(),
+            &hosted,
+            &ServiceShares::default(),
+        );
         let ranges: Vec<_> = (shown.nodes.iter())
             .map(|node| (node.ranges, node.leads))
             .collect();
@@ -309,7 +323,14 @@ mod tests {
             waiting: None,
             members: (members.map(|(host, state)| MemberStatus { host, state })).into(),
         };
-        let shown = cluster_of(&status, None, &[], Vec::new(), &Hosted::default());
+        let shown = cluster_of(
+            &status,
+            None,
+            &[],
+            Vec::new(),
+            &Hosted::default(),
+            &ServiceShares::default(),
+        );
         assert_eq!(shown.version, Some(3));
     }
 }

@@ -1,4 +1,4 @@
-//! Drains and resumes a node by its id, so that an operator needs the address of only one node.
+//! Drains and resumes a node by its id or name, so that an operator needs the address of only one node.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -7,11 +7,12 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 
-use super::cluster::{Forced, drain_node, get_cluster, node_id, resume_node};
+use super::cluster::{Forced, drain_node, get_cluster, resume_node};
 use crate::broker::Broker;
 use crate::cluster::ClusterSlot;
 use crate::extract::{Json, Path, Query, Running};
 use crate::handler::{Routes, routes};
+use crate::node_names::{has_name, resolve, with_names};
 use crate::nodes::{NoAnswer, NodeRequest, Nodes};
 use crate::problem::Problem;
 use crate::types::Cluster;
@@ -59,11 +60,27 @@ pub fn serve_drains(nodes: &Nodes, slot: &ClusterSlot) {
     });
 }
 
-async fn send(broker: &Broker, node: &str, order: Order) -> Result<Cluster, Problem> {
-    let answer = broker.nodes.ask(node_id(node)?, &order).await;
-    let answer = answer.map_err(|why| match why {
-        NoAnswer::NotMember => Problem::not_found(format!("node {node} {why}")),
-        _ => Problem::unavailable(format!("node {node} {why}")),
+async fn send(
+    broker: &Broker,
+    slot: &ClusterSlot,
+    node: &str,
+    order: Order,
+) -> Result<Cluster, Problem> {
+    // A name means a running node if one has it: a pod that has come back empty shares its name with its former self.
+    let candidates = async {
+        let running = slot.running_ids().await?;
+        if running.iter().any(|id| has_name(*id, node)) {
+            return Ok(running);
+        }
+        slot.member_ids().await
+    };
+    let node = resolve(node, candidates).await?;
+    let answer = broker.nodes.ask(node, &order).await.map_err(|why| {
+        let text = with_names(&format!("node {node} {why}"));
+        match why {
+            NoAnswer::NotMember => Problem::not_found(text),
+            _ => Problem::unavailable(text),
+        }
     })?;
     answer.map_err(|(status, detail)| {
         Problem::new(
@@ -73,41 +90,44 @@ async fn send(broker: &Broker, node: &str, order: Order) -> Result<Cluster, Prob
     })
 }
 
-/// Show the cluster as the node with this id sees it
+/// Show the cluster as the node with this id or name sees it
 #[utoipa::path(get, path = "/v1/cluster/nodes/{node}", tag = "cluster", security(("key" = ["viewer"])),
-    params(("node" = String, Path, pattern = "^[0-9a-f]{32}$", description = "The id of the node.")),
+    params(("node" = String, Path, pattern = "^[0-9A-Za-z][0-9A-Za-z._-]{0,63}$", description = "The id or name of the node.")),
     responses((status = 200, description = "The cluster", body = Cluster)))]
 async fn get_cluster_of_node(
+    State(slot): State<ClusterSlot>,
     Running(broker): Running,
     Path(node): Path<String>,
 ) -> Result<Json<Cluster>, Problem> {
-    send(&broker, &node, Order::Show).await.map(Json)
+    send(&broker, &slot, &node, Order::Show).await.map(Json)
 }
 
-/// Move the clients and leaderships of the node with this id to other nodes
+/// Move the clients and leaderships of the node with this id or name to other nodes
 ///
 /// Like the drain of this node.
 #[utoipa::path(post, path = "/v1/cluster/nodes/{node}/drain/{rate}", tag = "cluster", security(("key" = ["operator"])),
-    params(("node" = String, Path, pattern = "^[0-9a-f]{32}$", description = "The id of the node."),
+    params(("node" = String, Path, pattern = "^[0-9A-Za-z][0-9A-Za-z._-]{0,63}$", description = "The id or name of the node."),
         ("rate" = u32, Path, minimum = 1, description = "Clients to move per second."), Forced),
     responses((status = 204, description = "The drain has begun")))]
 async fn drain_named_node(
+    State(slot): State<ClusterSlot>,
     Running(broker): Running,
     Path((node, rate)): Path<(String, NonZeroU32)>,
     Query(forced): Query<Forced>,
 ) -> Result<StatusCode, Problem> {
-    send(&broker, &node, Order::Drain(rate, forced)).await?;
+    send(&broker, &slot, &node, Order::Drain(rate, forced)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Let the node with this id accept clients again
+/// Let the node with this id or name accept clients again
 #[utoipa::path(post, path = "/v1/cluster/nodes/{node}/resume", tag = "cluster", security(("key" = ["operator"])),
-    params(("node" = String, Path, pattern = "^[0-9a-f]{32}$", description = "The id of the node.")),
+    params(("node" = String, Path, pattern = "^[0-9A-Za-z][0-9A-Za-z._-]{0,63}$", description = "The id or name of the node.")),
     responses((status = 204, description = "The node accepts clients")))]
 async fn resume_named_node(
+    State(slot): State<ClusterSlot>,
     Running(broker): Running,
     Path(node): Path<String>,
 ) -> Result<StatusCode, Problem> {
-    send(&broker, &node, Order::Resume).await?;
+    send(&broker, &slot, &node, Order::Resume).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,15 +1,18 @@
 //! Placement rules: the data that a node should store.
 
+use axum::extract::State;
 use axum::http::StatusCode;
-use bifrust_registry::{Change, Item, Kind, Placement, Target};
+use bifrust_registry::{Change, Item, Kind, Placement, Registry, Target};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::caller::Caller;
-use crate::declared::fields::{NodeName, NodeRole};
+use crate::cluster::ClusterSlot;
+use crate::declared::fields::NodeRole;
 use crate::declared::{self, update};
 use crate::extract::{Json, Path, Running};
 use crate::handler::{Routes, routes};
+use crate::node_names::{parse_id, resolve};
 use crate::problem::Problem;
 
 pub(super) fn routes() -> Routes {
@@ -52,9 +55,22 @@ struct PlacementRuleList {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Path)]
 struct Named {
-    /// The id of the node.
-    #[param(value_type = String, pattern = "^[0-9a-f]{32}$")]
-    node: NodeName,
+    /// The id or name of the node.
+    #[param(pattern = "^[0-9A-Za-z][0-9A-Za-z._-]{0,63}$")]
+    node: String,
+}
+
+impl Named {
+    /// The rule of this node. A name may also mean a node that is gone and has left its rule behind.
+    async fn target(&self, slot: &ClusterSlot, registry: &Registry) -> Result<Target, Problem> {
+        let candidates = async {
+            let mut ids = slot.member_ids().await?;
+            let rules = registry.list(&target(""), usize::MAX);
+            ids.extend(rules.iter().filter_map(|(node, _)| parse_id(node)));
+            Ok(ids)
+        };
+        Ok(Target::placement(resolve(&self.node, candidates).await?))
+    }
 }
 
 /// The rule of a node. An empty name stands for the beginning of the list.
@@ -82,11 +98,13 @@ async fn list_placement_rules(Running(broker): Running) -> Json<PlacementRuleLis
 #[utoipa::path(put, path = "/v1/placement/{node}", tag = "cluster", security(("key" = ["admin"])), params(Named),
     request_body = PlacementRoles, responses((status = 204, description = "The rule was set")))]
 async fn put_placement_rule(
+    State(slot): State<ClusterSlot>,
     Running(broker): Running,
     Path(named): Path<Named>,
     Json(roles): Json<PlacementRoles>,
 ) -> Result<StatusCode, Problem> {
-    let (registry, target) = (&broker.services.registry, target(&named.node.0));
+    let registry = &broker.services.registry;
+    let target = named.target(&slot, registry).await?;
     let plan = || {
         Ok(vec![Change {
             target: target.clone(),
@@ -104,10 +122,13 @@ async fn put_placement_rule(
 #[utoipa::path(delete, path = "/v1/placement/{node}", tag = "cluster", security(("key" = ["admin"])), params(Named),
     responses((status = 204, description = "The rule was removed")))]
 async fn delete_placement_rule(
+    State(slot): State<ClusterSlot>,
     Running(broker): Running,
     caller: Caller,
     Path(named): Path<Named>,
 ) -> Result<StatusCode, Problem> {
-    declared::remove(&broker.services.registry, &caller, target(&named.node.0)).await?;
+    let registry = &broker.services.registry;
+    let target = named.target(&slot, registry).await?;
+    declared::remove(registry, &caller, target).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,14 +1,17 @@
 //! The nodes and ranges of the cluster.
 
+use crate::caller::Caller;
 use crate::extract::{Json, Running};
 use crate::handler::{Routes, routes};
+use crate::node_names;
 use crate::replicas::Replicas;
 use crate::survey::{AskRanges, AskState};
-use crate::types::{MissingNode, NodeList, NodeReport, RangeList};
+use crate::types::{MissingNode, NodeList, NodeNames, NodeReport, RangeList};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(list_nodes))
+        .routes(routes!(list_node_names))
         .routes(routes!(list_ranges))
 }
 
@@ -23,6 +26,7 @@ async fn list_nodes(Running(broker): Running) -> Json<NodeList> {
     let missing = (answers.missing.into_iter()).map(|(id, why)| (id, None, Some(why.to_string())));
     let report = |(id, state, error): (bifrust_model::NodeId, _, _)| NodeReport {
         id: id.to_string(),
+        name: node_names::profile_of(id).map(|profile| profile.name),
         is_this_node: id == broker.nodes.own(),
         state,
         error,
@@ -30,6 +34,18 @@ async fn list_nodes(Running(broker): Running) -> Json<NodeList> {
     let mut items: Vec<_> = answered.chain(missing).map(report).collect();
     items.sort_by(|a, b| a.id.cmp(&b.id));
     Json(NodeList { items })
+}
+
+/// List the names of the nodes
+///
+/// Other answers have only the id of a node. The list includes nodes that are down or gone, and asks no other node. It
+/// is empty for a key of one tenant, because names may reveal the operator's hosts.
+#[utoipa::path(get, path = "/v1/nodes/names", tag = "cluster", security(("key" = ["viewer", "filtered"])),
+    responses((status = 200, description = "The names", body = NodeNames)))]
+async fn list_node_names(caller: Caller) -> Json<NodeNames> {
+    let names = caller.tenant.is_none().then(node_names::all);
+    let names = names.unwrap_or_default();
+    Json(NodeNames { names })
 }
 
 /// List the ranges with their leaders and replicas

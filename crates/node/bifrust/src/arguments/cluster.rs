@@ -12,7 +12,8 @@ use crate::manage::Remote;
   bifrust cluster status --json --api 127.0.0.1:8191
   bifrust cluster drain                     before a restart of this node
   bifrust cluster leave                     before this machine goes for good
-  bifrust cluster evict 4f1c                after another one has gone for good
+  bifrust cluster evict mqtt-3              after another one has gone for good
+  bifrust cluster split sessions --tenant acme --at meter-5
 
 `[cluster]` in the config lets a node take part: `bifrust config keys` explains its keys.")]
 pub(crate) struct ClusterArguments {
@@ -24,7 +25,7 @@ pub(crate) struct ClusterArguments {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
-    /// Show the nodes of the cluster and their state, or why there is no cluster yet
+    /// Show the nodes with their names, roles, state and share of the work, or why there is no cluster yet
     Status {
         /// A JSON object
         #[arg(long)]
@@ -43,8 +44,8 @@ pub(crate) enum ClusterCommand {
     /// The node accepts no clients until `resume`, or until it is started again. The drain waits with its beginning
     /// while a range would lose its majority without the node.
     Drain {
-        /// Drain this node instead of the one that is asked: its id as `status` shows it, or a unique beginning of that id
-        #[arg(long, value_name = "ID")]
+        /// Drain this node instead of the one that is asked: its name, its id, or a unique beginning of that id
+        #[arg(long, value_name = "NODE")]
         node: Option<String>,
         /// Number of clients to move per second
         #[arg(long, value_name = "N", default_value = "500")]
@@ -65,10 +66,16 @@ pub(crate) enum ClusterCommand {
         #[arg(value_name = "N")]
         copies: u16,
     },
+    /// Split the ranges of a service ahead of a load; a split cannot be undone
+    ///
+    /// The cluster splits busy ranges by itself, but only after a load has lasted for 20 s. Without --at, the tenant gets
+    /// ranges of its own. The nodes then spread the new ranges among themselves. Repeating the command changes nothing.
+    /// Ranges are never merged, and the command refuses to make more than 32 per node.
+    Split(crate::cluster::split::SplitArguments),
     /// Let a node that was drained accept clients again
     Resume {
-        /// Resume this node instead of the one that is asked: its id, or a unique beginning of that id
-        #[arg(long, value_name = "ID")]
+        /// Resume this node instead of the one that is asked: its name, its id, or a unique beginning of that id
+        #[arg(long, value_name = "NODE")]
         node: Option<String>,
     },
     /// Let the node leave: the others no longer wait for it, and it stops
@@ -90,7 +97,7 @@ pub(crate) enum ClusterCommand {
     Share,
     /// Evict another node: it stops if it still runs, and the others no longer wait for it
     Evict {
-        /// Id of the node as `status` shows it, or a unique beginning of that id
+        /// Name or id of the node as `status` shows them, or a unique beginning of that id
         node: String,
         /// Evict a running node even if a range loses its majority
         #[arg(long)]

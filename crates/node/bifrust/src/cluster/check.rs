@@ -8,9 +8,10 @@ use bifrust_api::types::{
     CheckReport, CheckStart, CheckedRange, MissingNode, Outcome, ReplicaDigest,
 };
 
-use super::stuck_replicas;
+use super::status::stuck_replicas;
 use crate::escape;
 use crate::manage::{Answer, Client, Unread};
+use crate::node_names::with_names;
 
 /// Time between two looks at a check or repair.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(300);
@@ -47,6 +48,7 @@ pub(super) fn run(node: &Client, is_json: bool) -> anyhow::Result<ExitCode> {
 /// Checks all ranges, as far as their nodes run.
 pub(super) fn check(node: &Client) -> anyhow::Result<Report> {
     let start: CheckStart = node.post("cluster/check", &())?;
+    node.learn_node_names();
     let since_ms = start.since_ms.unwrap_or_default();
     let (mut active, mut asked) = (Instant::now(), Instant::now());
     let (mut last_left, mut last_begun, mut attempts) = (0, None, 0);
@@ -69,7 +71,10 @@ pub(super) fn check(node: &Client) -> anyhow::Result<Report> {
         // The other ranges may take long.
         if !has_named_stuck && !report.answer.stuck_replicas.is_empty() {
             has_named_stuck = true;
-            eprint!("{}", stuck_replicas(&report.answer.stuck_replicas));
+            eprint!(
+                "{}",
+                with_names(&stuck_replicas(&report.answer.stuck_replicas))
+            );
         }
         let begun = report
             .answer
@@ -78,8 +83,9 @@ pub(super) fn check(node: &Client) -> anyhow::Result<Report> {
             .filter_map(|one| one.checked_at_ms)
             .max();
         if left != last_left {
+            let verb = if left == 1 { "is" } else { "are" };
             eprintln!(
-                "{left} of {} ranges are left to check",
+                "{left} of {} ranges {verb} left to check",
                 report.answer.items.len()
             );
             (last_left, attempts, active) = (left, 0, Instant::now());
@@ -204,6 +210,6 @@ impl Report {
                  cluster repair --keep NODE`"
             ),
         };
-        text
+        with_names(&text)
     }
 }

@@ -9,7 +9,7 @@ use bifrust_api::types::Cluster;
 use humantime::format_duration;
 use ureq::http::{Method, StatusCode};
 
-use super::forced;
+use super::{counted, forced};
 use crate::manage::{Client, Refusal, Unread};
 
 /// The cluster version from which a node refuses a drain that would cost a range its majority.
@@ -151,11 +151,32 @@ impl Drain<'_> {
                 done_since = None;
                 let left = (cluster.clients.unwrap_or_default(), own.leads);
                 if told.replace(left) != Some(left) {
-                    let (clients, ranges) = left;
-                    eprintln!("{clients} clients and the lead of {ranges} ranges are left");
+                    eprintln!("{}", progress(left.0, left.1));
                 }
             }
             sleep(LOOK_EVERY);
         }
+    }
+}
+
+fn progress(clients: usize, leads: u32) -> String {
+    let (clients, ranges) = (counted(clients, "client"), counted(leads as usize, "range"));
+    format!("the node still has {clients} and leads {ranges}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_progress_has_singulars_and_plurals() {
+        assert_eq!(
+            progress(0, 1),
+            "the node still has 0 clients and leads 1 range"
+        );
+        assert_eq!(
+            progress(1, 2),
+            "the node still has 1 client and leads 2 ranges"
+        );
     }
 }

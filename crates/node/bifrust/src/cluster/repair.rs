@@ -9,13 +9,14 @@ use clap::Args;
 
 use super::check::{LOOK_EVERY, check, differs, read};
 use crate::manage::{Client, Unread};
+use crate::node_names::with_names;
 
 /// Services of whose rows each node keeps a copy in memory, which a repair does not renew.
 const CACHED: [&str; 2] = ["registry", "dist"];
 
 #[derive(Args, Debug)]
 pub(crate) struct RepairArguments {
-    /// The node whose replicas are right: its id as `status` shows it, or a unique beginning of that id
+    /// The node whose replicas are right: its name, its id, or a unique beginning of that id
     #[arg(long, value_name = "NODE")]
     keep: String,
     /// Repair only this range; may be given several times [default: all that differ]
@@ -28,7 +29,8 @@ pub(crate) struct RepairArguments {
 
 pub(super) fn run(node: &Client, arguments: &RepairArguments) -> anyhow::Result<ExitCode> {
     let cluster = super::status(node)?;
-    let keep = super::meant(&cluster, &arguments.keep)?;
+    let keep = super::meant(&cluster.nodes, &arguments.keep)?;
+    let kept = with_names(keep);
     let before = check(node)?;
     let is_chosen = |range: &&CheckedRange| {
         differs(range) && (arguments.range.is_empty() || arguments.range.contains(&range.id))
@@ -48,12 +50,12 @@ pub(super) fn run(node: &Client, arguments: &RepairArguments) -> anyhow::Result<
     for range in &chosen {
         ensure!(
             range.nodes.iter().any(|one| one == keep),
-            "node {keep} has no replica of range {}; choose the ranges for each node with --range",
+            "node {kept} has no replica of range {}; choose the ranges for each node with --range",
             range.id
         );
         writeln!(
             stdout,
-            "range {} ({}) will be copied from node {keep}",
+            "range {} ({}) will be copied from node {kept}",
             range.id, range.service
         )?;
     }

@@ -40,6 +40,6 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         .common
         .output
         .table(&page.items, columns, "there are no records")?;
-    warn_of_missing(&page.missing_nodes);
+    warn_of_missing(&client, &page.missing_nodes);
     Ok(ExitCode::SUCCESS)
 }

@@ -4,7 +4,9 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
+use bifrust_api::node_names::{has_id, with_names};
 use bifrust_api::types::ClusterPage;
+use bifrust_api::types::NodeNames;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
@@ -32,6 +34,9 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 pub(crate) fn segment(name: &str) -> String {
     utf8_percent_encode(name, ENCODED).to_string()
 }
+
+/// The list of the names of nodes.
+const NAMES_PATH: &str = "nodes/names";
 
 /// Query parameters; those without a value are left out.
 pub(crate) type Query<'a> = &'a [(&'a str, Option<&'a str>)];
@@ -141,6 +146,26 @@ impl Client {
     pub(crate) fn with_v1(mut self) -> Self {
         self.prefix = "v1/";
         self
+    }
+
+    /// Asks for the names of the nodes, for [`crate::node_names`]. Older nodes have none, and then ids are shown alone.
+    pub(crate) fn learn_node_names(&self) {
+        // The routes of version 0.1.0 have no such list.
+        if !self.prefix.is_empty()
+            && let Ok(NodeNames { names }) = self.get(NAMES_PATH, &[])
+        {
+            for (id, name) in &names {
+                crate::node_names::learn(id, name);
+            }
+        }
+    }
+
+    /// A sentence of the node for people, with the names of the nodes whose ids it has.
+    pub(crate) fn sentence(&self, text: &str) -> String {
+        if has_id(text) {
+            self.learn_node_names();
+        }
+        with_names(&printable(text))
     }
 
     pub(crate) fn get<T: DeserializeOwned>(
@@ -259,7 +284,9 @@ impl Client {
                 Ok((StatusCode::TOO_MANY_REQUESTS, _)) if tries < TRIES => {
                     std::thread::sleep(Duration::from_secs(1));
                 }
-                Ok((status, bytes)) => return self.accepted(status, bytes),
+                Ok((status, bytes)) => {
+                    return self.accepted(status, bytes, !path.starts_with(NAMES_PATH));
+                }
                 Err(ureq::Error::Io(error))
                     if is_repeatable
                         && tries < TRIES
@@ -292,8 +319,13 @@ impl Client {
         Ok((answer.status(), bytes))
     }
 
-    /// The body of a successful answer; any other becomes a [`Refusal`].
-    fn accepted(&self, status: StatusCode, bytes: Vec<u8>) -> anyhow::Result<Vec<u8>> {
+    /// The body of a successful answer; any other becomes a [`Refusal`], which names its nodes if `has_names`.
+    fn accepted(
+        &self,
+        status: StatusCode,
+        bytes: Vec<u8>,
+        has_names: bool,
+    ) -> anyhow::Result<Vec<u8>> {
         if status.is_success() {
             return Ok(bytes);
         }
@@ -304,6 +336,7 @@ impl Client {
                 "the node at {node} needs an API key: use --api-key-file, BIFRUST_API_KEY or a context; or run this \
                  command on its machine, as root or as the node's user"
             ),
+            Some(detail) if has_names => self.sentence(&detail),
             Some(detail) => printable(&detail),
             None if status == StatusCode::NOT_FOUND => {
                 format!(

@@ -13,9 +13,9 @@ use serde::de::DeserializeOwned;
 use ureq::http::Method;
 
 use super::client::Query;
-use super::status::short_id;
 use super::{Answer, Client, Common, InTenant, Output, Unread, columns, segment};
 use crate::escape::printable;
+use crate::node_names::{short_label, with_names};
 
 /// Number of slow subscribers that are listed unless `--limit` is given.
 const SLOW_SHOWN: usize = 20;
@@ -159,8 +159,8 @@ struct List {
     /// Only stored sessions without a connection
     #[arg(long, conflicts_with_all = ["connected", "node"])]
     disconnected: bool,
-    /// Only clients that are connected to this node; the first digits of its id are enough
-    #[arg(long, value_name = "ID")]
+    /// Only clients that are connected to this node: its name, or the first digits of its id
+    #[arg(long, value_name = "NODE")]
     node: Option<String>,
     /// Only connected clients for which messages wait, the longest queues first
     #[arg(long, conflicts_with_all = ["disconnected", "node"])]
@@ -191,6 +191,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     match &arguments.command {
         Command::List(flags) => return list(&client, output, tenant, flags),
         Command::Show { client_id } => {
+            client.learn_node_names();
             show(
                 output,
                 &client.get(&path_of(&client, tenant, client_id)?, &[])?,
@@ -247,7 +248,11 @@ pub(super) fn list_of_cluster<T: DeserializeOwned>(
             (page.missing_nodes.iter()).map(|it| (printable(&it.node), printable(&it.reason))),
         );
     })?;
+    if !missing.is_empty() {
+        client.learn_node_names();
+    }
     for (node, reason) in &missing {
+        let node = with_names(node);
         eprintln!("warning: the list is incomplete: node {node} {reason}");
     }
     Ok((items, u8::from(!missing.is_empty()).into()))
@@ -284,6 +289,7 @@ fn list(
         )
     };
     let (clients, code) = list_of_cluster::<types::Client>(client, &path, &query, limit)?;
+    client.learn_node_names();
     let columns = columns!(|it: types::Client|
         "TENANT" => it.tenant,
         "CLIENT" => it.client_id,
@@ -291,7 +297,7 @@ fn list(
         "CONNECTED" => it.connected,
         "PERSISTENT" => it.persistent,
         "ADDRESS" => it.address,
-        "NODE" => it.node.as_ref().map(short_id),
+        "NODE" => it.node.as_ref().map(short_label),
         "QUEUED" => it.queued_messages,
         "IN FLIGHT" => it.in_flight_messages,
     );
@@ -309,6 +315,7 @@ fn show(output: &Output, client: &Answer<ClientDetails>) -> anyhow::Result<()> {
         "user" => it.client.user,
         "connected" => it.client.connected,
         "node" => it.client.node,
+        "node name" => it.client.node.as_deref().and_then(bifrust_api::node_names::name_of),
         "address" => it.client.address,
         "listener" => it.client.listener,
         "MQTT version" => it.client.protocol,

@@ -72,11 +72,11 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         let mut stdout = io::stdout().lock();
         for finding in &answer.findings {
             let level = cell(&serde_json::to_value(finding.level)?);
-            writeln!(stdout, "{level:<8} {}", printable(&finding.text))?;
+            writeln!(stdout, "{level:<8} {}", client.sentence(&finding.text))?;
             if let Some(advice) = &finding.advice {
                 writeln!(stdout, "{:<8} {}", "", printable(advice))?;
             }
         }
     }
-    Ok(u8::from(super::warn_of_missing(&answer.missing_nodes)).into())
+    Ok(u8::from(super::warn_of_missing(&client, &answer.missing_nodes)).into())
 }

@@ -8,9 +8,7 @@ use clap::Args;
 use ureq::http::StatusCode;
 
 use super::{Answer, Client, Common, Output, Refusal, columns};
-
-/// Number of hex digits that tables show of a node's id.
-const ID_DIGITS: usize = 8;
+use crate::node_names::{short_id, short_label};
 
 /// Time between two requests with `--wait`.
 const ASK_EVERY: Duration = Duration::from_millis(250);
@@ -85,6 +83,7 @@ fn nodes(client: &Client, output: &Output, wait: Duration) -> anyhow::Result<boo
     }
     let columns = columns!(|it: NodeReport|
         "NODE" => short_id(&it.id),
+        "NAME" => it.name,
         "STATE" => it.error.as_ref().or_else(|| Some(&it.state.as_ref()?.readiness)),
         "VERSION" => it.state.as_ref().map(|state| &state.version),
         "STARTED" => it.state.as_ref().map(|state| &state.started_at),
@@ -110,22 +109,18 @@ fn ranges(client: &Client, output: &Output, wait: Duration) -> anyhow::Result<bo
     let (list, are_led) = read(client, "ranges", wait, |ranges: &[Answer<Range>]| {
         ranges.iter().all(|range| range.leader.is_some())
     })?;
-    super::warn_of_missing(&list.missing_nodes);
+    client.learn_node_names();
+    super::warn_of_missing(client, &list.missing_nodes);
     let columns = columns!(|it: Range|
         "SERVICE" => it.service,
         "RANGE" => it.id,
-        "LEADER" => it.leader.as_ref().map(short_id),
-        "VOTERS" => it.voters.iter().map(short_id).collect::<Vec<_>>(),
-        "LEARNERS" => it.learners.iter().map(short_id).collect::<Vec<_>>(),
+        "LEADER" => it.leader.as_ref().map(short_label),
+        "VOTERS" => it.voters.iter().map(short_label).collect::<Vec<_>>(),
+        "LEARNERS" => it.learners.iter().map(short_label).collect::<Vec<_>>(),
         "SIZE" => it.bytes.map(mebibytes),
     );
     output.table(&list.items, columns, "no ranges")?;
     Ok(are_led)
-}
-
-/// The beginning of a node's id.
-pub(super) fn short_id(id: impl AsRef<str>) -> String {
-    id.as_ref().chars().take(ID_DIGITS).collect()
 }
 
 fn mebibytes(bytes: u64) -> String {

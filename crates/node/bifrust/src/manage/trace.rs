@@ -13,6 +13,7 @@ use signal_hook::flag;
 
 use super::{Client, Common, InTenant, Output, Unread, segment};
 use crate::escape::{self, printable};
+use crate::node_names::short_label;
 
 /// Pause after a request that found few entries.
 const POLL_EVERY: Duration = Duration::from_millis(200);
@@ -71,6 +72,7 @@ fn follow(
     is_interrupted: &AtomicBool,
 ) -> anyhow::Result<ExitCode> {
     let (path, limit) = (format!("{path}/entries"), PAGE.to_string());
+    client.learn_node_names();
     let (mut after, mut missing, mut has_lost) = (None::<String>, Vec::new(), false);
     loop {
         let is_last = is_interrupted.load(Ordering::Relaxed);
@@ -78,7 +80,7 @@ fn follow(
         let page: TraceEntries = client.get(&path, &query)?;
         if page.missing_nodes != missing {
             missing = page.missing_nodes;
-            super::warn_of_missing(&missing);
+            super::warn_of_missing(client, &missing);
         }
         if page.lost != 0 {
             has_lost = true;
@@ -137,9 +139,10 @@ fn line(entry: &Happening) -> String {
     let facts: Vec<_> = facts.into_iter().flatten().collect();
     let Happening { at, node, step, .. } = entry;
     let time = at.split_once('T').map_or(&**at, |(_, time)| time);
+    let node = short_label(node);
     let client = entry.client_id.as_deref().unwrap_or("-");
     printable(&format!(
-        "{time}  {node:.8}  {step:<12}  {client}  {}",
+        "{time}  {node}  {step:<12}  {client}  {}",
         facts.join(", ")
     ))
 }

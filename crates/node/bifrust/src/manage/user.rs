@@ -155,7 +155,7 @@ pub(crate) fn list(client: &Client, output: &Output, list: &UserList) -> anyhow:
         }
     })?;
     // The exit code stays 0: the registry is complete, and the nodes usually have equal files.
-    warn_of_missing(&missing);
+    warn_of_missing(client, &missing);
     let is_open = |user: &&Answer<User>| user.unnamed_direction.is_some_and(|it| !it.denied);
     let open = users.iter().filter(is_open).count();
     if open > 0 {

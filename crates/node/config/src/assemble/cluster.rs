@@ -111,7 +111,8 @@ impl Assembly<'_> {
     fn check_nothing_is_idle(&mut self) {
         let is_off =
             self.values.get(keys::CLUSTER_BIND).is_some() || self.has_problem(keys::CLUSTER_BIND);
-        let idle = self.values.under("cluster.").next();
+        // A node without a cluster shows its name too.
+        let idle = (self.values.under("cluster.")).find(|(name, _)| *name != "name");
         if let (false, Some((name, _))) = (is_off, idle) {
             let key = format!("cluster.{name}");
             let message = "has no effect without cluster.bind; add for example bind = \
@@ -554,6 +555,18 @@ mod tests {
         for wrong in ["a ", "a\nb", &"a".repeat(64)] {
             assert!(problem(&text(wrong)).contains("is not a zone"));
         }
+    }
+
+    #[test]
+    fn a_node_has_a_plain_name_also_without_a_cluster() {
+        let profile = |text: &str| crate::internal::profile(&sources(text).load().unwrap().config);
+        assert_eq!(profile("name = \"Edge-1\"").name, "Edge-1");
+        assert_eq!(profile("name = \"\"").name, profile("").name);
+        for wrong in ["-a", "a b", "a\nb", &"a".repeat(65)] {
+            assert!(problem(&format!("name = {wrong:?}")).contains("is not a name for a node"));
+        }
+        let roles = format!("{KEY}bind = \"127.0.0.1:0\"\nexpect = 1\nroles = [\"routes\"]");
+        assert_eq!(profile(&roles).roles, ["routes"]);
     }
 
     #[test]

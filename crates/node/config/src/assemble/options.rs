@@ -21,6 +21,8 @@ pub struct Options {
     pub(crate) tenant_api: Option<SocketAddr>,
     /// The listeners with `strict_certificates`, `username_as_client_id` or `emqx_prefixes`.
     pub(crate) habits: Vec<(ListenerPlace, Habits)>,
+    /// `cluster.name`.
+    pub(crate) name: Option<String>,
     /// `cluster.zone`.
     pub(crate) zone: Option<String>,
     /// `cluster.replica_threads` and `cluster.link_threads`; 0 counts as 1.
@@ -48,6 +50,9 @@ impl Assembly<'_> {
             metering_rows_per_second: self.values.number(keys::LIMITS_METERING_ROWS_PER_SECOND, 0),
             tenant_api: self.values.address_if_given(keys::API_TENANT_ADDRESS),
             refuses_legacy_routes: !self.has_legacy_routes(),
+            name: (self.values.text(keys::CLUSTER_NAME))
+                .filter(|name| !name.is_empty())
+                .map(str::to_owned),
             zone: (self.values.text(keys::CLUSTER_ZONE))
                 .filter(|zone| !zone.is_empty())
                 .map(str::to_ascii_lowercase),

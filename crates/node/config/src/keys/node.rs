@@ -4,8 +4,8 @@ use super::row::{Row, keys};
 use crate::memory;
 use crate::value_kind::GIB;
 use crate::value_kind::ValueKind::{
-    AddressOrOff, Bytes, Host, Hosts, List, Networks, Node, Nodes, Number, Path, Roles, Secret,
-    Switch, Tenant, Word, Zone,
+    AddressOrOff, Bytes, Host, Hosts, List, Networks, Node, NodeName, Nodes, Number, Path, Roles,
+    Secret, Switch, Tenant, Word, Zone,
 };
 
 /// Maximum number of seconds that Linux accepts for TCP keep-alive times.
@@ -51,6 +51,9 @@ keys! {
         "number of new nodes that form a cluster together; if left out, this node only joins existing clusters";
     CLUSTER_ROLES = "cluster.roles", Roles,
         "what this node does: \"mqtt\" serves clients, \"store\" stores data; both if left out. Instead of \"store\", \"sessions\", \"retained\" and \"routes\" store only this data; \"routes\" includes tenants and users";
+    CLUSTER_NAME = "cluster.name", NodeName,
+        "the name of this node in commands, logs and the console; it need not be unique",
+        default("the name of the host");
     CLUSTER_ZONE = "cluster.zone", Zone,
         "the data centre or rack with which this node may fail; the copies of the data are spread over the zones";
     CLUSTER_REPLICA_THREADS = "cluster.replica_threads", Number(1..=64),

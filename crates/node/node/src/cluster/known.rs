@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use bifrust_cluster::{NodeId, Snapshot};
 
 const FILE: &str = "known-nodes";
-const NEW: &str = "known-nodes.new";
 
 /// Maximum number of addresses kept; the most recently seen ones stay.
 const KEPT_MAX: usize = 32;
@@ -49,7 +48,7 @@ impl Known {
         }
         let lines = self.addresses.iter().map(|address| format!("{address}\n"));
         let (folder, text) = (self.folder.clone(), lines.collect::<String>());
-        let saved = tokio::task::spawn_blocking(move || save(&folder, &text)).await;
+        let saved = tokio::task::spawn_blocking(move || replace_file(&folder, FILE, &text)).await;
         if let Ok(Err(error)) = saved {
             tracing::warn!(%error, "could not save the addresses of other nodes");
         }
@@ -76,10 +75,11 @@ impl Known {
     }
 }
 
-/// Replaces the file atomically: a reader finds the old content or the new.
-fn save(folder: &Path, text: &str) -> io::Result<()> {
-    fs::write(folder.join(NEW), text)?;
-    fs::rename(folder.join(NEW), folder.join(FILE))
+/// Replaces a file atomically: a reader finds the old content or the new.
+pub(super) fn replace_file(folder: &Path, name: &str, text: &str) -> io::Result<()> {
+    let new = folder.join(format!("{name}.new"));
+    fs::write(&new, text)?;
+    fs::rename(new, folder.join(name))
 }
 
 #[cfg(test)]

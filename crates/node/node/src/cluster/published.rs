@@ -1,6 +1,9 @@
 //! Numbers that each node publishes for the others, as a row of the landscape: 8 bytes each, the highest byte first.
 
+use std::collections::BTreeMap;
+
 use bifrust_cluster::{Cluster, NodeId, RowKey, RowKind, RowName, Snapshot};
+use bytes::Bytes;
 
 fn key(name: &str) -> Option<RowKey> {
     let name = RowName::new(name).ok()?;
@@ -23,12 +26,24 @@ pub(crate) async fn publish_list<const N: usize>(
     name: &str,
     entries: &[[u64; N]],
 ) -> bool {
+    let numbers = entries.iter().flatten();
+    let row: Vec<u8> = numbers.flat_map(|number| number.to_be_bytes()).collect();
+    publish_bytes(cluster, name, row.into()).await
+}
+
+/// Like [`publish`], for a row in another format.
+pub(super) async fn publish_bytes(cluster: &Cluster, name: &str, row: Bytes) -> bool {
     let Some(key) = key(name) else {
         return false;
     };
-    let numbers = entries.iter().flatten();
-    let row: Vec<u8> = numbers.flat_map(|number| number.to_be_bytes()).collect();
-    matches!(cluster.put_row(key, row.into()).await, Ok(Ok(())))
+    matches!(cluster.put_row(key, row).await, Ok(Ok(())))
+}
+
+/// The rows that all nodes have published under a name.
+pub(super) fn bytes_of_all(seen: &Snapshot, name: &str) -> BTreeMap<NodeId, Bytes> {
+    let key = key(name);
+    let rows = key.iter().flat_map(|key| seen.rows(key));
+    rows.map(|row| (row.owner.id, row.value.clone())).collect()
 }
 
 /// What the nodes other than `this` have published under a name. Leaves out what cannot be decoded.
@@ -70,7 +85,6 @@ pub(crate) fn lists_of_others<const N: usize>(
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::collections::BTreeMap;
     use std::sync::Arc;
 
     use bifrust_cluster::{Host, HostState, HostView, Incarnation, NodeRef, Row, SHARING_PROTOCOL};
