@@ -236,6 +236,7 @@ impl Node {
             .arg("--ready-file")
             .arg(&ready);
         command.env("BIFRUST__CLUSTER__BIND", at(CLUSTER_PORT));
+        command.env("BIFRUST__CLUSTER__NAME", format!("node{number}"));
         command.env("BIFRUST__CLUSTER__ROLES", &plan.group.roles);
         if plan.group.stores_data() {
             command.env("BIFRUST__CLUSTER__EXPECT", founders.to_string());

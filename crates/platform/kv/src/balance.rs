@@ -35,7 +35,7 @@ use crate::{RangeId, Replica, Role};
 mod tests;
 
 /// Number of ranges per node from which busy ranges are no longer split.
-const BUSY_RANGES_MAX: u32 = 32;
+pub const BUSY_RANGES_MAX: u32 = 32;
 
 /// The lower limit for splits that spread work. It leaves room for ranges with more commands than a thread can apply.
 const SPREAD_RANGES_MAX: u32 = 24;

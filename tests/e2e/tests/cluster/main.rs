@@ -43,6 +43,7 @@ mod restore_tenant;
 mod roles;
 mod rollbacks;
 mod self_service;
+mod spread;
 mod sub_clusters;
 mod takeovers;
 mod threads;

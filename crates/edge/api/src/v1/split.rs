@@ -23,8 +23,8 @@ use crate::service_shares::WORDS;
 use crate::survey::hex;
 use crate::types::{Range, SplitReport};
 
-/// Number of ranges per node from which none is split. The balancer has this limit for busy ranges.
-const RANGES_PER_NODE_MAX: usize = 32;
+/// Number of ranges per node from which none is split.
+const RANGES_PER_NODE_MAX: usize = bifrust_kv::balance::BUSY_RANGES_MAX as usize;
 
 /// Maximum length of `at`. The key stays in the bounds of two ranges for good.
 const AT_BYTES_MAX: usize = 1024;
