@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bifrust_e2e::broker::{Builder, START_WITHIN};
 use bifrust_e2e::network::Network;
@@ -20,6 +20,9 @@ const CUT_OFF: Duration = Duration::from_secs(10);
 
 /// Longer than the 15 s after which the wills of a silent node's clients are sent.
 const GRACE: Duration = Duration::from_secs(18);
+
+/// How long a new node may take to serve clients while the nodes for retained messages are dead.
+const SERVES_WITHIN: Duration = Duration::from_secs(10);
 
 const DEGRADED: &str = "degraded: retained messages have no leader\n";
 const CLOSES: &str = "so it closes its clients";
@@ -48,6 +51,27 @@ fn publish(client: &mut Client, publish: Publish) {
     assert_eq!(client.publish(&publish.qos(1)), 0);
 }
 
+/// The number of replacements of an mqtt node, if a long run asks for one.
+fn asked_replacements() -> Option<usize> {
+    let asked = std::env::var("BIFRUST_MQTT_REPLACEMENTS").ok()?;
+    Some(asked.parse().expect("a number"))
+}
+
+/// Starts a node with an empty folder, and connects a client to it. Only a long run limits the time that this takes.
+fn start_without_retained(begin: impl FnOnce() -> Broker) -> (Broker, Client) {
+    let begun = Instant::now();
+    let mut node = begin();
+    node.wait_ready();
+    let client = connect(&node, &Connect::v5("late"));
+    let took = begun.elapsed();
+    println!("without the nodes for retained messages, a new mqtt node served after {took:.1?}");
+    assert!(
+        asked_replacements().is_none() || took <= SERVES_WITHIN,
+        "{took:?}"
+    );
+    (node, client)
+}
+
 #[test]
 fn most_nodes_may_fail_if_they_serve_only_clients_or_retained_messages() {
     let seeds = [(); 3].map(|()| free_address());
@@ -70,17 +94,22 @@ fn most_nodes_may_fail_if_they_serve_only_clients_or_retained_messages() {
     worker.subscribe("jobs", 1);
     let mut publisher = connect(&steady, &Connect::v5("publisher"));
     assert!(publisher.publish(&Publish::new("state", "kept").qos(1).retain()) < 0x80);
+    // Like a pod without a volume. With three replacements, five of six mqtt nodes end up dead.
+    let replacements = asked_replacements().unwrap_or(3);
+    for _ in 0..replacements {
+        crashing.kill();
+        crashing = begin(free_address(), None, &["mqtt"]);
+        crashing.wait_ready();
+    }
     retained.iter_mut().for_each(Broker::kill);
     crashing.kill();
     crashing_too.kill();
-    wait_for(&steady, START_WITHIN, "five nodes down", |seen| {
-        in_state(seen, "down").len() == 5
+    wait_for(&steady, START_WITHIN, "the killed nodes down", |seen| {
+        in_state(seen, "down").len() == 5 + replacements
     });
 
-    // This node has never seen the roles of the five.
-    let mut new = begin(free_address(), None, &["mqtt"]);
-    new.wait_ready();
-    let mut late = connect(&new, &Connect::v5("late"));
+    // This node has never seen the roles of the killed nodes.
+    let (new, mut late) = start_without_retained(|| begin(free_address(), None, &["mqtt"]));
     late.subscribe("state", 1);
     thread::sleep(CUT_OFF);
     for node in [&steady, &new] {
