@@ -17,7 +17,7 @@ const SLEEP_TICKS: NonZeroUsize = NonZeroUsize::new(8).expect("it is not 0");
 /// A simulated cluster and its faults.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Number of nodes, 3 to 5.
+    /// Number of nodes: 3 to 5, unless they have roles.
     pub nodes: usize,
     /// The services that nodes host; each begins with one range.
     pub services: Vec<Kind>,
@@ -35,6 +35,8 @@ pub struct Plan {
     pub fast_lane_bytes_max: usize,
     /// Number of nodes with replicas at the beginning.
     pub founders: usize,
+    /// The services that each node may store. A node without an entry may store all.
+    pub roles: Vec<Vec<Kind>>,
     /// Whether an operator adds, moves and removes replicas, and splits ranges.
     pub operator: Operator,
     /// All faults, each with its time.
@@ -178,6 +180,7 @@ impl Plan {
             turn,
             fast_lane_bytes_max,
             founders: rng.usize(3..=nodes),
+            roles: Vec::new(),
             operator: match rng.u8(0..8) {
                 0..4 => Operator::Busy,
                 4 => Operator::Splitting,
@@ -226,6 +229,7 @@ impl Plan {
             turn: Duration::ZERO,
             fast_lane_bytes_max: usize::MAX,
             founders: nodes,
+            roles: Vec::new(),
             operator: Operator::Away,
             faults: Vec::new(),
             naps: Naps::default(),
@@ -249,6 +253,11 @@ impl Plan {
             quiet: Duration::from_secs(6),
             ..Self::calm(3, Duration::from_secs(14))
         }
+    }
+
+    /// Whether a node may have replicas of a service.
+    pub fn may_store(&self, node: usize, service: Kind) -> bool {
+        (self.roles.get(node)).is_none_or(|services| services.contains(&service))
     }
 
     /// Settings of a node.

@@ -137,10 +137,9 @@ impl World {
 
     fn without_clients(plan: Plan, seed: u64) -> Self {
         let mut rng = fastrand::Rng::with_seed(!seed);
-        let founders: Vec<_> = (0..plan.founders).map(node_id).collect();
         let nodes = (0..plan.nodes).map(|node| Node {
             id: node_id(node),
-            disk: NodeDisk(founded(&plan.services, &founders, node < plan.founders)),
+            disk: NodeDisk(founded(&plan, node)),
             life: None,
             starts: 0,
             tick: plan.tick * rng.u32(90..110) / 100,
@@ -379,14 +378,18 @@ fn node_id(node: usize) -> NodeId {
     NodeId(node as u128 + 100)
 }
 
-/// The disk of a node; that of a founder holds the first rows of all ranges.
-fn founded(services: &[Kind], founders: &[NodeId], is_founder: bool) -> Journaled {
-    let own = services.iter().flat_map(|service| service.keyspaces());
+/// The disk of a node. A founder has the first rows of the services that it may store.
+fn founded(plan: &Plan, node: usize) -> Journaled {
+    let own = plan.services.iter().flat_map(|service| service.keyspaces());
     let keyspaces: Vec<_> = bifrust_kv::keyspaces().iter().chain(own).copied().collect();
     let disk = Journaled::new(&keyspaces);
-    for service in services.iter().filter(|_| is_founder) {
-        let rows = Core::first_rows(range(*service), service.name(), founders);
-        disk.write(rows).expect("the rows are within limits");
+    for &service in &plan.services {
+        let founders = (0..plan.founders).filter(|one| plan.may_store(*one, service));
+        let founders: Vec<_> = founders.map(node_id).collect();
+        if founders.contains(&node_id(node)) {
+            let rows = Core::first_rows(range(service), service.name(), &founders);
+            disk.write(rows).expect("the rows are within limits");
+        }
     }
     disk.sync().expect("memory can be synced");
     disk

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bifrust_sim_kv::{Fault, Plan, Planned, Running, World};
 
 use crate::brokers::Brokers;
+use crate::roles::has_roles;
 
 /// How long a node stands still: long enough for the others to elect new leaders, and for these to wait for its leases.
 const STANDSTILL: Duration = Duration::from_millis(8_500);
@@ -21,18 +22,18 @@ const LAST_AFTER: Duration = Duration::from_secs(2);
 
 /// Whether nodes stand still until their leases have ended: in one of 16 seeds.
 pub(crate) fn has_standstills(seed: u64) -> bool {
-    seed % 16 == 8
+    seed % 16 == 8 && !has_roles(seed)
 }
 
 /// Whether nodes are cut off between the claim of a session and the command that opens it: in one of 16 seeds.
 pub(crate) fn has_late_connects(seed: u64) -> bool {
-    seed % 16 == 12
+    seed % 16 == 12 && !has_roles(seed)
 }
 
 /// Whether the network fails for about as long as commands are tried, so that the first ones are given up and the next
 /// ones are not: in one of 16 seeds.
 pub(crate) fn has_outages(seed: u64) -> bool {
-    seed % 16 == 4
+    seed % 16 == 4 && !has_roles(seed)
 }
 
 /// Whether the network of a seed with [`has_outages`] fails right now.
@@ -45,7 +46,7 @@ pub(crate) fn is_in_outage(world: &World, seed: u64) -> bool {
 /// Whether one message follows all others, and the leader of the sessions loses power when it has stored that message
 /// and wants to push it to another node: in one of 16 seeds.
 pub(crate) fn has_lost_push(seed: u64) -> bool {
-    seed % 16 == 11
+    seed % 16 == 11 && !has_roles(seed)
 }
 
 /// What has become of the last message in a seed with [`has_lost_push`].

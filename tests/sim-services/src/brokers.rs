@@ -17,6 +17,7 @@ use crate::links::Links;
 use crate::neighbours::DOWN_AFTER;
 use crate::program::Program;
 use crate::record::Record;
+use crate::roles::Roles;
 use crate::rollback::{Stage, other_faults_from};
 use crate::summary::Summary;
 use crate::tenants::Numbers;
@@ -89,6 +90,7 @@ pub(crate) struct Brokers {
     pub(crate) next_cut_off: Duration,
     pub(crate) last_message: LastMessage,
     pub(crate) rollback: Stage,
+    pub(crate) roles: Option<Roles>,
     /// Nanoseconds since the beginning.
     time: Arc<AtomicU64>,
     /// The instant that stands for the beginning.
@@ -114,6 +116,7 @@ impl Brokers {
             next_cut_off: Duration::from_secs(3).max(other_faults_from(seed)),
             last_message: LastMessage::Unsent,
             rollback: Stage::default(),
+            roles: Roles::of(seed),
             time: Arc::default(),
             zero: Instant::now(),
             // The services only ask it whether the disk has room.
@@ -152,7 +155,10 @@ impl Brokers {
         if !matches!(self.rollback, Stage::Serving | Stage::Lost) {
             return None;
         }
-        let node = world.random().usize(0..self.programs.len());
+        let node = match &self.roles {
+            Some(roles) => *world.random().choice(&roles.serving)?,
+            None => world.random().usize(0..self.programs.len()),
+        };
         self.program_on(node).map(|program| program.running)
     }
 
@@ -244,7 +250,7 @@ impl Guest for Brokers {
             self.seed,
             (self.time.clone(), self.zero),
             self.store.clone(),
-            self.programs.len(),
+            self.stored_services(),
         )?;
         program.host.serve(core, read)?;
         let (host, clock) = (program.host.clone(), program.clock.clone());

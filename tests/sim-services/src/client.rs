@@ -175,6 +175,9 @@ impl Brokers {
         if found.is_tired(now) {
             return self.vanish(world, client);
         }
+        if link.is_open && self.is_steady(client, now) {
+            return Ok(());
+        }
         let may_watch = !found.watches && found.request.is_none();
         if link.is_open && !is_transient(client) && self.take_last_message(world) {
             // With QoS 2, a repetition is not stored and pushed again.
@@ -296,7 +299,8 @@ impl Brokers {
                 .is_some_and(|link| link.is_open && !self.is_too_early(world, link.running.node));
             let has_room = is_open && found.open.len() < WITH_PROBES_MAX;
             let is_quiet = world.now() >= world.plan().quiet;
-            if has_room && !is_quiet && world.random().u8(0..3) == 0 {
+            let is_steady = self.is_steady(client, world.now());
+            if has_room && !is_quiet && !is_steady && world.random().u8(0..3) == 0 {
                 self.publish_any(world, client, topic);
             }
         }

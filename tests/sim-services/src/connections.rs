@@ -46,16 +46,26 @@ struct Connection {
     is_closed_by_client: bool,
 }
 
+impl Connection {
+    fn is_served(&self) -> bool {
+        let is_closed = self.is_closed_by_broker || self.is_closed_by_client;
+        // A small socket may not have had room for the end yet.
+        self.has_session && !is_closed && self.room == ROOM
+    }
+}
+
 impl Connections {
     /// An earlier connection of a client that its broker still serves.
     pub(crate) fn served_before(&self, client: u8, number: u32) -> Option<u32> {
         let mut earlier = self.all.range(..number);
-        let served = earlier.find(|(_, it)| {
-            let is_closed = it.is_closed_by_broker || it.is_closed_by_client;
-            // A small socket may not have had room for the end yet.
-            it.client == client && it.has_session && !is_closed && it.room == ROOM
-        });
+        let served = earlier.find(|(_, it)| it.client == client && it.is_served());
         served.map(|(number, _)| *number)
+    }
+
+    /// The process that serves a connection, unless one side has closed it.
+    pub(crate) fn server_of(&self, number: u32) -> Option<Running> {
+        let connection = self.all.get(&number).filter(|it| it.is_served());
+        connection.map(|it| it.running)
     }
 
     /// Forgets the connections of a process that has ended.

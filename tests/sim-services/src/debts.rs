@@ -35,15 +35,15 @@ impl Brokers {
         let neighbours = program.neighbours.clone();
         let serves_clients = neighbours.lock().expect("nothing panics").may_serve();
         let status = |node: NodeRef| {
-            let mut neighbours = neighbours.lock().expect("nothing panics");
+            let neighbours = neighbours.lock().expect("nothing panics");
             if neighbours.has_ended(node) {
                 NodeStatus::Ended
             } else if witnesses.contains(&node) {
                 NodeStatus::Present
-            } else if neighbours.is_live(node) {
-                NodeStatus::Away
-            } else {
+            } else if neighbours.is_gone(node) {
                 NodeStatus::Gone
+            } else {
+                NodeStatus::Away
             }
         };
         program.debts.look(&View {

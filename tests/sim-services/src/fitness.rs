@@ -9,6 +9,7 @@ use bifrust_sim_kv::{Broken, Fault, Plan, Planned, Running, World};
 
 use crate::brokers::{Brokers, By};
 use crate::program::{node_ref, place};
+use crate::roles::has_roles;
 
 const DAY_MS: i64 = 86_400_000;
 
@@ -23,7 +24,7 @@ pub(crate) struct Watch {
 
 /// Whether the faults of a seed are those of nodes that stay members although they are sick: in two of 16 seeds.
 pub(crate) fn has_sick_nodes(seed: u64) -> bool {
-    matches!(seed % 16, 0 | 6)
+    matches!(seed % 16, 0 | 6) && !has_roles(seed)
 }
 
 /// Whether one node has a wrong wall clock: in one of three seeds.
@@ -96,12 +97,12 @@ impl Brokers {
         let peers = members.into_iter().map(|(node, is_alive)| Peer {
             node,
             is_alive,
-            has_store: true,
+            has_store: self.has_store(place(node)),
             fitness: (self.programs[place(node)].as_ref()).map(|it| it.watch.observed.fitness),
         });
         let peers: Vec<_> = peers.collect();
         let sample = Sample {
-            has_store: true,
+            has_store: self.has_store(running.node),
             busy_for: world.sync_runs_for(running.node),
             is_full: false,
             peers: &peers,
@@ -120,6 +121,7 @@ impl Brokers {
         );
         program.watch.observed = observed;
         self.check_fitness(world, running)?;
+        self.count_outage(world, running);
         probes
             .into_iter()
             .for_each(|to| self.send_probe(world, running, to));

@@ -27,6 +27,7 @@ pub mod planted;
 mod program;
 mod record;
 mod requests;
+mod roles;
 mod rollback;
 mod summary;
 mod tenants;
@@ -40,6 +41,8 @@ use bifrust_sim_kv::{Fault, Kind, Operator, Planned, World};
 pub use client::stored::has_stored_changes;
 pub use rollback::goes_back;
 pub use summary::{Histogram, Summary};
+
+use roles::has_roles;
 
 /// A broken property, with the seed that reproduces it.
 #[derive(Clone, Debug)]
@@ -61,7 +64,7 @@ impl fmt::Display for Violation {
 /// Whether a seed is one of those with rare cases, one in four: nodes are cut off while clients connect to them, clients
 /// wait for nodes that stand still, and all leaders change with the last messages.
 fn is_narrow(seed: u64) -> bool {
-    seed % 4 == 3
+    seed % 4 == 3 && !has_roles(seed)
 }
 
 /// Whether the clients of a seed join shared groups: in half of all seeds, but not in those with rare cases.
@@ -90,6 +93,9 @@ fn plan_without_rollback(seed: u64) -> Plan {
         plan.operator = Operator::SplittingMore;
     }
     operation::add_to(&mut plan, seed);
+    if let Some(roles) = roles::Roles::of(seed) {
+        roles.add_to(&mut plan);
+    }
     let mut rng = fastrand::Rng::with_seed(seed ^ 0x7365_7276);
     let mut add = |from: Duration, ms, fault| {
         let until = from + Duration::from_millis(ms);

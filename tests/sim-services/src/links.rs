@@ -338,6 +338,8 @@ impl Brokers {
         };
         if changed.has_changed {
             program.handle_topology();
+        } else if changed.has_grace_ended {
+            program.inbox().look_for_lost();
         }
         let led = program.inbox().led_sessions();
         for back in changed.back {

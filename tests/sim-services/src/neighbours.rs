@@ -1,10 +1,13 @@
-//! What a node knows of the others: a stand-in for the cluster's membership, which `tests/sim` simulates.
+//! What a node knows of the others. The membership is a stand-in, because `tests/sim` simulates it. The product's own
+//! [`ServingJudge`] and [`Absent`] decide whether the node is cut off, and when it gives up another one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use bifrust_kv::StoredServices;
+use bifrust_kv::fitness::{Absent, ServingJudge};
 use bifrust_model::{Incarnation, NodeId, NodeRef};
 
 /// A node that was silent for this long counts as down.
@@ -13,75 +16,82 @@ pub(crate) const DOWN_AFTER: Duration = Duration::from_millis(2_500);
 /// A node that was silent for this long is suspected.
 const SUSPECT_AFTER: Duration = Duration::from_millis(700);
 
-/// The connections of a node that was down for this long count as lost, as in the node's program.
+/// The waits of the node's program, from `timing.rs` in `node`.
 pub(crate) const GRACE: Duration = Duration::from_secs(15);
-
-/// A node that reaches fewer than half of the nodes for this long closes its clients, as in the node's program.
 const CUT_OFF: Duration = Duration::from_secs(8);
+const STANDSTILL: Duration = Duration::from_secs(12);
 
-/// How long an excluded node may keep its clients, as in the node's program.
-const STILL_SERVES: Duration = Duration::from_secs(5);
+/// Time between two looks for nodes whose time of grace has ended, as in the node's program.
+const LOOK_FOR_GONE_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) type Members = BTreeMap<NodeId, (Incarnation, Duration)>;
 
 pub(crate) struct Neighbours {
     own: NodeRef,
-    /// Number of nodes in the cluster.
-    nodes: usize,
-    /// Since when fewer than half of them are up.
-    cut_off: Option<Duration>,
-    /// When that was last so.
-    last_cut_off: Duration,
+    /// What each node of the cluster stores.
+    stored: BTreeMap<NodeId, StoredServices>,
     time: Arc<AtomicU64>,
-    started: Duration,
+    /// The instant that stands for the beginning.
+    zero: Instant,
     /// When this node or one that it hears has last heard of each node.
     members: Members,
-    /// The same for nodes that are not excluded. Those that are count as silent since just long enough to be down.
-    heard: Members,
     pub(crate) excluded: BTreeSet<NodeId>,
     /// Whether the node has the cluster's time, and its links let it keep its clients.
     is_fit: bool,
-    /// Nodes that have sessions but were never heard, and since when this is known.
-    unheard: BTreeMap<NodeRef, Duration>,
+    judge: ServingJudge,
+    /// The last answer of the judge, and when it is asked again.
+    is_allowed: bool,
+    judges_at: Duration,
+    /// The nodes that are down or excluded.
+    absent: Absent<()>,
+    /// Only the nodes that are down.
+    down: Absent<()>,
+    looks_for_gone_at: Duration,
     /// The nodes that were up at the last look.
     up: Vec<NodeRef>,
-    /// When connections of some node may count as lost.
-    looks_at: Option<Duration>,
 }
 
 /// What has changed since the last look.
-#[derive(Default)]
 pub(crate) struct Changed {
     /// Nodes that are up again, or for the first time.
     pub(crate) back: Vec<NodeRef>,
-    /// Whether nodes have come or gone, or their time of grace has ended.
+    /// Whether nodes have come or gone.
     pub(crate) has_changed: bool,
+    /// Whether the time of grace of a node has ended.
+    pub(crate) has_grace_ended: bool,
 }
 
 impl Neighbours {
-    pub(crate) fn new(own: NodeRef, nodes: usize, time: Arc<AtomicU64>) -> Self {
-        let mut neighbours = Self {
+    pub(crate) fn new(
+        own: NodeRef,
+        stored: BTreeMap<NodeId, StoredServices>,
+        (time, zero): (Arc<AtomicU64>, Instant),
+    ) -> Self {
+        let now = zero + Duration::from_nanos(time.load(Ordering::Relaxed));
+        Self {
             own,
-            nodes,
-            cut_off: None,
-            last_cut_off: Duration::ZERO,
+            stored,
             time,
-            started: Duration::ZERO,
+            zero,
             members: BTreeMap::new(),
-            heard: BTreeMap::new(),
             excluded: BTreeSet::new(),
             is_fit: false,
-            unheard: BTreeMap::new(),
+            judge: ServingJudge::new(CUT_OFF, STANDSTILL),
+            is_allowed: true,
+            judges_at: Duration::ZERO,
+            absent: Absent::new(now, GRACE),
+            down: Absent::new(now, GRACE),
+            looks_for_gone_at: Duration::ZERO,
             up: Vec::new(),
-            looks_at: None,
-        };
-        neighbours.started = neighbours.now();
-        neighbours.looks_at = Some(neighbours.started + GRACE);
-        neighbours
+        }
     }
 
     pub(crate) fn now(&self) -> Duration {
         Duration::from_nanos(self.time.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn instant(&self) -> Instant {
+        self.zero + self.now()
     }
 
     /// What this node tells others: of whom it has heard, and that it runs itself.
@@ -99,9 +109,6 @@ impl Neighbours {
                 self.excluded.remove(&node);
             }
             *known = told.max(*known);
-            if !self.excluded.contains(&node) {
-                self.heard.insert(node, *known);
-            }
         }
     }
 
@@ -120,18 +127,14 @@ impl Neighbours {
 
     /// Handles what the observer has concluded.
     pub(crate) fn observe(&mut self, excluded: &BTreeSet<NodeId>, is_fit: bool) {
-        let silent_since = self.now().saturating_sub(DOWN_AFTER);
-        for node in excluded.difference(&self.excluded) {
-            (self.heard.entry(*node)).and_modify(|heard| heard.1 = heard.1.min(silent_since));
-        }
         (self.excluded, self.is_fit) = (excluded.clone(), is_fit);
     }
 
     /// Whether the connections of an excluded node count as lost.
     pub(crate) fn has_given_up_excluded(&self, node: NodeRef) -> bool {
         self.excluded.contains(&node.id)
-            && (self.heard.get(&node.id)).is_some_and(|heard| heard.0 == node.incarnation)
-            && !self.known().contains(&node)
+            && (self.members.get(&node.id)).is_some_and(|known| known.0 == node.incarnation)
+            && !self.is_live(node)
     }
 
     /// Whether a later start of the node is known.
@@ -140,68 +143,56 @@ impl Neighbours {
     }
 
     /// Whether a node is a member, excluded or not, or its time of grace runs.
-    pub(crate) fn may_return(&mut self, node: NodeRef) -> bool {
-        match self.members.get(&node.id) {
-            Some(known) if known.0 == node.incarnation => self.now() < known.1 + DOWN_AFTER + GRACE,
-            _ => self.is_live(node),
+    pub(crate) fn may_return(&self, node: NodeRef) -> bool {
+        if node.id == self.own.id {
+            return node == self.own;
         }
+        !self.down.is_gone(self.instant(), &node)
     }
 
-    /// Other nodes whose connections do not count as lost.
+    /// Other nodes that are up, or whose time of grace runs.
     pub(crate) fn known(&self) -> Vec<NodeRef> {
-        let now = self.now();
-        let is_known = |heard: &(Incarnation, Duration)| now < heard.1 + DOWN_AFTER + GRACE;
-        let known = self.heard.iter().filter(|(_, heard)| is_known(heard));
-        known
-            .map(|(id, heard)| NodeRef {
-                id: *id,
-                incarnation: heard.0,
-            })
-            .collect()
+        let known = self.absent.known(self.instant()).into_iter();
+        let known = known.map(|(node, ())| node).chain(self.up_now());
+        // The latest start of a node replaces an earlier one.
+        let known: BTreeMap<_, _> = known.map(|node| (node.id, node)).collect();
+        known.into_values().collect()
     }
 
     /// Whether a node runs and can be reached.
     pub(crate) fn is_up(&self, node: NodeRef) -> bool {
-        let heard = self.heard.get(&node.id);
+        let is_heard = |known: &(Incarnation, Duration)| {
+            known.0 == node.incarnation && self.now() < known.1 + DOWN_AFTER
+        };
         node == self.own
-            || heard.is_some_and(|heard| {
-                heard.0 == node.incarnation && self.now() < heard.1 + DOWN_AFTER
-            })
+            || self.members.get(&node.id).is_some_and(is_heard) && !self.excluded.contains(&node.id)
     }
 
-    /// Whether the connections of a node have not ended, as far as this one knows.
-    pub(crate) fn is_live(&mut self, node: NodeRef) -> bool {
+    fn up_now(&self) -> impl Iterator<Item = NodeRef> {
+        let members = self.members.iter();
+        let members = members.map(|(&id, &(incarnation, _))| NodeRef { id, incarnation });
+        members.filter(|node| self.is_up(*node))
+    }
+
+    /// Whether a node has ended, or has been out of reach for the time of grace.
+    pub(crate) fn is_gone(&self, node: NodeRef) -> bool {
+        if node.id == self.own.id {
+            return node != self.own;
+        }
+        self.absent.is_gone(self.instant(), &node)
+    }
+
+    /// Whether the wills of a node's connections are not due.
+    pub(crate) fn is_live(&self, node: NodeRef) -> bool {
         if node.id == self.own.id {
             return node == self.own;
         }
-        let now = self.now();
-        let since = match self.heard.get(&node.id) {
-            Some(heard) if heard.0 > node.incarnation => return false,
-            Some(heard) if heard.0 == node.incarnation => heard.1,
-            Some(heard) if now < heard.1 + DOWN_AFTER => return true,
-            _ => {
-                let since = *self.unheard.entry(node).or_insert(now);
-                if since == now {
-                    self.looks_at = Some(now + GRACE + DOWN_AFTER);
-                }
-                since
-            }
-        };
-        now < since + DOWN_AFTER + GRACE
+        !self.absent.is_given_up(self.instant(), &node)
     }
 
-    /// Nodes that are down, and for how many milliseconds they have served no client, unless their connections count as lost.
+    /// Nodes within their time of grace, and for how many milliseconds they have served no client.
     pub(crate) fn away(&self) -> Vec<(NodeRef, u64)> {
-        let down = self.known().into_iter().filter(|node| !self.is_up(*node));
-        let silent = down.filter_map(|node| {
-            let heard = self.heard.get(&node.id)?;
-            let served = (heard.1 + DOWN_AFTER + STILL_SERVES).min(self.members.get(&node.id)?.1);
-            // As in the node's program, silence does not count while this node was cut off itself.
-            let since_cut_off = (self.now() - self.last_cut_off).max(Duration::from_millis(1));
-            let silent = self.now().saturating_sub(served).min(since_cut_off);
-            Some((node, u64::try_from(silent.as_millis()).ok()?))
-        });
-        silent.collect()
+        (self.absent).without_clients(&self.down, self.instant(), self.judge.connected_ms())
     }
 
     /// The other nodes that were up at the last look.
@@ -209,32 +200,50 @@ impl Neighbours {
         self.up.clone()
     }
 
-    /// Whether this node may serve clients.
-    pub(crate) fn may_serve(&self) -> bool {
-        self.is_fit && (self.cut_off).is_none_or(|since| self.now() < since + CUT_OFF)
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.judge.is_cut_off()
     }
 
+    /// Whether this node may serve clients.
+    pub(crate) fn may_serve(&self) -> bool {
+        self.is_fit && self.is_allowed
+    }
+
+    /// Passes the state of the membership to the product's cores, as often as the node's program does.
     pub(crate) fn look(&mut self) -> Changed {
-        let now = self.now();
-        let up: Vec<_> = (self.known().into_iter())
-            .filter(|node| self.is_up(*node))
-            .collect();
-        let is_cut_off = 2 * (1 + self.members().len()) < self.nodes;
-        self.cut_off = is_cut_off.then(|| self.cut_off.unwrap_or(now));
-        if is_cut_off {
-            self.last_cut_off = now;
+        let (now, instant, members) = (self.now(), self.instant(), self.members());
+        if now >= self.judges_at {
+            self.judges_at = now + ServingJudge::LOOK_EVERY;
+            let is_reached = |id: NodeId| {
+                id == self.own.id
+                    || (members.iter()).any(|(node, is_alive)| node.id == id && *is_alive)
+            };
+            let nodes = self.stored.iter().map(|(id, it)| (*it, is_reached(*id)));
+            let nodes: Vec<_> = nodes.collect();
+            self.is_allowed = self.judge.may_serve(now.as_millis() as u64, &nodes);
         }
+        let members: Vec<_> = members.into_iter().map(|(node, _)| (node, ())).collect();
+        self.down.handle_present(instant, &members);
+        let up: Vec<_> = self.up_now().collect();
         let back = up.iter().filter(|node| !self.up.contains(node));
         let back: Vec<_> = back.copied().collect();
-        let is_over = self.looks_at.take_if(|at| *at <= now).is_some();
         let has_changed = up != self.up;
         if has_changed {
-            self.looks_at = Some(now + GRACE + DOWN_AFTER);
+            let present: Vec<_> = up.iter().map(|node| (*node, ())).collect();
+            self.absent.handle_present(instant, &present);
             self.up = up;
+        }
+        let is_due = has_changed || now >= self.looks_for_gone_at;
+        if is_due {
+            self.looks_for_gone_at = now + LOOK_FOR_GONE_EVERY;
+            if self.is_cut_off() {
+                self.absent.handle_cut_off(instant);
+            }
         }
         Changed {
             back,
-            has_changed: has_changed || is_over,
+            has_changed,
+            has_grace_ended: is_due && self.absent.has_ended(instant),
         }
     }
 }

@@ -8,6 +8,7 @@ use bifrust_sim_kv::{Fault, Operator, Plan, Planned, World};
 
 use crate::brokers::{Brokers, By};
 use crate::program::Program;
+use crate::roles::has_roles;
 use crate::rollback::other_faults_from;
 
 /// How long a node moves its clients to others before it is stopped.
@@ -28,7 +29,7 @@ struct Restart {
 
 /// Whether a node joins the cluster of a seed, and nodes are restarted: in half of the seeds with shared groups.
 pub(crate) fn is_operated(seed: u64) -> bool {
-    seed % 4 == 1
+    seed % 4 == 1 && !has_roles(seed)
 }
 
 /// The restarts of a seed, in order. All nodes have their turn, unless the faults end before.

@@ -12,20 +12,20 @@ use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 /// search longer. `planted --from 0` prints new ones.
 fn known_seed(fault: Fault) -> u64 {
     match fault {
+        Fault::OrderedGroupsMixed => 2,
         Fault::ReleasedUnstored => 5,
-        Fault::RefusedAttachesRepeated | Fault::SubackUnannounced => 11,
-        Fault::PicksForgotten => 21,
+        Fault::RetainedOfOneRange => 7,
+        Fault::GapsUnbounded | Fault::RefusedAttachesRepeated | Fault::SubackUnannounced => 11,
+        Fault::ChainsUnbroken => 20,
+        Fault::PicksForgotten => 26,
         Fault::KeysForgotten => 35,
-        Fault::GapsUnbounded | Fault::InsertsUnconfirmed | Fault::LeasesForgotten => 39,
+        Fault::InsertsUnconfirmed | Fault::LeasesForgotten | Fault::RetainedOvertaken => 39,
         Fault::RostersUnstored => 41,
-        Fault::InsertsUndivided => 43,
+        Fault::InsertsUndivided | Fault::OwnersUnfenced => 43,
+        Fault::PartsTogether => 46,
         Fault::LeasesNeverEnd => 56,
         Fault::NoticesIgnored => 80,
-        Fault::OwnersUnfenced => 119,
-        Fault::RetainedOfOneRange => 159,
-        Fault::PartsTogether => 178,
-        Fault::RetainedOvertaken => 743,
-        Fault::LateAttachesAccepted => 2_236,
+        Fault::LateAttachesAccepted => 108,
         _ => 0, // The first fitting seed.
     }
 }

@@ -1,5 +1,6 @@
 //! A process on a node: the shards and services of the product, and what connects them with the simulation.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -11,7 +12,7 @@ use bifrust_inbox::sim::Service;
 use bifrust_inbox::{Inbox, LeaderChange, SessionRanges, WillSender};
 use bifrust_kv::fitness::{self, Observed};
 use bifrust_kv::testing::host::Host;
-use bifrust_kv::{Clock, Clocks, OpenError};
+use bifrust_kv::{Clock, Clocks, OpenError, StoredServices};
 use bifrust_model::{Hlc, Incarnation, NodeId, NodeRef};
 use bifrust_mqtt::memory::{LateAnswers, Server};
 use bifrust_mqtt::{
@@ -91,7 +92,7 @@ impl Program {
         seed: u64,
         (time, zero): (Arc<AtomicU64>, Instant),
         store: Store,
-        nodes: usize,
+        stored: BTreeMap<NodeId, StoredServices>,
     ) -> Result<Self, OpenError> {
         let node = node_ref(running);
         let mut rng = fastrand::Rng::with_seed(seed ^ running.node as u64);
@@ -112,9 +113,8 @@ impl Program {
         });
         let ends = Arc::new(Ends {
             running,
-            zero,
             outbox: Outbox::default(),
-            neighbours: Arc::new(Mutex::new(Neighbours::new(node, nodes, time))),
+            neighbours: Arc::new(Mutex::new(Neighbours::new(node, stored, (time, zero)))),
             claims: Claims::default(),
             kicks: Mutex::default(),
             mailboxes: Mailboxes::new(SHARDS),
@@ -182,9 +182,9 @@ impl Program {
         self.ends.neighbours().up()
     }
 
-    /// Whether the sessions of a node have not ended, as far as this one knows.
+    /// Whether messages for a node are sent, or wait for its return.
     pub(crate) fn is_live(&self, node: NodeRef) -> bool {
-        self.ends.neighbours().is_live(node)
+        !self.ends.neighbours().is_gone(node)
     }
 
     /// Makes all further stamps later than one of another node.

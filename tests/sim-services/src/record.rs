@@ -22,6 +22,7 @@
 //! | refusals are reported | each reason code that refuses a CONNECT or a PUBLISH, or ends a connection, has an event (C7) |
 //! | a tenant has one number | all nodes give a tenant the same number, and no other tenant has it, not even one that a rollback has lost |
 //! | wills are sent when they are due | a connection that is lost has its will; not so after a DISCONNECT without faults, or if the client is back within the delay (C10) |
+//! | no will is sent for a client that is being served | no node begins to send the will of a connection that both its client and its running broker keep open (C10) |
 //! | wills precede later publishes | a subscriber gets a will before the "online" of the client's later connections, and the will does not replace it as the retained message (C10) |
 //! | a will is sent by one node | while a node that has sent a will runs, no other node sends it, unless it has not reached that for 15 s or the client has waited for the will on another node |
 //! | a will is sent once | a will that is sent again has the same key, by which sessions know it |

@@ -46,6 +46,14 @@ pub struct Summary {
     pub late_changes: u64,
     /// Ranges that went back in time.
     pub rollbacks: u64,
+    /// Whether the nodes had roles. Only then are the next three set.
+    pub has_roles: bool,
+    /// Whether a node closed its clients for lack of votes.
+    pub has_cut_off_node: bool,
+    /// Whether such a node led sessions, and another node that had been silent for 15 s served a client with a will.
+    pub has_held_back_will: bool,
+    /// Whether a node served clients although most nodes had been silent for 15 s.
+    pub has_serving_minority: bool,
     /// Terms that had a leader, beyond the first of each range.
     pub leader_changes: u64,
     /// Ranges that split off from others.
@@ -74,6 +82,9 @@ impl Summary {
 /// Minimum number of acknowledged messages for a seed to count.
 const MESSAGES_MIN: u64 = 300;
 
+/// Among this many seeds with roles, a node that is cut off must have held back a will.
+const ROLE_SEEDS_MIN: u64 = 24;
+
 /// What happened in many seeds.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Histogram {
@@ -83,6 +94,10 @@ pub struct Histogram {
     all: Summary,
     with_leader_change: u64,
     with_split: u64,
+    with_roles: u64,
+    with_cut_off_node: u64,
+    with_held_back_will: u64,
+    with_serving_minority: u64,
 }
 
 impl Histogram {
@@ -112,6 +127,10 @@ impl Histogram {
         self.all.rollbacks += seen.rollbacks;
         self.with_leader_change += u64::from(seen.leader_changes > 0);
         self.with_split += u64::from(seen.splits > 0);
+        self.with_roles += u64::from(seen.has_roles);
+        self.with_cut_off_node += u64::from(seen.has_cut_off_node);
+        self.with_held_back_will += u64::from(seen.has_held_back_will);
+        self.with_serving_minority += u64::from(seen.has_serving_minority);
     }
 }
 
@@ -128,6 +147,7 @@ impl Histogram {
             && self.all.tenants > 0
             && self.all.strangers > 0
             && self.with_leader_change > 0
+            && (self.with_roles < ROLE_SEEDS_MIN || self.with_held_back_will > 0)
     }
 }
 
@@ -153,7 +173,8 @@ impl fmt::Display for Histogram {
              {} messages moved between members and {} shared payloads checked per seed\n\
              {} new tenants and {} refused connections of another user per seed\n\
              operators added {} and removed {} subscriptions of stored sessions, ended {}, and came too late {} times in all\n\
-             {} of {} seeds had too few messages, {} a change of leaders, {} a split, {} a rollback",
+             {} of {} seeds had too few messages, {} a change of leaders, {} a split, {} a rollback\n\
+             {} seeds had roles: in {} a node was cut off, in {} it held back the will of a served client, in {} a minority served",
             each(self.all.messages),
             each(self.all.deliveries),
             each(self.all.retained),
@@ -178,6 +199,10 @@ impl fmt::Display for Histogram {
             self.with_leader_change,
             self.with_split,
             self.all.rollbacks,
+            self.with_roles,
+            self.with_cut_off_node,
+            self.with_held_back_will,
+            self.with_serving_minority,
         )
     }
 }

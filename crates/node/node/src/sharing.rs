@@ -7,7 +7,6 @@
 //! session-dict --claims----> the node that leads the session's range --kicks--> channel --> connection
 //! ```
 
-mod absent;
 mod catch_up;
 mod checks;
 mod choice;
@@ -40,7 +39,7 @@ use bifrust_dist::Dist;
 use bifrust_inbox::Inbox;
 use bifrust_kv::Clock;
 use bifrust_kv::balance::Rules;
-use bifrust_kv::fitness::Observed;
+use bifrust_kv::fitness::{Absent, Observed};
 use bifrust_model::{NodeId, NodeRef};
 use bifrust_mqtt::Mailboxes;
 use bifrust_plugin_api::{Events, Meters};
@@ -110,9 +109,9 @@ pub(crate) struct Sharing {
     claims: Claims,
     clock_rounds: Mutex<clock_rounds::ClockRounds<Then<()>>>,
     /// The nodes that are down or excluded.
-    absent: absent::Absent,
+    absent: Absent<SocketAddr>,
     /// Only those that are down.
-    down: absent::Absent,
+    down: Absent<SocketAddr>,
     reach: Arc<Reach>,
     observed: watch::Receiver<Observed>,
     debts: Mutex<Debts<Then<bool>>>,
@@ -180,8 +179,8 @@ impl Sharing {
     ) -> Arc<Self> {
         Arc::new_cyclic(|own| Self {
             own: own.clone(),
-            absent: absent::Absent::new(Instant::now(), timing.grace),
-            down: absent::Absent::new(Instant::now(), timing.grace),
+            absent: Absent::new(Instant::now(), timing.grace),
+            down: Absent::new(Instant::now(), timing.grace),
             reach: Reach::new(health.clone(), timing),
             observed,
             debts: Mutex::new(Debts::new(node)),

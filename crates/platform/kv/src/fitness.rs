@@ -6,10 +6,12 @@
 //! their answers (Report) -----> their times-+               +--> the node's clock
 //! ```
 //!
-//! [`Observer`] is a deterministic core; `monitor.rs` connects it to the disk, the links and the landscape.
+//! [`Observer`] is a deterministic core; `monitor.rs` connects it to the disk, the links and the landscape. Two more such
+//! cores decide whether this node is cut off ([`ServingJudge`]), and when it gives up another one ([`Absent`]).
 //!
 //! Fitness makes the cluster more available. Acknowledged data never depends on it, so it may be old or wrong.
 
+mod absent;
 mod data_connection;
 mod identity;
 mod judge;
@@ -18,6 +20,7 @@ mod mesh;
 mod monitor;
 mod observer;
 mod report;
+mod serving;
 mod time;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +29,7 @@ use bifrust_cluster::{HostState, HostView, RowKey, RowKind, RowName, Snapshot};
 use bifrust_model::{NodeId, record};
 use bytes::Bytes;
 
+pub use self::absent::Absent;
 pub use self::data_connection::DataProbe;
 pub use self::identity::{IdentityError, check_identity};
 pub use self::judge::SAMPLE_EVERY;
@@ -33,6 +37,7 @@ pub use self::monitor::Admission;
 pub(crate) use self::monitor::Monitor;
 pub use self::observer::{Answer, Observed, Observer, Peer, Sample};
 pub use self::report::Report;
+pub use self::serving::ServingJudge;
 
 const VERSION: u8 = 1;
 

@@ -147,7 +147,7 @@ impl World {
             match status.filter(|status| status.is_leading) {
                 Some(status) if may_split => self.split(node, service, range, status),
                 Some(status) if self.plan.operator == Operator::Busy => {
-                    self.change(node, range, status);
+                    self.change(node, service, range, status);
                 }
                 _ => continue,
             }
@@ -178,13 +178,14 @@ impl World {
     }
 
     /// Changes the replicas of a range.
-    fn change(&mut self, node: usize, range: RangeId, status: Status) {
+    fn change(&mut self, node: usize, service: Kind, range: RangeId, status: Status) {
         let Some(life) = self.nodes[node].life.as_mut() else {
             return;
         };
         let replicas = life.core.replicas(range);
-        let nodes = (0..self.plan.nodes).map(node_id);
+        let nodes = (0..self.plan.nodes).filter(|one| self.plan.may_store(*one, service));
         let target: Vec<_> = nodes
+            .map(node_id)
             .filter_map(|id| {
                 let role = replicas
                     .iter()

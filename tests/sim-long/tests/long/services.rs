@@ -8,7 +8,7 @@ use bifrust_sim::seeds::Seen as _;
 use bifrust_sim_services::{Histogram, Summary, goes_back, has_stored_changes, run};
 
 /// The tests here run all seeds below this one.
-pub(crate) const FIXED_SEEDS: u64 = 56;
+pub(crate) const FIXED_SEEDS: u64 = 52;
 
 fn passed(seed: u64) -> Summary {
     run(seed).unwrap_or_else(|violation| panic!("{violation}"))
@@ -61,6 +61,14 @@ fn the_next_16_seeds_find_nothing() {
 #[test]
 fn the_other_fixed_seeds_find_nothing() {
     find_nothing(32..FIXED_SEEDS);
+}
+
+/// In the first three, the nodes for sessions are cut off. In the last one, most nodes are switched off.
+#[test]
+fn seeds_with_roles_find_nothing() {
+    let seen = [10_032, 10_036, 10_039, 710_071].map(passed);
+    assert!(seen.iter().any(|it| it.has_held_back_will), "{seen:?}");
+    assert!(seen.iter().any(|it| it.has_serving_minority), "{seen:?}");
 }
 
 /// Not each such seed has all kinds of changes, and any change of the product can alter which ones do.

@@ -22,7 +22,6 @@ use crate::program::node_ref;
 /// What the services and the shards of a process call.
 pub(super) struct Ends {
     pub(super) running: Running,
-    pub(super) zero: Instant,
     pub(super) outbox: Outbox,
     pub(super) neighbours: Arc<Mutex<Neighbours>>,
     pub(super) claims: Claims,
@@ -164,7 +163,8 @@ impl bifrust_dist::OtherNodes for Ends {
     }
 
     fn is_up(&self, node: &NodeRef) -> bool {
-        self.neighbours().is_up(*node)
+        let neighbours = self.neighbours();
+        neighbours.is_cut_off() || neighbours.is_up(*node)
     }
 
     fn is_excluded(&self, node: &NodeRef) -> bool {
@@ -241,7 +241,7 @@ impl Connections for Ends {
 
 impl Surroundings for Ends {
     fn now(&self) -> Instant {
-        self.zero + self.neighbours().now()
+        self.neighbours().instant()
     }
 
     fn after(&self, pause: Duration, then: Box<dyn FnOnce() + Send>) {

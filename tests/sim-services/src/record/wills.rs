@@ -8,6 +8,7 @@ use bifrust_mqtt_codec::Qos;
 use bifrust_sim_kv::{Broken, Running};
 
 use super::{Outcome, Record};
+use crate::brokers::CLIENTS;
 use crate::neighbours::GRACE;
 use crate::packet::{Publish, Published, STATUS, WILLS};
 
@@ -146,6 +147,38 @@ impl Record {
     /// A process has reached a node.
     pub(crate) fn reach(&mut self, from: Running, node: usize, now: Duration) {
         self.wills.reached.insert((from, node), now);
+    }
+
+    /// The connections with a will that their clients have not left: their numbers and their processes.
+    pub(crate) fn open_wills(&self) -> impl Iterator<Item = (u32, Running)> {
+        let last = (0..CLIENTS).filter_map(|client| {
+            let mut all = (self.wills.connections).range((client, 0)..=(client, u32::MAX));
+            all.next_back()
+        });
+        let open = last.filter(|(_, it)| it.will.is_some() && it.ended.is_none());
+        open.map(|((_, number), it)| (*number, it.running))
+    }
+
+    /// A node begins to send the will of a connection that its broker still serves.
+    pub(crate) fn check_will_of_served(&self, will: Published) -> Result<(), Broken> {
+        let Some(connection) = self.wills.accepted(will).filter(|it| it.ended.is_none()) else {
+            return Ok(());
+        };
+        // A CONNECT that the client has given up may arrive late, and then rightly takes the session over.
+        let may_arrive_late = |it: &Connection| {
+            it.accepted.is_none()
+                && (it.ended).is_some_and(|(at, _)| {
+                    at >= it.since + CLAIM_LASTS && at + GRACE > connection.since
+                })
+        };
+        if (self.wills.of_client(will.client())).any(|(_, it)| may_arrive_late(it)) {
+            return Ok(());
+        }
+        let what = format!(
+            "{will:?} is sent while {:?} serves its connection",
+            connection.running
+        );
+        Err(("no will is sent for a client that is being served", what))
     }
 
     /// A node begins to send a will. From here on, the will is checked like a publish, and each further attempt like its

@@ -189,13 +189,7 @@ impl bifrust_inbox::OtherNodes for Sharing {
     }
 
     fn away(&self) -> Vec<(NodeRef, u64)> {
-        // The others may have served clients while this node was cut off. At least 1 ms, so that wills without a delay are due.
-        let longest_ms = self.reach.connected_ms().max(1);
-        let away = self.absent.without_clients(&self.down, Instant::now());
-        Vec::from_iter(
-            away.into_iter()
-                .map(|(node, ms)| (node, ms.min(longest_ms))),
-        )
+        (self.absent).without_clients(&self.down, Instant::now(), self.reach.connected_ms())
     }
 
     fn settle_wills(&self) -> bool {

@@ -1,8 +1,7 @@
 //! Nodes that cannot be reached. Their connections count as lost after a time of grace: a node that only stood still, or
 //! whose network failed, comes back with its clients.
 
-use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -17,42 +16,45 @@ const STILL_SERVES_MS: u64 = 5_000;
 /// Maximum number of nodes in [`State::unseen`]. Further ones count as lost.
 const UNSEEN_MAX: usize = 1_024;
 
-pub(super) struct Absent {
+/// The deterministic core that decides when a node is given up. `A` is the address of a node.
+pub struct Absent<A> {
     started: Instant,
     /// How long a node must be out of reach before its connections count as lost.
     grace: Duration,
-    state: Mutex<State>,
+    state: Mutex<State<A>>,
 }
 
-#[derive(Default)]
-struct State {
-    present: HashMap<NodeRef, SocketAddr>,
+struct State<A> {
+    present: BTreeMap<NodeRef, A>,
     /// Nodes that were present, their addresses, and since when they are away.
-    away: HashMap<NodeRef, (SocketAddr, Instant)>,
+    away: BTreeMap<NodeRef, (A, Instant)>,
     /// Nodes that have sessions but were never seen, and since when this is known. They ended before this one started,
     /// or have just started themselves and cannot reach it yet.
-    unseen: HashMap<NodeRef, Instant>,
+    unseen: BTreeMap<NodeRef, Instant>,
     /// Time of the last call of [`Absent::has_ended`].
     checked: Option<Instant>,
     /// When this node was last cut off itself.
     cut_off: Option<Instant>,
 }
 
-impl Absent {
-    pub(super) fn new(now: Instant, grace: Duration) -> Self {
+impl<A: Copy> Absent<A> {
+    /// For a node that starts at `now`.
+    pub fn new(now: Instant, grace: Duration) -> Self {
         Self {
             started: now,
             grace,
-            state: Mutex::default(),
+            state: Mutex::new(State {
+                present: BTreeMap::new(),
+                away: BTreeMap::new(),
+                unseen: BTreeMap::new(),
+                checked: None,
+                cut_off: None,
+            }),
         }
     }
 
     /// These other nodes can be reached now. Returns those that were away.
-    pub(super) fn handle_present(
-        &self,
-        now: Instant,
-        nodes: &[(NodeRef, SocketAddr)],
-    ) -> Vec<NodeRef> {
+    pub fn handle_present(&self, now: Instant, nodes: &[(NodeRef, A)]) -> Vec<NodeRef> {
         let mut state = self.lock();
         let State {
             present,
@@ -66,7 +68,7 @@ impl Absent {
                 away.insert(node, (address, now));
             }
         }
-        let back = away.extract_if(|node, _| present.contains_key(node));
+        let back = away.extract_if(.., |node, _| present.contains_key(node));
         let back = back.map(|(node, _)| node).collect();
         // An earlier start of a node never comes back.
         let is_absent = |one: &NodeRef| present.keys().all(|node| node.id != one.id);
@@ -76,7 +78,7 @@ impl Absent {
     }
 
     /// The nodes that were reached, unless they are away for longer than the time of grace.
-    pub(super) fn known(&self, now: Instant) -> Vec<(NodeRef, SocketAddr)> {
+    pub fn known(&self, now: Instant) -> Vec<(NodeRef, A)> {
         let state = self.lock();
         let present = state
             .present
@@ -99,30 +101,39 @@ impl Absent {
         away.collect()
     }
 
-    /// The same with the time for which they have served no client. `down` has those that are not merely excluded.
-    pub(super) fn without_clients(&self, down: &Self, now: Instant) -> Vec<(NodeRef, u64)> {
-        let down: HashMap<_, _> = down.away(now).into_iter().collect();
+    /// The nodes within their time of grace, and for how many milliseconds they have served no client. `down` has the
+    /// nodes that are not merely excluded. `connected_ms` is from [`super::ServingJudge::connected_ms`].
+    pub fn without_clients(
+        &self,
+        down: &Self,
+        now: Instant,
+        connected_ms: u64,
+    ) -> Vec<(NodeRef, u64)> {
+        // The others may have served clients while this node was cut off. At least 1 ms, so that wills without a delay are due.
+        let longest_ms = connected_ms.max(1);
+        let down: BTreeMap<_, _> = down.away(now).into_iter().collect();
         let mut away = self.away(now);
         for (node, ms) in &mut away {
             let closed_ms = ms.saturating_sub(SUSPECTED_MS + STILL_SERVES_MS);
-            *ms = closed_ms.max(down.get(node).copied().unwrap_or_default());
+            let down_ms = down.get(node).copied().unwrap_or_default();
+            *ms = closed_ms.max(down_ms).min(longest_ms);
         }
         away
     }
 
     /// This node is cut off itself, so the silence of others says nothing about their clients.
-    pub(super) fn handle_cut_off(&self, now: Instant) {
+    pub fn handle_cut_off(&self, now: Instant) {
         self.lock().cut_off = Some(now);
     }
 
     /// Whether a node has ended, or has been out of reach for the time of grace.
-    pub(super) fn is_gone(&self, now: Instant, node: &NodeRef) -> bool {
+    pub fn is_gone(&self, now: Instant, node: &NodeRef) -> bool {
         self.is_gone_since(now, node, None)
     }
 
     /// Whether the wills of a node's connections are due. Unlike in [`Self::is_gone`], the time of grace begins again
     /// when this node is no longer cut off: it may lead sessions whose clients the other nodes have served meanwhile.
-    pub(super) fn is_given_up(&self, now: Instant, node: &NodeRef) -> bool {
+    pub fn is_given_up(&self, now: Instant, node: &NodeRef) -> bool {
         let cut_off = self.lock().cut_off;
         self.is_gone_since(now, node, cut_off)
     }
@@ -158,7 +169,7 @@ impl Absent {
     }
 
     /// Whether the time of grace of some node has ended since the last call.
-    pub(super) fn has_ended(&self, now: Instant) -> bool {
+    pub fn has_ended(&self, now: Instant) -> bool {
         let mut state = self.lock();
         let checked = state.checked.replace(now).unwrap_or(self.started);
         let away = state.away.values().map(|(_, since)| since);
@@ -168,7 +179,7 @@ impl Absent {
         begun.any(|since| checked < *since + self.grace && *since + self.grace <= now)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, State<A>> {
         // No code that holds the lock can panic, so a poisoned lock is safe to use.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -179,9 +190,8 @@ mod tests {
     use bifrust_model::{Incarnation, NodeId};
 
     use super::*;
-    use crate::timing::Timing;
 
-    const GRACE: Duration = Timing::REAL.grace;
+    const GRACE: Duration = Duration::from_secs(15);
 
     fn node(id: u128, incarnation: u64) -> NodeRef {
         NodeRef {
@@ -192,20 +202,19 @@ mod tests {
 
     #[test]
     fn the_delay_of_a_will_on_an_excluded_node_counts_from_when_it_closes_its_clients() {
-        let node = NodeRef {
-            id: NodeId(1),
-            incarnation: Incarnation(1),
-        };
+        let node = node(1, 1);
         let start = Instant::now();
-        let [absent, down] = [(); 2].map(|()| Absent::new(start, Duration::from_secs(15)));
+        let [absent, down] = [(); 2].map(|()| Absent::new(start, GRACE));
         for one in [&absent, &down] {
-            one.handle_present(start, &[(node, ([127, 0, 0, 1], 1).into())]);
+            one.handle_present(start, &[(node, ())]);
         }
         absent.handle_present(start, &[]);
-        let after = |seconds| absent.without_clients(&down, start + Duration::from_secs(seconds));
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let after = |seconds| absent.without_clients(&down, at(seconds), u64::MAX);
         assert_eq!([after(4), after(8)], [[(node, 0)], [(node, 3_000)]]);
         down.handle_present(start, &[]);
         assert_eq!(after(8), [(node, 10_000)]);
+        assert_eq!(absent.without_clients(&down, at(8), 0), [(node, 1)]);
     }
 
     #[test]
@@ -213,7 +222,7 @@ mod tests {
         let start = Instant::now();
         let absent = Absent::new(start, GRACE);
         let at = |seconds| start + Duration::from_secs(seconds);
-        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        let address = "address";
         let present = |seconds, nodes: &[NodeRef]| {
             let nodes: Vec<_> = nodes.iter().map(|node| (*node, address)).collect();
             absent.handle_present(at(seconds), &nodes)
@@ -242,7 +251,7 @@ mod tests {
         let start = Instant::now();
         let absent = Absent::new(start, GRACE);
         let at = |seconds| start + Duration::from_secs(seconds);
-        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        let address = "address";
         let (silent, restarted) = (node(1, 1), node(2, 1));
         absent.handle_present(at(0), &[(silent, address), (restarted, address)]);
         absent.handle_present(at(100), &[]);
@@ -257,7 +266,7 @@ mod tests {
     #[test]
     fn a_node_that_was_never_seen_is_gone_soon() {
         let start = Instant::now();
-        let absent = Absent::new(start, GRACE);
+        let absent = Absent::<()>::new(start, GRACE);
         assert!(!absent.is_gone(start, &node(9, 1)) && !absent.has_ended(start));
         assert!(absent.is_gone(start + GRACE, &node(9, 1)) && absent.has_ended(start + GRACE));
     }
@@ -267,7 +276,7 @@ mod tests {
         let start = Instant::now();
         let absent = Absent::new(start, GRACE);
         let at = |seconds| start + Duration::from_secs(seconds);
-        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        let address = "address";
         absent.handle_present(at(0), &[(node(2, 1), address)]);
         absent.handle_present(at(100), &[]);
         let (before, restarted) = (node(2, 1), node(2, 2));
