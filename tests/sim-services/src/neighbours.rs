@@ -236,7 +236,7 @@ impl Neighbours {
         let is_due = has_changed || now >= self.looks_for_gone_at;
         if is_due {
             self.looks_for_gone_at = now + LOOK_FOR_GONE_EVERY;
-            if self.is_cut_off() {
+            if self.judge.connected_ms() == 0 {
                 self.absent.handle_cut_off(instant);
             }
         }

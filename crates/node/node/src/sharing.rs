@@ -400,7 +400,8 @@ async fn follow(sharing: Weak<Sharing>) {
             sharing.handle_topology();
             sharing.note_left().await;
         }
-        if sharing.reach.is_cut_off() {
+        // Also after a lack of votes that is too short to close the clients: the others may have served theirs meanwhile.
+        if sharing.reach.connected_ms() == 0 {
             sharing.absent.handle_cut_off(Instant::now());
         }
         if sharing.absent.has_ended(Instant::now()) {
