@@ -86,11 +86,12 @@ def main() -> None:
     if unknown := set(options.only.split(",")) - set(ROWS):
         sys.exit(f"unknown: {', '.join(sorted(unknown))}; choose from {', '.join(ROWS)}")
     results = goals.Results(options, judges_speed=False)
-    for results.prefix, program in [("", options.program), *([("before: ", options.against)] if options.against else [])]:
+    for program in filter(None, [options.program, options.against]):
         few, many = (measure(program, count, options, results) for count in (3, options.nodes))
         for name, figure in few.items():
             least = ROWS[name].least_factor * options.nodes / 12
             results.add_least(f"{name}: factor", figure / many[name], "times", least)
+        results.prefix = "before: "
     results.print()
     sys.exit(results.failed)
 

@@ -3,8 +3,8 @@
 
 Publishers send QoS 1 messages to persistent sessions at a fixed rate all the time. After nine nodes have joined, three
 quarters of the clients reconnect to them, as they would behind a load balancer. Three minutes later the script measures
-each node's share of the CPU time, and watches whether ranges still move. Then it removes the new nodes one by one; their
-clients reconnect first. The script ends with exit code 1 if a message is lost or a client is disconnected.
+each node's share of the CPU time, and watches whether ranges still move. Then it removes the new nodes one by one;
+their clients reconnect first. The script ends with exit code 1 if a message is lost or a client is disconnected.
 
     cargo build --profile measure -p bifrust && benches/growth.py
 """
@@ -19,7 +19,7 @@ import command_line
 import goals
 import nodes
 import steady
-from clients import Failure
+from clients import PATIENCE, Failure
 
 RATE_PER_NODE = 75
 SPREAD_SECONDS = 180
@@ -28,23 +28,27 @@ BUSIEST_MAX = 1.44
 WAIT_SECONDS_MAX = 2
 
 
+def reconnect(load: steady.Load, places: dict[int, int]) -> None:
+    """Moves clients to other nodes. Each one waits for its acknowledgements first."""
+    old = [load.clients[number] for number in places]
+    for client in old:
+        client.is_ready = False
+    load.until(lambda: not any(client.outstanding for client in old))
+    for client in old:
+        client.leave()
+    load.until(lambda: all(client.is_closed for client in old))
+    for number, place in places.items():
+        load.places[number] = place
+        load.clients[number] = load.connect(number)
+    if not load.until(lambda: all(load.clients[number].is_ready for number in places)):
+        raise Failure("clients could not reconnect")
+
+
 def move_clients(load: steady.Load, place: Callable[[int], int]) -> None:
-    """Reconnects the clients that belong on another node now. Each one waits for its acknowledgements first."""
-    moving = [number for number in range(load.count) if place(number) != load.places[number]]
+    """Reconnects the clients that belong on another node now, 50 at a time."""
+    moving = [(number, place(number)) for number in range(load.count) if place(number) != load.places[number]]
     for at in range(0, len(moving), 50):
-        numbers = moving[at : at + 50]
-        old = [load.clients[number] for number in numbers]
-        for client in old:
-            client.is_ready = False
-        load.until(lambda old=old: not any(client.outstanding for client in old))
-        for client in old:
-            client.leave()
-        load.until(lambda old=old: all(client.is_closed for client in old))
-        for number in numbers:
-            load.places[number] = place(number)
-            load.clients[number] = load.connect(number)
-        if not load.until(lambda numbers=numbers: all(load.clients[number].is_ready for number in numbers)):
-            raise Failure("clients could not reconnect")
+        reconnect(load, dict(moving[at : at + 50]))
 
 
 def run_command(load: steady.Load, *arguments: str, node: int = 0) -> str:
@@ -66,14 +70,11 @@ def remove_last_node(load: steady.Load) -> None:
     broker = cluster.brokers.pop()
     load.until(lambda: broker.process.poll() is not None)
     run_command(load, "evict", node)
-
-    def has_three_copies() -> bool:
+    deadline = time.monotonic() + PATIENCE
+    while node in str(cluster.layout()) or not json.loads(run_command(load, "status", "--json"))["may_fail"]:
+        if time.monotonic() > deadline:
+            raise Failure("the copies of a removed node were not replaced")
         load.run(0.5)
-        status = json.loads(run_command(load, "status", "--json"))
-        return status["may_fail"] == 1 and not any(node in it for it in cluster.layout())
-
-    if not load.until(has_three_copies):
-        raise Failure("the copies of a removed node were not replaced")
 
 
 def main() -> None:

@@ -77,8 +77,11 @@ def started(program: pathlib.Path, count: int, options: argparse.Namespace) -> I
         try:
             for more in filter(None, (3, count - 3)):
                 cluster.add(more, loop.until)
-            if not loop.until(lambda: loop.wait(0.5) or cluster.status()["may_fail"] == 1):
-                raise Failure("the cluster has not made three copies")
+            deadline = time.monotonic() + PATIENCE
+            while cluster.status()["may_fail"] != 1:
+                if time.monotonic() > deadline:
+                    raise Failure("the cluster has not made three copies")
+                time.sleep(0.5)
             yield cluster
         finally:
             for process in cluster.processes:

@@ -258,6 +258,4 @@ async fn evicted(cluster: &Cluster) -> BTreeSet<NodeId> {
 }
 
 #[cfg(test)]
-mod model;
-#[cfg(test)]
 mod tests;

@@ -250,7 +250,7 @@ mod tests {
         });
         assert!((108..=148).contains(&at.unwrap()), "{at:?}");
         // Half of the work has keys below 10.
-        let skewed = |at: u32| if at % 2 == 0 { at % 10 } else { at * 100 };
+        let skewed = |at: u32| [at % 10, at * 100][at as usize % 2];
         let at = split(WORK, |traffic, _| read(traffic, (0..3_000).map(skewed)));
         assert!((8..=40_000).contains(&at.unwrap()), "{at:?}");
     }

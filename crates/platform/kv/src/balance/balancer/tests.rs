@@ -9,6 +9,8 @@ use super::history::{MOVES_MAX, TRANSFER_PAUSE};
 use super::*;
 use crate::{Bounds, Replica, Role, Status};
 
+mod model;
+
 const OWN: NodeId = NodeId(1);
 
 /// Live nodes that have started, and have no replicas.

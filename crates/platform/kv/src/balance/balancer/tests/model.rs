@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_model::NodeId;
 
-use super::history::History;
+use crate::balance::balancer::history::History;
 use crate::balance::load::Load;
 use crate::balance::{Health, NodeView, Nodes, Rules, Step};
 use crate::group::mix;
@@ -232,7 +232,7 @@ fn views(loads: &BTreeMap<NodeId, Load>) -> Nodes {
 #[test]
 fn work_spreads_over_new_nodes_and_the_moves_end() {
     let larger = std::env::var("BIFRUST_MODEL_NODES").map(|nodes| vec![nodes.parse().unwrap()]);
-    for (seed, nodes) in (0..).zip(larger.unwrap_or(vec![4, 12])) {
+    for (seed, nodes) in (0..).zip(larger.unwrap_or_else(|_| vec![4, 12])) {
         let per_node = [
             ("inbox", 2_000),
             ("retain", 800),
