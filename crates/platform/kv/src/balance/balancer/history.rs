@@ -38,6 +38,8 @@ const PEAK_KEPT: Duration = Duration::from_secs(20);
 pub(super) struct History {
     /// Nodes with replicas of ranges here that the cluster does not see, and since when.
     missing_since: BTreeMap<NodeId, Instant>,
+    /// The health of these nodes in the last round.
+    missing: Vec<Health>,
     pub(super) evicted: BTreeSet<NodeId>,
     /// Nodes that have stopped answering. In a range without traffic, their replicas never fall behind.
     suspects: BTreeSet<NodeId>,
@@ -186,6 +188,7 @@ impl History {
             };
             nodes.insert(*node, view);
         }
+        self.missing = Vec::from_iter(self.missing_since.keys().map(|node| nodes[node].health));
         let zones = nodes
             .iter()
             .filter_map(|(id, view)| Some((*id, view.zone?)));
@@ -223,8 +226,12 @@ impl History {
     /// The nodes that should not store ranges of a service, because enough others are more willing.
     pub(super) fn avoids(&self, rules: &Rules, service: &str) -> BTreeSet<NodeId> {
         let live = self.loads.values().map(|load| load.willingness(service));
-        // A node that is down may come back.
-        let missing = self.missing_since.keys().map(|_| Willingness::HasRole);
+        // A node that is down may come back. Once it is to be replaced, nodes that store other services take its copies,
+        // but not nodes that only serve clients: they may have no lasting disk.
+        let missing = self.missing.iter().map(|health| match health {
+            Health::Down(since) if *since < rules.replace_after => Willingness::HasRole,
+            _ => Willingness::StoresOthers,
+        });
         let mut all: Vec<_> = live.chain(missing).collect();
         all.sort_unstable();
         let last = all.get(usize::from(rules.voters.get()) - 1);

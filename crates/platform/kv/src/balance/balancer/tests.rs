@@ -297,6 +297,26 @@ fn a_service_without_enough_nodes_goes_to_other_stores_before_nodes_that_only_se
 }
 
 #[test]
+fn the_copies_of_an_evicted_node_go_to_a_store_of_other_services_if_its_own_has_no_node_left() {
+    let (rules, ranges) = (Rules::default(), leading(1));
+    let adds_learner = |evicted: &[u128], has_no_store| {
+        let other = Load {
+            only: vec!["retain".to_owned()],
+            has_no_store,
+            ..Load::default()
+        };
+        let (mut history, now) = (History::default(), Instant::now());
+        history.evicted = evicted.iter().copied().map(NodeId).collect();
+        let seen = with_load(seen(&[1, 2, 4]), 4, &other);
+        let nodes = history.update(now, own(&ranges, false), &seen, &ranges);
+        !history.steps(now, &rules, nodes, OWN, &ranges).is_empty()
+    };
+    assert!(adds_learner(&[3], false));
+    assert!(!adds_learner(&[], false), "the node may come back");
+    assert!(!adds_learner(&[3], true), "the other only serves clients");
+}
+
+#[test]
 fn a_node_gets_no_replica_and_no_lead_until_it_has_published_its_roles() {
     let mut ranges = leading(4);
     ranges[0].replicas.truncate(1);
