@@ -178,8 +178,8 @@ fn a_node_that_loses_large_packets_closes_its_clients_and_the_others_suspect_the
         });
     }
     let id = ids[sick].as_str().expect("an id");
-    let names = Api::of(broker.node(first)).get("/v1/nodes/names").ok();
-    let name = names["names"][id].as_str().expect("a name");
+    let seen = status(broker.node(first));
+    let name = node(&seen, &ids[sick])["name"].as_str().expect("a name");
     let named = format!("on node {id} ({name}) cannot follow the log");
     let api = broker.api_of(first).to_string();
     for (command, code) in [("status", 0), ("check", 1)] {
