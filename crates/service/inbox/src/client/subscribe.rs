@@ -177,6 +177,7 @@ impl Inbox {
             session: key,
             epoch: session.epoch,
             is_connected: true,
+            is_otherwise_routed: false,
             repeats: 0,
         })
     }
@@ -289,6 +290,14 @@ impl Inbox {
                 self.repair(&change);
             }
             let failed = refused_new(&filters, &stored.results, &results);
+            // If only full groups have refused new members, the removal leaves nothing to repair. A repair would come
+            // later than the client's next packet, and an UNSUBSCRIBE would find the refused subscription.
+            let refused = results.iter().zip(&stored.results);
+            let refused = refused.filter(|(after, before)| after != before).count();
+            let change = Change {
+                is_otherwise_routed: !has_failed && !stored.was_unrouted && refused == failed.len(),
+                ..change
+            };
             // The client will be told that these subscriptions failed, so remove them before the
             // answer.
             let take_back = move |_: Result<Vec<bool>, InboxError>| done(Ok(results));
@@ -325,7 +334,7 @@ impl Inbox {
                 let stored = Stored {
                     results: existed,
                     stamp,
-                    was_unrouted,
+                    was_unrouted: was_unrouted && !change.is_otherwise_routed,
                 };
                 inbox.remove_routes(change, filters, stored, done);
             }
@@ -417,6 +426,8 @@ struct Change {
     end: RouteEnd,
     /// Whether the connection with this epoch makes the change. Otherwise it must have ended.
     is_connected: bool,
+    /// Whether all other subscriptions are known to have their routes, although the rows do not say so yet.
+    is_otherwise_routed: bool,
     /// How often it was answered with [`Reply::Late`].
     repeats: u8,
 }
@@ -424,6 +435,7 @@ struct Change {
 impl Change {
     fn repeated(mut self) -> Self {
         self.repeats += 1;
+        self.is_otherwise_routed = false;
         self
     }
 
@@ -433,6 +445,7 @@ impl Change {
             epoch: session.epoch,
             end: RouteEnd::of(&session.key, session.incarnation),
             is_connected: false,
+            is_otherwise_routed: false,
             repeats: 0,
         }
     }

@@ -246,3 +246,17 @@ fn retained_messages_that_are_not_queued_are_owed_after_a_restart() {
     let (_, opened) = bed.attach(bed.open("a"));
     assert_eq!((opened.owed.len(), opened.subscriptions.len()), (0, 1));
 }
+
+#[test]
+fn a_member_that_a_full_group_has_refused_is_gone_without_a_repair() {
+    let bed = Bed::with(Settings {
+        max_shared_group_members: 0,
+        ..Settings::default()
+    });
+    let (session, _) = bed.attach(bed.open("a"));
+    bed.inbox.hub().timer.stop();
+    let group = "$share/g/t";
+    assert_eq!(bed.subscribe(&session, group), [Subscribed::QuotaExceeded]);
+    let existed = wait(|done| bed.inbox.unsubscribe(&session, filters(&[group]), done));
+    assert_eq!(existed, Ok(vec![false]));
+}
