@@ -71,6 +71,8 @@ pub(crate) struct Record {
     retained: retained::Known,
     /// When processes have ended.
     ended_processes: Vec<Duration>,
+    /// When a node last stopped waiting for a process that was down for 15 s, although that process was still running.
+    given_up_at: Option<Duration>,
     /// Number of events that no client has seen the reason code of yet, by connection and code.
     reported: BTreeMap<(u32, u8), u32>,
     /// Number of events about dropped messages, by group.

@@ -114,7 +114,20 @@ impl bifrust_mqtt::OtherNodes for Ends {
     }
 
     fn may_return(&self, node: NodeRef) -> bool {
-        self.neighbours().may_return(node)
+        let may_return = self.neighbours().may_return(node);
+        if !may_return {
+            let other = Running {
+                node: super::place(node),
+                start: node.incarnation.0,
+            };
+            self.outbox.push(move |brokers, world| {
+                if brokers.program(other).is_some() {
+                    brokers.record.give_up_process(world.now());
+                }
+                Ok(())
+            });
+        }
+        may_return
     }
 
     fn advance_clocks(&self, _: Hlc, done: Then<()>) {

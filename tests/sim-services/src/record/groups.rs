@@ -100,6 +100,11 @@ impl Record {
         self.ended_processes.push(now);
     }
 
+    /// A node has stopped waiting for a running process. Messages that wait for its members move, which is a limit of C5.
+    pub(crate) fn give_up_process(&mut self, now: Duration) {
+        self.given_up_at = Some(now);
+    }
+
     /// The node of a transient member has not confirmed a message.
     pub(crate) fn doubt_member(&mut self, message: Published) {
         let sent = self.messages.get_mut(&message).into_iter();
@@ -158,6 +163,7 @@ impl Record {
         // Only the node of a transient member knows whether that has got a message.
         let is_exact = of_publish == Qos::ExactlyOnce
             && self.ended_processes.iter().all(|at| *at < sent.since);
+        let was_given_up = self.given_up_at.is_some_and(|at| at >= sent.since);
         let Some(share) = sent.shares.get_mut(&group) else {
             return Ok(());
         };
@@ -173,7 +179,11 @@ impl Record {
         } else if group.is_mixed() {
             share.got.insert(client);
             let is_again = keeps && !share.keepers.insert(client) && !is_repeated;
-            let is_single = is_exact || (attempts == 1 && !share.is_in_doubt);
+            let is_single = if share.is_in_doubt {
+                is_exact && !was_given_up
+            } else {
+                is_exact || attempts == 1
+            };
             if (is_again || share.keepers.len() > 1) && is_single {
                 let what = format!("clients {:?} got {message:?} from {group:?}", share.keepers);
                 return Err(("one member gets it", what));
