@@ -80,7 +80,9 @@ nav:
       - docs/integrating/origin.md
       - docs/integrating/connect.md
       - docs/integrating/bridges.md
-      - docs/integrating/connect-targets.md
+      - docs/integrating/connect-postgresql.md
+      - docs/integrating/connect-kafka.md
+      - docs/integrating/connect-http.md
       - docs/integrating/event-sinks.md
       - docs/integrating/otlp.md
       - docs/integrating/embedding.md

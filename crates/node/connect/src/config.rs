@@ -2,9 +2,12 @@
 
 mod bridge;
 mod broker;
+mod http;
+mod kafka;
+mod postgres;
 mod route;
 mod section;
-mod targets;
+mod tls;
 
 #[cfg(test)]
 mod tests;
@@ -17,9 +20,10 @@ use tracing::level_filters::LevelFilter;
 
 pub(crate) use self::bridge::Bridge;
 pub(crate) use self::broker::{Broker, Endpoint, Source};
+pub(crate) use self::kafka::KafkaConfig;
+pub(crate) use self::postgres::PostgresConfig;
 pub(crate) use self::route::{Route, TargetConfig};
 use self::section::{Document, Section};
-pub(crate) use self::targets::{KafkaConfig, PostgresConfig};
 
 /// What names of routes and instances may be. They become parts of client ids, topics and labels.
 pub(crate) const NAME_RULE: &str = "use 1 to 64 letters, digits, - and _";

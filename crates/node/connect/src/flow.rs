@@ -10,7 +10,7 @@ use crate::dead_letter::DeadLetters;
 use crate::link::Link;
 use crate::message::Message;
 use crate::status::{self, Fate};
-use crate::target::{Mapped, Target};
+use crate::targets::{Mapped, Target};
 use crate::topics::{self, Mapping};
 
 pub(crate) struct Flow {

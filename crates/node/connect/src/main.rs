@@ -19,7 +19,7 @@ mod link;
 mod message;
 mod route;
 mod status;
-mod target;
+mod targets;
 mod topics;
 
 use std::io::Write as _;

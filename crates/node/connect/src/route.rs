@@ -27,7 +27,7 @@ use crate::flow::Flow;
 use crate::link::{Link, Outgoing, Role};
 use crate::message::{VIA, add_user_property};
 use crate::status::{self, Health, Part};
-use crate::target::{Http, Kafka, Mqtt, Postgres, Retrying, Target};
+use crate::targets::{Http, Kafka, Mqtt, Postgres, Retrying, Target};
 use crate::topics::Mapping;
 
 /// Maximum time that a stop waits for the batch under way. Its messages would be delivered again after the next start.

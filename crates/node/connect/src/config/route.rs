@@ -6,8 +6,7 @@ use bifrust_model::{Topic, TopicFilter};
 
 use super::bridge::{self, Bridge};
 use super::section::{Entry, Section};
-use super::targets::{self, KafkaConfig, PostgresConfig};
-use super::{NAME_RULE, is_name};
+use super::{KafkaConfig, NAME_RULE, PostgresConfig, http, is_name};
 use crate::link::BATCH_MAX;
 use crate::topics::Mapping;
 
@@ -170,7 +169,7 @@ fn read(all: &Section<'_>, name: &str, instance: Option<&str>) -> Option<Route> 
                 Err("only a route to mqtt has the direction \"in\""),
             );
         }
-        ["http"] => TargetConfig::Http(targets::http(&section)?.into()),
+        ["http"] => TargetConfig::Http(http::read(&section)?.into()),
         ["postgres"] => TargetConfig::Postgres(PostgresConfig::read(&section)?.into()),
         ["kafka"] => TargetConfig::Kafka(KafkaConfig::read(&section)?.into()),
         _ => {

@@ -142,7 +142,13 @@ fn the_configs_of_the_docs_are_valid() {
     ] {
         fs::write(folder.path().join(name), "s3cret").unwrap();
     }
-    for page in ["connect.md", "connect-targets.md", "bridges.md"] {
+    for page in [
+        "connect.md",
+        "connect-postgresql.md",
+        "connect-kafka.md",
+        "connect-http.md",
+        "bridges.md",
+    ] {
         let blocks = Page::read(&format!("docs/integrating/{page}")).blocks("toml");
         assert!(!blocks.is_empty(), "{page}");
         for block in blocks {
