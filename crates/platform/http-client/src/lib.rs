@@ -200,6 +200,16 @@ impl Client {
         self.send(Method::POST, headers, body)
     }
 
+    /// Sends a PUT request with `headers` besides those of the config.
+    pub fn put(&self, headers: &[(&str, &str)], body: &[u8]) -> Result<Response, RequestError> {
+        self.send(Method::PUT, headers, body)
+    }
+
+    /// Sends a DELETE request.
+    pub fn delete(&self) -> Result<Response, RequestError> {
+        self.send(Method::DELETE, &[], ())
+    }
+
     fn paused_until(&self) -> MutexGuard<'_, Option<Instant>> {
         (self.paused_until.lock()).unwrap_or_else(PoisonError::into_inner)
     }
