@@ -171,3 +171,29 @@ fn a_session_that_cannot_be_created_whole_leaves_nothing_and_disturbs_nobody() {
         .problem(409);
     assert!(refused.contains("TotalPersistentSessions"), "{refused}");
 }
+
+#[test]
+fn a_session_that_refuses_publishers_keeps_its_queue_while_a_rule_forbids_its_subscription() {
+    const NOT_AUTHORIZED: u8 = 0x87;
+    let broker = Broker::builder().nodes(1).strict().start();
+    let api = Api::of(&broker);
+    let run = |command: &str| {
+        let output = api.cli(&command.split(' ').collect::<Vec<_>>(), "s3cret");
+        assert_eq!(output.code, 0, "{output:?}");
+    };
+    run("user add --user device");
+    run("user add --user reader --subscribe t");
+    run("client create archive --user reader --subscribe t --refuse-publishers");
+    let login = Connect::persistent(Version::V5, "archive");
+    let login = login.user("reader").password("s3cret");
+    let mut archive = broker.connect(&login);
+    let mut device = broker.connect(&Connect::v5("device").user("device").password("s3cret"));
+
+    run("user add --user reader --keep-password --subscribe other");
+    archive.expect_disconnect(NOT_AUTHORIZED);
+    assert_eq!(publish(&mut device, 0..3), [0; 3]);
+    broker.connect(&login).expect_disconnect(NOT_AUTHORIZED);
+
+    run("user add --user reader --keep-password --subscribe t");
+    assert_eq!(broker.connect(&login).receive_texts(3), ["0", "1", "2"]);
+}

@@ -106,6 +106,9 @@ impl Client<'_> {
             }
             Completion::HeldRead(result) => self.subscribing().held_read(result)?,
             Completion::Subscriptions(result) => self.subscribing().subscriptions_read(result)?,
+            Completion::LimitsRead(filters, limits) => {
+                self.subscribing().limits_read(filters, limits)?
+            }
             Completion::TakenAway(result) => self.subscribing().taken_away(result)?,
             Completion::Subscribed(result) => self.subscribing().subscribed(result)?,
             Completion::Unsubscribed(result) => self.subscribing().unsubscribed(result)?,

@@ -148,6 +148,11 @@ pub(crate) enum Completion {
     HeldRead(Result<Vec<Subscription>, InboxError>),
     /// The subscriptions of a persistent session, to be checked again.
     Subscriptions(Result<Vec<Subscription>, InboxError>),
+    /// The limits of a persistent session whose rules no longer permit these filters.
+    LimitsRead(
+        Vec<TopicFilter>,
+        Result<bifrust_inbox::SessionLimits, InboxError>,
+    ),
     /// The subscriptions that are no longer permitted were removed from a persistent session.
     TakenAway(Result<Vec<bool>, InboxError>),
     Subscribed(Result<Vec<Subscribed>, InboxError>),

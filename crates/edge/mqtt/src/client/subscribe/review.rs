@@ -1,7 +1,8 @@
 //! Applies changed users and rules to connected clients: disconnects clients that lost their
-//! access, and removes subscriptions that are no longer allowed.
+//! access, and removes subscriptions that are no longer allowed. A session that refuses publishers must lose no
+//! message, so it keeps its subscriptions and its queue, and loses its connection instead.
 
-use bifrust_inbox::InboxError;
+use bifrust_inbox::{InboxError, SessionLimits};
 use bifrust_model::{EventKind, Subscription, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::{Access, Action, Answer, AuthError, Review};
@@ -190,15 +191,15 @@ impl Subscribing<'_> {
         }
         session.queue.doubt_all();
         if session.persistent.is_some() {
-            let reference = session.reference();
+            let key = session.reference().key();
             self.await_for_recheck(|recheck| recheck.forbid(&filters));
-            let done = self.cx.reply(self.id, Completion::TakenAway);
-            self.cx
-                .edge
-                .services
-                .inbox
-                .unsubscribe(&reference, filters, done);
-            return;
+            let edge = self.cx.edge.clone();
+            if edge.services.registry.cluster_version() < SessionLimits::PROTOCOL {
+                return self.unsubscribe_forbidden(filters);
+            }
+            let read = move |limits| Completion::LimitsRead(filters, limits);
+            let done = self.cx.reply(self.id, read);
+            return edge.services.inbox.limits(&key, done);
         }
         let tenant = session.tenant.number;
         for filter in filters {
@@ -209,6 +210,33 @@ impl Subscribing<'_> {
                 self.cx.step_route(at, step);
             }
         }
+    }
+
+    /// The limits of a persistent session have been read, because its rules forbid these filters.
+    pub(crate) fn limits_read(
+        &mut self,
+        filters: Vec<TopicFilter>,
+        limits: Result<SessionLimits, InboxError>,
+    ) -> Result<(), Ending> {
+        if limits.map_err(review_failed)?.refuses_publishers {
+            return Err(Ending::of(
+                EventKind::NotAuthorizedClient,
+                ReasonCode::NOT_AUTHORIZED,
+                "the user's rules forbid a subscription of this session, which keeps its queue; correct the rules or \
+                 remove the subscription",
+            ));
+        }
+        self.unsubscribe_forbidden(filters);
+        Ok(())
+    }
+
+    fn unsubscribe_forbidden(&mut self, filters: Vec<TopicFilter>) {
+        let Some(reference) = self.connection.session().map(|it| it.reference()) else {
+            return;
+        };
+        let done = self.cx.reply(self.id, Completion::TakenAway);
+        let inbox = &self.cx.edge.services.inbox;
+        inbox.unsubscribe(&reference, filters, done);
     }
 
     pub(crate) fn taken_away(
