@@ -69,10 +69,7 @@ struct Index {
 impl Index {
     fn of(properties: &[u8], has_origin: bool) -> Self {
         let (mut index, mut first_id) = (Self::default(), None);
-        let range = |value: &str| {
-            let start = value.as_ptr().addr() - properties.as_ptr().addr();
-            start as u32..(start + value.len()) as u32
-        };
+        let range = |value| range_in(properties, value);
         for property in ForwardProperties::new(properties) {
             let ForwardProperty::UserProperty(name, value) = property else {
                 index.has_own = true;
@@ -82,7 +79,7 @@ impl Index {
             index.has_own |= at.is_none();
             if let Some(at) = at.filter(|_| has_origin) {
                 index.origin[at].get_or_insert_with(|| range(value));
-            } else if name == FIRST_ID && (1..=FIRST_ID_BYTES_MAX).contains(&value.len()) {
+            } else if name == FIRST_ID && is_first_id(value) {
                 first_id.get_or_insert_with(|| range(value));
             }
         }
@@ -154,6 +151,27 @@ impl Message {
         self.properties = kept.freeze();
     }
 
+    /// Makes [`Self::origin`] give the time, client id and user of the first origin, if the message has one. Call it after
+    /// [`Self::keep_first_origin_from`], which needs the user at the source.
+    pub(crate) fn use_first_origin(&mut self) {
+        let mut first = [None; 4];
+        for (name, value) in self.own_user_properties() {
+            if let Some(at) = FIRST_NAMES.iter().position(|it| *it == name) {
+                first[at].get_or_insert(value);
+            }
+        }
+        let [id, time, client_id, user] = first;
+        if !id.is_some_and(is_first_id) {
+            return;
+        }
+        let time = time.filter(|it| humantime::parse_rfc3339(it).is_ok());
+        let [time, client_id, user] =
+            [time, client_id, user].map(|value| Some(range_in(&self.properties, value?)));
+        let [id, time_at_source, ..] = self.index.origin.clone();
+        // A publisher without a user must not get that of the bridge, but any time is better than none.
+        self.index.origin = [id, time.or(time_at_source), client_id, user];
+    }
+
     pub(crate) fn origin(&self) -> Origin<'_> {
         let [id, time, client_id, user] = self.index.origin.clone().map(|range| {
             let Range { start, end } = range?;
@@ -206,6 +224,16 @@ impl Message {
     }
 }
 
+/// Where `value`, a slice of `properties`, is in them.
+fn range_in(properties: &[u8], value: &str) -> Range<u32> {
+    let start = value.as_ptr().addr() - properties.as_ptr().addr();
+    start as u32..(start + value.len()) as u32
+}
+
+fn is_first_id(value: &str) -> bool {
+    (1..=FIRST_ID_BYTES_MAX).contains(&value.len())
+}
+
 fn is_first_origin(property: &ForwardProperty<'_>) -> bool {
     matches!(property, ForwardProperty::UserProperty(name, _) if FIRST_NAMES.contains(name))
 }
@@ -217,7 +245,7 @@ pub(crate) fn add_user_property(out: &mut BytesMut, name: &str, value: &str) {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use bifrust_mqtt_codec::origin::{CLIENT_ID, ID, USER};
+    use bifrust_mqtt_codec::origin::{CLIENT_ID, ID, TIME, USER};
 
     use super::*;
 
@@ -286,6 +314,28 @@ pub(crate) mod tests {
         assert_eq!(passed("bridge", &claims), "1 boss a");
         assert_eq!(passed("alice", &claims), "2 alice a");
         assert_eq!(passed("bridge", &claims[1..]), "2 bridge a");
+    }
+
+    #[test]
+    fn a_trusted_first_origin_replaces_that_of_the_source() {
+        const EARLY: &str = "2026-01-31T12:00:00.000Z";
+        const LATE: &str = "2026-02-01T08:00:00.000Z";
+        let origin = |user, claims: &[_]| {
+            let at_source = [(ID, "2"), (TIME, LATE), (CLIENT_ID, "edge"), (USER, user)];
+            let mut sent = message("t", &[&at_source, claims].concat());
+            sent.keep_first_origin_from(&["bridge".to_owned()]);
+            sent.use_first_origin();
+            let it = sent.origin();
+            [it.id, it.time, it.client_id, it.user].map(|it| it.unwrap_or("-").to_owned())
+        };
+        let [id, time, client_id, user] = FIRST_NAMES;
+        let all = [(id, "1"), (time, EARLY), (client_id, "d"), (user, "u")];
+        assert_eq!(origin("bridge", &all), ["1", EARLY, "d", "u"]);
+        assert_eq!(origin("bridge", &all[..3]), ["1", EARLY, "d", "-"]);
+        assert_eq!(origin("alice", &all), ["2", LATE, "edge", "alice"]);
+        assert_eq!(origin("bridge", &all[1..]), ["2", LATE, "edge", "bridge"]);
+        let wrong_time = [(id, "1"), (time, "noon"), (client_id, "d")];
+        assert_eq!(origin("bridge", &wrong_time), ["1", LATE, "d", "-"]);
     }
 
     #[test]
