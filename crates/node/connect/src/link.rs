@@ -1,9 +1,11 @@
 //! An MQTT client that connects again and again. `session` has its rules; this file moves the bytes and wakes who waits.
 
+mod echoes;
 mod inbound;
 mod outbound;
 mod session;
 mod socket;
+mod subscriptions;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -17,6 +19,7 @@ use self::session::{Failure, Session};
 use self::socket::Socket;
 use crate::backoff::Backoff;
 use crate::config::Broker;
+use crate::flow::Source;
 use crate::message::Message;
 use crate::status::Health;
 
@@ -45,6 +48,22 @@ pub(crate) struct Link {
     /// Held while a batch is published.
     publishing: Mutex<()>,
     is_closing: Cell<bool>,
+    progress: Cell<Progress>,
+}
+
+/// How far the flow has got with the messages of a link. MQTT marks neither the end of a queue nor the last retained message.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Progress {
+    /// Whether a SUBSCRIBE is under way.
+    pub(crate) is_subscribing: bool,
+    /// Whether the flow has acknowledged all that has arrived.
+    pub(crate) is_idle: bool,
+    /// When the flow last acknowledged a message.
+    pub(crate) acknowledged: Option<Instant>,
+    /// When the flow last got a retained message.
+    pub(crate) retained: Option<Instant>,
+    /// When the flow last got all waiting messages in less than a full batch.
+    pub(crate) caught_up: Option<Instant>,
 }
 
 impl Link {
@@ -59,39 +78,37 @@ impl Link {
             has_outcomes: Notify::new(),
             publishing: Mutex::new(()),
             is_closing: Cell::new(false),
+            progress: Cell::default(),
         })
     }
 
-    /// Waits for messages, and takes as many as the limits allow, but at least one. Cancelling it takes none.
-    pub(crate) async fn receive(&self, messages_max: usize, bytes_max: usize) -> Vec<Message> {
-        loop {
-            let batch = self
-                .session
-                .borrow_mut()
-                .inbound
-                .take(messages_max, bytes_max);
-            if !batch.is_empty() {
-                self.has_work.notify_one();
-                return batch;
-            }
-            self.has_messages.notified().await;
+    pub(crate) fn progress(&self) -> Progress {
+        let (session, progress) = (self.session.borrow(), self.progress.get());
+        Progress {
+            is_subscribing: session.subscriptions.is_busy(),
+            is_idle: session.inbound.is_finished(),
+            ..progress
         }
     }
 
-    pub(crate) fn has_waiting(&self) -> bool {
-        !self.session.borrow().inbound.is_empty()
+    /// Whether the present connection has found a session, and so may get queued messages.
+    pub(crate) fn is_session_present(&self) -> bool {
+        self.session.borrow().is_session_present()
     }
 
-    /// Lets the broker forget these messages.
-    pub(crate) fn acknowledge(&self, batch: &[Message]) {
-        self.session.borrow_mut().acknowledge(batch);
+    /// Makes the broker send the retained messages of these filters of the link.
+    pub(crate) fn request_retained(&self, filters: &[String]) {
+        self.session
+            .borrow_mut()
+            .subscriptions
+            .request_retained(filters);
         self.has_work.notify_one();
     }
 
     /// Publishes up to [`BATCH_MAX`] messages in order, and waits for however long it takes until each has an outcome.
     pub(crate) async fn publish(&self, batch: Vec<Outgoing>) -> Vec<Outcome> {
         let _turn = self.publishing.lock().await;
-        self.session.borrow_mut().outbound.begin(batch);
+        self.session.borrow_mut().publish(batch, Instant::now());
         self.has_work.notify_one();
         loop {
             if let Some(outcomes) = self.session.borrow_mut().outbound.finish() {
@@ -103,6 +120,11 @@ impl Link {
 
     pub(crate) fn watch_connection(&self) -> watch::Receiver<Option<u64>> {
         self.connection.subscribe()
+    }
+
+    /// Makes the session end with the present connection.
+    pub(crate) fn end_session(&self) {
+        self.session.borrow_mut().ends_session = true;
     }
 
     /// Makes [`Self::run`] disconnect and return.
@@ -131,6 +153,7 @@ impl Link {
                 Err(failure) => failure,
             };
             self.session.borrow_mut().end(&failure, Instant::now());
+            self.report_notices(&mut self.session.borrow_mut());
             self.has_outcomes.notify_one();
             self.connection.send_if_modified(|it| it.take().is_some());
             self.health
@@ -166,7 +189,9 @@ impl Link {
                      again, except those of QoS 0",
                 ));
             }
-            let may_read = self.step(&mut socket)?;
+            let now = Instant::now();
+            let may_read = self.step(&mut socket, now)?;
+            let paced_until = self.session.borrow().outbound.paced_until(now);
             tokio::select! {
                 moved = socket.exchange(may_read) => {
                     let (moved, now) = (moved?, Instant::now());
@@ -179,6 +204,7 @@ impl Link {
                     }
                 }
                 () = self.has_work.notified() => {}
+                () = tokio::time::sleep_until(paced_until.unwrap_or(now).into()), if paced_until.is_some() => {}
                 _ = ticks.tick() => {}
             }
         }
@@ -189,9 +215,8 @@ impl Link {
     }
 
     /// Gives the socket what there is to write, and reports what has changed. Returns whether there is room to read.
-    fn step(&self, socket: &mut Socket) -> Result<bool, Failure> {
+    fn step(&self, socket: &mut Socket, now: Instant) -> Result<bool, Failure> {
         let mut session = self.session.borrow_mut();
-        let now = Instant::now();
         session.check_deadlines(now)?;
         if socket.is_flushed() {
             socket.send(session.output(now))?;
@@ -202,9 +227,7 @@ impl Link {
         if session.outbound.is_complete() {
             self.has_outcomes.notify_one();
         }
-        for notice in session.notices.drain(..) {
-            self.health.notice(notice);
-        }
+        self.report_notices(&mut session);
         if let Some(number) = session.working() {
             self.connection
                 .send_if_modified(|it| it.replace(number) != Some(number));
@@ -216,5 +239,52 @@ impl Link {
             }
         }
         Ok(session.may_read())
+    }
+
+    fn report_notices(&self, session: &mut Session) {
+        for notice in session.notices.drain(..) {
+            self.health.notice(notice);
+        }
+    }
+}
+
+impl Source for Link {
+    async fn receive(&self, messages_max: usize, bytes_max: usize) -> Vec<Message> {
+        while !self.has_waiting() {
+            self.has_messages.notified().await;
+        }
+        let batch = self
+            .session
+            .borrow_mut()
+            .inbound
+            .take(messages_max, bytes_max);
+        let (before, now) = (self.progress.get(), Some(Instant::now()));
+        let is_caught_up = batch.len() < messages_max && !self.has_waiting();
+        self.progress.set(Progress {
+            retained: now
+                .filter(|_| batch.iter().any(|it| it.retain))
+                .or(before.retained),
+            caught_up: now.filter(|_| is_caught_up).or(before.caught_up),
+            ..before
+        });
+        self.has_work.notify_one();
+        batch
+    }
+
+    fn acknowledge(&self, batch: &[Message]) {
+        self.session.borrow_mut().acknowledge(batch);
+        self.progress.set(Progress {
+            acknowledged: Some(Instant::now()),
+            ..self.progress.get()
+        });
+        self.has_work.notify_one();
+    }
+
+    fn has_waiting(&self) -> bool {
+        !self.session.borrow().inbound.is_empty()
+    }
+
+    fn delivers_again(&self, message: &Message) -> bool {
+        self.session.borrow().delivers_again(message)
     }
 }

@@ -6,8 +6,8 @@
 //! ```text
 //! config -> route (a thread each)
 //!             source link -> flow -> target: mqtt, http, postgres, kafka
-//!                             |  what the target refuses for good
-//!                             -> dead_letter -> link
+//!                             |  what the target refuses while it accepts other messages
+//!                             -> dead_letter -> link -> a session of the source -> replay
 //! status <- counters and trouble of all routes -> /readyz, /metrics
 //! ```
 
@@ -17,7 +17,10 @@ mod dead_letter;
 mod flow;
 mod link;
 mod message;
+mod replay;
+mod retained;
 mod route;
+mod sessions;
 mod status;
 mod targets;
 mod topics;
@@ -55,7 +58,7 @@ const PORT_TAKEN: u8 = 4;
     name = "bifrust-connect",
     version,
     after_help = "The config is described in docs/integrating/connect.md.
-Exit codes: 2 if the config is wrong, 4 if the port of the metrics is taken."
+Exit codes: 2 if the config is wrong, 4 if the port of the metrics is taken, 1 after any other error."
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -78,6 +81,25 @@ enum Command {
         /// The config file
         #[arg(env = "BIFRUST_CONNECT_CONFIG", default_value = DEFAULT_FILE)]
         file: PathBuf,
+    },
+    /// Create the sessions that the routes and their dead letters need at BifRust, and report left-over ones
+    Sessions {
+        /// The config file
+        #[arg(long, value_name = "FILE", env = "BIFRUST_CONNECT_CONFIG", default_value = DEFAULT_FILE)]
+        config: PathBuf,
+        /// The name of a process that runs the shared routes; repeat it for each
+        #[arg(long, value_name = "NAME", value_parser = instance)]
+        instance: Vec<String>,
+        #[command(flatten)]
+        options: sessions::Options,
+    },
+    /// Deliver the kept dead letters of a route to its target; those that it refuses again stay
+    Replay {
+        /// The config file
+        #[arg(long, value_name = "FILE", env = "BIFRUST_CONNECT_CONFIG", default_value = DEFAULT_FILE)]
+        config: PathBuf,
+        #[command(flatten)]
+        options: replay::Options,
     },
     /// Write the man pages
     Man {
@@ -116,6 +138,14 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Check { file } => {
             Config::load(&file, Some("1"))?;
             Ok(writeln!(std::io::stdout(), "{}: ok", file.display())?)
+        }
+        Command::Sessions {
+            config,
+            instance,
+            options,
+        } => sessions::run(&config, &instance, &options),
+        Command::Replay { config, options } => {
+            replay::run(Config::load(&config, Some("replay"))?, &options)
         }
         Command::Man { to } => std::fs::create_dir_all(&to)
             .and_then(|()| clap_mangen::generate_to(Arguments::command(), &to))

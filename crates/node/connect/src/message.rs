@@ -14,7 +14,7 @@ use bytestring::ByteString;
 pub(crate) const VIA: &str = "bifrust-via";
 
 /// The ordinary user properties that carry the origin at the first broker to the next ones.
-const FIRST_ID: &str = "bifrust-first-id";
+pub(crate) const FIRST_ID: &str = "bifrust-first-id";
 const FIRST_NAMES: [&str; 4] = [
     FIRST_ID,
     "bifrust-first-time",
@@ -36,6 +36,9 @@ pub(crate) struct Message {
     pub(crate) qos: Qos,
     pub(crate) retain: bool,
     pub(crate) expires: Option<Instant>,
+    pub(crate) received: Instant,
+    /// Whether a broker of MQTT 3 has sent back what the route had published.
+    pub(crate) is_echo: bool,
     /// The forwarded properties in their encoded form.
     pub(crate) properties: Bytes,
     /// Whether the broker adds origins. Otherwise a publisher has written whatever looks like one.
@@ -103,6 +106,8 @@ impl Message {
             qos: publish.qos,
             retain: publish.retain,
             expires: lifetime.map(|seconds| now + Duration::from_secs(seconds.into())),
+            received: now,
+            is_echo: false,
             index: Index::of(&publish.properties.forward, has_origin),
             properties: publish.properties.forward,
             has_origin,
@@ -111,9 +116,33 @@ impl Message {
         }
     }
 
+    /// Frees all that its acknowledgement does not need.
+    pub(crate) fn shrink(&mut self) {
+        (self.topic, self.payload, self.properties, self.index) = Default::default();
+    }
+
     /// Its memory in bytes.
     pub(crate) fn weight(&self) -> usize {
         self.topic.len() + self.payload.len() + self.properties.len() + OVERHEAD_BYTES
+    }
+
+    /// The value of the first of its own user properties with this name.
+    pub(crate) fn user_property(&self, name: &str) -> Option<&str> {
+        let mut all = self.own_user_properties();
+        all.find_map(|(found, value)| (found == name).then_some(value))
+    }
+
+    /// Removes the user properties that `is_removed` selects by name and value.
+    pub(crate) fn remove_user_properties(&mut self, is_removed: impl Fn(&str, &str) -> bool) {
+        let mut kept = BytesMut::new();
+        for property in ForwardProperties::new(&self.properties) {
+            if !matches!(property, ForwardProperty::UserProperty(name, value) if is_removed(name, value))
+            {
+                let _ = property.encode(&mut kept); // It was decoded, so it is valid.
+            }
+        }
+        self.index = Index::of(&kept, self.has_origin);
+        self.properties = kept.freeze();
     }
 
     fn own_user_properties(&self) -> impl Iterator<Item = (&str, &str)> {
@@ -136,19 +165,13 @@ impl Message {
 
     /// Removes its first origin, unless the broker names one of these users as its publisher.
     pub(crate) fn keep_first_origin_from(&mut self, users: &[String]) {
-        let all = || ForwardProperties::new(&self.properties);
         let is_trusted = |user| users.iter().any(|it| it == user);
         if !self.own_properties().any(|it| is_first_origin(&it))
             || self.origin().user.is_some_and(is_trusted)
         {
             return;
         }
-        let mut kept = BytesMut::new();
-        for property in all().filter(|it| !is_first_origin(it)) {
-            let _ = property.encode(&mut kept); // It was decoded, so it is valid.
-        }
-        self.index = Index::of(&kept, self.has_origin);
-        self.properties = kept.freeze();
+        self.remove_user_properties(|name, _| FIRST_NAMES.contains(&name));
     }
 
     /// Makes [`Self::origin`] give the time, client id and user of the first origin, if the message has one. Call it after
@@ -260,6 +283,8 @@ pub(crate) mod tests {
             qos: Qos::AtLeastOnce,
             retain: false,
             expires: None,
+            received: Instant::now(),
+            is_echo: false,
             index: Index::of(&properties, true),
             properties: properties.freeze(),
             has_origin: true,

@@ -23,9 +23,11 @@ use tokio::task::{JoinSet, LocalSet, spawn_local};
 
 use crate::config::{self, Bridge, Broker, Source, TargetConfig};
 use crate::dead_letter::DeadLetters;
-use crate::flow::Flow;
+use crate::dead_letter::letter::Letters;
+use crate::flow::{self, Flow, Intake, REHEARSE_FROM};
 use crate::link::{Link, Outgoing, Role};
 use crate::message::{VIA, add_user_property};
+use crate::retained::{self, Agreement, Direction, Side};
 use crate::status::{self, Health, Part};
 use crate::targets::{Http, Kafka, Mqtt, Postgres, Retrying, Target};
 use crate::topics::Mapping;
@@ -89,12 +91,7 @@ impl Assembly {
             is_lazy: true,
             ..Role::default()
         };
-        let dead_letters = Rc::new(DeadLetters {
-            link: self.link(&broker, role, Part::DeadLetterLink),
-            topic: route.dead_letter_topic.as_str().into(),
-            mark: route.mark.clone(),
-            health: self.health(Part::DeadLetters),
-        });
+        let dead_letters = self.link(&broker, role, Part::DeadLetterLink);
         let source = (!route.outward.is_empty()).then(|| {
             let role = self.subscriber(&route.client_id, &route.outward, &route.name, false);
             self.link(&broker, role, Part::Source)
@@ -106,14 +103,7 @@ impl Assembly {
                 self.status.clone(),
             ));
         }
-        let outward = source.map(|from| {
-            self.flow(
-                from,
-                &route.outward,
-                &dead_letters,
-                self.status.outward.clone(),
-            )
-        });
+        let mut outward = source.map(|from| self.flow(from, &dead_letters, false));
         let health = self.health(Part::Target);
         match &route.target {
             TargetConfig::Http(config) => {
@@ -126,14 +116,22 @@ impl Assembly {
                 self.start(outward, Retrying::new(Kafka::new(config), health))
             }
             TargetConfig::Mqtt(bridge) => {
-                let remote = self.assemble_bridge(bridge, &dead_letters);
-                self.start(outward, Mqtt::new(remote, &route.mark));
+                let remote = self.assemble_bridge(bridge, &dead_letters, outward.as_mut());
+                self.start(
+                    outward,
+                    Mqtt::new(remote, &route.mark).keep_retain(bridge.keeps_retain),
+                );
             }
         }
     }
 
     /// Starts the link to the other broker, and what comes from there.
-    fn assemble_bridge(&mut self, bridge: &Bridge, dead_letters: &Rc<DeadLetters>) -> Rc<Link> {
+    fn assemble_bridge(
+        &mut self,
+        bridge: &Bridge,
+        dead_letters: &Rc<Link>,
+        outward: Option<&mut Flow<Link>>,
+    ) -> Rc<Link> {
         let no_local = bridge.broker.version == Version::V5;
         let mut role = self.subscriber(&bridge.client_id, &bridge.inward, &bridge.group, no_local);
         let will = bridge
@@ -163,21 +161,58 @@ impl Assembly {
                 self.health(Part::State),
             ));
         }
-        if !bridge.inward.is_empty() {
-            let role = Role {
-                client_id: self.route.inward_id(),
-                ..Role::default()
-            };
-            let to = self.link(&self.source.broker.clone(), role, Part::Inward);
-            let flow = self.flow(
-                remote.clone(),
-                &bridge.inward,
-                dead_letters,
-                self.status.inward.clone(),
-            );
+        let (out, back) = (self.route.outward.clone(), bridge.inward.clone());
+        let agreement = match bridge.source_wins {
+            _ if !self.route.copies_retained() => None,
+            true => Agreement::between(&out, &back),
+            false => Agreement::between(&back, &out),
+        };
+        let side = |is_winner| {
+            agreement.clone().map(|agreement| Side {
+                agreement,
+                is_winner,
+            })
+        };
+        let mut directions = Vec::new();
+        if let Some(flow) = outward {
+            flow.retained = side(bridge.source_wins);
+            directions.push(Direction {
+                from: flow.from.clone(),
+                to: remote.clone(),
+                mappings: out,
+            });
+        }
+        if !back.is_empty() {
+            let to = self.inward_link();
+            let mut flow = self.flow(remote.clone(), dead_letters, true);
+            flow.retained = side(!bridge.source_wins);
+            directions.push(Direction {
+                from: remote.clone(),
+                to: to.clone(),
+                mappings: back,
+            });
             self.start(Some(flow), Mqtt::new(to, &self.route.mark.clone()));
         }
+        if self.route.copies_retained() {
+            if !bridge.source_wins {
+                directions.reverse();
+            }
+            spawn_local(retained::copy(
+                directions,
+                agreement,
+                self.health(Part::Retained),
+            ));
+        }
         remote
+    }
+
+    /// Starts the link that publishes at the source what the route brings in.
+    fn inward_link(&mut self) -> Rc<Link> {
+        let role = Role {
+            client_id: self.route.inward_id(),
+            ..Role::default()
+        };
+        self.link(&self.source.broker.clone(), role, Part::Inward)
     }
 
     fn health(&self, part: Part) -> Health {
@@ -198,49 +233,64 @@ impl Assembly {
         group: &str,
         no_local: bool,
     ) -> Role {
-        let share = self.route.share.map(|share| format!("{share}/{group}/"));
-        let options = SubscriptionOptions {
-            qos: Qos::AtLeastOnce,
-            no_local: no_local && share.is_none(), // MQTT-3.8.3-4
-            retain_as_published: true,
-            // A bridge copies the state of a broker. The other targets record what is published.
-            retain_handling: if self.route.bridge().is_some() {
-                RetainHandling::SendIfNew
-            } else {
-                RetainHandling::DoNotSend
-            },
-        };
-        let subscription = |mapping: &Mapping| Subscription {
-            filter: format!("{}{}", share.as_deref().unwrap_or_default(), mapping.filter).into(),
-            options,
-        };
+        let route = &self.route;
         Role {
             client_id: client_id.to_owned(),
-            subscriptions: mappings.iter().map(subscription).collect(),
+            subscriptions: subscriptions(route, mappings, group, no_local),
             // The next batch arrives while the target works on one.
-            receive_max: u16::try_from(2 * self.route.batch_messages).unwrap_or(u16::MAX),
+            receive_max: u16::try_from((2 * route.batch_messages).max(REHEARSE_FROM))
+                .unwrap_or(u16::MAX),
+            is_clean: route.has_clean_session,
+            copies_retained: route.copies_retained(),
             ..Role::default()
         }
     }
 
-    fn flow(
-        &self,
-        from: Rc<Link>,
-        mappings: &[Mapping],
-        dead_letters: &Rc<DeadLetters>,
-        status: Arc<status::Flow>,
-    ) -> Flow {
+    /// `dead_letters` is the link that publishes them.
+    fn flow<S>(&self, from: Rc<S>, dead_letters: &Rc<Link>, is_inward: bool) -> Flow<S> {
+        let route = &self.route;
+        let (mappings, status, of_refusals, of_letters) = if is_inward {
+            (
+                route.inward(),
+                &self.status.inward,
+                Part::InwardRefusals,
+                Part::InwardDeadLetters,
+            )
+        } else {
+            (
+                &route.outward[..],
+                &self.status.outward,
+                Part::Refusals,
+                Part::DeadLetters,
+            )
+        };
         Flow {
             from,
-            mappings: mappings.to_vec(),
-            batch_messages: self.route.batch_messages,
-            mark: self.route.mark.clone(),
-            dead_letters: dead_letters.clone(),
-            status,
+            intake: Intake::new(route, mappings),
+            batch_messages: route.batch_messages,
+            hold_max: route.hold_max,
+            dead_letters: DeadLetters {
+                link: dead_letters.clone(),
+                letters: Letters {
+                    topic: route.dead_letter_topic.as_str().into(),
+                    route: route.name.clone(),
+                    mark: route.mark.clone(),
+                    is_inward,
+                },
+                may_discard: route.may_discard,
+                health: self.health(of_letters),
+            },
+            retained: None,
+            health: self.health(of_refusals),
+            status: status.clone(),
         }
     }
 
-    fn start(&mut self, flow: Option<Flow>, target: impl Target + 'static) {
+    fn start(
+        &mut self,
+        flow: Option<Flow<impl flow::Source + 'static>>,
+        target: impl Target + 'static,
+    ) {
         if let Some(flow) = flow {
             self.flows
                 .spawn_local(flow.run(target, self.stopping.clone()));
@@ -263,6 +313,41 @@ impl Assembly {
     }
 }
 
+/// The subscriptions for these mappings of a route. `group` is the name of the shared subscription, if the route has one.
+pub(crate) fn subscriptions(
+    route: &config::Route,
+    mappings: &[Mapping],
+    group: &str,
+    no_local: bool,
+) -> Vec<Subscription> {
+    let share = route.share.map(|share| format!("{share}/{group}/"));
+    // A bridge copies the state of a broker. The other targets record what is published.
+    let retain_handling = if route.bridge().is_some() && !route.copies_retained() {
+        RetainHandling::SendIfNew
+    } else {
+        RetainHandling::DoNotSend
+    };
+    let subscription = |mapping: &Mapping| Subscription {
+        filter: format!(
+            "{}{}",
+            share.as_deref().unwrap_or_default(),
+            mapping.filter.as_str()
+        )
+        .into(),
+        options: SubscriptionOptions {
+            qos: if mapping.is_qos_0 {
+                Qos::AtMostOnce
+            } else {
+                Qos::AtLeastOnce
+            },
+            no_local: no_local && share.is_none(), // MQTT-3.8.3-4
+            retain_as_published: true,
+            retain_handling,
+        },
+    };
+    mappings.iter().map(subscription).collect()
+}
+
 /// Keeps the retained topic of `link`'s will at 1 while `watched` has a connection, and at 0 otherwise.
 async fn announce(
     link: Rc<Link>,
@@ -279,6 +364,7 @@ async fn announce(
             is_acknowledged: true,
             retain: true,
             expires: None,
+            perishable_since: None,
             properties: will.forward.clone(),
         };
         if let Some(why) = link

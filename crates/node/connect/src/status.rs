@@ -12,6 +12,7 @@ use std::time::SystemTime;
 
 pub(crate) use self::backlog::watch_backlog;
 pub(crate) use self::health::{Health, Notice};
+pub(crate) use self::metrics::troubles;
 pub(crate) use self::server::serve;
 use crate::config;
 
@@ -24,17 +25,28 @@ pub(crate) enum Part {
     State,
     /// The connection that publishes dead letters.
     DeadLetterLink,
+    /// The outward and the inward flow, while they hold messages that the target refuses.
+    Refusals,
+    InwardRefusals,
+    /// The dead letters of either flow, while nothing keeps them.
     DeadLetters,
+    InwardDeadLetters,
+    /// The copying of retained messages after a connect.
+    Retained,
 }
 
 impl Part {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 10] = [
         Self::Source,
         Self::Target,
         Self::Inward,
         Self::State,
         Self::DeadLetterLink,
+        Self::Refusals,
+        Self::InwardRefusals,
         Self::DeadLetters,
+        Self::InwardDeadLetters,
+        Self::Retained,
     ];
 
     fn name(self) -> &'static str {
@@ -44,7 +56,11 @@ impl Part {
             "inward",
             "state",
             "dead_letter_link",
+            "refusals",
+            "inward_refusals",
             "dead_letters",
+            "inward_dead_letters",
+            "retained",
         ][self as usize]
     }
 }
@@ -59,15 +75,21 @@ pub(crate) enum Fate {
     DeadLetter,
     /// It became a dead letter that no client had subscribed to.
     DeadLetterUnreceived,
+    /// A route that keeps nothing during an outage has dropped it, or a blocked link has skipped it for good.
+    Dropped,
+    /// It was retained, and the other broker of the bridge has changed the same topic during an outage.
+    Superseded,
 }
 
 impl Fate {
-    const NAMES: [&str; 5] = [
+    const NAMES: [&str; 7] = [
         "delivered",
         "own",
         "expired",
         "dead_letter",
         "dead_letter_unreceived",
+        "dropped",
+        "superseded",
     ];
 }
 
@@ -84,6 +106,7 @@ pub(crate) struct Route {
     troubles: Mutex<BTreeMap<Part, String>>,
     failures: [AtomicU64; Part::ALL.len()],
     sessions_lost: AtomicU64,
+    sessions_missing: AtomicU64,
     has_origin: AtomicBool,
     /// The length of the session's queue, if the source's API tells it.
     backlog: Mutex<Option<u64>>,
@@ -113,6 +136,7 @@ impl Route {
             (Part::Target, true),
             (Part::Inward, directions[1]),
             (Part::State, has_state),
+            (Part::Retained, route.copies_retained()),
         ];
         let needed = needed.into_iter().filter(|(_, is_needed)| *is_needed);
         Self {
@@ -128,8 +152,17 @@ impl Route {
             ),
             failures: Default::default(),
             sessions_lost: AtomicU64::new(0),
+            sessions_missing: AtomicU64::new(0),
             has_origin: AtomicBool::new(false),
             backlog: Mutex::default(),
+        }
+    }
+
+    /// For a command that starts only some parts of a route.
+    pub(crate) fn without_troubles(route: &config::Route) -> Self {
+        Self {
+            troubles: Mutex::default(),
+            ..Self::of(route)
         }
     }
 }

@@ -7,6 +7,7 @@ mod postgres;
 mod retrying;
 
 use std::convert::Infallible;
+use std::rc::Rc;
 
 use bytestring::ByteString;
 
@@ -21,24 +22,42 @@ use crate::message::Message;
 pub(crate) struct Mapped<'a> {
     pub(crate) message: &'a Message,
     pub(crate) topic: ByteString,
+    /// Whether a bridge drops it, rather than keep it until the receiving broker is connected again.
+    pub(crate) is_perishable: bool,
 }
 
-/// The messages of a batch that the target does not have.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Undelivered {
-    /// The indexes of those that it refuses for good, each with the reason.
-    pub(crate) refused: Vec<(usize, String)>,
-    pub(crate) expired: usize,
+/// What one attempt has done with a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The target has acknowledged it.
+    Accepted,
+    /// It was sent with QoS 0, which says nothing about the target.
+    Sent,
+    Expired,
+    /// It is perishable, and the receiving broker was not connected.
+    Dropped,
+    /// The target has refused it, for this reason.
+    Refused(Rc<str>),
+    /// The target has refused several messages together, and does not say which one is at fault.
+    RefusedWithOthers,
 }
 
 pub(crate) trait Target {
     /// Maximum weight of a batch with more than one message.
     const BATCH_BYTES: usize;
 
+    /// Whether [`Self::rehearse`] leaves no duplicate at the target.
+    const HAS_ROLLBACK: bool = false;
+
     /// Connects while there is no batch, so that readiness says whether the target can be reached. It is cancelled when a
     /// batch arrives.
     async fn stay_ready(&mut self) -> Infallible;
 
-    /// Returns when the target has acknowledged or refused each message, however long that takes.
-    async fn deliver(&mut self, batch: &[Mapped<'_>]) -> Undelivered;
+    /// Returns a verdict for each message when the target has answered, however long that takes.
+    async fn deliver(&mut self, batch: &[Mapped<'_>]) -> Vec<Verdict>;
+
+    /// Whether the target would still accept a message that it has accepted before.
+    async fn rehearse(&mut self, accepted: Mapped<'_>) -> bool {
+        self.deliver(&[accepted]).await == [Verdict::Accepted]
+    }
 }

@@ -12,6 +12,8 @@ pub(crate) struct Mapping {
     pub(crate) from: String,
     /// The prefix that takes its place.
     pub(crate) to: String,
+    /// Whether the route subscribes with QoS 0.
+    pub(crate) is_qos_0: bool,
 }
 
 impl Mapping {
@@ -22,15 +24,18 @@ impl Mapping {
     }
 }
 
-/// The name of a topic at the other side, by the first mapping that matches; otherwise why it has none.
-pub(crate) fn map(mappings: &[Mapping], topic: &ByteString) -> Result<ByteString, &'static str> {
+/// The first mapping that matches a topic, and the topic's name at the other side; otherwise why it has none.
+pub(crate) fn map<'a>(
+    mappings: &'a [Mapping],
+    topic: &ByteString,
+) -> Result<(&'a Mapping, ByteString), &'static str> {
     let Some(mapping) = mappings.iter().find(|it| it.filter.matches(topic)) else {
         return Err(
-            "the route has no filter for this topic; remove the subscription that its session has kept",
+            "the route has no filter for this topic; `bifrust-connect sessions` removes the subscription that its session has kept",
         );
     };
     if mapping.from == mapping.to {
-        return Ok(topic.clone());
+        return Ok((mapping, topic.clone()));
     }
     // `a/#` also matches `a`.
     let mapped = topic
@@ -44,7 +49,7 @@ pub(crate) fn map(mappings: &[Mapping], topic: &ByteString) -> Result<ByteString
             "without the route's prefix the topic begins with $, which no wildcard matches",
         );
     }
-    Ok(mapped.into())
+    Ok((mapping, mapped.into()))
 }
 
 /// Whether a topic can match both filters.
@@ -75,13 +80,14 @@ mod tests {
             filter: filter(&format!("{from}{rest}")),
             from: from.to_owned(),
             to: to.to_owned(),
+            is_qos_0: false,
         };
         let all = [
             mapping("", "a/b", "x/"),
             mapping("a/", "#", ""),
             mapping("", "c/+", ""),
         ];
-        let mapped = |topic: &str| map(&all, &topic.into()).ok().map(|it| it.to_string());
+        let mapped = |topic: &str| map(&all, &topic.into()).ok().map(|it| it.1.to_string());
         for (topic, expected) in [("a/b", "x/a/b"), ("a/c/d", "c/d"), ("c/1", "c/1")] {
             assert_eq!(mapped(topic).as_deref(), Some(expected));
         }

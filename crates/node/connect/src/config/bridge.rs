@@ -1,5 +1,7 @@
 //! A route to another broker.
 
+use std::time::Duration;
+
 use bifrust_mqtt_codec::Version;
 
 use super::broker::{self, Broker};
@@ -7,12 +9,17 @@ use super::route::{Route, client_id, of_instance, topic};
 use super::section::Section;
 use crate::topics::{Mapping, overlap};
 
-const KEYS: [&str; 5] = [
+const KEYS: [&str; 10] = [
     "client_id",
     "version",
     "bridge_protocol",
     "state_topic",
     "remote_state_topic",
+    "accept_qos_0",
+    "publishes_per_second",
+    "keep_retain",
+    "resend_retained",
+    "retained_winner",
 ];
 
 #[derive(Clone)]
@@ -27,6 +34,13 @@ pub(crate) struct Bridge {
     /// The retained topics that say whether the bridge is connected: at the source, and at the other broker.
     pub(crate) state_topic: Option<String>,
     pub(crate) remote_state_topic: Option<String>,
+    pub(crate) publishes_per_second: Option<u16>,
+    /// Whether messages to the other broker keep their RETAIN flag.
+    pub(crate) keeps_retain: bool,
+    /// Whether retained messages are copied after each connect, rather than only for a new subscription.
+    pub(crate) resends_retained: bool,
+    /// Whether the source's retained message stays if the order of two is unknown.
+    pub(crate) source_wins: bool,
 }
 
 impl Bridge {
@@ -72,10 +86,19 @@ impl Bridge {
         let state_topic = state("state_topic", Some(format!("$connect/{name}/state")));
         let remote_state_topic = state("remote_state_topic", None);
         let version = if is_v3 { Version::V311 } else { Version::V5 };
+        let publishes_per_second = section.number("publishes_per_second", 1..=u16::MAX);
         Some(Self {
+            publishes_per_second,
+            keeps_retain: section.switch("keep_retain").unwrap_or(true),
+            resends_retained: section.switch("resend_retained").unwrap_or(true),
+            source_wins: section.word("retained_winner", &["source", "target"]) != Some("target"),
             broker: Broker {
                 version,
                 is_bridge,
+                accepts_qos_0: section.switch("accept_qos_0").unwrap_or(false),
+                publish_interval: publishes_per_second.map_or(Duration::ZERO, |rate| {
+                    Duration::from_secs(1) / u32::from(rate)
+                }),
                 ..Broker::read(&section)?
             },
             client_id: of_instance(group?, '-', instance),
@@ -87,14 +110,14 @@ impl Bridge {
     }
 }
 
-/// Why messages that `route` publishes could circle. MQTT 3 carries no mark, so there only the broker can hold a message
-/// back, and only from the connection that has published it.
+/// Why messages that `route` publishes could circle. MQTT 3 carries no mark, so there only the connection that has
+/// published a message can recognise it.
 pub(super) fn loop_in(route: &Route, all: &[Route]) -> Option<String> {
     let bridge = route.bridge()?;
     all.iter().find_map(|other| {
         let back = other.bridge().filter(|it| it.broker.endpoints[0].url == bridge.broker.endpoints[0].url)?;
         let has_marks = [bridge, back].iter().all(|it| it.broker.version == Version::V5);
-        let is_held_back = other.name == route.name && bridge.broker.is_bridge && route.share.is_none();
+        let is_held_back = other.name == route.name && route.share.is_none();
         if has_marks || is_held_back {
             return None;
         }
@@ -104,7 +127,7 @@ pub(super) fn loop_in(route: &Route, all: &[Route]) -> Option<String> {
         let filter = produced.find(|out| returning.iter().any(|it| overlap(out, it.filter.as_str())))?;
         Some(format!(
             "messages to {filter:?} would circle, because the route {} brings them back over MQTT 3.1.1; use version \"5\", \
-             other topics for each direction, or one route with bridge_protocol and without share",
+             other topics for each direction, or one route without share",
             other.name
         ))
     })

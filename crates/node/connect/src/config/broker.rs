@@ -12,13 +12,14 @@ use bifrust_mqtt_codec::Version;
 use super::section::Section;
 
 /// The keys that all brokers have.
-pub(super) const KEYS: [&str; 8] = [
+pub(super) const KEYS: [&str; 9] = [
     "url",
     "user",
     "password_file",
     "ca_file",
     "cert",
     "key",
+    "server_name",
     "keep_alive_seconds",
     "bridge_users",
 ];
@@ -45,6 +46,10 @@ pub(crate) struct Broker {
     pub(crate) version: Version,
     /// Whether a CONNECT of MQTT 3 says that it comes from a bridge.
     pub(crate) is_bridge: bool,
+    /// Whether a link works with a broker that has only QoS 0.
+    pub(crate) accepts_qos_0: bool,
+    /// Minimum time between two messages to the broker.
+    pub(crate) publish_interval: Duration,
 }
 
 #[derive(Clone)]
@@ -130,12 +135,19 @@ fn api(section: &Section<'_>) -> Option<bifrust_http_client::Config> {
 }
 
 impl Broker {
+    /// The name of the user without its tenant.
+    pub(crate) fn user_name(&self) -> Option<&str> {
+        let user = self.user.as_deref()?;
+        Some(user.split_once('/').map_or(user, |(_, name)| name))
+    }
+
     pub(super) fn read(section: &Section<'_>) -> Option<Self> {
         let files = TlsFiles::read(section);
         let urls = section.texts(section.require("url", "url = \"mqtt://HOST:1883\""));
+        let server_name = section.text("server_name");
         let endpoints = urls
             .into_iter()
-            .filter_map(|url| section.check("url", Endpoint::new(url, &files)));
+            .filter_map(|url| section.check("url", Endpoint::new(url, &files, server_name)));
         let broker = Self {
             endpoints: endpoints.collect(),
             user: section.text("user").map(str::to_owned),
@@ -149,13 +161,16 @@ impl Broker {
             }),
             version: Version::V5,
             is_bridge: false,
+            accepts_qos_0: false,
+            publish_interval: Duration::ZERO,
         };
         (!broker.endpoints.is_empty()).then_some(broker)
     }
 }
 
 impl Endpoint {
-    fn new(text: &str, files: &TlsFiles) -> anyhow::Result<Self> {
+    /// The broker's certificate must be issued for `server_name`, or else for the host of the URL.
+    fn new(text: &str, files: &TlsFiles, server_name: Option<&str>) -> anyhow::Result<Self> {
         anyhow::ensure!(
             !text.contains('@'),
             "has a user or a password; use the keys user and password_file"
@@ -176,13 +191,20 @@ impl Endpoint {
             "has several hosts; write a list: [\"URL\", \"URL\"]"
         );
         anyhow::ensure!(
-            has_tls || files.is_empty(),
-            "has no TLS, which ca_file and cert are for; use mqtts:// or wss://"
+            has_tls || files.is_empty() && server_name.is_none(),
+            "has no TLS, which ca_file, cert and server_name are for; use mqtts:// or wss://"
         );
         let alpn = if path.is_some() { "http/1.1" } else { "mqtt" };
         let identity = files.identity.as_ref().map(|(cert, key)| (&**cert, &**key));
-        let tls = has_tls
-            .then(|| tls::Config::read(&host, alpn, files.authorities.as_deref(), identity, false));
+        let tls = has_tls.then(|| {
+            tls::Config::read(
+                server_name.unwrap_or(&host),
+                alpn,
+                files.authorities.as_deref(),
+                identity,
+                false,
+            )
+        });
         let name = if host.contains(':') {
             format!("[{host}]:{port}")
         } else {

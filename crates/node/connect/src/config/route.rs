@@ -1,6 +1,7 @@
 //! The routes of a config.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bifrust_model::{Topic, TopicFilter};
 
@@ -11,12 +12,18 @@ use crate::link::BATCH_MAX;
 use crate::topics::Mapping;
 
 const TARGETS: [&str; 4] = ["mqtt", "http", "postgres", "kafka"];
-const KEYS: [&str; 5] = [
+const KEYS: [&str; 11] = [
     "topics",
     "client_id",
     "share",
     "batch_messages",
     "dead_letter_topic",
+    "dead_letters",
+    "hold_refused_seconds",
+    "origin",
+    "qos",
+    "clean_session",
+    "max_age_seconds",
 ];
 
 const BATCH_MESSAGES: u16 = 1000;
@@ -24,7 +31,7 @@ const BATCH_MESSAGES: u16 = 1000;
 /// Each route has a thread and up to five connections.
 const ROUTES_MAX: usize = 200;
 
-/// The filters of a direction go into one SUBSCRIBE, and each message is compared with them in turn.
+/// Each message is compared with the filters of its direction in turn.
 const FILTERS_MAX: usize = 1000;
 
 #[derive(Clone)]
@@ -32,12 +39,21 @@ pub(crate) struct Route {
     pub(crate) name: String,
     /// That of its session at the source.
     pub(crate) client_id: String,
+    /// The same without the name of the process.
+    pub(crate) common_id: String,
     /// `$oshare` or `$share`, if several processes run it.
     pub(crate) share: Option<&'static str>,
     /// From the source to the target.
     pub(crate) outward: Vec<Mapping>,
     pub(crate) batch_messages: usize,
     pub(crate) dead_letter_topic: String,
+    /// Whether a dead letter without a subscriber may be lost.
+    pub(crate) may_discard: bool,
+    /// Refused messages become dead letters after this time, even if no other message gets through.
+    pub(crate) hold_max: Option<Duration>,
+    pub(crate) uses_first_origin: bool,
+    pub(crate) has_clean_session: bool,
+    pub(crate) age_max: Option<Duration>,
     /// By which it recognises the messages that it has published. All its processes have the same.
     pub(crate) mark: String,
     pub(crate) target: TargetConfig,
@@ -57,6 +73,21 @@ impl Route {
             TargetConfig::Mqtt(bridge) => Some(bridge),
             _ => None,
         }
+    }
+
+    /// The mappings towards the source.
+    pub(crate) fn inward(&self) -> &[Mapping] {
+        self.bridge().map_or(&[], |it| &it.inward)
+    }
+
+    /// Whether it copies the retained messages after each connect. A shared subscription gets none.
+    pub(crate) fn copies_retained(&self) -> bool {
+        self.share.is_none() && self.bridge().is_some_and(|it| it.resends_retained)
+    }
+
+    /// The client id of the session that keeps its dead letters.
+    pub(crate) fn letters_id(&self) -> String {
+        format!("{}.letters", self.common_id)
     }
 
     pub(crate) fn dead_letters_id(&self) -> String {
@@ -188,12 +219,28 @@ fn read(all: &Section<'_>, name: &str, instance: Option<&str>) -> Option<Route> 
         }
         _ => client_id.clone(),
     };
+    let seconds = |key, least| {
+        section
+            .large_number(key, least..=u32::MAX)
+            .map(|it| Duration::from_secs(it.into()))
+    };
+    let mut batch_messages = batch_messages.unwrap_or(BATCH_MESSAGES);
+    if let TargetConfig::Mqtt(bridge) = &target {
+        // A stop waits for the batch under way only for some seconds.
+        batch_messages = batch_messages.min(bridge.publishes_per_second.unwrap_or(u16::MAX));
+    }
     Some(Route {
         name: name.to_owned(),
+        may_discard: section.word("dead_letters", &["keep", "discard"]) == Some("discard"),
+        hold_max: seconds("hold_refused_seconds", 0),
+        uses_first_origin: section.word("origin", &["source", "first"]) == Some("first"),
+        has_clean_session: section.switch("clean_session").unwrap_or(false),
+        age_max: seconds("max_age_seconds", 1),
         client_id: of_instance(&client_id, '-', instance),
+        common_id: client_id,
         share,
         outward,
-        batch_messages: batch_messages.unwrap_or(BATCH_MESSAGES).into(),
+        batch_messages: batch_messages.into(),
         dead_letter_topic: dead_letter_topic
             .unwrap_or_else(|| format!("$connect/{name}/dead-letters")),
         mark: format!("{:016x}", xxhash_rust::xxh3::xxh3_64(mark.as_bytes())),
@@ -225,13 +272,20 @@ pub(super) fn topic(text: &str) -> Result<String, String> {
 fn mappings(route: &Section<'_>) -> [Vec<Mapping>; 2] {
     let (mut outward, mut inward) = (Vec::new(), Vec::new());
     let key = route.require("topics", "topics = [\"sensors/#\"]");
+    let qos_of_route = route.number("qos", 0..=1);
     for entry in route.list(
         key,
-        &["filter", "direction", "source_prefix", "target_prefix"],
+        &[
+            "filter",
+            "direction",
+            "source_prefix",
+            "target_prefix",
+            "qos",
+        ],
     ) {
         let table = match entry {
             Entry::Text(filter) => {
-                outward.extend(route.check(key, mapping(filter, "", "")));
+                outward.extend(route.check(key, mapping(filter, "", "", qos_of_route)));
                 continue;
             }
             Entry::Table(table) => table,
@@ -255,8 +309,9 @@ fn mappings(route: &Section<'_>) -> [Vec<Mapping>; 2] {
         let Some(filter) = table.text(table.require("filter", "filter = \"sensors/#\"")) else {
             continue;
         };
-        let both = mapping(filter, source, target)
-            .and_then(|out| Ok((out, mapping(filter, target, source)?)));
+        let qos = table.number("qos", 0..=1).or(qos_of_route);
+        let both = mapping(filter, source, target, qos)
+            .and_then(|out| Ok((out, mapping(filter, target, source, qos)?)));
         if let Some((out, back)) = table.check("filter", both) {
             outward.extend((direction != "in").then_some(out));
             inward.extend((direction != "out").then_some(back));
@@ -272,7 +327,7 @@ fn mappings(route: &Section<'_>) -> [Vec<Mapping>; 2] {
     [outward, inward]
 }
 
-fn mapping(filter: &str, from: &str, to: &str) -> Result<Mapping, String> {
+fn mapping(filter: &str, from: &str, to: &str, qos: Option<u16>) -> Result<Mapping, String> {
     let whole = format!("{from}{filter}");
     let filter =
         TopicFilter::new(whole.as_str().into()).map_err(|error| format!("{whole:?}: {error}"))?;
@@ -285,5 +340,6 @@ fn mapping(filter: &str, from: &str, to: &str) -> Result<Mapping, String> {
         filter,
         from: from.to_owned(),
         to: to.to_owned(),
+        is_qos_0: qos == Some(0),
     })
 }

@@ -244,12 +244,17 @@ impl<'a> Section<'a> {
     }
 
     pub(super) fn number(&self, key: &str, range: RangeInclusive<u16>) -> Option<u16> {
+        let number = self.large_number(key, (*range.start()).into()..=(*range.end()).into());
+        number?.try_into().ok()
+    }
+
+    pub(super) fn large_number(&self, key: &str, range: RangeInclusive<u32>) -> Option<u32> {
         self.typed(
             key,
             format_args!("a whole number from {} to {}", range.start(), range.end()),
             |value| {
                 let number = value.as_integer()?;
-                u16::from_str_radix(number.as_str(), number.radix())
+                u32::from_str_radix(number.as_str(), number.radix())
                     .ok()
                     .filter(|it| range.contains(it))
             },

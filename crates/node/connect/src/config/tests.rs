@@ -93,7 +93,7 @@ fn bridges_that_could_circle_are_refused() {
         (bridge("r", "both", "", V3), false),
         (bridge("r", "both", "share = \"$share\"", ""), false),
         (bridge("r", "out", "", &plain), false),
-        (bridge("r", "both", "", &plain), true),
+        (bridge("r", "both", "", &plain), false),
         (bridge("r", "both", "share = \"$share\"", V3), true),
         (
             bridge("r", "out", "", V3) + &bridge("s", "in", "", V3),

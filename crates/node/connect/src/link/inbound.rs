@@ -11,6 +11,8 @@ const BYTES_MAX: usize = 8 << 20;
 pub(super) struct Inbound {
     waiting: VecDeque<Message>,
     bytes: usize,
+    /// Number of messages that the flow has taken, and has neither acknowledged nor forgotten.
+    taken: usize,
 }
 
 impl Inbound {
@@ -21,6 +23,16 @@ impl Inbound {
 
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
+    }
+
+    /// Whether the flow has finished all messages.
+    pub(super) fn is_finished(&self) -> bool {
+        self.is_empty() && self.taken == 0
+    }
+
+    /// The flow has finished this many of the messages that it has taken.
+    pub(super) fn finish(&mut self, count: usize) {
+        self.taken = self.taken.saturating_sub(count);
     }
 
     pub(super) fn has_room(&self) -> bool {
@@ -37,6 +49,7 @@ impl Inbound {
             (count, bytes) = (count + 1, bytes + weight);
         }
         self.bytes -= bytes;
+        self.taken += count;
         self.waiting.drain(..count).collect()
     }
 

@@ -1,4 +1,4 @@
-//! A batch of messages on its way to a broker, until each is accepted or refused for good.
+//! A batch of messages on its way to a broker, until each is accepted or refused.
 //!
 //! MQTT 3 refuses a message by closing the connection, and so do many brokers for a packet that they dislike. Sending the
 //! batch again would block the route for ever. So after two such ends its messages go one at a time, and one that ends
@@ -27,7 +27,11 @@ const ENDS_UNTIL_REFUSED: u8 = 3;
 /// 0x80 and 0x83 do not say whether the message or the broker is at fault. This many attempts take about 80 s.
 const UNEXPLAINED_MAX: u8 = 20;
 
-const IDS: usize = u16::MAX as usize;
+/// The highest packet identifier is that of SUBSCRIBE.
+const IDS: usize = u16::MAX as usize - 1;
+
+/// A link with a rate limit makes up for this much delay of its timer, and for no longer pause.
+const PACE_SLACK: Duration = Duration::from_millis(5);
 
 /// A message to publish.
 #[derive(Clone, Debug)]
@@ -38,6 +42,8 @@ pub(crate) struct Outgoing {
     pub(crate) is_acknowledged: bool,
     pub(crate) retain: bool,
     pub(crate) expires: Option<Instant>,
+    /// Set if the message is dropped unless the connection has lasted since this time.
+    pub(crate) perishable_since: Option<Instant>,
     /// In their encoded form. MQTT 3 leaves them out.
     pub(crate) properties: Bytes,
 }
@@ -47,6 +53,10 @@ pub(crate) enum Outcome {
     Accepted,
     /// Accepted, and the broker says that it has no receiver.
     NoSubscribers,
+    /// It was sent with QoS 0.
+    Sent,
+    /// It is perishable, and the link was not connected.
+    Dropped,
     /// Its expiry interval ended before it could be sent.
     Expired,
     /// It is larger than the broker's Maximum Packet Size, which has this many bytes.
@@ -55,10 +65,12 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    /// Why the broker will never take the message.
+    /// Why the broker has not taken the message.
     pub(crate) fn refusal(&self) -> Option<String> {
         match self {
-            Self::Accepted | Self::NoSubscribers | Self::Expired => None,
+            Self::Accepted | Self::NoSubscribers | Self::Sent | Self::Dropped | Self::Expired => {
+                None
+            }
             Self::TooLarge(max) => Some(format!("the broker takes packets of at most {max} bytes")),
             Self::Refused(why) => Some(why.clone()),
         }
@@ -72,6 +84,12 @@ pub(super) struct Allowed {
     pub(super) in_flight: usize,
     pub(super) packet_bytes: usize,
     pub(super) retain: bool,
+    /// False if the broker has only QoS 0.
+    pub(super) has_qos_1: bool,
+    /// When the connection began.
+    pub(super) since: Instant,
+    /// Minimum time between two messages.
+    pub(super) interval: Duration,
 }
 
 struct Item {
@@ -107,6 +125,8 @@ pub(super) struct Outbound {
     is_repeating: bool,
     /// When a message was last sent or answered.
     progress: Option<Instant>,
+    /// When the rate limit allows the next message.
+    paced_until: Option<Instant>,
     finished: u64,
 }
 
@@ -149,6 +169,7 @@ impl Outbound {
         let next = Self {
             first_id,
             finished: self.finished,
+            paced_until: self.paced_until,
             ..Self::default()
         };
         let items = std::mem::replace(self, next).items;
@@ -174,6 +195,22 @@ impl Outbound {
         self.progress.filter(|_| self.in_flight > 0)
     }
 
+    /// When the rate limit lets a waiting message go.
+    pub(super) fn paced_until(&self, now: Instant) -> Option<Instant> {
+        self.paced_until
+            .filter(|at| *at > now && self.next < self.items.len())
+    }
+
+    /// Drops the perishable messages, because there is no connection.
+    pub(super) fn drop_perishable(&mut self) {
+        for at in 0..self.items.len() {
+            let item = &self.items[at];
+            if item.outcome.is_none() && item.message.perishable_since.is_some() {
+                self.settle(at, Outcome::Dropped);
+            }
+        }
+    }
+
     /// A part of a message has reached the network.
     pub(super) fn note_progress(&mut self, now: Instant) {
         self.progress = Some(now);
@@ -197,8 +234,17 @@ impl Outbound {
                 if self.in_flight >= if is_singly { 1 } else { allowed.in_flight } {
                     break;
                 }
+                if self.paced_until > Some(now) {
+                    break;
+                }
                 self.progress = Some(now);
-                match self.encode(self.next, allowed, now, out) {
+                let start = out.len();
+                let outcome = self.encode(self.next, allowed, now, out);
+                if out.len() > start && !allowed.interval.is_zero() {
+                    let due = self.paced_until.filter(|at| now - *at < PACE_SLACK);
+                    self.paced_until = Some(due.unwrap_or(now) + allowed.interval);
+                }
+                match outcome {
                     Some(outcome) => self.settle(self.next, outcome),
                     None => {
                         self.items[self.next].is_in_flight = true;
@@ -224,6 +270,12 @@ impl Outbound {
             is_duplicate,
             ..
         } = &self.items[at];
+        if message
+            .perishable_since
+            .is_some_and(|at| at < allowed.since)
+        {
+            return Some(Outcome::Dropped);
+        }
         let left = message
             .expires
             .map(|end| end.saturating_duration_since(now));
@@ -232,11 +284,11 @@ impl Outbound {
         }
         if message.retain && !allowed.retain {
             return Some(Outcome::Refused(
-                "the broker takes no retained messages".to_owned(),
+                "the broker takes no retained messages; set keep_retain = false".to_owned(),
             ));
         }
         let id = PacketId::new(((self.first_id + at) % IDS + 1) as u16)
-            .filter(|_| message.is_acknowledged);
+            .filter(|_| message.is_acknowledged && allowed.has_qos_1);
         let qos = if id.is_some() {
             Qos::AtLeastOnce
         } else {
@@ -253,8 +305,14 @@ impl Outbound {
         {
             return Some(Outcome::TooLarge(allowed.packet_bytes));
         }
-        match encode_publish(&head, *is_duplicate, id, &message.payload, out) {
-            Ok(()) => id.is_none().then_some(Outcome::Accepted),
+        match encode_publish(
+            &head,
+            *is_duplicate && id.is_some(),
+            id,
+            &message.payload,
+            out,
+        ) {
+            Ok(()) => id.is_none().then_some(Outcome::Sent),
             Err(error) => Some(Outcome::Refused(format!(
                 "MQTT cannot carry the message: {error}"
             ))),
@@ -327,6 +385,7 @@ impl Outbound {
         if failure.may_be_refusal && is_recent {
             self.blame(&failure.why);
         }
+        self.drop_perishable();
         for item in self.items.iter_mut().filter(|item| item.is_in_flight) {
             (item.is_in_flight, item.is_duplicate) = (false, true);
         }
@@ -350,7 +409,7 @@ impl Outbound {
     }
 }
 
-/// Whether a reason code of PUBACK or DISCONNECT says that a message will never be accepted.
+/// Whether a reason code of PUBACK or DISCONNECT says that the message may be at fault.
 pub(super) fn is_about_message(reason: ReasonCode) -> bool {
     matches!(
         reason,

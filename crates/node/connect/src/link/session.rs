@@ -13,13 +13,15 @@ use std::time::{Duration, Instant};
 use bifrust_mqtt_codec::origin::REQUEST;
 use bifrust_mqtt_codec::{
     Ack, Connack, Connect, DecodeError, Disconnect, Frame, Packet, PacketId, PacketType, Publish,
-    Qos, ReasonCode, Suback, Subscribe, Subscription, UserProperties, Version, Will, decode_owned,
-    encode, peek,
+    Qos, ReasonCode, Subscribe, Subscription, UserProperties, Version, Will, decode_owned, encode,
+    peek,
 };
 use bytes::{Buf as _, Bytes, BytesMut};
 
+use super::echoes::Echoes;
 use super::inbound::Inbound;
-use super::outbound::{Allowed, Outbound, is_about_message};
+use super::outbound::{Allowed, Outbound, Outgoing, is_about_message};
+use super::subscriptions::Subscriptions;
 use crate::config::Broker;
 use crate::message::Message;
 use crate::status::Notice;
@@ -47,6 +49,12 @@ pub(crate) struct Role {
     pub(crate) will: Option<Will>,
     /// Whether it connects only when it first has something to publish.
     pub(crate) is_lazy: bool,
+    /// Whether each connection has a new session, which ends with it.
+    pub(crate) is_clean: bool,
+    /// Whether the session outlives its connections without limit, although the link subscribes to nothing.
+    pub(crate) reads_queue: bool,
+    /// Whether the route asks for retained messages itself. Over MQTT 3, the link then makes no other SUBSCRIBE.
+    pub(crate) copies_retained: bool,
 }
 
 /// Why a connection has ended.
@@ -85,6 +93,8 @@ pub(super) fn explained(reason: ReasonCode, text: Option<&str>) -> String {
 struct Accepted {
     allowed: Allowed,
     has_origin: bool,
+    is_session_present: bool,
+    /// Whether the first subscriptions of this connection have yet to be granted.
     awaits_suback: bool,
     /// A PINGRESP shows that the connection lasts. Before it, its end says nothing about a message.
     awaits_pingresp: bool,
@@ -111,6 +121,10 @@ pub(super) struct Session {
     connect: Connect,
     role: Role,
     bridge_users: Option<Vec<String>>,
+    accepts_qos_0: bool,
+    publish_interval: Duration,
+    pub(super) subscriptions: Subscriptions,
+    echoes: Echoes,
     pub(super) inbound: Inbound,
     pub(super) outbound: Outbound,
     /// What the operator should know.
@@ -119,11 +133,15 @@ pub(super) struct Session {
     /// The number of the latest connection.
     connection: u64,
     accepted: Option<Accepted>,
-    /// Set once the broker has granted the subscriptions; whether they ask for origins.
-    subscribed: Option<bool>,
+    /// The number of the connection with which the broker's present session began, or with which this process found it.
+    session_since: Option<u64>,
+    /// Number of skipped messages that the broker sends again if it keeps the session.
+    skipped: usize,
     keep_alive: Duration,
     heard: Instant,
     pinged: Instant,
+    /// Whether DISCONNECT is to end the session.
+    pub(super) ends_session: bool,
     /// Whether the latest output has messages.
     is_writing_messages: bool,
 }
@@ -131,14 +149,18 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(broker: &Broker, role: Role, now: Instant) -> Self {
         let mut connect = Connect::new(broker.version, role.client_id.as_str());
-        connect.clean_start = false;
+        connect.clean_start = role.is_clean;
         connect.is_bridge = broker.is_bridge;
         connect.keep_alive = broker.keep_alive;
         connect.user_name = broker.user.as_deref().map(Into::into);
         connect.password = broker.password.clone().map(Into::into);
         connect.will = role.will.clone().map(Box::new);
-        let is_subscriber = !role.subscriptions.is_empty();
-        connect.properties.session_expiry = Some(if is_subscriber {
+        if let Some(will) = connect.will.as_mut().filter(|_| broker.accepts_qos_0) {
+            will.qos = Qos::AtMostOnce; // A broker refuses a CONNECT whose will has a higher QoS than it allows.
+        }
+        connect.properties.session_expiry = Some(if role.is_clean {
+            0
+        } else if role.reads_queue || !role.subscriptions.is_empty() {
             u32::MAX
         } else {
             PUBLISHER_EXPIRY_SECONDS
@@ -146,7 +168,11 @@ impl Session {
         connect.properties.receive_maximum = NonZeroU16::new(role.receive_max);
         Self {
             connect,
+            subscriptions: Subscriptions::new(role.subscriptions.clone()),
             role,
+            accepts_qos_0: broker.accepts_qos_0,
+            publish_interval: broker.publish_interval,
+            echoes: Echoes::default(),
             bridge_users: broker.bridge_users.clone(),
             inbound: Inbound::default(),
             outbound: Outbound::default(),
@@ -154,10 +180,12 @@ impl Session {
             out: BytesMut::new(),
             connection: 0,
             accepted: None,
-            subscribed: None,
+            session_since: None,
+            skipped: 0,
             keep_alive: Duration::ZERO,
             heard: now,
             pinged: now,
+            ends_session: false,
             is_writing_messages: false,
         }
     }
@@ -179,6 +207,7 @@ impl Session {
     pub(super) fn end(&mut self, failure: &Failure, now: Instant) {
         self.accepted = None;
         self.out.clear();
+        self.subscriptions.cancel();
         self.outbound.disconnect(failure, now);
     }
 
@@ -186,6 +215,39 @@ impl Session {
     pub(super) fn working(&self) -> Option<u64> {
         let accepted = self.accepted.as_ref()?;
         (!accepted.awaits_suback && !accepted.awaits_pingresp).then_some(self.connection)
+    }
+
+    /// Whether the present connection has found a session, and so may get queued messages.
+    pub(super) fn is_session_present(&self) -> bool {
+        self.accepted
+            .as_ref()
+            .is_some_and(|it| it.is_session_present)
+    }
+
+    /// Whether a later connection has resumed the session of the one that delivered this message.
+    pub(super) fn delivers_again(&self, message: &Message) -> bool {
+        let resumed = self.session_since.filter(|_| self.accepted.is_some());
+        (message.receipt.zip(resumed))
+            .is_some_and(|((by, _), since)| (since..self.connection).contains(&by))
+    }
+
+    /// Begins to publish a batch.
+    pub(super) fn publish(&mut self, batch: Vec<Outgoing>, now: Instant) {
+        if self.has_echoes() {
+            batch
+                .iter()
+                .for_each(|it| self.echoes.expect(&it.topic, &it.payload, now));
+        }
+        self.outbound.begin(batch);
+        if self.accepted.is_none() {
+            self.outbound.drop_perishable();
+        }
+    }
+
+    fn has_echoes(&self) -> bool {
+        self.connect.version != Version::V5
+            && !self.connect.is_bridge
+            && !self.subscriptions.is_empty()
     }
 
     pub(super) fn may_read(&self) -> bool {
@@ -223,6 +285,7 @@ impl Session {
             self.pinged = now;
             self.write(&Packet::Pingreq);
         }
+        self.subscribe(now);
         let allowed = self
             .working()
             .and(self.accepted.as_ref())
@@ -271,6 +334,7 @@ impl Session {
 
     /// Acknowledges the messages that this connection has delivered. The broker sends the others again.
     pub(super) fn acknowledge(&mut self, batch: &[Message]) {
+        self.inbound.finish(batch.len());
         for message in batch {
             if let Some((connection, id)) = message.receipt
                 && connection == self.connection
@@ -285,7 +349,7 @@ impl Session {
             }
         }
         if let Some(accepted) = self.accepted.as_mut().filter(|it| it.skips())
-            && self.inbound.is_empty()
+            && self.inbound.is_finished()
         {
             accepted.reading = Reading::CaughtUp;
         }
@@ -294,9 +358,13 @@ impl Session {
     /// The last bytes of a connection. Its will is to be sent, because that says that the route is down.
     pub(super) fn disconnect(&mut self) -> BytesMut {
         match (&self.role.will, self.connect.version) {
-            (None, _) => self.write(&Packet::Disconnect(Disconnect::with_reason(
-                ReasonCode::NORMAL_DISCONNECTION,
-            ))),
+            (None, _) => {
+                let mut disconnect = Disconnect::with_reason(ReasonCode::NORMAL_DISCONNECTION);
+                if self.ends_session {
+                    disconnect.properties.get_or_insert_default().session_expiry = Some(0);
+                }
+                self.write(&Packet::Disconnect(disconnect));
+            }
             (Some(_), Version::V5) => self.write(&Packet::Disconnect(Disconnect::with_reason(
                 ReasonCode::DISCONNECT_WITH_WILL,
             ))),
@@ -325,6 +393,10 @@ impl Session {
             input.advance(frame.total_len());
             match decode_owned(self.connect.version, frame.first, body.clone()) {
                 Ok(packet) => self.handle(packet, now)?,
+                Err(error) if frame.packet_type() == Some(PacketType::Puback) => {
+                    let ack = salvage_puback(&body).ok_or_else(|| invalid(error))?;
+                    self.handle(Packet::Puback(ack), now)?;
+                }
                 Err(error) => {
                     let flaw = Some(format!("the broker delivered an invalid PUBLISH: {error}"));
                     let publish = salvage(frame, body).ok_or_else(|| invalid(error))?;
@@ -340,17 +412,23 @@ impl Session {
     fn receive(&mut self, message: Message) {
         if !self.accepted.as_ref().is_some_and(Accepted::skips) {
             self.inbound.push(message);
+        } else if message.receipt.is_some() {
+            self.skipped += 1;
+        } else {
+            self.notices.push(Notice::MessagesLost(1));
         }
     }
 
     fn handle(&mut self, packet: Packet, now: Instant) -> Result<(), Failure> {
         match (packet, &mut self.accepted) {
-            (Packet::Connack(connack), None) => self.accept(connack)?,
+            (Packet::Connack(connack), None) => self.accept(connack, now)?,
             (Packet::Publish(publish), Some(accepted)) => {
                 let mut message = Message::new(publish, self.connection, accepted.has_origin, now);
                 if let Some(users) = &self.bridge_users {
                     message.keep_first_origin_from(users);
                 }
+                message.is_echo =
+                    self.has_echoes() && self.echoes.take(&message.topic, &message.payload, now);
                 self.receive(message);
             }
             (Packet::Puback(ack), Some(_)) => self.outbound.acknowledge(&ack, now),
@@ -359,9 +437,13 @@ impl Session {
             }
             (Packet::Pingresp, Some(accepted)) => accepted.awaits_pingresp = false,
             (Packet::Suback(suback), Some(accepted)) => {
-                check_granted(&suback, &self.role.subscriptions)?;
-                accepted.awaits_suback = false;
-                self.subscribed = Some(accepted.has_origin);
+                let is_downgraded = self.subscriptions.answer(&suback, now)?;
+                accepted.awaits_suback &= self.subscriptions.is_busy();
+                // MQTT 3 has no other way to tell its maximum QoS.
+                accepted.allowed.has_qos_1 &= !is_downgraded || self.connect.version == Version::V5;
+                if is_downgraded {
+                    self.fall_back_to_qos_0()?;
+                }
             }
             (Packet::Disconnect(disconnect), _) => return Err(disconnected(&disconnect)),
             (packet, _) => {
@@ -374,15 +456,18 @@ impl Session {
         Ok(())
     }
 
-    fn accept(&mut self, connack: Connack) -> Result<(), Failure> {
+    fn accept(&mut self, connack: Connack, now: Instant) -> Result<(), Failure> {
         let version = self.connect.version;
         let told = connack.properties.unwrap_or_default();
         if connack.reason.is_error() {
             let why = explained(connack.reason, told.reason_string.as_deref());
             let advice = match connack.reason {
-                ReasonCode::UNSUPPORTED_PROTOCOL_VERSION => {
-                    "; check the keys version and bridge_protocol"
+                ReasonCode::UNSUPPORTED_PROTOCOL_VERSION if self.connect.is_bridge => {
+                    self.connect.is_bridge = false;
+                    "; the next attempt is without bridge_protocol"
                 }
+                ReasonCode::UNSUPPORTED_PROTOCOL_VERSION => "; check the key version",
+                ReasonCode::QOS_NOT_SUPPORTED => "; set accept_qos_0 = true",
                 _ => "",
             };
             return Err(Failure::new(format!(
@@ -390,30 +475,27 @@ impl Session {
                 self.role.client_id
             )));
         }
-        if told.maximum_qos == Qos::AtMostOnce {
-            return Err(Failure::new(
-                "the broker allows only QoS 0, with which messages can get lost",
-            ));
+        let has_qos_1 = told.maximum_qos > Qos::AtMostOnce;
+        if !has_qos_1 {
+            self.fall_back_to_qos_0()?;
         }
         if let Some(seconds) = told.server_keep_alive.filter(|seconds| *seconds > 0) {
             self.keep_alive = Duration::from_secs(seconds.into());
         }
         let has_origin = told.user_properties.iter().any(|it| it == REQUEST);
         self.inbound.reconnect(connack.session_present);
-        if !connack.session_present && self.subscribed.take().is_some() {
-            self.notices.push(Notice::SessionLost);
-        }
-        // MQTT 3 sends all retained messages again after each SUBSCRIBE.
-        let awaits_suback =
-            !self.role.subscriptions.is_empty() && self.subscribed != Some(has_origin);
-        if awaits_suback {
+        self.note_session(connack.session_present);
+        if !self.subscriptions.is_empty() {
             self.notices.push(Notice::Subscribing {
                 has_origin,
                 expiry_seconds: told.session_expiry,
             });
-            self.subscribe(has_origin);
         }
-        self.write(&Packet::Pingreq);
+        // MQTT 3 sends all retained messages again after each SUBSCRIBE.
+        let is_subscribed = connack.session_present && self.subscriptions.answered().is_some();
+        if version == Version::V5 || !(is_subscribed || self.role.copies_retained) {
+            self.subscriptions.request_all();
+        }
         let unlimited = if version == Version::V5 {
             usize::from(u16::MAX)
         } else {
@@ -428,48 +510,68 @@ impl Session {
                 .maximum_packet_size
                 .map_or(usize::MAX, |max| max.get() as usize),
             retain: told.retain_available,
+            has_qos_1,
+            since: now,
+            interval: self.publish_interval,
         };
         self.accepted = Some(Accepted {
             allowed,
             has_origin,
-            awaits_suback,
+            is_session_present: connack.session_present,
+            awaits_suback: self.subscriptions.is_busy(),
             awaits_pingresp: true,
             reading: Reading::Normal,
         });
+        self.subscribe(now);
+        self.write(&Packet::Pingreq);
         Ok(())
     }
 
-    /// Nothing is published until SUBACK, so any packet identifier is free.
-    fn subscribe(&mut self, asks_origin: bool) {
-        let request = asks_origin.then_some(REQUEST);
-        self.write(&Packet::Subscribe(Subscribe {
-            packet_id: PacketId::new(u16::MAX).expect("it is not zero"),
-            subscriptions: self.role.subscriptions.clone(),
-            subscription_id: None,
-            user_properties: UserProperties::from_pairs(request).unwrap_or_default(),
-        }));
+    /// Reports what was lost if the broker has no session.
+    fn note_session(&mut self, is_present: bool) {
+        let skipped = std::mem::take(&mut self.skipped);
+        if is_present {
+            self.session_since.get_or_insert(self.connection);
+            return;
+        }
+        let had_session = self.session_since.replace(self.connection).is_some();
+        if skipped > 0 {
+            self.notices.push(Notice::MessagesLost(skipped));
+        }
+        if !self.role.is_clean && !self.subscriptions.is_empty() {
+            self.notices.push(if had_session {
+                Notice::SessionLost
+            } else {
+                Notice::SessionMissing
+            });
+        }
     }
-}
 
-fn check_granted(suback: &Suback, subscriptions: &[Subscription]) -> Result<(), Failure> {
-    let text = suback
-        .properties
-        .as_ref()
-        .and_then(|it| it.reason_string.as_deref());
-    for (at, subscription) in subscriptions.iter().enumerate() {
-        let why = match suback.reasons.get(at).copied() {
-            Some(ReasonCode::GRANTED_QOS_0) => {
-                "it grants only QoS 0, with which messages can get lost".to_owned()
-            }
-            Some(reason) if !reason.is_error() => continue,
-            reason => explained(reason.unwrap_or(ReasonCode::UNSPECIFIED_ERROR), text),
-        };
-        return Err(Failure::new(format!(
-            "the broker refused the filter {:?}: {why}",
-            &*subscription.filter
-        )));
+    fn fall_back_to_qos_0(&mut self) -> Result<(), Failure> {
+        const WHY: &str = "the broker allows only QoS 0, with which messages can get lost";
+        if !self.accepts_qos_0 {
+            let advice = "a bridge does with that if it has accept_qos_0 = true";
+            return Err(Failure::new(format!("{WHY}; {advice}")));
+        }
+        self.notices.push(Notice::Fallback(WHY));
+        Ok(())
     }
-    Ok(())
+
+    /// Writes the next SUBSCRIBE, if one is due.
+    fn subscribe(&mut self, now: Instant) {
+        let Some(accepted) = &self.accepted else {
+            return;
+        };
+        let request = accepted.has_origin.then_some(REQUEST);
+        if let Some(subscriptions) = self.subscriptions.next(self.connect.version, now) {
+            self.write(&Packet::Subscribe(Subscribe {
+                packet_id: PacketId::new(u16::MAX).expect("it is not zero"),
+                subscriptions,
+                subscription_id: None,
+                user_properties: UserProperties::from_pairs(request).unwrap_or_default(),
+            }));
+        }
+    }
 }
 
 fn disconnected(disconnect: &Disconnect) -> Failure {
@@ -512,4 +614,14 @@ fn salvage(frame: Frame, body: Bytes) -> Option<Publish> {
         payload: body,
         properties: Default::default(),
     })
+}
+
+/// A PUBACK with an error code that MQTT does not allow there. Mosquitto sends 0x95 for its `message_size_limit`.
+fn salvage_puback(body: &[u8]) -> Option<Ack> {
+    let [high, low, reason] = *body.first_chunk()?;
+    let reason = Some(ReasonCode(reason)).filter(|it| it.is_error())?;
+    Some(Ack::with_reason(
+        PacketId::new(u16::from_be_bytes([high, low]))?,
+        reason,
+    ))
 }

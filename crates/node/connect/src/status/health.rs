@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::{Part, Route, lock};
+use super::{Fate, Part, Route, lock};
 
 /// Minimum time between two lines about the same trouble, and between two of any kind.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
@@ -20,6 +20,12 @@ pub(crate) enum Notice {
         expiry_seconds: Option<u32>,
     },
     SessionLost,
+    /// The first connection of this process has found no session.
+    SessionMissing,
+    /// This many received messages were skipped, and the broker will not send them again.
+    MessagesLost(usize),
+    /// The broker does not allow what the config asks for, and the link does with less.
+    Fallback(&'static str),
     DeadLetter {
         topic: String,
         why: String,
@@ -77,6 +83,12 @@ impl Health {
         }
     }
 
+    /// The part is not ready yet, although nothing has failed.
+    pub(crate) fn prepare(&self, doing: &str) {
+        self.is_well.set(false);
+        lock(&self.route.troubles).insert(self.part, doing.to_owned());
+    }
+
     pub(crate) fn recover(&self) {
         if !self.is_well.replace(true)
             && lock(&self.route.troubles).remove(&self.part).is_some()
@@ -113,6 +125,21 @@ impl Health {
                 self.route.sessions_lost.fetch_add(1, Ordering::Relaxed);
                 tracing::error!(%route, %part, "the broker no longer has the route's session, so messages may be lost: it has expired, was ended, or was not on disk");
             }
+            Notice::SessionMissing => {
+                self.route.sessions_missing.fetch_add(1, Ordering::Relaxed);
+                tracing::warn!(%route, %part, "the broker has no session for the route, so it has kept no messages: either this is the route's first start, or the session has ended while the connector was down");
+            }
+            Notice::MessagesLost(count) => {
+                let is_inward = self.part == Part::Target;
+                let flow = if is_inward {
+                    &self.route.inward
+                } else {
+                    &self.route.outward
+                };
+                flow.count(Fate::Dropped, count);
+            }
+            Notice::Fallback(what) if self.may_log(what) => tracing::warn!(%route, %part, "{what}"),
+            Notice::Fallback(_) => {}
             Notice::DeadLetter { why, .. } if !self.may_log(&why) => {}
             Notice::DeadLetter {
                 topic,
@@ -124,7 +151,7 @@ impl Health {
                 why,
                 is_received: false,
             } => {
-                tracing::error!(%route, topic, "a message is lost, because no session subscribes to the route's dead letters: {why}");
+                tracing::error!(%route, topic, "a message is discarded, because no session subscribes to the route's dead letters: {why}");
             }
             Notice::StateRefused { topic, why } => {
                 tracing::warn!(%route, topic, "the state of the bridge is not published any more: {why}")

@@ -9,7 +9,7 @@ use bifrust_text::escape::printable;
 use super::{Fate, Flow, Part, Route, lock};
 
 /// A line for each part that does not work.
-pub(super) fn troubles(routes: &[Arc<Route>]) -> String {
+pub(crate) fn troubles(routes: &[Arc<Route>]) -> String {
     let mut text = String::new();
     for route in routes {
         for (part, why) in lock(&route.troubles).iter() {
@@ -92,6 +92,11 @@ pub(super) fn metrics(routes: &[Arc<Route>]) -> String {
         "sessions_lost_total",
         "Times that a broker no longer had the route's session.",
         of_routes().map(|(labels, route)| (labels, route.sessions_lost.load(Relaxed))),
+    );
+    text.add(
+        "sessions_missing_at_start",
+        "Sessions of the route that a broker did not have when this process first connected.",
+        of_routes().map(|(labels, route)| (labels, route.sessions_missing.load(Relaxed))),
     );
     text.add(
         "origin",

@@ -61,7 +61,7 @@ impl Kafka {
         Ok(producer)
     }
 
-    fn record(&self, Mapped { message, topic }: &Mapped<'_>) -> Record {
+    fn record(&self, Mapped { message, topic, .. }: &Mapped<'_>) -> Record {
         let of_message = |bytes: &[u8]| message.properties.slice_ref(bytes);
         let mut record =
             Record::new(&self.config.topic, message.payload.clone()).key(topic.as_bytes().clone());

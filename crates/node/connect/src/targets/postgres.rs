@@ -149,7 +149,7 @@ struct Rows<'a> {
 }
 
 impl<'a> Rows<'a> {
-    fn push(&mut self, Mapped { message, topic }: &'a Mapped<'a>, now: SystemTime) {
+    fn push(&mut self, Mapped { message, topic, .. }: &'a Mapped<'a>, now: SystemTime) {
         let origin = message.origin();
         self.id.push(origin.id);
         self.time.push(origin.system_time().unwrap_or(now));

@@ -4,12 +4,17 @@ use proptest::prelude::*;
 
 use super::*;
 
-const ALLOWED: Allowed = Allowed {
-    version: Version::V5,
-    in_flight: 4,
-    packet_bytes: 100,
-    retain: false,
-};
+fn allowed(since: Instant) -> Allowed {
+    Allowed {
+        version: Version::V5,
+        in_flight: 4,
+        packet_bytes: 100,
+        retain: false,
+        has_qos_1: true,
+        since,
+        interval: Duration::ZERO,
+    }
+}
 
 fn outgoing(number: usize) -> Outgoing {
     Outgoing {
@@ -18,6 +23,7 @@ fn outgoing(number: usize) -> Outgoing {
         is_acknowledged: true,
         retain: false,
         expires: None,
+        perishable_since: None,
         properties: Bytes::new(),
     }
 }
@@ -30,7 +36,7 @@ fn batch_of(count: usize) -> Outbound {
 
 fn sent(outbound: &mut Outbound, now: Instant) -> Vec<Publish> {
     let (mut out, mut all) = (BytesMut::new(), Vec::new());
-    outbound.send(ALLOWED, now, &mut out);
+    outbound.send(allowed(now), now, &mut out);
     while let Some(frame) = peek(&out).unwrap() {
         let packet = decode(
             Version::V5,
@@ -137,10 +143,10 @@ fn what_the_broker_cannot_take_is_not_sent() {
         (numbers(&sent), sent[0].properties.message_expiry),
         (vec![3], Some(3))
     );
-    use Outcome::{Accepted, Expired, Refused, TooLarge};
+    use Outcome::{Expired, Refused, Sent, TooLarge};
     assert!(matches!(
         outbound.finish().unwrap()[..],
-        [TooLarge(100), Refused(_), Expired, Accepted]
+        [TooLarge(100), Refused(_), Expired, Sent]
     ));
 }
 
@@ -154,6 +160,51 @@ fn timeouts_and_late_ends_are_never_blamed_on_a_message() {
         outbound.disconnect(&Failure::closed(), now + BLAME_WITHIN);
     }
     assert_eq!(outbound.finish(), None);
+}
+
+#[test]
+fn a_perishable_message_outlives_no_connection() {
+    let (mut outbound, now) = (Outbound::default(), Instant::now());
+    let received = |number, at| Outgoing {
+        perishable_since: Some(at),
+        ..outgoing(number)
+    };
+    outbound.begin(vec![
+        received(0, now - PACE_SLACK),
+        received(1, now),
+        outgoing(2),
+    ]);
+    assert_eq!(numbers(&sent(&mut outbound, now)), [1, 2]);
+    outbound.disconnect(&Failure::new("silence"), now);
+    let again = sent(&mut outbound, now);
+    answer(&mut outbound, &again[0], ReasonCode::SUCCESS, now);
+    use Outcome::{Accepted, Dropped};
+    assert_eq!(outbound.finish().unwrap(), [Dropped, Dropped, Accepted]);
+}
+
+#[test]
+fn a_rate_limit_spaces_messages_also_across_batches_and_after_a_pause() {
+    let (mut outbound, start) = (Outbound::default(), Instant::now());
+    let allowed = Allowed {
+        interval: Duration::from_millis(10),
+        has_qos_1: false,
+        ..allowed(start)
+    };
+    for second in [0, 5] {
+        let before = outbound.finished();
+        for millis in 0..1000 {
+            if !outbound.has_batch() {
+                outbound.begin((0..7).map(outgoing).collect());
+            }
+            outbound.send(
+                allowed,
+                start + Duration::from_millis(1000 * second + millis),
+                &mut BytesMut::new(),
+            );
+            outbound.finish();
+        }
+        assert_eq!(outbound.finished() - before, 100);
+    }
 }
 
 proptest! {

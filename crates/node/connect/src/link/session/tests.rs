@@ -1,8 +1,7 @@
-use bifrust_mqtt_codec::{SubscriptionOptions, decode};
+use bifrust_mqtt_codec::{Suback, SubscriptionOptions, decode};
 use proptest::prelude::*;
 
 use super::*;
-use crate::link::Outgoing;
 
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
@@ -12,7 +11,7 @@ struct Test {
 }
 
 impl Test {
-    fn connected() -> Self {
+    fn new(filters: &[&str]) -> Self {
         let broker = Broker {
             endpoints: Vec::new(),
             user: None,
@@ -21,21 +20,27 @@ impl Test {
             bridge_users: None,
             version: Version::V5,
             is_bridge: false,
+            accepts_qos_0: false,
+            publish_interval: Duration::ZERO,
         };
-        let subscription = Subscription {
-            filter: "#".into(),
+        let subscription = |filter: &&str| Subscription {
+            filter: (*filter).into(),
             options: SubscriptionOptions::with_qos(Qos::AtLeastOnce),
         };
         let role = Role {
             client_id: "c".to_owned(),
-            subscriptions: vec![subscription],
+            subscriptions: filters.iter().map(subscription).collect(),
             ..Role::default()
         };
         let now = Instant::now();
-        let mut test = Self {
+        Self {
             session: Session::new(&broker, role, now),
             now,
-        };
+        }
+    }
+
+    fn connected() -> Self {
+        let mut test = Self::new(&["#"]);
         assert_eq!(
             test.connect(false),
             [
@@ -45,6 +50,7 @@ impl Test {
             ]
         );
         test.grant(ReasonCode::GRANTED_QOS_1).unwrap();
+        assert!(test.session.notices.contains(&Notice::SessionMissing));
         test.session.notices.clear();
         test
     }
@@ -62,9 +68,13 @@ impl Test {
     }
 
     fn grant(&mut self, reason: ReasonCode) -> Result<(), Failure> {
+        self.grant_all(vec![reason])
+    }
+
+    fn grant_all(&mut self, reasons: Vec<ReasonCode>) -> Result<(), Failure> {
         self.hear(&Packet::Suback(Suback {
             packet_id: id(u16::MAX),
-            reasons: vec![reason],
+            reasons,
             properties: None,
         }))
     }
@@ -129,10 +139,9 @@ fn a_message_is_acknowledged_only_when_the_flow_says_so_and_only_on_its_own_conn
         ]
     );
     // The same identifiers may stand for other messages by now.
-    assert_eq!(
-        test.connect(true),
-        [PacketType::Connect, PacketType::Pingreq]
-    );
+    assert!(!test.session.delivers_again(&batch[0]));
+    test.connect(true);
+    assert!(test.session.delivers_again(&batch[0]));
     test.session.acknowledge(&batch);
     assert_eq!(test.written(), []);
 }
@@ -143,10 +152,7 @@ fn waiting_messages_are_kept_unless_the_broker_sends_them_again() {
     for (is_present, kept) in [(true, 1), (false, 2)] {
         test.deliver(1, Qos::AtLeastOnce, 0);
         test.deliver(0, Qos::AtMostOnce, 0);
-        assert_eq!(
-            test.connect(is_present).contains(&PacketType::Subscribe),
-            !is_present
-        );
+        test.connect(is_present);
         assert_eq!(test.take().len(), kept);
         assert_eq!(
             test.session.notices.contains(&Notice::SessionLost),
@@ -165,7 +171,7 @@ fn reading_stops_at_a_limit_and_the_unread_answers_are_not_missed() {
     assert!(!test.session.may_read());
     test.now += 2 * KEEP_ALIVE;
     assert!(test.session.check_deadlines(test.now).is_ok());
-    assert_eq!(test.written(), [Packet::Pingreq]);
+    assert_eq!(test.written()[0], Packet::Pingreq);
     assert_eq!(test.session.inbound.take(100, 1).len(), 1);
     assert!(test.session.check_deadlines(test.now + KEEP_ALIVE).is_ok());
     assert!(
@@ -187,6 +193,7 @@ fn a_link_that_needs_its_answers_skips_messages_and_asks_for_them_again() {
         is_acknowledged: true,
         retain: false,
         expires: None,
+        perishable_since: None,
         properties: Bytes::new(),
     }]);
     assert_eq!(test.written().len(), 1);
@@ -196,6 +203,8 @@ fn a_link_that_needs_its_answers_skips_messages_and_asks_for_them_again() {
         test.now += SKIP_AFTER;
     }
     test.deliver(3, Qos::AtLeastOnce, 1);
+    test.deliver(0, Qos::AtMostOnce, 1);
+    assert_eq!(test.session.notices, [Notice::MessagesLost(1)]);
     let first = test.session.inbound.take(1, 1);
     test.session.acknowledge(&first);
     assert_eq!(test.session.renew(), None);
@@ -231,6 +240,61 @@ fn a_subscription_of_qos_0_is_a_failure() {
             .why
             .contains("only QoS 0")
     );
+    test.session.accepts_qos_0 = true;
+    test.connect(false);
+    test.grant(ReasonCode::GRANTED_QOS_0).unwrap();
+}
+
+#[test]
+fn a_subscription_that_a_rule_has_ended_is_noticed() {
+    let mut test = Test::connected();
+    test.now += Duration::from_secs(10);
+    assert!(matches!(test.written()[..], [_, Packet::Subscribe(_)]));
+    let failure = test.grant(ReasonCode::NOT_AUTHORIZED).unwrap_err();
+    assert!(failure.why.contains("refused the filter"));
+}
+
+#[test]
+fn many_filters_are_subscribed_to_eight_at_a_time() {
+    let mut test = Test::new(&["a"; 9]);
+    test.connect(false);
+    test.hear(&Packet::Pingresp).unwrap();
+    test.grant_all(vec![ReasonCode::GRANTED_QOS_1; 8]).unwrap();
+    assert_eq!(test.session.working(), None);
+    assert!(
+        matches!(&test.written()[..], [Packet::Subscribe(rest)] if rest.subscriptions.len() == 1)
+    );
+    test.grant(ReasonCode::GRANTED_QOS_1).unwrap();
+    assert!(test.session.working().is_some());
+}
+
+#[test]
+fn a_broker_that_grants_a_group_without_a_topic_has_no_oshare() {
+    let mut test = Test::new(&["$oshare/g/a"]);
+    test.connect(false);
+    let failure = test
+        .grant_all(vec![ReasonCode::GRANTED_QOS_1; 2])
+        .unwrap_err();
+    assert!(failure.why.contains("has no $oshare"));
+    test.connect(false);
+    test.grant_all(vec![
+        ReasonCode::TOPIC_FILTER_INVALID,
+        ReasonCode::GRANTED_QOS_1,
+    ])
+    .unwrap();
+}
+
+#[test]
+fn a_broker_that_refuses_the_bridge_protocol_gets_a_plain_connect() {
+    let mut test = Test::new(&["#"]);
+    (test.session.connect.version, test.session.connect.is_bridge) = (Version::V311, true);
+    test.session.begin(test.now);
+    assert!(
+        test.session
+            .read(&mut BytesMut::from(&[0x20, 2, 0, 1][..]), test.now)
+            .is_err()
+    );
+    assert!(test.session.has_echoes());
 }
 
 #[test]
