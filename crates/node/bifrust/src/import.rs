@@ -150,6 +150,9 @@ pub(crate) fn run(Command::Mosquitto(arguments): &Command) -> anyhow::Result<Exi
             "wrote {} (routes: {routes}); give the files connect*.password to the user that bifrust-connect runs as",
             file.display()
         )?;
+        if let Some(problem) = bridges::check(&file) {
+            eprintln!("warning: {problem}");
+        }
     }
     if widenings > 0 {
         eprintln!(

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::path::Path;
+use std::process::Command;
 
 use bifrust_model::{DEFAULT_TENANT, Topic, TopicFilter};
 use bifrust_providers::{User, hash_password};
@@ -15,13 +17,16 @@ use super::report::{Level, Report, quoted};
 pub(super) const CONFIG_NAME: &str = "connect.toml";
 const PASSWORD_NAME: &str = "connect.password";
 
+/// The limit of AWS IoT for one connection.
+const AWS_PUBLISHES_PER_SECOND: i64 = 100;
+
 /// The options that become keys, or say what the connector does anyway.
 #[rustfmt::skip]
 const CONVERTED: &[&str] = &[
     "connection", "address", "addresses", "topic", "remote_clientid", "clientid", "remote_username", "username",
     "remote_password", "password", "bridge_protocol_version", "try_private", "keepalive_interval", "bridge_cafile",
     "bridge_certfile", "bridge_keyfile", "bridge_tls_use_os_certs", "notifications", "notification_topic",
-    "notifications_local_only",
+    "notifications_local_only", "cleansession", "bridge_outgoing_retain",
 ];
 
 /// The files of the connector.
@@ -120,6 +125,76 @@ fn is_off(bridge: &Section, name: &str) -> bool {
     matches!(word(bridge, name), Some("false" | "0"))
 }
 
+fn is_on(bridge: &Section, name: &str) -> bool {
+    matches!(word(bridge, name), Some("true" | "1"))
+}
+
+/// Reports where a route passes on other messages than the bridge did.
+fn report_differences(bridge: &Section, topics: &[Pattern<'_>], report: &mut Report) {
+    let has = |is_chosen: fn(&Pattern<'_>) -> bool| topics.iter().any(is_chosen);
+    let is_v5 = word(bridge, "bridge_protocol_version") == Some("mqttv50");
+    let differences = [
+        (
+            has(|it| it.qos == 2),
+            "QoS 2 becomes QoS 1, so a message can arrive twice after a failure",
+        ),
+        (
+            has(|it| it.direction == "both"),
+            "if both brokers change a retained topic during an outage, the value of BifRust wins (retained_winner); a \
+             retained message that came from the other broker is not sent back when that broker loses its data",
+        ),
+        (
+            has(|it| it.direction == "both") && !is_v5 && is_off(bridge, "try_private"),
+            "without try_private, Mosquitto passes a message that the other broker sends back to its own clients a second \
+             time; the route does not",
+        ),
+        (
+            is_v5
+                && !is_on(bridge, "cleansession")
+                && has(|it| it.direction != "out" && it.qos > 0),
+            "the other broker keeps the route's session, so messages from there arrive after an outage; Mosquitto 2.0 loses \
+             them with mqttv50",
+        ),
+        (
+            true,
+            "messages wait while the other broker refuses all of them; if it refuses only some, these are discarded unless a \
+             session keeps the route's dead letters",
+        ),
+    ];
+    for (_, message) in differences.into_iter().filter(|(applies, _)| *applies) {
+        report.add(Level::Differs, &bridge.place, "connection", message);
+    }
+}
+
+/// Lets `bifrust-connect` check the written config, because only that program knows all its rules. Returns a line for the
+/// operator unless the config is right.
+pub(super) fn check(config: &Path) -> Option<String> {
+    const PROGRAM: &str = "bifrust-connect";
+    let beside = std::env::current_exe().map(|own| own.with_file_name(PROGRAM));
+    let program = beside
+        .ok()
+        .filter(|it| it.is_file())
+        .unwrap_or_else(|| PROGRAM.into());
+    let Ok(output) = Command::new(program)
+        .arg("check")
+        .arg("--")
+        .arg(config)
+        .output()
+    else {
+        return Some(format!(
+            "{PROGRAM} is not installed here; run `{PROGRAM} check {}` where it is",
+            config.display()
+        ));
+    };
+    let problems = String::from_utf8_lossy(&output.stderr);
+    (!output.status.success()).then(|| {
+        format!(
+            "{PROGRAM} will not start until you correct this:\n{}",
+            problems.trim_end()
+        )
+    })
+}
+
 impl Routes {
     fn add(&mut self, bridge: &Section, files: &Files, report: &mut Report) -> Result<(), String> {
         if bridge.get("bridge_psk").is_some() {
@@ -143,17 +218,13 @@ impl Routes {
             keys.insert("password_file".to_owned(), file.as_str().into());
             self.secrets.push((file, line.value.clone()));
         }
-        let has_echo = keys.get("bridge_protocol") == Some(&false.into());
-        if has_echo
-            && topics.iter().any(|it| it.direction != "out")
-            && topics.iter().any(|it| it.direction != "in")
-        {
-            let message = "without try_private, messages can circle if both directions have the same topics, and \
-                           bifrust-connect refuses such a route; set bridge_protocol = true or version = \"5\" there";
-            report.add(Level::Differs, &bridge.place, "try_private", message);
-        }
+        report_differences(bridge, &topics, report);
         self.add_state(bridge, &mut keys, report);
-        let _ = writeln!(self.toml, "\n[routes.{name}]\ntopics = [");
+        let _ = writeln!(self.toml, "\n[routes.{name}]\ndead_letters = \"discard\"");
+        if is_on(bridge, "cleansession") {
+            self.toml.push_str("clean_session = true\n");
+        }
+        self.toml.push_str("topics = [\n");
         for topic in topics {
             let local = format!("{}{}", topic.source_prefix, topic.filter);
             self.subscribe
@@ -164,6 +235,8 @@ impl Routes {
         }
         let _ = write!(self.toml, "]\n\n[routes.{name}.mqtt]\n{keys}");
         self.publish.insert(format!("$connect/{name}/#"));
+        self.subscribe
+            .insert(format!("$connect/{name}/dead-letters"));
         self.names.insert(name);
         for line in bridge
             .options()
@@ -199,7 +272,7 @@ impl Routes {
         } else if let Some(topic) = topic {
             self.publish.insert(topic.to_owned());
             keys.insert("state_topic".to_owned(), topic.into());
-            if !matches!(word(bridge, "notifications_local_only"), Some("true" | "1")) {
+            if !is_on(bridge, "notifications_local_only") {
                 keys.insert("remote_state_topic".to_owned(), topic.into());
             }
         } else {
@@ -219,8 +292,16 @@ fn connection(
     let mut keys = Table::new();
     let mut set = |key: &str, value: Value| keys.insert(key.to_owned(), value);
     let has_tls = either(bridge, "bridge_cafile", "bridge_capath").is_some()
-        || matches!(word(bridge, "bridge_tls_use_os_certs"), Some("true" | "1"));
+        || is_on(bridge, "bridge_tls_use_os_certs");
     let addresses = either(bridge, "address", "addresses").ok_or("it has no address")?;
+    if addresses.value.contains(".amazonaws.com") {
+        set("publishes_per_second", AWS_PUBLISHES_PER_SECOND.into());
+    }
+    // Mosquitto lowers its QoS to that of the other broker.
+    set("accept_qos_0", true.into());
+    if is_off(bridge, "bridge_outgoing_retain") {
+        set("keep_retain", false.into());
+    }
     let addresses = addresses
         .value
         .split_ascii_whitespace()
@@ -300,7 +381,7 @@ fn unconverted(option: &str) -> (Level, &'static str) {
     match option {
         "bridge_insecure" => (
             Level::ToDo,
-            "the other broker's certificate must be issued for the host of its address",
+            "the other broker's certificate must be issued for the host of its address; otherwise set server_name to the name in it",
         ),
         "bridge_capath" => (
             Level::ToDo,
@@ -310,25 +391,26 @@ fn unconverted(option: &str) -> (Level, &'static str) {
             Level::ToDo,
             "the ALPN name is always mqtt; use a port that needs no other",
         ),
-        "bridge_outgoing_retain" => (
-            Level::ToDo,
-            "RETAIN is always kept; a message that is refused for it becomes a dead letter",
+        "local_cleansession" => (
+            Level::Differs,
+            "the route's sessions at both brokers follow cleansession",
         ),
         _ if option.starts_with("local_") => (
             Level::Differs,
-            "the connector has its own user and persistent session at BifRust",
+            "the connector has its own user and session at BifRust",
         ),
         _ => (
             Level::Differs,
-            "a route is always connected, has a persistent session, and has no such setting",
+            "a route is always connected, and has no such setting",
         ),
     }
 }
 
-/// `topic PATTERN [[[out | in | both] QOS] LOCAL_PREFIX REMOTE_PREFIX]`. A route keeps QoS 1 whatever the line says.
+/// `topic PATTERN [[[out | in | both] QOS] LOCAL_PREFIX REMOTE_PREFIX]`.
 struct Pattern<'a> {
     filter: &'a str,
     direction: &'static str,
+    qos: u8,
     source_prefix: &'a str,
     target_prefix: &'a str,
 }
@@ -349,12 +431,8 @@ impl<'a> Pattern<'a> {
             .into_iter()
             .find(|it| it.eq_ignore_ascii_case(direction))
             .ok_or_else(wrong)?;
-        if words
-            .next()
-            .is_some_and(|qos| !["0", "1", "2"].contains(&qos))
-        {
-            return Err(wrong());
-        }
+        let qos = words.next().map_or(Some(0), |word| word.parse().ok());
+        let qos = qos.filter(|qos| *qos <= 2).ok_or_else(wrong)?;
         let mut prefix = || {
             words
                 .next()
@@ -372,6 +450,7 @@ impl<'a> Pattern<'a> {
         Ok(Self {
             filter,
             direction,
+            qos,
             source_prefix,
             target_prefix,
         })
@@ -388,9 +467,10 @@ impl<'a> Pattern<'a> {
             .map(|(key, value)| format!(", {key} = {}", Value::from(*value)))
             .collect();
         format!(
-            "{{ filter = {}{} }}",
+            "{{ filter = {}{}, qos = {} }}",
             Value::from(self.filter),
-            keys.concat()
+            keys.concat(),
+            self.qos.min(1)
         )
     }
 }
