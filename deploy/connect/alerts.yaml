@@ -28,16 +28,22 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The target of the route {{ $labels.route }} refuses messages."
-          description: Read them, with their reasons, from the route's dead-letter topic.
+          description: Correct the cause that the log names, and run bifrust-connect replay.
       - alert: BifrustConnectDeadLettersLost
         expr: increase(bifrust_connect_messages_total{result="dead_letter_unreceived"}[1h]) > 0
         labels: {severity: critical}
         annotations:
           summary: "Dead letters of the route {{ $labels.route }} are lost."
-          description: Create a session that subscribes to them; docs/integrating/connect.md has the command.
+          description: To keep them, remove dead_letters from the route and run bifrust-connect sessions.
       - alert: BifrustConnectSessionLost
         expr: increase(bifrust_connect_sessions_lost_total[1h]) > 0
         labels: {severity: critical}
         annotations:
           summary: "A broker has lost the session of the route {{ $labels.route }}, with its queue."
-          description: Find out whether it expired, was ended or was not on disk, and set its limits again.
+          description: Find out whether it expired, was ended or was not on disk, and run bifrust-connect sessions.
+      - alert: BifrustConnectSessionMissing
+        expr: bifrust_connect_sessions_missing_at_start > 0 unless bifrust_connect_sessions_missing_at_start offset 1h > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The route {{ $labels.route }} of {{ $labels.instance }} has started without its session."
+          description: Unless the route is new, its queue was lost while the connector was down. Run bifrust-connect sessions.

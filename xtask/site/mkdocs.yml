@@ -80,6 +80,7 @@ nav:
       - docs/integrating/origin.md
       - docs/integrating/connect.md
       - docs/integrating/bridges.md
+      - docs/integrating/dead-letters.md
       - docs/integrating/connect-postgresql.md
       - docs/integrating/connect-kafka.md
       - docs/integrating/connect-http.md

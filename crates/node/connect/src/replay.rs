@@ -65,6 +65,10 @@ pub(crate) fn run(config: Config, options: &Options) -> anyhow::Result<()> {
         .session
         .clone()
         .unwrap_or_else(|| letters_id(route, &config.routes));
+    anyhow::ensure!(
+        config.routes.iter().all(|it| it.client_id != session),
+        "{session} is the session of a route, which delivers its messages itself"
+    );
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

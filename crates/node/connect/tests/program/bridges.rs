@@ -64,6 +64,48 @@ fn no_message_circles_with_mosquitto_at_either_end() {
 }
 
 #[test]
+fn a_broker_that_sends_messages_back_or_has_only_qos_0_is_bridged() {
+    for more in ["", "version = \"3.1.1\"\nbridge_protocol = false"] {
+        let (edge, mosquitto) = (source(), Mosquitto::with("max_qos 0"));
+        let route = bridge(
+            BOTH,
+            mosquitto.address,
+            &format!("accept_qos_0 = true\n{more}"),
+        );
+        let connector = Connector::ready(edge.tcp(), &route);
+        let mut clients =
+            [edge.tcp(), mosquitto.address].map(|broker| subscriber(broker, "a", "t/#"));
+        for (number, qos) in [1, 0, 1, 0].into_iter().enumerate() {
+            clients[number % 2].publish(&Publish::new("t/a", number.to_string()).qos(qos));
+            clients
+                .iter_mut()
+                .for_each(|client| assert_eq!(client.receive().text(), number.to_string()));
+        }
+        connector.wait_for("delivered", 4);
+    }
+}
+
+#[test]
+fn a_message_above_the_size_limit_of_mosquitto_becomes_a_dead_letter() {
+    let (edge, mosquitto) = (source(), Mosquitto::with("message_size_limit 10"));
+    let mut undertaker = dead_letters(&edge);
+    let connector = Connector::ready(edge.tcp(), &bridge("\"t/#\"", mosquitto.address, ""));
+    for payload in ["more than ten bytes", "small"] {
+        undertaker.publish(&Publish::new("t/a", payload).qos(1));
+    }
+    assert_eq!(undertaker.receive().text(), "more than ten bytes");
+    connector.wait_for("delivered", 1);
+}
+
+#[test]
+fn a_route_with_oshare_is_not_ready_at_a_broker_without_it() {
+    let (mosquitto, cloud) = (Mosquitto::start(), source());
+    let route = bridge("\"t/#\"\nshare = \"$oshare\"", cloud.tcp(), "");
+    let config = format!("[source]\nurl = \"mqtt://{}\"\n{route}", mosquitto.address);
+    Connector::start(&config, "1").wait_trouble("has no $oshare");
+}
+
+#[test]
 fn prefixes_are_replaced_and_properties_travel_with_the_first_id_over_tls_and_websocket() {
     let folder = tempfile::tempdir().unwrap();
     write_certificates(folder.path());

@@ -5,6 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 
+use bifrust_e2e::broker::{Output, run_command};
 use bifrust_e2e::localhost;
 
 use crate::servers::Process;
@@ -46,6 +47,13 @@ impl Connector {
             command
         });
         Self { process, address }
+    }
+
+    /// Runs another command of the program with the same config.
+    pub(crate) fn run(&self, arguments: &str) -> Output {
+        let mut command = Command::new(PROGRAM);
+        command.args(arguments.split(' ')).arg("--config");
+        run_command(command.arg(self.process.folder().join("connect.toml")), "")
     }
 
     /// The whole response; empty if there is none.

@@ -5,10 +5,13 @@ mod connector;
 mod gate;
 mod http;
 mod kafka;
+mod mistakes;
 mod operation;
 mod outages;
 mod postgres;
+mod retained;
 mod servers;
+mod sessions;
 
 use std::time::{Duration, Instant};
 
@@ -38,6 +41,17 @@ fn source() -> Broker {
     let broker = Broker::builder().nodes(1).start();
     manage(&broker, "tenant create dev --setting MessageOrigin=true");
     broker
+}
+
+/// The keys of `[source]` for the API of this broker, and the file with its admin key.
+fn api_keys(broker: &Broker, tenant: &str) -> (String, tempfile::NamedTempFile) {
+    let key = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&key, Api::of(broker).create_key("admin", None)).expect("written");
+    let (api, file) = (broker.api(), key.path());
+    (
+        format!("api = \"http://{api}\"\napi_key_file = {file:?}\ntenant = \"{tenant}\"\n"),
+        key,
+    )
 }
 
 /// A client that gets the dead letters of all routes.

@@ -166,19 +166,31 @@ fn the_configs_of_the_docs_are_valid() {
 }
 
 #[test]
-fn the_import_names_a_bridge_that_the_connector_refuses_as_a_loop() {
-    for (try_private, circles) in [("true", false), ("false", true)] {
+fn the_import_reports_bridges_that_the_connector_refuses_as_a_loop() {
+    let bridge = |name, direction| {
+        format!(
+            "connection {name}\naddress 127.0.0.1:1\ntopic # {direction} 1\ntry_private false\n"
+        )
+    };
+    for (bridges, circles) in [
+        (bridge("a", "both"), false),
+        (bridge("a", "out") + &bridge("b", "in"), true),
+    ] {
         let folder = tempfile::tempdir().unwrap();
         let [file, to] = ["mosquitto.conf", "new"].map(|name| folder.path().join(name));
-        let bridge = "connection cloud\naddress 127.0.0.1:1\ntopic # both 1";
-        fs::write(
-            &file,
-            format!("listener 1883\n{bridge}\ntry_private {try_private}\n"),
-        )
-        .unwrap();
-        let [file, new] = [&file, &to].map(|path| path.to_str().unwrap());
-        let output = run_cli(&["import", "mosquitto", file, "--to", new], "");
-        assert_eq!(output.stdout.contains("can circle"), circles, "{output:?}");
+        fs::write(&file, format!("listener 1883\n{bridges}")).unwrap();
+        let mut import = Command::new(bifrust_e2e::broker::bifrust());
+        import
+            .args(["import", "mosquitto"])
+            .arg(file)
+            .arg("--to")
+            .arg(&to);
+        let output = run_command(import.env("PATH", Path::new(PROGRAM).parent().unwrap()), "");
+        assert_eq!(
+            output.stderr.contains("would circle"),
+            circles,
+            "{output:?}"
+        );
         let checked = run(&["check"], &to.join("connect.toml"));
         assert_eq!(checked.code, if circles { 2 } else { 0 }, "{checked:?}");
     }

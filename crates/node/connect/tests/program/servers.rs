@@ -142,13 +142,18 @@ pub(crate) struct Mosquitto {
 
 impl Mosquitto {
     pub(crate) fn start() -> Self {
+        Self::with("")
+    }
+
+    /// `options` are further lines of its config.
+    pub(crate) fn with(options: &str) -> Self {
         let address = localhost::reserve();
         let process = Process::start("Mosquitto", |folder| {
             let config = folder.join("mosquitto.conf");
             fs::write(
                 &config,
                 format!(
-                    "user root\nlistener {} 127.0.0.1\nallow_anonymous true\n",
+                    "user root\nlistener {} 127.0.0.1\nallow_anonymous true\n{options}\n",
                     address.port()
                 ),
             )

@@ -1,0 +1,128 @@
+//! The commands `sessions` and `replay`.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bifrust_e2e::web::{Reply, WebServer};
+use bifrust_e2e::{Connect, Publish};
+use serde_json::Value;
+
+use crate::connector::Connector;
+use crate::{api_keys, http, manage, source};
+
+/// A service that refuses the payload `bad` while the flag is set, and the messages that it has accepted.
+fn service() -> (WebServer, Arc<AtomicBool>, Arc<Mutex<Vec<Value>>>) {
+    let (is_strict, accepted) = (
+        Arc::new(AtomicBool::new(true)),
+        Arc::new(Mutex::new(Vec::new())),
+    );
+    let (flag, all) = (is_strict.clone(), accepted.clone());
+    let server = WebServer::start(move |request| {
+        let batch: Vec<Value> = serde_json::from_slice(&request.body).expect("a JSON array");
+        if flag.load(Ordering::Relaxed) && batch.iter().any(|it| it["payload"] == "bad") {
+            return Reply::empty(422);
+        }
+        all.lock().unwrap().extend(batch);
+        Reply::empty(204)
+    });
+    (server, is_strict, accepted)
+}
+
+#[test]
+fn a_dead_letter_waits_for_a_session_and_is_replayed_with_its_origin() {
+    let (broker, (server, is_strict, accepted)) = (source(), service());
+    let (api, _key) = api_keys(&broker, "dev");
+    let connector = Connector::ready(broker.tcp(), &(api + &http::route(&server)));
+    assert_eq!(connector.metric("sessions_missing_at_start"), 1.0);
+    let output = connector.run("replay web");
+    assert!(
+        output.code == 1 && output.stderr.contains("has no session connect-web.letters"),
+        "{output:?}"
+    );
+
+    let mut device = broker.connect(&Connect::v5("device"));
+    for payload in ["good", "bad", "bad", "good"] {
+        device.publish(&Publish::new("t/a", payload).qos(1));
+    }
+    connector.wait_trouble("no session keeps the dead letters");
+    let output = connector.run("sessions");
+    assert!(
+        output.stdout.contains("connect-web.letters: created"),
+        "{output:?}"
+    );
+    connector.wait_for("dead_letter", 2);
+    connector.wait_ready();
+
+    let output = connector.run("replay web");
+    assert!(
+        output.code == 1
+            && output
+                .stdout
+                .contains("2 not delivered: the service answered 422"),
+        "{output:?}"
+    );
+    is_strict.store(false, Ordering::Relaxed);
+    for delivered in [2, 0] {
+        let output = connector.run("replay web");
+        assert_eq!(
+            (output.code, output.stdout),
+            (0, format!("{delivered} delivered\n"))
+        );
+    }
+    let replayed = accepted.lock().unwrap().pop().unwrap();
+    assert_eq!(
+        [
+            &replayed["topic"],
+            &replayed["payload"],
+            &replayed["client_id"]
+        ],
+        ["t/a", "bad", "device"]
+    );
+}
+
+#[test]
+fn more_bad_messages_in_a_row_than_the_source_sends_ahead_do_not_block_the_route() {
+    let (broker, (server, ..)) = (source(), service());
+    let keys = "batch_messages = 5\ndead_letters = \"discard\"\ntopics";
+    let connector = Connector::ready(
+        broker.tcp(),
+        &http::route(&server).replacen("topics", keys, 1),
+    );
+    let mut device = broker.connect(&Connect::v5("device"));
+    for number in 0..=70 {
+        device.publish(&Publish::new("t/a", if number % 70 == 0 { "good" } else { "bad" }).qos(1));
+    }
+    connector.wait_for("dead_letter_unreceived", 69);
+    connector.wait_for("delivered", 2);
+}
+
+#[test]
+fn the_queue_of_a_route_that_becomes_shared_is_reported_and_can_be_delivered() {
+    let (broker, (server, _, accepted)) = (source(), service());
+    let (api, _key) = api_keys(&broker, "dev");
+    manage(
+        &broker,
+        "client create connect-web --subscribe t/# --max-messages 1 --refuse-publishers",
+    );
+    let mut device = broker.connect(&Connect::v5("device"));
+    assert_eq!(device.publish(&Publish::new("t/a", "old").qos(1)), 0);
+    let route = http::route(&server).replacen("topics", "share = \"$oshare\"\ntopics", 1);
+    let connector = Connector::ready(broker.tcp(), &(api + &route));
+
+    let output = connector.run("sessions --instance 1");
+    assert!(
+        output
+            .stdout
+            .contains("connect-web: left over, with 1 messages"),
+        "{output:?}"
+    );
+    crate::until("the old session refuses no publisher", || {
+        device.publish(&Publish::new("t/a", "new").qos(1)) == 0
+    });
+    connector.wait_for("delivered", 1);
+    assert_eq!(
+        connector.run("replay web --session connect-web").stdout,
+        "1 delivered\n"
+    );
+    assert_eq!(accepted.lock().unwrap()[1]["payload"], "old");
+}
