@@ -160,6 +160,10 @@ impl<'a> Section<'a> {
         self.value(key).is_some()
     }
 
+    pub(super) fn has_table(&self, key: &str) -> bool {
+        self.value(key).is_some_and(|it| it.get_ref().is_table())
+    }
+
     /// Its keys, in the order of the file.
     pub(super) fn keys(&self) -> Vec<&'a str> {
         let mut keys: Vec<_> = self.table.keys().collect();
@@ -312,7 +316,11 @@ impl<'a> Section<'a> {
 
     /// Relative paths start at the config's folder.
     pub(super) fn path(&self, key: &str) -> Option<PathBuf> {
-        Some(self.document.path.parent()?.join(self.text(key)?))
+        self.beside_config(self.text(key)?)
+    }
+
+    pub(super) fn beside_config(&self, path: &str) -> Option<PathBuf> {
+        Some(self.document.path.parent()?.join(path))
     }
 
     /// The one line of the file that the key names.

@@ -31,24 +31,44 @@ impl Writer for Http {
         let body = serde_json::to_vec(&documents.collect::<Vec<_>>())
             .expect("they have only texts and numbers");
         let client = self.0.clone();
-        let post = move || client.post(&[("content-type", "application/json")], &body);
+        let post = move || client.post(&[], &body);
         let response = match tokio::task::spawn_blocking(post).await {
             Ok(response) => response.map_err(|error| Failure::Later(error.to_string()))?,
             Err(error) => return Err(Failure::Later(error.to_string())),
         };
-        let why = || {
-            let text = String::from_utf8_lossy(&response.body);
-            format!(
-                "the service answered {} {:.200}",
-                response.status,
-                text.trim()
-            )
-        };
-        match response.status {
-            200..300 => Ok(()),
-            400 | 413 | 422 => Err(Failure::Refused(why())),
-            // Among these are 401, 403 and 404, which concern the config and not a message.
-            _ => Err(Failure::Later(why())),
+        if (200..300).contains(&response.status) {
+            return Ok(());
         }
+        let (status, text) = (response.status, String::from_utf8_lossy(&response.body));
+        let why = format!("the service answered {status} {:.200}", text.trim());
+        Err(failure_of(status, why))
+    }
+}
+
+fn failure_of(status: u16, why: String) -> Failure {
+    match status {
+        // These concern the login, the URL or the moment, and no message.
+        401 | 404 | 405 | 407 | 408 | 425 | 429 => Failure::Later(why),
+        400..500 => Failure::Refused(why),
+        // A service answers so both when its database is down and when a message makes it crash.
+        500 => Failure::Unexplained(why),
+        _ => Failure::Later(why),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_status_that_a_message_can_cause_is_a_refusal() {
+        let of = |status| failure_of(status, String::new());
+        for status in [400, 403, 409, 410, 413, 415, 422, 451] {
+            assert!(matches!(of(status), Failure::Refused(_)), "{status}");
+        }
+        for status in [301, 401, 404, 405, 407, 408, 425, 429, 501, 502, 503, 504] {
+            assert!(matches!(of(status), Failure::Later(_)), "{status}");
+        }
+        assert!(matches!(of(500), Failure::Unexplained(_)));
     }
 }

@@ -46,16 +46,20 @@ fn messages_arrive_unchanged_in_batches_and_a_refused_one_does_not_take_its_batc
         let batch = messages_of(request);
         if request.header("authorization") != Some("Bearer s3cret")
             || request.header("x-evil").is_some()
+            || request.header("x-site") != Some("hall 7")
+            || request.header("x-api-key") != Some("s3cret")
+            || request.header("content-type") != Some("application/json")
         {
             return Reply::empty(401);
         }
         if batch.iter().any(|it| it["topic"] == "t/bad") {
-            return Reply::Status(422, b"no\r\nway".to_vec());
+            return Reply::Status(409, b"no\r\nway".to_vec());
         }
         of_server.lock().unwrap().push(batch);
         Reply::empty(204)
     });
-    let connector = Connector::ready(broker.tcp(), &route(&server));
+    let headers = "headers = { X-Site = \"hall 7\", x-api-key = { file = \"s3cret\" } }";
+    let connector = Connector::ready(broker.tcp(), &(route(&server) + headers));
     connector.wait_for("delivered", messages.len() - 1);
     let batches = taken.lock().unwrap().clone();
     assert!(batches.len() < 12, "{}", batches.len());
@@ -77,7 +81,7 @@ fn messages_arrive_unchanged_in_batches_and_a_refused_one_does_not_take_its_batc
     );
     assert_eq!(
         user_property(&letter, "bifrust-reason").as_deref(),
-        Some("the service answered 422 no\\r\\nway")
+        Some("the service answered 409 no\\r\\nway")
     );
     connector.wait_for("dead_letter", 1);
 }
