@@ -1,10 +1,14 @@
 //! The config of a route to PostgreSQL.
 
-use std::time::Duration;
+mod url;
 
+use std::sync::Arc;
+
+use bifrust_tls_files::ServerCheck;
 use rustls::ClientConfig;
-use tokio_postgres::config::{SslMode, TargetSessionAttrs};
+use tokio_postgres::config::{SslMode, SslNegotiation};
 
+use self::url::Url;
 use super::broker::TlsFiles;
 use super::section::Section;
 use super::tls::tls_client;
@@ -22,6 +26,7 @@ impl PostgresConfig {
     pub(super) fn read(route: &Section<'_>) -> Option<Self> {
         let keys = [
             "url",
+            "url_file",
             "password_file",
             "ca_file",
             "cert",
@@ -36,26 +41,13 @@ impl PostgresConfig {
             quoted_table,
         );
         let creates_table = section.switch("create_table").unwrap_or(false);
-        let mut server = section.parsed(
-            section.require("url", "url = \"postgresql://USER@HOST/DATABASE\""),
-            postgres_url,
-        )?;
+        let (key, mut url) = read_url(&section)?;
         if let Some(password) = password {
-            server.password(password);
+            url.server.password(password);
         }
-        if !files.is_empty() {
-            if server.get_ssl_mode() == SslMode::Disable {
-                section.tell("url", "has sslmode=disable, but ca_file and cert need TLS");
-            }
-            server.ssl_mode(SslMode::Require);
-        }
-        // As in libpq, a certificate is not checked if a connection without TLS would be accepted too.
-        let tls = section.check(
-            "ca_file",
-            tls_client(&files, server.get_ssl_mode() == SslMode::Require),
-        )?;
+        let tls = tls(&section, key, &mut url, files)?;
         Some(Self {
-            server,
+            server: url.server,
             tls,
             table: table?,
             creates_table,
@@ -63,32 +55,72 @@ impl PostgresConfig {
     }
 }
 
-fn postgres_url(url: &str) -> anyhow::Result<tokio_postgres::Config> {
-    // The library lacks these modes, and leaves the check to the TLS client, which always makes it with `require`.
-    let url = url
-        .replace("sslmode=verify-full", "sslmode=require")
-        .replace("sslmode=verify-ca", "sslmode=require");
-    let mut server: tokio_postgres::Config = url.parse()?;
-    anyhow::ensure!(
-        server.get_password().is_none(),
-        "has a password; keep it in a file, and name that with password_file"
-    );
-    anyhow::ensure!(
-        !server.get_hosts().is_empty() || !server.get_hostaddrs().is_empty(),
-        "has no host; for the server of this machine, add ?host=/var/run/postgresql"
-    );
-    if server.get_application_name().is_none() {
-        server.application_name("bifrust-connect");
+/// The URL, with the key at which its mistakes are reported.
+fn read_url(section: &Section<'_>) -> Option<(&'static str, Url)> {
+    if section.has("url_file") {
+        if section.has("url") {
+            section.tell("url_file", "replaces url; keep only one");
+        }
+        let url = Url::parse(&section.secret("url_file")?);
+        return Some(("url_file", section.check("url_file", url)?));
     }
-    // With several hosts, a standby is skipped. The time limit covers only TCP, so a random order gets past a host that hangs later.
-    if server.get_connect_timeout().is_none() {
-        server.connect_timeout(Duration::from_secs(5));
+    let key = section.require("url", "url = \"postgresql://USER@HOST/DATABASE\"");
+    let url = section.parsed(key, Url::parse)?;
+    if url.server.get_password().is_some() {
+        section.tell(
+            key,
+            "has a password; keep the password in a file and name that with password_file, or the whole URL with url_file",
+        );
     }
-    server
-        .load_balance_hosts(tokio_postgres::config::LoadBalanceHosts::Random)
-        .target_session_attrs(TargetSessionAttrs::ReadWrite)
-        .keepalives_idle(Duration::from_secs(30));
-    Ok(server)
+    Some((key, url))
+}
+
+/// Joins the files of the URL to those of the config. Any of them makes TLS mandatory.
+fn tls(
+    section: &Section<'_>,
+    key: &str,
+    url: &mut Url,
+    mut files: TlsFiles,
+) -> Option<ClientConfig> {
+    if let Some(root) = &url.sslrootcert {
+        if files.authorities.is_some() {
+            section.tell(
+                key,
+                "has sslrootcert, which replaces ca_file; keep only one",
+            );
+        }
+        files.authorities = section.beside_config(root).filter(|_| root != "system");
+    }
+    if let Some((cert, secret)) = &url.identity {
+        if files.identity.is_some() {
+            section.tell(key, "has sslcert, which replaces cert; keep only one");
+        }
+        files.identity = (section.beside_config(cert)).zip(section.beside_config(secret));
+    }
+    let has_files_in_url = url.sslrootcert.is_some() || url.identity.is_some();
+    if has_files_in_url || !files.is_empty() {
+        if url.server.get_ssl_mode() == SslMode::Disable {
+            section.tell(key, "has sslmode=disable, but certificates need TLS");
+        }
+        url.server.ssl_mode(SslMode::Require);
+    }
+    let key = if has_files_in_url { key } else { "ca_file" };
+    // As in libpq, a certificate is not checked if a connection without TLS would be accepted too.
+    let is_checked = url.server.get_ssl_mode() == SslMode::Require;
+    let mut tls = section.check(key, tls_client(&files, is_checked))?;
+    // The certificates of Cloud SQL name no host; there, each server has an authority of its own.
+    if let Some(file) = &files.authorities
+        && url.is_verify_ca
+        && url.sslrootcert.is_some()
+    {
+        let check = section.check(key, ServerCheck::of_file(file))?;
+        let check = Arc::new(check.for_any_name());
+        tls.dangerous().set_certificate_verifier(check);
+    }
+    if url.server.get_ssl_negotiation() == SslNegotiation::Direct {
+        tls.alpn_protocols = vec![b"postgresql".to_vec()];
+    }
+    Some(tls)
 }
 
 fn quoted_table(name: &str) -> Result<String, &'static str> {

@@ -53,6 +53,35 @@ fn all_mistakes_are_reported_with_their_lines_and_without_secrets() {
 }
 
 #[test]
+fn wrong_headers_and_contradicting_keys_of_a_target_are_reported() {
+    let http = |header: &str| {
+        format!(
+            "http = {{ url = \"http://b\", token_file = \"secret\", headers = {{ {header} }} }}"
+        )
+    };
+    let postgres = |url: &str, more: &str| {
+        format!("postgres = {{ table = \"m\", url = \"postgres://b?{url}\"{more} }}")
+    };
+    for (target, words) in [
+        (http("\"a b\" = \"c\""), "headers.a b: is no name"),
+        (http("a = \"b\\r\\nc: d\""), "headers.a: has a line break"),
+        (http("a = \"é\""), "not ASCII"),
+        (http("a = \"b\", A = \"c\""), "headers.A: appears a second"),
+        (http("Content-Length = \"1\""), "only the connector"),
+        (http("Authorization = \"a\""), "token_file"),
+        (http("a = {}"), "headers.a.file: is missing"),
+        (http("a = { file = \"none\" }"), "none: cannot be read"),
+        (postgres("", ", url_file = \"secret\""), "replaces url"),
+        (postgres("sslrootcert=none", ""), "postgres.url: "),
+        (postgres("sslrootcert=a", ", ca_file = \"b\""), "ca_file;"),
+        (postgres("sslrootcert=a&sslmode=disable", ""), "need TLS"),
+    ] {
+        let found = mistakes(&format!("{SOURCE}[routes.r]\ntopics = \"a\"\n{target}"));
+        assert!(found.concat().contains(words), "{target}: {found:?}");
+    }
+}
+
+#[test]
 fn files_may_be_saved_as_windows_saves_them() {
     let text = format!(
         "{SOURCE}password_file = \"secret\"\n{}",
