@@ -67,6 +67,8 @@ struct Index {
     origin: [Option<Range<u32>>; 4],
     /// Whether there are other properties than those of the origin.
     has_own: bool,
+    /// Whether the id is from the first broker, and the time is not.
+    is_mixed: bool,
 }
 
 impl Index {
@@ -86,6 +88,7 @@ impl Index {
                 first_id.get_or_insert_with(|| range(value));
             }
         }
+        index.is_mixed = first_id.is_some();
         index.origin[0] = first_id.or_else(|| index.origin[0].take());
         index
     }
@@ -190,9 +193,16 @@ impl Message {
         let time = time.filter(|it| humantime::parse_rfc3339(it).is_ok());
         let [time, client_id, user] =
             [time, client_id, user].map(|value| Some(range_in(&self.properties, value?)));
+        self.index.is_mixed = time.is_none();
         let [id, time_at_source, ..] = self.index.origin.clone();
         // A publisher without a user must not get that of the bridge, but any time is better than none.
         self.index.origin = [id, time.or(time_at_source), client_id, user];
+    }
+
+    /// Whether one broker has made both the id and the time of its origin. Otherwise a bridge that repeats the message
+    /// gives it another time.
+    pub(crate) fn has_time_of_id(&self) -> bool {
+        !self.index.is_mixed && self.index.origin[1].is_some()
     }
 
     pub(crate) fn origin(&self) -> Origin<'_> {

@@ -1,19 +1,23 @@
 //! Inserts each batch with one statement in one transaction. Messages travel only as its parameters.
 
-use std::error::Error as _;
-use std::time::{Duration, SystemTime};
+mod connection;
+mod errors;
+mod rows;
+mod table;
 
-use tokio::task::JoinHandle;
+use std::time::Duration;
+
 use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
-use tokio_postgres_rustls::MakeRustlsConnect;
 
+use self::connection::Connection;
+use self::errors::{failure_of, in_words};
+use self::rows::{Rows, fresh_id};
+use self::table::Table;
 use super::Mapped;
 use super::retrying::{Failure, Writer};
 use crate::config::PostgresConfig;
-use crate::message::json::Properties;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(15);
 const WRITE_WITHIN: Duration = Duration::from_secs(60);
@@ -22,7 +26,7 @@ const WRITE_WITHIN: Duration = Duration::from_secs(60);
 /// - A commit that is not synced could lose rows whose messages are acknowledged. Stronger settings stay.
 /// - A server that waits for a lock does not notice that its client has left, so each attempt would use up a connection.
 /// - The transaction of a client that is cut off would keep its ids locked.
-const BEGIN: &str = "BEGIN; SET LOCAL lock_timeout = '10s'; SET LOCAL idle_in_transaction_session_timeout = '30s'; \
+const SETTINGS: &str = "SET LOCAL lock_timeout = '10s'; SET LOCAL idle_in_transaction_session_timeout = '30s'; \
      SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'";
 
 const COLUMNS: &str = "seq bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, id text UNIQUE, time timestamptz NOT NULL, \
@@ -31,67 +35,83 @@ const COLUMNS: &str = "seq bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, id t
 
 pub(crate) struct Postgres {
     config: PostgresConfig,
-    insert: String,
     connection: Option<Connection>,
+    /// `None` after a failure, because the operator may alter the table to correct it.
+    table: Option<Table>,
 }
 
-struct Connection {
-    client: Client,
-    task: JoinHandle<Result<(), Error>>,
-}
-
-impl Drop for Connection {
-    /// Otherwise the task would wait for the answer to a statement that has timed out.
-    fn drop(&mut self) {
-        self.task.abort();
-    }
+/// How a transaction ends.
+#[derive(Clone, Copy)]
+enum Ending {
+    Commit,
+    Rollback,
 }
 
 impl Postgres {
     pub(crate) fn new(config: &PostgresConfig) -> Self {
-        let insert = format!(
-            "INSERT INTO {} (id, time, topic, payload, qos, retain, client_id, user_name, properties) \
-             SELECT id, time, topic, payload, qos, retain, client_id, user_name, properties::jsonb \
-             FROM unnest($1, $2, $3, $4, $5, $6, $7, $8, $9) WITH ORDINALITY \
-             AS batch (id, time, topic, payload, qos, retain, client_id, user_name, properties, place) \
-             ORDER BY place ON CONFLICT (id) DO NOTHING",
-            config.table
-        );
         Self {
             config: config.clone(),
-            insert,
             connection: None,
+            table: None,
         }
     }
 
-    async fn open(&self) -> Result<Connection, Error> {
-        let tls = MakeRustlsConnect::new(self.config.tls.clone());
-        let (client, connection) = self.config.server.connect(tls).await?;
-        let connection = Connection {
-            client,
-            task: tokio::spawn(connection),
-        };
-        let client = &connection.client;
-        // An empty batch shows whether table, columns, index and rights are there.
-        match Rows::default().insert(client, &self.insert).await {
+    async fn open(&self) -> Result<(Connection, Table), Error> {
+        let connection = Connection::open(&self.config).await?;
+        let (client, name) = (&connection.client, &self.config.table);
+        let table = match Table::read(client, name).await {
             Err(error)
                 if self.config.creates_table
                     && error.code() == Some(&SqlState::UNDEFINED_TABLE) =>
             {
-                let create = format!(
-                    "CREATE TABLE IF NOT EXISTS {} ({COLUMNS})",
-                    self.config.table
-                );
+                let create = format!("CREATE TABLE IF NOT EXISTS {name} ({COLUMNS})");
                 client.batch_execute(&create).await?;
+                Table::read(client, name).await?
             }
             result => result?,
+        };
+        // An empty batch shows whether columns, index and rights are there.
+        transact(client, &table, &[], Ending::Commit).await?;
+        Ok((connection, table))
+    }
+
+    async fn attempt(&mut self, messages: &[&Mapped<'_>], ending: Ending) -> Result<(), Failure> {
+        let later = |why: &str| Failure::Later(why.to_owned());
+        // After any failure but a refusal, the connection stays taken: a new one may find a new primary.
+        let connection = (self.connection.take())
+            .ok_or_else(|| later("there is no connection to PostgreSQL"))?;
+        let work = async {
+            let table = match self.table.take() {
+                Some(table) => table,
+                None => (Table::read(&connection.client, &self.config.table).await)
+                    .map_err(|error| Failure::Later(in_words(&error)))?,
+            };
+            (transact(&connection.client, &table, messages, ending).await)
+                .map_err(|error| failure_of(&error))?;
+            self.table = Some(table);
+            Ok(())
+        };
+        let result = timeout(WRITE_WITHIN, work).await.map_err(|_| {
+            Failure::Later(format!(
+                "PostgreSQL has not committed within {} s",
+                WRITE_WITHIN.as_secs()
+            ))
+        })?;
+        if connection.has_skipped_standby() {
+            return Err(later(
+                "PostgreSQL has committed without its synchronous standby, because the wait was cancelled",
+            ));
         }
-        Ok(connection)
+        if !matches!(result, Err(Failure::Later(_))) {
+            self.connection = Some(connection);
+        }
+        result
     }
 }
 
 impl Writer for Postgres {
     const BATCH_BYTES: usize = 4 << 20;
+    const HAS_ROLLBACK: bool = true;
 
     async fn connect(&mut self) -> Result<(), String> {
         self.connection.take_if(|it| it.client.is_closed());
@@ -103,121 +123,91 @@ impl Writer for Postgres {
                 )
             };
             let opened = timeout(CONNECT_WITHIN, self.open()).await.map_err(late)?;
-            self.connection = Some(opened.map_err(|error| in_words(&error))?);
+            let (connection, table) = opened.map_err(|error| in_words(&error))?;
+            (self.connection, self.table) = (Some(connection), Some(table));
         }
         Ok(())
     }
 
     async fn write(&mut self, batch: &[Mapped<'_>], part: &mut Vec<usize>) -> Result<(), Failure> {
-        let Some(connection) = self.connection.take() else {
-            return Err(Failure::Later(
-                "there is no connection to PostgreSQL".to_owned(),
-            ));
-        };
-        let (mut rows, now) = (Rows::default(), SystemTime::now());
-        part.iter().for_each(|at| rows.push(&batch[*at], now));
-        let written =
-            match timeout(WRITE_WITHIN, rows.insert(&connection.client, &self.insert)).await {
-                Ok(Ok(())) => Ok(()),
-                Ok(Err(error)) if is_about_row(&error) => Err(Failure::Refused(in_words(&error))),
-                // A new connection may find a new primary.
-                Ok(Err(error)) => return Err(Failure::Later(in_words(&error))),
-                Err(_) => {
-                    return Err(Failure::Later(format!(
-                        "PostgreSQL has not committed within {} s",
-                        WRITE_WITHIN.as_secs()
-                    )));
-                }
-            };
-        self.connection = Some(connection);
-        written
+        let messages: Vec<_> = part.iter().map(|at| &batch[*at]).collect();
+        self.attempt(&messages, Ending::Commit).await
+    }
+
+    /// Writing the message again would prove little, because PostgreSQL skips a known id before most of its checks.
+    async fn rehearse(&mut self, batch: &[Mapped<'_>]) -> Result<(), Failure> {
+        self.attempt(&Vec::from_iter(batch), Ending::Rollback).await
     }
 }
 
-/// A batch, as an array for each column.
-#[derive(Default)]
-struct Rows<'a> {
-    id: Vec<Option<&'a str>>,
-    time: Vec<SystemTime>,
-    topic: Vec<&'a str>,
-    payload: Vec<&'a [u8]>,
-    qos: Vec<i16>,
-    retain: Vec<bool>,
-    client_id: Vec<Option<&'a str>>,
-    user_name: Vec<Option<&'a str>>,
-    properties: Vec<Option<String>>,
-}
-
-impl<'a> Rows<'a> {
-    fn push(&mut self, Mapped { message, topic, .. }: &'a Mapped<'a>, now: SystemTime) {
-        let origin = message.origin();
-        self.id.push(origin.id);
-        self.time.push(origin.system_time().unwrap_or(now));
-        self.topic.push(topic);
-        self.payload.push(&message.payload);
-        self.qos.push(message.qos as i16);
-        self.retain.push(message.retain);
-        self.client_id.push(origin.client_id);
-        self.user_name.push(origin.user);
-        self.properties
-            .push(Properties::of(message).and_then(|it| serde_json::to_string(&it).ok()));
-    }
-
-    /// The statement has no name, so that it also works through a pooler.
-    async fn insert(&self, client: &Client, statement: &str) -> Result<(), Error> {
-        let columns: [(&(dyn ToSql + Sync), Type); 9] = [
-            (&self.id, Type::TEXT_ARRAY),
-            (&self.time, Type::TIMESTAMPTZ_ARRAY),
-            (&self.topic, Type::TEXT_ARRAY),
-            (&self.payload, Type::BYTEA_ARRAY),
-            (&self.qos, Type::INT2_ARRAY),
-            (&self.retain, Type::BOOL_ARRAY),
-            (&self.client_id, Type::TEXT_ARRAY),
-            (&self.user_name, Type::TEXT_ARRAY),
-            (&self.properties, Type::TEXT_ARRAY),
-        ];
-        client.batch_execute(BEGIN).await?;
-        if let Err(error) = client.execute_typed(statement, &columns).await {
-            let _ = client.batch_execute("ROLLBACK").await; // If it fails, the connection has ended.
-            return Err(error);
-        }
-        client.batch_execute("COMMIT").await
-    }
-}
-
-/// Whether the values of a row are at fault. What would hit every row, such as a missing partition or a column without a
-/// default, is the table's fault, and must not turn the whole queue into dead letters.
-fn is_about_row(error: &Error) -> bool {
-    let Some(error) = error.as_db_error() else {
-        return false;
+async fn transact(
+    client: &Client,
+    table: &Table,
+    messages: &[&Mapped<'_>],
+    ending: Ending,
+) -> Result<(), Error> {
+    let result = match ending {
+        Ending::Commit => commit(client, table, messages).await,
+        Ending::Rollback => try_out(client, table, messages).await,
     };
-    match error.code() {
-        &SqlState::SEQUENCE_GENERATOR_LIMIT_EXCEEDED => false,
-        &SqlState::RAISE_EXCEPTION | &SqlState::STATEMENT_TOO_COMPLEX => true,
-        // An index entry that is too large has the name of the index, unless it is larger than a page.
-        &SqlState::PROGRAM_LIMIT_EXCEEDED if error.file() == Some("indextuple.c") => true,
-        code if code.code().starts_with("23") || *code == SqlState::PROGRAM_LIMIT_EXCEEDED => {
-            error.constraint().is_some()
-        }
-        code => code.code().starts_with("22"),
+    if result.is_err() {
+        let _ = client.batch_execute("ROLLBACK").await; // If it fails, the connection has ended.
     }
+    result
 }
 
-fn in_words(error: &Error) -> String {
-    let Some(told) = error.as_db_error() else {
-        let causes = std::iter::successors(error.source(), |&cause| cause.source());
-        return causes.fold(format!("PostgreSQL: {error}"), |all, cause| {
-            format!("{all}: {cause}")
-        });
+async fn commit(client: &Client, table: &Table, messages: &[&Mapped<'_>]) -> Result<(), Error> {
+    // An index on id and time cannot recognise a message that comes again with another time.
+    let looks_up_ids = table.has_time_in_key && messages.iter().any(|it| time_may_differ(it));
+    let inserted = if looks_up_ids {
+        // The lookup sees only what is committed, so these transactions take turns.
+        let lock = &table.lock;
+        let begin = format!("BEGIN ISOLATION LEVEL READ COMMITTED; {SETTINGS}; {lock}");
+        client.batch_execute(&begin).await?;
+        let rows = Rows::with_distinct_ids(messages);
+        rows.insert(client, &table.insert_unknown_ids).await?
+    } else {
+        client.batch_execute(&format!("BEGIN; {SETTINGS}")).await?;
+        Rows::of(messages).insert(client, &table.insert).await?
     };
-    let advice = match *told.code() {
-        SqlState::UNDEFINED_TABLE => "; create the table, or set create_table = true",
-        SqlState::INVALID_COLUMN_REFERENCE => "; the column id needs a unique index",
-        _ => "",
-    };
-    format!(
-        "PostgreSQL: {} (SQLSTATE {}){advice}",
-        told.message(),
-        told.code().code()
-    )
+    if let (0, Some(first)) = (inserted, messages.first()) {
+        write_to_wal(client, table, first).await?;
+    }
+    client.batch_execute("COMMIT").await
+}
+
+fn time_may_differ(Mapped { message, .. }: &Mapped<'_>) -> bool {
+    !message.has_time_of_id() && message.origin().id.is_some()
+}
+
+/// A commit waits for the disk and the synchronous standby only if its transaction has written to the WAL. The rows of
+/// a repeated batch may come from a commit whose wait never ended, so a batch without new rows has to write something.
+/// What is rolled back to a savepoint counts, and logical replication does not pass it on.
+async fn write_to_wal(client: &Client, table: &Table, message: &Mapped<'_>) -> Result<(), Error> {
+    // While a standby is down, the lock keeps each further attempt from leaving one more waiting process at the server.
+    let savepoint = format!("{}; SAVEPOINT wal", table.lock);
+    client.batch_execute(&savepoint).await?;
+    if table.may_emit_messages {
+        let emit = "SELECT pg_logical_emit_message(true, 'bifrust-connect', ''::text)";
+        client.batch_execute(emit).await?;
+    } else {
+        // A row that another unique index refuses is in the WAL too.
+        let id = fresh_id();
+        let _ = Rows::trial(message, &id)
+            .insert(client, &table.insert)
+            .await;
+    }
+    client.batch_execute("ROLLBACK TO wal").await
+}
+
+async fn try_out(client: &Client, table: &Table, messages: &[&Mapped<'_>]) -> Result<(), Error> {
+    client.batch_execute(&format!("BEGIN; {SETTINGS}")).await?;
+    for message in messages {
+        let id = fresh_id();
+        let row = Rows::trial(message, &id);
+        row.insert(client, &table.insert).await?;
+    }
+    client
+        .batch_execute("SET CONSTRAINTS ALL IMMEDIATE; ROLLBACK")
+        .await
 }

@@ -1,5 +1,8 @@
 //! Routes to PostgreSQL.
 
+mod standby;
+mod tables;
+
 use bifrust_e2e::page::{Page, run_script};
 use bifrust_e2e::{Broker, Connect, Property, Publish, localhost};
 use serde_json::json;

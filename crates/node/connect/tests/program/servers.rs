@@ -199,6 +199,20 @@ impl Postgres {
         postgres
     }
 
+    /// Starts a streaming standby, which is synchronous if `synchronous_standby_names` is `*`.
+    pub(crate) fn standby(&self) -> Self {
+        let address = localhost::reserve();
+        let process = Process::start("PostgreSQL", |folder| {
+            let mut command = script("postgres.sh");
+            command.arg(folder).arg(address.port().to_string());
+            command.env("PRIMARY_PORT", self.address.port().to_string());
+            command
+        });
+        let mut standby = Self { address, process };
+        standby.revive();
+        standby
+    }
+
     /// Waits until it serves. After a kill, a start fails while old processes are still there.
     pub(crate) fn revive(&mut self) {
         until("PostgreSQL serves", || {
