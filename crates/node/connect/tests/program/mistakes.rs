@@ -45,7 +45,7 @@ fn queued(broker: &Broker, id: &str) -> u64 {
         .sum()
 }
 
-/// Publishes numbered messages. A bad one has a topic that ends with `bad`, and a payload of 3,000 bytes that is no JSON.
+/// Publishes numbered messages. A good one has 1,200 bytes of JSON. A bad one has a topic that ends with `bad`, and a payload of 3,000 bytes that is no JSON.
 struct Device {
     client: Client,
     random: fastrand::Rng,
@@ -65,7 +65,10 @@ impl Device {
             } else {
                 (
                     &mut self.good,
-                    Publish::new(format!("t/{number}"), r#"{"celsius": 20}"#),
+                    Publish::new(
+                        format!("t/{number}"),
+                        format!("{:1200}", r#"{"celsius": 20}"#),
+                    ),
                 )
             };
             topics.insert(publish.topic.clone());
@@ -285,7 +288,7 @@ fn mistakes_around_another_broker_lose_nothing() {
             allow(if is_made { "sites/7/#" } else { "t/#" })
         })),
         Mistake::AtServer(Box::new(|is_made| {
-            limit(if is_made { 100 } else { 2000 });
+            limit(if is_made { 1024 } else { 2000 });
             // CONNACK tells the limit.
             Api::of(&cloud).post(
                 "/v1/tenants/default/clients/edge/disconnect",
