@@ -259,7 +259,7 @@ impl Source for Link {
             .inbound
             .take(messages_max, bytes_max);
         let (before, now) = (self.progress.get(), Some(Instant::now()));
-        let is_caught_up = batch.len() < messages_max && !self.has_waiting();
+        let is_caught_up = batch.len() < messages_max.max(2) && !self.has_waiting();
         self.progress.set(Progress {
             retained: now
                 .filter(|_| batch.iter().any(|it| it.retain))

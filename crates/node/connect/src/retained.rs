@@ -178,15 +178,18 @@ pub(crate) async fn copy(
             direction.from.request_retained(&filters);
             catch_up(&direction.from).await;
         };
-        after_each_connect([&direction.from, &direction.to], &readiness, || {}, copy).await;
+        after_each_connect([direction; 2], &readiness, || {}, copy).await;
     };
     let both_ways = async {
         if let (Some(agreement), [winner, loser]) = (agreement, &directions[..]) {
             let begin = || {
-                agreement.step.send_replace(Step::WinnersQueue);
+                // The winner's copies are no changes, and must not supersede what the loser queues next.
+                if agreement.step.send_replace(Step::WinnersQueue) == Step::Copies {
+                    agreement.of_winner.take();
+                }
             };
             let reach = async || agreement.reach(winner, loser).await;
-            after_each_connect([&winner.from, &loser.from], &readiness, begin, reach).await;
+            after_each_connect([winner, loser], &readiness, begin, reach).await;
         }
     };
     tokio::join!(one_way(0), one_way(1), both_ways);
@@ -219,20 +222,22 @@ impl Drop for Unfinished<'_> {
     }
 }
 
-/// Calls `begin` when a connection of either link is missing or new, and runs `copy` as soon as both work.
+/// Calls `begin` when a connection of these directions is missing or new, and runs `copy` as soon as all work.
 async fn after_each_connect(
-    links: [&Link; 2],
+    [one, other]: [&Direction; 2],
     readiness: &Readiness,
     begin: impl Fn(),
     copy: impl AsyncFn(),
 ) {
-    let [mut first, mut second] = links.map(Link::watch_connection);
+    let mut connections =
+        [&one.from, &one.to, &other.from, &other.to].map(|link| link.watch_connection());
     let mut unfinished = Some(readiness.begin());
     loop {
         begin();
         unfinished.get_or_insert_with(|| readiness.begin());
+        let [a, b, c, d] = &mut connections;
         let are_connected =
-            first.borrow_and_update().is_some() & second.borrow_and_update().is_some();
+            [&mut *a, b, c, d].map(|it| it.borrow_and_update().is_some()) == [true; 4];
         let work = async {
             if are_connected {
                 let mut copying = std::pin::pin!(copy());
@@ -248,8 +253,10 @@ async fn after_each_connect(
         };
         tokio::select! {
             biased;
-            _ = first.changed() => {}
-            _ = second.changed() => {}
+            _ = a.changed() => {}
+            _ = b.changed() => {}
+            _ = c.changed() => {}
+            _ = d.changed() => {}
             () = work => {}
         }
     }

@@ -24,6 +24,9 @@ pub(crate) struct Options {
     /// key for all tenants
     #[arg(long, value_name = "FILE")]
     api_key_file: Option<PathBuf>,
+    /// The user that the sessions belong to, if it is not source.user: for example, the one in the connector's certificate
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
     /// The most messages in each session
     #[arg(long, value_name = "N", default_value_t = 1_000_000)]
     max_messages: u32,
@@ -71,9 +74,17 @@ pub(crate) fn run(file: &Path, instances: &[String], options: &Options) -> anyho
     for instance in instances.iter().skip(1) {
         add_wanted(&Config::load(file, Some(instance))?.routes, &mut wanted);
     }
+    let user = options
+        .user
+        .as_deref()
+        .or_else(|| config.source.broker.user_name());
+    anyhow::ensure!(
+        user.is_some() || !config.source.has_certificate,
+        "the connector logs in with a certificate; name its user with --user, because only that user can open the sessions"
+    );
     let mut command = Command {
         api: Api::new(&config.source, options.api_key_file.as_deref())?,
-        user: config.source.broker.user_name(),
+        user,
         options,
         out: std::io::stdout().lock(),
     };

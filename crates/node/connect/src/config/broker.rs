@@ -32,6 +32,8 @@ pub(crate) struct Source {
     pub(crate) broker: Broker,
     /// The request for the list of its tenant's clients.
     pub(crate) api: Option<bifrust_http_client::Config>,
+    /// Whether the connector shows a certificate, from which the broker may take its user.
+    pub(crate) has_certificate: bool,
 }
 
 #[derive(Clone)]
@@ -97,6 +99,7 @@ impl Source {
         Some(Self {
             broker: Broker::read(&section)?,
             api,
+            has_certificate: section.has("cert"),
         })
     }
 }

@@ -155,7 +155,7 @@ impl Explanation {
     /// `None` if the message is no dead letter.
     pub(crate) fn of(letter: &Message) -> Option<Self> {
         let value = |name| letter.user_property(name);
-        let written = value(REASON).and(value(TOPIC))?;
+        let written = value(REASON).and_then(|_| value(TOPIC))?;
         let topic = match value(TOPIC_BASE64) {
             Some(encoded) => STANDARD
                 .decode(encoded)

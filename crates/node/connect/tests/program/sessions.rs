@@ -22,7 +22,7 @@ fn service() -> (WebServer, Arc<AtomicBool>, Arc<Mutex<Vec<Value>>>) {
         if flag.load(Ordering::Relaxed) && batch.iter().any(|it| it["payload"] == "bad") {
             return Reply::empty(422);
         }
-        all.lock().unwrap().extend(batch);
+        all.lock().expect("no thread has panicked").extend(batch);
         Reply::empty(204)
     });
     (server, is_strict, accepted)
