@@ -178,9 +178,15 @@ fn a_mistake_that_hits_every_row_holds_the_messages(system: &mut System) {
             "P0001",
             "DROP TRIGGER closed ON altered",
         ),
+        (
+            "ALTER TABLE altered ADD site text NOT NULL DEFAULT ''; ALTER TABLE altered ALTER site DROP DEFAULT",
+            "23502",
+            "ALTER TABLE altered DROP site",
+        ),
         // Like a stale sequence, but one that the attempts cannot use up.
         (
-            "UPDATE altered SET seq = 0; ALTER TABLE altered ALTER seq SET DEFAULT 0",
+            "UPDATE altered SET seq = 0 WHERE seq = (SELECT min(seq) FROM altered);
+             ALTER TABLE altered ALTER seq SET DEFAULT 0",
             "23505",
             "ALTER TABLE altered ALTER seq SET DEFAULT nextval('altered_seq_seq')",
         ),
@@ -191,5 +197,5 @@ fn a_mistake_that_hits_every_row_holds_the_messages(system: &mut System) {
         system.postgres.execute(correction);
         system.wait_delivered(1);
     }
-    assert_eq!(system.payloads("altered"), "4 4");
+    assert_eq!(system.payloads("altered"), "4 4 4");
 }
