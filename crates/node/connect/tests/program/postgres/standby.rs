@@ -45,7 +45,9 @@ fn a_repeated_batch_without_new_rows_waits_for_the_standby() {
 
     let delivered = || connector.metric("result=\"delivered\"");
     let wait_for_two_commits_besides = |earlier: &str| {
-        let query = format!("SELECT count(DISTINCT usename) {WAITING} AND pid NOT IN ({earlier})");
+        let query = format!(
+            "SELECT count(DISTINCT usename) {WAITING} AND backend_xid::text::bigint NOT IN ({earlier})"
+        );
         until("both routes wait for the standby", || {
             assert_eq!(delivered(), 0.0);
             primary.execute(&query).trim() == "2"
@@ -54,7 +56,7 @@ fn a_repeated_batch_without_new_rows_waits_for_the_standby() {
     wait_for_two_commits_besides("0");
     // A commit whose wait is cancelled reports success, and its rows become visible.
     let cancelled = primary.execute(&format!(
-        "SELECT string_agg(pid::text, ',') FILTER (WHERE pg_cancel_backend(pid)) {WAITING}"
+        "SELECT string_agg(backend_xid::text, ',') FILTER (WHERE pg_cancel_backend(pid)) {WAITING}"
     ));
     wait_for_two_commits_besides(&cancelled);
     let rows = "SELECT (SELECT count(*) FROM usual), (SELECT count(*) FROM limited)";
