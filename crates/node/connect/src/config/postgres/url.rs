@@ -54,7 +54,7 @@ impl Url {
             ensure!(!name.is_empty() && name.chars().all(is_name), MALFORMED);
             match (&*name, &*value) {
                 ("sslmode", _) => mode = Some(value),
-                ("ssl", "true" | "require") => mode = mode.or(Some("require".to_owned())),
+                ("ssl", "true" | "require") => mode = mode.or_else(|| Some("require".to_owned())),
                 ("sslrootcert", _) => sslrootcert = Some(value),
                 ("sslcert", _) => cert = Some(value),
                 ("sslkey", _) => key = Some(value),
@@ -151,8 +151,9 @@ fn pairs(mut rest: &str) -> Option<Vec<Parameter<'_>>> {
     let mut all = Vec::new();
     while !rest.is_empty() {
         let (name, after) = rest.split_once('=')?;
-        let quoted = after.trim_start().strip_prefix('\'');
-        let (mut chars, mut value) = (quoted.unwrap_or(after.trim_start()).chars(), String::new());
+        let after = after.trim_start();
+        let quoted = after.strip_prefix('\'');
+        let (mut chars, mut value) = (quoted.unwrap_or(after).chars(), String::new());
         loop {
             match (chars.next(), quoted) {
                 (Some('\\'), _) => value.push(chars.next()?),
