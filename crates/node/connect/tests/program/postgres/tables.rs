@@ -60,7 +60,7 @@ impl System {
         self.send(topic, payload);
         until(sqlstate, || letters(self) > before);
         let letter = self.undertaker.receive();
-        let reason = user_property(&letter, "bifrust-reason").unwrap();
+        let reason = user_property(&letter, "bifrust-reason").expect("a reason");
         assert!(
             letter.payload == payload && reason.contains(sqlstate),
             "{reason}"
