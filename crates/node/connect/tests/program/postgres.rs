@@ -129,13 +129,11 @@ fn the_commands_of_the_getting_started_page_lead_to_rows() {
         .blocks("sh postgres")
         .concat())
     .replace("bifrust-connect", PROGRAM)
+    .replace("127.0.0.1:1883", &broker.tcp().to_string())
+    .replace("127.0.0.1:8091", &broker.api().to_string())
     .replace(
-        "127.0.0.1:1883\"",
-        &format!(
-            "{}\"\n[metrics]\naddress = \"{}\"",
-            broker.tcp(),
-            localhost::reserve()
-        ),
+        "[source]",
+        &format!("metrics.address = \"{}\"\n[source]", localhost::reserve()),
     )
     .replace(
         "bifrust pub",
