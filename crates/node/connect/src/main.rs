@@ -15,6 +15,7 @@ mod backoff;
 mod config;
 mod dead_letter;
 mod flow;
+mod kafka;
 mod link;
 mod message;
 mod replay;

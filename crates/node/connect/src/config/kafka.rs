@@ -1,17 +1,55 @@
 //! The config of a route to Kafka.
 
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use krafka::Compression;
 use krafka::auth::{AuthConfig, TlsConfig};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::broker::TlsFiles;
 use super::section::Section;
 use super::tls::tls_client;
+use crate::kafka::{TokenSource, Tokens};
+
+/// Just below Kafka's default for `message.max.bytes`.
+const BATCH_BYTES: usize = 1_000_000;
+
+const OAUTH_KEYS: [&str; 7] = [
+    "token_file",
+    "extensions",
+    "token_url",
+    "client_id",
+    "client_secret_file",
+    "scope",
+    "ca_file",
+];
+
+/// Some servers do not decode credentials, so what needs no escape gets none.
+const FORM: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 
 #[derive(Clone)]
 pub(crate) struct KafkaConfig {
     /// Separated by commas.
     pub(crate) servers: String,
     pub(crate) topic: String,
-    pub(crate) security: AuthConfig,
+    pub(crate) tls: Option<TlsConfig>,
+    pub(crate) login: KafkaLogin,
+    pub(crate) compression: Compression,
+    /// The limit of a batch with more than one record, before compression.
+    pub(crate) batch_bytes: usize,
+}
+
+#[derive(Clone)]
+pub(crate) enum KafkaLogin {
+    None,
+    Password(Box<AuthConfig>),
+    Tokens(Tokens),
 }
 
 impl KafkaConfig {
@@ -26,6 +64,9 @@ impl KafkaConfig {
             "sasl",
             "user",
             "password_file",
+            "oauth",
+            "compression",
+            "batch_bytes",
         ];
         let section = route.section("kafka", &keys)?;
         let servers = section.texts(section.require("servers", "servers = [\"HOST:9092\"]"));
@@ -50,38 +91,116 @@ impl KafkaConfig {
                 .then_some(topic)
                 .ok_or("Kafka allows 1 to 249 letters, digits, dots, - and _")
         });
-        let (sasl, tls) = (kafka_sasl(&section), kafka_tls(&section));
-        let security = match (sasl, tls) {
-            (Some(sasl), Some(tls)) => sasl.with_tls(tls),
-            (Some(sasl), None) => sasl,
-            (None, Some(tls)) => AuthConfig::ssl(tls),
-            (None, None) => AuthConfig::plaintext(),
+        let (login, tls) = (login(&section), kafka_tls(&section));
+        let compression = match section.word("compression", &["none", "gzip", "snappy", "lz4"]) {
+            Some("gzip") => Compression::Gzip,
+            Some("snappy") => Compression::Snappy,
+            Some("lz4") => Compression::Lz4,
+            _ => Compression::None,
         };
+        let batch_bytes = section.bytes("batch_bytes", 1000..=BATCH_BYTES);
         Some(Self {
             servers: servers.join(","),
             topic: topic?.to_owned(),
-            security,
+            tls,
+            login: login?,
+            compression,
+            batch_bytes: batch_bytes.unwrap_or(BATCH_BYTES),
         })
     }
 }
 
-fn kafka_sasl(section: &Section<'_>) -> Option<AuthConfig> {
-    if !["sasl", "user", "password_file"]
+/// Reports those of the keys that the section has.
+fn refuse(section: &Section<'_>, keys: &[&str], why: &str) {
+    for key in keys.iter().filter(|key| section.has(key)) {
+        section.tell(key, format_args!("has no effect {why}"));
+    }
+}
+
+fn login(section: &Section<'_>) -> Option<KafkaLogin> {
+    if !["sasl", "user", "password_file", "oauth"]
         .iter()
         .any(|key| section.has(key))
     {
-        return None;
+        return Some(KafkaLogin::None);
     }
+    let usual = if section.has("oauth") {
+        "oauthbearer"
+    } else {
+        "scram-sha-512"
+    };
     let mechanism = section.word(
-        section.require("sasl", "sasl = \"scram-sha-512\""),
-        &["plain", "scram-sha-256", "scram-sha-512"],
+        section.require("sasl", &format!("sasl = \"{usual}\"")),
+        &["plain", "scram-sha-256", "scram-sha-512", "oauthbearer"],
     );
+    if mechanism.unwrap_or(usual) == "oauthbearer" {
+        refuse(
+            section,
+            &["user", "password_file"],
+            "with oauthbearer; the token names the user",
+        );
+        let key = section.require("oauth", "oauth.token_file = \"FILE\", or oauth.token_url");
+        return tokens(&section.section(key, &OAUTH_KEYS)?).map(KafkaLogin::Tokens);
+    }
+    refuse(section, &["oauth"], "without sasl = \"oauthbearer\"");
     let user = section.text(section.require("user", "user = \"NAME\""));
     let password = section.secret(section.require("password_file", "password_file = \"FILE\""));
-    Some(match mechanism? {
+    Some(KafkaLogin::Password(Box::new(match mechanism? {
         "plain" => AuthConfig::sasl_plain(user?, password?),
         "scram-sha-256" => AuthConfig::sasl_scram_sha256(user?, password?),
         _ => AuthConfig::sasl_scram_sha512(user?, password?),
+    })))
+}
+
+fn tokens(oauth: &Section<'_>) -> Option<Tokens> {
+    let mut extensions = Vec::new();
+    if let Some(all) = oauth.section("extensions", &[]) {
+        for name in all.keys() {
+            // RFC 7628, 3.1
+            let is_name =
+                !["", "auth"].contains(&name) && name.bytes().all(|it| it.is_ascii_alphabetic());
+            let value = all.parsed(name, |value| {
+                Some(value)
+                    .filter(|it| is_name && it.is_ascii())
+                    .ok_or("needs a name of letters other than auth, and a value in ASCII")
+            });
+            extensions.extend(value.map(|value| (name.to_owned(), value.to_owned())));
+        }
+    }
+    let source = if oauth.has("token_file") {
+        refuse(oauth, &OAUTH_KEYS[2..], "with token_file");
+        oauth.secret("token_file")?;
+        TokenSource::File(oauth.path("token_file")?)
+    } else {
+        token_endpoint(oauth)?
+    };
+    Some(Tokens { source, extensions })
+}
+
+fn token_endpoint(oauth: &Section<'_>) -> Option<TokenSource> {
+    let url = oauth.text(oauth.require(
+        "token_url",
+        "token_url = \"https://HOST/PATH\", or token_file",
+    ));
+    let id = oauth.text(oauth.require("client_id", "client_id = \"ID\""));
+    let secret = oauth.secret(oauth.require("client_secret_file", "client_secret_file = \"FILE\""));
+    let encoded = |text: &str| utf8_percent_encode(text, FORM).to_string();
+    let scope = oauth
+        .text("scope")
+        .map(|it| format!("&scope={}", encoded(it)));
+    // RFC 6749, 2.3.1
+    let credentials = STANDARD.encode(format!("{}:{}", encoded(id?), encoded(&secret?)));
+    let config = bifrust_http_client::Config {
+        url: url?.to_owned(),
+        ca_file: oauth.path("ca_file"),
+        headers: vec![("authorization".to_owned(), format!("Basic {credentials}"))],
+        timeout: Duration::from_secs(8), // The client of Kafka gives a whole login 10 s.
+        idle_connections_max: 0,
+        response_bytes_max: 1 << 20,
+    };
+    Some(TokenSource::Endpoint {
+        client: oauth.check("token_url", bifrust_http_client::Client::new(&config))?,
+        form: format!("grant_type=client_credentials{}", scope.unwrap_or_default()),
     })
 }
 

@@ -13,19 +13,13 @@ use tokio::time::timeout;
 use super::Mapped;
 use super::retrying::{Failure, Writer};
 use crate::config::KafkaConfig;
+use crate::kafka::{Cluster, RECORD_BYTES_MAX, REQUEST_WITHIN, header};
 
-const REQUEST_WITHIN: Duration = Duration::from_secs(15);
 const DELIVER_WITHIN: Duration = Duration::from_secs(30);
-
-/// A record that is larger is refused without asking Kafka, whose default limit is 1 MiB.
-const RECORD_BYTES_MAX: usize = 16 << 20;
-
-/// The producer's batch for a partition. It holds all records of a write, so these succeed or fail together, and none
-/// overtakes one that has to be repeated.
-const PARTITION_BYTES: usize = 1_000_000;
 
 pub(crate) struct Kafka {
     config: KafkaConfig,
+    cluster: Cluster,
     producer: Option<Producer>,
 }
 
@@ -33,25 +27,21 @@ impl Kafka {
     pub(crate) fn new(config: &KafkaConfig) -> Self {
         Self {
             config: config.clone(),
+            cluster: Cluster::for_producer(config),
             producer: None,
         }
     }
 
-    async fn open(&self) -> krafka::Result<Producer> {
-        let kafka = krafka::Kafka::builder(&self.config.servers)
-            .client_id("bifrust-connect")
-            .security(self.config.security.clone())
-            .request_timeout(REQUEST_WITHIN)
-            .allow_auto_create_topics(true)
-            .connect()
-            .await?;
+    async fn open(&mut self) -> krafka::Result<Producer> {
+        let kafka = self.cluster.connect().await?;
         let producer = kafka
             .producer()
             .acks(Acks::All)
             .idempotent(true)
-            .batch_size(PARTITION_BYTES)
-            .linger(Duration::from_secs(1)) // Each write ends with a flush.
-            .max_request_size(RECORD_BYTES_MAX + PARTITION_BYTES)
+            .compression(self.config.compression)
+            .batch_size(self.config.batch_bytes)
+            .linger(Duration::from_secs(1)) // Each round ends with a flush.
+            .max_request_size(RECORD_BYTES_MAX + (1 << 20))
             .max_block(REQUEST_WITHIN)
             .delivery_timeout(DELIVER_WITHIN)
             .metrics_push(false)
@@ -76,22 +66,22 @@ impl Kafka {
             }
         }
         if message.retain {
-            record = record.header("mqtt-retain", Bytes::from_static(b"true"));
+            record = record.header(header::RETAIN, Bytes::from_static(b"true"));
         }
         for property in message.own_properties() {
             record = match property {
                 ForwardProperty::PayloadFormatUtf8(false) => record,
                 ForwardProperty::PayloadFormatUtf8(true) => {
-                    record.header("mqtt-payload-is-utf8", Bytes::from_static(b"true"))
+                    record.header(header::IS_UTF8, Bytes::from_static(b"true"))
                 }
                 ForwardProperty::ContentType(text) => {
-                    record.header("mqtt-content-type", of_message(text.as_bytes()))
+                    record.header(header::CONTENT_TYPE, of_message(text.as_bytes()))
                 }
                 ForwardProperty::ResponseTopic(topic) => {
-                    record.header("mqtt-response-topic", of_message(topic.as_bytes()))
+                    record.header(header::RESPONSE_TOPIC, of_message(topic.as_bytes()))
                 }
                 ForwardProperty::CorrelationData(data) => {
-                    record.header("mqtt-correlation-data", of_message(data))
+                    record.header(header::CORRELATION_DATA, of_message(data))
                 }
                 ForwardProperty::UserProperty(name, value) => {
                     record.header(name, of_message(value.as_bytes()))
@@ -102,13 +92,34 @@ impl Kafka {
     }
 
     /// Returns the first error. `is_written` gets an entry for each record that was queued.
+    ///
+    /// The records go in rounds that fit into one batch. So those of a partition succeed or fail together, and none
+    /// overtakes one that has to be repeated.
     async fn produce(
+        &self,
         producer: &Producer,
-        records: Vec<Record>,
+        records: Vec<(Record, usize)>,
+        is_written: &mut Vec<bool>,
+    ) -> krafka::Result<()> {
+        let (mut round, mut bytes) = (Vec::with_capacity(records.len()), 0);
+        for (record, size) in records {
+            if bytes + size > self.config.batch_bytes && !round.is_empty() {
+                Self::produce_round(producer, &mut round, is_written).await?;
+                bytes = 0;
+            }
+            round.push(record);
+            bytes += size;
+        }
+        Self::produce_round(producer, &mut round, is_written).await
+    }
+
+    async fn produce_round(
+        producer: &Producer,
+        records: &mut Vec<Record>,
         is_written: &mut Vec<bool>,
     ) -> krafka::Result<()> {
         let (mut deliveries, mut result) = (Vec::with_capacity(records.len()), Ok(()));
-        for record in records {
+        for record in records.drain(..) {
             match producer.enqueue(record).await {
                 Ok(delivery) => deliveries.push(delivery),
                 Err(error) => {
@@ -128,8 +139,8 @@ impl Kafka {
 }
 
 impl Writer for Kafka {
-    /// Half of [`PARTITION_BYTES`] leaves room for a longer topic, and for the names of headers.
-    const BATCH_BYTES: usize = PARTITION_BYTES / 2;
+    /// With the default of `batch_bytes`, a write is one round even with a longer topic and the names of headers.
+    const BATCH_BYTES: usize = 500_000;
 
     async fn connect(&mut self) -> Result<(), String> {
         if self.producer.is_none() {
@@ -148,22 +159,25 @@ impl Writer for Kafka {
     }
 
     async fn write(&mut self, batch: &[Mapped<'_>], part: &mut Vec<usize>) -> Result<(), Failure> {
-        let records: Vec<_> = part.iter().map(|at| self.record(&batch[*at])).collect();
-        for record in &records {
+        let mut records = Vec::with_capacity(part.len());
+        for at in part.iter() {
+            let record = self.record(&batch[*at]);
             record
                 .validate()
                 .map_err(|error| Failure::Refused(format!("Kafka: {error}")))?;
-            if record.estimated_size() > RECORD_BYTES_MAX {
+            let size = record.estimated_size();
+            if size > RECORD_BYTES_MAX {
                 return Err(Failure::Refused(format!(
                     "a record for Kafka may have {RECORD_BYTES_MAX} bytes"
                 )));
             }
+            records.push((record, size));
         }
         let Some(producer) = self.producer.take() else {
             return Err(Failure::Later("there is no connection to Kafka".to_owned()));
         };
         let mut is_written = Vec::with_capacity(part.len());
-        let result = Self::produce(&producer, records, &mut is_written).await;
+        let result = self.produce(&producer, records, &mut is_written).await;
         let mut is_written = is_written.into_iter();
         part.retain(|_| is_written.next() != Some(true));
         let result = match result {
