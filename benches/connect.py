@@ -2,9 +2,10 @@
 """How fast does bifrust-connect catch up after an outage, and with how much memory?
 
 1,000,000 messages of 64 bytes wait at a broker, with their origins. Then the connector passes them on to another
-broker, to PostgreSQL and to Kafka, one after the other. What counts is the CPU time and peak memory of the connector
-alone. Mosquitto's bridge does the same for comparison; it is broker and bridge in one process, and holds its queue in
-memory. The script ends with exit code 1 if a goal is missed. tests/install installs the servers.
+broker, to PostgreSQL and to Kafka, one after the other, and brings the records in Kafka to a broker. What counts is the
+CPU time and peak memory of the connector alone. Mosquitto's bridge does the first of these for comparison; it is broker
+and bridge in one process, and holds its queue in memory. The script ends with exit code 1 if a goal is missed.
+tests/install installs the servers.
 
     cargo build --profile measure -p bifrust -p bifrust-connect && benches/connect.py
 """
@@ -29,7 +30,8 @@ import peers
 SERVERS = command_line.ROOT / "crates/node/connect/tests/servers"
 JARS = command_line.ROOT / "target/tools/kafka"
 # The least number of messages per CPU-second.
-GOALS = {"mqtt": 100_000, "postgres": 50_000, "kafka": 100_000}
+GOALS = {"mqtt": 100_000, "postgres": 50_000, "kafka": 100_000, "Kafka to MQTT": 100_000}
+TARGETS = ["mqtt", "postgres", "kafka"]
 MEMORY_MIB = 64
 WAIT_SECONDS = 900
 
@@ -93,22 +95,33 @@ def target(kind: str, folder: pathlib.Path, cloud: compare.Broker) -> Iterator[s
         yield keys
 
 
-def catch_up(
-    options: argparse.Namespace, folder: pathlib.Path, edge: compare.Broker, kind: str, keys: str
-) -> tuple[float, float]:
+def loads(kind: str, keys: str, edge: compare.Broker, cloud: compare.Broker) -> dict[str, str]:
+    """The connector's configs for a target, by the name of their load."""
+
+    def config(source: compare.Broker, topic: str, more: str = "") -> str:
+        return (
+            f'[source]\nurl = "mqtt://127.0.0.1:{source.port}"\n'
+            f"[routes.{kind}]\ntopics = [{topic}]\n[routes.{kind}.{kind}]\n{keys}\n{more}"
+        )
+
+    configs = {kind: config(edge, '"sensors/#"')}
+    if kind == "kafka":
+        inward = '{ filter = "sensors/#", direction = "in" }'
+        configs["Kafka to MQTT"] = config(cloud, inward, 'group = "bench"\nstart_from = "earliest"\n')
+    return configs
+
+
+def catch_up(options: argparse.Namespace, folder: pathlib.Path, load: str, text: str) -> tuple[float, float]:
     """Messages per CPU-second of the connector, and its peak memory in MiB."""
     address, config = f"127.0.0.1:{compare.free_port()}", folder / "connect.toml"
-    config.write_text(
-        f'[source]\nurl = "mqtt://127.0.0.1:{edge.port}"\n[metrics]\naddress = "{address}"\n'
-        f'[routes.{kind}]\ntopics = ["sensors/#"]\n[routes.{kind}.{kind}]\n{keys}\n'
-    )
+    config.write_text(f'{text}[metrics]\naddress = "{address}"\n')
     began = time.monotonic()
     with running(
         folder, "connect", options.program.with_name("bifrust-connect"), "start", "--config", config
     ) as process:
         delivered = r'bifrust_connect_messages_total\S*"delivered"'
-        until(f"{kind} has all messages", lambda: metric(address, delivered) >= options.messages)
-        print(f"{kind}: {time.monotonic() - began:.0f} s, with the start of the target", file=sys.stderr)
+        until(f"{load}: all messages are delivered", lambda: metric(address, delivered) >= options.messages)
+        print(f"{load}: {time.monotonic() - began:.0f} s, with the start of the target", file=sys.stderr)
         return options.messages / compare.cpu_seconds(process.pid), peak_mib(process.pid)
 
 
@@ -141,9 +154,9 @@ def main() -> None:
     parser = command_line.parser(__doc__)
     parser.add_argument("--folder", type=pathlib.Path, help="where data folders are made")
     parser.add_argument("--messages", default=1_000_000, type=int)
-    parser.add_argument("--only", nargs="+", default=[*GOALS, "mosquitto"], choices=[*GOALS, "mosquitto"])
+    parser.add_argument("--only", nargs="+", default=[*TARGETS, "mosquitto"], choices=[*TARGETS, "mosquitto"])
     options = command_line.parse(parser, messages=3000)
-    kinds, results = [kind for kind in GOALS if kind in options.only], goals.Results(options)
+    kinds, results = [kind for kind in TARGETS if kind in options.only], goals.Results(options)
     with tempfile.TemporaryDirectory(dir=options.folder) as temporary, contextlib.ExitStack() as stack:
         folder = pathlib.Path(temporary)
         folder.chmod(0o711)  # PostgreSQL gives up the rights of root.
@@ -161,10 +174,11 @@ def main() -> None:
         fill(options, edge.port)
         for kind in kinds:
             with target(kind, folder, cloud) as keys:
-                rate, mib = catch_up(options, folder, edge, kind, keys)
-            print(f"{kind}: {rate:,.0f} messages per CPU-second, {mib:.1f} MiB", flush=True)
-            results.add(f"{kind}: CPU time of a message", 1e6 / rate, "us", 1e6 / GOALS[kind])
-            results.add(f"{kind}: memory at its most", mib, "MiB", MEMORY_MIB)
+                for load, config in loads(kind, keys, edge, cloud).items():
+                    rate, mib = catch_up(options, folder, load, config)
+                    print(f"{load}: {rate:,.0f} messages per CPU-second, {mib:.1f} MiB", flush=True)
+                    results.add(f"{load}: CPU time of a message", 1e6 / rate, "us", 1e6 / GOALS[load])
+                    results.add(f"{load}: memory at its most", mib, "MiB", MEMORY_MIB)
         if "mosquitto" in options.only:
             rate, mib = mosquitto_catches_up(options, folder, cloud)
             print(f"Mosquitto's bridge: {rate:,.0f} messages per CPU-second, {mib:.1f} MiB")

@@ -110,7 +110,7 @@ def runs_of(script: str, program: str) -> list[Run]:
         case "compare.py":
             return compare_runs(program)
         case "connect.py":
-            names = ["mqtt", "postgres", "kafka", "Mosquitto's bridge"]
+            names = ["mqtt", "postgres", "kafka", "Kafka to MQTT", "Mosquitto's bridge"]
             return [
                 Run([f"{name}: POSITIVE messages per CPU-second, POSITIVE MiB" for name in names], needs="mosquitto")
             ]

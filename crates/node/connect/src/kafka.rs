@@ -1,11 +1,17 @@
-//! What both directions of a route to Kafka share: the connection, and the names of headers.
+//! The direction from Kafka, and what it shares with `targets::Kafka`: the connection and the names of headers.
 
+mod consumer;
+mod queue;
+mod record;
 mod token;
+mod watch;
 
 use std::time::Duration;
 
 use krafka::auth::AuthConfig;
 
+pub(crate) use self::consumer::Consumer;
+pub(crate) use self::queue::Queue;
 pub(crate) use self::token::{TokenSource, Tokens};
 use crate::config::{KafkaConfig, KafkaLogin};
 
@@ -40,6 +46,13 @@ impl Cluster {
             config: config.clone(),
             is_producer: true,
             renewing: None,
+        }
+    }
+
+    fn for_consumer(config: &KafkaConfig) -> Self {
+        Self {
+            is_producer: false,
+            ..Self::for_producer(config)
         }
     }
 

@@ -1,9 +1,10 @@
-//! The config of a route to Kafka.
+//! The config of a route to Kafka, from it, or both.
 
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytestring::ByteString;
 use krafka::Compression;
 use krafka::auth::{AuthConfig, TlsConfig};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -12,6 +13,7 @@ use super::broker::TlsFiles;
 use super::section::Section;
 use super::tls::tls_client;
 use crate::kafka::{TokenSource, Tokens};
+use crate::topics::Mapping;
 
 /// Just below Kafka's default for `message.max.bytes`.
 const BATCH_BYTES: usize = 1_000_000;
@@ -43,6 +45,19 @@ pub(crate) struct KafkaConfig {
     pub(crate) compression: Compression,
     /// The limit of a batch with more than one record, before compression.
     pub(crate) batch_bytes: usize,
+    pub(crate) inward: Option<KafkaInward>,
+}
+
+/// From Kafka to the source.
+#[derive(Clone)]
+pub(crate) struct KafkaInward {
+    /// Their filters are for the keys of records.
+    pub(crate) mappings: Vec<Mapping>,
+    pub(crate) group: String,
+    /// Whether a new group starts at the end of the topic.
+    pub(crate) skips_old: bool,
+    /// Takes the place of every key.
+    pub(crate) fixed_topic: Option<ByteString>,
 }
 
 #[derive(Clone)]
@@ -53,7 +68,7 @@ pub(crate) enum KafkaLogin {
 }
 
 impl KafkaConfig {
-    pub(super) fn read(route: &Section<'_>) -> Option<Self> {
+    pub(super) fn read(route: &Section<'_>, mappings: Vec<Mapping>) -> Option<Self> {
         let keys = [
             "servers",
             "topic",
@@ -67,6 +82,9 @@ impl KafkaConfig {
             "oauth",
             "compression",
             "batch_bytes",
+            "group",
+            "start_from",
+            "ignore_keys",
         ];
         let section = route.section("kafka", &keys)?;
         let servers = section.texts(section.require("servers", "servers = [\"HOST:9092\"]"));
@@ -99,13 +117,55 @@ impl KafkaConfig {
             _ => Compression::None,
         };
         let batch_bytes = section.bytes("batch_bytes", 1000..=BATCH_BYTES);
+        let inward = if mappings.is_empty() {
+            // A filter with a mistake gives no mapping either, and has been reported.
+            refuse(
+                &section,
+                &["group", "start_from", "ignore_keys"],
+                "without a valid filter that has direction = \"in\"",
+            );
+            None
+        } else {
+            Some(KafkaInward::read(&section, mappings)?)
+        };
         Some(Self {
+            inward,
             servers: servers.join(","),
             topic: topic?.to_owned(),
             tls,
             login: login?,
             compression,
             batch_bytes: batch_bytes.unwrap_or(BATCH_BYTES),
+        })
+    }
+}
+
+impl KafkaInward {
+    fn read(section: &Section<'_>, mappings: Vec<Mapping>) -> Option<Self> {
+        // A default would let the connectors of two sites share a group by accident, and each get half of the records.
+        let key = section.require(
+            "group",
+            "group = \"NAME\", a consumer group that only this route uses",
+        );
+        let group = section.parsed(key, |it| {
+            Some(it).filter(|it| !it.is_empty()).ok_or("is empty")
+        });
+        let skips_old = section.word("start_from", &["latest", "earliest"]) != Some("earliest");
+        let fixed_topic = match (section.switch("ignore_keys"), &mappings[..]) {
+            (None | Some(false), _) => None,
+            (_, [only]) if !only.filter.as_str().contains(['+', '#']) => {
+                Some(only.filter.as_str().into())
+            }
+            _ => {
+                let why = "needs exactly one filter with direction = \"in\", without wildcards; that is the topic of all records";
+                return section.check("ignore_keys", Err(why));
+            }
+        };
+        Some(Self {
+            mappings,
+            group: group?.to_owned(),
+            skips_old,
+            fixed_topic,
         })
     }
 }

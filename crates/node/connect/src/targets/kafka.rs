@@ -12,8 +12,9 @@ use tokio::time::timeout;
 
 use super::Mapped;
 use super::retrying::{Failure, Writer};
-use crate::config::KafkaConfig;
+use crate::config::{KafkaConfig, Route};
 use crate::kafka::{Cluster, RECORD_BYTES_MAX, REQUEST_WITHIN, header};
+use crate::message::VIA;
 
 const DELIVER_WITHIN: Duration = Duration::from_secs(30);
 
@@ -21,14 +22,17 @@ pub(crate) struct Kafka {
     config: KafkaConfig,
     cluster: Cluster,
     producer: Option<Producer>,
+    /// Set if the route also consumes the topic, and so has to recognise its own records.
+    mark: Option<Bytes>,
 }
 
 impl Kafka {
-    pub(crate) fn new(config: &KafkaConfig) -> Self {
+    pub(crate) fn new(config: &KafkaConfig, route: &Route) -> Self {
         Self {
             config: config.clone(),
             cluster: Cluster::for_producer(config),
             producer: None,
+            mark: config.inward.is_some().then(|| route.mark.clone().into()),
         }
     }
 
@@ -88,7 +92,10 @@ impl Kafka {
                 }
             };
         }
-        record
+        match &self.mark {
+            Some(mark) => record.header(VIA, mark.clone()),
+            None => record,
+        }
     }
 
     /// Returns the first error. `is_written` gets an entry for each record that was queued.

@@ -1,35 +1,98 @@
-//! Routes to Kafka.
+//! Routes to Kafka and from it. One node serves all cases, because its start takes most of the time.
 
-use bifrust_e2e::{Connect, Property, Publish, localhost};
+mod client;
+mod failover;
+mod inward;
+mod server;
 
+use std::fs;
+use std::net::SocketAddr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use bifrust_e2e::web::{Reply, WebServer};
+use bifrust_e2e::{Broker, Connect, Property, Publish, localhost};
+
+use self::client::Client;
+pub(crate) use self::server::Kafka;
 use crate::connector::Connector;
-use crate::servers::{Kafka, write_certificates};
+use crate::servers::write_certificates;
 use crate::{dead_letters, hostile_messages, manage, source, user_property};
 
-#[test]
-fn records_arrive_unchanged_over_tls_and_sasl_and_one_that_is_too_large_becomes_a_dead_letter() {
-    let (broker, secure) = (source(), localhost::reserve());
-    let kafka = Kafka::start(|folder, plain, controller| {
-        write_certificates(folder);
+struct System {
+    broker: Broker,
+    kafka: Kafka,
+    /// Kafka's port for TLS and SASL.
+    secure: SocketAddr,
+    client: Client,
+}
+
+impl System {
+    fn start() -> Self {
+        let secure = localhost::reserve();
+        let kafka = Kafka::start(|folder, plain, controller| {
+            write_certificates(folder);
+            format!(
+                "listeners=PLAINTEXT://{plain},CONTROLLER://{controller},SASL_SSL://{secure}\n\
+                 advertised.listeners=PLAINTEXT://{plain},SASL_SSL://localhost:{}\n\
+                 listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_SSL:SASL_SSL\n\
+                 sasl.enabled.mechanisms=SCRAM-SHA-512,OAUTHBEARER\n\
+                 listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;\n\
+                 listener.name.sasl_ssl.oauthbearer.sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule \
+                 required unsecuredLoginStringClaim_sub=\"kafka\";\n\
+                 ssl.keystore.type=PEM\nssl.keystore.location={}\nmessage.max.bytes=100000\n",
+                secure.port(),
+                folder.join("server.both").display()
+            )
+        });
+        let client = Client::new(&[kafka.address]);
+        Self {
+            broker: source(),
+            kafka,
+            secure,
+            client,
+        }
+    }
+
+    /// A route without TLS, with further keys of its table `kafka`.
+    fn route(&self, name: &str, topics: &str, topic: &str, keys: &str) -> String {
         format!(
-            "listeners=PLAINTEXT://{plain},CONTROLLER://{controller},SASL_SSL://{secure}\n\
-             advertised.listeners=PLAINTEXT://{plain},SASL_SSL://localhost:{}\n\
-             listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_SSL:SASL_SSL\n\
-             sasl.enabled.mechanisms=SCRAM-SHA-512\n\
-             listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;\n\
-             ssl.keystore.type=PEM\nssl.keystore.location={}\nmessage.max.bytes=100000\n",
-            secure.port(),
-            folder.join("server.both").display()
+            "[routes.{name}]\ntopics = [{topics}]\n[routes.{name}.kafka]\nservers = [\"{}\"]\ntopic = \"{topic}\"\n{keys}\n",
+            self.kafka.address
         )
-    });
-    manage(
-        &broker,
-        "client create connect-log --subscribe t/# --origin",
+    }
+
+    /// The keys for the port with TLS and SASL.
+    fn secure_keys(&self) -> String {
+        let authority = self.kafka.process.folder().join("ca.pem");
+        format!(
+            "servers = [\"localhost:{}\"]\nca_file = {authority:?}",
+            self.secure.port()
+        )
+    }
+}
+
+#[test]
+fn messages_pass_to_kafka_and_back() {
+    let system = System::start();
+    records_arrive_unchanged_over_tls_and_sasl_and_one_that_is_too_large_becomes_a_dead_letter(
+        &system,
     );
-    let (mut device, mut undertaker) = (
-        broker.connect(&Connect::v5("device")),
-        dead_letters(&broker),
-    );
+    batches_are_compressed_and_keep_their_limit(&system);
+    tokens_come_from_a_file_that_is_read_again_or_from_an_endpoint(&system);
+    inward::records_become_messages_or_dead_letters(&system);
+    inward::an_offset_is_committed_only_after_puback(&system);
+    inward::a_message_survives_the_way_through_kafka_and_does_not_circle(&system);
+    failover::nothing_is_lost_while_connectors_and_leaders_are_killed(system);
+}
+
+fn records_arrive_unchanged_over_tls_and_sasl_and_one_that_is_too_large_becomes_a_dead_letter(
+    system: &System,
+) {
+    let System { broker, kafka, .. } = system;
+    manage(broker, "client create connect-log --subscribe t/# --origin");
+    let (mut device, mut undertaker) =
+        (broker.connect(&Connect::v5("device")), dead_letters(broker));
     let kept = hostile_messages();
     let large = Publish::new(&kept[0].topic, vec![0; 200_000]).qos(1);
     for publish in kept[..2].iter().chain([&large]).chain(&kept[2..]) {
@@ -40,11 +103,10 @@ fn records_arrive_unchanged_over_tls_and_sasl_and_one_that_is_too_large_becomes_
     }
     let route = |user: &str| {
         format!(
-            "[source]\nurl = \"mqtt://{}\"\n[routes.log]\ntopics = [\"t/#\"]\n[routes.log.kafka]\nservers = [\"localhost:{}\"]\n\
-             topic = \"messages\"\nca_file = {:?}\nsasl = \"scram-sha-512\"\nuser = \"{user}\"\npassword_file = \"s3cret\"\n",
+            "[source]\nurl = \"mqtt://{}\"\n[routes.log]\ntopics = [\"t/#\"]\n[routes.log.kafka]\n{}\n\
+             topic = \"messages\"\nsasl = \"scram-sha-512\"\nuser = \"{user}\"\npassword_file = \"s3cret\"\n",
             broker.tcp(),
-            secure.port(),
-            kafka.process.folder().join("ca.pem")
+            system.secure_keys()
         )
     };
     Connector::start(&route("stranger"), "1").wait_trouble("uthentication");
@@ -56,7 +118,7 @@ fn records_arrive_unchanged_over_tls_and_sasl_and_one_that_is_too_large_becomes_
             .contains("MessageTooLarge")
     );
 
-    let records = kafka.records();
+    let records = kafka.records("messages");
     let mut got: Vec<_> = records
         .iter()
         .map(|it| (&it.key[..], &it.value[..]))
@@ -82,4 +144,112 @@ fn records_arrive_unchanged_over_tls_and_sasl_and_one_that_is_too_large_becomes_
         );
         assert_eq!(values[2..], [&b"device"[..], b"K", &[0, 255]]);
     }
+}
+
+fn batches_are_compressed_and_keep_their_limit(system: &System) {
+    let mut routes = system.route("small", "\"z/#\"", "small", "batch_bytes = 2000");
+    for codec in ["gzip", "snappy", "lz4"] {
+        routes += &system.route(
+            codec,
+            "\"z/#\"",
+            "packed",
+            &format!("compression = \"{codec}\""),
+        );
+    }
+    for route in ["small", "gzip", "snappy", "lz4"] {
+        manage(
+            &system.broker,
+            &format!("client create connect-{route} --subscribe z/#"),
+        );
+    }
+    system.client.create("small", 1, 1);
+    system.client.create("packed", 1, 1);
+    let mut device = system.broker.connect(&Connect::v5("device"));
+    let payloads: Vec<_> = (0..20).map(|number| vec![number; 300]).collect();
+    for payload in &payloads {
+        device.publish(&Publish::new("z/1", payload).qos(1));
+    }
+    Connector::ready(system.broker.tcp(), &routes).wait_for("delivered", 4 * payloads.len());
+
+    let small = system.kafka.batches("small");
+    assert!(
+        small
+            .iter()
+            .all(|(size, codec)| *size <= 2000 && *codec == 0),
+        "{small:?}"
+    );
+    let mut codecs: Vec<_> = system
+        .kafka
+        .batches("packed")
+        .iter()
+        .map(|it| it.1)
+        .collect();
+    codecs.sort_unstable();
+    codecs.dedup();
+    assert_eq!(codecs, [1, 2, 3]);
+    let mut values: Vec<_> = system
+        .kafka
+        .records("packed")
+        .into_iter()
+        .map(|it| it.value)
+        .collect();
+    values.sort_unstable();
+    values.dedup();
+    assert_eq!(values, payloads);
+}
+
+/// A token without a signature, which Kafka takes unless it is told where the keys are.
+fn token(end: u64) -> String {
+    let parts = [
+        "{\"alg\":\"none\"}".to_owned(),
+        format!("{{\"sub\":\"connect\",\"exp\":{end}}}"),
+    ];
+    parts.map(|it| URL_SAFE_NO_PAD.encode(it) + ".").concat()
+}
+
+fn tokens_come_from_a_file_that_is_read_again_or_from_an_endpoint(system: &System) {
+    const FAR: u64 = 1 << 33;
+    let endpoint = WebServer::start(|request| {
+        let credentials = format!("Basic {}", STANDARD.encode("my%3Aid:s3cret"));
+        if request.header("authorization") != Some(&credentials)
+            || request.body != b"grant_type=client_credentials&scope=a%20b"
+        {
+            return Reply::Status(401, br#"{"error":"invalid_client"}"#.to_vec());
+        }
+        let answer = serde_json::json!({"access_token": token(FAR), "expires_in": 3600});
+        Reply::Status(200, answer.to_string().into_bytes())
+    });
+    let start = |oauth: &str| {
+        let config = format!(
+            "[source]\nurl = \"mqtt://{}\"\n[routes.oauth]\ntopics = [\"o/#\"]\n[routes.oauth.kafka]\n{}\n\
+             topic = \"messages\"\nsasl = \"oauthbearer\"\n[routes.oauth.kafka.oauth]\n{oauth}\n",
+            system.broker.tcp(),
+            system.secure_keys()
+        );
+        Connector::start(&config, "1")
+    };
+    let file = system.kafka.process.folder().join("token");
+    fs::write(&file, token(1)).unwrap();
+    let connector = start(&format!(
+        "token_file = {file:?}\nextensions = {{ logicalCluster = \"a\" }}"
+    ));
+    connector.wait_trouble("invalid_token");
+    fs::write(&file, token(FAR)).unwrap();
+    connector.wait_ready();
+    drop(connector);
+
+    let credentials = |id| {
+        let url = endpoint.url("/token");
+        format!(
+            "token_url = \"{url}\"\nclient_id = \"{id}\"\nclient_secret_file = \"s3cret\"\nscope = \"a b\""
+        )
+    };
+    start(&credentials("stranger")).wait_trouble("invalid_client");
+    let connector = start(&credentials("my:id"));
+    connector.wait_ready();
+    system
+        .broker
+        .connect(&Connect::v5("device"))
+        .publish(&Publish::new("o/1", "a").qos(1));
+    connector.wait_for("delivered", 1);
 }

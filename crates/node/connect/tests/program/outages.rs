@@ -17,7 +17,8 @@ use bifrust_e2e::{Api, Broker, Client, Connect, Packet, Publish, Received, Versi
 
 use crate::connector::Connector;
 use crate::gate::Gate;
-use crate::servers::{Kafka, Postgres, Process, decoded};
+use crate::kafka::Kafka;
+use crate::servers::{Postgres, Process, decoded};
 use crate::{PATIENCE, manage, source, until};
 
 const DEVICES: usize = 4;
@@ -311,7 +312,7 @@ fn nothing_acknowledged_at_the_edge_is_missing_or_out_of_order_and_no_row_is_the
         &acknowledged,
         system
             .kafka
-            .records()
+            .records("messages")
             .into_iter()
             .map(|it| (it.key, it.value)),
     );

@@ -115,13 +115,13 @@ impl Drop for Process {
     }
 }
 
-fn server_file(name: &str) -> PathBuf {
+pub(crate) fn server_file(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/servers")
         .join(name)
 }
 
-fn script(name: &str) -> Command {
+pub(crate) fn script(name: &str) -> Command {
     Command::new(server_file(name))
 }
 
@@ -264,71 +264,4 @@ impl Postgres {
 
 pub(crate) fn decoded(base64: &str) -> Vec<u8> {
     STANDARD.decode(base64.replace('\n', "")).expect("base64")
-}
-
-pub(crate) struct Kafka {
-    pub(crate) address: SocketAddr,
-    pub(crate) process: Process,
-}
-
-#[derive(Debug)]
-pub(crate) struct Record {
-    pub(crate) key: Vec<u8>,
-    pub(crate) value: Vec<u8>,
-    pub(crate) headers: Vec<(String, Vec<u8>)>,
-}
-
-fn jars() -> PathBuf {
-    tools::packages("kafka", &["pom.xml", "ReadTopic.java"].map(server_file))
-}
-
-impl Kafka {
-    /// Starts it without waiting. `more` gets its folder and two addresses, that of clients and that of its controller, and
-    /// returns further lines of its config.
-    pub(crate) fn start(more: impl FnOnce(&Path, SocketAddr, SocketAddr) -> String) -> Self {
-        tools::require_programs(&["java"]);
-        let (address, controller) = (localhost::reserve(), localhost::reserve());
-        let process = Process::start("Kafka", |folder| {
-            fs::write(
-                folder.join("more.properties"),
-                more(folder, address, controller),
-            )
-            .expect("written");
-            let mut command = script("kafka.sh");
-            command
-                .arg("run")
-                .arg(jars())
-                .arg(folder)
-                .args([address, controller].map(|it| it.port().to_string()));
-            command
-        });
-        Self { address, process }
-    }
-
-    /// All records of the topic `messages`; those of a partition are in order.
-    pub(crate) fn records(&self) -> Vec<Record> {
-        let output = run_command(
-            script("kafka.sh")
-                .arg("read")
-                .arg(jars())
-                .args([&self.address.to_string(), "messages"]),
-            "",
-        );
-        assert_eq!(output.code, 0, "{output:?}");
-        let record = |line: &str| {
-            let fields: Vec<_> = line.split(',').map(decoded).collect();
-            let header = |pair: &[Vec<u8>]| {
-                (
-                    String::from_utf8_lossy(&pair[0]).into_owned(),
-                    pair[1].clone(),
-                )
-            };
-            Record {
-                key: fields[0].clone(),
-                value: fields[1].clone(),
-                headers: fields[2..].chunks(2).map(header).collect(),
-            }
-        };
-        output.stdout.lines().map(record).collect()
-    }
 }

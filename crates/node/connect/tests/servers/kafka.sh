@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Apache Kafka with one node on 127.0.0.1, for tests and benchmarks. tests/install puts it into target/tools/kafka.
+# A node of Apache Kafka on 127.0.0.1, for tests and benchmarks. tests/install puts it into target/tools/kafka.
 #   kafka.sh run JARS FOLDER PORT CONTROLLER_PORT    runs it; FOLDER/more.properties may override its config
 #   kafka.sh read JARS SERVER TOPIC                  prints all records, as Kafka's own client reads them
 # The SCRAM user is connect, with the password s3cret.
 set -euo pipefail
 jars="$2"
-java=(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx700m -cp "$jars:$jars/*")
+java=(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xms64m -Xmx400m -cp "$jars:$jars/*")
 [[ -f "$jars/installed" ]] || { echo "Kafka is missing in $jars: run tests/install" >&2 && exit 1; }
 case "$1" in
 run)
@@ -20,6 +20,8 @@ advertised.listeners=PLAINTEXT://127.0.0.1:$4
 log.dirs=$folder/data
 num.partitions=3
 offsets.topic.replication.factor=1
+offsets.topic.num.partitions=1
+group.initial.rebalance.delay.ms=0
 log.cleaner.enable=false
 $(cat "$folder/more.properties" 2>/dev/null)
 END
