@@ -8,6 +8,7 @@
 //!             source link -> flow -> target: mqtt, http, postgres, kafka
 //!                             |  what the target refuses while it accepts other messages
 //!                             -> dead_letter -> link -> a session of the source -> replay
+//!             kafka (consumer) -> flow -> link to the source
 //! status <- counters and trouble of all routes -> /readyz, /metrics
 //! ```
 

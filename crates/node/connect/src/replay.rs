@@ -175,8 +175,12 @@ impl Replay<'_> {
                 .await
             }
             TargetConfig::Kafka(config) => {
-                self.read_for(source, session, Retrying::new(Kafka::new(config), health))
-                    .await
+                self.read_for(
+                    source,
+                    session,
+                    Retrying::new(Kafka::new(config, self.route), health),
+                )
+                .await
             }
             TargetConfig::Mqtt(bridge) => {
                 let client_id = self

@@ -6,7 +6,7 @@
 //! | `dead_letter_link` | the source | publishes dead letters |
 //! | `state` | the source | publishes a bridge's state |
 //! | `target` | a bridge's other broker | publishes and receives; MQTT 3 prevents an echo only within one connection |
-//! | `inward` | the source | publishes what a bridge brings in |
+//! | `inward` | the source | publishes what comes from the other broker or from Kafka |
 //!
 //! A link publishes one batch at a time, and stops reading while its flow is behind. So jobs that share a link wait for
 //! each other.
@@ -21,10 +21,11 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::watch;
 use tokio::task::{JoinSet, LocalSet, spawn_local};
 
-use crate::config::{self, Bridge, Broker, Source, TargetConfig};
+use crate::config::{self, Bridge, Broker, KafkaConfig, Source, TargetConfig};
 use crate::dead_letter::DeadLetters;
 use crate::dead_letter::letter::Letters;
 use crate::flow::{self, Flow, Intake, REHEARSE_FROM};
+use crate::kafka::{Consumer, Queue};
 use crate::link::{Link, Outgoing, Role};
 use crate::message::{VIA, add_user_property};
 use crate::retained::{self, Agreement, Direction, Side};
@@ -53,6 +54,7 @@ pub(crate) fn spawn(
                 stopping,
                 route,
                 links: Vec::new(),
+                from_kafka: None,
                 running: JoinSet::new(),
                 flows: JoinSet::new(),
             };
@@ -67,7 +69,8 @@ struct Assembly {
     status: Arc<status::Route>,
     stopping: watch::Receiver<bool>,
     links: Vec<Rc<Link>>,
-    /// The tasks of `links`.
+    from_kafka: Option<Rc<Queue>>,
+    /// The tasks of `links`, and the consumer of Kafka.
     running: JoinSet<()>,
     flows: JoinSet<()>,
 }
@@ -81,6 +84,7 @@ impl Assembly {
         })
         .await;
         self.links.iter().for_each(|link| link.close());
+        self.from_kafka.iter().for_each(|queue| queue.close());
         self.running.join_all().await;
     }
 
@@ -113,7 +117,8 @@ impl Assembly {
                 self.start(outward, Retrying::new(Postgres::new(config), health))
             }
             TargetConfig::Kafka(config) => {
-                self.start(outward, Retrying::new(Kafka::new(config), health))
+                self.assemble_consumer(config, &dead_letters);
+                self.start(outward, Retrying::new(Kafka::new(config, &route), health))
             }
             TargetConfig::Mqtt(bridge) => {
                 let remote = self.assemble_bridge(bridge, &dead_letters, outward.as_mut());
@@ -204,6 +209,17 @@ impl Assembly {
             ));
         }
         remote
+    }
+
+    /// Starts what comes from Kafka, if the route has that direction.
+    fn assemble_consumer(&mut self, config: &KafkaConfig, dead_letters: &Rc<Link>) {
+        let Some(inward) = &config.inward else { return };
+        let (queue, health) = (Rc::new(Queue::default()), self.health(Part::Consumer));
+        let consumer = Consumer::new(config, inward, &self.route, queue.clone(), health);
+        self.running.spawn_local(consumer.run());
+        self.from_kafka = Some(queue.clone());
+        let target = Mqtt::new(self.inward_link(), &self.route.mark);
+        self.start(Some(self.flow(queue, dead_letters, true)), target);
     }
 
     /// Starts the link that publishes at the source what the route brings in.

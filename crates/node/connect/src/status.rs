@@ -33,10 +33,12 @@ pub(crate) enum Part {
     InwardDeadLetters,
     /// The copying of retained messages after a connect.
     Retained,
+    /// The member of a consumer group of Kafka.
+    Consumer,
 }
 
 impl Part {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Source,
         Self::Target,
         Self::Inward,
@@ -47,6 +49,7 @@ impl Part {
         Self::DeadLetters,
         Self::InwardDeadLetters,
         Self::Retained,
+        Self::Consumer,
     ];
 
     fn name(self) -> &'static str {
@@ -61,6 +64,7 @@ impl Part {
             "dead_letters",
             "inward_dead_letters",
             "retained",
+            "consumer",
         ][self as usize]
     }
 }
@@ -126,14 +130,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Route {
     pub(crate) fn of(route: &config::Route) -> Self {
         let bridge = route.bridge();
-        let directions = [
-            !route.outward.is_empty(),
-            bridge.is_some_and(|it| !it.inward.is_empty()),
-        ];
+        let directions = [!route.outward.is_empty(), !route.inward().is_empty()];
         let has_state = bridge.is_some_and(|it| it.state_topic.is_some());
         let needed = [
             (Part::Source, directions[0]),
-            (Part::Target, true),
+            (Part::Target, directions[0] || bridge.is_some()),
+            (Part::Consumer, directions[1] && bridge.is_none()),
             (Part::Inward, directions[1]),
             (Part::State, has_state),
             (Part::Retained, route.copies_retained()),

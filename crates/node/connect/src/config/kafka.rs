@@ -296,7 +296,10 @@ mod tests {
         );
         std::fs::write(&file, text).unwrap();
         let problems = Config::load(file.path(), None).err().into_iter();
-        problems.flat_map(|it| it.0).map(|it| format!("{it}\n")).collect()
+        problems
+            .flat_map(|it| it.0)
+            .map(|it| format!("{it}\n"))
+            .collect()
     }
 
     #[test]
@@ -304,16 +307,40 @@ mod tests {
         assert_eq!(mistakes("both", "group = \"g\"\nbatch_bytes = 900_000"), "");
         for (direction, keys, expected) in [
             ("in", "", "group: is missing"),
-            ("in", "group = \"g\"\nignore_keys = true", "without wildcards"),
+            (
+                "in",
+                "group = \"g\"\nignore_keys = true",
+                "without wildcards",
+            ),
             ("out", "group = \"g\"", "group: has no effect"),
             ("out", "batch_bytes = 5", "from 1000 to 1000000"),
             ("out", "compression = \"zstd\"", "\"lz4\""),
             ("out", "sasl = \"oauthbearer\"", "oauth: is missing"),
-            ("out", "oauth.token_file = \"none\"", "add sasl = \"oauthbearer\""),
-            ("out", "sasl = \"oauthbearer\"\noauth.token_file = \"none\"", "cannot be read"),
-            ("out", "sasl = \"oauthbearer\"\noauth.client_secret = \"a\"", "keep it in a file"),
-            ("out", "sasl = \"oauthbearer\"\noauth.extensions.auth = \"a\"", "other than auth"),
-            ("out", "sasl = \"plain\"\noauth.scope = \"a\"", "oauth: has no effect"),
+            (
+                "out",
+                "oauth.token_file = \"none\"",
+                "add sasl = \"oauthbearer\"",
+            ),
+            (
+                "out",
+                "sasl = \"oauthbearer\"\noauth.token_file = \"none\"",
+                "cannot be read",
+            ),
+            (
+                "out",
+                "sasl = \"oauthbearer\"\noauth.client_secret = \"a\"",
+                "keep it in a file",
+            ),
+            (
+                "out",
+                "sasl = \"oauthbearer\"\noauth.extensions.auth = \"a\"",
+                "other than auth",
+            ),
+            (
+                "out",
+                "sasl = \"plain\"\noauth.scope = \"a\"",
+                "oauth: has no effect",
+            ),
         ] {
             let found = mistakes(direction, keys);
             assert!(found.contains(expected), "{keys}: {found}");

@@ -77,7 +77,11 @@ impl Route {
 
     /// The mappings towards the source.
     pub(crate) fn inward(&self) -> &[Mapping] {
-        self.bridge().map_or(&[], |it| &it.inward)
+        match &self.target {
+            TargetConfig::Mqtt(bridge) => &bridge.inward,
+            TargetConfig::Kafka(kafka) => kafka.inward.as_ref().map_or(&[], |it| &it.mappings),
+            _ => &[],
+        }
     }
 
     /// Whether it copies the retained messages after each connect. A shared subscription gets none.
@@ -194,15 +198,15 @@ fn read(all: &Section<'_>, name: &str, instance: Option<&str>) -> Option<Route> 
         .collect();
     let target = match kinds[..] {
         ["mqtt"] => TargetConfig::Mqtt(Bridge::read(&section, name, inward, instance)?.into()),
+        ["kafka"] => TargetConfig::Kafka(KafkaConfig::read(&section, inward)?.into()),
         [_] if !inward.is_empty() => {
             return section.check(
                 "topics",
-                Err("only a route to mqtt has the direction \"in\""),
+                Err("only a route to mqtt or kafka has the direction \"in\""),
             );
         }
         ["http"] => TargetConfig::Http(http::read(&section)?.into()),
         ["postgres"] => TargetConfig::Postgres(PostgresConfig::read(&section)?.into()),
-        ["kafka"] => TargetConfig::Kafka(KafkaConfig::read(&section)?.into()),
         _ => {
             return section.check(
                 "",
@@ -212,11 +216,15 @@ fn read(all: &Section<'_>, name: &str, instance: Option<&str>) -> Option<Route> 
             );
         }
     };
-    // Other brokers see the mark too, so a bridge takes it from what is unique there.
+    // Other brokers see the mark too, so a bridge or a consumer of Kafka takes it from what is unique there.
     let mark = match &target {
         TargetConfig::Mqtt(bridge) => {
             format!("{} {}", bridge.broker.endpoints[0].url, bridge.group)
         }
+        TargetConfig::Kafka(kafka) => match &kafka.inward {
+            Some(inward) => format!("{client_id} {}", inward.group),
+            None => client_id.clone(),
+        },
         _ => client_id.clone(),
     };
     let seconds = |key, least| {

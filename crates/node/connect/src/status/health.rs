@@ -20,6 +20,11 @@ pub(crate) enum Notice {
         expiry_seconds: Option<u32>,
     },
     SessionLost,
+    /// Kafka no longer has the offset at which the route would go on.
+    RecordsLost {
+        partition: i32,
+        offset: i64,
+    },
     /// The first connection of this process has found no session.
     SessionMissing,
     /// This many received messages were skipped, and the broker will not send them again.
@@ -121,6 +126,10 @@ impl Health {
                 has_origin,
                 expiry_seconds,
             } => self.subscribing(has_origin, expiry_seconds),
+            Notice::RecordsLost { partition, offset } => {
+                self.route.sessions_lost.fetch_add(1, Ordering::Relaxed);
+                tracing::error!(%route, partition, offset, "Kafka no longer has this offset, so records may be lost; going on at the oldest one");
+            }
             Notice::SessionLost => {
                 self.route.sessions_lost.fetch_add(1, Ordering::Relaxed);
                 tracing::error!(%route, %part, "the broker no longer has the route's session, so messages may be lost: it has expired, was ended, or was not on disk");
