@@ -66,6 +66,12 @@ impl Cluster {
         if let Some(kafka) = &self.renewing {
             kafka.refresh_tls().await?;
             kafka.rebootstrap().await;
+            // That only forgets the nodes, and a new producer does not ask for them.
+            let asking = kafka.consumer_without_group().metrics_push(false).build();
+            asking
+                .await?
+                .fetch_metadata(Some(&self.config.topic))
+                .await?;
             return Ok(kafka.clone());
         }
         // Even a failed attempt would leave that task behind, so a client with a fixed token goes first.

@@ -16,7 +16,7 @@ use crate::kafka::{TokenSource, Tokens};
 use crate::topics::Mapping;
 
 /// Just below Kafka's default for `message.max.bytes`.
-const BATCH_BYTES: usize = 1_000_000;
+const BATCH_BYTES: u32 = 1_000_000;
 
 const OAUTH_KEYS: [&str; 7] = [
     "token_file",
@@ -116,7 +116,7 @@ impl KafkaConfig {
             Some("lz4") => Compression::Lz4,
             _ => Compression::None,
         };
-        let batch_bytes = section.bytes("batch_bytes", 1000..=BATCH_BYTES);
+        let batch_bytes = section.large_number("batch_bytes", 1000..=BATCH_BYTES);
         let inward = if mappings.is_empty() {
             // A filter with a mistake gives no mapping either, and has been reported.
             refuse(
@@ -135,7 +135,7 @@ impl KafkaConfig {
             tls,
             login: login?,
             compression,
-            batch_bytes: batch_bytes.unwrap_or(BATCH_BYTES),
+            batch_bytes: batch_bytes.unwrap_or(BATCH_BYTES) as usize,
         })
     }
 }

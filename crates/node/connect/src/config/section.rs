@@ -265,19 +265,6 @@ impl<'a> Section<'a> {
         )
     }
 
-    pub(super) fn bytes(&self, key: &str, range: RangeInclusive<usize>) -> Option<usize> {
-        let expected = format!(
-            "a number of bytes from {} to {}",
-            range.start(),
-            range.end()
-        );
-        self.typed(key, expected, |value| {
-            let number = value.as_integer()?;
-            let number = usize::from_str_radix(number.as_str(), number.radix());
-            number.ok().filter(|it| range.contains(it))
-        })
-    }
-
     /// A text, or a list of texts and of tables with these keys. Without keys, only texts.
     pub(super) fn list(&self, key: &str, keys: &[&str]) -> Vec<Entry<'a>> {
         let Some(value) = self.value(key) else {

@@ -97,6 +97,14 @@ async fn in_time<T>(asking: impl Future<Output = krafka::Result<T>>) -> krafka::
     timeout(ANSWER_WITHIN, asking).await.unwrap_or_else(late)
 }
 
+/// Leaves out when the client will connect again. A text that changes with each attempt would fill the log.
+fn without_pause(error: &str) -> String {
+    let parts = error.split_once("network error: not reconnecting to ");
+    let parts =
+        parts.and_then(|(before, rest)| Some([before, rest.split_once("; last error: ")?.1]));
+    parts.map_or_else(|| error.to_owned(), |it| it.concat())
+}
+
 impl Consumer {
     pub(crate) fn new(
         config: &KafkaConfig,
@@ -157,7 +165,7 @@ impl Consumer {
                 "Kafka has no topic {}, or the user may not see it",
                 self.config.topic
             ),
-            _ => format!("Kafka: {error}"),
+            _ => format!("Kafka: {}", without_pause(&error.to_string())),
         }
     }
 
@@ -381,7 +389,9 @@ impl Consumer {
             behind.retain(|partition, position| match ends.get(partition) {
                 Some(Ok(end)) => *position < Some(*end),
                 Some(Err(error)) => {
-                    failure.get_or_insert_with(|| format!("Kafka, partition {partition}: {error}"));
+                    failure.get_or_insert_with(|| {
+                        format!("partition {partition}: {}", self.explain(error))
+                    });
                     false
                 }
                 None => false,

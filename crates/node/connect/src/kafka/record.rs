@@ -189,6 +189,7 @@ mod tests {
             filter: TopicFilter::new("c/#".into()).unwrap(),
             from: String::new(),
             to: String::new(),
+            is_qos_0: false,
         };
         let inward = KafkaInward {
             mappings: vec![mapping],
