@@ -1,6 +1,6 @@
 //! Produces each batch to one topic, with `acks=all`.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bifrust_mqtt_codec::ForwardProperty;
 use bifrust_mqtt_codec::origin::NAMES;
@@ -24,6 +24,7 @@ pub(crate) struct Kafka {
     producer: Option<Producer>,
     /// Set if the route also consumes the topic, and so has to recognise its own records.
     mark: Option<Bytes>,
+    uses_first_origin: bool,
 }
 
 impl Kafka {
@@ -32,6 +33,7 @@ impl Kafka {
             config: config.clone(),
             cluster: Cluster::for_producer(config),
             producer: None,
+            uses_first_origin: route.uses_first_origin,
             mark: config.inward.is_some().then(|| route.mark.clone().into()),
         }
     }
@@ -60,6 +62,12 @@ impl Kafka {
         let mut record =
             Record::new(&self.config.topic, message.payload.clone()).key(topic.as_bytes().clone());
         let origin = message.origin();
+        if self.uses_first_origin
+            && let Some(time) = origin.system_time()
+            && let Ok(since) = time.duration_since(UNIX_EPOCH)
+        {
+            record = record.timestamp(since.as_millis() as i64);
+        }
         for (name, value) in
             NAMES
                 .into_iter()
@@ -201,11 +209,11 @@ impl Writer for Kafka {
 }
 
 fn is_about_record(error: &KrafkaError) -> bool {
-    use ErrorCode::{InvalidRecord, MessageTooLarge, RecordListTooLarge};
+    use ErrorCode::{InvalidRecord, InvalidTimestamp, MessageTooLarge, RecordListTooLarge};
     matches!(
         error,
         KrafkaError::Broker {
-            code: MessageTooLarge | RecordListTooLarge | InvalidRecord,
+            code: MessageTooLarge | RecordListTooLarge | InvalidRecord | InvalidTimestamp,
             ..
         }
     )

@@ -7,6 +7,7 @@ mod server;
 
 use std::fs;
 use std::net::SocketAddr;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -80,6 +81,7 @@ fn messages_pass_to_kafka_and_back() {
     );
     batches_are_compressed_and_keep_their_limit(&system);
     tokens_come_from_a_file_that_is_read_again_or_from_an_endpoint(&system);
+    a_record_has_the_time_of_the_first_origin_if_the_route_asks_for_that(&system);
     inward::records_become_messages_or_dead_letters(&system);
     inward::an_offset_is_committed_only_after_puback(&system);
     inward::a_message_survives_the_way_through_kafka_and_does_not_circle(&system);
@@ -173,16 +175,14 @@ fn batches_are_compressed_and_keep_their_limit(system: &System) {
 
     let small = system.kafka.batches("small");
     assert!(
-        small
-            .iter()
-            .all(|(size, codec)| *size <= 2000 && *codec == 0),
+        small.iter().all(|it| it.size <= 2000 && it.codec == 0),
         "{small:?}"
     );
     let mut codecs: Vec<_> = system
         .kafka
         .batches("packed")
         .iter()
-        .map(|it| it.1)
+        .map(|it| it.codec)
         .collect();
     codecs.sort_unstable();
     codecs.dedup();
@@ -196,6 +196,43 @@ fn batches_are_compressed_and_keep_their_limit(system: &System) {
     values.sort_unstable();
     values.dedup();
     assert_eq!(values, payloads);
+}
+
+fn a_record_has_the_time_of_the_first_origin_if_the_route_asks_for_that(system: &System) {
+    let route = |name| {
+        system.client.create(name, 1, 1);
+        manage(
+            &system.broker,
+            &format!("client create connect-{name} --subscribe f/# --origin"),
+        );
+        system.route(name, "\"f/#\"", name, "").replacen(
+            "topics",
+            &format!("origin = \"{name}\"\ntopics"),
+            1,
+        )
+    };
+    let connector = Connector::ready(system.broker.tcp(), &(route("first") + &route("source")));
+    // Kafka would delete a record that is older than a week.
+    let time = SystemTime::now() - Duration::from_secs(3600);
+    let text = humantime::format_rfc3339_millis(time).to_string();
+    let publish = Publish::new("f/1", "a")
+        .qos(1)
+        .property(Property::User(
+            "bifrust-first-id".to_owned(),
+            "1".to_owned(),
+        ))
+        .property(Property::User("bifrust-first-time".to_owned(), text));
+    system
+        .broker
+        .connect(&Connect::v5("bridge"))
+        .publish(&publish);
+    connector.wait_for("delivered", 2);
+    let millis = time.duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
+    let [first, source] = ["first", "source"].map(|it| system.kafka.batches(it)[0].timestamp);
+    assert!(
+        first == millis && source > millis + 3_000_000,
+        "{first} {source}"
+    );
 }
 
 /// A token without a signature, which Kafka takes unless it is told where the keys are.

@@ -21,6 +21,14 @@ pub(crate) struct Record {
     pub(crate) headers: Vec<(String, Vec<u8>)>,
 }
 
+#[derive(Debug)]
+pub(super) struct Batch {
+    pub(super) size: usize,
+    pub(super) codec: u8,
+    /// That of its first record.
+    pub(super) timestamp: u64,
+}
+
 fn jars() -> PathBuf {
     tools::packages("kafka", &["pom.xml", "ReadTopic.java"].map(server_file))
 }
@@ -55,14 +63,18 @@ impl Kafka {
         Self { address, process }
     }
 
-    /// The size and the codec of each batch in the file of partition 0.
-    pub(super) fn batches(&self, topic: &str) -> Vec<(usize, u8)> {
+    /// The batches in the file of partition 0.
+    pub(super) fn batches(&self, topic: &str) -> Vec<Batch> {
         let file = format!("data/{topic}-0/{:020}.log", 0);
         let log = fs::read(self.process.folder().join(file)).expect("a log");
         let (mut rest, mut batches) = (&log[..], Vec::new());
         while let Some(length) = rest.get(8..12) {
             let size = 12 + u32::from_be_bytes(length.try_into().unwrap()) as usize;
-            batches.push((size, rest[22] & 7));
+            batches.push(Batch {
+                size,
+                codec: rest[22] & 7,
+                timestamp: u64::from_be_bytes(rest[27..35].try_into().unwrap()),
+            });
             rest = &rest[size..];
         }
         batches
