@@ -32,6 +32,15 @@ pub(crate) mod header {
     pub(crate) const CORRELATION_DATA: &str = "mqtt-correlation-data";
 }
 
+/// Leaves out when the client will connect again. A text that changes with each attempt would fill the log.
+pub(crate) fn explain(error: &krafka::KrafkaError) -> String {
+    let text = format!("Kafka: {error}");
+    let parts = text.split_once("network error: not reconnecting to ");
+    let parts =
+        parts.and_then(|(before, rest)| Some([before, rest.split_once("; last error: ")?.1]));
+    parts.map(|it| it.concat()).unwrap_or(text)
+}
+
 /// Makes the clients of one direction, one after the other.
 pub(crate) struct Cluster {
     config: KafkaConfig,

@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use super::queue::{Next, Queue};
 use super::record::Converter;
 use super::watch::{Sight, Verdict, Watch};
-use super::{Cluster, RECORD_BYTES_MAX};
+use super::{Cluster, RECORD_BYTES_MAX, explain};
 use crate::backoff::Backoff;
 use crate::config::{KafkaConfig, KafkaInward};
 use crate::status::{Health, Notice};
@@ -36,7 +36,7 @@ const POLL_FOR: Duration = Duration::from_millis(500);
 const FETCH_WAIT: Duration = Duration::from_millis(100);
 
 /// From each node at once, but at least one batch. The client decompresses up to [`DECODED_MAX`] records of them.
-const FETCH_BYTES: i32 = 256 << 10;
+const FETCH_BYTES: i32 = 128 << 10;
 
 /// The rest of a larger batch is fetched again. librdkafka's batches have up to this many records.
 const DECODED_MAX: i32 = 10_000;
@@ -95,14 +95,6 @@ impl ConsumerRebalanceListener for Listener {
 async fn in_time<T>(asking: impl Future<Output = krafka::Result<T>>) -> krafka::Result<T> {
     let late = |_| Err(KrafkaError::timeout("waiting for an answer"));
     timeout(ANSWER_WITHIN, asking).await.unwrap_or_else(late)
-}
-
-/// Leaves out when the client will connect again. A text that changes with each attempt would fill the log.
-fn without_pause(error: &str) -> String {
-    let parts = error.split_once("network error: not reconnecting to ");
-    let parts =
-        parts.and_then(|(before, rest)| Some([before, rest.split_once("; last error: ")?.1]));
-    parts.map_or_else(|| error.to_owned(), |it| it.concat())
 }
 
 impl Consumer {
@@ -165,7 +157,7 @@ impl Consumer {
                 "Kafka has no topic {}, or the user may not see it",
                 self.config.topic
             ),
-            _ => format!("Kafka: {}", without_pause(&error.to_string())),
+            _ => explain(error),
         }
     }
 

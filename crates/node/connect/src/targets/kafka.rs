@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::Mapped;
 use super::retrying::{Failure, Writer};
 use crate::config::{KafkaConfig, Route};
-use crate::kafka::{Cluster, RECORD_BYTES_MAX, REQUEST_WITHIN, header};
+use crate::kafka::{Cluster, RECORD_BYTES_MAX, REQUEST_WITHIN, explain, header};
 use crate::message::VIA;
 
 const DELIVER_WITHIN: Duration = Duration::from_secs(30);
@@ -168,7 +168,7 @@ impl Writer for Kafka {
             let opened = timeout(DELIVER_WITHIN, Box::pin(self.open()))
                 .await
                 .map_err(late)?;
-            self.producer = Some(opened.map_err(|error| format!("Kafka: {error}"))?);
+            self.producer = Some(opened.map_err(|error| explain(&error))?);
         }
         Ok(())
     }
@@ -179,7 +179,7 @@ impl Writer for Kafka {
             let record = self.record(&batch[*at]);
             record
                 .validate()
-                .map_err(|error| Failure::Refused(format!("Kafka: {error}")))?;
+                .map_err(|error| Failure::Refused(explain(&error)))?;
             let size = record.estimated_size();
             if size > RECORD_BYTES_MAX {
                 return Err(Failure::Refused(format!(
@@ -197,11 +197,9 @@ impl Writer for Kafka {
         part.retain(|_| is_written.next() != Some(true));
         let result = match result {
             Ok(()) => Ok(()),
-            Err(error) if is_about_record(&error) => {
-                Err(Failure::Refused(format!("Kafka: {error}")))
-            }
+            Err(error) if is_about_record(&error) => Err(Failure::Refused(explain(&error))),
             // The producer has retried by itself. A new one also looks for the servers anew.
-            Err(error) => return Err(Failure::Later(format!("Kafka: {error}"))),
+            Err(error) => return Err(Failure::Later(explain(&error))),
         };
         self.producer = Some(producer);
         result
