@@ -259,7 +259,9 @@ fn token_endpoint(oauth: &Section<'_>) -> Option<TokenSource> {
         response_bytes_max: 1 << 20,
     };
     Some(TokenSource::Endpoint {
-        client: oauth.check("token_url", bifrust_http_client::Client::new(&config))?,
+        client: oauth
+            .check("token_url", bifrust_http_client::Client::new(&config))?
+            .into(),
         form: format!("grant_type=client_credentials{}", scope.unwrap_or_default()),
     })
 }

@@ -29,7 +29,7 @@ pub(crate) enum TokenSource {
     File(PathBuf),
     /// The client has the header with the credentials.
     Endpoint {
-        client: Client,
+        client: Box<Client>,
         form: String,
     },
 }

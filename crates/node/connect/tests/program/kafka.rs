@@ -116,7 +116,7 @@ fn records_arrive_unchanged_over_tls_and_sasl_and_one_that_is_too_large_becomes_
     connector.wait_for("delivered", kept.len());
     assert!(
         user_property(&undertaker.receive(), "bifrust-reason")
-            .unwrap()
+            .expect("a reason")
             .contains("MessageTooLarge")
     );
 
@@ -227,7 +227,10 @@ fn a_record_has_the_time_of_the_first_origin_if_the_route_asks_for_that(system: 
         .connect(&Connect::v5("bridge"))
         .publish(&publish);
     connector.wait_for("delivered", 2);
-    let millis = time.duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
+    let millis = time
+        .duration_since(UNIX_EPOCH)
+        .expect("after 1970")
+        .as_millis() as u64;
     let [first, source] = ["first", "source"].map(|it| system.kafka.batches(it)[0].timestamp);
     assert!(
         first == millis && source > millis + 3_000_000,
@@ -266,12 +269,12 @@ fn tokens_come_from_a_file_that_is_read_again_or_from_an_endpoint(system: &Syste
         Connector::start(&config, "1")
     };
     let file = system.kafka.process.folder().join("token");
-    fs::write(&file, token(1)).unwrap();
+    fs::write(&file, token(1)).expect("written");
     let connector = start(&format!(
         "token_file = {file:?}\nextensions = {{ logicalCluster = \"a\" }}"
     ));
     connector.wait_trouble("invalid_token");
-    fs::write(&file, token(FAR)).unwrap();
+    fs::write(&file, token(FAR)).expect("written");
     connector.wait_ready();
     drop(connector);
 

@@ -20,7 +20,7 @@ impl Client {
             .enable_all()
             .build();
         Self {
-            runtime: runtime.unwrap(),
+            runtime: runtime.expect("a runtime"),
             servers: servers.join(","),
         }
     }
@@ -35,7 +35,7 @@ impl Client {
             }));
             answer.is_some()
         });
-        answer.unwrap()
+        answer.expect("it has waited for that")
     }
 
     #[track_caller]
@@ -45,7 +45,7 @@ impl Client {
 
     pub(super) fn create(&self, topic: &str, partitions: i32, copies: i16) {
         self.manage(async |admin| {
-            let new = NewTopic::new(topic, partitions, copies).unwrap();
+            let new = NewTopic::new(topic, partitions, copies).expect("a valid topic");
             let _ = admin.create_topics([new], Default::default()).await; // An earlier attempt may have made it.
             admin
                 .describe_topics([topic], Default::default())
@@ -106,7 +106,7 @@ impl Client {
             let _ = self
                 .runtime
                 .block_on(Box::pin(producer.send(record.clone())))
-                .unwrap();
+                .expect("produced");
         }
     }
 }

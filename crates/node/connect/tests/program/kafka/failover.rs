@@ -78,7 +78,9 @@ fn receive(broker: &Broker) -> Arc<Mutex<Vec<u64>>> {
             receiver.poll(Instant::now() + 2 * crate::PATIENCE)
         {
             receiver.acknowledge(&publish);
-            all.lock().unwrap().push(number(&publish.payload));
+            all.lock()
+                .expect("no thread has panicked")
+                .push(number(&publish.payload));
         }
     });
     received
@@ -135,7 +137,12 @@ pub(super) fn nothing_is_lost_while_connectors_and_leaders_are_killed(system: Sy
     let catch_up = || {
         let count = count.load(Relaxed);
         until("all messages so far have come back", || {
-            let seen: BTreeSet<_> = received.lock().unwrap().iter().copied().collect();
+            let seen: BTreeSet<_> = received
+                .lock()
+                .expect("no thread has panicked")
+                .iter()
+                .copied()
+                .collect();
             seen.range(..count).count() as u64 == count
         });
     };
@@ -176,14 +183,16 @@ pub(super) fn nothing_is_lost_while_connectors_and_leaders_are_killed(system: Sy
         }
     }
 
-    until("messages come back", || received.lock().unwrap().len() > 50);
+    until("messages come back", || {
+        received.lock().expect("no thread has panicked").len() > 50
+    });
     connectors[0].process.kill();
     connectors[0].process.revive();
     connectors[1].process.kill();
     let before = count.load(Relaxed);
     until("more are published", || count.load(Relaxed) > before + 50);
     is_over.store(true, Relaxed);
-    publishing.join().unwrap();
+    publishing.join().expect("all were acknowledged");
     catch_up();
     connectors[2].wait_ready();
     let count = count.load(Relaxed);
@@ -193,7 +202,11 @@ pub(super) fn nothing_is_lost_while_connectors_and_leaders_are_killed(system: Sy
         .map(|it| number(&it.value))
         .collect();
     let in_kafka = check("Kafka", &records, count);
-    let at_receiver = check("the receiver", &received.lock().unwrap(), count);
+    let at_receiver = check(
+        "the receiver",
+        &received.lock().expect("no thread has panicked"),
+        count,
+    );
     println!(
         "{rounds} rounds: {count} messages, of which Kafka got {in_kafka} again and the receiver {at_receiver}"
     );

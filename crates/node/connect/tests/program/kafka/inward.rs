@@ -70,7 +70,7 @@ pub(super) fn records_become_messages_or_dead_letters(system: &System) {
     );
     assert!(
         user_property(&first, "bifrust-first-id")
-            .unwrap()
+            .expect("the property")
             .starts_with("orders:0:1:")
     );
     assert_eq!(
@@ -82,8 +82,8 @@ pub(super) fn records_become_messages_or_dead_letters(system: &System) {
         let letter = std::iter::repeat_with(|| undertaker.receive())
             .find(|it| it.payload == payload.as_bytes());
         assert!(
-            user_property(&letter.unwrap(), "bifrust-reason")
-                .unwrap()
+            user_property(&letter.expect("the search has no end"), "bifrust-reason")
+                .expect("the property")
                 .contains(why)
         );
     }

@@ -69,11 +69,11 @@ impl Kafka {
         let log = fs::read(self.process.folder().join(file)).expect("a log");
         let (mut rest, mut batches) = (&log[..], Vec::new());
         while let Some(length) = rest.get(8..12) {
-            let size = 12 + u32::from_be_bytes(length.try_into().unwrap()) as usize;
+            let size = 12 + u32::from_be_bytes(length.try_into().expect("4 bytes")) as usize;
             batches.push(Batch {
                 size,
                 codec: rest[22] & 7,
-                timestamp: u64::from_be_bytes(rest[27..35].try_into().unwrap()),
+                timestamp: u64::from_be_bytes(rest[27..35].try_into().expect("8 bytes")),
             });
             rest = &rest[size..];
         }
