@@ -40,7 +40,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A broker has lost the session of the route {{ $labels.route }}, with its queue."
-          description: Find out whether it expired, was ended or was not on disk, and run bifrust-connect sessions.
+          description: Find out whether it expired, was ended or was not on disk, and run bifrust-connect sessions. For a route from Kafka, the log names the records that Kafka has deleted unread.
       - alert: BifrustConnectSessionMissing
         expr: bifrust_connect_sessions_missing_at_start > 0 unless bifrust_connect_sessions_missing_at_start offset 1h > 0
         labels: {severity: warning}

@@ -17,6 +17,7 @@ use bifrust_e2e::{Broker, Connect, Property, Publish, localhost};
 use self::client::Client;
 pub(crate) use self::server::Kafka;
 use crate::connector::Connector;
+use crate::mistakes::{Mistake, survive};
 use crate::servers::write_certificates;
 use crate::{dead_letters, hostile_messages, manage, source, user_property};
 
@@ -85,7 +86,33 @@ fn messages_pass_to_kafka_and_back() {
     inward::records_become_messages_or_dead_letters(&system);
     inward::an_offset_is_committed_only_after_puback(&system);
     inward::a_message_survives_the_way_through_kafka_and_does_not_circle(&system);
+    if std::env::var_os("BIFRUST_MISTAKES").is_some() {
+        mistakes_lose_nothing(&system);
+    }
     failover::nothing_is_lost_while_connectors_and_leaders_are_killed(system);
+}
+
+fn mistakes_lose_nothing(system: &System) {
+    system.client.create_limited("right", 3000);
+    system.client.create_limited("narrow", 1000);
+    let target = format!(
+        "[routes.r.kafka]\n{}\ntopic = \"right\"\nsasl = \"scram-sha-512\"\nuser = \"connect\" # at Kafka\npassword_file = \"s3cret\"\n",
+        system.secure_keys()
+    );
+    let mistakes = vec![
+        Mistake::InConfig("\"right\"", "\"narrow\""),
+        Mistake::InConfig("\"connect\" # at Kafka", "\"stranger\""),
+        Mistake::InConfig("scram-sha-512", "plain"),
+    ];
+    let topic = |record: server::Record| String::from_utf8(record.key).expect("a topic");
+    survive(&target, mistakes, || {
+        system
+            .kafka
+            .records("right")
+            .into_iter()
+            .map(topic)
+            .collect()
+    });
 }
 
 fn records_arrive_unchanged_over_tls_and_sasl_and_one_that_is_too_large_becomes_a_dead_letter(

@@ -44,8 +44,22 @@ impl Client {
     }
 
     pub(super) fn create(&self, topic: &str, partitions: i32, copies: i16) {
+        self.create_as(topic, || {
+            NewTopic::new(topic, partitions, copies).expect("a valid topic")
+        });
+    }
+
+    /// Creates a topic that takes batches of at most this size.
+    pub(super) fn create_limited(&self, topic: &str, bytes: usize) {
+        let new = || NewTopic::new(topic, 3, 1).expect("a valid topic");
+        self.create_as(topic, || {
+            new().with_config("max.message.bytes", bytes.to_string())
+        });
+    }
+
+    fn create_as(&self, topic: &str, new: impl Fn() -> NewTopic) {
         self.manage(async |admin| {
-            let new = NewTopic::new(topic, partitions, copies).expect("a valid topic");
+            let new = new();
             let _ = admin.create_topics([new], Default::default()).await; // An earlier attempt may have made it.
             admin
                 .describe_topics([topic], Default::default())
